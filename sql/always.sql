@@ -9,25 +9,38 @@
 -- [functions: private ones first, since a function in plain SQL is checked when it is made]
 \ir roles/as_owner.sql
 
--- [common]
-\ir common/_raise.sql
-\ir common/_find_hook.sql
-\ir common/_actor.sql
-\ir common/bound_tenants.sql
-\ir common/write_audit.sql
-\ir common/_lock_upkeep.sql
-\ir common/lock_holders.sql
-\ir common/_notify.sql
-\ir common/cut_bytes.sql
-\ir common/_redact.sql
-\ir common/_blank_error.sql
-\ir common/_fits_filter.sql
-\ir common/find_tenant.sql
-\ir common/_read_filter.sql
-\ir common/_walk_jobs.sql
-\ir common/_newest_of_key.sql
-\ir common/_retire_superseded.sql
-\ir common/_notify_runners.sql
+-- [errors]
+\ir errors/_raise.sql
+\ir errors/_blank_error.sql
+\ir errors/cut_bytes.sql
+
+-- [hooks]
+\ir hooks/_find_hook.sql
+
+-- [tenants]
+\ir tenants/bound_tenants.sql
+\ir tenants/find_tenant.sql
+
+-- [audit]
+\ir audit/_actor.sql
+\ir audit/write_audit.sql
+\ir audit/_redact.sql
+
+-- [locks]
+\ir locks/lock_holders.sql
+
+-- [notify]
+\ir notify/_notify.sql
+\ir notify/_notify_runners.sql
+
+-- [filters]
+\ir filters/_fits_filter.sql
+\ir filters/_read_filter.sql
+\ir filters/_walk_jobs.sql
+
+-- [keys]
+\ir keys/_newest_of_key.sql
+\ir keys/_retire_superseded.sql
 
 -- [limits]
 \ir limits/_limits_of.sql
@@ -157,6 +170,7 @@
 \ir insight/job_tenants.sql
 
 -- [upkeep]
+\ir upkeep/_lock_upkeep.sql
 \ir upkeep/note_upkeep.sql
 \ir upkeep/_count_minutes.sql
 \ir upkeep/_note_minutes.sql

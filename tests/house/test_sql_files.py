@@ -28,7 +28,14 @@ ROUTINES = [
     path for path in FILES if "/" in path.removeprefix("kinds/") and not APART.match(path) and path not in LISTS
 ]
 LAYERS = (
-    "common",
+    "errors",
+    "hooks",
+    "tenants",
+    "audit",
+    "locks",
+    "notify",
+    "filters",
+    "keys",
     "limits",
     "enqueue",
     "claim",
@@ -58,7 +65,7 @@ WHEN_OTHERS = {
 }
 VOLATILITY = {"volatile": "parallel unsafe", "stable": "parallel safe", "immutable": "parallel safe"}
 PURE_BUT_VOLATILE = {
-    "common/_raise.sql",
+    "errors/_raise.sql",
     "kinds/common/_refuse.sql",
 }  # volatile, so that no planner raises it before its time
 

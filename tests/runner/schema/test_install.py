@@ -127,10 +127,10 @@ def test_migrate_error_names_the_file_and_leaves_nothing(
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_text(path.read_text())
     with (tmp_path / "always.sql").open("a") as always:
-        always.write("\\ir common/broken.sql\n")
-    (tmp_path / "common" / "broken.sql").write_text("create function mdm.broken() returns int as $$ nonsense $$;")
+        always.write("\\ir errors/broken.sql\n")
+    (tmp_path / "errors" / "broken.sql").write_text("create function mdm.broken() returns int as $$ nonsense $$;")
     monkeypatch.setattr(sqlfiles, "data_dir", broken)
-    with pytest.raises(SchemaError, match=r"sql/common/broken\.sql: "):
+    with pytest.raises(SchemaError, match=r"sql/errors/broken\.sql: "):
         schema.migrate(empty_dsn)
     with psycopg.connect(empty_dsn) as conn:
         assert conn.execute("select to_regprocedure('mdm.job_schema_version()')").fetchone() == (None,)
