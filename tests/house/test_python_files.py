@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import ast
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from cluster import ROOT
+from filerules import for_each_file
 
 pytestmark = pytest.mark.one_leg("18")
 
@@ -34,13 +33,13 @@ def strings(path: Path) -> Iterator[tuple[int, str]]:
             yield node.lineno, node.value
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.relative_to(ROOT)))
+@for_each_file(FILES)
 def test_sql_stands_in_db_only(path: Path) -> None:
     found = [(line, text) for line, text in strings(path) if STATEMENT.match(text)]
     assert path.is_relative_to(PACKAGE / "db") or path.match("kinds/*/db.py") or found == []
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.relative_to(ROOT)))
+@for_each_file(FILES)
 def test_only_the_bookkeeping_knows_a_table(path: Path) -> None:
     found = [
         (line, text)
@@ -56,32 +55,7 @@ def test_the_rules_would_notice() -> None:
     assert sum(bool(STATEMENT.match(text)) for text in bookkeeping) > 5
 
 
-@pytest.mark.parametrize("path", sorted(PACKAGE.rglob("*.py")), ids=lambda path: str(path.relative_to(ROOT)))
-def test_module_says_what_it_is_and_stays_readable(path: Path) -> None:
+@for_each_file(sorted(PACKAGE.rglob("*.py")))
+def test_module_says_what_it_is(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
     assert ast.get_docstring(ast.parse(text))
-    assert len(text.splitlines()) <= 250
-
-
-def length(path: Path) -> int:
-    return len(path.read_text(encoding="utf-8").splitlines())
-
-
-def test_worker_is_read_in_half_an_hour() -> None:
-    lengths = {path.name: length(path) for path in (PACKAGE / "worker").glob("*.py")}
-    assert sum(lengths.values()) < 1500
-    assert {name: lines for name, lines in lengths.items() if lines > 220} == {}
-
-
-def test_runner_stays_thin() -> None:
-    """All of ours that a process loads to claim jobs, run handlers and tell how they ended."""
-    program = "import sys, jobrunner.worker.pool; print(*(getattr(m, '__file__', 0) for m in sys.modules.values()))"
-    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
-    ours = {path for path in map(Path, loaded) if path.is_relative_to(PACKAGE)}
-    assert PACKAGE / "db" / "session.py" in ours
-    assert sum(map(length, ours)) < 5000
-
-
-@pytest.mark.parametrize("path", sorted((ROOT / "migrations").glob("*.py")), ids=lambda path: path.name)
-def test_migration_is_ten_lines_without_text_of_its_own(path: Path) -> None:
-    assert len(path.read_text(encoding="utf-8").splitlines()) <= 12

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster import ROOT
+from filerules import for_each_file
 from jobrunner import schema
 
 pytestmark = pytest.mark.one_leg("18")
@@ -112,13 +113,13 @@ def test_always_goes_one_way() -> None:
     assert order == sorted(order)
 
 
-@pytest.mark.parametrize("path", [path for path in FILES if path not in (*LISTS, *BY_PSQL)])
+@for_each_file([path for path in FILES if path not in (*LISTS, *BY_PSQL)])
 def test_file_opens_with_what_and_why_and_has_no_psql_command(path: str) -> None:
     assert text_of(path).startswith("-- ")
     assert not re.search(r"^\\", text_of(path), re.MULTILINE)
 
 
-@pytest.mark.parametrize("path", ROUTINES)
+@for_each_file(ROUTINES)
 def test_file_defines_the_one_routine_that_it_is_named_after(path: str) -> None:
     names = re.findall(r"^create or replace (?:function|procedure) mdm\.(\w+)", text_of(path), re.MULTILINE)
     assert names == [Path(path).stem]
@@ -137,7 +138,7 @@ def header(path: str) -> list[str]:
     raise AssertionError(f"{path} has no body")
 
 
-@pytest.mark.parametrize("path", ROUTINES)
+@for_each_file(ROUTINES)
 def test_header_names_every_clause_in_order(path: str) -> None:
     clauses = header(path)
     words = [clause.split(" ")[0] for clause in clauses]
@@ -154,7 +155,7 @@ def test_header_names_every_clause_in_order(path: str) -> None:
         assert clauses[3] == VOLATILITY[volatility]
 
 
-@pytest.mark.parametrize("path", [path for path in FILES if "security definer" in code_of(path)])
+@for_each_file([path for path in FILES if "security definer" in code_of(path)])
 def test_security_definer_is_public_api_with_a_pinned_path(path: str) -> None:
     assert path in ROUTINES
     assert not Path(path).name.startswith("_")
@@ -179,14 +180,14 @@ def test_when_others_stands_only_where_the_design_says() -> None:
     assert {path for path in FILES if re.search(r"when\s+others", code_of(path))} == WHEN_OTHERS
 
 
-@pytest.mark.parametrize("path", FILES)
+@for_each_file(FILES)
 def test_no_select_star_and_no_quoted_identifier(path: str) -> None:
     code = code_of(path)
     assert not re.search(r"select\s+\*", code)
     assert '"' not in code
 
 
-@pytest.mark.parametrize("path", [path for path in FILES if "string_agg(" in code_of(path)])
+@for_each_file([path for path in FILES if "string_agg(" in code_of(path)])
 def test_a_text_is_put_together_in_a_stated_order(path: str) -> None:
     """Else a message depends on the plan. A text search vector does not show the order."""
     code = code_of(path).replace("to_tsvector('', left(string_agg(", "")
