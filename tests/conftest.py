@@ -18,13 +18,14 @@ from devkit import devserver
 from devkit.devserver import Server
 from jobrunner import schema
 from leftovers import begin_run
+from parts import PARTS, is_in_part
 from sqlcoverage import GATE, sql_coverage
 
 Connection = psycopg.Connection[Any]
-JOURNEYS = Path(__file__).parent / "journeys"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", choices=PARTS, help="run only this part of the suite")
     parser.addoption("--sql-coverage", action="store_true", help="report what the PL/pgSQL functions ran, and gate it")
 
 
@@ -34,18 +35,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """When bin/test runs both legs at once, what does not depend on the server's version runs on one of them.
-
-    The journeys of each leg are a run of their own.
-    """
-    leg, part = os.environ.get("JOBRUNNER_TEST_LEG"), os.environ.get("JOBRUNNER_TEST_PART")
-    elsewhere = [
-        item for item in items for mark in item.iter_markers("one_leg") if leg is not None and mark.args[0] != leg
-    ]
-    elsewhere += [item for item in items if part and item.path.is_relative_to(JOURNEYS) != (part == "journeys")]
-    if elsewhere:
-        config.hook.pytest_deselected(items=list(dict.fromkeys(elsewhere)))
-        items[:] = [item for item in items if item not in set(elsewhere)]
+    part = config.getoption("--part")
+    if part:
+        config.hook.pytest_deselected(items=[item for item in items if not is_in_part(item, part)])
+        items[:] = [item for item in items if is_in_part(item, part)]
 
 
 @pytest.hookimpl(wrapper=True)
@@ -66,7 +59,9 @@ def pytest_report_header(config: pytest.Config) -> str:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    if "JOBRUNNER_TEST_COUNTS" in os.environ:  # bin/test adds up its legs
+    if hasattr(config, "workeroutput"):
+        return
+    if "JOBRUNNER_TEST_COUNTS" in os.environ:  # bin/test adds up its parts
         words = (("passed", "xfailed"), ("failed", "error", "xpassed"), ("skipped",))
         numbers = [sum(len(terminalreporter.stats.get(word, ())) for word in group) for group in words]
         Path(os.environ["JOBRUNNER_TEST_COUNTS"]).write_text(" ".join(map(str, numbers)) + "\n")
@@ -74,9 +69,17 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         sql_coverage.report(terminalreporter)
 
 
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    """Collect the SQL coverage of a pytest-xdist worker. One that crashed has no output."""
+    sql_coverage.merge(getattr(node, "workeroutput", {}).get("sql_coverage", ()))
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    if sql_coverage.wanted and sql_coverage.total() < GATE and session.exitstatus == pytest.ExitCode.OK:
+    if hasattr(session.config, "workeroutput"):
+        session.config.workeroutput["sql_coverage"] = sql_coverage.rows()
+    elif sql_coverage.wanted and sql_coverage.total() < GATE and session.exitstatus == pytest.ExitCode.OK:
         session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 

@@ -1,8 +1,9 @@
-"""bin/test: adds up its legs, and an interrupt ends them all. The legs are stubs, it is the script that is tested."""
+"""bin/test adds up its parts and stops on an interrupt. A stub stands in for pytest."""
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -23,7 +24,7 @@ ensure_venv() { :; }
 # In the place of Python: says which part it is, and ends as the test wants, or when it is interrupted.
 PYTHON = """#!/usr/bin/env bash
 [ "$2" = pytest ] || { echo /nowhere; exit; }
-part=$JOBRUNNER_TEST_PART
+part=$4
 echo "this is $part"
 if [ "$STUB_WAITS" ]; then
   trap 'echo >stopped.$part; exit 2' INT
@@ -31,7 +32,7 @@ if [ "$STUB_WAITS" ]; then
   for _ in {1..600}; do sleep 0.1; done
 fi
 echo "$STUB_COUNTS" >"$JOBRUNNER_TEST_COUNTS"
-[ "$part" = rest ] || exit "$STUB_CODE"
+[ "$part" = slow ] || exit "$STUB_CODE"
 """
 Start = Callable[..., subprocess.Popen[str]]
 
@@ -47,11 +48,11 @@ def start(tmp_path: Path) -> Iterator[Start]:
         (tmp_path / name).chmod(0o755)
     started: list[subprocess.Popen[str]] = []
 
-    def start_one(*, waits: str = "", counts: str = "3 0 1", code: str = "0") -> subprocess.Popen[str]:
+    def start_one(*arguments: str, waits: str = "", counts: str = "3 0 1", code: str = "0") -> subprocess.Popen[str]:
         stubs = {"STUB_WAITS": waits, "STUB_COUNTS": counts, "STUB_CODE": code}
         environ = {**os.environ, **stubs, "JOBRUNNER_TEST_LEGS": "18", "PATH": f"{tmp_path}:{os.environ['PATH']}"}
         process = subprocess.Popen(
-            [tmp_path / "bin" / "test"],
+            [tmp_path / "bin" / "test", *arguments],
             env=environ,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -70,19 +71,32 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 
 @pytest.mark.parametrize(("counts", "code"), [("3 0 1", "0"), ("2 1 1", "1")])
-def test_bin_test_adds_up_its_legs_and_ends_as_the_worst(start: Start, counts: str, code: str) -> None:
-    process = start(counts=counts, code=code)
+def test_bin_test_adds_up_its_parts_and_ends_as_the_worst(start: Start, counts: str, code: str) -> None:
+    process = start("--all", counts=counts, code=code)
     said, _ = process.communicate(timeout=60)
     passed, failed, skipped = (2 * int(number) for number in counts.split())
     assert said.splitlines()[-1] == f"{passed} passed, {failed} failed, {skipped} skipped"
     assert process.returncode == int(code)
-    assert said.index("this is rest") < said.index("this is journeys"), "what the other leg said is shown at its end"
+    assert re.findall(r"this is (\w+)", said) == ["quick", "slow"]
 
 
-def test_bin_test_interrupted_stops_all_legs(start: Start, tmp_path: Path) -> None:
-    process = start(waits="yes")
-    eventually(lambda: len(list(tmp_path.glob("began.*"))) == 2)
+def test_bin_test_runs_only_the_quick_part_by_default(start: Start) -> None:
+    said, _ = start().communicate(timeout=60)
+    assert re.findall(r"this is (\w+)", said) == ["quick"]
+
+
+def test_bin_test_fails_when_no_test_ran(start: Start) -> None:
+    process = start(counts="0 0 0", code="5")
+    said, _ = process.communicate(timeout=60)
+    assert process.returncode == 5
+    assert "--all" in said
+
+
+def test_bin_test_interrupted_stops_all_parts(start: Start, tmp_path: Path) -> None:
+    process = start("--all", waits="yes")
+    eventually((tmp_path / "began.quick").exists)
     os.killpg(process.pid, signal.SIGINT)  # what a terminal does
     process.communicate(timeout=30)
     assert process.returncode == 130
-    assert sorted(path.name for path in tmp_path.glob("stopped.*")) == ["stopped.journeys", "stopped.rest"]
+    assert sorted(path.name for path in tmp_path.glob("stopped.*")) == ["stopped.quick"]
+    assert not (tmp_path / "began.slow").exists()

@@ -5,12 +5,14 @@ The profiler counts per database, so the counts of every database are added up b
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, LiteralString
 
 import psycopg
 import pytest
 
+Row = tuple[str, int, int, bool]  # function, statement, line, whether it ran
 GATE = 0.95
 OPTIONS = {"plpgsql_check.profiler": "on", "plpgsql_check.profiler_max_shared_chunks": "100000"}
 LIBRARIES = "plpgsql,plpgsql_check"
@@ -46,9 +48,17 @@ class SqlCoverage:
             conn.execute("create schema if not exists sql_coverage")
             conn.execute("create extension if not exists plpgsql_check schema sql_coverage")
             conn.execute("set search_path = sql_coverage, public")
-            for name, statement, line, ran in conn.execute(COUNTS).fetchall():
-                seen = self.functions.setdefault(name, {})
-                seen[statement] = (line, ran or seen.get(statement, (line, False))[1])
+            self.merge(conn.execute(COUNTS).fetchall())
+
+    def merge(self, rows: Iterable[Row]) -> None:
+        """Add the coverage of another database or test process."""
+        for name, statement, line, ran in rows:
+            seen = self.functions.setdefault(name, {})
+            seen[statement] = (line, ran or seen.get(statement, (line, False))[1])
+
+    def rows(self) -> list[Row]:
+        """Return the coverage in the form that merge takes."""
+        return [(name, number, *state) for name, seen in self.functions.items() for number, state in seen.items()]
 
     def total(self) -> float:
         """Return the share of all statements that ran."""

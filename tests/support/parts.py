@@ -1,0 +1,20 @@
+"""The parts of the suite that bin/test runs."""
+
+from pathlib import Path
+
+TESTS = Path(__file__).resolve().parents[1]
+PARTS = ("quick", "slow", "version-dependent")
+# Every test below these paths is slow, unless it is marked `smoke`.
+SLOW_PATHS = ("devkit", "docs", "journeys", "monitoring", "planner", "properties", "runner/web/test_chromium.py")
+
+
+def is_slow(item):
+    if item.get_closest_marker("smoke"):
+        return False
+    return bool(item.get_closest_marker("slow")) or any(item.path.is_relative_to(TESTS / path) for path in SLOW_PATHS)
+
+
+def is_in_part(item, part):
+    if part == "version-dependent":
+        return not item.get_closest_marker("one_leg")
+    return is_slow(item) == (part == "slow")
