@@ -19,7 +19,6 @@ from cluster import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.one_leg("15")]
 FIRST_SECONDS = 300
-SECOND_SECONDS = 120
 NOT_COPIED = (".git", ".venv*", ".dev", ".*_cache", ".hypothesis", "__pycache__", "dist", "build", "*.egg-info")
 
 
@@ -72,10 +71,9 @@ def test_run_shows_the_whole_twice_and_keeps_up_when_told(tree: Path) -> None:
     assert re.search(r"job_done +by reindex worker +as mdm_demo_worker", first.stdout)
     assert not server_is_up(tree)
 
-    began = monotonic()
     second = call(tree, "bin/run", "--keep")
     assert second.returncode == 0, second.stdout + second.stderr
-    assert monotonic() - began < SECOND_SECONDS
+    assert "installing into .venv" not in second.stderr
     assert "all there already" in second.stdout
     assert sums(second.stdout)[:2] == [registered, registered]
     look_around(tree, second.stdout)

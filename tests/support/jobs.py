@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, LiteralString
 from uuid import UUID, uuid4
 
@@ -42,8 +42,17 @@ def rows(conn: Connection, query: LiteralString, *parameters: Any) -> list[Row]:
 
 def value(conn: Connection, query: LiteralString, *parameters: Any) -> Any:
     """Run a query and return the first column of its only row."""
-    [row] = conn.execute(query, parameters).fetchall()
+    found = conn.execute(query, parameters).fetchall()
+    if not found:
+        raise LookupError(f"no row: {query}")
+    [row] = found
     return row[0]
+
+
+def delay_bounds(conn: Connection, job_id: int, before: datetime) -> tuple[timedelta, timedelta]:
+    """Return the least and most by which a call between `before` and now can have delayed the job."""
+    due = job(conn, job_id)["available_at"]
+    return due - value(conn, "select clock_timestamp()"), due - before
 
 
 def call(conn: Connection, function: str, **parameters: Any) -> list[Row]:

@@ -31,15 +31,21 @@ PATH = os.pathsep.join([str(TESTS), *filter(None, [os.environ.get("PYTHONPATH")]
 
 
 def eventually(condition: Callable[[], Any], seconds: float = 30, every: float = 0.02) -> Any:
-    """Wait until the condition gives something true, and return that; fail after so many seconds.
+    """Wait until the condition returns a true value, and return it. The limit only guards against a hang.
 
-    A longer limit costs nothing where the condition comes true: a short one fails on a busy machine.
+    A row, key, file or port that does not exist yet counts as false.
     """
     deadline = monotonic() + seconds
-    while not (found := condition()):
-        assert monotonic() < deadline, f"not within {seconds} s: {condition}"
+    while True:
+        absent = None
+        try:
+            if found := condition():
+                return found
+        except (LookupError, FileNotFoundError, ConnectionRefusedError) as error:
+            absent = error
+        if monotonic() >= deadline:
+            raise AssertionError(f"not within {seconds} s: {condition}") from absent
         sleep(every)
-    return found
 
 
 def nobody(tally: Tally) -> None:

@@ -18,6 +18,7 @@ from jobs import (
     call,
     claim,
     claim_one,
+    delay_bounds,
     enqueue,
     fail,
     job,
@@ -35,13 +36,14 @@ HOUR = timedelta(hours=1)
 BASE, CAP = timedelta(seconds=30), 24 * HOUR
 
 
-def delay(conn: Connection, claimed: Row, **parameters: Any) -> timedelta:
-    """Fail a job and return how far from now its next attempt is, as seen by the database's clock before the call."""
+def assert_delay(conn: Connection, claimed: Row, shortest: timedelta, longest: timedelta, **more: Any) -> None:
+    """Fail the job and check its backoff, however long the call takes."""
     before = value(conn, "select clock_timestamp()")
-    answer = fail(conn, claimed, **parameters)
-    assert answer["status"] == "pending"
-    wait: timedelta = answer["available_at"] - before
-    return wait
+    answer = fail(conn, claimed, **more)
+    assert answer == {"status": "pending", "available_at": job(conn, claimed["id"])["available_at"]}
+    least, most = delay_bounds(conn, claimed["id"], before)
+    assert shortest <= most
+    assert least <= longest
 
 
 def test_fail_job_answers_what_it_stored(conn: Connection) -> None:
@@ -71,8 +73,7 @@ def test_fail_job_waits_as_the_specification_says(conn: Connection, attempts: in
     make_kind(conn, "plain")
     claimed = make_job(conn, "running", "plain", max_attempts=20)
     conn.execute("update mdm.aa_job set attempts = %s", (attempts,))
-    wait = delay(conn, claimed)
-    assert timedelta(seconds=expected) <= wait <= timedelta(seconds=expected * 1.1 + 5)
+    assert_delay(conn, claimed, timedelta(seconds=expected), timedelta(seconds=expected * 1.1))
 
 
 @pytest.mark.parametrize("attempts", [1, 2, 12, 13, 31, 32, 40, 64, 1100, 2147483646])
@@ -80,7 +81,7 @@ def test_b19_any_number_of_attempts_gives_a_retry(conn: Connection, attempts: in
     make_kind(conn, "plain")
     claimed = make_job(conn, "running", "plain", max_attempts=2147483647)
     conn.execute("update mdm.aa_job set attempts = %s", (attempts,))
-    assert BASE <= delay(conn, claimed) <= CAP * 1.1 + timedelta(seconds=5)
+    assert_delay(conn, claimed, BASE, CAP * 1.1)
     make_due(conn, claimed["id"])
     assert claim_one(conn, "plain")["attempts"] == attempts + 1
 
@@ -109,25 +110,25 @@ def test_b21_jobs_that_failed_together_come_back_apart(conn: Connection) -> None
 @pytest.mark.parametrize(("jitter", "most"), [(0, 30), (1, 60)])
 def test_jitter_is_the_kinds(conn: Connection, jitter: float, most: int) -> None:
     make_kind(conn, "plain", jitter=jitter)
-    assert BASE <= delay(conn, make_job(conn, "running", "plain")) <= timedelta(seconds=most + 5)
+    assert_delay(conn, make_job(conn, "running", "plain"), BASE, timedelta(seconds=most))
 
 
 def test_backoff_is_read_from_the_kind_at_the_failure(conn: Connection) -> None:
     claimed = make_job(conn, "running")
     make_kind(conn, "reindex", base_delay="2 hours", max_delay="3 hours", jitter=0)
-    assert 2 * HOUR <= delay(conn, claimed) <= 2 * HOUR + timedelta(seconds=5)
+    assert_delay(conn, claimed, 2 * HOUR, 2 * HOUR)
     make_due(conn, claimed["id"])
-    assert 3 * HOUR <= delay(conn, claim_one(conn)) <= 3 * HOUR + timedelta(seconds=5)
+    assert_delay(conn, claim_one(conn), 3 * HOUR, 3 * HOUR)
 
 
 @pytest.mark.parametrize(("given", "expected"), CLAMPED_DELAYS)
 def test_b22_retry_after_is_clamped(conn: Connection, given: str, expected: timedelta) -> None:
     claimed = make_job(conn, "running")
-    assert expected <= delay(conn, claimed, retry_after=given) <= expected + timedelta(seconds=5)
+    assert_delay(conn, claimed, expected, expected, retry_after=given)
 
 
 def test_b22_null_retry_after_is_the_backoff(conn: Connection) -> None:
-    assert delay(conn, make_job(conn, "running"), retry_after=None) >= BASE
+    assert_delay(conn, make_job(conn, "running"), BASE, CAP, retry_after=None)
 
 
 @pytest.mark.parametrize("moment", ["2026-03-28 12:00", "2026-10-24 12:00"])
@@ -150,7 +151,7 @@ def test_b23_failure_in_a_berlin_session_waits_the_same(conn: Connection) -> Non
     conn.execute("set timezone = 'Europe/Berlin'")
     make_kind(conn, "plain", base_delay="1 day", max_delay="1 day", jitter=0)
     claimed = make_job(conn, "running", "plain")
-    assert CAP <= delay(conn, claimed) <= CAP + timedelta(seconds=5)
+    assert_delay(conn, claimed, CAP, CAP)
 
 
 # ---- dead

@@ -13,6 +13,7 @@ from jobs import (
     call,
     claim,
     claim_one,
+    delay_bounds,
     enqueue,
     fail,
     ids,
@@ -42,8 +43,8 @@ def test_b22_release_job_clamps_the_delay(conn: Connection, given: str, expected
     claimed = make_job(conn, "running")
     before = value(conn, "select clock_timestamp()")
     release(conn, claimed, retry_after=given)
-    wait = job(conn, claimed["id"])["available_at"] - before
-    assert expected <= wait <= expected + timedelta(seconds=5)
+    least, most = delay_bounds(conn, claimed["id"], before)
+    assert least <= expected <= most
     assert status(conn, claimed["id"]) == "pending"
 
 

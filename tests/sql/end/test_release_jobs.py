@@ -12,6 +12,7 @@ from jobs import (
     age,
     call,
     claim,
+    delay_bounds,
     enqueue,
     ids,
     job,
@@ -42,12 +43,10 @@ def test_release_jobs_gives_each_job_its_delay(conn: Connection) -> None:
     before = value(conn, "select clock_timestamp()")
     delays = ["10 seconds", None, "20 seconds", "-5 hours", "100 years"]
     assert release_jobs(conn, job_ids[::-1], leases[::-1], retry_afters=delays[::-1]) == job_ids
-    waits = [(job(conn, job_id)["available_at"] - before).total_seconds() for job_id in job_ids]
-    assert 10 <= waits[0] < 15
     assert job(conn, job_ids[1])["available_at"] == places[1]
-    assert 20 <= waits[2] < 25
-    assert 0 <= waits[3] < 5
-    assert timedelta(hours=6).total_seconds() <= waits[4] < timedelta(hours=6, seconds=5).total_seconds()
+    for place, seconds in ((0, 10), (2, 20), (3, 0), (4, 6 * 3600)):
+        least, most = delay_bounds(conn, job_ids[place], before)
+        assert least <= timedelta(seconds=seconds) <= most
     assert [job(conn, job_id)["attempts"] for job_id in job_ids] == [0] * 5
 
 

@@ -89,7 +89,6 @@ ENDED = ("done", "dlq", "failed")
         (dict.fromkeys(RETENTION, "-1 seconds"), set()),
         (dict.fromkeys(RETENTION), set()),
     ],
-    ids=repr,
 )
 def test_b68_purge_takes_what_its_retention_says(conn: Connection, settings: Any, purged: set[str]) -> None:
     made = {f"old {state}": job_id for state, job_id in one_of_each(conn, 200).items()}
