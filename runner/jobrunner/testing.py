@@ -12,7 +12,7 @@ from inspect import isawaitable
 from types import SimpleNamespace
 from typing import Any, Final, get_type_hints
 
-from jobrunner.db.testing import CLAIM, NOTHING, WAITING
+from jobrunner.db.queries.testing import CLAIM, NOTHING, WAITING
 from jobrunner.db.transaction import FINISH, ask, driver_connection
 from jobrunner.errors import Cancelled
 from jobrunner.handler.outcome import to_json

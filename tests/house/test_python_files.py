@@ -51,7 +51,7 @@ def test_only_the_bookkeeping_knows_a_table(path: Path) -> None:
 
 
 def test_the_rules_would_notice() -> None:
-    bookkeeping = [text for _, text in strings(PACKAGE / "db" / "bookkeeping.py")]
+    bookkeeping = [text for _, text in strings(PACKAGE / "db" / "queries" / "bookkeeping.py")]
     assert sum(bool(STATEMENT.match(text)) for text in bookkeeping) > 5
 
 

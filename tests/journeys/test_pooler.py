@@ -10,8 +10,8 @@ import pytest
 
 from cluster import PgServer
 from jobrunner.db.connect import Target
+from jobrunner.db.queries.worker import claim_job, finish_jobs
 from jobrunner.db.session import Session
-from jobrunner.db.worker import claim_job, finish_jobs
 from jobs import Connection, enqueue, make_kind, make_tenant, status, statuses, value, violations
 from pgbouncer import pgbouncer, through
 from runnerkit import TERM, eventually, jobrunner, options, run, said, serving

@@ -13,8 +13,8 @@ from devkit import devserver
 from devkit.devserver import Server
 from jobrunner import schema
 from jobrunner.db.connect import Target
+from jobrunner.db.queries.worker import claim_job
 from jobrunner.db.session import Session
-from jobrunner.db.worker import claim_job
 from jobs import Connection, enqueue, job, make_kind, status, value, violations
 from runnerkit import TERM, eventually, hurried
 from watched import SESSIONS

@@ -14,7 +14,7 @@ from cluster import ROOT, PgServer, database
 from devkit.devserver import Server
 from installed import dump, install, program
 from jobrunner import schema
-from jobrunner.db import bookkeeping
+from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
 from jobrunner.schema import install as module
 from jobrunner.schema import steps

@@ -21,9 +21,9 @@ from psycopg.conninfo import make_conninfo
 from jobrunner.db.connect import Target
 from jobrunner.job import Handler
 from jobrunner.metrics.meter import Meter
-from jobrunner.metrics.tally import Tally
 from jobrunner.worker.plan import Mode, Plan
 from jobrunner.worker.pool import Pool
+from jobrunner.worker.reporter import Tally
 
 COMMAND = Path(sys.executable).with_name("jobrunner")
 TESTS = Path(__file__).parent

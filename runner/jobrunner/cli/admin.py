@@ -15,7 +15,7 @@ import typer
 from jobrunner.cli.common import AsJson, Dsn, open_session
 from jobrunner.cli.output import cell, say, show
 from jobrunner.db.call import Call
-from jobrunner.db.operator import explain_job, get_job, pause_kind, resume_kind, stop_job
+from jobrunner.db.queries.operator import explain_job, get_job, pause_kind, resume_kind, stop_job
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.words import instant

@@ -24,9 +24,9 @@ from jobrunner.cli.tenants import tenant_ids
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target
 from jobrunner.db.dsn import resolve_dsn
-from jobrunner.db.operator import job_health
-from jobrunner.db.process import job_kind_settings
-from jobrunner.db.producer import enqueue_job, job_counts, kind_states
+from jobrunner.db.queries.operator import job_health
+from jobrunner.db.queries.process import job_kind_settings
+from jobrunner.db.queries.producer import enqueue_job, job_counts, kind_states
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError, UsageError
 from jobrunner.words import instant

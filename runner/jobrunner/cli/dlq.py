@@ -14,7 +14,7 @@ from jobrunner.cli.common import AsJson, Dsn, open_session
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter
 from jobrunner.cli.output import show, show_json, show_one
 from jobrunner.db.call import Call
-from jobrunner.db.operator import (
+from jobrunner.db.queries.operator import (
     dead_jobs,
     discard_job,
     discard_jobs,

@@ -14,11 +14,11 @@ from psycopg import errors
 from jobrunner import schema
 from jobrunner.cli.common import AsJson, Dsn, Pooler
 from jobrunner.cli.output import show
-from jobrunner.db import inspect
 from jobrunner.db.call import first_line
 from jobrunner.db.connect import Target
 from jobrunner.db.dsn import connect_error, resolve_dsn
-from jobrunner.db.operator import job_health
+from jobrunner.db.queries import inspect
+from jobrunner.db.queries.operator import job_health
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError
 

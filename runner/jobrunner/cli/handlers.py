@@ -17,9 +17,9 @@ from typing import Any, Final
 import psycopg
 
 from jobrunner.errors import JobrunnerError, UsageError
-from jobrunner.handler import django
-from jobrunner.handler.executable import program
 from jobrunner.handler.outcome import outcome_of
+from jobrunner.integrations import django
+from jobrunner.integrations.executable import program
 from jobrunner.job import Handler, Need
 from jobrunner.kinds import HANDLERS
 from jobrunner.logs import event

@@ -14,7 +14,7 @@ from jobrunner.cli.bulk import All, in_bulk, say_none
 from jobrunner.cli.common import AsJson, Dsn, open_session
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter
 from jobrunner.cli.output import show, show_json, show_one
-from jobrunner.db.operator import explain_job, job_history, list_jobs, show_job, stop_jobs
+from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, show_job, stop_jobs
 from jobrunner.errors import JobrunnerError, UsageError
 
 Status = StrEnum("Status", ["PENDING", "RUNNING", "DONE", "FAILED", "DLQ"])

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from time import monotonic
 from typing import Final, TextIO
 
-from jobrunner.metrics.tally import Tally
+from jobrunner.worker.reporter import Tally
 
 LINE_EVERY_SECONDS: Final = 3.0
 

@@ -11,8 +11,8 @@ import psycopg
 
 from jobrunner.db.backoff import Backoff, Database
 from jobrunner.db.connect import Target
-from jobrunner.db.operator import job_schedule, may_register, register_job_kind, set_schedule
-from jobrunner.db.process import job_kind_settings
+from jobrunner.db.queries.operator import job_schedule, may_register, register_job_kind, set_schedule
+from jobrunner.db.queries.process import job_kind_settings
 from jobrunner.db.session import Session
 from jobrunner.errors import NOT_ALLOWED
 from jobrunner.job import Handler

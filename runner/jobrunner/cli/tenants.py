@@ -10,7 +10,7 @@ import psycopg
 
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target
-from jobrunner.db.operator import find_tenant
+from jobrunner.db.queries.operator import find_tenant
 from jobrunner.db.session import Session
 from jobrunner.errors import BAD_ARGUMENT, UsageError
 

@@ -12,7 +12,7 @@ import typer
 
 from jobrunner.cli.common import AsJson, Dsn, open_session
 from jobrunner.cli.output import show, show_json, table
-from jobrunner.db.operator import job_overview, job_runners, list_jobs
+from jobrunner.db.queries.operator import job_overview, job_runners, list_jobs
 from jobrunner.db.session import Session
 from jobrunner.words import process, span
 

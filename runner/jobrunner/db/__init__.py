@@ -1,1 +1,1 @@
-"""The SQL of the runner: one Python function for each function of schema mdm, and the sessions that run them."""
+"""Database connections: opening, retrying and interrupting them. The statements are in `queries`."""

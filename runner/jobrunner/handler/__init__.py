@@ -1,1 +1,1 @@
-"""What surrounds a handler while it runs: whatever it does becomes an outcome."""
+"""Turns what a handler returns or raises into an outcome that can be stored."""

@@ -12,7 +12,7 @@ from enum import Enum
 from typing import Any, Final
 
 from jobrunner.errors import PermanentError, RetryLater, Snooze
-from jobrunner.handler.traces import handler_part, place
+from jobrunner.handler.tracebacks import handler_part, place
 from jobrunner.job import Context, Handler, Job
 
 ERROR_BYTES: Final = 8192  # D9

@@ -15,7 +15,7 @@ from prometheus_client import CollectorRegistry, disable_created_metrics, exposi
 
 from jobrunner import __version__, schema
 from jobrunner.db.connect import Target
-from jobrunner.db.metrics import job_metrics
+from jobrunner.db.queries.metrics import job_metrics
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
 from jobrunner.logs import event

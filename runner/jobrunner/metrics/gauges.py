@@ -17,7 +17,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from jobrunner.db.call import first_line
-from jobrunner.db.metrics import Gauge
+from jobrunner.db.queries.metrics import Gauge
 from jobrunner.logs import event
 from jobrunner.metrics.meter import OTHER
 

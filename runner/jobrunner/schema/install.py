@@ -17,9 +17,9 @@ from typing import Any, Final, cast
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from jobrunner.db import bookkeeping
 from jobrunner.db.call import explain
 from jobrunner.db.dsn import connect_error
+from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
 from jobrunner.schema.files import ENGINE, EVERYTHING, hashes_of, text_of
 from jobrunner.schema.files import data_dir as data_dir

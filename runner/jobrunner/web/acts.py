@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
-from jobrunner.db import desk, operator
 from jobrunner.db.call import Call
+from jobrunner.db.queries import desk, operator
 from jobrunner.web.logins import Login
 from jobrunner.words import instant
 

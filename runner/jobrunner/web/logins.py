@@ -13,7 +13,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from jobrunner import schema
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
-from jobrunner.db.desk import READ_ONLY, Person, act, person
+from jobrunner.db.queries.desk import READ_ONLY, Person, act, person
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
 

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from jobrunner.db import desk, operator
+from jobrunner.db.queries import desk, operator
 from jobrunner.errors import JobrunnerError
 from jobrunner.web import acts
 from jobrunner.web.logins import Login

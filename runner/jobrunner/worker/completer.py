@@ -16,13 +16,13 @@ import psycopg
 
 from jobrunner.db.backoff import Database, passes
 from jobrunner.db.call import first_line
-from jobrunner.db.worker import fail_job, finish_jobs, finish_with, lease_state, release_job, release_jobs
+from jobrunner.db.queries.worker import fail_job, finish_jobs, finish_with, lease_state, release_job, release_jobs
 from jobrunner.errors import LeaseLost
 from jobrunner.handler.outcome import DONE, Outcome, Verdict, released
 from jobrunner.logs import job_event
-from jobrunner.metrics.tally import Tally
 from jobrunner.worker.leases import Lease, Leases, keys
 from jobrunner.worker.plan import Plan
+from jobrunner.worker.reporter import Tally
 from jobrunner.worker.service import Service
 
 GATHER_SECONDS: Final = 0.005  # ends that come within so long are told together

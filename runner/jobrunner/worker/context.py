@@ -15,16 +15,16 @@ from psycopg.pq import TransactionStatus
 
 from jobrunner.db.backoff import passes
 from jobrunner.db.call import first_line
+from jobrunner.db.queries.worker import check_lease, finish_job, get_payload, save_step
 from jobrunner.db.session import CommitLost
 from jobrunner.db.transaction import FINISH, ask, require_open
-from jobrunner.db.worker import check_lease, finish_job, get_payload, save_step
 from jobrunner.errors import Cancelled, LeaseLost, PermanentError
-from jobrunner.handler.event_loop import refuse_blocking
 from jobrunner.handler.outcome import DONE, Outcome, Verdict, failed, released, to_json
 from jobrunner.job import Job
 from jobrunner.logs import job_event, job_logger
-from jobrunner.metrics.tally import note_late_error
+from jobrunner.worker.event_loop import refuse_blocking
 from jobrunner.worker.leases import Lease
+from jobrunner.worker.reporter import note_late_error
 from jobrunner.worker.service import Service
 
 T = TypeVar("T")

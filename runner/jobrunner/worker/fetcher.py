@@ -12,14 +12,14 @@ import psycopg
 
 from jobrunner.db.backoff import Database, passes
 from jobrunner.db.call import first_line
-from jobrunner.db.floor import Floor
-from jobrunner.db.producer import count_open, count_waiting
-from jobrunner.db.upkeep import run_schedules
-from jobrunner.db.worker import claim_job, release_claims
+from jobrunner.db.queries.producer import count_open, count_waiting
+from jobrunner.db.queries.upkeep import run_schedules
+from jobrunner.db.queries.worker import claim_job, release_claims
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.worker.completer import Completer
+from jobrunner.worker.floor import Floor
 from jobrunner.worker.heartbeat import Heartbeat
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.listener import Listener

@@ -15,14 +15,14 @@ from typing import Final
 import psycopg
 
 from jobrunner.db.backoff import Database
-from jobrunner.db.process import Kinds, announce_runner, job_kind_settings, rate_limits, sign_off
+from jobrunner.db.queries.process import Kinds, announce_runner, job_kind_settings, rate_limits, sign_off
+from jobrunner.db.queries.worker import extend_jobs, lease_state
 from jobrunner.db.session import Session
-from jobrunner.db.worker import extend_jobs, lease_state
 from jobrunner.logs import event
-from jobrunner.metrics.tally import Tally
 from jobrunner.worker.leases import Leases, keys
 from jobrunner.worker.plan import Plan
 from jobrunner.worker.rate_limits import RateLimits
+from jobrunner.worker.reporter import Tally
 from jobrunner.worker.service import Service
 
 TICK_SECONDS: Final = 0.25

@@ -15,7 +15,7 @@ from typing import Any, Final
 import psycopg
 
 from jobrunner.db.backoff import Backoff, Database
-from jobrunner.db.process import listen, notify
+from jobrunner.db.queries.process import listen, notify
 from jobrunner.db.session import Session
 from jobrunner.logs import event
 from jobrunner.worker.plan import Plan

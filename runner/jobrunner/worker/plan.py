@@ -8,7 +8,7 @@ from enum import Enum
 from uuid import UUID
 
 from jobrunner.db.connect import Target
-from jobrunner.db.process import make_id
+from jobrunner.db.queries.process import make_id
 from jobrunner.job import Handler
 from jobrunner.worker.rate_limits import Cap
 

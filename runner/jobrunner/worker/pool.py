@@ -14,21 +14,21 @@ from typing import Final
 import psycopg
 
 from jobrunner.db.backoff import Database
-from jobrunner.db.process import Kinds, check_tenants, sign_off
-from jobrunner.db.producer import Open, open_jobs
+from jobrunner.db.queries.process import Kinds, check_tenants, sign_off
+from jobrunner.db.queries.producer import Open, open_jobs
 from jobrunner.errors import JobrunnerError, StuckError, UnfinishedError
-from jobrunner.handler.event_loop import EventLoop
 from jobrunner.handler.outcome import failed, released
 from jobrunner.logs import event, job_event
 from jobrunner.metrics.meter import Meter
-from jobrunner.metrics.tally import Tally, note_left
 from jobrunner.schema import require_schema
 from jobrunner.worker.completer import SLOW, Completer
+from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.fetcher import Fetcher
 from jobrunner.worker.heartbeat import Heartbeat
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.plan import Mode, Plan
 from jobrunner.worker.rate_limits import RateLimits
+from jobrunner.worker.reporter import Tally, note_left
 from jobrunner.worker.upkeep import Upkeep
 from jobrunner.worker.worker import Worker
 

@@ -12,7 +12,7 @@ from random import random
 from time import monotonic
 from typing import Final
 
-from jobrunner.db.process import RateLimit
+from jobrunner.db.queries.process import RateLimit
 from jobrunner.job import ClaimedRow
 
 HORIZON_SECONDS: Final = 900.0  # a refused job is put off by at most this

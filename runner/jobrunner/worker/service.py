@@ -9,8 +9,8 @@ from contextlib import suppress
 import psycopg
 
 from jobrunner.db.backoff import Backoff, Database
+from jobrunner.db.queries.worker import save_step
 from jobrunner.db.session import Session
-from jobrunner.db.worker import save_step
 from jobrunner.errors import LeaseLost
 from jobrunner.worker.leases import Lease
 from jobrunner.worker.plan import Plan

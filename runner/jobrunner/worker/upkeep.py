@@ -13,11 +13,11 @@ from time import monotonic
 from typing import Final
 
 from jobrunner.db.backoff import Database
-from jobrunner.db.process import Kinds
-from jobrunner.db.upkeep import cleanup_jobs, recover_stale_jobs
+from jobrunner.db.queries.process import Kinds
+from jobrunner.db.queries.upkeep import cleanup_jobs, recover_stale_jobs
 from jobrunner.logs import event
-from jobrunner.metrics.tally import Tally
 from jobrunner.worker.plan import Plan
+from jobrunner.worker.reporter import Tally
 from jobrunner.worker.service import Service
 
 RECOVER_SECONDS: Final = 60.0  # or a third of the shortest stale TTL

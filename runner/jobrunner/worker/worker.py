@@ -6,15 +6,15 @@ from functools import partial
 from time import monotonic
 
 from jobrunner.db.backoff import Database
-from jobrunner.db.process import Kinds
-from jobrunner.handler.event_loop import EventLoop
+from jobrunner.db.queries.process import Kinds
 from jobrunner.handler.outcome import failed, run_handler
-from jobrunner.handler.spans import in_span, tracing
-from jobrunner.metrics.tally import Tally, note_left
+from jobrunner.integrations.spans import in_span, tracing
 from jobrunner.worker.completer import Completer
 from jobrunner.worker.context import JobContext
+from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.plan import Plan
+from jobrunner.worker.reporter import Tally, note_left
 from jobrunner.worker.service import Service
 
 

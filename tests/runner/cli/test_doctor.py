@@ -14,7 +14,7 @@ from devkit.devserver import Server
 from incli import run
 from jobrunner import schema
 from jobrunner.cli.doctor import clock_skew, connection_path, server_version
-from jobrunner.db.inspect import Login
+from jobrunner.db.queries.inspect import Login
 from jobs import Connection, make_tenant
 
 Finding = dict[str, str | None]

@@ -13,10 +13,10 @@ from psycopg.pq import TransactionStatus
 from invariants import plant
 from jobrunner.db.call import Call, nothing
 from jobrunner.db.connect import Target
-from jobrunner.db.operator import stop_job
+from jobrunner.db.queries.operator import stop_job
+from jobrunner.db.queries.upkeep import cleanup_jobs
+from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.db.session import CommitLost, Session
-from jobrunner.db.upkeep import cleanup_jobs
-from jobrunner.db.worker import check_lease, claim_job, finish_job
 from jobrunner.errors import LeaseLost
 from jobs import Connection, claim_one, enqueue, job, status, value
 from runnerkit import eventually, said

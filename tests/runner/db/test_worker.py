@@ -1,4 +1,4 @@
-"""The calls of a worker that are more than one function (db/worker.py)."""
+"""The calls of a worker that are more than one function (db/queries/worker.py)."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import pytest
 
 from jobrunner.db.call import read, send
 from jobrunner.db.connect import Target
+from jobrunner.db.queries.worker import claim_job
 from jobrunner.db.session import BEGIN, COMMIT, Session
-from jobrunner.db.worker import claim_job
 from jobs import Connection, enqueue
 
 pytestmark = pytest.mark.one_leg("15")

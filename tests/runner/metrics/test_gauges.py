@@ -15,7 +15,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from jobrunner.db.connect import Target
-from jobrunner.db.metrics import Gauge, job_metrics
+from jobrunner.db.queries.metrics import Gauge, job_metrics
 from jobrunner.db.session import Session
 from jobrunner.metrics import gauges as gauges_module
 from jobrunner.metrics.exporter import gauges

@@ -16,7 +16,7 @@ from held import Held, InFront
 from jobrunner.db.backoff import Database
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
-from jobrunner.db.process import notify
+from jobrunner.db.queries.process import notify
 from jobrunner.db.session import Session
 from jobrunner.job import Context, Handler, Job
 from jobrunner.worker import listener

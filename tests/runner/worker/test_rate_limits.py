@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from jobrunner.db.process import RateLimit
+from jobrunner.db.queries.process import RateLimit
 from jobrunner.job import ClaimedRow
 from jobrunner.worker.rate_limits import HORIZON_SECONDS, Cap, RateLimits
 

@@ -13,7 +13,7 @@ import pytest
 
 from entities import add_entities, make_stale, make_type, progress, stale
 from jobrunner.db.call import send
-from jobrunner.db.worker import check_lease, claim_job, finish_job
+from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.errors import Cancelled, PermanentError, Snooze
 from jobrunner.job import Job
 from jobrunner.kinds import HANDLERS

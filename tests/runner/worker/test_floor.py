@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from jobrunner.db.floor import Floor
 from jobrunner.job import ClaimedRow
+from jobrunner.worker.floor import Floor
 
 pytestmark = pytest.mark.one_leg("18")
 
@@ -111,7 +111,7 @@ def test_floor_write_any_instant_that_a_row_can_have(epoch: float) -> None:
 def test_floor_are_what_the_database_takes(conn: Any) -> None:
     floor = {"reindex": {"-5": "2020-01-01T00:00:00+00:00"}}
     from jobrunner.db.call import read, send
-    from jobrunner.db.worker import claim_job
+    from jobrunner.db.queries.worker import claim_job
 
     call = claim_job(worker_id="w", kinds=["reindex"], tenant_ids=None, limit=1, floor=floor)
     assert read(send(conn, call), call) == []

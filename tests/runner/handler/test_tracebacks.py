@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from jobrunner.handler import traces
-from jobrunner.handler.traces import place
+from jobrunner.handler import tracebacks
+from jobrunner.handler.tracebacks import place
 
 pytestmark = pytest.mark.one_leg("18")
 
 PYTHON = os.path.dirname(os.__file__)
-RUNNER = os.path.dirname(os.path.dirname(traces.__file__))
+RUNNER = os.path.dirname(os.path.dirname(tracebacks.__file__))
 VENV = "/srv/venv/lib/python3.13/site-packages"
 CALLER = f"{RUNNER}/handler/outcome.py"
 
@@ -34,7 +34,7 @@ def frames(*names: str) -> Any:
         ([CALLER, "/usr/lib/python3/dist-packages/shop.py"], "/usr/lib/python3/dist-packages/shop.py:2"),
         ([CALLER, f"{RUNNER}/kinds/email/handler.py", f"{PYTHON}/smtplib.py"], f"{RUNNER}/kinds/email/handler.py:2"),
         ([CALLER, f"{PYTHON}/asyncio/runners.py", "/srv/shop/jobs.py"], "/srv/shop/jobs.py:3"),
-        ([CALLER, f"{RUNNER}/handler/event_loop.py"], None),
+        ([CALLER, f"{RUNNER}/worker/event_loop.py"], None),
         ([], None),
     ],
 )

@@ -13,7 +13,7 @@ from functools import partial
 from traceback import walk_stack
 from typing import Final, Protocol, TypeVar, cast
 
-from jobrunner.handler.traces import place
+from jobrunner.handler.tracebacks import place
 from jobrunner.logs import event
 
 T = TypeVar("T")

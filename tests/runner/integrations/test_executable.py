@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from jobrunner.handler.executable import program
+from jobrunner.integrations.executable import program
 from jobrunner.job import Job
 from jobs import Connection, call, enqueue, job, make_kind, status, value
 from runnerkit import KILL, drain, eventually, jobrunner, run, said, serving

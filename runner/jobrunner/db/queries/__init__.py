@@ -1,0 +1,1 @@
+"""Typed calls of the functions in schema mdm, grouped by caller."""

@@ -1,0 +1,1 @@
+"""Optional integrations: Django, OpenTelemetry and external programs."""
