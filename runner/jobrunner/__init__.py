@@ -3,9 +3,26 @@
 An application that only enqueues imports nothing of the runner here, and no driver but its own.
 """
 
-from jobrunner.errors import PermanentError, RetryLater, Snooze
-from jobrunner.job import Context, Job
-from jobrunner.jobs import Jobs
+from jobrunner.context import Chunk, Context
+from jobrunner.errors import Cancelled, LeaseLost, PermanentError, RetryLater, Snooze
+from jobrunner.job import Job
+from jobrunner.jobs import Jobs, Kind
+from jobrunner.requirements import needs
+from jobrunner.settings import Options, Settings
 
-__all__ = ["Context", "Job", "Jobs", "PermanentError", "RetryLater", "Snooze"]
+__all__ = [
+    "Cancelled",
+    "Chunk",
+    "Context",
+    "Job",
+    "Jobs",
+    "Kind",
+    "LeaseLost",
+    "Options",
+    "PermanentError",
+    "RetryLater",
+    "Settings",
+    "Snooze",
+    "needs",
+]
 __version__ = "0.1.0"

@@ -1,7 +1,8 @@
-"""Log lines: one event name an action, then key=value or JSON. Never a payload (style: Python 9)."""
+"""Log lines: an event name, then fields as key=value or JSON. They never hold a payload."""
 
 from __future__ import annotations
 
+import copy
 import json
 import logging
 import os
@@ -22,18 +23,20 @@ COLOURS: Final = {logging.DEBUG: 2, logging.WARNING: 33, logging.ERROR: 31}  # g
 _TRACEPARENT: Final = re.compile(r'"traceparent": ?"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}')
 _RUNNER_ID: Final = re.compile(r"[^/\s]+/(\d+)/[0-9a-f]{8}-[0-9a-f-]{27}")
 _PLAIN: Final = re.compile(r"[\w.:/@+*-]+")
+_RECORD_ATTRIBUTES: Final = frozenset({*vars(logging.LogRecord("", 0, "", 0, "", None, None)), "message", "asctime"})
+_LINE_KEYS: Final = frozenset({"time", "level", "event", "message", "traceback"})
 
 
-def event(level: int, name: str, **fields: Any) -> None:
-    """Log an action. Fields that are None are left out."""
+def event(level: int, name: str, *, exc_info: Any = None, **fields: Any) -> None:
+    """Log an event. Fields that are None are left out. `exc_info` is for the application's log handlers."""
     if logger.isEnabledFor(level):
-        logger.log(level, name, extra={"fields": fields})
+        logger.log(level, name, exc_info=exc_info, extra={"fields": fields})
 
 
-def job_event(level: int, name: str, row: ClaimedRow, **fields: Any) -> None:
-    """Log an action on a job, with the fields that every such line carries."""
+def job_event(level: int, name: str, row: ClaimedRow, *, exc_info: Any = None, **fields: Any) -> None:
+    """Log an event of a job, with the fields that identify the job."""
     if logger.isEnabledFor(level):
-        logger.log(level, name, extra={"fields": job_fields(row) | fields})
+        logger.log(level, name, exc_info=exc_info, extra={"fields": job_fields(row) | fields})
 
 
 def job_fields(row: ClaimedRow) -> dict[str, Any]:
@@ -58,8 +61,13 @@ class JobLogger(logging.LoggerAdapter[logging.Logger]):
     """The logger of a handler: its messages carry the job's fields."""
 
     def process(self, msg: Any, kwargs: MutableMapping[str, Any]) -> tuple[Any, MutableMapping[str, Any]]:
-        """Add the fields to a line."""
-        return msg, {**kwargs, "extra": {"fields": self.extra}}
+        """Merge the caller's `extra` with the job's fields. It cannot replace the keys that programs match on."""
+        extra = kwargs.get("extra") or {}
+        fields = dict(self.extra or {})
+        for key, value in extra.items():
+            fields[f"extra_{key}" if key in fields or key in _LINE_KEYS else str(key)] = value
+        attributes = {key: value for key, value in extra.items() if key not in _RECORD_ATTRIBUTES}
+        return msg, {**kwargs, "extra": attributes | {"fields": fields}}
 
 
 def job_logger(row: ClaimedRow) -> JobLogger:
@@ -75,13 +83,37 @@ class _Handler(logging.StreamHandler[TextIO]):
         super().emit(record)
 
 
+class _Forwarder(logging.Handler):
+    """Passes records to the root logger's handlers, except those on stderr, where each line would appear twice."""
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        root = logging.getLogger()
+        for handler in root.handlers:
+            on_stderr = getattr(handler, "stream", None) in (sys.stderr, sys.__stderr__)
+            if not on_stderr and not logger.propagate and record.levelno >= max(root.level, handler.level):
+                handler.handle(_with_fields_in_message(record))
+        return True
+
+
+def _with_fields_in_message(record: logging.LogRecord) -> logging.LogRecord:
+    """Copy an event for a formatter that knows nothing of fields, and would show only "job_dead"."""
+    if record.name != logger.name:
+        return record
+    name, fields = _parts(record)
+    fields.pop("traceback", None)
+    readable = copy.copy(record)
+    readable.msg = " ".join([name, *_pairs(fields)])
+    readable.args = None
+    return readable
+
+
 class TextFormatter(logging.Formatter):
     """Time, level, event, key=value ...; a traceback stands below the line, indented."""
 
     def format(self, record: logging.LogRecord) -> str:
         name, fields = _parts(record)
         trace = fields.pop("traceback", "")
-        words = [*self._head(record, name), *(f"{key}={_word(value)}" for key, value in self._chosen(fields).items())]
+        words = [*self._head(record, name), *_pairs(self._chosen(fields))]
         return "\n    ".join([" ".join(words), *map(_printable, trace.splitlines())])
 
     def _head(self, record: logging.LogRecord, name: str) -> Sequence[str]:
@@ -114,7 +146,13 @@ class JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         name, fields = _parts(record)
         head = {"time": _time(record), "level": record.levelname.lower(), "event": name}
-        return json.dumps(head | fields, default=str)
+        try:
+            return json.dumps(head | fields, default=str)
+        except (TypeError, ValueError):  # a value in `extra` is circular, or has keys that are not strings
+            flat = {
+                key: str(value) if isinstance(value, dict | list | tuple) else value for key, value in fields.items()
+            }
+            return json.dumps(head | flat, default=str)
 
 
 def setup(log_format: str, level: int) -> None:
@@ -126,7 +164,8 @@ def setup(log_format: str, level: int) -> None:
         handler.setFormatter(TerminalFormatter(colour="NO_COLOR" not in os.environ))
     else:
         handler.setFormatter(TextFormatter())
-    logger.handlers = [handler]
+    configured = [each for each in logger.handlers if not isinstance(each, _Handler | _Forwarder)]
+    logger.handlers = [handler, _Forwarder(), *configured]
     logger.setLevel(level)
     logger.propagate = False
     logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns of connections that we know to be lost
@@ -147,13 +186,17 @@ def _parts(record: logging.LogRecord) -> tuple[str, dict[str, Any]]:
     said = record.name != logger.name  # not by `event`
     name = ("job_said" if fields else "said") if said else record.getMessage()
     extra = {"message": record.getMessage()} if said else {}
-    if record.exc_info:
+    if said and record.exc_info:  # an event has its own field, cut down to the frames of the handler
         extra["traceback"] = logging.Formatter().formatException(record.exc_info)
     return name, extra | {key: value for key, value in fields.items() if value is not None}
 
 
 def _time(record: logging.LogRecord) -> str:
     return datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
+
+
+def _pairs(fields: Mapping[str, Any]) -> list[str]:
+    return [f"{_word(key)}={_word(value)}" for key, value in fields.items()]
 
 
 def _word(value: Any) -> str:

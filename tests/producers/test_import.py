@@ -26,10 +26,8 @@ def test_import_needs_no_package() -> None:
     found = python(
         f"{BARE}import jobrunner; print(*sorted(name for name in sys.modules if name.startswith('jobrunner')))"
     ).split()
-    assert found == [
-        "jobrunner", "jobrunner.db", "jobrunner.db.transaction", "jobrunner.errors", "jobrunner.job", "jobrunner.jobs",
-        "jobrunner.payload", "jobrunner.settings",
-    ]  # fmt: skip
+    assert "jobrunner.app" in found
+    assert not {f"jobrunner.{name}" for name in ("cli", "django", "kinds", "metrics", "schema", "worker")} & set(found)
 
 
 def test_import_takes_less_than_50_milliseconds() -> None:

@@ -1,0 +1,132 @@
+"""The `ctx` argument of a handler: transactions, steps, progress and cancellation."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    import psycopg  # an application with another driver may have none
+
+
+class Chunk(Protocol):
+    """One transaction of a handler that commits more than once.
+
+    Example:
+        with ctx.chunk() as chunk:
+            chunk.connection.execute("delete from basket where expired")
+            chunk.finish()
+    """
+
+    @property
+    def connection(self) -> psycopg.Connection[Any]:
+        """The connection, in a transaction that has checked the lease. Its `commit()` and `rollback()` raise."""
+
+    def finish(self, result: object = None) -> None:
+        """Make this the last chunk: its commit also completes the job.
+
+        Args:
+            result: The job's result.
+        """
+
+
+class Context(Protocol):
+    """What the runner provides for one attempt. A handler receives it by naming a parameter `ctx`.
+
+    Example:
+        @jobs.handler
+        def ship_order(ctx: Context, order_id: int):
+            ctx.connection().execute("update orders set shipped = true where id = %s", [order_id])
+    """
+
+    def connection(self) -> psycopg.Connection[Any]:
+        """Return a psycopg connection in the job's own transaction, which begins at the first call.
+
+        When the handler returns, one commit stores its writes and completes the job. When it raises, they are rolled
+        back. `commit()` and `rollback()` raise; use `with connection.transaction()` for a savepoint.
+
+        Raises:
+            Cancelled: The handler has been told to stop.
+            RuntimeError: A chunk is open, the job is already finished, or the caller is a coroutine.
+
+        Example:
+            ctx.connection().execute("insert into parcel values (%s)", [order_id])
+        """
+
+    def chunk(self) -> AbstractContextManager[Chunk]:
+        """Open a transaction that checks the lease and commits at the end of the `with` block.
+
+        Raises:
+            LeaseLost: The job no longer belongs to this attempt.
+            Cancelled: The handler has been told to stop.
+
+        Example:
+            for day in days:
+                with ctx.chunk() as chunk:
+                    chunk.connection.execute("delete from visit where day = %s", [day])
+        """
+
+    def finish(self, session: Any) -> Any:
+        """Complete the job in your own transaction, so that one commit stores your writes and completes the job.
+
+        If the lease is lost, your driver raises an error with SQLSTATE MJ001, which aborts the transaction.
+
+        Args:
+            session: A session or connection, as for `Kind.enqueue`. Await the call if it is asynchronous.
+
+        Raises:
+            RuntimeError: The session has no open transaction.
+
+        Example:
+            with Session.begin() as session:
+                session.add(Parcel(order_id=order_id))
+                ctx.finish(session)
+        """
+
+    def step(self, name: str, function: Callable[[], object]) -> Any:
+        """Call a function and save its result as JSON. Later attempts return the saved result instead of calling it.
+
+        Args:
+            name: Identifies the step within the job. In a loop, use a different name for each item.
+            function: Called without arguments.
+
+        Raises:
+            PermanentError: The result is not JSON, or is larger than 64 KiB.
+            RuntimeError: `connection()` or a chunk is open.
+
+        Example:
+            receipt = ctx.step("charge", lambda: charge(order_id))
+        """
+
+    def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
+        """Report progress. The call does not wait for the database; the value is visible within about a second.
+
+        Args:
+            done: How much is done.
+            total: How much there is to do, if known.
+            note: A short text for people.
+
+        Example:
+            ctx.progress(number, len(rows), "importing")
+        """
+
+    @property
+    def cancelled(self) -> bool:
+        """True when the handler must stop: the job was cancelled, timed out or lost its lease, or the runner exits."""
+
+    def raise_if_cancelled(self) -> None:
+        """Stop here if `cancelled` is true. Long handlers call this regularly.
+
+        Raises:
+            Cancelled: The handler must stop.
+
+        Example:
+            for row in rows:
+                ctx.raise_if_cancelled()
+        """
+
+    @property
+    def logger(self) -> logging.LoggerAdapter[logging.Logger]:
+        """A logger that adds `job_id`, `job_kind`, `tenant_id`, `worker_id` and `attempt` to every line."""
