@@ -1,0 +1,130 @@
+"""The options of `jobrunner` without a subcommand, which runs jobs."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from enum import StrEnum
+from typing import Annotated, Any, cast
+
+import typer
+
+from jobrunner import logs
+from jobrunner.cli import admin, common, environment
+from jobrunner.cli.reload import run_reloading
+from jobrunner.cli.runner import RunnerOptions, make_plan, run_pool
+from jobrunner.db.dsn import checked_dsn, resolve_dsn
+from jobrunner.errors import JobrunnerError, UsageError
+from jobrunner.metrics.exporter import Export
+from jobrunner.worker.plan import Mode
+
+LogFormat = StrEnum("LogFormat", ["TEXT", "JSON"])
+LogLevel = StrEnum("LogLevel", ["DEBUG", "INFO", "WARNING", "ERROR"])
+
+
+def run(
+    context: typer.Context,
+    kinds: Annotated[
+        list[str] | None, typer.Option(help="Kinds to work on, as a,b or repeated. Default: all that have a handler.")
+    ] = None,
+    tenants: Annotated[
+        list[str] | None, typer.Option(help="Names or ids of tenants, as a,b or repeated. Default: all tenants.")
+    ] = None,
+    concurrency: Annotated[int, typer.Option(min=1, max=256, help="How many jobs run at the same time.")] = 4,
+    drain: Annotated[bool, typer.Option("--drain", help="End when no job is due or running.")] = False,
+    drain_all: Annotated[bool, typer.Option("--drain-all", help="Like --drain, but also wait for retries.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="End after one job, or when no job is due.")] = False,
+    fail_on_dead: common.FailOnDead = False,
+    handlers: common.Modules = None,
+    exec: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="KIND=COMMAND",
+            help="Run a program for each job of a kind. Can be repeated; JOBRUNNER_EXEC has one a line.",
+            allow_from_autoenv=False,  # which would split it at each space
+        ),
+    ] = None,
+    dsn: common.Dsn = None,
+    listen_dsn: Annotated[
+        str | None, typer.Option(help="Direct connection for LISTEN, if --dsn leads to a pooler.")
+    ] = None,
+    pooler: common.Pooler = False,
+    cap: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Limit the jobs per second of a kind: KIND=RPS or KIND=RPS/BURST, as a,b or repeated.",
+            envvar="JOBRUNNER_CAPS",
+        ),
+    ] = None,
+    grace: Annotated[
+        float, typer.Option(min=0, help="Seconds that running jobs may take after the first signal.")
+    ] = 30.0,
+    metrics_port: Annotated[
+        int | None,
+        typer.Option(min=0, max=65535, help="Serve /metrics, /healthz, /readyz on this port; 0 = a free port."),
+    ] = None,
+    metrics_host: Annotated[str, typer.Option(help="Address for --metrics-port.")] = "127.0.0.1",
+    tenant_label: Annotated[
+        bool, typer.Option("--tenant-label/--no-tenant-label", help="Whether the gauges have a label for the tenant.")
+    ] = True,
+    log_format: Annotated[LogFormat, typer.Option(help="Format of the log.")] = LogFormat.TEXT,
+    log_level: Annotated[
+        LogLevel | None, typer.Option(help="Lowest level to log. Default: info; warning when draining.")
+    ] = None,
+    reload: Annotated[
+        bool, typer.Option("--reload", help="Start again when a Python file below this directory changes.")
+    ] = False,
+    version: Annotated[
+        bool,
+        typer.Option(
+            "--version", callback=common.show_version, is_eager=True, help="Show the version.", allow_from_autoenv=False
+        ),
+    ] = False,
+) -> None:
+    """Run the jobs in the database with their handlers. SIGTERM or SIGINT stops the runner cleanly."""
+    if context.invoked_subcommand is not None:
+        _refuse_options_before(context.invoked_subcommand, context)
+        return
+    if reload:
+        raise typer.Exit(run_reloading(sys.argv[1:]))
+    mode = _mode(drain=drain, drain_all=drain_all, once=once)
+    level = _level(log_level, mode)
+    logs.setup(log_format.value, level)
+    environment.warn_of_unknown(os.environ, context.params, cast(Any, context.command).commands)
+    options = RunnerOptions(
+        pooler=pooler,
+        kinds=common.names(kinds, "--kinds"),
+        tenants=common.names(tenants, "--tenants"),
+        modules=common.names(handlers, "--handlers"),
+        programs=exec,
+        caps=cap,
+        concurrency=1 if once else concurrency,
+        mode=mode,
+        grace_seconds=grace,
+    )
+    plan = make_plan(options, resolve_dsn(dsn, os.environ), listen_dsn and checked_dsn(listen_dsn, "--listen-dsn"))
+    dead = run_pool(plan, Export(metrics_host, metrics_port, tenant_label) if metrics_port is not None else None)
+    if dead and fail_on_dead:
+        raise JobrunnerError(f"{admin.jobs_text(dead)} died: see `jobrunner dlq list`")
+
+
+def _refuse_options_before(subcommand: str, context: typer.Context) -> None:
+    """Raise UsageError for an option before a subcommand. It would be ignored, even a --dsn."""
+    for name in context.params:
+        source = context.get_parameter_source(name)
+        if source is not None and source.name == "COMMANDLINE":
+            option = f"--{name.replace('_', '-')}"
+            raise UsageError(f"{option} before {subcommand} has no effect: write options after {subcommand}")
+
+
+def _mode(*, drain: bool, drain_all: bool, once: bool) -> Mode:
+    if drain + drain_all + once > 1:
+        raise UsageError("--drain, --drain-all and --once exclude each other: choose one")
+    return Mode.ONCE if once else Mode.DRAIN_ALL if drain_all else Mode.DRAIN if drain else Mode.SERVE
+
+
+def _level(level: LogLevel | None, mode: Mode) -> int:
+    if level is not None:
+        return logging.getLevelNamesMapping()[level.name]
+    return logging.INFO if mode is Mode.SERVE else logging.WARNING

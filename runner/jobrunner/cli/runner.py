@@ -1,0 +1,84 @@
+"""One runner process: load its handlers, plan its work and run it."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from dataclasses import dataclass
+from time import monotonic
+
+from jobrunner.cli import progress
+from jobrunner.cli.caps import read_caps
+from jobrunner.cli.handlers import able, choose, load_handlers, load_programs
+from jobrunner.cli.registry import look_up_kinds
+from jobrunner.cli.signals import heard, reset_in_children
+from jobrunner.cli.tenants import served_tenants
+from jobrunner.db.connect import Target, detect
+from jobrunner.logs import event
+from jobrunner.metrics.exporter import Export, exporting
+from jobrunner.worker.plan import Mode, Plan
+from jobrunner.worker.pool import Pool
+
+
+@dataclass(frozen=True, slots=True)
+class RunnerOptions:
+    """The options that every runner process of a command shares."""
+
+    pooler: bool
+    kinds: list[str]
+    tenants: list[str]
+    modules: list[str]
+    programs: list[str] | None
+    caps: list[str] | None
+    concurrency: int
+    mode: Mode
+    grace_seconds: float
+
+
+def make_plan(options: RunnerOptions, dsn: str, listen_dsn: str | None) -> Plan:
+    """Import the handlers, and look up their kinds and the tenants in the database."""
+    target = _target(Target(dsn, options.pooler))
+    listen = None if target.pooler else target
+    if listen_dsn:
+        listen = Target(listen_dsn)
+    named = bool(options.kinds)
+    known = load_handlers(options.modules) | load_programs(options.programs)
+    chosen = look_up_kinds(target, choose(known, options.kinds), named=named)
+    return Plan(
+        target=target,
+        handlers=able(chosen, os.environ, named=named),
+        tenant_ids=served_tenants(target, options.tenants),
+        concurrency=options.concurrency,
+        mode=options.mode,
+        grace_seconds=options.grace_seconds,
+        caps=read_caps(options.caps, known),
+        listen=listen,
+    )
+
+
+def run_pool(plan: Plan, export: Export | None = None) -> int:
+    """Run the pool until it ends or a signal stops it, and show its progress. Returns how many jobs have died."""
+    started = monotonic()
+    reset_in_children()
+    with exporting(export, plan.target, plan.kinds) as (meter, health), heard((pool := Pool(plan, meter)).stop):
+        health.alive, health.ready = (lambda: pool.alive), (lambda: pool.ready)
+        with heard(sys.exit):  # nothing is claimed yet, and somebody's lock may hold this up
+            due = sum(each.due for each in pool.prepare())
+        if plan.mode is Mode.SERVE:
+            pool.run(lambda tally: None)
+            return pool.tally.dead
+        try:
+            with progress.shown(sys.stdout, due) as watch:
+                pool.run(watch)
+        finally:
+            print(progress.summary(pool.tally, monotonic() - started), flush=True)
+        return pool.tally.dead
+
+
+def _target(given: Target) -> Target:
+    """Return the target; detect a pooler that the command line does not mention, and log it."""
+    target = detect(given)
+    if target != given:
+        event(logging.WARNING, "pooler_detected", remedy="--pooler, and --listen-dsn for a direct connection to LISTEN")
+    return target
