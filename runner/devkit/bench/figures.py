@@ -17,6 +17,7 @@ class Figure:
     unit: str
     of: float | None = None
     limit: str = ""
+    runs: Sequence[float] = ()  # the measurements, if `value` is the median of several
 
     @property
     def ratio(self) -> float | None:
@@ -33,11 +34,15 @@ class Figure:
         }
         if self.of is not None and self.ratio is not None:
             fields |= {"of": round(self.of, 4), "ratio": round(self.ratio, 4), "limit": self.limit}
+        if len(self.runs) > 1:
+            fields |= {"runs": len(self.runs), "min": round(min(self.runs), 4), "max": round(max(self.runs), 4)}
         return json.dumps(fields, ensure_ascii=False)
 
     def text(self) -> str:
         """Return one row of the table."""
         row = f"{self.scenario:<13} {self.measure:<66} {number(self.value):>10} {self.unit:<9}"
+        if len(self.runs) > 1:
+            row += f" ({number(min(self.runs))} to {number(max(self.runs))})".ljust(22)
         if self.of is None or self.ratio is None:
             return row.rstrip()
         return f"{row} {self.ratio:>7.2f} x {number(self.of)}, {self.limit}"

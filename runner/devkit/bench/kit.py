@@ -5,20 +5,22 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import socket
 import struct
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
-from typing import Final, NamedTuple
+from statistics import median
+from typing import Final, NamedTuple, TypeVar
 
 import psycopg
 from figures import Figure, percentile
-from tables import settle
+from tables import settle, wait_until
 
 from devkit import devserver
 from devkit.devserver import Server
@@ -30,6 +32,10 @@ HERE: Final = Path(__file__).resolve().parent
 RUNNER: Final = HERE.parents[1]
 _numbers = count(1)
 
+K = TypeVar("K")
+T = TypeVar("T")
+Measured = float | Sequence[float]
+
 
 @dataclass(frozen=True, slots=True)
 class Options:
@@ -40,6 +46,7 @@ class Options:
     peers: bool = False
     large: bool = False
     minutes: float | None = None
+    runs: int = 1
 
 
 class Turns(NamedTuple):
@@ -57,17 +64,39 @@ class Bench:
     options: Options
     log: Path
     figures: list[Figure] = field(default_factory=list)
+    versions: dict[str, str] = field(default_factory=dict)
 
     @property
     def quick(self) -> bool:
         """Whether it is only to be seen that it works."""
         return self.options.quick
 
+    def alternate(self, systems: Mapping[K, Callable[[], T]]) -> dict[K, list[T]]:
+        """Measure each system once per round. Every other round is reversed, so a drifting machine favours none."""
+        results: dict[K, list[T]] = {name: [] for name in systems}
+        order = list(systems)
+        for _ in range(self.options.runs):
+            for name in order:
+                results[name].append(systems[name]())
+            order.reverse()
+        return results
+
+    def version(self, name: str, version: str) -> None:
+        """Print the version of a measured system, once."""
+        if name not in self.versions:
+            self.versions[name] = version
+            print(f"bench: {name} {version}", file=sys.stderr if self.options.json else sys.stdout, flush=True)
+
     def report(
-        self, scenario: str, measure: str, value: float, unit: str, of: float | None = None, limit: str = ""
+        self, scenario: str, measure: str, value: Measured, unit: str, of: Measured | None = None, limit: str = ""
     ) -> None:
-        """Print a figure at once and keep it; `of` is what `limit` reached in the same run."""
-        figure = Figure(scenario, measure, value, unit, of, limit)
+        """Print a figure and keep it. `of` is what the baseline `limit` reached in the same run.
+
+        A list of measurements is reported as its median and range.
+        """
+        runs = value if isinstance(value, Sequence) else [value]
+        baseline = median(of) if isinstance(of, Sequence) else of
+        figure = Figure(scenario, measure, median(runs), unit, baseline, limit, runs)
         self.figures.append(figure)
         print(figure.json() if self.options.json else figure.text(), flush=True)
 
@@ -114,10 +143,15 @@ class Bench:
 
     @contextmanager
     def runner(
-        self, dsn: str, *arguments: str, kinds: str = "noop", environ: Mapping[str, str] | None = None
+        self,
+        dsn: str,
+        *arguments: str,
+        kinds: str = "noop",
+        handlers: str = "benchhandlers",
+        environ: Mapping[str, str] | None = None,
     ) -> Iterator[subprocess.Popen[bytes]]:
         """A real jobrunner process, with metrics and heartbeats as in production; ended at the end."""
-        command = [str(Path(sys.executable).with_name("jobrunner")), "--kinds", kinds, "--handlers", "benchhandlers"]
+        command = [str(Path(sys.executable).with_name("jobrunner")), "--kinds", kinds, "--handlers", handlers]
         command += ["--metrics-port", "0"]
         env = {"JOBRUNNER_DSN": dsn, "PYTHONPATH": f"{RUNNER}:{HERE}", **(environ or {})}
         with self.process([*command, *arguments], env) as process:
@@ -142,6 +176,23 @@ class Bench:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
+
+    @contextmanager
+    def redis(self) -> Iterator[str]:
+        """Start an empty Redis server on loopback, without persistence, and yield its URL."""
+        with socket.create_server(("127.0.0.1", 0)) as unused:
+            port = unused.getsockname()[1]
+
+        def listens() -> bool:
+            with socket.socket() as client:
+                return client.connect_ex(("127.0.0.1", port)) == 0
+
+        banner = subprocess.check_output(["redis-server", "--version"], text=True)
+        self.version("Redis", banner.partition("v=")[2].partition(" ")[0])
+        command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+        with self.process([*command, "--dir", str(self.server.base)], {}):
+            wait_until(listens, 30, "the start of Redis")
+            yield f"redis://127.0.0.1:{port}/0"
 
     def pgbench(
         self,

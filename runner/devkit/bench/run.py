@@ -35,16 +35,20 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("--large", action="store_true", help="scale: also beside 10,000,000 done rows")
     parser.add_argument("--minutes", type=float, help="length of steady and held-snapshot (default: 1 and 2)")
+    parser.add_argument("--runs", type=int, help="rounds per comparison (default: 3, or 1 with --quick)")
     options = parser.parse_args(arguments)
     unknown = [name for name in options.scenarios if name not in SCENARIOS]
     if unknown:
         parser.error(f"unknown scenario {', '.join(unknown)}: choose from {', '.join(SCENARIOS)}")
     if options.minutes is not None and options.minutes <= 0:
         parser.error("--minutes must be more than 0")
+    if options.runs is not None and options.runs < 1:
+        parser.error("--runs must be at least 1")
     if options.peers:
         _name_the_missing()
     begin_run()
-    asked = Options(options.quick, options.json, options.peers, options.large, options.minutes)
+    runs = options.runs or (1 if options.quick else 3)
+    asked = Options(options.quick, options.json, options.peers, options.large, options.minutes, runs)
     with durable_server(asked) as bench:
         if not (bench.server.bin / "pgbench").exists():
             parser.error(
