@@ -1,7 +1,7 @@
-"""Schema mdm and its roles."""
+"""The record of applied migrations."""
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-steps = [step(apply_once("schema"))]
+steps = [step(apply_migration(__file__))]

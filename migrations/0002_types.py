@@ -1,8 +1,7 @@
-"""The types; the values that the platform's enum lacks need a transaction of their own."""
+"""Types. New enum values must be committed before anything uses them."""
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-__depends__ = {"0001_schema"}
-steps = [step(apply_once("types"))]
+steps = [step(apply_migration(__file__))]

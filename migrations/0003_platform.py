@@ -1,8 +1,7 @@
-"""Stand-ins for the platform's tables where they are missing (D20)."""
+"""Stand-ins for the platform's tenants, principals and audit log, where they are missing."""
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-__depends__ = {"0002_types"}
-steps = [step(apply_once("platform"))]
+steps = [step(apply_migration(__file__))]

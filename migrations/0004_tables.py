@@ -1,8 +1,7 @@
-"""The tables of the job system."""
+"""Kinds, jobs, runners and maintenance records."""
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-__depends__ = {"0003_platform"}
-steps = [step(apply_once("tables"))]
+steps = [step(apply_migration(__file__))]

@@ -1,8 +1,7 @@
-"""The indexes of the job system."""
+"""The indexes of the job table."""
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-__depends__ = {"0004_tables"}
-steps = [step(apply_once("indexes"))]
+steps = [step(apply_migration(__file__))]

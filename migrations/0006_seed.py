@@ -2,7 +2,6 @@
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-__depends__ = {"0005_indexes"}
-steps = [step(apply_once("seed"))]
+steps = [step(apply_migration(__file__))]

@@ -1,8 +1,7 @@
-"""The functions that a kind may name: what has changed in types and tables of before."""
+"""Kind settings for SQL hooks, concurrency limits and fair scheduling."""
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-__depends__ = {"0006_seed"}
-steps = [step(apply_once("types")), step(apply_once("tables"))]
+steps = [step(apply_migration(__file__))]

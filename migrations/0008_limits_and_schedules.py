@@ -1,8 +1,7 @@
-"""Turns, lock keys, limits, schedules, steps, batches, figures per minute, and what the roles may do."""
+"""Lock keys, limits, fair scheduling, schedules, steps, batches and counts per minute."""
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-__depends__ = {"0007_hooks"}
-steps = [step(apply_once(part)) for part in ("schema", "types", "tables", "indexes", "seed")]
+steps = [step(apply_migration(__file__))]

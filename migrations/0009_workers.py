@@ -1,8 +1,7 @@
-"""What the workers of each runner do."""
+"""The number of free and stuck workers of each runner."""
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-__depends__ = {"0008_limits_and_schedules"}
-steps = [step(apply_once("tables"))]
+steps = [step(apply_migration(__file__))]

@@ -19,23 +19,8 @@ exception
             and l.objid = x'6a6f6273'::int);
 end
 $$;
--- what waits for a table holds up everybody behind it
-set lock_timeout = '10s';
--- a newer schema is not taken back; the number is that of upkeep/job_schema_version.sql
-do $$
-declare
-  v_version int;
-begin
-  if to_regprocedure('mdm.job_schema_version()') is not null then
-    v_version := mdm.job_schema_version();
-    if v_version > 2 then
-      raise exception 'schema mdm is version %, newer than this one, which is 2', v_version
-        using errcode = 'object_not_in_prerequisite_state',
-          hint = 'Install with the newer release of mdm jobs.';
-    end if;
-  end if;
-end
-$$;
+-- How long each step may try to get its locks.
+set lock_timeout = '1min';
 \if :{?engine_alone}
   -- kinds of an older version would call an engine that is none of theirs
   do $$
@@ -46,22 +31,23 @@ $$;
   end
   $$;
 \endif
--- nothing is changed on a platform that mdm jobs cannot work with
+\ir setup/session.sql
 begin;
-\ir check.sql
+\ir setup/preflight.sql
 \if :{?engine_alone} \else
-  \ir kinds/check.sql
+  \ir kinds/setup/preflight.sql
 \endif
-rollback;
-\ir once.sql
+commit;
+\ir setup/migrations.sql
 \if :{?engine_alone} \else
-  \ir kinds/once.sql
+  \ir kinds/setup/migrations.sql
 \endif
 -- functions are replaced all at once, or not at all
 begin;
-\ir always.sql
+set local lock_timeout = '10s';
+\ir setup/repeatable.sql
 \if :{?engine_alone} \else
-  \ir kinds/always.sql
+  \ir kinds/setup/repeatable.sql
 \endif
 commit;
 do $$ begin perform pg_advisory_unlock(x'6d646d6a6f6273'::bigint); end $$;

@@ -1,8 +1,7 @@
-"""Stand-ins for the master data platform's tables where they are missing (D20)."""
+"""Stand-ins for the master data platform's tables, where they are missing."""
 
 from yoyo import step
 
-from jobrunner.schema import apply_once
+from jobrunner.schema import apply_migration
 
-__depends__ = {"0007_hooks"}
-steps = [step(apply_once("platform", "kinds/once.sql"))]
+steps = [step(apply_migration(__file__))]

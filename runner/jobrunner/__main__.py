@@ -1,4 +1,4 @@
-"""The command `jobrunner`. It takes the extra `runner`, which an application that only enqueues does not need."""
+"""The command `jobrunner`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def main() -> NoReturn:
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("jobrunner"):
             raise
-        sys.exit(f"jobrunner: {error.name} is not installed: run pip install 'mdm-jobs[runner]'")
+        sys.exit(f"jobrunner: {error.name} is not installed: install mdm-jobs again without --no-deps")
     run()
 
 

@@ -1,4 +1,4 @@
--- Which schema this is; a runner refuses to work on another one than its own.
+-- Runners of 0.1.0 start only if this returns 2. Compatible changes raise mdm.job_schema_revision() instead.
 create or replace function mdm.job_schema_version()
 returns int
 language sql
@@ -10,4 +10,4 @@ as $$
   select 2;
 $$;
 
-comment on function mdm.job_schema_version() is 'Version of the schema; raised by every change that a runner must know of.';
+comment on function mdm.job_schema_version() is 'Version of the runner protocol. It stays 2 as long as released runners work with the schema.';

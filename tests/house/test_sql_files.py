@@ -15,16 +15,14 @@ from jobrunner import schema
 pytestmark = pytest.mark.one_leg("18")
 
 SQL = ROOT / "sql"
-LISTS = ("check.sql", "kinds/check.sql", "once.sql", "kinds/once.sql", "always.sql", "kinds/always.sql")
+PHASES = ("preflight", "migrations", "repeatable")
+LISTS = ("setup/session.sql", *(f"{layer}setup/{phase}.sql" for phase in PHASES for layer in ("", "kinds/")))
 BY_PSQL = ("install.sql", "engine.sql")
 FILES = sorted(str(path.relative_to(SQL)) for path in SQL.rglob("*.sql"))
-SWITCHES = {"roles/as_owner.sql", "roles/as_platform.sql", "roles/as_installer.sql"}
+SWITCHES = {"setup/as_owner.sql", "setup/as_platform.sql", "setup/as_installer.sql"}
 # what each part needs anew
-REPEATED = SWITCHES | {
-    *("roles.sql", "platform/need.sql", "platform/needs.sql", "platform/references.sql"),
-    *("kinds/platform/needs.sql", "kinds/platform/references.sql", "overloads.sql"),
-}
-APART = re.compile(r"(kinds/)?(indexes|platform|roles|seed|tables|types|views)/|.*/(v|aa)_\w+\.sql$")
+REPEATED = SWITCHES | {"platform/needs.sql", "kinds/platform/needs.sql", "setup/overloads.sql"}
+APART = re.compile(r"(kinds/)?(migrations|platform|setup|views)/|.*/(v|aa)_\w+\.sql$")
 ROUTINES = [
     path for path in FILES if "/" in path.removeprefix("kinds/") and not APART.match(path) and path not in LISTS
 ]
@@ -50,8 +48,6 @@ LAYERS = (
     "insight",
     "upkeep",
     "views",
-    "grants.sql",
-    "gone.sql",
 )
 # Around each part of the cleanup and each schedule, in the fallback of a sweep or a heartbeat that takes less at a
 # time, and around a SQL handler.
@@ -90,24 +86,28 @@ def test_install_is_all_lists() -> None:
     assert re.findall(r"^ *\\ir (\S+)$", text_of("install.sql"), re.MULTILINE) == list(LISTS)
 
 
-@pytest.mark.parametrize("name", ["once.sql", "kinds/once.sql"])
-def test_every_part_sets_its_role_and_gives_it_back(name: str) -> None:
-    parts = re.findall(r"^-- \[(\w+)\]$", text_of(name), flags=re.MULTILINE)
-    assert parts
-    for part in parts:
-        paths = schema.listed_files(name, part)
-        assert paths[0] in SWITCHES, part
-        switches = [path for path in paths if path in SWITCHES]
-        assert switches[-1] == "roles/as_installer.sql", part
+@pytest.mark.parametrize("layer", ["", "kinds/"])
+def test_migrations_are_numbered_in_order_and_each_has_a_yoyo_step(layer: str) -> None:
+    paths = schema.listed_files(f"{layer}setup/migrations.sql")
+    ids = [Path(path).stem for path in paths]
+    assert [int(name.removeprefix("kinds_")[:4]) for name in ids] == list(range(1, len(ids) + 1))
+    assert sorted(path.stem for path in (ROOT / "migrations" / layer).glob("*.py")) == ids
+    for name, path in zip(ids, paths, strict=True):
+        assert f"call pg_temp.migrate('{name}', $migration$" in text_of(path)
 
 
-@pytest.mark.parametrize("name", ["always.sql", "kinds/always.sql"])
-def test_always_ends_as_the_installer(name: str) -> None:
-    assert schema.listed_files(name)[-1] == "roles/as_installer.sql"
+@for_each_file([path for path in FILES if "migrations/" not in path])
+def test_tables_are_defined_in_migrations_only(path: str) -> None:
+    assert not re.search(r"\b(create (unlogged |unique )?(table|index|type)|add (column|constraint))\b", code_of(path))
 
 
-def test_always_goes_one_way() -> None:
-    paths = schema.listed_files("always.sql")
+@pytest.mark.parametrize("name", ["setup/repeatable.sql", "kinds/setup/repeatable.sql"])
+def test_repeatable_ends_as_the_installer(name: str) -> None:
+    assert schema.listed_files(name)[-1] == "setup/as_installer.sql"
+
+
+def test_repeatable_goes_one_way() -> None:
+    paths = schema.listed_files("setup/repeatable.sql")
     tops = [path.split("/")[0] for path in paths]
     order = [LAYERS.index(top) for top in tops if top in LAYERS]
     assert order == sorted(order)
@@ -198,7 +198,7 @@ def test_a_text_is_put_together_in_a_stated_order(path: str) -> None:
 def test_nothing_is_locked_to_find_out_that_it_exists() -> None:
     """These files are applied again beside clients at work."""
     found = r"(index|column) if not exists|drop (policy|trigger)|create or replace trigger"
-    assert [path for path in FILES if re.search(found, code_of(path))] == []
+    assert [path for path in FILES if "migrations/" not in path and re.search(found, code_of(path))] == []
 
 
 def test_no_trigger_on_aa_job() -> None:

@@ -45,7 +45,7 @@ def test_engine_alone_has_no_table_and_no_kind_of_the_platform(engine: psycopg.C
     assert [row["relname"] for row in rows(engine, TABLES)] == [
         *("aa_audit_log", "aa_job", "aa_job_batch", "aa_job_kind", "aa_job_lock", "aa_job_minute"),
         *("aa_job_runner", "aa_job_schedule", "aa_job_step", "aa_job_upkeep", "aa_job_violation"),
-        *("aa_principal", "aa_principal_tenant", "aa_schema_object", "aa_tenant"),
+        *("aa_principal", "aa_principal_tenant", "aa_schema_migration", "aa_schema_object", "aa_tenant"),
     ]
     assert [row["job_kind"] for row in rows(engine, "select job_kind from mdm.aa_job_kind")] == ["cleanup_jobs"]
 
@@ -92,11 +92,12 @@ def test_commands_work_and_find_nothing_wrong(engine: psycopg.Connection[Any], e
 
 
 def test_check_tells_what_either_migrate_would_do(engine_dsn: str) -> None:
+    pending = len(schema.listed_files("kinds/setup/migrations.sql"))
     assert run(engine_dsn, "migrate", "--check", "--engine")[0] == 0
     code, _, err = run(engine_dsn, "migrate", "--check")
-    assert (code, "1 migration" in err) == (3, True)
+    assert (code, f"{pending} migration" in err) == (3, True)
     assert run(engine_dsn, "migrate", "--engine")[1].startswith("schema mdm is up to date")
-    assert run(engine_dsn, "migrate")[1].startswith("schema mdm is at version 2: applied 1 migration")
+    assert run(engine_dsn, "migrate")[1].startswith(f"schema mdm is at version 2: applied {pending} migration")
     assert run(engine_dsn, "migrate", "--check")[0] == 0
 
 

@@ -13,6 +13,7 @@ from cluster import PgServer
 from installed import dump, try_install
 from jobrunner import schema
 from jobrunner.errors import JobrunnerError
+from jobrunner.schema.files import text_of
 from jobs import actions, claim_one, enqueue, finish, value
 
 Connection = psycopg.Connection[Any]
@@ -32,7 +33,7 @@ create table mdm.aa_audit_log (
   session_role name, tenant_id uuid, object_type text, object_id text, payload jsonb, hash bytea);
 """
 # Its master data has the columns of our stand-ins and more.
-ACME_FILES = ("index_status", "ddm_entity_type", "ddm_entity_type_attribute", "ddm_entity")
+ACME_OBJECTS = ("index_status", "ddm_entity_type", "ddm_entity_type_attribute", "ddm_entity")
 
 
 @pytest.fixture
@@ -40,8 +41,10 @@ def acme(empty_dsn: str) -> Iterator[Connection]:
     """A database with the tables of a platform."""
     with psycopg.connect(empty_dsn, autocommit=True) as conn:
         conn.execute(ACME)
-        for name in ACME_FILES:
-            conn.execute((schema.data_dir("sql") / "kinds" / "platform" / f"{name}.sql").read_bytes())
+        blocks = re.findall(r"^do \$\$.*?^\$\$;", text_of("kinds/migrations/kinds_0001_platform.sql"), re.M | re.S)
+        for name in ACME_OBJECTS:
+            [block] = [block for block in blocks if re.search(rf"create (table|type) mdm\.{name} ", block)]
+            conn.execute(block.encode())
         conn.execute("alter table mdm.ddm_entity add column golden_record boolean")
         conn.execute("reset role")
         yield conn

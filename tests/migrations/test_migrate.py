@@ -17,8 +17,7 @@ from jobrunner import schema
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
 from jobrunner.schema import install as module
-from jobrunner.schema import steps
-from jobrunner.schema.files import text_of
+from jobrunner.schema.files import migration_files, text_of
 from runnerkit import eventually
 from sessions import background, result, sqlstate, wait_until_blocked
 
@@ -32,7 +31,7 @@ real = install._run_file
 
 def run_file(conn, path):
     real(conn, path)
-    if path == "tables/aa_job.sql":
+    if path == "migrations/0004_tables.sql":
         print("halfway", flush=True)
         conn.execute("select pg_sleep(300)")
 
@@ -64,7 +63,7 @@ def test_migrate_equals_install_with_psql(pg_server: PgServer, empty_dsn: str) -
 
 def test_migrate_again_changes_nothing(pg_server: PgServer, empty_dsn: str) -> None:
     first = schema.migrate(empty_dsn)
-    assert first.migrations == steps.known_steps()
+    assert first.migrations == tuple(migration_files())
     before = dump(pg_server.server, empty_dsn)
     again = schema.migrate(empty_dsn)
     assert again.current
@@ -85,7 +84,7 @@ def test_migrate_forgets_everything_when_the_schema_is_dropped(empty_dsn: str) -
     schema.migrate(empty_dsn)
     with psycopg.connect(empty_dsn) as conn:
         conn.execute("drop schema mdm cascade")
-    assert len(schema.migrate(empty_dsn).migrations) == len(steps.known_steps())
+    assert len(schema.migrate(empty_dsn).migrations) == len(migration_files())
     assert rows(empty_dsn, "select count(*) from mdm.aa_job") == [(0,)]
 
 
@@ -100,7 +99,7 @@ def test_b91_four_migrators_at_once_all_succeed(pg_server: PgServer) -> None:
             assert said == [""] * 4
             assert [child.returncode for child in children] == [0] * 4
             assert schema.check(dsn).current
-            assert rows(dsn, "select count(*) from mdm._yoyo_migration") == [(len(steps.known_steps()),)]
+            assert rows(dsn, "select count(*) from mdm._yoyo_migration") == [(len(migration_files()),)]
 
 
 def test_b90_killed_migrator_leaves_a_lock_that_the_next_one_breaks(empty_dsn: str) -> None:
@@ -195,16 +194,9 @@ def test_b93_migrate_of_an_older_package_changes_nothing(pg_server: PgServer, fr
     assert dump(pg_server.server, fresh_dsn) == before
 
 
-def test_b89_steps_one_at_a_time_into_a_platform_with_an_enum_of_its_own(
-    empty_dsn: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_b89_steps_one_at_a_time_into_a_platform_with_an_enum_of_its_own(empty_dsn: str) -> None:
     with psycopg.connect(empty_dsn) as conn:
         conn.execute("create schema mdm; create type mdm.audit_action as enum ('login', 'job_done')")
-    every = steps._package_migrations(engine_only=False)
-    for number in range(1, len(every) + 1):
-        monkeypatch.setattr(steps, "_package_migrations", lambda _, n=number: steps.MigrationList(every[:n]))
-        assert steps.apply_steps(empty_dsn, "") == (every[number - 1].id,)
-    monkeypatch.undo()
     schema.migrate(empty_dsn)
     assert rows(empty_dsn, "select enum_first(null::mdm.audit_action)") == [("login",)]
     with psycopg.connect(empty_dsn) as conn:
@@ -244,7 +236,7 @@ def test_b64_plain_owner_migrates_installs_and_works(own_server: Server) -> None
 
 def test_installers_of_two_databases_grant_the_same_role_at_once(own_server: Server) -> None:
     """Roles belong to the cluster: what the other database's installer has granted meanwhile is no error."""
-    roles = text_of("roles.sql")
+    roles = text_of("setup/roles.sql")
     first, second = (psycopg.connect(plain_owner(own_server, name), autocommit=True) for name in ("one", "two"))
     with first, second, psycopg.connect(own_server.dsn(), autocommit=True) as observer:
         for conn in (first, second):

@@ -26,7 +26,7 @@ from jobs import (
 )
 
 NOBODY = "test_nobody"  # a login that may connect and use the schema, and is a member of nothing
-EVERYBODY = {"job_schema_version"}
+EVERYBODY = {"job_schema_version", "job_schema_revision"}
 CLAIMING = {"claim_job", "fail_job"}
 UPKEEP = {
     "recover_stale_jobs",

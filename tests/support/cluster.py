@@ -22,7 +22,6 @@ from psycopg import sql
 
 from devkit import devserver
 from devkit.devserver import Server
-from jobrunner import schema
 from leftovers import SHM, prefix
 from sqlcoverage import databases, sql_coverage
 
@@ -151,7 +150,7 @@ TABLES: LiteralString = """
     select quote_ident(c.relname)
     from pg_class c
     where c.relnamespace = 'mdm'::regnamespace and c.relkind in ('r', 'p') and not c.relispartition
-      and c.relname not like '%yoyo%' and c.relname <> 'aa_schema_object'
+      and c.relname not like '%yoyo%' and c.relname not like 'aa_schema_%' and c.relname <> 'aa_job_lock'
 """
 
 
@@ -184,8 +183,9 @@ def clean(conn: psycopg.Connection[Any]) -> None:
 
 
 def seed(conn: psycopg.Connection[Any]) -> None:
-    """Apply the seed again, as the roles that own the tables."""
-    for path in (*schema.listed_files("once.sql", "seed"), "seed/aa_job_kind.sql", "kinds/seed.sql"):
+    """Insert the rows of a new installation again."""
+    conn.execute("insert into mdm.aa_principal (name, kind) values ('unknown', 'system') on conflict do nothing")
+    for path in ("setup/seed.sql", "kinds/setup/seed.sql"):
         conn.execute((ROOT / "sql" / path).read_bytes())
 
 

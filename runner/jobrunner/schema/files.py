@@ -11,12 +11,7 @@ from typing import Final
 
 from jobrunner.errors import SchemaError
 
-# The lists of what has no state. The engine stands alone; the kinds of a master data platform stand on it.
-ENGINE: Final = ("always.sql",)
-EVERYTHING: Final = ("always.sql", "kinds/always.sql")
-
 INCLUDE: Final = re.compile(r"\\ir (\S+)")
-PART: Final = re.compile(r"-- \[(\w+)\]")
 
 
 def data_dir(name: str) -> Path:
@@ -29,19 +24,34 @@ def data_dir(name: str) -> Path:
     return found
 
 
-def listed_files(list_name: str, part: str | None = None) -> list[str]:
-    r"""Return the paths of a list's `\ir` lines (below sql/), all of them or those of one `-- [part]`."""
-    current = None
+def listed_files(list_name: str) -> list[str]:
+    r"""Return the paths, relative to sql/, that a list includes with `\ir`."""
     paths = []
     for number, line in enumerate(text_of(list_name).splitlines(), 1):
-        if heading := PART.fullmatch(line.strip()):
-            current = heading[1]
-        elif include := INCLUDE.fullmatch(line.strip()):
-            path = posixpath.normpath(posixpath.join(posixpath.dirname(list_name), include[1]))
-            paths += [path] if part in (None, current) else []
+        if include := INCLUDE.fullmatch(line.strip()):
+            paths.append(posixpath.normpath(posixpath.join(posixpath.dirname(list_name), include[1])))
         elif line.strip() and not line.startswith("--"):
             raise SchemaError(rf"sql/{list_name}:{number} is neither a comment nor an \ir line")
     return paths
+
+
+def phase_files(phase: str, *, engine_only: bool = False) -> list[str]:
+    """Return the files of `preflight`, `migrations` or `repeatable`: the engine's, then those of the built-in kinds."""
+    folders = ["setup"] if engine_only else ["setup", "kinds/setup"]
+    return [path for folder in folders for path in listed_files(f"{folder}/{phase}.sql")]
+
+
+def migration_files(*, engine_only: bool = False) -> dict[str, str]:
+    """Return the path of each migration by its id, in order."""
+    return {Path(path).stem: path for path in phase_files("migrations", engine_only=engine_only)}
+
+
+def migration_checksum(path: str) -> str:
+    """Return the checksum that the database records for a migration: that of its quoted statements."""
+    parts = text_of(path).split("$migration$")
+    if len(parts) != 3 or parts[2].strip() != ");":
+        raise SchemaError(f"sql/{path} must be one call of pg_temp.migrate: put further changes in a new migration")
+    return hashlib.sha256(parts[1].encode()).hexdigest()
 
 
 def text_of(path: str) -> str:
@@ -49,7 +59,6 @@ def text_of(path: str) -> str:
     return (data_dir("sql") / path).read_text(encoding="utf-8")
 
 
-def hashes_of(lists: Sequence[str]) -> dict[str, str]:
-    """Return path -> sha256 of the files that these lists name."""
-    paths = (path for name in lists for path in listed_files(name))
+def hashes_of(paths: Sequence[str]) -> dict[str, str]:
+    """Return the SHA-256 of each file by its path."""
     return {path: hashlib.sha256(text_of(path).encode()).hexdigest() for path in paths}

@@ -1,8 +1,7 @@
-"""Installs and upgrades schema mdm: the lists of sql/, yoyo's steps, and the answer to "does it fit?".
+"""Install and upgrade schema mdm, in the same three phases as sql/install.sql.
 
-Two kinds of files: what has state (once.sql) is applied part by part by the steps of migrations/, each once;
-what has none (always.sql: functions, views, grants) is loaded by every migrate, in one transaction.
-Two storeys: the engine can be installed alone; the kinds of a master data platform (sql/kinds/) stand on it.
+The preflight checks the database and creates the roles. Each pending migration then runs in its own transaction.
+Last, one transaction reloads the repeatable files: functions, views and grants.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, cast
 
@@ -21,14 +21,13 @@ from jobrunner.db.call import explain
 from jobrunner.db.dsn import connect_error
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
-from jobrunner.schema.files import ENGINE, EVERYTHING, hashes_of, text_of
-from jobrunner.schema.files import data_dir as data_dir
-from jobrunner.schema.files import listed_files as listed_files
+from jobrunner.schema.files import hashes_of, listed_files, migration_checksum, migration_files, phase_files, text_of
 
 Connection = psycopg.Connection[Any]
 logger = logging.getLogger(__name__)
 
 SCHEMA_VERSION: Final = 2  # what mdm.job_schema_version() of this package says
+SCHEMA_REVISION: Final = 3  # the lowest mdm.job_schema_revision() that this package works with
 LOCK_WAIT_SECONDS: Final = 120  # how long to wait for another migrator
 # A migration waits for the users of a table only so long, and holds up what queues behind it no longer. What a killed
 # migrator left running ends within a second, so that the next one need not wait for its locks (B90).
@@ -57,15 +56,12 @@ class MigrationReport:
         return not self.migrations and not self.changed
 
 
-def apply_once(part: str, list_name: str = "once.sql") -> Callable[[Connection], None]:
-    """Return a yoyo step that applies one part of a list, file by file, in the step's transaction."""
+def apply_migration(step_file: str) -> Callable[[Connection], None]:
+    """Return a yoyo step that applies the SQL migration with the same name as `step_file`."""
 
     def apply(conn: Connection) -> None:
-        paths = listed_files(list_name, part)
-        if not paths:
-            raise SchemaError(f"sql/{list_name} has no part [{part}]")
-        for path in paths:
-            _run_file(conn, path)
+        _run_files(conn, listed_files("setup/session.sql"))
+        _run_file(conn, migration_files()[Path(step_file).stem])
 
     return apply
 
@@ -84,28 +80,30 @@ def migrate(dsn: str, *, engine_only: bool = False) -> MigrationReport:
             )
         _refuse_newer(conn)
         _refuse_half(conn, engine_only)
-        _check_platform(conn, engine_only)
-        # yoyo keeps its tables in mdm, so that dropping the schema forgets everything about it.
-        _run_file(conn, "schema.sql")
-        applied = _steps().apply_steps(dsn, _options(dsn), engine_only=engine_only)
+        with conn.transaction():
+            _preflight(conn, engine_only)
+        pending = _pending(conn, engine_only)
+        recorded = bookkeeping.migration_checksums(conn)
+        unrecorded = [name for name in migration_files(engine_only=engine_only) if name not in recorded]
+        if unrecorded:
+            _steps().apply_steps(dsn, _options(dsn), unrecorded)
         bookkeeping.hand_over_bookkeeping(conn)
-        return MigrationReport(applied, *_load_always(conn, ENGINE if engine_only else EVERYTHING))
+        return MigrationReport(pending, *_load_repeatable(conn, engine_only))
 
 
 def check(dsn: str, *, engine_only: bool | None = None) -> MigrationReport:
     """Return what migrate would do, without doing it; raises as migrate does. None = what is installed."""
     with _session(dsn) as conn:
         if bookkeeping.job_schema_version(conn) is None:
-            _check_platform(conn, engine_only or False)
+            with conn.transaction(force_rollback=True):
+                _preflight(conn, engine_only or False)
         conn.read_only = True
         _refuse_newer(conn)
         if engine_only is None:
             engine_only = bookkeeping.job_schema_version(conn) is not None and not bookkeeping.has_kinds(conn)
         _refuse_half(conn, engine_only)
-        applied = bookkeeping.applied_migrations(conn)
-        pending = tuple(step for step in _steps().known_steps(engine_only=engine_only) if step not in applied)
-        hashes = hashes_of(ENGINE if engine_only else EVERYTHING)
-        return MigrationReport(pending, _changed(conn, hashes), len(hashes))
+        hashes = hashes_of(phase_files("repeatable", engine_only=engine_only))
+        return MigrationReport(_pending(conn, engine_only), _changed(conn, hashes), len(hashes))
 
 
 def require_schema(conn: Connection) -> None:
@@ -120,6 +118,9 @@ def require_schema(conn: Connection) -> None:
         raise SchemaError(f"schema mdm is version {version}, older than {SCHEMA_VERSION}: run `jobrunner migrate`")
     if version > SCHEMA_VERSION:
         raise SchemaError(_newer(version))
+    revision = bookkeeping.job_schema_revision(conn) or version
+    if revision < SCHEMA_REVISION:
+        raise SchemaError(f"schema mdm is revision {revision}, older than {SCHEMA_REVISION}: run `jobrunner migrate`")
 
 
 def _newer(version: int) -> str:
@@ -141,7 +142,10 @@ def _refuse_newer(conn: Connection) -> None:
     version = bookkeeping.job_schema_version(conn)
     if version is not None and version > SCHEMA_VERSION:
         raise SchemaError(_newer(version))
-    unknown = bookkeeping.applied_migrations(conn) - set(_steps().known_steps())
+    revision = bookkeeping.job_schema_revision(conn)
+    if revision is not None and revision > SCHEMA_REVISION:
+        raise SchemaError(f"schema mdm is revision {revision}, newer than {SCHEMA_REVISION}: upgrade mdm-jobs")
+    unknown = bookkeeping.applied_migrations(conn) - set(migration_files())
     if unknown:
         raise SchemaError(
             f"schema mdm has migrations that this package does not know ({min(unknown)}): upgrade mdm-jobs"
@@ -154,12 +158,24 @@ def _refuse_half(conn: Connection, engine_only: bool) -> None:
         raise SchemaError("this database has the kinds too: run `jobrunner migrate` without --engine")
 
 
-def _check_platform(conn: Connection, engine_only: bool) -> None:
-    """Raise SchemaError where a platform's tables are not as mdm jobs needs them; nothing is changed (D20)."""
-    with conn.transaction(force_rollback=True):
-        for name in ("check.sql",) if engine_only else ("check.sql", "kinds/check.sql"):
-            for path in listed_files(name):
-                _run_file(conn, path)
+def _preflight(conn: Connection, engine_only: bool) -> None:
+    _run_files(conn, listed_files("setup/session.sql"))
+    _run_files(conn, phase_files("preflight", engine_only=engine_only))
+
+
+def _pending(conn: Connection, engine_only: bool) -> tuple[str, ...]:
+    """Return the ids of the migrations to apply. Raise SchemaError if an applied one has been edited."""
+    paths = migration_files(engine_only=engine_only)
+    recorded = bookkeeping.migration_checksums(conn)
+    for name, path in paths.items():
+        checksum = migration_checksum(path)
+        if recorded.get(name, checksum) != checksum:
+            raise SchemaError(
+                f"migration {name} was edited after it was applied: restore sql/{path}"
+                " and put the change in a new migration"
+            )
+    applied = bookkeeping.applied_migrations(conn)
+    return tuple(name for name in paths if name not in applied)
 
 
 def _steps() -> ModuleType:
@@ -190,13 +206,13 @@ def _options(dsn: str) -> str:
     return f"{conninfo_to_dict(dsn).get('options') or ''} {SESSION_OPTIONS}".strip()
 
 
-def _load_always(conn: Connection, lists: Sequence[str]) -> tuple[tuple[str, ...], int]:
-    """Load every file of these lists in one transaction; return the changed ones and the number of files."""
-    hashes = hashes_of(lists)
+def _load_repeatable(conn: Connection, engine_only: bool) -> tuple[tuple[str, ...], int]:
+    """Load the repeatable files in one transaction. Return the changed ones and the number of files."""
+    paths = phase_files("repeatable", engine_only=engine_only)
+    hashes = hashes_of(paths)
     with conn.transaction():
         changed = _changed(conn, hashes)
-        for path in (path for name in lists for path in listed_files(name)):
-            _run_file(conn, path)
+        _run_files(conn, paths)
         bookkeeping.save_loaded_files(conn, hashes)
     return changed, len(hashes)
 
@@ -205,6 +221,11 @@ def _changed(conn: Connection, hashes: dict[str, str]) -> tuple[str, ...]:
     """Return the files that are new, other or gone since they were loaded."""
     before = bookkeeping.loaded_files(conn)
     return tuple(sorted(path for path in hashes.keys() | before.keys() if hashes.get(path) != before.get(path)))
+
+
+def _run_files(conn: Connection, paths: Sequence[str]) -> None:
+    for path in paths:
+        _run_file(conn, path)
 
 
 def _run_file(conn: Connection, path: str) -> None:

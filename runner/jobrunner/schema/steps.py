@@ -5,6 +5,7 @@ from __future__ import annotations
 import getpass
 import glob
 import os
+from collections.abc import Sequence
 
 from yoyo import read_migrations
 from yoyo.backends.core.postgresql import PostgresqlPsycopgBackend
@@ -16,13 +17,9 @@ from jobrunner.errors import SchemaError
 from jobrunner.schema.files import data_dir
 
 
-def known_steps(*, engine_only: bool = False) -> tuple[str, ...]:
-    """Return the ids of this package's steps, or of those of the engine alone."""
-    return tuple(item.id for item in _package_migrations(engine_only))
-
-
-def apply_steps(dsn: str, options: str, *, engine_only: bool = False) -> tuple[str, ...]:
-    """Apply the pending steps, each in a transaction of its own, and return their ids."""
+def apply_steps(dsn: str, options: str, ids: Sequence[str]) -> None:
+    """Apply these steps in order, each in its own transaction."""
+    steps = {item.id: item for item in _package_migrations()}
     _name_the_user()
     arguments = {"conninfo": dsn, "options": options, "schema": "mdm"}
     uri = DatabaseURI("postgresql+psycopg", None, None, None, None, None, arguments)
@@ -31,21 +28,22 @@ def apply_steps(dsn: str, options: str, *, engine_only: bool = False) -> tuple[s
         backend.init_database()
         # We hold the advisory lock: a row in yoyo_lock can only be that of a migrator that was killed (B90).
         backend.break_lock()
-        pending = backend.to_apply(_package_migrations(engine_only))
+        marked = backend.get_applied_migration_hashes()
         try:
             with backend.lock(timeout=1):
-                backend.apply_migrations_only(pending)
+                for name in ids:
+                    # A step that 0.1.0 applied runs once more, to record its checksum.
+                    backend.apply_one(steps[name], mark=steps[name].hash not in marked)
         except LockTimeout as error:
             raise SchemaError(
                 "yoyo migrates this database at this moment: wait, and use `jobrunner migrate` only"
             ) from error
-    return tuple(item.id for item in pending)
 
 
-def _package_migrations(engine_only: bool) -> MigrationList:
+def _package_migrations() -> MigrationList:
     """Return the steps of this package, loaded: a broken one is an error before anything is done."""
     folder = data_dir("migrations")
-    folders = [folder] if engine_only else [folder, folder / "kinds"]
+    folders = [folder, folder / "kinds"]
     migrations = read_migrations(*(glob.escape(str(path)) for path in folders))
     for item in migrations:
         item.load()

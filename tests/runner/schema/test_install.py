@@ -15,15 +15,6 @@ from jobrunner.schema import files as sqlfiles
 from jobrunner.schema import install as module
 
 
-def test_listed_files_of_a_part_are_those_between_its_heading_and_the_next() -> None:
-    every = schema.listed_files("once.sql")
-    types = schema.listed_files("once.sql", "types")
-    assert "types/job_status.sql" in types
-    assert not any(path.startswith("tables/") for path in types)
-    start = every.index(types[0], every.index("roles.sql"))
-    assert every[start : start + len(types)] == types
-
-
 def test_listed_files_refuses_a_line_that_psql_would_take_differently(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -31,11 +22,6 @@ def test_listed_files_refuses_a_line_that_psql_would_take_differently(
     monkeypatch.setattr(sqlfiles, "data_dir", lambda name: tmp_path)
     with pytest.raises(SchemaError, match=r"once\.sql:3 "):
         schema.listed_files("once.sql")
-
-
-def test_apply_once_of_an_unknown_part_is_an_error(conn: psycopg.Connection[Any]) -> None:
-    with pytest.raises(SchemaError, match=r"no part \[nowhere\]"):
-        schema.apply_once("nowhere")(conn)
 
 
 def test_data_dir_of_something_that_the_package_lacks_is_an_error() -> None:
@@ -126,8 +112,8 @@ def test_migrate_error_names_the_file_and_leaves_nothing(
         target = tmp_path / path.relative_to(real("sql"))
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_text(path.read_text())
-    with (tmp_path / "always.sql").open("a") as always:
-        always.write("\\ir errors/broken.sql\n")
+    with (tmp_path / "setup/repeatable.sql").open("a") as always:
+        always.write("\\ir ../errors/broken.sql\n")
     (tmp_path / "errors" / "broken.sql").write_text("create function mdm.broken() returns int as $$ nonsense $$;")
     monkeypatch.setattr(sqlfiles, "data_dir", broken)
     with pytest.raises(SchemaError, match=r"sql/errors/broken\.sql: "):

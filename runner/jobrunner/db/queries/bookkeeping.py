@@ -47,11 +47,26 @@ def has_kinds(conn: Connection) -> bool:
     return bool(_scalar(conn, "select to_regclass('mdm.v_reindex_progress') is not null"))
 
 
+def job_schema_revision(conn: Connection) -> int | None:
+    """Return the revision of the installed schema, or None before 0.2.0."""
+    if _scalar(conn, "select to_regprocedure('mdm.job_schema_revision()')") is None:
+        return None
+    return int(_scalar(conn, "select mdm.job_schema_revision()"))
+
+
+def migration_checksums(conn: Connection) -> dict[str, str]:
+    """Return the checksum of each applied migration by its id."""
+    if _scalar(conn, "select to_regclass('mdm.aa_schema_migration')") is None:
+        return {}
+    return dict(conn.execute("select id, sha256 from mdm.aa_schema_migration").fetchall())
+
+
 def applied_migrations(conn: Connection) -> frozenset[str]:
-    """Return the ids of the migrations that were applied to this database."""
+    """Return the ids of the applied migrations, including those that 0.1.0 recorded only in yoyo's table."""
+    applied = frozenset(migration_checksums(conn))
     if _scalar(conn, "select to_regclass('mdm._yoyo_migration')") is None:
-        return frozenset()
-    return frozenset(row[0] for row in conn.execute("select migration_id from mdm._yoyo_migration"))
+        return applied
+    return applied | {row[0] for row in conn.execute("select migration_id from mdm._yoyo_migration")}
 
 
 def loaded_files(conn: Connection) -> dict[str, str]:

@@ -1,0 +1,2 @@
+-- The migrations of the built-in kinds, in order. They run after all of the engine's.
+\ir ../migrations/kinds_0001_platform.sql

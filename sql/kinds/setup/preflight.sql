@@ -1,0 +1,3 @@
+-- Checks the platform's tables that the built-in kinds use.
+\ir ../platform/references.sql
+\ir ../platform/needs.sql

@@ -1,0 +1,117 @@
+-- The functions, views and grants of the built-in kinds, in order. Every upgrade loads them again, in one transaction.
+
+-- [rights on the platform's tables]
+\ir ../../setup/as_installer.sql
+\ir ../platform/needs.sql
+\ir ../platform/ddm_entity_owner.sql
+\ir ../platform/ddm_entity_ddl.sql
+\ir ../../setup/as_owner.sql
+
+-- [common]
+\ir ../common/_refuse.sql
+\ir ../common/_uuid_of.sql
+\ir ../common/_is_enabled.sql
+\ir ../common/_claimed_job.sql
+\ir ../common/_dead_jobs.sql
+\ir ../common/_open_payloads.sql
+
+-- [email]
+\ir ../email/_check_email.sql
+\ir ../email/_email_suppressed.sql
+\ir ../email/send_email.sql
+\ir ../email/mark_email.sql
+\ir ../email/record_email.sql
+\ir ../email/settle_emails.sql
+
+-- [import]
+\ir ../import/_is_moment.sql
+\ir ../import/_lock_import.sql
+\ir ../import/_begin_import.sql
+\ir ../import/_import_problems.sql
+\ir ../import/_store_import.sql
+\ir ../import/_import_report.sql
+\ir ../import/enqueue_bulk_import.sql
+\ir ../import/import_chunk.sql
+\ir ../import/fail_import.sql
+\ir ../import/settle_imports.sql
+
+-- [index]
+\ir ../index/_attribute_index_name.sql
+\ir ../index/_gin_index_name.sql
+\ir ../index/_index_literal.sql
+\ir ../index/_attribute_index.sql
+\ir ../index/_gin_index.sql
+\ir ../index/_index_job.sql
+\ir ../index/_index_ddl.sql
+\ir ../index/_set_index_status.sql
+\ir ../index/enqueue_index_sync.sql
+\ir ../index/enqueue_gin_backfill.sql
+\ir ../index/sync_index.sql
+\ir ../index/wants_index.sql
+\ir ../index/fail_index.sql
+\ir ../index/settle_index_status.sql
+\ir ../index/lock_index_builds.sql
+
+-- [outbox]
+\ir ../outbox/_holds_lease.sql
+\ir ../outbox/_plan_deliveries.sql
+\ir ../outbox/_store_deliveries.sql
+\ir ../outbox/_end_events.sql
+\ir ../outbox/enqueue_outbox_dispatch.sql
+\ir ../outbox/claim_deliveries.sql
+\ir ../outbox/record_deliveries.sql
+\ir ../outbox/enqueue_next_dispatch.sql
+\ir ../outbox/replay_deliveries.sql
+\ir ../outbox/give_up_deliveries.sql
+\ir ../outbox/wake_outbox.sql
+\ir ../outbox/compact_outbox.sql
+\ir ../outbox/settle_outbox.sql
+
+-- [reindex]
+\ir ../reindex/_entity_search_vector.sql
+\ir ../reindex/_entity_writers.sql
+\ir ../reindex/_reindex_type.sql
+\ir ../reindex/_reindex_digest.sql
+\ir ../reindex/_reindex_place.sql
+\ir ../reindex/_reindex_rows.sql
+\ir ../reindex/_lock_entities.sql
+\ir ../reindex/_build_vectors.sql
+\ir ../reindex/forget_progress.sql
+\ir ../reindex/reindex_chunk.sql
+\ir ../reindex/reindex_step.sql
+\ir ../reindex/request_reindex.sql
+
+-- [scan]
+\ir ../scan/_scan_job.sql
+\ir ../scan/enqueue_virus_scan.sql
+\ir ../scan/attachment_to_scan.sql
+\ir ../scan/record_scan.sql
+\ir ../scan/fail_scan.sql
+\ir ../scan/settle_scans.sql
+
+-- [trigger of our stand-in for ddm_entity]
+\ir ../../setup/as_platform.sql
+\ir ../platform/ddm_entity_search_vector.sql
+\ir ../../setup/as_owner.sql
+
+-- [views]
+\ir ../outbox/v_webhook_dlq.sql
+\ir ../reindex/v_reindex_progress.sql
+
+-- [old functions]
+\ir ../../setup/overloads.sql
+
+-- [kinds, grants]
+\ir seed.sql
+\ir grants.sql
+\ir drop_obsolete.sql
+
+-- [triggers of our stand-ins that enqueue: to make one, its owner must be allowed to call the function]
+\ir ../../setup/as_platform.sql
+\ir ../platform/ddm_entity_type_attribute_index_sync.sql
+\ir ../platform/ddm_entity_type_gin_backfill.sql
+\ir ../platform/ddm_attachment_virus_scan.sql
+\ir ../platform/aa_outbox_event_dispatch.sql
+\ir ../platform/aa_import_bulk_import.sql
+\ir ../platform/aa_webhook_endpoint_secret.sql
+\ir ../../setup/as_installer.sql

@@ -1,0 +1,150 @@
+-- Who may call what. Run as mdm_owner; applied again by every migrate, so a right that is taken out here goes away.
+-- Nobody but the owner has rights on the tables: everything goes through the functions and views.
+
+-- The rights of PUBLIC and of our roles begin anew each time, those of PUBLIC also where a restored dump has left them out: a function
+-- without any list of rights is everybody's. What was granted to other roles stays.
+do $$
+declare
+  v_right record;
+begin
+  for v_right in
+    select distinct o.name, case a.grantee when 0 then 'public' else a.grantee::regrole::text end as role
+    from (
+      select 'routine ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner))
+      from pg_catalog.pg_proc p
+      where p.pronamespace = 'mdm'::regnamespace
+        and p.proowner = 'mdm_owner'::regrole
+      union all
+      select case c.relkind when 'S' then 'sequence ' else 'table ' end || c.oid::regclass, r.acl
+      from pg_catalog.pg_class c
+      cross join lateral (
+        select c.relacl
+        union all
+        -- rights on columns go with those on the table
+        select t.attacl
+        from pg_catalog.pg_attribute t
+        where t.attrelid = c.oid) r (acl)
+      where c.relnamespace = 'mdm'::regnamespace
+        and c.relowner = 'mdm_owner'::regrole
+        and c.relkind in ('r', 'v', 'S')) o (name, acl)
+    cross join lateral aclexplode(o.acl) a
+    where a.grantee in (0, 'mdm_producer'::regrole, 'mdm_worker'::regrole, 'mdm_admin'::regrole, 'mdm_monitor'::regrole,
+        'mdm_indexer'::regrole)
+  loop
+    execute format('revoke all on %s from %s', v_right.name, v_right.role);
+  end loop;
+end
+$$;
+
+-- producers: S10.1; a handler enqueues the jobs that follow its own
+grant execute on function
+  mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid, text),
+  mdm.enqueue_jobs(jsonb, uuid),
+  mdm.enqueue_batch(jsonb, jsonb, uuid),
+  mdm.get_job(bigint)
+to mdm_producer, mdm_worker, mdm_admin;
+
+-- workers: S4, S5
+grant execute on function
+  mdm.claim_job(text, text[], uuid[], int, jsonb),
+  mdm.get_payload(bigint, bigint),
+  mdm.check_lease(bigint, bigint),
+  mdm.save_step(bigint, bigint, text, jsonb),
+  mdm.lease_state(bigint, bigint),
+  mdm.finish_job(bigint, bigint, uuid),
+  mdm.finish_jobs(bigint[], bigint[], uuid),
+  mdm.fail_job(bigint, bigint, text, boolean, interval, uuid),
+  mdm.release_job(bigint, bigint, interval, text),
+  mdm.release_jobs(bigint[], bigint[], interval[]),
+  mdm.release_claims(text, bigint[]),
+  mdm.extend_jobs(bigint[], bigint[]),
+  mdm.announce_runner(text, text[], uuid[], boolean, int, int),
+  mdm.job_kind_settings(text[]),
+  mdm.rate_limits(text[]),
+  mdm.check_tenants(uuid[])
+to mdm_worker;
+
+-- administrators: manage_metadata (S9, D12)
+grant execute on function
+  mdm.replay_job(bigint, text, uuid),
+  mdm.discard_job(bigint, text, uuid),
+  mdm.stop_job(bigint, text, uuid),
+  mdm.replay_jobs(jsonb, int, boolean, text, uuid),
+  mdm.stop_jobs(jsonb, int, boolean, text, uuid),
+  mdm.discard_jobs(jsonb, int, boolean, text, uuid),
+  mdm.set_job_kind(text, jsonb, uuid),
+  mdm.register_job_kind(text, jsonb, uuid),
+  mdm.pause_kind(text, timestamptz, text, uuid),
+  mdm.resume_kind(text, uuid),
+  mdm.set_default_rate_limits(uuid, text[], double precision, int),
+  mdm.set_tenant_limit(uuid, text, jsonb, uuid),
+  mdm.job_kind_settings(text[]),
+  mdm.rate_limits(text[])
+to mdm_admin;
+
+-- schedules
+grant execute on function
+  mdm.set_schedule(text, text, text, jsonb, uuid, text, text, uuid),
+  mdm.drop_schedule(text, uuid, uuid),
+  mdm.run_schedule(text, uuid, uuid)
+to mdm_admin;
+grant execute on function mdm.next_time(text, text, timestamptz) to mdm_producer, mdm_worker, mdm_admin, mdm_monitor;
+grant execute on function mdm.run_schedules(), mdm.close_batches() to mdm_worker, mdm_admin;
+grant select on mdm.v_job_schedule to mdm_monitor, mdm_admin;
+
+-- upkeep (D17)
+grant execute on function
+  mdm.recover_stale_jobs(int),
+  mdm.purge_jobs(int),
+  mdm.cleanup_step(int),
+  mdm.watch_invariants()
+to mdm_worker, mdm_admin;
+grant execute on procedure mdm.cleanup_jobs(interval) to mdm_worker, mdm_admin;
+
+-- jobs without a runner, and pg_cron as the driver (S13.4): an administrator's role works them off
+grant execute on procedure mdm.run_sql_jobs(text[], int) to mdm_worker, mdm_admin;
+grant execute on function
+  mdm.claim_job(text, text[], uuid[], int, jsonb),
+  mdm.fail_job(bigint, bigint, text, boolean, interval, uuid)
+to mdm_admin;
+grant execute on function mdm.run_sql_job_step(bigint, bigint), mdm.sql_job_kinds() to mdm_worker, mdm_admin;
+grant execute on function
+  mdm.schedule_cleanup(),
+  mdm.unschedule_cleanup(),
+  mdm._raise(text, text, text, text),
+  mdm._check_cron(),
+  mdm._cron_entries()
+to mdm_admin;
+
+-- the views of jobs call these with the rights of their reader
+grant execute on function mdm.find_jobs(mdm.job_status), mdm.find_holders(xid), mdm.find_entries(bigint) to mdm_monitor, mdm_admin;
+grant execute on function mdm.count_jobs(text, text, int), mdm.count_runners(text), mdm.oldest_due(text) to mdm_worker, mdm_monitor, mdm_admin;
+
+-- everybody may name a tenant by its name
+grant execute on function mdm.find_tenant(text) to mdm_producer, mdm_worker, mdm_monitor, mdm_admin;
+
+-- every runner exports the gauges (D18)
+grant execute on function mdm.job_metrics() to mdm_worker;
+
+-- watching (S12). _redact is pure; the views call it with the rights of their reader.
+grant execute on function
+  mdm.check_job_invariants(timestamptz, bigint, bigint, bigint),
+  mdm.explain_job(bigint),
+  mdm.list_jobs(jsonb, int, jsonb),
+  mdm.show_job(bigint),
+  mdm.group_dead_jobs(jsonb),
+  mdm.job_overview(int),
+  mdm.job_minutes(timestamptz),
+  mdm.job_runners(),
+  mdm.job_tenants(int),
+  mdm.job_metrics(),
+  mdm._redact(jsonb, text[], int)
+to mdm_monitor, mdm_admin;
+grant select on mdm.v_job_dlq, mdm.v_job_running, mdm.v_job_stale, mdm.v_job_history, mdm.v_job_health, mdm.v_job_kind
+to mdm_monitor, mdm_admin;
+grant select on mdm.v_job_counts to mdm_monitor, mdm_admin, mdm_worker;
+
+-- as whom the view mdm._all_jobs reads and writes
+grant select, insert, update on mdm.aa_job to mdm_platform;
+
+grant execute on function mdm.job_schema_version(), mdm.job_schema_revision() to public;

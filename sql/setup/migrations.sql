@@ -1,0 +1,11 @@
+-- The engine's migrations, in order. Each is applied once and never edited after its release.
+-- Version 0.1.0 kept no checksums, so 0001 to 0009 also run on its databases and add only what is missing.
+\ir ../migrations/0001_schema.sql
+\ir ../migrations/0002_types.sql
+\ir ../migrations/0003_platform.sql
+\ir ../migrations/0004_tables.sql
+\ir ../migrations/0005_indexes.sql
+\ir ../migrations/0006_seed.sql
+\ir ../migrations/0007_hooks.sql
+\ir ../migrations/0008_limits_and_schedules.sql
+\ir ../migrations/0009_workers.sql
