@@ -1,20 +1,23 @@
-"""The settings of a kind and the options of a job: how an application writes them, and how the database takes them."""
+"""Kind settings, job options and schedules, converted from Python to the form that the database takes."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
+from decimal import Decimal
 from typing import Any, Final, Literal, TypedDict
 from uuid import UUID
 
+from jobrunner.durations import parse_duration, parse_time
+
 COLUMNS: Final = {"key": "idempotency_key", "at": "available_at", "timeout": "handler_timeout"}
-INTERVAL: Final = re.compile(r"(\d+(?:\.\d+)?)([smhd])")
-UNITS: Final = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
+DURATIONS: Final = frozenset(
+    ("base_delay", "max_delay", "timeout", "stale_ttl", "retention_done", "retention_dlq", "retention_failed")
+)
 
 
 class Settings(TypedDict, total=False):
-    """The settings of a kind: columns of mdm.aa_job_kind. An interval is "10s", "5m", "2h" or "1d"."""
+    """The settings of a kind: columns of mdm.aa_job_kind. A duration is a timedelta or text like "1h30m"."""
 
     description: str
     max_attempts: int
@@ -41,7 +44,7 @@ class Options(TypedDict, total=False):
     key: str  # idempotency_key
     lock_key: str
     on_conflict: Literal["ignore", "update"]
-    at: datetime  # available_at
+    at: datetime | timedelta | str  # available_at
     priority: int
     max_attempts: int
     tenant_id: UUID | str
@@ -49,19 +52,27 @@ class Options(TypedDict, total=False):
 
 
 def columns(given: Mapping[str, Any], known: type[Settings] | type[Options]) -> dict[str, Any]:
-    """Return settings or options by the names of the database. Raises TypeError or ValueError for a wrong one."""
+    """Convert settings or options to the database's names and values. Raises TypeError or ValueError."""
     if unknown := given.keys() - known.__annotations__.keys():
         raise TypeError(f"{min(unknown)} is unknown: use {', '.join(known.__annotations__)}")
-    return {
-        COLUMNS.get(name, name): _interval(name, value) if "timedelta" in str(known.__annotations__[name]) else value
-        for name, value in given.items()
-    }
+    return {COLUMNS.get(name, name): _convert(name, value) for name, value in given.items()}
 
 
-def _interval(name: str, value: str | timedelta | None) -> str | None:
-    """Write an interval for PostgreSQL, in seconds."""
-    if found := INTERVAL.fullmatch(str(value)):
-        value = timedelta(**{UNITS[found[2]]: float(found[1])})
-    if value is None or isinstance(value, timedelta):
-        return None if value is None else f"{value.total_seconds()} seconds"
-    raise ValueError(f'{name}={value!r} is not an interval: use "10s", "5m", "2h", "1d" or a timedelta')
+def schedule(
+    when: str | timedelta, timezone: str = "UTC", missed: str = "once", overlap: bool = True
+) -> dict[str, Any]:
+    """Return a schedule's declaration. `when` is a cron expression or an interval; the database validates it."""
+    if isinstance(when, timedelta):
+        when = f"{when.total_seconds():f}".rstrip("0").rstrip(".") + "s"
+    return {"cron": when, "timezone": timezone, "missed": missed, "overlap": overlap}
+
+
+def _convert(name: str, value: Any) -> Any:
+    if value is None:
+        return None
+    try:
+        if name in DURATIONS:
+            return f"{Decimal(str(parse_duration(value).total_seconds())):f} seconds"  # never with an exponent
+        return parse_time(value) if name == "at" else value
+    except ValueError as error:
+        raise ValueError(f"{name}={error}") from None

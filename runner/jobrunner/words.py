@@ -1,16 +1,14 @@
-"""How people read and write times and runners, in the terminal and on the pages of the desk."""
+"""Times and runner names as the command line and the dashboard show and read them."""
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from jobrunner.durations import parse_time
 from jobrunner.errors import UsageError
 
 UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
-SECONDS: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
-DISTANCE: Final = re.compile(r"(\d{1,5}(?:\.\d+)?) ?(s|min|m|h|d)")
 
 
 def span(length: timedelta | float | None) -> str:
@@ -36,17 +34,8 @@ def process(runner_id: str) -> str:
 
 
 def instant(text: str, *, past: bool = False) -> datetime:
-    """Parse a time, or a distance from now such as 2h, which lies in the past if `past` is set.
-
-    Raises UsageError, also for a time without an offset, which would depend on the time zone.
-    """
-    if found := DISTANCE.fullmatch(text.strip()):
-        away = timedelta(seconds=float(found[1]) * SECONDS[found[2]])
-        return datetime.now(UTC) + (-away if past else away)
+    """Parse a time that a user typed, as `parse_time` does. Raises UsageError."""
     try:
-        value = datetime.fromisoformat(text)
-    except ValueError:
-        raise UsageError(f"{text!r} is not a valid time: use 2030-01-31T12:00:00+01:00, or 2h") from None
-    if value.utcoffset() is None:
-        raise UsageError(f"{text!r} has no offset from UTC: use {value.isoformat()}+00:00, or your own offset")
-    return value
+        return parse_time(text, past=past)
+    except ValueError as error:
+        raise UsageError(str(error)) from None

@@ -192,9 +192,9 @@ def test_wrong_handlers_and_settings_are_refused_at_the_import(jobs: Jobs) -> No
         jobs.handler("f")(lambda a, /: None)
     with pytest.raises(TypeError, match="retries is unknown: use description, max_attempts, "):
         jobs.handler(retries=3)  # type: ignore[call-overload]
-    with pytest.raises(ValueError, match="base_delay='10 parsecs' is not an interval"):
+    with pytest.raises(ValueError, match="base_delay='10 parsecs' is not a duration"):
         jobs.handler(base_delay="10 parsecs")
-    with pytest.raises(ValueError, match='timeout=300 is not an interval: use "10s"'):
+    with pytest.raises(ValueError, match='timeout=300 is not a duration: use "30s"'):
         jobs.handler(timeout=300)  # type: ignore[call-overload]
     with pytest.raises(TypeError, match=r'write @jobs.every\("0 2 \* \* \*"\)'):
         jobs.every(lambda: None)  # type: ignore[arg-type]

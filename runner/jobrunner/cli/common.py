@@ -16,18 +16,19 @@ from typing import Annotated, Final, NoReturn
 import psycopg
 import typer
 
-from jobrunner import __version__, logs, schema
+from jobrunner import __version__, logs, registration, schema
 from jobrunner.cli import registry
 from jobrunner.cli.handlers import load_handlers
 from jobrunner.cli.output import say, show, show_json
 from jobrunner.cli.tenants import tenant_ids
 from jobrunner.db.call import explain
-from jobrunner.db.connect import Target
+from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import resolve_dsn
 from jobrunner.db.queries.operator import job_health
 from jobrunner.db.queries.process import job_kind_settings
 from jobrunner.db.queries.producer import enqueue_job, job_counts, kind_states
 from jobrunner.db.session import Session
+from jobrunner.durations import parse_duration
 from jobrunner.errors import JobrunnerError, SchemaError, UsageError
 from jobrunner.words import instant
 
@@ -150,10 +151,10 @@ def kinds(
     known = load_handlers(names(handlers, "--handlers"))
     if register:
         with open_session(dsn, "mdm_admin") as session:
-            found = registry.register(session, known)
+            found = registration.register(session, known)
         if not found:
             raise UsageError("there is nothing to register: name a module with `jobs = Jobs()` by --handlers")
-        show(registry.Registered._fields, found, as_json=as_json)
+        show(registration.Registered._fields, found, as_json=as_json)
         return
     with open_session(dsn, "mdm_worker") as session:
         states = session.run(kind_states())
@@ -175,6 +176,20 @@ def names(values: list[str] | None, option: str) -> list[str]:
     found = [name.strip() for value in values or [] for name in value.split(",") if name.strip()]
     if values and not found:
         raise UsageError(f"{option} is empty: leave it out, or give a name")
+    return found
+
+
+def seconds(value: str | float) -> float:
+    """Parse an option that takes a duration, or a number of seconds: `typer.Option(parser=seconds)`."""
+    try:
+        found = float(value)
+    except ValueError:
+        try:
+            found = parse_duration(str(value)).total_seconds()
+        except ValueError as error:
+            raise typer.BadParameter(str(error)) from None
+    if not found >= 0:  # also true for NaN
+        raise typer.BadParameter(f"the duration must be zero or more, got {value}")
     return found
 
 
@@ -203,7 +218,7 @@ def payload_text(option: str) -> str:
 def open_session(dsn: str | None, role: str) -> Iterator[Session]:
     """Open a session for one command, and check the schema. A login without the rights is told which role it needs."""
     logs.setup("text", logging.WARNING)
-    session = Session(Target(resolve_dsn(dsn, os.environ)), "command")
+    session = Session(detect(Target(resolve_dsn(dsn, os.environ))), "command")
     try:
         schema.require_schema(session.connection())
         yield session

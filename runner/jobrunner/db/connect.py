@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, NoReturn
+from uuid import uuid4
 
 import psycopg
+from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.errors import Diagnostic
 
@@ -25,6 +28,12 @@ DEFAULTS: Final[dict[str, str | int]] = {
 }
 # The claims rely on READ COMMITTED. An option at the start of the session overrules the settings of role and database.
 ISOLATION: Final = r"-c default_transaction_isolation=read\ committed"
+# Each pooler words its refusal of start-up options differently.
+OPTIONS_REFUSED: Final = re.compile("option|parameter|support", re.IGNORECASE)
+SESSION_FACTS: Final = (
+    "select pg_backend_pid(), source = 'client' from pg_settings where name = 'default_transaction_isolation'"
+)
+PROBE_SECONDS: Final = 1.0
 NOT_YOURS: Final = (
     "{} on the connection of the job: the runner {}. An ORM needs a session of its own, which ctx.finish(session) takes"
 )
@@ -56,20 +65,39 @@ class Target:
 
 
 def detect(target: Target) -> Target:
-    """Return the target with `pooler` set if there is a pooler, even if no option says so (D19).
+    """Return the target with `pooler` set if it leads to a connection pooler. Raises psycopg.OperationalError.
 
-    A pooler reports another pid than the server, or refuses start-up options. Raises psycopg.OperationalError.
+    A pooler refuses or drops start-up options, or does not keep a client on one server session. A proxy that only
+    reports a process id of its own counts as a direct connection.
     """
     if target.pooler:
         return target
+    pooled = replace(target, pooler=True)
     try:
-        with closing(connect(target, "start")) as conn:
-            [told] = conn.execute("select pg_backend_pid()").fetchone() or (None,)
-            return replace(target, pooler=told != conn.info.backend_pid)
+        conn = connect(target, "start")
     except psycopg.OperationalError as error:
-        if "unsupported startup parameter" not in str(error):
+        if not OPTIONS_REFUSED.search(str(error)):
             raise
-        return replace(target, pooler=True)
+        connect(pooled, "start").close()  # raises if the options were not the cause
+        return pooled
+    with closing(conn):
+        [(pid, has_options)] = conn.execute(SESSION_FACTS).fetchall()
+        is_direct = pid == conn.info.backend_pid or (has_options and _receives_notifications(conn, target))
+    return target if is_direct else pooled
+
+
+def _receives_notifications(conn: JobConnection, target: Target) -> bool:
+    """Test whether an idle connection keeps its server session: only then does a notification reach it."""
+    channel = sql.Identifier(f"mdm_probe_{uuid4().hex}")
+    try:
+        conn.execute(sql.SQL("listen {}").format(channel))
+        with closing(connect(target, "start")) as other:
+            other.execute(sql.SQL("notify {}").format(channel))
+        received = list(conn.notifies(timeout=PROBE_SECONDS, stop_after=1))
+        conn.execute(sql.SQL("unlisten {}").format(channel))
+    except psycopg.Error:  # a standby, or a pooler that forbids LISTEN
+        return False
+    return bool(received)
 
 
 def connect(target: Target, name: str, *, lock_seconds: float = 0, **overrides: str | int) -> JobConnection:
@@ -85,7 +113,8 @@ def connect(target: Target, name: str, *, lock_seconds: float = 0, **overrides: 
         options = given.get("options") or os.environ.get("PGOPTIONS", "")  # libpq ignores PGOPTIONS beside ours
         limit = f"-c lock_timeout={lock_seconds * 1000:.0f}" if lock_seconds else ""
         params["options"] = f"{options} {ISOLATION} {limit}".strip()
-    conn = JobConnection.connect("", autocommit=True, client_encoding="utf8", **params)
+    params["client_encoding"] = "utf8"
+    conn = JobConnection.connect("", autocommit=True, **params)
     conn.add_notice_handler(partial(_log_warning, name))
     if target.pooler:
         conn.prepare_threshold = None

@@ -46,21 +46,21 @@ def resolve_dsn(option: str | None, environ: Mapping[str, str]) -> str:
         return checked_dsn(option, "--dsn")
     if environ.get("JOBRUNNER_DSN"):
         return checked_dsn(environ["JOBRUNNER_DSN"], "JOBRUNNER_DSN")
-    found = {key: environ[name] for name, key in PG_VARIABLES.items() if environ.get(name)}
+    found = {key: environ[name].strip() for name, key in PG_VARIABLES.items() if environ.get(name)}
     if not found:
         raise UsageError("no database given: use --dsn, or set JOBRUNNER_DSN or PGHOST/PGDATABASE")
     return make_conninfo(**found)
 
 
 def checked_dsn(dsn: str, source: str) -> str:
-    """Return the DSN when libpq can parse it; raise UsageError otherwise. A URL of SQLAlchemy names its driver too."""
-    dsn = re.sub(r"^(postgres(?:ql)?)\+\w+://", r"\1://", dsn)
+    """Return the DSN without surrounding white space or SQLAlchemy's driver name. Raises UsageError if invalid."""
+    dsn = re.sub(r"^(postgres(?:ql)?)\+\w+://", r"\1://", dsn.lstrip("\ufeff").strip())
     remedy = "use postgresql://user@host/database or 'host=... dbname=...'"
-    if not dsn.strip():
+    if not dsn:
         raise UsageError(f"{source} is empty: {remedy}")
     try:
         conninfo_to_dict(dsn)
-    except psycopg.Error:
+    except (psycopg.Error, UnicodeError):
         raise UsageError(f"{source} is not a connection string: {remedy}") from None
     if CUT_PASSWORD.match(dsn):
         raise UsageError(

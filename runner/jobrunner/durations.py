@@ -1,0 +1,146 @@
+"""Parse durations and times. mdm._parse_duration and mdm._parse_time implement the same grammars in SQL."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta
+from decimal import ROUND_HALF_UP, Decimal
+from typing import Final
+
+DAY_SECONDS: Final = 86_400
+# As in PostgreSQL: a month is 30 days, and every 12 months are a year of 365.25 days.
+MONTH_SECONDS: Final = 30 * DAY_SECONDS
+YEAR_SECONDS: Final = 31_557_600
+MAX_YEARS: Final = 1000
+MAX_CHARACTERS: Final = 100
+
+SECONDS_PER_UNIT: Final[dict[str, Decimal | int]] = {
+    **dict.fromkeys(("us", "usec", "usecs", "microsecond", "microseconds"), Decimal("0.000001")),
+    **dict.fromkeys(("ms", "msec", "msecs", "millisecond", "milliseconds"), Decimal("0.001")),
+    **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1),
+    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60),
+    **dict.fromkeys(("h", "hr", "hrs", "hour", "hours"), 3600),
+    **dict.fromkeys(("d", "day", "days"), DAY_SECONDS),
+    **dict.fromkeys(("w", "week", "weeks"), 7 * DAY_SECONDS),
+}
+MONTHS_PER_UNIT: Final = {
+    **dict.fromkeys(("mon", "mons", "month", "months"), 1),
+    **dict.fromkeys(("y", "yr", "yrs", "year", "years"), 12),
+}
+
+SPACES: Final = "[ \t\r\n\u00a0]+"
+NUMBER: Final = r"(?:[0-9]+(?:\.[0-9]+)?|\.[0-9]+)"
+TERM: Final = rf"({NUMBER}) ?([a-z]+)"
+CLOCK: Final = r"(^| )([0-9]+):([0-5][0-9])(?::([0-5][0-9](?:\.[0-9]+)?))?$"
+ISO_DURATION: Final = rf"p((?:{NUMBER}[ymwd])*)(?:t((?:{NUMBER}[hms])+))?"
+ISO_TIME: Final = (
+    r"([0-9]{4}-[0-9]{2}-[0-9]{2}|[0-9]{8})"
+    r"(?:[t ]([01][0-9]|2[0-3])(?::?([0-5][0-9])(?::?([0-5][0-9])(?:[.,]([0-9]+))?)?)?"
+    r" ?(z|utc|gmt|[+-](?:0[0-9]|1[0-5])(?::?[0-5][0-9])?)?)?"
+)
+
+
+def parse_duration(value: str | timedelta, *, bare_seconds: bool = False) -> timedelta:
+    """Parse a duration such as "30s", "1h30m", "2 hours", "01:30:00" or "PT90M".
+
+    A number without a unit is accepted only with `bare_seconds`. Raises ValueError.
+    """
+    if isinstance(value, timedelta):
+        return value
+    text = _squeeze(str(value))
+    if bare_seconds and re.fullmatch(rf"[+-]?{NUMBER}", text):
+        text += "s"
+    duration = _duration(text)
+    if duration is None:
+        raise ValueError(
+            f'{_shown(value)} is not a duration: use "30s", "1h30m", "1.5 hours" or "7 days", up to {MAX_YEARS} years'
+        )
+    return duration
+
+
+def parse_time(value: str | datetime | timedelta, *, past: bool = False, now: datetime | None = None) -> datetime:
+    """Parse an ISO 8601 time with a UTC offset, or a relative one: "now", "in 2h", "2h ago".
+
+    A plain duration counts forward from now, or backward if `past` is set. Raises ValueError, also for a time without
+    an offset, whose meaning would depend on the machine.
+    """
+    now = now or datetime.now(UTC)
+    if isinstance(value, timedelta):
+        return now - value if past else now + value
+    text = _squeeze(str(value))
+    time = value if isinstance(value, datetime) else _absolute(text) or _relative(text, now, past)
+    if time is None:
+        raise ValueError(f"{_shown(value)} is not a valid time: use 2030-01-31T12:00:00+01:00, or a duration like 2h")
+    if time.utcoffset() is not None:
+        return time
+    if isinstance(value, datetime):
+        raise ValueError(f"{value} has no offset from UTC: use datetime.now(UTC), or another time zone")
+    raise ValueError(f"{_shown(value)} has no offset from UTC: use {time.isoformat()}+00:00, or your own offset")
+
+
+def _duration(text: str) -> timedelta | None:
+    if len(text) > MAX_CHARACTERS or not text.isascii():
+        return None
+    terms = _as_terms(re.sub(r"^(@ )?[+-]?", "", text))
+    if not re.fullmatch(rf"{TERM}(?:(?:, | )?{TERM})*", terms):
+        return None
+    seconds = months = Decimal(0)
+    for number, unit in re.findall(TERM, terms):
+        if unit in SECONDS_PER_UNIT:
+            seconds += Decimal(number) * SECONDS_PER_UNIT[unit]
+        elif unit in MONTHS_PER_UNIT:
+            months += Decimal(number) * MONTHS_PER_UNIT[unit]
+        else:
+            return None
+    years = int(months) // 12
+    seconds += years * YEAR_SECONDS + (months - 12 * years) * MONTH_SECONDS
+    if seconds > MAX_YEARS * YEAR_SECONDS:
+        return None
+    duration = timedelta(microseconds=int((seconds * 1_000_000).to_integral_value(ROUND_HALF_UP)))
+    return -duration if "-" in text else duration
+
+
+def _as_terms(text: str) -> str:
+    """Rewrite the ISO 8601 and clock forms as numbers with units."""
+    iso = re.fullmatch(ISO_DURATION, text.lower())
+    if iso:
+        return iso[1].replace("m", "mon") + (iso[2] or "")
+    if re.search(r"[0-9] ?M(?![A-Za-z])", text):  # minutes to some people, months to others
+        return ""
+    return re.sub(CLOCK, r"\1\2h\3m0\4s", text.lower())
+
+
+def _absolute(text: str) -> datetime | None:
+    found = re.fullmatch(ISO_TIME, text.lower())
+    if not found:
+        return None
+    date, hour, minute, second, fraction, _ = found.groups("00")
+    offset = re.sub("[a-z]+", "Z", found[6] or "")
+    try:
+        return datetime.fromisoformat(f"{date}T{hour}:{minute}:{second}.{fraction}{offset}")
+    except ValueError:  # no such day
+        return None
+
+
+def _relative(text: str, now: datetime, past: bool) -> datetime | None:
+    if text.lower() == "now":
+        return now
+    if text.lower().startswith("in "):
+        text = text[3:]
+        past = False
+    elif text.lower().endswith(" ago"):
+        text = text[:-4]
+        past = True
+    # "12:00" looks like a time of day, and a sign could point either way.
+    distance = None if re.search("[:+-]", text) else _duration(text)
+    if distance is None:
+        return None
+    return now - distance if past else now + distance
+
+
+def _squeeze(text: str) -> str:
+    return re.sub(SPACES, " ", text).strip(" ")
+
+
+def _shown(value: object) -> str:
+    return repr(value)[:MAX_CHARACTERS]
