@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime, timedelta
-from decimal import ROUND_HALF_UP, Decimal
+from fractions import Fraction
 from typing import Final
 
 DAY_SECONDS: Final = 86_400
@@ -14,9 +14,9 @@ YEAR_SECONDS: Final = 31_557_600
 MAX_YEARS: Final = 1000
 MAX_CHARACTERS: Final = 100
 
-SECONDS_PER_UNIT: Final[dict[str, Decimal | int]] = {
-    **dict.fromkeys(("us", "usec", "usecs", "microsecond", "microseconds"), Decimal("0.000001")),
-    **dict.fromkeys(("ms", "msec", "msecs", "millisecond", "milliseconds"), Decimal("0.001")),
+SECONDS_PER_UNIT: Final[dict[str, Fraction | int]] = {
+    **dict.fromkeys(("us", "usec", "usecs", "microsecond", "microseconds"), Fraction("0.000001")),
+    **dict.fromkeys(("ms", "msec", "msecs", "millisecond", "milliseconds"), Fraction("0.001")),
     **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1),
     **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60),
     **dict.fromkeys(("h", "hr", "hrs", "hour", "hours"), 3600),
@@ -84,19 +84,19 @@ def _duration(text: str) -> timedelta | None:
     terms = _as_terms(re.sub(r"^(@ )?[+-]?", "", text))
     if not re.fullmatch(rf"{TERM}(?:(?:, | )?{TERM})*", terms):
         return None
-    seconds = months = Decimal(0)
+    seconds = months = Fraction(0)
     for number, unit in re.findall(TERM, terms):
         if unit in SECONDS_PER_UNIT:
-            seconds += Decimal(number) * SECONDS_PER_UNIT[unit]
+            seconds += Fraction(number) * SECONDS_PER_UNIT[unit]
         elif unit in MONTHS_PER_UNIT:
-            months += Decimal(number) * MONTHS_PER_UNIT[unit]
+            months += Fraction(number) * MONTHS_PER_UNIT[unit]
         else:
             return None
-    years = int(months) // 12
+    years = months // 12
     seconds += years * YEAR_SECONDS + (months - 12 * years) * MONTH_SECONDS
     if seconds > MAX_YEARS * YEAR_SECONDS:
         return None
-    duration = timedelta(microseconds=int((seconds * 1_000_000).to_integral_value(ROUND_HALF_UP)))
+    duration = timedelta(microseconds=int(seconds * 1_000_000 + Fraction(1, 2)))
     return -duration if "-" in text else duration
 
 

@@ -24,7 +24,7 @@ begin
   return (
     select coalesce(jsonb_object_agg(o.key, o.value), '{}')
     from jsonb_each(to_jsonb(v_kind)) o
-    join jsonb_each(to_jsonb(jsonb_populate_record(v_kind, p_settings))) n on n.key = o.key
+    join jsonb_each(to_jsonb(jsonb_populate_record(v_kind, mdm._parse_settings(p_job_kind, p_settings)))) n on n.key = o.key
     where n.value <> o.value);
 exception
   when data_exception or check_violation or not_null_violation then

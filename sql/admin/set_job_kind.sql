@@ -8,29 +8,16 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
-  v_settings constant text[] := array['description', 'base_delay', 'max_delay', 'jitter', 'max_attempts', 'priority', 'stale_ttl',
-    'handler_timeout', 'retention_done', 'retention_dlq', 'retention_failed', 'audit_level', 'tenant_required', 'redact', 'enabled',
-    'fair', 'max_running', 'max_running_per_tenant', 'step_function', 'cleanup_function'];
+  v_settings jsonb;
   v_old mdm.aa_job_kind;
   v_new mdm.aa_job_kind;
-  v_unknown text;
 begin
   perform mdm._refuse_bound_login();
-  if jsonb_typeof(coalesce(p_settings, '{}')) <> 'object' then
-    perform mdm._raise('MJ005', 'p_settings is not a JSON object', null, 'Pass {"max_attempts": 5, ...}.');
-  end if;
-  select string_agg(quote_literal(s.key), ', ' order by s.key)
-  into v_unknown
-  from jsonb_object_keys(coalesce(p_settings, '{}')) s (key)
-  where s.key <> all (v_settings);
-  if v_unknown is not null then
-    perform mdm._raise('MJ005', format('unknown setting %s', v_unknown), null,
-      format('The settings are %s; pausing has functions of its own, pause_kind and resume_kind.', array_to_string(v_settings, ', ')));
-  end if;
+  v_settings := mdm._parse_settings(p_job_kind, p_settings);
 
   insert into mdm.aa_job_kind (job_kind) values (p_job_kind) on conflict (job_kind) do nothing;
   select k.* into v_old from mdm.aa_job_kind k where k.job_kind = p_job_kind for no key update;
-  v_new := jsonb_populate_record(v_old, coalesce(p_settings, '{}'));
+  v_new := jsonb_populate_record(v_old, v_settings);
   if (v_new.step_function, v_new.cleanup_function) is distinct from (v_old.step_function, v_old.cleanup_function) then
     if not pg_has_role(session_user, 'mdm_owner', 'member') then
       perform mdm._raise('MJ007', format('%I may not name functions for a kind', session_user), 'They run with the rights of mdm_owner.',

@@ -9,12 +9,17 @@ parallel unsafe
 security invoker
 as $$
 declare
+  c_max_jobs constant int := 500000;
   v_bad record;
   v_bound_tenants uuid[] := mdm.bound_tenants();
 begin
   if jsonb_typeof(p_jobs) is distinct from 'array' then
     perform mdm._raise('MJ005', 'p_jobs is not a JSON array', format('It is %s.', coalesce('a JSON ' || jsonb_typeof(p_jobs), 'NULL')),
       'Pass [{"job_kind": "...", "payload": {...}}, ...].');
+  end if;
+  if jsonb_array_length(p_jobs) > c_max_jobs then
+    perform mdm._raise('MJ005', format('p_jobs has %s jobs, the limit is %s', jsonb_array_length(p_jobs), c_max_jobs),
+      null, 'Split them into several calls of about 10000 jobs; the calls can share a transaction.');
   end if;
   select e.ord, e.value, k.key
   into v_bad
@@ -37,13 +42,15 @@ begin
     select coalesce(array_agg(
       -- as with the parameters: left out is the default, null in an update keeps what the row has (D6)
       (e.ord, r.job_kind, case when e.value ? 'payload' then r.payload else '{}' end, r.tenant_id, r.idempotency_key, coalesce(r.on_conflict, 'ignore'), r.priority,
-        r.available_at, r.max_attempts, r.context)::mdm._job_request
+        case when r.available_at is not null
+          then mdm._parse_time(r.available_at, 'available_at' || format(p_where, e.ord), false) end,
+        r.max_attempts, r.context)::mdm._job_request
       order by e.ord), '{}'),
       array_agg(r.lock_key order by e.ord)
     into o_jobs, o_lock_keys
     from jsonb_array_elements(p_jobs) with ordinality e (value, ord)
     cross join lateral jsonb_to_record(e.value) as r (
-      job_kind text, payload jsonb, tenant_id uuid, idempotency_key text, on_conflict text, priority int, available_at timestamptz,
+      job_kind text, payload jsonb, tenant_id uuid, idempotency_key text, on_conflict text, priority int, available_at text,
       max_attempts int, context jsonb, lock_key text);
   exception
     when data_exception then
@@ -53,7 +60,8 @@ begin
 
   select r.*
   into v_bad
-  from unnest(o_jobs) r
+  -- unnested side by side: a subscript would walk the array from its start for every job
+  from (select (u.job).*, u.lock_key from (select unnest(o_jobs) as job, unnest(o_lock_keys) as lock_key) u) r
   left join mdm.aa_job_kind k on k.job_kind = r.job_kind
   where k.job_kind is null
     or not k.enabled
@@ -65,7 +73,7 @@ begin
     or pg_column_size(r.context || '{}') > 65536
     or octet_length(r.context::text) > 65536
     or octet_length(r.idempotency_key) not between 1 and 255
-    or octet_length(o_lock_keys[r.ord]) not between 1 and 255
+    or octet_length(r.lock_key) not between 1 and 255
     or r.on_conflict not in ('ignore', 'update')
     or r.max_attempts < 1
     or r.available_at < '1970-01-01 00:00:00+00'
@@ -74,7 +82,7 @@ begin
   limit 1;
   if found then
     perform mdm._refuse_enqueue(format(p_where, v_bad.ord), v_bad.job_kind, v_bad.payload, v_bad.tenant_id, v_bad.idempotency_key,
-      v_bad.on_conflict, v_bad.max_attempts, v_bad.available_at, v_bad.context, o_lock_keys[v_bad.ord]);
+      v_bad.on_conflict, v_bad.max_attempts, v_bad.available_at, v_bad.context, v_bad.lock_key);
   end if;
 end
 $$;

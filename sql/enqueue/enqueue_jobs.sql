@@ -15,19 +15,19 @@ declare
   v_parsed record := mdm._parse_jobs(p_jobs);
   v_jobs mdm._job_request[] := v_parsed.o_jobs;
   v_lock_keys text[] := v_parsed.o_lock_keys;
-  v_job mdm._job_request;
+  v_job record;
 begin
   return query
     with request as materialized (
       select r.*, k.priority as kind_priority, k.max_attempts as kind_max_attempts, k.audit_level, k.fair,
         row_number() over (order by r.ord) as place
-      from unnest(v_jobs) r
+      from (select (u.job).*, u.lock_key from (select unnest(v_jobs) as job, unnest(v_lock_keys) as lock_key) u) r
       join mdm.aa_job_kind k on k.job_kind = r.job_kind
       where r.idempotency_key is null),
     job as (
       insert into mdm.aa_job (tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of)
       select r.tenant_id, r.job_kind, mdm._priority(coalesce(r.priority, r.kind_priority)), coalesce(r.available_at, clock_timestamp()),
-        coalesce(r.payload, '{}'), r.context, coalesce(r.max_attempts, r.kind_max_attempts), v_lock_keys[r.ord],
+        coalesce(r.payload, '{}'), r.context, coalesce(r.max_attempts, r.kind_max_attempts), r.lock_key,
         case when r.fair then coalesce(r.tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff') end
       from request r
       order by r.place
@@ -50,14 +50,14 @@ begin
 
   for v_job in
     select r.*
-    from unnest(v_jobs) r
+    from (select (u.job).*, u.lock_key from (select unnest(v_jobs) as job, unnest(v_lock_keys) as lock_key) u) r
     where r.idempotency_key is not null
     order by r.tenant_id, r.job_kind, r.idempotency_key, r.ord
   loop
     return query
       select v_job.ord, e.o_job_id, e.o_outcome
       from mdm._enqueue_keyed(v_job.job_kind, v_job.payload, v_job.tenant_id, v_job.idempotency_key, v_job.on_conflict = 'update',
-        v_job.priority, v_job.available_at, v_job.max_attempts, v_job.context, v_lock_keys[v_job.ord], v_actor) e;
+        v_job.priority, v_job.available_at, v_job.max_attempts, v_job.context, v_job.lock_key, v_actor) e;
   end loop;
 
   perform mdm._notify_runners(k.job_kind)

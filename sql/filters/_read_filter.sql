@@ -9,6 +9,7 @@ as $$
 declare
   v_filter jsonb := p_filter;
   v_unknown text;
+  v_key text;
 begin
   if jsonb_typeof(p_filter) is distinct from 'object' then
     perform mdm._raise('MJ005', 'p_filter is not a JSON object', null, 'Pass for instance {"job_kind": "<kind>"}.');
@@ -25,9 +26,12 @@ begin
     v_filter := p_filter - 'tenant' || jsonb_build_object('tenant_id',
       case when p_filter ->> 'tenant' is not null then mdm.find_tenant(p_filter ->> 'tenant') end);
   end if;
-  -- what cannot be read is refused here and not in the middle of a query
-  perform (v_filter ->> 'tenant_id')::uuid, (v_filter ->> 'completed_after')::timestamptz, (v_filter ->> 'completed_before')::timestamptz,
-    (v_filter ->> 'status')::mdm.job_status;
+  foreach v_key in array array['completed_after', 'completed_before'] loop
+    continue when not p_filter ? v_key;
+    v_filter := v_filter || jsonb_build_object(v_key, mdm._parse_time(p_filter ->> v_key, v_key, true));
+  end loop;
+  -- reject invalid values here, not in the middle of a query
+  perform (v_filter ->> 'tenant_id')::uuid, (v_filter ->> 'status')::mdm.job_status;
   return v_filter;
 exception
   when data_exception then

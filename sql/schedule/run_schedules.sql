@@ -33,7 +33,7 @@ begin
       v_at := v_schedule.next_at;
       -- so long after it the last time that has passed comes at most; each round halves what may be a million minutes
       v_seconds := extract(epoch from v_now - v_at);
-      while v_schedule.missed <> 'all' and v_seconds >= 60 loop
+      while v_schedule.missed <> 'all' and v_seconds >= 1 loop
         v_seconds := v_seconds / 2;
         v_next := mdm.next_time(v_schedule.cron, v_schedule.timezone, v_at + make_interval(secs => v_seconds));
         v_at := case when v_next <= v_now then v_next else v_at end;
@@ -41,7 +41,7 @@ begin
       v_next := mdm.next_time(v_schedule.cron, v_schedule.timezone, v_at);
       v_job_id := case when v_schedule.missed <> 'skip' or v_at > v_now - interval '1 minute' then
         mdm.enqueue_job(v_schedule.job_kind, v_schedule.payload, v_schedule.tenant_id, p_available_at => v_at,
-          p_idempotency_key => v_schedule.name || to_char(v_at at time zone 'UTC', '"@"YYYY-MM-DD"T"HH24:MI"Z"')) end;
+          p_idempotency_key => v_schedule.name || replace(to_char(v_at at time zone 'UTC', '"@"YYYY-MM-DD"T"HH24:MI:SS"Z"'), ':00Z', 'Z')) end;
       update mdm.aa_job_schedule s
       set (next_at, due_at, problem) = (v_next, v_next, null),
         last_at = case when v_job_id is null then s.last_at else v_at end,

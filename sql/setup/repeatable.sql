@@ -12,6 +12,10 @@
 \ir ../errors/_blank_error.sql
 \ir ../errors/cut_bytes.sql
 
+-- [times]
+\ir ../times/_parse_duration.sql
+\ir ../times/_parse_time.sql
+
 -- [hooks]
 \ir ../hooks/_find_hook.sql
 
@@ -115,6 +119,7 @@
 \ir ../admin/_keep_job_kind.sql
 \ir ../admin/aa_job_kind_stays.sql
 \ir ../admin/stop_jobs.sql
+\ir ../admin/_parse_settings.sql
 \ir ../admin/set_job_kind.sql
 \ir ../admin/register_job_kind.sql
 \ir ../admin/pause_kind.sql
@@ -128,6 +133,9 @@
 
 -- [schedule]
 \ir ../schedule/_cron_field.sql
+\ir ../schedule/_next_cron_time.sql
+\ir ../schedule/_schedule_interval.sql
+\ir ../schedule/_time_zone.sql
 \ir ../schedule/next_time.sql
 \ir ../schedule/set_schedule.sql
 \ir ../schedule/drop_schedule.sql

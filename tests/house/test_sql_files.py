@@ -28,6 +28,7 @@ ROUTINES = [
 ]
 LAYERS = (
     "errors",
+    "times",
     "hooks",
     "tenants",
     "audit",

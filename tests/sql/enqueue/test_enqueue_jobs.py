@@ -171,7 +171,7 @@ def test_enqueue_jobs_wants_an_array(conn: Connection, jobs: Any, detail: str) -
         ("MJ005", "wrong type", {"priority": 1.5}),
         ("MJ005", "wrong type", {"max_attempts": "many"}),
         ("MJ005", "wrong type", {"tenant_id": "no uuid"}),
-        ("MJ005", "wrong type", {"available_at": "soon"}),
+        ("MJ005", "is not a valid time", {"available_at": "soon"}),
         ("MJ005", "wrong type", {"available_at": "999999-01-01"}),
     ],
 )
@@ -217,3 +217,8 @@ def test_enqueue_jobs_notifies_each_kind_once_when_hungry(conn: Connection, conn
 def test_enqueue_jobs_of_10000_jobs_at_once(conn: Connection) -> None:
     assert len(enqueue_many(conn, *[{}] * 10000)) == 10000
     assert value(conn, "select count(*) from mdm.aa_audit_log where action = 'job_enqueued'") == 10000
+
+
+def test_too_many_jobs_are_refused_before_any_is_read(conn: Connection) -> None:
+    with refused("MJ005", match="p_jobs has 500001 jobs, the limit is 500000"):
+        conn.execute("select mdm.enqueue_jobs(to_jsonb(array_fill(true, '{500001}')))")

@@ -67,7 +67,7 @@ def test_next_time_is_what_cronsim_says(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "Asia/Kolkata"])
-@pytest.mark.parametrize("text", ["*/20 * * * *", "0 * * * *", "7 * * * 0"])
+@pytest.mark.parametrize("text", ["*/20 * * * *", "0 * * * *", "7 * * * 0", "*/15 */1 * * *"])
 def test_what_comes_every_hour_goes_on_through_changes_of_the_clock(conn: Connection, zone: str, text: str) -> None:
     for day in (datetime(2026, 3, 28, 20, tzinfo=UTC), datetime(2026, 10, 24, 20, tzinfo=UTC)):
         at = day
@@ -110,25 +110,29 @@ def test_a_time_that_is_skipped_or_doubled_comes_once(
 @pytest.mark.parametrize(
     ("text", "match"),
     [
-        ("* " * 500_000, "has more than the five fields of a cron text"),
-        ("0 0 1 1 *" + " " * 500_000, "has more than the five fields of a cron text"),
+        ("* " * 500_000, "has more than the five fields of a cron expression"),
+        ("0 0 1 1 *" + " " * 500_000, "has more than the five fields of a cron expression"),
         ("", "'' is not a valid minute"),
         (None, "NULL is not a valid minute"),
         ("0 2 * *", "NULL is not a valid weekday"),
-        ("0 0 2 * * *", "has more than the five fields of a cron text"),
+        ("0 0 2 * * *", "has more than the five fields of a cron expression"),
         ("@daily * * * *", "'@daily' is not a valid minute"),
         ("60 * * * *", "'60' is not a valid minute"),
         ("0 24 * * *", "'24' is not a valid hour"),
         ("0 0 0 * *", "'0' is not a valid day of the month"),
         ("0 0 * jam *", "'jam' is not a valid month"),
         ("0 0 * * 8", "'8' is not a valid weekday"),
-        ("0 0 * * monday", "'monday' is not a valid weekday"),
+        ("0 0 * * mond", "'mond' is not a valid weekday"),
+        ("0 L * * *", "'L' is not a valid hour"),
+        ("@reboot", "'@reboot' is not a valid minute"),
+        ("30", "NULL is not a valid hour"),
+        *[(text, "not a valid interval") for text in ("0s", "-5m", "1.5s", "02:00", "1 month", "1y", "P1M")],
         ("*/0 * * * *", "is not a valid minute"),
         ("5-1 * * * *", "is not a valid minute"),
         ("1,,2 * * * *", "is not a valid minute"),
         ("-1 * * * *", "is not a valid minute"),
-        ("0 0 31 2 *", "never comes"),
-        ("0 0 31 feb,apr,jun *", "never comes"),
+        ("0 0 31 2 *", "never matches"),
+        ("0 0 31 feb,apr,jun *", "never matches"),
     ],
 )
 def test_next_time_refuses(conn: Connection, text: str, match: str) -> None:
@@ -154,3 +158,45 @@ def test_next_time_names_an_unknown_zone(conn: Connection) -> None:
 def test_next_time_is_the_same_in_every_session(conn: Connection) -> None:
     conn.execute("set timezone = 'America/New_York'")
     assert series(conn, "30 2 * * *", "2026-03-07T12:00Z", "Europe/Berlin", 2) == ["08 01:30", "09 01:30"]
+
+
+@pytest.mark.parametrize(
+    ("text", "first"),
+    [
+        ("@hourly", "2028-02-09T11:00"),
+        ("@daily", "2028-02-10"),
+        (" @Midnight\n", "2028-02-10"),
+        ("@weekly", "2028-02-13"),
+        ("@monthly", "2028-03-01"),
+        ("@yearly", "2029-01-01"),
+        ("@annually", "2029-01-01"),
+        ("0 0 L * *", "2028-02-29"),
+        ("0 0 $ April *", "2028-04-30"),
+        ("0 0 1,l * *", "2028-02-29"),
+        ("0 0 * * Monday", "2028-02-14"),
+        ("0 0 1 2 mon", "2028-02-14"),
+        ("30s", "2028-02-09T10:20:30"),
+        ("10 seconds", "2028-02-09T10:20:20"),
+        ("1h30m", "2028-02-09T10:30"),
+        ("1 day", "2028-02-10"),
+        ("1w", "2028-02-14"),
+    ],
+)
+def test_next_time_takes_macros_names_last_days_and_intervals(conn: Connection, text: str, first: str) -> None:
+    wednesday = datetime(2028, 2, 9, 10, 20, 10, tzinfo=UTC)
+    assert next_time(conn, text, wednesday) == datetime.fromisoformat(first).replace(tzinfo=UTC)
+
+
+def test_a_range_may_end_on_sunday(conn: Connection) -> None:
+    assert series(conn, "0 0 * * sat-sun", "2028-02-09T00:00Z", "UTC", 3) == ["12 00:00", "13 00:00", "19 00:00"]
+
+
+@pytest.mark.parametrize(("zone", "hour"), [("CET", 7), ("met", 7), ("EET", 6), ("WET", 8), ("EST5EDT", 13)])
+def test_zones_named_like_an_abbreviation_follow_summer_time(conn: Connection, zone: str, hour: int) -> None:
+    assert series(conn, "15 9 1 1,7 *", "2026-06-01T00:00Z", zone, 2) == [f"01 {hour:02}:15", f"01 {hour + 1:02}:15"]
+
+
+@pytest.mark.parametrize("zone", ["UTC+1", "GMT-10", "+01:00", "2"])
+def test_next_time_refuses_an_offset_as_a_zone(conn: Connection, zone: str) -> None:
+    with refused("MJ005", match="is an offset"):
+        conn.execute("select mdm.next_time('@daily', %s)", (zone,))

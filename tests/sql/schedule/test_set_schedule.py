@@ -68,7 +68,7 @@ def test_set_schedule_again_sets_right_what_a_clock_that_was_ahead_has_set(conn:
         ({"name": ""}, "MJ005", "the name of a schedule has 0 bytes"),
         ({"name": None}, "MJ005", "the name of a schedule has 0 bytes"),
         ({"name": "ü" * 101}, "MJ005", "the name of a schedule has 202 bytes"),
-        ({"cron": "0 0 31 2 *"}, "MJ005", "never comes"),
+        ({"cron": "0 0 31 2 *"}, "MJ005", "never matches"),
         ({"cron": "x" * 2**20}, "MJ005", "is not a valid minute"),
         ({"timezone": "Mars/Base"}, "MJ005", "there is no time zone 'Mars/Base'"),
         ({"timezone": "UTC+2"}, "MJ005", "there is no time zone 'UTC+2'"),

@@ -1,0 +1,46 @@
+-- Validates the keys of a kind's settings, and rewrites their durations in a form that a cast cannot misread.
+create or replace function mdm._parse_settings(p_job_kind text, p_settings jsonb)
+returns jsonb
+language plpgsql
+volatile
+parallel unsafe
+security invoker
+as $$
+declare
+  c_durations constant text[] := array['base_delay', 'max_delay', 'stale_ttl', 'handler_timeout', 'retention_done',
+    'retention_dlq', 'retention_failed'];
+  c_known constant text[] := c_durations || array['description', 'jitter', 'max_attempts', 'priority', 'audit_level',
+    'tenant_required', 'redact', 'enabled', 'fair', 'max_running', 'max_running_per_tenant', 'step_function',
+    'cleanup_function'];
+  v_settings jsonb := coalesce(p_settings, '{}');
+  v_unknown text;
+  v_key text;
+  v_duration interval;
+begin
+  if jsonb_typeof(v_settings) <> 'object' then
+    perform mdm._raise('MJ005', 'p_settings is not a JSON object', null, 'Pass {"max_attempts": 5, ...}.');
+  end if;
+  select string_agg(quote_literal(s.key), ', ' order by s.key)
+  into v_unknown
+  from jsonb_object_keys(v_settings - c_known) s (key);
+  if v_unknown is not null then
+    perform mdm._raise('MJ005', format('unknown setting %s', v_unknown), null,
+      format('The settings are %s. To pause a kind, use pause_kind and resume_kind.', array_to_string(c_known, ', ')));
+  end if;
+
+  foreach v_key in array c_durations loop
+    continue when v_settings ->> v_key is null;
+    -- a number without a unit is seconds
+    v_duration := mdm._parse_duration(regexp_replace(v_settings ->> v_key, '^ *([+-]?[0-9.]+) *$', E'\\1s'));
+    if v_duration is null then
+      perform mdm._raise('MJ005', format('bad setting for kind %s: %s is not a duration: %L', p_job_kind, v_key,
+        left(v_settings ->> v_key, 100)), null, 'Use "30s", "1h30m", "1.5 hours" or "7 days", up to 1000 years.');
+    end if;
+    v_settings := v_settings || jsonb_build_object(v_key, trim_scale(extract(epoch from v_duration)) || ' seconds');
+  end loop;
+  return v_settings;
+end
+$$;
+
+comment on function mdm._parse_settings(text, jsonb) is
+  'Returns the settings with durations in seconds. Raises MJ005 for an unknown key or an invalid duration. Private.';
