@@ -10,9 +10,11 @@ begin
   return query
     select case when s.serving = 0 then 'no live runner' else 'workers busy' end,
       case
-        when s.live = 0 then format('no runner has announced itself for kind %s', p_job.job_kind)
-        when s.serving = 0 then format('the runners for kind %s serve other tenants than %s', p_job.job_kind, coalesce(p_job.tenant_id::text, 'the platform'))
-        else format('all workers of the runners for kind %s are busy since %s: start more, or raise --concurrency', p_job.job_kind, date_trunc('second', s.busy_since))
+        when s.live = 0 then format('no live runner serves kind %s', p_job.job_kind)
+        when s.serving = 0 then format('no runner for kind %s serves %s', p_job.job_kind,
+          coalesce('tenant ' || p_job.tenant_id::text, 'jobs without a tenant'))
+        else format('all workers for kind %s have been busy since %s; add runners or raise --concurrency',
+          p_job.job_kind, date_trunc('second', s.busy_since))
       end
     from (
       select count(*) as live, count(*) filter (where r.serves) as serving, count(r.busy_since) filter (where r.serves) as busy,
@@ -27,4 +29,4 @@ end
 $$;
 
 comment on function mdm._explain_runners(mdm.aa_job) is
-  'Why no runner takes a pending job: none lives for its kind, none for its tenant, or all their workers are busy; no row = one could. Private.';
+  'Explains why no runner can claim a pending job: none serves its kind or tenant, or all workers are busy. Returns no row if one can. Private.';

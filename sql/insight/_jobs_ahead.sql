@@ -21,4 +21,4 @@ begin
 end
 $$;
 
-comment on function mdm._jobs_ahead(mdm.aa_job, timestamptz) is 'Due jobs of the same kind before this one, at most 1,000. Private.';
+comment on function mdm._jobs_ahead(mdm.aa_job, timestamptz) is 'Counts the due jobs of the same kind that are ahead of a job, up to 1,000. Private.';

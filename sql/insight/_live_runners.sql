@@ -14,4 +14,4 @@ begin
 end
 $$;
 
-comment on function mdm._live_runners() is 'The runners that have announced themselves within 90 seconds; none on a standby, which does not know. Private.';
+comment on function mdm._live_runners() is 'Returns the runners that reported within the last 90 seconds. Empty on a standby. Private.';

@@ -28,4 +28,4 @@ begin
 end
 $$;
 
-comment on function mdm._pending_priorities(text) is 'The priorities of the pending jobs of a kind, the smallest first. Private.';
+comment on function mdm._pending_priorities(text) is 'Returns the distinct priorities of a kind''s pending jobs in ascending order. Private.';

@@ -47,12 +47,12 @@ begin
         from (select j.releases from mdm.aa_job j where j.status = 'pending' and j.job_kind = p_job_kind limit 1000) n
         where n.releases > 10);
     else
-      perform mdm._raise('MJ005', format('unknown place %s', coalesce(quote_literal(p_place), 'NULL')), null,
-        'The places are due, waiting, later, running, done, failed, dlq, restless.');
+      perform mdm._raise('MJ005', format('invalid p_place %s', coalesce(quote_literal(p_place), 'NULL')), null,
+        'Use one of due, waiting, later, running, done, failed, dlq, restless.');
   end case;
   return least(v_count, p_limit);
 end
 $$;
 
 comment on function mdm.count_jobs(text, text, int) is
-  'How many jobs of a kind are due, waiting (of the due ones those that wait for their lock key or a limit), later, running, done, failed, dlq, or restless (given back more than ten times, of the 1,000 pending ones that go first), counted up to p_limit (NULL = all); the views v_job_counts and v_job_health call it. MJ005 another place.';
+  'Counts the jobs of a kind, up to p_limit (NULL means no limit). p_place is due, waiting (due, but blocked by a lock key or concurrency limit), later, running, done, failed, dlq, or restless (released more than ten times, among the first 1,000 pending jobs). Raises MJ005 for any other value.';

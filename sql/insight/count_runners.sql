@@ -18,4 +18,4 @@ end
 $$;
 
 comment on function mdm.count_runners(text) is
-  'How many live runners have announced themselves for a kind, NULL = for any. NULL on a standby, which does not know; the view v_job_health calls it.';
+  'Counts the live runners that serve a kind, or all live runners if p_job_kind is NULL. Returns NULL on a standby.';

@@ -37,4 +37,4 @@ end
 $$;
 
 comment on function mdm.find_entries(bigint) is
-  'Audit rows of a job that still exists, in no order; the view v_job_history calls it. Reads as much of the audit as was written while the job was not at its end, where an index leads to that time; a BRIN is enough.';
+  'Returns the audit rows of an existing job, unordered. Used by v_job_history. Scans the part of the audit log that was written between the job''s creation and completion, which needs an index on occurred_at (BRIN is enough).';

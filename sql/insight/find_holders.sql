@@ -27,4 +27,4 @@ begin
 end
 $$;
 
-comment on function mdm.find_holders(xid) is 'Backends whose transactions hold the row with this xmax; the view v_job_stale calls it.';
+comment on function mdm.find_holders(xid) is 'Returns the process IDs of the backends that lock a row, given its xmax. Used by v_job_stale.';

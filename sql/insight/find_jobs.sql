@@ -18,11 +18,11 @@ begin
     when 'dlq' then
       return query select j.id from mdm.aa_job j where j.status in ('dlq', 'failed') and j.status = 'dlq';
     else
-      perform mdm._raise('MJ005', format('jobs that are %s are not found here', coalesce(p_status::text, 'NULL')), null,
-        'The states are running and dlq.');
+      perform mdm._raise('MJ005', format('p_status must be running or dlq, got %s', coalesce(p_status::text, 'NULL')), null,
+        'Use mdm.list_jobs for jobs in other states.');
   end case;
 end
 $$;
 
 comment on function mdm.find_jobs(mdm.job_status) is
-  'Ids of the jobs that are running or dlq, in no order; the views v_job_running and v_job_dlq call it. MJ005 another state.';
+  'Returns the IDs of all running or all dead (dlq) jobs, unordered. Used by v_job_running and v_job_dlq. Raises MJ005 for any other status.';

@@ -29,4 +29,4 @@ end
 $$;
 
 comment on function mdm.group_dead_jobs(jsonb) is
-  'The last 10,000 dead jobs, counted by kind and error; what differs from job to job (addresses, ids, numbers) is blanked. p_filter has the keys of replay_jobs but all. A group is a filter for replay_jobs and discard_jobs: its job_kind and similar_error. MJ005 bad filter.';
+  'Groups the latest 10,000 dead jobs by kind and error, ignoring addresses, IDs and numbers in the error. p_filter takes the keys of replay_jobs, except "all". Pass a group''s job_kind and similar_error to replay_jobs or discard_jobs to act on it. Raises MJ005 for an invalid filter.';

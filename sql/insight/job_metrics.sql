@@ -48,4 +48,4 @@ as $$
 $$;
 
 comment on function mdm.job_metrics() is
-  'Gauges for exporters (S12.1): mdm_jobs_pending, mdm_jobs_running, mdm_jobs_dlq per tenant and kind (a pair that has none gives no row), mdm_jobs_oldest_due_seconds per kind (0 = nothing due), mdm_jobs_live_runners per kind (not on a standby), mdm_jobs_recover_age_seconds and the like for each part of the upkeep (no row before the first run), mdm_jobs_violations (what the cleanup found to break an invariant within 24 hours). Every exporter gives the same values: aggregate with max.';
+  'Returns gauges for metrics exporters. Per tenant and kind, omitting zeros: mdm_jobs_pending, mdm_jobs_running and mdm_jobs_dlq. Per kind: mdm_jobs_oldest_due_seconds (0 if nothing is due) and mdm_jobs_live_runners (omitted on a standby). Per maintenance task that has run: its age, such as mdm_jobs_recover_age_seconds. mdm_jobs_violations counts the invariant violations found in the last 24 hours. Every exporter reports the same values, so aggregate them with max.';

@@ -17,15 +17,17 @@ begin
     return query
       select m.minute, m.job_kind, m.done, m.dead
       from mdm.aa_job_minute m
-      where m.minute >= v_since;
+      where m.minute >= v_since
+        and m.done + m.dead > 0;
   else
     v_written := null;
   end if;
   return query
     select c.minute, c.job_kind, c.done, c.dead
-    from mdm._count_minutes(greatest(v_since, v_written, v_now - interval '1 hour'), 'infinity') c;
+    from mdm._measure_minutes(greatest(v_since, v_written, v_now - interval '1 hour'), 'infinity') c
+    where c.done + c.dead > 0;
 end
 $$;
 
 comment on function mdm.job_minutes(timestamptz) is
-  'How many jobs were done and died in each minute since p_since (default: an hour ago, at most a week), by kind, in no order; a minute in which none ended has no row. A login that is bound to tenants gets the last hour of their jobs.';
+  'Counts done and dead jobs per minute and kind since p_since (default one hour ago; history is kept for a week). Rows are unordered, and minutes without such jobs are omitted. A tenant-bound login gets its own jobs of the last hour.';

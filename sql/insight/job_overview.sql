@@ -76,4 +76,4 @@ end
 $$;
 
 comment on function mdm.job_overview(int) is
-  'Each kind at a glance: jobs that are due, waiting (of the due ones those that wait for their lock key or a limit), due later and running, each counted up to p_limit, and dead, counted up to 10,000; since when the oldest is due; open, paused or disabled.';
+  'Summarizes each kind: the number of due, waiting (due, but blocked by a lock key or concurrency limit), later and running jobs, each capped at p_limit; dead jobs, capped at 10,000; the time at which the oldest job became due; and whether the kind is open, paused or disabled.';

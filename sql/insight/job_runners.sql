@@ -53,4 +53,4 @@ end
 $$;
 
 comment on function mdm.job_runners() is
-  'Runner processes: their kinds, tenants (NULL = all), running jobs and for how long the longest has run; how many of their workers are free or stuck in a handler whose job was taken away (NULL = not told), and since when none is free. One without seen_at has jobs but no longer announces itself: recovery takes them. A login that is bound to tenants sees the runners that serve only these, and those that run one of its jobs.';
+  'Lists runner processes with their kinds, tenants (NULL means all), number of running jobs and longest run time. free counts idle workers and stuck counts handlers still running after cancellation; both are NULL if not reported. busy_since is when the last idle worker became busy. A runner without seen_at has stopped reporting, and its jobs will be recovered. A tenant-bound login sees the runners that serve only its tenants or are running one of its jobs.';

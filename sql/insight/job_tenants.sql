@@ -66,4 +66,4 @@ end
 $$;
 
 comment on function mdm.job_tenants(int) is
-  'Pending, running and dead jobs by tenant and kind, the p_limit longest backlogs first. In a large table long backlogs are estimated; of the dead ones the last 10,000 of each kind count. The platform''s own jobs are not among them.';
+  'Counts pending, running and dead jobs by tenant and kind, and returns the p_limit largest backlogs. Large backlogs are estimated from a sample. Only the latest 10,000 dead jobs of each kind are counted. Jobs without a tenant are omitted.';

@@ -33,7 +33,8 @@ declare
   v_rows int := v_limit;
 begin
   if v_limit not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'Use 1 .. 10000 (D13).');
+    perform mdm._raise('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
+      'Use p_before to read more jobs page by page.');
   end if;
   if v_status = 'pending' and v_filter ->> 'tenant_id' is not null then
     v_known := v_known || '{tenant_id}';
@@ -75,7 +76,7 @@ begin
       case when j.status = 'pending' then coalesce(j.due_at, a.at) else a.at end,
       case when s.fits then j.attempts end,
       case when s.fits then j.max_attempts end,
-      case when s.fits then j.last_error else format('%s jobs looked at: go on with this key as p_before', v_rows) end,
+      case when s.fits then j.last_error else format('%s jobs looked at: pass this key as p_before to continue', v_rows) end,
       jsonb_build_array(j.priority, a.at, j.id)
     from shown s
     join mdm.aa_job j on j.id = s.id
@@ -84,9 +85,9 @@ begin
     order by s.place;
 exception
   when data_exception then
-    perform mdm._raise('MJ005', format('p_before is not a key: %s', sqlerrm), null, 'Pass the key of the last row that you have.');
+    perform mdm._raise('MJ005', format('invalid p_before: %s', sqlerrm), null, 'Pass the key of the previous page''s last row.');
 end
 $$;
 
 comment on function mdm.list_jobs(jsonb, int, jsonb) is
-  'Up to p_limit (1 .. 10,000) jobs that p_filter names: job_kind, status, tenant (name or id), tenant_id (null = platform jobs), completed_after, completed_before, last_error (contains), similar_error (as in group_dead_jobs). Pending jobs come in the order of the claim, running ones with the longest first, ended ones with the last first, and without a status the newest job first. "at" is when a job is due, was claimed, or ended. For the next page pass the key of the last row as p_before. A last row without job_id says that 20,000 jobs were looked at and that there are more. MJ005 bad filter, limit or key.';
+  'Returns up to p_limit (1 to 10,000) jobs that match p_filter. Filter keys: job_kind, status, tenant (name or ID), tenant_id (null for jobs without a tenant), completed_after, completed_before, last_error (substring) and similar_error (see group_dead_jobs). Pending jobs are listed in claim order, running jobs longest first, and completed jobs latest first; without a status, the newest job comes first. "at" is the due, claim or completion time. For the next page, pass the last row''s key as p_before. A call scans at most 20,000 jobs; a final row without job_id means that more remain. Raises MJ005 for an invalid filter, limit or key.';

@@ -37,4 +37,4 @@ end
 $$;
 
 comment on function mdm.oldest_due(text) is
-  'available_at of the pending job of a kind that comes first by time, also when it is not due yet; NULL = none is pending, or all wait for their lock key or a limit.';
+  'Returns the earliest available_at among a kind''s pending jobs, which may be in the future. Returns NULL if no job is pending, or all are blocked by a lock key or concurrency limit.';

@@ -43,4 +43,4 @@ as $$
 $$;
 
 comment on function mdm.show_job(bigint) is
-  'One job with all its details; payload keys that its kind lists in redact are hidden. progress, result and errors are those of get_job, traceback is that of the last failure. No row when it does not exist or has been purged.';
+  'Returns all details of a job, with the payload redacted according to its kind. progress is the last reported progress, result is the handler''s return value, errors lists the failed attempts, and traceback belongs to the last failure. Returns no row if the job does not exist.';

@@ -13,3 +13,4 @@ drop function if exists
   mdm._update_pending(bigint, jsonb, int, timestamptz, int, jsonb, uuid),
   mdm._refuse_enqueue(text, text, jsonb, uuid, text, text, int, timestamptz, jsonb),
   mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid);
+drop function if exists mdm._count_minutes(timestamptz, timestamptz);

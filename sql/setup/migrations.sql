@@ -9,3 +9,5 @@
 \ir ../migrations/0007_hooks.sql
 \ir ../migrations/0008_limits_and_schedules.sql
 \ir ../migrations/0009_workers.sql
+\ir ../migrations/0010_statistics.sql
+\ir ../migrations/0011_failed_attempts.sql

@@ -172,13 +172,25 @@
 \ir ../insight/_pending_priorities.sql
 \ir ../insight/job_overview.sql
 \ir ../insight/job_minutes.sql
+\ir ../insight/first_job_at.sql
+\ir ../insight/_completion_rate.sql
+\ir ../insight/job_backlog.sql
+\ir ../insight/job_batch.sql
+\ir ../insight/job_timeline.sql
+\ir ../insight/_payload_preview.sql
+\ir ../insight/_payload_has_field.sql
+\ir ../insight/_payload_has_value.sql
+\ir ../insight/_read_search.sql
+\ir ../insight/_search_candidates.sql
+\ir ../insight/search_jobs.sql
+\ir ../insight/job_stats.sql
 \ir ../insight/job_runners.sql
 \ir ../insight/job_tenants.sql
 
 -- [upkeep]
 \ir ../upkeep/_lock_upkeep.sql
 \ir ../upkeep/note_upkeep.sql
-\ir ../upkeep/_count_minutes.sql
+\ir ../upkeep/_measure_minutes.sql
 \ir ../upkeep/_note_minutes.sql
 \ir ../upkeep/_row_violations.sql
 \ir ../upkeep/_audit_entries.sql

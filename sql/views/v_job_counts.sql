@@ -16,13 +16,13 @@ select k.job_kind,
 from mdm.aa_job_kind k
 order by k.job_kind;
 
-comment on view mdm.v_job_counts is 'Jobs of each kind by where they stand.';
-comment on column mdm.v_job_counts.job_kind is 'The kind.';
+comment on view mdm.v_job_counts is 'Exact job counts by kind and state.';
+comment on column mdm.v_job_counts.job_kind is 'Job kind.';
 comment on column mdm.v_job_counts.due is 'Pending and due now.';
-comment on column mdm.v_job_counts.later is 'Pending, not due yet (retries, scheduled).';
+comment on column mdm.v_job_counts.later is 'Pending but not yet due: retries and delayed jobs.';
 comment on column mdm.v_job_counts.running is 'Claimed by a worker.';
-comment on column mdm.v_job_counts.done is 'Done and not purged yet.';
-comment on column mdm.v_job_counts.failed is 'Stopped by hand (S5.4).';
-comment on column mdm.v_job_counts.dlq is 'Dead (S5.3); see mdm.v_job_dlq.';
-comment on column mdm.v_job_counts.state is 'open, paused (not claimed) or disabled (not enqueued).';
-comment on column mdm.v_job_counts.waiting is 'Those of the due jobs that wait for their lock key or a limit.';
+comment on column mdm.v_job_counts.done is 'Done and not yet purged.';
+comment on column mdm.v_job_counts.failed is 'Stopped (cancelled) jobs.';
+comment on column mdm.v_job_counts.dlq is 'Dead jobs; see mdm.v_job_dlq.';
+comment on column mdm.v_job_counts.state is 'open, paused (jobs are not claimed) or disabled (jobs cannot be enqueued).';
+comment on column mdm.v_job_counts.waiting is 'Due jobs that are blocked by a lock key or concurrency limit.';

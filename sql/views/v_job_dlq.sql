@@ -9,19 +9,19 @@ left join mdm.aa_job_kind k on k.job_kind = j.job_kind
 where j.id = any (array(select f.id from mdm.find_jobs('dlq') f (id)))
 order by j.completed_at desc, j.id desc;
 
-comment on view mdm.v_job_dlq is 'Dead jobs (S9.1), newest first. Bring one back with mdm.replay_job(id), delete one with mdm.discard_job(id).';
-comment on column mdm.v_job_dlq.id is 'The job.';
-comment on column mdm.v_job_dlq.job_kind is 'What was to be done.';
-comment on column mdm.v_job_dlq.tenant_id is 'Tenant, NULL = the platform.';
-comment on column mdm.v_job_dlq.attempts is 'Attempts it had.';
-comment on column mdm.v_job_dlq.max_attempts is 'Attempts it was allowed.';
-comment on column mdm.v_job_dlq.completed_at is 'When it died.';
-comment on column mdm.v_job_dlq.last_error is 'Why it died.';
-comment on column mdm.v_job_dlq.payload is 'Its arguments; keys that the kind lists in redact are hidden.';
-comment on column mdm.v_job_dlq.priority is 'Its priority.';
-comment on column mdm.v_job_dlq.idempotency_key is 'Key of the producer.';
+comment on view mdm.v_job_dlq is 'The dead letter queue, newest first. Retry a job with mdm.replay_job(id), or delete it with mdm.discard_job(id).';
+comment on column mdm.v_job_dlq.id is 'Job ID.';
+comment on column mdm.v_job_dlq.job_kind is 'Job kind.';
+comment on column mdm.v_job_dlq.tenant_id is 'Tenant, or NULL if the job has none.';
+comment on column mdm.v_job_dlq.attempts is 'Attempts made.';
+comment on column mdm.v_job_dlq.max_attempts is 'Attempts allowed.';
+comment on column mdm.v_job_dlq.completed_at is 'When the job entered the dead letter queue.';
+comment on column mdm.v_job_dlq.last_error is 'Error of the last attempt.';
+comment on column mdm.v_job_dlq.payload is 'Job arguments, redacted according to the kind''s redact setting.';
+comment on column mdm.v_job_dlq.priority is 'Priority; lower values run first.';
+comment on column mdm.v_job_dlq.idempotency_key is 'Idempotency key given at enqueue.';
 comment on column mdm.v_job_dlq.context is 'Trace context of the producer.';
 comment on column mdm.v_job_dlq.claimed_by is 'Worker of the last attempt.';
-comment on column mdm.v_job_dlq.recoveries is 'Times it was taken from a dead worker.';
+comment on column mdm.v_job_dlq.recoveries is 'Number of times the job was recovered from an unresponsive worker.';
 comment on column mdm.v_job_dlq.created_at is 'When it was enqueued.';
 comment on column mdm.v_job_dlq.tenant_name is 'Name of the tenant.';

@@ -18,7 +18,7 @@ item as (
   union all
   select 1, k.job_kind, 'oldest due', date_trunc('second', clock_timestamp() - k.oldest_due)::text,
     case when k.oldest_due < clock_timestamp() - interval '15 minutes' and k.state <> 'paused'
-      then 'waits too long: mdm.explain_job says why; start more runners' end
+      then 'Jobs are waiting too long. Check mdm.explain_job, or add runners.' end
   from kind k
   where k.oldest_due <= clock_timestamp()
   union all
@@ -30,43 +30,51 @@ item as (
   from kind k
   where k.running > 0
   union all
-  select 3, k.job_kind, 'dlq', concat(k.dlq, case when k.dlq = 10000 then ' or more' end), 'look into mdm.v_job_dlq'
+  select 3, k.job_kind, 'dlq', concat(k.dlq, case when k.dlq = 10000 then ' or more' end),
+    'Jobs failed permanently. Review them in mdm.v_job_dlq.'
   from kind k
   where k.dlq > 0
   union all
-  select 4, k.job_kind, 'given back more than 10 times', k.released_often::text, 'rate limit too low, or workers restart all the time'
+  select 4, k.job_kind, 'given back more than 10 times', k.released_often::text,
+    'Jobs are released repeatedly. Check for a low rate limit or restarting runners.'
   from kind k
   where k.released_often > 0
   union all
-  select 5, k.job_kind, 'state', k.state, case when k.due > 0 and k.state = 'paused' then format('due jobs wait for mdm.resume_kind(%L)', k.job_kind) end
+  select 5, k.job_kind, 'state', k.state,
+    case when k.due > 0 and k.state = 'paused' then format('Jobs are due. Call mdm.resume_kind(%L).', k.job_kind) end
   from kind k
   where k.state <> 'open'
   union all
   select 6, '(runners)', 'live', r.live::text,
-    case when r.live = 0 and (select sum(k.due) from kind k) > 0 then 'due jobs, but no runner is alive: start one' end
+    case when r.live = 0 and (select sum(k.due) from kind k) > 0 then 'Jobs are due, but no runner is alive. Start one.' end
   from (select mdm.count_runners() as live) r
   where r.live is not null
   union all
   select 6, '(runners)', 'workers', format('%s free, %s stuck', sum(r.free), coalesce(sum(r.stuck), 0)),
-    case when sum(r.stuck) > 0 then 'handlers go on though their jobs were taken away: the runner''s log names them; restart it' end
+    case when sum(r.stuck) > 0
+      then 'Handlers are still running after cancellation. Check the runner''s log and restart it.' end
   from mdm.job_runners() r
   having sum(r.free) is not null
   union all
   select 7, '(upkeep)', coalesce(p.part, u.part), coalesce(date_trunc('second', clock_timestamp() - u.last_at)::text || ' ago', 'never'),
-    case when u.last_at is null or u.last_at < clock_timestamp() - interval '15 minutes'
-      then 'overdue: start a runner, or select mdm.schedule_cleanup()' end
+    -- A new installation has nothing to maintain, so a task that has never run is timed from the first job.
+    case when coalesce(u.last_at, (select mdm.first_job_at())) < clock_timestamp() - interval '15 minutes'
+      then case when mdm.count_runners() > 0
+        then 'Maintenance is overdue. Run "call mdm.cleanup_jobs()" and check its warnings.'
+        else 'Maintenance is overdue. Start a runner, or call mdm.schedule_cleanup().' end
+    end
   from unnest(array['recover', 'purge', 'invariants']) p (part)
   -- and what the kinds' own upkeep has noted
   full join mdm.aa_job_upkeep u on u.part = p.part
   union all
   select 7, '(schedules)', s.name, coalesce(s.problem, format('due since %s', date_trunc('second', s.next_at))),
-    'its jobs are not enqueued: look into mdm.v_job_schedule, or start a runner'
+    'The schedule is not enqueueing jobs. Check mdm.v_job_schedule, or start a runner.'
   from mdm.aa_job_schedule s
   where s.problem is not null
     or s.due_at < clock_timestamp() - interval '5 minutes'
   union all
   select 7, '(invariants)', v.name, format('%s jobs, %s ago: %s', v.violations, date_trunc('second', clock_timestamp() - v.found_at), v.sample),
-    'does not hold: look at these jobs; mdm.check_job_invariants() has what is wrong now'
+    'These jobs failed a consistency check. Repeat it with mdm.check_job_invariants().'
   from mdm.aa_job_violation v
   where v.found_at > clock_timestamp() - interval '24 hours'
     -- they may be of any tenant
@@ -86,19 +94,21 @@ item as (
       where p.name = 'unknown')
   union all
   select 8, '(server)', 'oldest snapshot', format('pid %s, %s', s.pid, s.age),
-    case when s.age > interval '10 minutes' then 'keeps dead rows from being cleaned; end it if nobody needs it' end
+    case when s.age > interval '10 minutes'
+      then 'A long transaction is blocking vacuum. End it if it is not needed.' end
   from snapshot s
   union all
   select 9, '(server)', 'dead rows in aa_job', t.n_dead_tup::text,
-    case when t.n_dead_tup > 100000 and t.n_dead_tup > t.n_live_tup then 'autovacuum does not keep up, or a snapshot is held' end
+    case when t.n_dead_tup > 100000 and t.n_dead_tup > t.n_live_tup
+      then 'Autovacuum is falling behind. Check its settings and look for long transactions.' end
   from pg_catalog.pg_stat_user_tables t
   where t.relid = 'mdm.aa_job'::regclass)
 select i.subject, i.item, i.value, i.warning
 from item i
 order by i.warning is null, i.place, i.subject, i.item;
 
-comment on view mdm.v_job_health is 'The health of the queue: lines with a warning first. Reads partial indexes and statistics, no history.';
+comment on view mdm.v_job_health is 'Health checks of the queue, warnings first.';
 comment on column mdm.v_job_health.subject is 'A job kind, or (runners), (upkeep), (schedules), (invariants), (tenants), (server).';
-comment on column mdm.v_job_health.item is 'What is looked at.';
-comment on column mdm.v_job_health.value is 'What it is now.';
-comment on column mdm.v_job_health.warning is 'What is wrong and the remedy, NULL = fine.';
+comment on column mdm.v_job_health.item is 'Name of the check.';
+comment on column mdm.v_job_health.value is 'Current value.';
+comment on column mdm.v_job_health.warning is 'The problem and its remedy, or NULL if the check passed.';

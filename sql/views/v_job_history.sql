@@ -18,10 +18,10 @@ from (
   from mdm.aa_job j) h
 order by h.job_id, h.place, h.at;
 
-comment on view mdm.v_job_history is 'A job''s audit rows and its present state, in order; ask with where job_id = ... . A discarded or purged job has only its audit rows left.';
-comment on column mdm.v_job_history.job_id is 'The job.';
-comment on column mdm.v_job_history.at is 'When, to the second; for the present state the time it refers to (end, last sign of life, or due).';
-comment on column mdm.v_job_history.event is 'The audited action, or "is <status>" for the present state.';
-comment on column mdm.v_job_history.actor is 'Principal said to have acted (D11).';
-comment on column mdm.v_job_history.session_role is 'Login that acted (D11).';
+comment on view mdm.v_job_history is 'A job''s audit rows in order, followed by its current state. Always filter by job_id. For a discarded or purged job, query the audit log instead.';
+comment on column mdm.v_job_history.job_id is 'Job ID.';
+comment on column mdm.v_job_history.at is 'Time of the event, to the second. For the current state: the completion time, last heartbeat or due time.';
+comment on column mdm.v_job_history.event is 'The audit action, or "is <status>" for the current state.';
+comment on column mdm.v_job_history.actor is 'Principal that the action was attributed to.';
+comment on column mdm.v_job_history.session_role is 'Database login that performed the action.';
 comment on column mdm.v_job_history.detail is 'Payload of the audit row, or counters and last_error.';

@@ -10,13 +10,13 @@ join mdm.aa_job_kind k on k.job_kind = j.job_kind
 where j.id = any (array(select f.id from mdm.find_jobs('running') f (id)))
 order by j.claimed_at;
 
-comment on view mdm.v_job_running is 'Running jobs, the one that runs longest first.';
-comment on column mdm.v_job_running.id is 'The job.';
-comment on column mdm.v_job_running.job_kind is 'What it does.';
-comment on column mdm.v_job_running.tenant_id is 'Tenant, NULL = the platform.';
-comment on column mdm.v_job_running.attempts is 'The attempt that runs.';
+comment on view mdm.v_job_running is 'Running jobs, longest-running first.';
+comment on column mdm.v_job_running.id is 'Job ID.';
+comment on column mdm.v_job_running.job_kind is 'Job kind.';
+comment on column mdm.v_job_running.tenant_id is 'Tenant, or NULL if the job has none.';
+comment on column mdm.v_job_running.attempts is 'Number of the current attempt.';
 comment on column mdm.v_job_running.claimed_by is 'Worker, <host>/<pid>/<uuid>.';
 comment on column mdm.v_job_running.running_for is 'Time since the claim.';
-comment on column mdm.v_job_running.silent_for is 'Time since the last sign of life.';
-comment on column mdm.v_job_running.stale_ttl is 'Recovered when silent for longer (S8).';
+comment on column mdm.v_job_running.silent_for is 'Time since the last heartbeat.';
+comment on column mdm.v_job_running.stale_ttl is 'The job is recovered when silent_for exceeds this.';
 comment on column mdm.v_job_running.tenant_name is 'Name of the tenant.';

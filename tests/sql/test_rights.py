@@ -68,6 +68,12 @@ WATCHING = {
     "group_dead_jobs",
     "job_overview",
     "job_minutes",
+    "first_job_at",
+    "job_backlog",
+    "job_batch",
+    "job_timeline",
+    "search_jobs",
+    "job_stats",
     "job_runners",
     "job_tenants",
 }
@@ -341,8 +347,11 @@ def test_b62_the_callers_objects_are_never_used(trapped: Callable[..., Connectio
         call(admin, "list_jobs", filter=Jsonb({"status": state} if state else {"tenant_id": str(tenant_id)}))
     call(admin, "show_job", job_id=dead["id"])
     call(admin, "group_dead_jobs", filter={"similar_error": "x 1"})
-    for function in ("job_overview", "job_minutes", "job_runners", "job_tenants"):
+    for function in ("job_overview", "job_minutes", "job_runners", "job_tenants", "job_backlog", "job_stats"):
         call(admin, function)
+    for function in ("job_timeline", "job_batch"):
+        call(admin, function, job_id=dead["id"])
+    call(admin, "search_jobs", filter={"text": "x", "payload": {"a": 1}})
     call(admin, "stop_jobs", filter={"tenant": str(tenant_id), "last_error": "x"}, dry_run=False)
     for view in sorted(WINDOWS):
         assert admin.execute(sql.SQL("select * from mdm.{}").format(sql.Identifier(view))).fetchall() is not None

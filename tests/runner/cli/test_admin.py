@@ -213,7 +213,7 @@ def test_status_shows_counts_and_warnings(conn: Connection, dsn: str) -> None:
     assert {each["kind"]: each["dlq"] for each in found["kinds"]}["reindex"] == 1
     assert ("reindex", "dlq", "1") in {(each["subject"], each["item"], each["value"]) for each in found["health"]}
     _, out, _ = run(dsn, "status")
-    assert "look into mdm.v_job_dlq" in out
+    assert "Review them in mdm.v_job_dlq" in out
 
 
 def test_status_counts_to_10000_and_as_json_to_the_end(conn: Connection, dsn: str) -> None:

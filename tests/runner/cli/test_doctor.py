@@ -160,13 +160,15 @@ def test_doctor_warns_where_a_renamed_login_would_be_free(conn: Connection, dsn:
 
 
 def test_b72_doctor_fails_when_the_upkeep_is_overdue(conn: Connection, dsn: str) -> None:
+    assert examined(dsn)[1]["upkeep recover"]["state"] == "ok", "a new installation has nothing to maintain"
+    conn.execute("select mdm.enqueue_job('reindex'); update mdm.aa_job set created_at = now() - interval '16 minutes'")
     assert examined(dsn)[1]["upkeep recover"]["state"] == "warn"
     conn.execute("call mdm.cleanup_jobs()")
     assert examined(dsn)[1]["upkeep recover"]["state"] == "ok"
     conn.execute("update mdm.aa_job_upkeep set last_at = clock_timestamp() - interval '16 minutes'")
     code, found = examined(dsn)
     assert (code, found["upkeep recover"]["state"], found["upkeep purge"]["state"]) == (1, "fail", "fail")
-    assert "start a runner" in str(found["upkeep recover"]["remedy"])
+    assert "Start a runner" in str(found["upkeep recover"]["remedy"])
 
 
 @pytest.mark.parametrize(

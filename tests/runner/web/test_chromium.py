@@ -12,7 +12,7 @@ from playwright.sync_api import Browser
 from browser import ADMIN, MONITOR, PAGES
 from chromium import Person, chromium
 from cluster import crash
-from deskworld import DEAD, JOB, fill
+from dashboardworld import DEAD, JOB, fill
 from devkit import devserver
 from devkit.devserver import Server
 from jobs import Connection, audit, call, enqueue, make_job, status, statuses

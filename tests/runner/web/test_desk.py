@@ -82,7 +82,7 @@ def test_desk_shows_jobs_in_every_state(desk: str, conn: Connection) -> None:
     acme = make_tenant(conn, "Acme")
     made = {state: make_job(conn, state, tenant_id=acme)["id"] for state in (*STATES[1:], "pending")}
     browser = Browser(desk).log_in(MONITOR)
-    assert "due jobs, but no runner is alive" in browser.text("/")
+    assert "Jobs are due, but no runner is alive" in browser.text("/")
     for state, job_id in made.items():
         listed = browser.get(f"/jobs?status={state}&job_kind=&tenant=Acme").text
         assert listed.count("/jobs/") == 1

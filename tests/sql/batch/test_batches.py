@@ -248,7 +248,7 @@ def test_explain_job_says_what_the_closing_job_waits_for(conn: Connection) -> No
     finish(conn, claim_one(conn))
     [reason] = [row for row in call(conn, "explain_job", job_id=closing) if "runner" not in row["reason"]]
     last = value(conn, "select max(id) from mdm.aa_job where job_kind = 'reindex'")
-    told = f"2 of 3 jobs have not ended, {last} among them"
+    told = f"2 of 3 jobs are unfinished, including job {last}"
     assert (reason["reason"], reason["detail"], reason["until"]) == ("waits for its batch", told, None)
     assert actions(conn, closing) == ["job_enqueued"]
     for claimed in claim(conn, limit=2):

@@ -27,9 +27,9 @@ def test_explain_job_names_the_place_in_the_queue(conn: Connection) -> None:
     first, second = enqueue(conn), enqueue(conn)
     better = enqueue(conn, priority=1)
 
-    assert reasons(conn, better) == {"next in line": "no due job of its kind goes first"}
-    assert reasons(conn, first) == {"behind others": "1 due job of its kind goes first"}
-    assert reasons(conn, second) == {"behind others": "2 due jobs of its kind go first"}
+    assert reasons(conn, better) == {"next in line": "no job of this kind is ahead of it"}
+    assert reasons(conn, first) == {"behind others": "1 job of this kind is ahead of it"}
+    assert reasons(conn, second) == {"behind others": "2 jobs of this kind are ahead of it"}
 
 
 def test_explain_job_counts_to_a_thousand(conn: Connection) -> None:
@@ -37,22 +37,22 @@ def test_explain_job_counts_to_a_thousand(conn: Connection) -> None:
     conn.execute(
         "insert into mdm.aa_job (job_kind, priority, max_attempts) select 'reindex', 1, 1 from generate_series(1, 1500)"
     )
-    assert reasons(conn, enqueue(conn)) == {"behind others": "1000 or more due jobs of its kind go first"}
+    assert reasons(conn, enqueue(conn)) == {"behind others": "1000 or more jobs of this kind are ahead of it"}
 
 
 def test_explain_job_tells_when_it_is_due(conn: Connection) -> None:
     announce(conn)
     scheduled = enqueue(conn, available_at="2100-01-01T00:00:00Z")
-    assert reasons(conn, scheduled) == {"not due": "scheduled"}
+    assert reasons(conn, scheduled) == {"not due": "scheduled for later"}
 
     retried = enqueue(conn)
     fail(conn, claim_one(conn), "no route to host")
-    assert reasons(conn, retried) == {"not due": "waits after attempt 1 of 5: no route to host"}
+    assert reasons(conn, retried) == {"not due": "waiting to retry after attempt 1 of 5: no route to host"}
 
     released = enqueue(conn)
     release(conn, claim_one(conn), retry_after="1 hour")
     [told] = call(conn, "explain_job", job_id=released)
-    assert told["detail"].startswith("given back once")
+    assert told["detail"].startswith("released once")
     assert told["until"] is not None
 
 
@@ -65,7 +65,7 @@ def test_explain_job_tells_of_pause_and_missing_runners(conn: Connection) -> Non
 
     call(conn, "resume_kind", job_kind="reindex")
     announce(conn, tenant_ids=[tenant])
-    assert "other tenants than the platform" in reasons(conn, waiting)["no live runner"]
+    assert "serves jobs without a tenant" in reasons(conn, waiting)["no live runner"]
     assert set(reasons(conn, enqueue(conn, tenant_id=tenant))) == {"behind others"}
 
 

@@ -122,8 +122,8 @@ def test_list_jobs_ends_where_the_time_ends(conn: Connection) -> None:
         ({"filter": {"tenant": "nobody"}}, "no tenant"),
         ({"filter": Jsonb([])}, "not a JSON object"),
         ({"filter": {}, "limit": 0}, "p_limit"),
-        ({"filter": {}, "before": Jsonb([1, "x", 2])}, "not a key"),
-        ({"filter": {}, "before": Jsonb(["x"])}, "not a key"),
+        ({"filter": {}, "before": Jsonb([1, "x", 2])}, "invalid p_before"),
+        ({"filter": {}, "before": Jsonb(["x"])}, "invalid p_before"),
     ],
 )
 def test_list_jobs_refuses_what_is_not_clear(conn: Connection, parameters: dict[str, Any], message: str) -> None:

@@ -85,8 +85,7 @@ def health(conn: Connection) -> dict[tuple[str, str], tuple[str, str | None]]:
 def test_v_job_health_warns(conn: Connection, connect: Callable[..., Connection]) -> None:
     found = health(conn)
     assert found["(runners)", "live"] == ("0", None)
-    assert found["(upkeep)", "recover"][0] == "never"
-    assert "overdue" in str(found["(upkeep)", "recover"][1])
+    assert found["(upkeep)", "recover"] == ("never", None)
 
     conn.execute(
         "insert into mdm.aa_job (job_kind, priority, max_attempts, available_at)"
@@ -104,7 +103,7 @@ def test_v_job_health_warns(conn: Connection, connect: Callable[..., Connection]
     found = health(conn)
     assert found["reindex", "due"] == ("1", None)
     assert found["reindex", "oldest due"][0].startswith("01:00:0")
-    assert "waits too long" in str(found["reindex", "oldest due"][1])
+    assert "waiting too long" in str(found["reindex", "oldest due"][1])
     assert found["index_sync", "dlq"][0] == "1"
     assert found["gin_backfill", "given back more than 10 times"][0] == "1"
     assert found["gin_backfill", "state"][0] == "paused"
@@ -118,6 +117,17 @@ def test_v_job_health_knows_of_upkeep(conn: Connection, part: str) -> None:
     assert health(conn)["(upkeep)", part][1] is None
     conn.execute("update mdm.aa_job_upkeep set last_at = clock_timestamp() - interval '16 minutes'")
     assert "overdue" in str(health(conn)["(upkeep)", part][1])
+
+
+def test_v_job_health_gives_a_new_installation_time_for_maintenance(conn: Connection) -> None:
+    enqueue(conn)
+    call(conn, "announce_runner", runner_id="r1", kinds=["reindex"])
+    assert [warning for _, warning in health(conn).values() if warning] == []
+
+    conn.execute("update mdm.aa_job set created_at = created_at - interval '16 minutes'")
+    assert 'overdue. Run "call mdm.cleanup_jobs()"' in str(health(conn)["(upkeep)", "purge"][1])
+    conn.execute("delete from mdm.aa_job_runner")
+    assert "overdue. Start a runner" in str(health(conn)["(upkeep)", "purge"][1])
 
 
 def test_b71_upkeep_is_noted_without_waiting(conn: Connection, connect: Callable[..., Connection]) -> None:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from datetime import timedelta
 from typing import LiteralString
+from uuid import UUID
 
-from jobs import Connection, age, call, claim_one, enqueue, fail, make_due, make_kind, make_tenant
+from psycopg.types.json import Jsonb
+
+from jobs import Connection, age, call, claim_one, enqueue, fail, make_due, make_kind, make_tenant, value
 
 JOB = 4711  # has failed once, and waits
 DEAD = 3_871
@@ -56,3 +59,18 @@ def fill(conn: Connection) -> None:
     call(conn, "pause_kind", job_kind="bulk_import", reason="release tonight")
     call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind="cleanup_jobs")
     make_kind(conn, "email_send", max_running_per_tenant=50)
+
+
+def bind(conn: Connection, login: str, tenant_id: UUID) -> None:
+    """Restrict a login to one tenant."""
+    conn.execute(
+        "with p as (insert into mdm.aa_principal (name, role_name) values ('bound', %s) returning id)"
+        " insert into mdm.aa_principal_tenant select p.id, %s from p",
+        (login, tenant_id),
+    )
+
+
+def enqueue_batch(conn: Connection, size: int) -> int:
+    """Enqueue a batch and return the ID of its callback, which its jobs' IDs follow."""
+    job = {"job_kind": "reindex"}
+    return int(value(conn, "select mdm.enqueue_batch(%s, %s)", Jsonb([job] * size), Jsonb(job)))

@@ -1,0 +1,91 @@
+-- Merges a job's row, steps, failed attempts and audit rows into one sequence in which every event appears once.
+create or replace function mdm.job_timeline(p_job_id bigint, p_full_audit boolean default false)
+returns table (at timestamptz, event text, attempt int, actor text, detail text)
+language plpgsql
+stable
+parallel safe
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+set max_parallel_workers_per_gather = 0
+as $$
+#variable_conflict use_column
+declare
+  c_audit_rows constant int := 100000;
+  c_near constant interval := interval '100 milliseconds';
+  v_object text := p_job_id::text;
+  v_job mdm.aa_job;
+  v_due_at timestamptz;
+  v_until timestamptz;
+  v_partial boolean;
+begin
+  select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
+  if not found then
+    return;
+  end if;
+  v_due_at := least(coalesce(v_job.due_at, v_job.available_at), clock_timestamp());
+  v_until := coalesce(v_job.completed_at, 'infinity');
+  -- The audit log is indexed by time only. If much was logged during the job's life, read just around its timestamps.
+  v_partial := p_full_audit is not true and exists (
+    select from mdm.aa_audit_log a where a.occurred_at between v_job.created_at and v_until offset c_audit_rows);
+
+  return query
+    with audit as (
+      select e.occurred_at, e.action::text as action, e.session_role::text as actor, e.payload
+      from mdm.find_entries(p_job_id) e
+      where not v_partial
+      union all
+      select a.occurred_at, a.action::text, a.session_role::text, a.payload
+      from mdm.aa_audit_log a
+      where v_partial
+        and a.object_type = 'job'
+        and a.object_id = v_object
+        and (a.occurred_at between v_job.created_at and v_job.created_at + c_near
+          or a.occurred_at between v_due_at and v_due_at + c_near
+          or a.occurred_at between v_until and v_until + c_near)),
+    entry (at, place, event, attempt, actor, detail) as (
+      select v_job.created_at, 1, 'enqueued', null::int,
+        (select a.actor from audit a where a.action = 'job_enqueued' and not a.payload ? 'updated' limit 1), null
+      union all
+      select v_job.claimed_at, 2, 'started', v_job.attempts, v_job.claimed_by, null
+      where v_job.claimed_at is not null
+      union all
+      select s.saved_at, 3, 'step', null, null, s.name
+      from mdm.aa_job_step s
+      where s.job_id = p_job_id and s.name not like 'attempt %' and s.name not in ('progress', 'result', 'traceback')
+      union all
+      select least(s.saved_at, v_job.completed_at), 4, 'failed', (s.value ->> 'attempt')::int, null, s.value ->> 'error'
+      from mdm.aa_job_step s
+      where s.job_id = p_job_id and s.name like 'attempt %'
+      union all
+      select a.occurred_at, 5,
+        case a.action
+          when 'job_enqueued' then 'updated'
+          when 'job_dlq' then 'dead'
+          when 'job_replay' then 'replayed'
+          when 'job_stop' then 'stopped'
+          else regexp_replace(a.action, '^job_', '')
+        end,
+        null, case when a.action not in ('job_done', 'job_dlq') then a.actor end,
+        coalesce(a.payload ->> 'reason', 'superseded by job ' || (a.payload ->> 'superseded_by'))
+      from audit a
+      where a.action <> 'job_enqueued' or a.payload ? 'updated'
+      union all
+      select v_job.completed_at, 5, o.event, null, null, null
+      from (values ('done', 'job_done', 'done'), ('dlq', 'job_dlq', 'dead'), ('failed', 'job_stop', 'stopped'))
+        o (status, action, event)
+      where o.status = v_job.status::text
+        and not exists (select from audit a where a.action = o.action and a.occurred_at >= v_job.completed_at)
+      union all
+      select null, 6, 'partial', null, null, null
+      where v_partial)
+    select e.at, e.event, e.attempt, e.actor, e.detail
+    from entry e
+    order by e.place > 1, e.at, e.place;
+end
+$$;
+
+comment on function mdm.job_timeline(bigint, boolean) is
+  'Returns the events of a job in order: enqueued, updated, started (latest attempt only), step (detail is its name), failed (detail is the error), done, dead, stopped, replayed, and any other audited action. actor is the login or worker. If more than 100,000 audit rows were written during the job''s life, earlier replays and stops may be missing and the last event is "partial"; pass p_full_audit to read them all. Returns no rows if the job does not exist.';
