@@ -45,7 +45,8 @@ class Context(Protocol):
         """Return a psycopg connection in the job's own transaction, which begins at the first call.
 
         When the handler returns, one commit stores its writes and completes the job. When it raises, they are rolled
-        back. `commit()` and `rollback()` raise; use `with connection.transaction()` for a savepoint.
+        back. `rollback()` raises; use `with connection.transaction()` for a savepoint. `commit()` keeps the writes so
+        far even if the attempt fails, and is logged as an error; use `chunk()` to commit in parts.
 
         Raises:
             Cancelled: The handler has been told to stop.
@@ -68,13 +69,14 @@ class Context(Protocol):
                     chunk.connection.execute("delete from visit where day = %s", [day])
         """
 
-    def finish(self, session: Any) -> Any:
+    def finish(self, session: Any, result: object = None) -> Any:
         """Complete the job in your own transaction, so that one commit stores your writes and completes the job.
 
         If the lease is lost, your driver raises an error with SQLSTATE MJ001, which aborts the transaction.
 
         Args:
             session: A session or connection, as for `Kind.enqueue`. Await the call if it is asynchronous.
+            result: The job's result. What the handler returns afterwards comes too late to be stored.
 
         Raises:
             RuntimeError: The session has no open transaction.
@@ -87,6 +89,8 @@ class Context(Protocol):
 
     def step(self, name: str, function: Callable[[], object]) -> Any:
         """Call a function and save its result as JSON. Later attempts return the saved result instead of calling it.
+
+        In an async handler, write `await ctx.step(...)`; the function may then be async too.
 
         Args:
             name: Identifies the step within the job. In a loop, use a different name for each item.
@@ -115,6 +119,10 @@ class Context(Protocol):
     @property
     def cancelled(self) -> bool:
         """True when the handler must stop: the job was cancelled, timed out or lost its lease, or the runner exits."""
+
+    @property
+    def stopping(self) -> bool:
+        """True once the runner is shutting down. The handler may finish, but should not begin long new work."""
 
     def raise_if_cancelled(self) -> None:
         """Stop here if `cancelled` is true. Long handlers call this regularly.

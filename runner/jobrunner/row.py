@@ -30,3 +30,4 @@ class ClaimedRow(NamedTuple):
     recoveries: int
     run_alone: bool
     last_error: str | None
+    limited: bool = False  # it holds a lock key, or counts towards a concurrency limit

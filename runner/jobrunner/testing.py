@@ -28,6 +28,7 @@ class FakeContext:
     """What a handler gets for `ctx` in a test; `transaction` is the test's connection or session."""
 
     logger: Final = logging.LoggerAdapter(logging.getLogger("jobrunner.handler"), {})
+    stopping = False
 
     def __init__(self, transaction: Any = None, *, cancelled: bool = False) -> None:
         self._transaction, self.cancelled = transaction, cancelled
@@ -50,7 +51,7 @@ class FakeContext:
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         """Do nothing: nobody watches."""
 
-    def finish(self, session: Any) -> Any:
+    def finish(self, session: Any, result: object = None) -> Any:
         """Answer as the session does, and do nothing: `run_due` ends the job."""
         return ask(session, NOTHING, "", lambda rows: None)
 

@@ -28,7 +28,7 @@ REASONS = {
     "interrupts": r"KeyboardInterrupt: ?",
     "swallows": r"the handler left its transaction aborted: it swallowed the error of an SQL statement",
     "meddles": r"ValueError: meddled",
-    "closes": r"the connection of the job's transaction is closed or busy: what was written in it is lost",
+    "closes": r"the connection of the job's transaction is closed or busy: its writes are lost",
     "is_ended": r"AdminShutdown: terminating connection due to administrator command",
     "hangs": r"HandlerTimeout: ran longer than 1 s",
 }

@@ -1,14 +1,18 @@
-"""SIGTERM and SIGINT: the first asks the pool to end, the second to give back its jobs at once."""
+"""How the process ends: the first SIGTERM or SIGINT starts the grace period, and the second ends it."""
 
 from __future__ import annotations
 
+import atexit
 import os
 import signal
+import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, NoReturn
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+EXIT_SECONDS: Final = 10.0  # for atexit hooks
 
 
 @contextmanager
@@ -25,3 +29,25 @@ def heard(ask: Callable[[], None]) -> Iterator[None]:
 def reset_in_children() -> None:
     """Let a child that a handler forks die of a signal as any process does."""
     os.register_at_fork(after_in_child=lambda: [signal.signal(each, signal.SIG_DFL) for each in SIGNALS])
+
+
+def exit_process(code: int) -> NoReturn:
+    """Exit, and run the application's atexit hooks unless a handler is still running. No thread can prevent it."""
+    workers = sys.modules.get("jobrunner.worker.workers")  # only a process that ran jobs has imported it
+    if workers is not None and workers.has_running_handlers():
+        _exit_now(code)  # its job has been released, and must not run twice at the same time
+    if threading.active_count() == 1:
+        sys.exit(code)
+    deadline = threading.Timer(EXIT_SECONDS, os._exit, [code])
+    deadline.daemon = True
+    deadline.start()
+    atexit._run_exitfuncs()  # sys.exit would first wait for every thread that is no daemon
+    _exit_now(code)
+
+
+def _exit_now(code: int) -> NoReturn:
+    try:
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(code)

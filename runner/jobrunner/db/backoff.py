@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import threading
 from collections.abc import Callable
 from random import random
@@ -17,13 +18,20 @@ from jobrunner.logs import event
 T = TypeVar("T")
 
 FIRST_PAUSE_SECONDS: Final = 0.1
-LONGEST_PAUSE_SECONDS: Final = 5.0
+LONGEST_PAUSE_SECONDS: Final = 1.0
 TRUSTED_SECONDS: Final = 30.0  # the first claims after a return: those of what crashed the server, if a job did
 # Classes and codes that pass by themselves: connection, resources, shutdown, conflict, read-only after a failover,
 # lock and statement timeouts. No code at all: the connection broke, or psycopg refused to send a value.
 PASSING: Final = ("08", "40", "53", "57", "58", "25006", "25P03", "55P03")
 # Where the server raises what has no code of its own: an upgrade replaced its libraries, and it was not restarted.
 LOADING: Final = ("internal_load_library", "incompatible_module_error")
+# libpq reports no SQLSTATE for a failed login.
+LOGIN_REFUSED: Final = re.compile(
+    "authentication failed|no password supplied|not permitted to log in|pg_hba.conf|permission denied for database"
+    '|role ".*" does not exist|certificate (expired|revoked)'
+)
+SERVER_FULL: Final = re.compile("too many|connection slots|no more connections")
+MAX_CAUSES: Final = 100  # logged for one outage
 
 
 def passes(error: psycopg.Error) -> bool:
@@ -33,11 +41,23 @@ def passes(error: psycopg.Error) -> bool:
     return error.sqlstate.startswith(PASSING) or error.diag.source_function in LOADING
 
 
+def is_login_refused(error: psycopg.Error) -> bool:
+    """Return whether the server is up but rejects the credentials, as it does once a password or token has expired."""
+    if error.sqlstate is not None:
+        return False
+    if LOGIN_REFUSED.search(str(error)):
+        return True
+    # A server that writes another language: it asked for the password, and then turned the connection down.
+    return error.pgconn is not None and error.pgconn.used_password and not SERVER_FULL.search(str(error))
+
+
 class Database:
-    """Whether the database is there, as the last calls tell; a flapping one is reported once per change."""
+    """Tracks outages for all threads, and logs each cause of an outage once."""
 
     def __init__(self) -> None:
+        self.login_refused = False  # open connections may still work, but new ones cannot be made
         self._lock = threading.Lock()
+        self._causes: set[str] = set()
         self._away_since: float | None = None
         self._back_at = monotonic()
 
@@ -48,25 +68,36 @@ class Database:
 
     def failed(self, error: psycopg.Error) -> None:
         """Note that a call failed."""
+        cause = re.sub(r"\d+", "", first_line(error))
         with self._lock:
-            first = self._away_since is None
             self._away_since = self._away_since or monotonic()
-        if first:
-            level = logging.WARNING if passes(error) else logging.ERROR
+            self.login_refused = self.login_refused or is_login_refused(error)
+            is_new = cause not in self._causes and len(self._causes) < MAX_CAUSES
+            if is_new:
+                self._causes.add(cause)
+        if is_new:
+            level = logging.WARNING if passes(error) and not is_login_refused(error) else logging.ERROR
             event(level, "database_lost", error=first_line(error), sqlstate=error.sqlstate)
+
+    def logged_in(self) -> None:
+        """Note that a new connection was accepted."""
+        self.login_refused = False
+        self.answered()
 
     def answered(self) -> None:
         """Note that a call succeeded again."""
         with self._lock:
-            since, self._away_since = self._away_since, None
-            if since is not None:
-                self._back_at = monotonic()
-        if since is not None:
-            event(logging.INFO, "database_back", seconds=round(monotonic() - since, 1))
+            since = self._away_since
+            if since is None or self.login_refused:
+                return
+            self._away_since = None
+            self._back_at = monotonic()
+            self._causes.clear()
+        event(logging.INFO, "database_back", seconds=round(monotonic() - since, 1))
 
 
 class Backoff:
-    """The pauses of one thread: 0.1 s, doubled up to 5 s, each cut by up to half so that threads do not keep step."""
+    """The pauses of one thread: 0.1 s, doubled up to 1 s, each cut by up to half so that threads do not keep step."""
 
     def __init__(self, database: Database, random: Callable[[], float] = random) -> None:
         self._database, self._random = database, random
@@ -95,11 +126,14 @@ class Backoff:
             self._database.answered()
 
     def sit_out(self, call: Callable[[], T], until: threading.Event, given_up: Callable[[], bool]) -> T:
-        """Make a call before which nothing was done, so that an outage is only a wait."""
+        """Retry a call on transient errors, but not on a refused login. The call must be safe to repeat."""
         while True:
             try:
                 result = call()
             except psycopg.Error as error:
+                if is_login_refused(error):
+                    self._database.failed(error)
+                    raise
                 if given_up() or until.is_set() or not passes(error):
                     raise
                 self.wait(error, until)

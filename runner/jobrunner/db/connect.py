@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
@@ -45,10 +46,19 @@ class JobConnection(psycopg.Connection[Any]):
     After a commit or rollback the connection would commit each statement, and the writes of a failed run would stay.
     """
 
-    def commit(self) -> NoReturn:
-        """Refuse; an ORM that was given the connection gets here too."""
-        remedy = "commits when your handler returns; to commit earlier, use ctx.chunk()"
-        raise psycopg.ProgrammingError(NOT_YOURS.format("commit()", remedy))
+    on_commit: Callable[[], None] | None = None  # set while a handler may commit early
+
+    def commit(self) -> None:
+        """Let the runner commit under the job's lease and begin a new transaction; refuse anywhere else."""
+        if self.on_commit is None:
+            remedy = "commits when your handler returns; to commit earlier, use ctx.chunk()"
+            raise psycopg.ProgrammingError(NOT_YOURS.format("commit()", remedy))
+        self.on_commit()
+
+    def __exit__(self, *exception: Any) -> None:
+        """Refuse the commit of `with connection:`. It would then close the connection, and the job would fail."""
+        self.on_commit = None
+        super().__exit__(*exception)
 
     def rollback(self) -> NoReturn:
         """Refuse; an ORM that was given the connection gets here too."""

@@ -9,7 +9,7 @@ import contextlib
 import os
 import socket
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from time import monotonic
 from typing import Any, Final, TypeVar
 
@@ -18,7 +18,7 @@ from psycopg import errors
 from psycopg.pq import PGnotify, PipelineStatus, TransactionStatus
 
 from jobrunner.db.call import Call, check, lease_lost, nothing, read, run, send
-from jobrunner.db.connect import Target, connect
+from jobrunner.db.connect import JobConnection, Target, connect
 from jobrunner.db.cut import Cut
 from jobrunner.errors import LEASE_LOST
 
@@ -31,6 +31,8 @@ READ_ONLY: Final = "25006"  # after a failover the session may be on what is a s
 # What was prepared is gone: psycopg deallocates all after a rollback, and so may a handler. Or an upgrade has replaced
 # the function by one with other types.
 STALE: Final = (errors.InvalidSqlStatementName, errors.UndefinedFunction, errors.FeatureNotSupported)
+# Without it, the statement of a killed runner would go on and keep its locks.
+CLIENT_CHECK: Final = "set local client_connection_check_interval = '1s'"
 LOCK_TIMEOUT: Final = "select set_config('lock_timeout', %(ms)s, true)"
 # Removes what a handler may leave behind in a session: like DISCARD ALL, but keeps prepared plans and sequences.
 CLEAN: Final = (
@@ -51,10 +53,11 @@ class Session:
         self._target = target
         self._lock_seconds = lock_seconds  # lock_timeout of a call; 0 = none
         self._lock = threading.Lock()  # another thread may sever while the owner opens or closes
-        self._conn: psycopg.Connection[Any] | None = None
+        self._conn: JobConnection | None = None
         self._prepared: dict[bytes, bytes] = {}  # what the connection has prepared
         self._notified: list[PGnotify] = []
         self._severed = False
+        self._client_check = [CLIENT_CHECK]
         self._busy_since: float | None = None
 
     def connection(self) -> psycopg.Connection[Any]:
@@ -154,9 +157,36 @@ class Session:
     def begin(self, idle_seconds: float, *calls: Call[Any]) -> psycopg.Connection[Any]:
         """Open a transaction and run the calls in it. The server ends it when it is idle for `idle_seconds` (D19)."""
         idle_ms = max(1, min(int(idle_seconds * 1000), 2_147_483_647))  # 0 would switch the timeout off
-        with self._own_call() as conn:
-            _script(conn, BEGIN.sql, f"set local idle_in_transaction_session_timeout = {idle_ms}", *calls)
-            return conn
+        idle_limit = f"set local idle_in_transaction_session_timeout = {idle_ms}"
+        try:
+            with self._own_call() as conn:
+                _script(conn, BEGIN.sql, idle_limit, *self._client_check, *calls)
+                return conn
+        except errors.InvalidParameterValue:  # a server on Windows cannot check
+            if not self._client_check:
+                raise
+            self._client_check = []
+            return self.begin(idle_seconds, *calls)
+
+    def on_commit(self, function: Callable[[], None] | None) -> None:
+        """Set what `commit()` on the current connection does; with None it raises."""
+        if self._conn is not None:
+            self._conn.on_commit = function
+
+    def commit_and_continue(self, idle_seconds: float, fence: Call[Any]) -> None:
+        """Commit unless the fence raises, and begin the next transaction. A failed commit closes the connection."""
+        if self.status is not TransactionStatus.INTRANS:
+            raise CommitLost(f"the transaction cannot be committed: it is {self.status.name}")
+        try:
+            with self._own_call(self._conn) as conn:
+                _script(conn, fence)
+                psycopg.Connection.commit(conn)  # which refuses inside `with connection.transaction()`
+            if self._severed:
+                raise CommitLost("the connection was cut after the commit")
+            self.begin(idle_seconds)
+        except BaseException:
+            self.close()  # or a handler that catches the error would go on in autocommit mode
+            raise
 
     def add(self, call: Call[T]) -> T:
         """Clean the session and run a call in the open transaction."""

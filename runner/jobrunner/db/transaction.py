@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from inspect import isawaitable, iscoroutinefunction, ismethod
+from inspect import isawaitable, ismethod
 from typing import Any, Final, LiteralString
 
 # The only parameter is a text, which every driver sends as it is.
@@ -25,7 +25,6 @@ ENQUEUE_MANY: Final = "select job_id from mdm.enqueue_jobs(cast(cast({} as text)
 FINISH: Final = """
     select mdm.finish_job((j.lease ->> 0)::bigint, (j.lease ->> 1)::bigint)::text
     from (select cast(cast({} as text) as jsonb)) j (lease)"""
-IDLE: Final = 0  # what psycopg 2 and 3 call a connection without a transaction
 
 
 def ask(transaction: Any, sql: LiteralString, document: str, read: Callable[[list[Any]], Any]) -> Any:
@@ -50,20 +49,6 @@ def ask(transaction: Any, sql: LiteralString, document: str, read: Callable[[lis
     raise TypeError(
         f"a {type(transaction).__name__} holds no transaction: pass the connection or session that writes your data"
     )
-
-
-def require_open(transaction: Any) -> None:
-    """Raise RuntimeError where each statement would be committed by itself; an asynchronous driver is not asked."""
-    if iscoroutinefunction(getattr(transaction, "execute", None)):
-        return
-    if hasattr(transaction, "ensure_connection"):
-        transaction.ensure_connection()  # Django
-    driver = driver_connection(transaction)
-    if getattr(driver, "autocommit", False) and driver.info.transaction_status == IDLE:
-        raise RuntimeError(
-            "ctx.finish() needs an open transaction: call it inside `with Session.begin()`, "
-            "`with transaction.atomic()` or `with connection.transaction()`"
-        )
 
 
 def driver_connection(transaction: Any) -> Any:

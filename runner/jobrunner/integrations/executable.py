@@ -4,103 +4,176 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from functools import cache
 from tempfile import TemporaryFile
+from time import monotonic
 from typing import IO, Any, Final
 
 from jobrunner.errors import PermanentError, Snooze
-from jobrunner.handler.outcome import to_json
+from jobrunner.handler.outcome import VALUE_BYTES
 from jobrunner.job import Context, Handler, Job
+from jobrunner.logs import event
 
 LATER: Final = os.EX_TEMPFAIL  # 75
 NEVER: Final = os.EX_DATAERR  # 65
+TERMINATED: Final = (-signal.SIGTERM, 128 + signal.SIGTERM)  # by the signal itself, or as a shell reports it
 LATER_SECONDS: Final = 60.0
 TERM_SECONDS: Final = 5.0  # from SIGTERM to SIGKILL
-ERROR_BYTES: Final = 2000  # of the end of stderr
-RESULT_BYTES: Final = 1 << 20
-# Lets the kernel kill a program when the runner dies. The program may be missing, or be a smaller one of that name.
+SIGNAL_SECONDS: Final = 1.0  # for the runner to notice a SIGTERM that was sent to both it and the program
+POLL_SECONDS: Final = 0.05
+ERROR_BYTES: Final = 2000  # kept from the end of stderr
+OUTPUT_BYTES: Final = 1 << 20  # and of stdout
+PIPE_BYTES: Final = 1 << 20  # the most that a pipe holds
+# Reads a process group's ID, and kills the group when its input ends, as it does when the runner dies.
+GUARD: Final = 'trap "" HUP INT TERM; read group || exit; read _; kill -s KILL -- "-$group"'
+# Lets the kernel kill the program itself, even before the guard knows its ID. Not every system has setpriv.
 TIED: Final = ("setpriv", "--pdeathsig", "KILL", "--")
 
 
 class ProgramFailed(Exception):
-    """A program ended with another exit code than 0, 65 and 75."""
+    """A program exited with a code other than 0, 65 or 75."""
+
+
+class Tail:
+    """A pipe that the event loop drains, keeping only the last bytes."""
+
+    def __init__(self, size: int) -> None:
+        self.truncated = False
+        self._size = size
+        self._kept = bytearray()
+        self._reader, self.writer = os.pipe()
+        self._loop = asyncio.get_running_loop()
+        os.set_blocking(self._reader, False)
+        self._loop.add_reader(self._reader, self._read)
+
+    @property
+    def text(self) -> str:
+        return self._kept.decode("utf-8", "replace").strip()
+
+    def close(self) -> None:
+        """Read the rest, without waiting for a background process that still has the pipe open."""
+        self._read()
+        self._loop.remove_reader(self._reader)
+        os.close(self._reader)
+        os.close(self.writer)
+
+    def _read(self) -> None:
+        with suppress(BlockingIOError):
+            self._kept += os.read(self._reader, PIPE_BYTES)
+        if len(self._kept) > self._size:
+            self.truncated = True
+            del self._kept[: -self._size]
 
 
 def program(argv: Sequence[str]) -> Handler:
-    """Make a handler of a program and its arguments."""
+    """Make a handler that runs a program with these arguments."""
 
     async def run(job: Job, ctx: Context) -> object:
-        # Files, since a pipe that nobody reads or writes would hold up the program.
-        with TemporaryFile() as given, TemporaryFile() as out, TemporaryFile() as err:
-            given.write(json.dumps(job._asdict(), default=_plain).encode())
-            given.seek(0)
-            code = await _run(argv, given, out, err)
-            said = _end_of(err, ERROR_BYTES)
-            if code == LATER:
-                raise Snooze(LATER_SECONDS, said)
-            if code == NEVER:
-                raise PermanentError(said)
-            if code:
-                raise ProgramFailed(f"{f'exit code {code}' if code > 0 else f'signal {-code}'}: {said}")
-            if said:
-                ctx.logger.info(said)
-            return _result(_end_of(out, RESULT_BYTES))
+        # The input is a file, so that the program need not read it.
+        with TemporaryFile() as stdin, closing(Tail(OUTPUT_BYTES)) as stdout, closing(Tail(ERROR_BYTES)) as stderr:
+            stdin.write(json.dumps(job._asdict(), default=_plain).encode())
+            stdin.seek(0)
+            code = await _run(argv, stdin, stdout, stderr)
+        if code in TERMINATED and await _is_runner_stopping(ctx):
+            raise Snooze(0, "the program was stopped together with the runner")
+        if code == LATER:
+            raise Snooze(LATER_SECONDS, stderr.text)
+        if code == NEVER:
+            raise PermanentError(stderr.text)
+        if code:
+            raise ProgramFailed(f"{f'exit code {code}' if code > 0 else f'signal {-code}'}: {stderr.text}")
+        if stderr.text:
+            ctx.logger.info(stderr.text)
+        return _result(stdout, ctx)
 
+    vars(run)["cleanup_seconds"] = TERM_SECONDS + 1  # the runner waits this long after cancelling it
     return run
 
 
-async def _run(argv: Sequence[str], given: IO[bytes], out: IO[bytes], err: IO[bytes]) -> int:
-    """Run a program to its end, and return its exit code; stop it when the job is taken away."""
-    process = await asyncio.create_subprocess_exec(
-        *_tied(), *argv, stdin=given, stdout=out, stderr=err, start_new_session=True
-    )
-    try:
-        return await process.wait()
-    except asyncio.CancelledError:
+async def _run(argv: Sequence[str], stdin: IO[bytes], stdout: Tail, stderr: Tail) -> int:
+    """Run a program in its own process group and return its exit code. Cancellation stops the whole group."""
+    with _guard() as guard:
+        process = await asyncio.create_subprocess_exec(
+            *_tied(), *argv, stdin=stdin, stdout=stdout.writer, stderr=stderr.writer, start_new_session=True
+        )
+        if guard is not None:
+            with suppress(BrokenPipeError):
+                guard.write(b"%d\n" % process.pid)
         try:
-            _signal(process.pid, signal.SIGTERM)
-            with suppress(TimeoutError):
-                await asyncio.wait_for(process.wait(), TERM_SECONDS)
+            return await process.wait()
+        except asyncio.CancelledError:
+            await _terminate(process)
+            raise
+
+
+@contextmanager
+def _guard() -> Iterator[IO[bytes] | None]:
+    """Run GUARD for the duration of the block and yield its input; None on a system without a shell."""
+    if not os.path.exists("/bin/sh"):
+        yield None
+        return
+    with subprocess.Popen(["/bin/sh", "-c", GUARD], stdin=subprocess.PIPE, bufsize=0, start_new_session=True) as guard:
+        try:
+            yield guard.stdin
         finally:
-            _signal(process.pid, signal.SIGKILL)
-            await process.wait()
-        raise
+            guard.kill()
 
 
-def _signal(group: int, number: signal.Signals) -> None:
-    """Send a signal to a program and to what it has started."""
-    with suppress(ProcessLookupError):
+async def _terminate(process: asyncio.subprocess.Process) -> None:
+    """Give every process of the group TERM_SECONDS to exit, then kill those that remain."""
+    deadline = monotonic() + TERM_SECONDS
+    try:
+        _signal(process.pid, signal.SIGTERM)
+        while _signal(process.pid, 0) and monotonic() < deadline:
+            await asyncio.sleep(POLL_SECONDS)
+    finally:
+        _signal(process.pid, signal.SIGKILL)
+        await process.wait()
+
+
+def _signal(group: int, number: int) -> bool:
+    """Signal a process group. False if no process in it can be reached."""
+    try:
         os.killpg(group, number)
+    except (ProcessLookupError, PermissionError):
+        return False
+    return True
+
+
+async def _is_runner_stopping(ctx: Context) -> bool:
+    deadline = monotonic() + SIGNAL_SECONDS
+    while not ctx.stopping:
+        if monotonic() > deadline:
+            return False
+        await asyncio.sleep(POLL_SECONDS)
+    return True
 
 
 @cache
 def _tied() -> Sequence[str]:
-    """Return the words before a program that let it die with the runner; none where the machine has no such means."""
-    able = shutil.which(TIED[0]) and subprocess.run([*TIED, "true"], capture_output=True).returncode == 0
-    return TIED if able else ()
+    works = shutil.which(TIED[0]) and subprocess.run([*TIED, "true"], capture_output=True).returncode == 0
+    return TIED if works else ()
 
 
-def _end_of(file: IO[bytes], size: int) -> str:
-    """Read the last bytes of a file."""
-    file.seek(max(0, file.seek(0, os.SEEK_END) - size))
-    return file.read().decode("utf-8", "replace").strip()
-
-
-def _result(text: str) -> object:
-    """Return the last line that a program has printed, if it is JSON that can be stored."""
-    try:
-        value = json.loads(text.rpartition("\n")[2])
-        to_json(value, "the last line")
-    except (ValueError, RecursionError, PermanentError):
+def _result(stdout: Tail, ctx: Context) -> object:
+    """Return the last line of the output, if it is JSON."""
+    _, newline, line = stdout.text.rpartition("\n")
+    if stdout.truncated and not newline:
+        reason = f"the last line of the output has over {OUTPUT_BYTES} bytes; a result may have {VALUE_BYTES}"
+        event(logging.WARNING, "result_dropped", **(ctx.logger.extra or {}), reason=reason)
         return None
-    return value
+    try:
+        return json.loads(line)
+    except (ValueError, RecursionError):
+        return None
 
 
 def _plain(value: Any) -> str:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 from jobrunner.handler.outcome import Outcome, Verdict
@@ -24,8 +26,9 @@ def tracing() -> bool:
     return INSTALLED and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
-def in_span(row: ClaimedRow, run: Callable[[], Outcome]) -> Outcome:
-    """Run a handler in a span; its parent is the `traceparent` in the context of the job."""
+@contextmanager
+def job_span(row: ClaimedRow) -> Iterator[Callable[[Outcome], None]]:
+    """Open a span below the `traceparent` in the job's context, and yield the function that records the outcome."""
     parent = TRACEPARENT.search(row.context or "")
     with trace.get_tracer("jobrunner").start_as_current_span(
         f"process {row.job_kind}",
@@ -39,11 +42,11 @@ def in_span(row: ClaimedRow, run: Callable[[], Outcome]) -> Outcome:
             "mdm_jobs.attempt": row.attempts,
         },
     ) as span:
-        outcome = run()
-        if outcome.verdict is Verdict.FAILED:
-            span.set_status(trace.StatusCode.ERROR, outcome.text)
-            if outcome.traceback:
-                span.add_event(
-                    "exception", {"exception.message": outcome.text, "exception.stacktrace": outcome.traceback}
-                )
-        return outcome
+        yield partial(_record, span)
+
+
+def _record(span: trace.Span, outcome: Outcome) -> None:
+    if outcome.verdict is Verdict.FAILED:
+        span.set_status(trace.StatusCode.ERROR, outcome.text)
+        if outcome.traceback:
+            span.add_event("exception", {"exception.message": outcome.text, "exception.stacktrace": outcome.traceback})

@@ -1,121 +1,143 @@
-"""What a handler gets of its worker: transactions on the worker's connection, the last of which carries finish_job."""
+"""The runner's implementation of `Context`: a job's transactions, steps and progress."""
 
 from __future__ import annotations
 
 import json
 import logging
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, field
+from inspect import isawaitable, iscoroutinefunction
 from typing import Any, Final, TypeVar
 
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from jobrunner.db.backoff import passes
-from jobrunner.db.call import first_line
+from jobrunner.db.backoff import Backoff, Database, is_login_refused, passes
+from jobrunner.db.call import Call, first_line
+from jobrunner.db.queries.finish import finish_in
 from jobrunner.db.queries.worker import check_lease, finish_job, get_payload, save_step
-from jobrunner.db.session import CommitLost
-from jobrunner.db.transaction import FINISH, ask, require_open
+from jobrunner.db.session import CommitLost, Session
+from jobrunner.db.shared import SharedSessions
 from jobrunner.errors import Cancelled, LeaseLost, PermanentError
-from jobrunner.handler.outcome import DONE, Outcome, Verdict, failed, released, to_json
+from jobrunner.handler.outcome import DONE, Outcome, Verdict, encode_result, failed, released, to_json
 from jobrunner.job import Job
 from jobrunner.logs import job_event, job_logger
-from jobrunner.worker.event_loop import refuse_blocking
+from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.leases import Lease
 from jobrunner.worker.reporter import note_late_error
-from jobrunner.worker.service import Service
 
 T = TypeVar("T")
 
+RESERVED_STEPS: Final = ("progress", "result", "traceback")
+
 ABORTED: Final = "the handler left its transaction aborted: it swallowed the error of an SQL statement"
-UNUSABLE: Final = "the connection of the job's transaction is closed or busy: what was written in it is lost"
-LATE_RESULT: Final = "the job was finished before it had its result, which is lost: give it to chunk.finish()"
-UNCOMMITTED: Final = "the last transaction of the handler was not committed: what was written in it is lost"
+UNUSABLE: Final = "the connection of the job's transaction is closed or busy: its writes are lost"
+UNCOMMITTED: Final = "the last transaction of the handler was not committed: its writes are lost"
+UNAWAITED: Final = "a step was never awaited, so it did not run: write `await ctx.step(...)` in an async handler"
+LATE_RESULT: Final = (
+    "the result was returned after the job had finished, and is lost: "
+    "give it to chunk.finish() or ctx.finish(session, result)"
+)
+BLOCKING: Final = (
+    "the job's transaction would block the event loop: use it in a plain function, "
+    "and call that with `await asyncio.to_thread(function, ctx)`"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Runtime:
+    """What the contexts of all jobs share."""
+
+    database: Database
+    event_loop: EventLoop
+    shared_sessions: SharedSessions
+    commit_backoff: Backoff  # delays jobs whose commit met a transient error
+    stopping: threading.Event = field(default_factory=threading.Event)  # the shutdown has begun
+    stopped: threading.Event = field(default_factory=threading.Event)  # and the grace period is over
 
 
 @dataclass(slots=True)
 class JobChunk:
-    """One transaction of a handler that commits more than once (job.Chunk)."""
+    """One transaction of a handler that commits more than once; see `job.Chunk`."""
 
-    connection: psycopg.Connection[Any]  # in a transaction that began with check_lease
+    connection: psycopg.Connection[Any]
+    logger: logging.LoggerAdapter[logging.Logger]
     finishes: bool = False
     result: str | None = None
 
     def finish(self, result: object = None) -> None:
-        """Let the commit carry finish_job, and the result."""
-        self.result = None if result is None else to_json(result, "the result")
+        self.result = encode_result(result, self.logger)
         self.finishes = True
 
 
 class JobContext:
-    """What a worker lends a handler for the time of one job. What the methods promise is said in job.Context."""
+    """Serves one run of one job. `job.Context` documents the methods that handlers call."""
 
-    def __init__(self, lease: Lease, worker: Service, ttl_seconds: float) -> None:
-        self._lease, self._session, self._ttl_seconds = lease, worker.session, ttl_seconds
-        self._backoff, self._over = worker.backoff, worker.over
-        self.returned = False  # the handler has: a thread of its own may still call
-        self._used = False  # the handler got the connection
-        self._open = False  # connection() began the transaction that carries finish_job
-        self._chunk_open = False
+    def __init__(self, lease: Lease, session: Session, runtime: Runtime, ttl_seconds: float) -> None:
+        self.has_used_connection = False  # if not, `settle` and `rollback` never block
+        self._lease = lease
+        self._session = session
+        self._runtime = runtime
+        self._ttl_seconds = ttl_seconds
+        self._connection: psycopg.Connection[Any] | None = None  # set once connection() has begun a transaction
+        self._in_chunk = False
+        self._closed = False
+        self._login_error: str | None = None
+        self._steps: dict[str, int] = {}  # how often each has returned in this run
+        self._unawaited_steps = 0
 
-    def job(self) -> Job:
-        """The job as the handler gets it; a large payload did not come with the claim and is read only now."""
-        row = self._lease.row
-        if row.payload is None:
-            read = get_payload(*self._lease.key)
-            try:
-                row = row._replace(payload=self._sit_out(lambda: self._session.run(read)))
-            except psycopg.Error as error:
-                raise PermanentError(f"the payload cannot be read: {first_line(error)}") from error
-        return Job.from_row(row)
+    # -- for the handler
 
     def connection(self) -> psycopg.Connection[Any]:
-        if not self._open or self._chunk_open or self._lease.finish_sent or self.returned:
-            self._check_free("connection()")
-            self._connection = self._sit_out(lambda: self._session.begin(self._ttl_seconds))
-            self._open = True
+        if self._connection is None or self._closed:
+            self._borrow_connection("connection()")
+            self._connection = self._retry(lambda: self._session.begin(self._ttl_seconds))
+            self._session.on_commit(self._commit_early)
         return self._connection
 
     @contextmanager
     def chunk(self) -> Iterator[JobChunk]:
-        self._check_free("chunk()")
-        lease = self._lease
-        begin = partial(self._session.begin, self._ttl_seconds, check_lease(*lease.key))
-        chunk = JobChunk(self._sit_out(begin))
-        self._chunk_open = True
+        self._borrow_connection("chunk()")
+        connection = self._retry(lambda: self._session.begin(self._ttl_seconds, check_lease(*self._lease.key)))
+        chunk = JobChunk(connection, self.logger)
+        self._in_chunk = True
         try:
             yield chunk
         except BaseException:
-            if not self.returned:  # or the transaction is that of another job
+            if not self._closed:  # otherwise the session may be serving another job
                 self._session.rollback()
             raise
         finally:
-            self._chunk_open = self.returned
+            if not self._closed:
+                self._in_chunk = False
+        self._require_running("the end of a chunk")
         if chunk.finishes:
             self._finish(chunk.result)
         else:
             self._session.commit()
 
-    def finish(self, session: Any) -> Any:
+    def finish(self, session: Any, result: object = None) -> Any:
         lease = self._lease
-        lease.finish_sent = False  # the application may have rolled back, and tries again
-        self._check_free("finish()")
-        require_open(session)
-        return ask(session, FINISH, str([*lease.key]), lambda rows: setattr(lease, "finish_sent", True))
+        lease.finish_sent = False  # the application may have rolled back in order to try again
+        self._require_no_transaction("finish()")
+        steps = self._final_steps(encode_result(result, self.logger))
+        return finish_in(session, *lease.key, steps, sent=lambda: setattr(lease, "finish_sent", True))
 
     def step(self, name: str, function: Callable[[], object]) -> Any:
-        if name in ("progress", "result", "traceback"):
+        if name in RESERVED_STEPS:
             raise PermanentError(f"a step cannot be called {name!r}: that is where the runner keeps the {name}")
-        stored = self._save_step(name)
+        if self._runtime.event_loop.is_current or iscoroutinefunction(function):
+            self._unawaited_steps += 1
+            return self._step_async(name, function)
+        stored = self._query(self._step_call(name))
         if stored is None:
             stored = to_json(function(), f"the value of step {name!r}")
-            self._save_step(name, stored)
-        return json.loads(stored)
+            self._query(self._step_call(name, stored))
+        return self._step_value(name, stored)
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
-        """Leave it to the heartbeat to tell the database."""
         self._lease.progress = to_json({"done": done, "total": total, "note": note}, "the progress")
 
     @property
@@ -124,86 +146,169 @@ class JobContext:
 
     def raise_if_cancelled(self) -> None:
         if self.cancelled:
-            raise Cancelled("the lease is lost, the time is up, or the runner ends")
+            raise Cancelled("the job was cancelled, timed out or lost its lease, or the runner is shutting down")
 
     @property
     def logger(self) -> logging.LoggerAdapter[logging.Logger]:
         return job_logger(self._lease.row)
 
-    def settle(self, outcome: Outcome) -> Outcome | None:
-        """Commit what the handler wrote with the end of its job; give what has still to be told, None = nothing."""
-        lease = self._lease
-        if self._open and self._session.status is TransactionStatus.IDLE:
-            job_event(logging.ERROR, "handler_committed", lease.row)
-        if outcome.result is not None and (lease.finished or lease.finish_sent):
-            note_late_error(lease.row, failed(LATE_RESULT))
-            outcome = DONE
-        left: Outcome | None = outcome
-        if lease.finished and not self._open:
-            if outcome is not DONE:  # it comes too late to count
-                note_late_error(lease.row, outcome)
-            left = None
-        elif outcome.verdict is Verdict.DONE and (self._chunk_open or lease.finish_sent):
-            left = failed(UNCOMMITTED)
-        elif outcome.verdict is Verdict.DONE and self._open and (left := self._commit(outcome)) is None:
-            return None
-        self.abandon()
-        return left
+    @property
+    def stopping(self) -> bool:
+        return self._runtime.stopping.is_set()
 
-    def abandon(self) -> None:
-        """Leave a clean session behind: what was not committed is rolled back."""
-        if self._used:
+    # -- for the executor
+
+    def load(self, session: Session | None = None) -> Job:
+        """Build the handler's `Job`. A large payload does not come with the claim, and is read only now."""
+        row = self._lease.row
+        if row.payload is None:
+            try:
+                row = row._replace(payload=self._query(get_payload(*self._lease.key), session))
+            except psycopg.Error as error:
+                raise PermanentError(f"the payload cannot be read: {first_line(error)}") from error
+        return Job.from_row(row)
+
+    async def load_async(self) -> Job:
+        return await self._runtime.shared_sessions.run(self.load)
+
+    def close(self) -> None:
+        """Refuse further calls: the handler has returned, but a thread that it started may live on."""
+        self._closed = True
+        if self._connection is not None:
+            self._session.on_commit(None)
+
+    def settle(self, outcome: Outcome) -> Outcome | None:
+        """Commit or roll back the handler's writes. Returns what is still to be reported, or None if it is done."""
+        lease = self._lease
+        outcome = self._review(outcome)
+        if self._connection is not None and self._session.status is TransactionStatus.IDLE:
+            job_event(logging.ERROR, "handler_committed", lease.row)
+        elif self._connection is not None and outcome.verdict is Verdict.DONE:
+            failure = self._commit(outcome.result)
+            if failure is None:
+                return None
+            outcome = failure
+        self.rollback()
+        if lease.finished and self._connection is None:
+            if outcome is not DONE:
+                note_late_error(lease.row, outcome)
+            return None
+        if outcome.verdict is Verdict.DONE and (self._in_chunk or lease.finish_sent):
+            return failed(UNCOMMITTED)  # unless the completer finds that the application has committed
+        return outcome
+
+    def rollback(self) -> None:
+        """Discard uncommitted writes, and leave the session clean for the next job."""
+        if self.has_used_connection:
             self._session.rollback()
 
-    def _commit(self, outcome: Outcome) -> Outcome | None:
-        """Commit the handler's writes together with finish_job (S5.1); None = both hold."""
-        status, lease = self._session.status, self._lease
-        if status is TransactionStatus.IDLE:
-            return outcome
+    # -- completion
+
+    def _review(self, outcome: Outcome) -> Outcome:
+        """Correct the handler's outcome with what only the context knows."""
+        if self._login_error is not None and outcome.verdict is Verdict.FAILED:
+            return released(self._login_error)
+        if self._unawaited_steps and outcome.verdict is Verdict.DONE:
+            return failed(UNAWAITED)
+        if outcome.result is not None and (self._lease.finished or self._lease.finish_sent):
+            note_late_error(self._lease.row, failed(LATE_RESULT))
+            return DONE
+        return outcome
+
+    def _commit(self, result: str | None) -> Outcome | None:
+        """Commit the handler's writes together with the job's completion. Returns an outcome only if that fails."""
+        lease = self._lease
+        status = self._session.status
         if status is not TransactionStatus.INTRANS:
             return failed(ABORTED if status is TransactionStatus.INERROR else UNUSABLE)
         try:
-            self._finish(outcome.result)
+            self._finish(result)
         except (LeaseLost, CommitLost) as error:
             lease.finish_sent = False
             return failed(str(error))
         except psycopg.Error as error:
-            # Refused by a deferred constraint, or the answer is lost: then fail_job tells whether it was committed.
+            # If the answer was lost, the completer finds out whether the commit went through.
             lease.finish_sent = error.sqlstate is None or error.sqlstate.startswith(("08", "57", "58"))
             text = f"{type(error).__name__} at commit: {error}"
-            if passes(error) and not lease.finish_sent:  # it was not the job's fault, and nothing was committed
-                return released(text, self._backoff.seconds_after(error))
+            if passes(error) and not lease.finish_sent:  # nothing was committed, through no fault of the job
+                return released(text, self._runtime.commit_backoff.seconds_after(error))
             return failed(text)
+        self._runtime.commit_backoff.reset()
         return None
 
     def _finish(self, result: str | None) -> None:
-        """Commit the open transaction with the last progress, the result and the end of the job."""
+        """Commit the open transaction with the last progress, the result and the job's completion."""
         lease = self._lease
-        if lease.progress is not lease.progress_told:
-            self._session.add(save_step(*lease.key, name="progress", value=lease.progress))
-        if result is not None:
-            self._session.add(save_step(*lease.key, name="result", value=result))
+        for name, value in self._final_steps(result).items():
+            self._session.add(save_step(*lease.key, name=name, value=value))
         lease.finish_sent = True
         self._session.commit(finish_job(*lease.key))
         lease.finished = True
 
-    def _save_step(self, name: str, value: str | None = None) -> str | None:
-        """Store the value of a step in a transaction of its own, or read it."""
-        self._check_free("step()")
-        return self._sit_out(lambda: self._session.run(save_step(*self._lease.key, name=name, value=value)))
+    def _final_steps(self, result: str | None) -> dict[str, str]:
+        steps = {"progress": self._lease.progress, "result": result}
+        return {name: value for name, value in steps.items() if value is not None}
 
-    def _sit_out(self, call: Callable[[], T]) -> T:
-        """Make a call before which nothing was done, so that an outage is only a wait."""
-        refuse_blocking()
-        return self._backoff.sit_out(call, self._over, lambda: self.cancelled)
+    def _commit_early(self) -> None:
+        """Serve `connection.commit()`: commit only while the lease is valid, then begin a new transaction."""
+        job_event(logging.ERROR, "handler_committed", self._lease.row, remedy="use ctx.chunk() to commit in parts")
+        self._session.commit_and_continue(self._ttl_seconds, check_lease(*self._lease.key))
 
-    def _check_free(self, what: str) -> None:
-        """Refuse a second transaction beside an open one, or after the last."""
-        if self.returned:
-            raise RuntimeError(f"{what} after the handler has returned: it is for the time of one job")
-        if self._open or self._chunk_open:
-            raise RuntimeError(f"{what} inside another transaction of the job: use one of them")
+    # -- steps
+
+    async def _step_async(self, name: str, function: Callable[[], object]) -> Any:
+        self._unawaited_steps -= 1
+        stored = await self._query_async(self._step_call(name))
+        if stored is None:
+            value = function()
+            stored = to_json(await value if isawaitable(value) else value, f"the value of step {name!r}")
+            await self._query_async(self._step_call(name, stored))
+        return self._step_value(name, stored)
+
+    def _step_call(self, name: str, value: str | None = None) -> Call[str | None]:
+        """Return the call that saves a step or, without a value, reads it."""
+        self._require_no_transaction("step()")
+        return save_step(*self._lease.key, name=name, value=value)
+
+    def _step_value(self, name: str, stored: str) -> Any:
+        self._steps[name] = self._steps.get(name, 0) + 1
+        if self._steps[name] == 2:
+            remedy = "a repeated name returns the saved value without running; give each step its own name"
+            job_event(logging.WARNING, "step_repeated", self._lease.row, step=name, remedy=remedy)
+        return json.loads(stored)
+
+    # -- connections
+
+    def _query(self, call: Call[T], session: Session | None = None) -> T:
+        return self._retry(lambda: (session or self._session).run(call))
+
+    async def _query_async(self, call: Call[T]) -> T:
+        return await self._runtime.shared_sessions.run(lambda session: self._query(call, session))
+
+    def _retry(self, call: Callable[[], T]) -> T:
+        """Wait out an outage. Only for calls that are safe to repeat."""
+        try:
+            return Backoff(self._runtime.database).sit_out(call, self._runtime.stopped, lambda: self.cancelled)
+        except psycopg.Error as error:
+            if is_login_refused(error):
+                self._login_error = f"the runner cannot log in: {first_line(error)}"
+            raise
+
+    def _borrow_connection(self, what: str) -> None:
+        self._require_no_transaction(what)
+        if self._runtime.event_loop.is_current:
+            raise RuntimeError(BLOCKING)
+        self.has_used_connection = True
+
+    def _require_no_transaction(self, what: str) -> None:
+        """Refuse a second transaction beside an open one, or after the one that finished the job."""
+        self._require_running(what)
+        if self._connection is not None or self._in_chunk:
+            raise RuntimeError(f"{what} inside another transaction of the job: use one at a time")
         if self._lease.finish_sent:
             raise RuntimeError(f"{what} after the transaction that finished the job")
         self.raise_if_cancelled()
-        self._used = True
+
+    def _require_running(self, what: str) -> None:
+        if self._closed:
+            raise RuntimeError(f"{what} after the handler has returned: a context is valid for one run only")

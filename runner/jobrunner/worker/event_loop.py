@@ -1,4 +1,4 @@
-"""The event loop of the process: the coroutines of all async handlers run on it, while their workers wait."""
+"""The event loop on which all async handlers run: the runner's own, or that of the application that embeds it."""
 
 from __future__ import annotations
 
@@ -7,115 +7,123 @@ import logging
 import sys
 import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
 from traceback import walk_stack
-from typing import Final, Protocol, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 from jobrunner.handler.tracebacks import place
 from jobrunner.logs import event
+from jobrunner.worker.job_threads import JobThreads, current_job
+from jobrunner.worker.leases import Lease
 
 T = TypeVar("T")
 
 NAME: Final = "event-loop"
-BLOCKED_SECONDS: Final = 1.0  # a handler that keeps the loop for so long is named in the log
-CLEANUP_SECONDS: Final = 1.0  # for the coroutines that are left when the runner ends
-
-
-def refuse_blocking() -> None:
-    """Raise RuntimeError when a coroutine asks for the job's transaction."""
-    if threading.current_thread().name == NAME:
-        raise RuntimeError(
-            "the job's transaction is blocking code, and would hold up all other coroutines: write in a plain "
-            "function, and call it with `await asyncio.to_thread(function, ctx)`"
-        )
-
-
-class Cancellable(Protocol):
-    """What is known of a job that may be taken away."""
-
-    cancel: Callable[[], object] | None
-    cancelled_at: float
+BLOCKED_SECONDS: Final = 1.0  # a handler that blocks the loop for this long is named in the log
+CLOSE_SECONDS: Final = 1.0  # for background tasks that handlers have left behind
+THREAD_POLL_SECONDS: Final = 0.05
 
 
 class EventLoop:
-    """A loop in a thread of its own. It starts with the first coroutine."""
+    """Uses the given loop, or starts one in its own thread for the first async job."""
 
-    def __init__(self, workers: int) -> None:
-        self._workers = workers
+    def __init__(self, borrowed: asyncio.AbstractEventLoop | None = None) -> None:
+        self._loop = borrowed
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
-        self._loop: asyncio.AbstractEventLoop
-        self._over: asyncio.Event
+        self._threads = JobThreads()
+        self._closing = False
 
-    def run(self, lease: Cancellable, awaitable: Awaitable[T]) -> T:
-        """Run an awaitable to its end, while the calling thread waits. Any thread may call `lease.cancel`."""
-        loop = self._started()
-        exits: list[BaseException] = []
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs on this loop, and therefore must not block."""
+        return self._loop is not None and asyncio._get_running_loop() is self._loop
 
-        async def to_its_end() -> T | None:
-            if task := asyncio.current_task():
-                lease.cancel = partial(_cancel, loop, task)
-                if lease.cancelled_at:  # the job was taken away before
-                    lease.cancel()
-            try:
-                return await awaitable
-            except (KeyboardInterrupt, SystemExit) as error:  # they would end the loop
-                exits.append(error)
-                return None
+    def get(self) -> asyncio.AbstractEventLoop:
+        """Return the loop, starting it if necessary."""
+        return self._loop or self._start()
 
-        result = asyncio.run_coroutine_threadsafe(to_its_end(), loop).result()
-        if exits:
-            raise exits[0]
-        return cast(T, result)
+    def call(self, function: Callable[..., object], *args: Any) -> None:
+        """Call a function on the loop, from any thread."""
+        if self.is_current:
+            function(*args)
+        else:
+            self.get().call_soon_threadsafe(function, *args)
 
-    def leave(self) -> None:
-        """End, and wait a moment for the coroutines that are left to clean up."""
-        if self._thread is not None:
+    async def run_job(self, lease: Lease, handler: Awaitable[T]) -> T:
+        """Await a handler in the current task, which is cancelled if the job is revoked.
+
+        Cancellation does not stop the threads that the handler was waiting for, so the job lasts until they return.
+        """
+        task = asyncio.current_task()
+
+        def interrupt() -> None:
+            nonlocal task
+            if task is not None:
+                task.cancel()
+            task = None  # a second time would interrupt the handler's cleanup
+
+        def cancel() -> None:
             with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._over.set)
-            self._thread.join(CLEANUP_SECONDS)
+                self.get().call_soon_threadsafe(interrupt)
 
-    def _started(self) -> asyncio.AbstractEventLoop:
-        """Return the loop; start it when there is none."""
+        current_job.set(lease)
+        lease.cancel = cancel
+        if lease.cancelled_at:
+            cancel()
+        try:
+            return await handler
+        finally:
+            task = None
+            while lease.cancelled_at and self._threads.is_working_for(lease):
+                await asyncio.sleep(THREAD_POLL_SECONDS)
+
+    def in_thread(self, function: Callable[..., T], *args: Any) -> Awaitable[T]:
+        """Run the runner's own blocking code in a thread, without using the executor of a borrowed loop."""
+        return self.get().run_in_executor(self._threads, function, *args)
+
+    def close(self, *, wait: bool) -> None:
+        """Close the loop unless it is borrowed. With `wait`, give its remaining tasks a moment to clean up."""
+        if self._thread is not None:
+            self.call(self._stop)
+            self._thread.join(CLOSE_SECONDS if wait else 0)
+        if wait:
+            self._threads.shutdown(wait=False)
+
+    def _start(self) -> asyncio.AbstractEventLoop:
         with self._lock:
-            if self._thread is None or not self._thread.is_alive():
-                self._loop, self._over = asyncio.new_event_loop(), asyncio.Event()
-                self._thread = threading.Thread(target=self._serve, name=NAME, daemon=True)
+            if self._loop is None:
+                self._loop = asyncio.new_event_loop()
+                self._loop.set_default_executor(self._threads)
+                self._thread = threading.Thread(target=self._serve, args=[self._loop], name=NAME, daemon=True)
                 self._thread.start()
-                watch = partial(_watch, self._loop, self._thread)
-                threading.Thread(target=watch, name=f"{NAME}-watch", daemon=True).start()
+                watched = (self._loop, self._thread)
+                threading.Thread(target=_watch, args=watched, name=f"{NAME}-watch", daemon=True).start()
             return self._loop
 
-    def _serve(self) -> None:
-        """Run the loop; close it with all that belongs to it."""
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(self._stay())
+    def _stop(self) -> None:
+        self._closing = True
+        self.get().stop()
 
-    async def _stay(self) -> None:
-        """Keep the loop running until the runner ends."""
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(self._workers))  # for asyncio.to_thread
-        await self._over.wait()
-        if others := asyncio.all_tasks() - {asyncio.current_task()}:
-            await asyncio.wait(others, timeout=CLEANUP_SECONDS / 2)
-
-
-def _cancel(loop: asyncio.AbstractEventLoop, task: asyncio.Task[object]) -> None:
-    """Cancel a task, but once: a second time would interrupt its cleaning up."""
-    with suppress(RuntimeError):  # the loop is closed
-        loop.call_soon_threadsafe(lambda: task.cancelling() or task.cancel())
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        with asyncio.Runner(loop_factory=lambda: loop):
+            while not self._closing:
+                # asyncio raises these in whoever awaits the task, and here as well. Only that job should fail.
+                with suppress(SystemExit, KeyboardInterrupt):
+                    loop.run_forever()
+            if remaining := asyncio.all_tasks(loop):
+                loop.run_until_complete(asyncio.wait(remaining, timeout=CLOSE_SECONDS / 2))
 
 
 def _watch(loop: asyncio.AbstractEventLoop, serving: threading.Thread) -> None:
-    """Name the line of a handler that blocks the loop: all other coroutines wait for it."""
+    """Log the line at which a handler blocks the loop, and with it every other async job."""
     with suppress(RuntimeError):  # the loop is closed
         while serving.is_alive():
             answered = threading.Event()
             loop.call_soon_threadsafe(answered.set)
             if not answered.wait(BLOCKED_SECONDS):
-                frame = sys._current_frames().get(serving.ident or 0)
-                if where := place(reversed([*walk_stack(frame)])):
+                where = place(reversed([*walk_stack(sys._current_frames().get(serving.ident or 0))]))
+                if where:
                     event(logging.WARNING, "event_loop_blocked", where=where, remedy="use asyncio.to_thread")
                 answered.wait()
             serving.join(BLOCKED_SECONDS)

@@ -24,6 +24,7 @@ from jobrunner.worker.plan import Plan
 from jobrunner.worker.rate_limits import RateLimits
 from jobrunner.worker.reporter import Tally
 from jobrunner.worker.service import Service
+from jobrunner.worker.workers import Workers
 
 TICK_SECONDS: Final = 0.25
 LONGEST_SECONDS: Final = 30.0  # between two heartbeats: without NOTIFY a handler hears of a stop by them
@@ -38,17 +39,29 @@ class Heartbeat(Service):
     """Looks after the leases of the process."""
 
     def __init__(
-        self, plan: Plan, kinds: Kinds, leases: Leases, limits: RateLimits, tally: Tally, database: Database
+        self,
+        plan: Plan,
+        kinds: Kinds,
+        leases: Leases,
+        workers: Workers,
+        limits: RateLimits,
+        tally: Tally,
+        database: Database,
     ) -> None:
         super().__init__("heartbeat", plan, database, lock_seconds=LOCK_SECONDS)
-        self._plan, self._leases, self._kinds, self._limits, self._tally = plan, leases, kinds, limits, tally
+        self._plan = plan
+        self._kinds = kinds
+        self._leases = leases
+        self._workers = workers
+        self._limits = limits
+        self._tally = tally
+        self._database = database
         self._now = threading.Event()
         self._now.set()
         self._full_since = inf
         self._refreshed_at = self._told_at = monotonic()
         self._announced: bool | None = None  # as wanting notifications
         self._announced_at = 0.0
-        self.workers = (plan.concurrency, 0)  # free and stuck, as the pool has counted them
         self._problems: dict[tuple[str, str], str] = {}
 
     def claimed(self, *, full: bool) -> None:
@@ -66,11 +79,8 @@ class Heartbeat(Service):
         if woken := self._now.wait(TICK_SECONDS):
             self._now.clear()
         self._extend(every=woken)
-        now, plan = monotonic(), self._plan
-        wanted = now - self._full_since < FULL_SECONDS
-        if wanted != self._announced or now - self._announced_at >= ANNOUNCE_SECONDS:
-            self.session.run(announce_runner(plan.runner_id, plan.kinds, plan.tenant_ids, wanted, self.workers))
-            self._announced, self._announced_at = wanted, now
+        now = monotonic()
+        self._announce(now)
         if now - self._refreshed_at >= REFRESH_SECONDS:
             self.refresh(self.session)
         if monotonic() - self._told_at >= PROGRESS_SECONDS:
@@ -82,10 +92,24 @@ class Heartbeat(Service):
             self.session.run(sign_off(runner_id=self._plan.runner_id))
         super().close()
 
+    def _announce(self, now: float) -> None:
+        """Update this runner's row in the registry."""
+        plan = self._plan
+        wants_notify = now - self._full_since < FULL_SECONDS
+        if wants_notify == self._announced and now - self._announced_at < ANNOUNCE_SECONDS:
+            return
+        workers = (plan.concurrency - len(self._workers.busy), len(self._workers.stuck))
+        self.session.run(announce_runner(plan.runner_id, plan.kinds, plan.tenant_ids, wants_notify, workers))
+        self._announced = wants_notify
+        self._announced_at = now
+
     def _extend(self, *, every: bool) -> None:
         """Extend the leases that are due, all in one call; a handler whose lease is lost has to stop."""
-        now, due = monotonic(), []
+        now = monotonic()
+        due = []
         for lease in self._leases.held:
+            if self._database.login_refused and lease.ending and lease not in self._leases.lingering:
+                continue  # the completer may be locked out: let recovery have the job
             pause = min(self._kinds[lease.row.job_kind].stale_ttl_seconds / 3, LONGEST_SECONDS)
             if not lease.finished and (every or now - lease.extended_at >= pause):
                 due.append(lease)
@@ -95,8 +119,9 @@ class Heartbeat(Service):
             if lease.row.lease_no not in lost or lease.ending:  # whoever ends it will know how it ended
                 continue
             state = self.session.run(lease_state(*lease.key))
-            lease.finished = state == "done"  # by its handler, which goes on
-            if not lease.finished and self._leases.revoke(lease):
+            if state == "done":  # by its handler, which goes on
+                lease.finished = True
+            elif self._leases.revoke(lease):
                 self._tally.note_lost(lease.row, state, ran=lease.started_at > 0)
                 self._leases.forget([lease])
 

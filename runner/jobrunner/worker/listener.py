@@ -29,9 +29,11 @@ class Listener:
 
     def __init__(self, plan: Plan, claims: Session, database: Database) -> None:
         self.hears = False  # notifications are known to come through
-        self._plan, self._backoff, self._session = plan, Backoff(database), claims
-        if plan.listen != plan.target:  # another server that is away says nothing about the one with the jobs
-            self._backoff, self._session = Backoff(Database()), Session(plan.listen or plan.target, "listener")
+        self._plan = plan
+        is_separate = plan.listen != plan.target  # then its outages say nothing about the server with the jobs
+        self._outages = Database() if is_separate else database
+        self._backoff = Backoff(self._outages)
+        self._session = Session(plan.listen or plan.target, "listener") if is_separate else claims
         self._test = Session(plan.target, "listener test")
         self.sessions = (self._session, self._test)
         self._listening: psycopg.Connection[Any] | None = None
@@ -50,7 +52,8 @@ class Listener:
 
     def wait(self, seconds: float) -> Set[str]:
         """Sleep for so long, or until woken or notified; give the payloads of the notifications."""
-        conn, heard = self._connected(), set[str]()
+        conn = self._connected()
+        heard: set[str] = set()
         try:
             poll = select.poll()  # select() knows no file above 1023
             poll.register(self._reader, select.POLLIN)
@@ -65,7 +68,8 @@ class Listener:
             self._do_without(self._backoff.seconds_after(error))
             return set()
         if self._plan.runner_id in heard:
-            self.hears, self._proof_by = True, inf
+            self.hears = True
+            self._proof_by = inf
         elif monotonic() > self._proof_by:
             if not self._warned:
                 remedy = "--listen-dsn with a direct connection to the same database"
@@ -85,7 +89,9 @@ class Listener:
                 self._session.listen(listen())
                 with contextlib.closing(self._test):  # where the jobs are: LISTEN through a pooler is deaf
                     self._test.run(notify(payload=self._plan.runner_id))
-                self._listening, self._proof_by = conn, monotonic() + PROOF_SECONDS
+                self._listening = conn
+                self._proof_by = monotonic() + PROOF_SECONDS
+                self._outages.logged_in()
                 self._backoff.reset()
             return conn
         except psycopg.Error as error:  # the claims have waited: that may take them a twentieth of the time
@@ -94,4 +100,7 @@ class Listener:
 
     def _do_without(self, seconds: float) -> None:
         """Only poll for so long."""
-        self._listening, self.hears, self._proof_by, self._try_at = None, False, inf, monotonic() + seconds
+        self.hears = False
+        self._listening = None
+        self._proof_by = inf
+        self._try_at = monotonic() + seconds

@@ -1,16 +1,19 @@
-"""What a worker process is to do."""
+"""The configuration of a runner."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import Final
 from uuid import UUID
 
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import make_id
 from jobrunner.job import Handler
 from jobrunner.worker.rate_limits import Cap
+
+MAX_CONCURRENCY: Final = 10_000
 
 
 class Mode(Enum):
@@ -24,7 +27,7 @@ class Mode(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a pool is to do."""
+    """Which jobs a pool runs, how many at a time, and when it exits."""
 
     target: Target
     handlers: Mapping[str, Handler]  # of the kinds to work on
@@ -32,9 +35,11 @@ class Plan:
     concurrency: int = 4
     mode: Mode = Mode.SERVE
     grace_seconds: float = 30.0
-    caps: Mapping[str, Cap] = field(default_factory=dict)  # of the providers behind kinds (S7.3)
+    caps: Mapping[str, Cap] = field(default_factory=dict)  # rate limits by kind, over all tenants
     listen: Target | None = None  # a direct connection for LISTEN; None = poll only
     runner_id: str = field(default_factory=make_id)
+    max_jobs: int | None = None  # exit after this many
+    supervised: bool = False  # a supervisor kills this process if a cancelled handler does not stop
 
     @property
     def kinds(self) -> tuple[str, ...]:

@@ -105,14 +105,14 @@ class RateLimits:
         """Part claimed rows into those that may run, and those that may not with the seconds to put them off (S7.4)."""
         if not self._buckets and not self._caps:
             return rows, []
-        delays = [self._take(row) for row in rows]
+        delays = [self.take(row.tenant_id, row.job_kind) for row in rows]
         allowed = [row for row, delay in zip(rows, delays, strict=True) if delay is None]
         return allowed, [(row, delay) for row, delay in zip(rows, delays, strict=True) if delay is not None]
 
-    def _take(self, row: ClaimedRow) -> float | None:
+    def take(self, tenant_id: str | None, job_kind: str) -> float | None:
         """Take a token of the tenant and one of the provider (None), or say in how many seconds to come back."""
         now = self._clock()
-        found = (self._buckets.get((row.tenant_id or "", row.job_kind)), self._caps.get(row.job_kind))
+        found = (self._buckets.get((tenant_id or "", job_kind)), self._caps.get(job_kind))
         buckets = [bucket for bucket in found if bucket is not None]
         for bucket in buckets:
             bucket.fill(now)

@@ -6,7 +6,7 @@ import logging
 import threading
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from jobrunner.handler.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
@@ -54,7 +54,7 @@ class Tally:
             self.done += status == "done"
             self.failed += status == "pending"
         self.meter.ended([row.job_kind], {"dlq": "dlq", "done": "superseded"}.get(status, "failed"))
-        fields = {"error": outcome.text, "where": outcome.where, "traceback": outcome.traceback}
+        fields = _error_fields(outcome)
         if status == "dlq":
             job_event(logging.ERROR, "job_dead", row, **fields)
         elif status == "done":
@@ -106,7 +106,7 @@ class Tally:
 
 def note_late_error(row: ClaimedRow, outcome: Outcome) -> None:
     """A handler raised after its job was finished."""
-    fields = {"error": outcome.text, "where": outcome.where, "traceback": outcome.traceback}
+    fields = _error_fields(outcome)
     job_event(logging.ERROR, "error_after_finish", row, **fields)
 
 
@@ -116,3 +116,7 @@ def note_left(rows: Iterable[ClaimedRow]) -> None:
     if ids:
         named = ",".join(map(str, ids[:NAMED_JOBS])) + (",..." if len(ids) > NAMED_JOBS else "")
         event(logging.ERROR, "jobs_left_to_recovery", count=len(ids), job_ids=named)
+
+
+def _error_fields(outcome: Outcome) -> dict[str, Any]:
+    return {"error": outcome.text, "where": outcome.where, "traceback": outcome.traceback, "exc_info": outcome.error}

@@ -41,6 +41,11 @@ class Service(threading.Thread):
         """Do what is due, or wait until something is."""
         raise NotImplementedError
 
+    def stop(self) -> None:
+        """Let the thread exit after its current turn. From any thread."""
+        self.over.set()
+        self.wake()
+
     def wake(self) -> None:
         """End the wait of a turn. From any thread."""
 

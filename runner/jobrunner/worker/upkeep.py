@@ -30,7 +30,9 @@ class Upkeep(Service):
 
     def __init__(self, plan: Plan, kinds: Kinds, tally: Tally, database: Database) -> None:
         super().__init__("upkeep", plan, database)
-        self._kinds, self._tally, self._cleaned_at = kinds, tally, monotonic()
+        self._kinds = kinds
+        self._tally = tally
+        self._cleaned_at = monotonic()
 
     def turn(self) -> None:
         """Wait, and do the upkeep; the first recovery was the pool's."""

@@ -18,12 +18,12 @@ def backoff(drawn: float = 0.0, database: Database | None = None) -> Backoff:
     return Backoff(database or Database(), lambda: drawn)
 
 
-def test_b75_backoff_pauses_grow_from_a_tenth_of_a_second_to_five() -> None:
+def test_b75_backoff_pauses_grow_from_a_tenth_of_a_second_to_one() -> None:
     waiting = backoff()
     pauses = [waiting.seconds_after(psycopg.OperationalError()) for _ in range(2000)]
     assert pauses[0] == pytest.approx(0.1)
     assert all(earlier <= later for earlier, later in pairwise(pauses))
-    assert pauses[-1] == pytest.approx(5.0)
+    assert pauses[-1] == pytest.approx(1.0)
 
 
 def test_backoff_jitter_cuts_a_pause_by_up_to_half() -> None:
@@ -42,7 +42,7 @@ def test_backoff_pause_ends_with_the_event() -> None:
     waiting, stop = backoff(), threading.Event()
     stop.set()
     for _ in range(20):
-        waiting.wait(psycopg.OperationalError(), stop)  # 70 seconds, were it not for the event
+        waiting.wait(psycopg.OperationalError(), stop)  # 17 seconds, were it not for the event
 
 
 def test_b75_outage_is_reported_once_by_all_threads(lines: pytest.LogCaptureFixture) -> None:

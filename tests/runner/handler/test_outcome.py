@@ -6,20 +6,28 @@ import asyncio
 import json
 import os
 from collections.abc import AsyncIterator, Iterator
-from datetime import timedelta
+from datetime import date, timedelta
+from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 import pytest
 
 from jobrunner.errors import PermanentError, RetryLater, Snooze
 from jobrunner.handler.outcome import DONE, ERROR_BYTES, TRACEBACK_CHARACTERS, VALUE_BYTES, Verdict, clean, run_handler
 from jobrunner.job import ClaimedRow, Context, Handler, Job
+from jobrunner.logs import job_logger
+from runnerkit import said
 
 pytestmark = pytest.mark.one_leg("18")
 
 
 class Nothing(Context):
     """A context that no handler here asks for anything."""
+
+    @property
+    def logger(self) -> Any:
+        return job_logger(row())
 
 
 def row(payload: str = "{}") -> ClaimedRow:
@@ -63,6 +71,8 @@ def test_outcome_of_a_handler_that_returns_a_generator_is_a_failure() -> None:
     [
         ({"url": "é", "pages": [1, 2.5, None]}, '{"url": "é", "pages": [1, 2.5, null]}'),
         (0, "0"),
+        (UUID(int=1), '"00000000-0000-0000-0000-000000000001"'),
+        ({"é": [Decimal("1.10"), date(2030, 1, 2)]}, '{"é": ["1.10", "2030-01-02"]}'),
         (False, "false"),
         ("\\u0000", '"\\\\u0000"'),  # a backslash and five letters
         ("x" * (VALUE_BYTES - 2), '"' + "x" * (VALUE_BYTES - 2) + '"'),
@@ -76,18 +86,20 @@ def test_outcome_has_what_a_handler_returns_as_json(result: object, text: str) -
 @pytest.mark.parametrize(
     ("result", "match"),
     [
-        (object(), "the result is not JSON: Object of type object"),
-        ({1, 2}, "the result is not JSON: Object of type set"),
+        (object(), "the result is not JSON"),
         (float("nan"), "the result is not JSON"),
         ("\ud800", "the result is not JSON"),
         ("\x00", "the result has a NUL character"),
         ("€" * 30_000, "the result has 90002 bytes, more than 65536: store it elsewhere"),
     ],
 )
-def test_outcome_of_a_result_that_cannot_be_stored_is_permanent(result: object, match: str) -> None:
-    outcome = ran(lambda job, ctx: result)
-    assert (outcome.verdict, outcome.retryable) == (Verdict.FAILED, False)
-    assert match in outcome.text
+def test_result_that_cannot_be_stored_is_dropped_with_a_warning(
+    result: object, match: str, lines: pytest.LogCaptureFixture
+) -> None:
+    assert ran(lambda job, ctx: result) is DONE
+    [line] = said(lines, "result_dropped")
+    assert line["job_id"] == 7
+    assert match in line["reason"]
 
 
 @pytest.mark.parametrize(

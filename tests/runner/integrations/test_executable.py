@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sys
 from pathlib import Path
@@ -11,7 +10,6 @@ from typing import Any
 import pytest
 
 from jobrunner.integrations.executable import program
-from jobrunner.job import Job
 from jobs import Connection, call, enqueue, job, make_kind, status, value
 from runnerkit import KILL, drain, eventually, jobrunner, run, said, serving
 
@@ -95,9 +93,10 @@ def test_program_that_succeeds_has_its_stderr_in_the_log(
     ],
     ids=["json", "text", "nothing", "nan", "infinity", "nul", "large"],
 )
-def test_program_returns_its_last_line_when_that_is_json(printed: str, result: Any) -> None:
-    given = Job(*[None] * len(Job._fields))  # type: ignore[arg-type]
-    assert asyncio.run(shell('printf %s "$0"', printed)(given, None)) == result
+def test_program_returns_its_last_line_when_that_is_json(conn: Connection, dsn: str, printed: str, result: Any) -> None:
+    job_id = enqueue(conn, KIND)
+    assert drain(dsn, {KIND: shell('printf %s "$0"', printed)}).done == 1
+    assert value(conn, "select result from mdm.get_job(%s)", job_id) == result
 
 
 HANGS = 'trap "echo stopped >> $0" TERM; echo $$ > "$0.pid"; while :; do sleep 0.05; done'

@@ -27,7 +27,7 @@ from jobs import (
 from runnerkit import drain
 
 KIND = "tried"
-NOT_COMMITTED = "the last transaction of the handler was not committed: what was written in it is lost"
+NOT_COMMITTED = "the last transaction of the handler was not committed: its writes are lost"
 
 
 @pytest.fixture(autouse=True)

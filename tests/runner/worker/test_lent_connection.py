@@ -46,9 +46,10 @@ def sqlalchemy_session(job: Job, ctx: Context) -> None:
         raise RuntimeError("the API is down")
 
 
-def commits(job: Job, ctx: Context) -> None:
-    ctx.connection().execute(INSERT)
-    ctx.connection().commit()
+def commits_in_a_savepoint(job: Job, ctx: Context) -> None:
+    with ctx.connection().transaction():
+        ctx.connection().execute(INSERT)
+        ctx.connection().commit()
 
 
 def rolls_back(job: Job, ctx: Context) -> None:
@@ -71,7 +72,7 @@ def commits_a_chunk(job: Job, ctx: Context) -> None:
     ("handler", "advice"),
     [
         (sqlalchemy_session, "An ORM needs a session of its own, which ctx.finish(session) takes"),
-        (commits, "commit() on the connection of the job: "),
+        (commits_in_a_savepoint, "commit() forbidden"),
         (rolls_back, "use `with connection.transaction()`"),
         (leaves_its_block, "the runner commits when your handler returns"),
         (commits_a_chunk, "commit() on the connection of the job: "),
@@ -112,3 +113,28 @@ def test_lent_connection_that_was_committed_with_sql_is_told_when_the_job_fails(
 
     assert drain(dsn, {KIND: handler}).failed == 1
     assert [line["job_id"] for line in said(lines, "handler_committed")] == [job_id]
+
+
+@pytest.mark.parametrize(
+    ("end", "state", "rows"), [("returns", "done", 2), ("raises", "pending", 1), ("lost", "running", 0)]
+)
+def test_commit_needs_the_lease_and_begins_a_new_transaction(
+    conn: Connection, dsn: str, lines: pytest.LogCaptureFixture, end: str, state: str, rows: int
+) -> None:
+    job_id = enqueue(conn, KIND)
+
+    def handler(job: Job, ctx: Context) -> None:
+        given = ctx.connection()
+        given.execute(INSERT)
+        if end == "lost":
+            conn.execute("update mdm.aa_job set lease_no = lease_no + 1")
+        try:
+            given.commit()
+        finally:
+            given.execute(INSERT)
+        if end == "raises":
+            raise ValueError
+
+    drain(dsn, {KIND: handler})
+    assert (job(conn, job_id)["status"], value(conn, "select count(*) from public.points")) == (state, rows)
+    assert len(said(lines, "handler_committed")) == 1

@@ -139,13 +139,13 @@ def test_runner_that_stops_lets_a_commit_take_its_time(
 
 
 def test_job_that_a_worker_has_taken_is_not_given_back_as_unstarted() -> None:
-    leases = Leases(on_low=lambda: None)
+    leases = Leases()
     first, second = (Lease(ClaimedRow._make([None] * len(ClaimedRow._fields)), 0.0) for _ in range(2))
     leases.add([first, second])
-    leases.hand_out([first, second])
-    assert leases.take(Session(Target(""), "worker")) is first
+    assert leases.start(first, Session(Target(""), "worker"))
     assert not leases.end(first, unless_started=True)
     assert leases.end(second, unless_started=True)
+    assert not leases.start(second, Session(Target(""), "worker"))
     assert leases.end(first), "the right to end it is still to be had"
 
 

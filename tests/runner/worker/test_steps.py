@@ -164,17 +164,23 @@ def test_late_worker_leaves_neither_result_nor_writes(conn: Connection, dsn: str
     assert (shown(conn, job_id)["result"], name_of(conn, tenant)) == (None, "")
 
 
-def test_result_that_cannot_be_stored_buries_the_job_and_its_writes(conn: Connection, dsn: str) -> None:
+@pytest.mark.parametrize("in_chunk", [False, True])
+def test_result_that_cannot_be_stored_leaves_the_job_done_with_its_writes(
+    conn: Connection, dsn: str, lines: pytest.LogCaptureFixture, in_chunk: bool
+) -> None:
     tenant = make_tenant(conn)
 
     def handler(job: Job, ctx: Context) -> Any:
-        ctx.connection().execute(NAME, ("written", tenant))
-        return {1, 2}
+        if not in_chunk:
+            return ctx.connection().execute(NAME, ("written", tenant))
+        with ctx.chunk() as chunk:
+            chunk.finish(chunk.connection.execute(NAME, ("written", tenant)))
 
     job_id = enqueue(conn, KIND)
-    assert drain(dsn, {KIND: handler}).dead == 1
-    assert "the result is not JSON: Object of type set is not" in job(conn, job_id)["last_error"]
-    assert name_of(conn, tenant) == ""
+    assert drain(dsn, {KIND: handler}).done == 1
+    assert (shown(conn, job_id)["result"], name_of(conn, tenant)) == (None, "written")
+    [line] = said(lines, "result_dropped")
+    assert "Cursor" in line["reason"]
 
 
 def test_result_after_the_last_chunk_is_reported(conn: Connection, dsn: str, lines: pytest.LogCaptureFixture) -> None:

@@ -32,7 +32,7 @@ CLAIMED: Final = """j.id, j.lease_no, j.job_kind, j.tenant_id::text, j.priority,
     where octet_length(p.text) <= 65536), j.context::text,
     j.attempts, j.max_attempts, j.idempotency_key, j.key_no, j.claimed_by,
     date_part('epoch', j.claimed_at), date_part('epoch', j.created_at),
-    j.releases, j.recoveries, j.run_alone, j.last_error"""
+    j.releases, j.recoveries, j.run_alone, j.last_error, coalesce(j.lock_key, j.limited_by) is not null"""
 # applies to the transaction of this statement only
 WITHOUT_WAIT: Final = "set_config('synchronous_commit', 'off', true) s,"
 

@@ -1,0 +1,49 @@
+"""A few connections that all async jobs share for short calls, so that a waiting job holds none."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from queue import LifoQueue
+from typing import Final, TypeVar
+
+from jobrunner.db.connect import Target
+from jobrunner.db.session import Session
+
+T = TypeVar("T")
+
+SIZE: Final = 4
+
+
+class SharedSessions:
+    """Lends a session and a thread for one call. Both are opened on demand."""
+
+    def __init__(self, target: Target) -> None:
+        self.sessions = [Session(target, "async jobs") for _ in range(SIZE)]
+        self._threads = ThreadPoolExecutor(SIZE, thread_name_prefix="shared-session")
+        self._free: LifoQueue[Session] = LifoQueue()
+        self._closed = False
+        for session in self.sessions:
+            self._free.put(session)
+
+    async def run(self, function: Callable[[Session], T]) -> T:
+        """Call a blocking function with a session."""
+        return await asyncio.wrap_future(self._threads.submit(self._lend, function))
+
+    def close(self) -> None:
+        """Close the free sessions now, and the others when their calls return."""
+        self._closed = True
+        self._threads.shutdown(wait=False, cancel_futures=True)
+        with self._free.mutex:
+            for session in self._free.queue:
+                session.close()
+
+    def _lend(self, function: Callable[[Session], T]) -> T:
+        session = self._free.get()
+        try:
+            return function(session)
+        finally:
+            self._free.put(session)
+            if self._closed:
+                self.close()

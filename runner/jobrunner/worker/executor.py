@@ -1,0 +1,100 @@
+"""Runs one job: load it, call its handler, classify what happened, then commit or hand off to the completer."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from inspect import iscoroutinefunction
+from time import monotonic
+from typing import Final, cast
+
+from jobrunner.db.queries.process import Kinds
+from jobrunner.db.session import Session
+from jobrunner.handler.outcome import Outcome, await_outcome, failed, run_handler
+from jobrunner.integrations.spans import job_span, tracing
+from jobrunner.worker.completer import Completer
+from jobrunner.worker.context import JobContext, Runtime
+from jobrunner.worker.leases import Lease, Leases
+from jobrunner.worker.plan import Plan
+from jobrunner.worker.reporter import Tally, note_left
+
+NO_SPAN: Final[AbstractContextManager[Callable[[Outcome], None]]] = nullcontext(lambda outcome: None)
+
+
+class Executor:
+    """Runs jobs for all workers. It keeps no state about a job; that is in the job's lease and context."""
+
+    def __init__(
+        self, plan: Plan, kinds: Kinds, leases: Leases, completer: Completer, tally: Tally, runtime: Runtime
+    ) -> None:
+        self._handlers = dict(plan.handlers)
+        self._kinds = kinds
+        self._leases = leases
+        self._completer = completer
+        self._tally = tally
+        self._runtime = runtime
+        self._tracing = tracing()
+        self.async_kinds = frozenset(kind for kind, handler in self._handlers.items() if iscoroutinefunction(handler))
+
+    def run(self, lease: Lease, session: Session) -> None:
+        """Run a plain handler in the calling thread."""
+        context = self._begin(lease, session)
+        handler = self._handlers[lease.row.job_kind]
+        with job_span(lease.row) if self._tracing else NO_SPAN as record:
+            outcome = run_handler(handler, context.load, context, partial(self._wait_for, lease))
+            record(outcome)
+        self._complete(lease, context, outcome)
+        del outcome  # its exception refers to this frame, and the cycle would keep both in memory
+
+    async def run_async(self, lease: Lease, session: Session) -> None:
+        """Run an async handler in the current task."""
+        context = self._begin(lease, session)
+        with job_span(lease.row) if self._tracing else NO_SPAN as record:
+            outcome = await self._runtime.event_loop.run_job(lease, await_outcome(self._call(lease, context), context))
+            record(outcome)
+        if context.has_used_connection:
+            await self._runtime.event_loop.in_thread(self._complete, lease, context, outcome)
+        else:
+            self._complete(lease, context, outcome)
+        del outcome
+
+    def abort(self, lease: Lease) -> None:
+        """End a job whose run was cut short by an error in the runner itself."""
+        if self._leases.revoke(lease):
+            self._completer.end(lease, failed("WorkerDied: an error in the runner ended the worker; see its log"))
+        elif not lease.cancelled_at:  # it was being completed, and the commit may or may not have gone through
+            note_left([lease.row])
+            self._leases.forget([lease])
+        self._leases.stopped(lease)
+
+    def _begin(self, lease: Lease, session: Session) -> JobContext:
+        settings = self._kinds[lease.row.job_kind]
+        self._leases.observer.started(lease, settings.handler_timeout_seconds)
+        return JobContext(lease, session, self._runtime, settings.stale_ttl_seconds)
+
+    async def _call(self, lease: Lease, context: JobContext) -> object:
+        job = await context.load_async() if lease.row.payload is None else context.load()
+        return await cast("Awaitable[object]", self._handlers[lease.row.job_kind](job, context))
+
+    def _wait_for(self, lease: Lease, outcome: Awaitable[Outcome]) -> Outcome:
+        """Block until the event loop has run the awaitable that a plain handler returned."""
+        event_loop = self._runtime.event_loop
+        return asyncio.run_coroutine_threadsafe(event_loop.run_job(lease, outcome), event_loop.get()).result()
+
+    def _complete(self, lease: Lease, context: JobContext, outcome: Outcome) -> None:
+        """Commit the handler's writes with the job's completion, or hand the outcome to the completer."""
+        context.close()
+        self._tally.meter.ran(lease.row.job_kind, monotonic() - lease.started_at)
+        is_ours = self._leases.end(lease)
+        self._leases.stopped(lease)
+        if not is_ours:  # whoever revoked the job reports it
+            context.rollback()
+            return
+        unreported = context.settle(outcome)
+        if unreported is None:
+            self._tally.note_done([lease.row])
+            self._leases.forget([lease])
+        else:
+            self._completer.end(lease, unreported)

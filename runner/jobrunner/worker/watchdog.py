@@ -1,0 +1,90 @@
+"""Enforces timeouts, and deals with handlers that keep running after they were cancelled.
+
+A thread cannot be killed. Its worker is replaced, and if that is not enough the process has to exit.
+"""
+
+from __future__ import annotations
+
+import logging
+from time import monotonic
+from typing import Final
+
+from jobrunner.db.queries.process import Kinds
+from jobrunner.errors import StuckError
+from jobrunner.handler.outcome import Outcome, failed
+from jobrunner.logs import job_event
+from jobrunner.worker.completer import Completer
+from jobrunner.worker.leases import Lease, Leases
+from jobrunner.worker.plan import Plan
+from jobrunner.worker.workers import Workers
+
+STUCK_SECONDS: Final = 1.0  # for a cancelled handler to stop, unless it declares `cleanup_seconds`
+
+
+class Watchdog:
+    """Belongs to the thread that runs the pool."""
+
+    def __init__(self, plan: Plan, kinds: Kinds, leases: Leases, workers: Workers, completer: Completer) -> None:
+        self._plan = plan
+        self._kinds = kinds
+        self._leases = leases
+        self._workers = workers
+        self._completer = completer
+        self._cleanup_seconds: dict[str, float] = {
+            kind: getattr(handler, "cleanup_seconds", STUCK_SECONDS) for kind, handler in plan.handlers.items()
+        }
+        # These jobs stay `running`, and so keep their lock keys and limits, until their handlers have stopped.
+        self.deferred: dict[Lease, Outcome] = {}
+
+    def check(self) -> None:
+        """Time out jobs and replace stuck workers. Raises StuckError if too many are stuck."""
+        now = monotonic()
+        for worker, lease in self._workers.busy.items():
+            if not lease.cancelled_at:
+                self._check_timeout(lease, now)
+            elif self.is_stuck(lease):
+                self._workers.replace(worker, lease)
+        self.report_stopped()
+        stuck = len(self._workers.stuck)
+        if stuck > self._plan.concurrency:
+            raise StuckError(f"{stuck} handlers are stuck, so the runner exits: --processes kills such handlers")
+
+    def is_stuck(self, lease: Lease) -> bool:
+        """Return whether a cancelled handler has used up its time for cleaning up."""
+        return monotonic() - lease.cancelled_at > self._cleanup_seconds[lease.row.job_kind]
+
+    def find_blocker(self) -> Lease | None:
+        """Find a handler that has ignored its cancellation for the grace period while holding a key or limit."""
+        if self._plan.supervised:
+            return None
+        threshold = monotonic() - self._plan.grace_seconds
+        stuck = self._workers.stuck.values()
+        return next((lease for lease in stuck if lease.row.limited and 0 < lease.cancelled_at < threshold), None)
+
+    def cancel(self, lease: Lease, outcome: Outcome) -> bool:
+        """Revoke a job and end it with this outcome. False if it is ending already."""
+        if not self._leases.revoke(lease):
+            return False
+        if lease.row.limited or self._plan.supervised:
+            self.deferred[lease] = outcome
+        else:
+            self._completer.end(lease, outcome)
+        return True
+
+    def report_stopped(self) -> None:
+        """End the deferred jobs whose handlers have stopped."""
+        for lease in self.deferred.keys() - self._leases.lingering:
+            self._completer.end(lease, self.deferred.pop(lease))
+
+    def report_all(self) -> None:
+        """End all deferred jobs, because the process is about to exit."""
+        while self.deferred:
+            self._completer.end(*self.deferred.popitem())
+
+    def _check_timeout(self, lease: Lease, now: float) -> None:
+        limit = self._kinds[lease.row.job_kind].handler_timeout_seconds
+        if limit is None or now - lease.started_at <= limit:
+            return
+        cancelled = self.cancel(lease, failed(f"HandlerTimeout: ran longer than {limit:g} s"))
+        if cancelled:
+            job_event(logging.ERROR, "handler_timeout", lease.row, limit_seconds=limit)

@@ -1,0 +1,216 @@
+"""The workers, which share `--concurrency` between plain and async handlers.
+
+A worker runs one job at a time: a plain handler in the worker's thread, an async one as a task on the event loop. Its
+thread and its connection are created when a job first needs them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+from queue import SimpleQueue
+from time import monotonic, sleep
+from traceback import format_exception
+from typing import Final
+from weakref import WeakSet
+
+from jobrunner.db.session import Session
+from jobrunner.logs import event
+from jobrunner.worker.event_loop import EventLoop
+from jobrunner.worker.executor import Executor
+from jobrunner.worker.leases import Lease, Leases
+from jobrunner.worker.plan import Plan
+
+IDLE_SECONDS: Final = 5.0  # an idle worker closes its connection after this long
+
+_instances: Final[WeakSet[Workers]] = WeakSet()
+
+
+def has_running_handlers() -> bool:
+    """Return whether a handler is still running anywhere in this process."""
+    return any(workers.busy or workers.stuck for workers in _instances)
+
+
+class Worker:
+    """A place for one running job."""
+
+    def __init__(self, plan: Plan, name: str) -> None:
+        self.name = name
+        self.session = Session(plan.target, name)
+        self.inbox: SimpleQueue[Lease | None] = SimpleQueue()  # jobs for its thread; None ends the thread
+        self.thread: threading.Thread | None = None
+        self.task: asyncio.Task[None] | None = None  # the loop itself keeps only a weak reference
+        self.idle_since = 0.0
+
+    def close(self) -> None:
+        self.session.close()
+        self.inbox.put(None)
+
+
+class Workers:
+    """Assigns claimed jobs to workers in the order of the claim. Safe to use from any thread."""
+
+    def __init__(self, plan: Plan, leases: Leases, executor: Executor, event_loop: EventLoop) -> None:
+        self.completed = 0  # runs so far
+        self._plan = plan
+        self._leases = leases
+        self._executor = executor
+        self._event_loop = event_loop
+        self._lock = threading.Lock()
+        self._waiting: deque[Lease] = deque()
+        self._busy: dict[Worker, Lease] = {}
+        self._idle: list[Worker] = []  # a stack, so that a light load uses few threads and connections
+        self._stuck: dict[Worker, Lease] = {}  # replaced, but still in their handlers
+        self._created = 0
+        self._closed = False
+        self._wanted = inf
+        self._on_free: Callable[[], None] = lambda: None
+        _instances.add(self)
+
+    @property
+    def free(self) -> int:
+        """The number of free workers; negative while jobs are waiting for one."""
+        return self._plan.concurrency - len(self._busy) - len(self._waiting)
+
+    @property
+    def busy(self) -> dict[Worker, Lease]:
+        with self._lock:
+            return dict(self._busy)
+
+    @property
+    def stuck(self) -> dict[Worker, Lease]:
+        with self._lock:
+            return dict(self._stuck)
+
+    def notify_when_free(self, count: float, callback: Callable[[], None]) -> None:
+        """Call back once, when a job ends and leaves `free` at `count` or more. Replaces the previous request."""
+        with self._lock:
+            self._wanted = count
+            self._on_free = callback
+
+    def dispatch(self, leases: Sequence[Lease]) -> None:
+        """Start these jobs as workers become free."""
+        for lease in leases:
+            lease.dispatched = True
+        self._waiting.extend(leases)
+        self._fill()
+        sleep(0)  # let a worker begin before the caller goes on
+
+    def replace(self, worker: Worker, lease: Lease) -> bool:
+        """Give the place of a stuck worker to a new one. False if it has left this job meanwhile."""
+        with self._lock:
+            if self._busy.get(worker) is not lease:
+                return False
+            self._stuck[worker] = self._busy.pop(worker)
+        self._fill()
+        self._on_free()
+        event(logging.WARNING, "worker_replaced", worker=worker.name)
+        event(logging.WARNING, "slot_replaced", slot=worker.name, worker_id=self._plan.runner_id)  # its former name
+        return True
+
+    def close_idle_connections(self) -> None:
+        """Return connections that have not been used for a while to the server."""
+        threshold = monotonic() - IDLE_SECONDS
+        with self._lock:
+            for worker in self._idle:
+                if worker.idle_since < threshold and worker.session.current is not None:
+                    worker.session.close()
+
+    def close(self) -> None:
+        """Close the idle workers now, and the others when their handlers return."""
+        with self._lock:
+            self._closed = True
+            idle = self._idle
+            self._idle = []
+        for worker in idle:
+            worker.close()
+
+    def _fill(self) -> None:
+        """Start waiting jobs until no worker is free."""
+        assigned = []
+        with self._lock:
+            while self._waiting and len(self._busy) < self._plan.concurrency and not self._closed:
+                worker = self._idle.pop() if self._idle else self._new_worker()
+                lease = self._assign(worker)
+                if lease is not None:
+                    assigned.append((worker, lease))
+        for worker, lease in assigned:
+            self._start(worker, lease)
+
+    def _new_worker(self) -> Worker:
+        self._created += 1
+        return Worker(self._plan, f"worker-{self._created}")
+
+    def _assign(self, worker: Worker) -> Lease | None:
+        """Give a worker the first waiting job, or make it idle. The caller holds the lock."""
+        while self._waiting:
+            lease = self._waiting.popleft()
+            if self._leases.start(lease, worker.session):
+                self._busy[worker] = lease
+                return lease
+        self._busy.pop(worker, None)
+        worker.idle_since = monotonic()
+        self._idle.append(worker)
+        return None
+
+    def _advance(self, worker: Worker) -> None:
+        """Move a worker whose job has ended on to the next one."""
+        with self._lock:
+            if self._closed or worker in self._stuck:
+                self._busy.pop(worker, None)
+                self._stuck.pop(worker, None)
+                worker.close()
+                return
+            self.completed += 1
+            lease = self._assign(worker)
+            notify = self.free >= self._wanted
+            if notify:
+                self._wanted = inf
+        if notify:
+            self._on_free()
+        if lease is not None:
+            self._start(worker, lease)
+
+    def _start(self, worker: Worker, lease: Lease) -> None:
+        if lease.row.job_kind in self._executor.async_kinds:
+            self._event_loop.call(self._start_task, worker, lease)
+            return
+        if worker.thread is None:
+            worker.thread = threading.Thread(target=self._serve, args=[worker], name=worker.name, daemon=True)
+            worker.thread.start()
+        worker.inbox.put(lease)
+
+    def _serve(self, worker: Worker) -> None:
+        """Run plain handlers in a worker's thread, each with empty context variables."""
+        while (lease := worker.inbox.get()) is not None:
+            try:
+                contextvars.Context().run(self._executor.run, lease, worker.session)
+            except BaseException as error:
+                self._crashed(worker, lease, error)
+            self._advance(worker)
+
+    def _start_task(self, worker: Worker, lease: Lease) -> None:
+        """Run an async handler as a task, with empty context variables."""
+        run = self._executor.run_async(lease, worker.session)
+        worker.task = self._event_loop.get().create_task(run, context=contextvars.Context())
+        worker.task.add_done_callback(partial(self._task_done, worker, lease))
+
+    def _task_done(self, worker: Worker, lease: Lease, task: asyncio.Task[None]) -> None:
+        worker.task = None
+        try:
+            task.result()
+        except BaseException as error:
+            self._crashed(worker, lease, error)
+        self._advance(worker)
+
+    def _crashed(self, worker: Worker, lease: Lease, error: BaseException) -> None:
+        """Retire a worker after an error in the runner itself. A handler's errors never get here."""
+        event(logging.ERROR, "thread_died", thread=worker.name, traceback="".join(format_exception(error)).rstrip())
+        self._executor.abort(lease)
+        self.replace(worker, lease)
