@@ -21,14 +21,17 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  c_most constant int := 4096;
+  c_most constant int := 4096;  -- the largest batch that is examined for a job that may run
+  c_lock_class constant int := 1835298147;  -- "mdmc": the advisory locks shared with release_claims
+  c_lease_mask constant bigint := 9007199254740991;  -- 2^53 - 1, so that JavaScript reads a lease number exactly
+  c_max_int constant int := 2147483647;
   v_now timestamptz := clock_timestamp();
   v_limit int := coalesce(p_limit, 1);
   v_passed bigint[] := array[]::bigint[];
   v_picked record;
   v_admitted record;
   v_ids bigint[];
-  v_limits text[];
+  v_limits jsonb;
 begin
   if coalesce(p_worker_id, '') = '' or p_kinds is null or coalesce(p_limit, 1) not between 1 and 10000 then
     perform mdm._raise('MJ005', 'p_worker_id is empty or p_kinds is NULL, or p_limit is not within 1 .. 10000', null,
@@ -36,8 +39,8 @@ begin
   end if;
 
   -- release_claims waits for the claims of its worker
-  if not pg_try_advisory_xact_lock_shared(1835298147, hashtext(p_worker_id)) then
-    if 'ExclusiveLock' = any (mdm.lock_holders('mdm.claim_job', 1835298147, hashtext(p_worker_id))) then
+  if not pg_try_advisory_xact_lock_shared(c_lock_class, hashtext(p_worker_id)) then
+    if 'ExclusiveLock' = any (mdm.lock_holders('mdm.claim_job', c_lock_class, hashtext(p_worker_id))) then
       return;
     end if;
   end if;
@@ -46,11 +49,11 @@ begin
     v_ids := v_picked.o_ids;
     exit when cardinality(v_ids) = 0 or (not v_picked.o_limited and cardinality(v_ids) <= coalesce(p_limit, 1));
     -- Some have to wait for a lock key or a limit. When all do, those behind them are looked at, more each time.
-    v_admitted := mdm._admit_jobs(v_ids, coalesce(p_limit, 1));
+    v_admitted := mdm._admit_jobs(v_ids, coalesce(p_limit, 1), p_kinds);
     v_ids := v_admitted.o_ids;
     v_limits := v_admitted.o_limits;
     exit when cardinality(v_ids) > 0 or v_limit >= c_most;
-    v_passed := v_passed || v_admitted.o_left;
+    v_passed := v_passed || array(select j.id from mdm._all_jobs j where j.id = any (v_picked.o_ids) and j.available_at < 'infinity');
     v_limit := least(2 * v_limit, c_most);
   end loop;
   if cardinality(v_ids) = 0 then
@@ -68,10 +71,13 @@ begin
         claimed_by = p_worker_id,
         claimed_at = v_now,
         heartbeat_at = null,
-        lease_no = uuid_hash_extended(gen_random_uuid(), 0) & 9007199254740991,
-        attempts = least(j.attempts, 2147483646) + 1,
+        lease_no = uuid_hash_extended(gen_random_uuid(), 0) & c_lease_mask,
+        attempts = least(j.attempts, c_max_int - 1) + 1,
         claimed_together = cardinality(v_ids),
-        limited_by = case when v_limits is not null then v_limits[array_position(v_ids, j.id)] end
+        limited_by = case
+          when j.lock_key is not null then mdm._limit_name('key', j.tenant_id, j.lock_key)
+          when v_limits is not null then v_limits ->> j.id::text
+        end
       where j.id = any (v_ids)
       returning j.*)
     select c.*

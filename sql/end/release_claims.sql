@@ -11,10 +11,11 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
+  c_lock_class constant int := 1835298147;  -- "mdmc": the advisory locks shared with claim_job
   v_ids bigint[];
 begin
-  while not pg_try_advisory_xact_lock(1835298147, hashtext(p_worker_id)) loop
-    exit when mdm.lock_holders('mdm.claim_job', 1835298147, hashtext(p_worker_id)) = '{}';
+  while not pg_try_advisory_xact_lock(c_lock_class, hashtext(p_worker_id)) loop
+    exit when mdm.lock_holders('mdm.claim_job', c_lock_class, hashtext(p_worker_id)) = '{}';
     perform pg_sleep(0.01);
   end loop;
   v_ids := array(

@@ -40,7 +40,7 @@ begin
       with job as (
         insert into mdm.aa_job (
           tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of, idempotency_key, key_no)
-        select p_tenant_id, k.job_kind, mdm._priority(coalesce(p_priority, k.priority)), coalesce(p_available_at, clock_timestamp()),
+        select p_tenant_id, k.job_kind, coalesce(p_priority, k.priority), coalesce(p_available_at, clock_timestamp()),
           coalesce(p_payload, '{}'), p_context, coalesce(p_max_attempts, k.max_attempts), p_lock_key,
           case when k.fair then coalesce(p_tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff') end, p_idempotency_key,
           coalesce(v_newest.o_key_no + 1, 0)

@@ -41,7 +41,7 @@ begin
   end if;
   update mdm.aa_job j
   set payload = coalesce(p_payload, j.payload),
-    priority = coalesce(mdm._priority(p_priority), j.priority),
+    priority = coalesce(p_priority, j.priority),
     -- the closing job of a batch sleeps until that has ended
     available_at = coalesce(
       case when j.attempts = 0 and j.available_at <> '9999-12-30 00:00:00+00' then p_available_at end, j.due_at, j.available_at),

@@ -74,7 +74,7 @@ begin
   if p_idempotency_key is null then
     with job as (
       insert into mdm._all_jobs (tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of, created_at)
-      values (p_tenant_id, p_job_kind, mdm._priority(coalesce(p_priority, v_kind.priority)), coalesce(p_available_at, v_now),
+      values (p_tenant_id, p_job_kind, coalesce(p_priority, v_kind.priority), coalesce(p_available_at, v_now),
         coalesce(p_payload, '{}'), p_context, coalesce(p_max_attempts, v_kind.max_attempts), p_lock_key,
         case when v_kind.fair then coalesce(p_tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff') end, v_now)
       returning id),
@@ -100,4 +100,4 @@ end
 $$;
 
 comment on function mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid, text) is
-  'Enqueues a job in the caller''s transaction and returns its id, also when the key existed (S2, S10.1, D6). p_payload: an object of at most 16 MiB. p_on_conflict: ignore (the newest job of the key comes back) or update (a pending job takes the new payload; else the next generation is made). p_priority: the smaller goes first (of numbers with four or more digits the first two count), p_max_attempts >= 1, NULL = the kind''s. p_available_at: not claimed before, NULL = now; a time without zone is read in the session''s (D7). p_context: carried, never interpreted, at most 64 KiB of text. p_lock_key: of the jobs of a tenant with the same lock key, over all kinds, one runs at a time, in the order of the claim; between the attempts of a job the key is free. Errors: MJ003 unknown or disabled kind, MJ005 bad argument, MJ007 a login that is bound to tenants names another one.';
+  'Enqueues a job in the caller''s transaction and returns its id, also when the key existed (S2, S10.1, D6). p_payload: an object of at most 16 MiB. p_on_conflict: ignore (the newest job of the key comes back) or update (a pending job takes the new payload; else the next generation is made). p_priority: the smaller goes first, p_max_attempts >= 1, NULL = the kind''s. p_available_at: not claimed before, NULL = now; a time without zone is read in the session''s (D7). p_context: carried, never interpreted, at most 64 KiB of text. p_lock_key: of the jobs of a tenant with the same lock key, over all kinds, one runs at a time, in the order of the claim; between the attempts of a job the key is free. Errors: MJ003 unknown or disabled kind, MJ005 bad argument, MJ007 a login that is bound to tenants names another one.';

@@ -26,7 +26,7 @@ begin
       where r.idempotency_key is null),
     job as (
       insert into mdm.aa_job (tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of)
-      select r.tenant_id, r.job_kind, mdm._priority(coalesce(r.priority, r.kind_priority)), coalesce(r.available_at, clock_timestamp()),
+      select r.tenant_id, r.job_kind, coalesce(r.priority, r.kind_priority), coalesce(r.available_at, clock_timestamp()),
         coalesce(r.payload, '{}'), r.context, coalesce(r.max_attempts, r.kind_max_attempts), r.lock_key,
         case when r.fair then coalesce(r.tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff') end
       from request r

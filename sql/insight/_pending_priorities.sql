@@ -1,4 +1,4 @@
--- The priorities that the pending jobs of a kind have: one probe each, however many jobs there are.
+-- The first 1,000 priorities of the pending jobs of a kind, with one probe each. Beyond those, a scan is cheaper than more probes.
 create or replace function mdm._pending_priorities(p_job_kind text)
 returns setof int
 language plpgsql
@@ -13,7 +13,7 @@ as $$
 declare
   v_priority bigint := -2147483649;
 begin
-  loop
+  for i in 1 .. 1000 loop
     select j.priority
     into v_priority
     from mdm.aa_job j
@@ -28,4 +28,4 @@ begin
 end
 $$;
 
-comment on function mdm._pending_priorities(text) is 'Returns the distinct priorities of a kind''s pending jobs in ascending order. Private.';
+comment on function mdm._pending_priorities(text) is 'The first 1,000 priorities of the pending jobs of a kind, the smallest first. Private.';

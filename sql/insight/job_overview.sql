@@ -42,6 +42,11 @@ begin
               from mdm.aa_job j
               where j.status = 'pending' and j.job_kind = k.job_kind and j.priority = p.priority and j.available_at <= v_now
               limit p_limit) j
+            union all
+            select
+            from mdm.aa_job j
+            where j.status = 'pending' and j.job_kind = k.job_kind and j.priority > l.priorities[cardinality(l.priorities)]
+              and j.available_at <= v_now
             limit p_limit) d) as due,
         (
           select count(*)
@@ -60,6 +65,11 @@ begin
               from mdm.aa_job j
               where j.status = 'pending' and j.job_kind = k.job_kind and j.priority = p.priority and j.available_at > v_now and j.available_at < 'infinity'
               limit p_limit) j
+            union all
+            select
+            from mdm.aa_job j
+            where j.status = 'pending' and j.job_kind = k.job_kind and j.priority > l.priorities[cardinality(l.priorities)]
+              and j.available_at > v_now and j.available_at < 'infinity'
             limit p_limit) d) as later,
         (select count(*) from (select from mdm.aa_job j where j.status = 'running' and j.job_kind = k.job_kind limit p_limit) d) as running,
         (

@@ -11,28 +11,30 @@ set enable_sort = off
 set enable_bitmapscan = off
 set jit = off
 as $$
+declare
+  v_priorities int[] := array(select mdm._pending_priorities(p_job_kind));
 begin
   return (
-    with recursive lane as (
-      (select j.priority, j.available_at
-      from mdm.aa_job j
-      where j.status = 'pending'
-        and j.job_kind = p_job_kind
-      order by j.priority, j.available_at
-      limit 1)
-      union all
-      select n.priority, n.available_at
-      from lane l
+    select nullif(min(l.available_at), 'infinity')
+    from (
+      select f.available_at
+      from unnest(v_priorities) p (priority)
       cross join lateral (
-        select j.priority, j.available_at
+        select j.available_at
         from mdm.aa_job j
         where j.status = 'pending'
           and j.job_kind = p_job_kind
-          and j.priority > l.priority
-        order by j.priority, j.available_at
-        limit 1) n)
-    select nullif(min(l.available_at), 'infinity')
-    from lane l);
+          and j.priority = p.priority
+        order by j.available_at
+        limit 1) f
+      union all
+      -- the priorities beyond those that are probed
+      (select j.available_at
+      from mdm.aa_job j
+      where j.status = 'pending'
+        and j.job_kind = p_job_kind
+        and j.priority > v_priorities[cardinality(v_priorities)]
+      order by j.priority)) l);
 end
 $$;
 

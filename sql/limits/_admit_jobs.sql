@@ -1,7 +1,7 @@
--- Lets those of the locked jobs run whose turn it is: their lock key is free, no limit is reached, and nobody goes before them. The others are
--- put aside until mdm._wake_waiting lets them be claimed: their available_at becomes infinity, where no claim looks. Two sorts are left where they
--- are: what somebody else claims or ends at this moment, and a kind that reaches its own limit, which claims leave out (_first_lanes).
-create or replace function mdm._admit_jobs(p_ids bigint[], p_limit int, out o_ids bigint[], out o_limits text[], out o_left bigint[])
+-- Filters a locked batch by lock key, tenant limit and kind limit, in that order. Jobs that must wait for a key or tenant limit are parked.
+-- Two sorts stay where they are: jobs whose key or limit another session has locked, and jobs beyond their kind's max_running, which
+-- _first_lanes has locked for this claim.
+create or replace function mdm._admit_jobs(p_ids bigint[], p_limit int, p_kinds text[], out o_ids bigint[], out o_limits jsonb)
 returns record
 language plpgsql
 volatile
@@ -9,76 +9,66 @@ parallel unsafe
 security invoker
 as $$
 declare
-  v_job mdm.aa_job;
-  v_limit record;
-  v_free int;
-  v_next bigint[];
-  v_reason text;
-  v_own text[];
-  v_taken text[] := array[]::text[];  -- a name for each slot that the jobs of this claim take
-  v_full text[] := array[]::text[];
-  v_aside bigint[] := array[]::bigint[];
-  v_reasons text[] := array[]::text[];
-  v_behind bigint[] := array[]::bigint[];
+  v_limits record := mdm._limits_among(p_ids);
+  v_busy int[];
+  v_ids bigint[] := p_ids;
 begin
-  o_ids := array[]::bigint[];
-  o_limits := array[]::text[];
-  o_left := array[]::bigint[];
-  for v_job in
-    select j.*
-    from mdm.aa_job j
-    where j.id = any (p_ids)
-    order by j.priority, coalesce(j.due_at, j.available_at), j.id
-  loop
-    exit when cardinality(o_ids) >= p_limit;
-    v_own := array[]::text[];
-    v_reason := null;
-    for v_limit in select l.name, l.max_running from mdm._limits_of(v_job) l loop
-      v_reason := v_limit.name;
-      exit when v_limit.name = any (v_full);
-      if not mdm._lock_limit(v_limit.name, false) then
-        v_reason := 'busy';
-        exit;
-      end if;
-      v_free := v_limit.max_running - mdm._count_running(v_job, v_limit.name) - cardinality(array_positions(v_taken, v_limit.name));
-      if v_free <= 0 then
-        v_full := v_full || v_limit.name;
-        exit;
-      end if;
-      v_next := array(select mdm._next_jobs(v_job, v_limit.name, v_free, o_ids));
-      exit when v_job.id <> all (v_next) and cardinality(v_next) >= v_free;
-      v_own := v_own || v_limit.name;
-      v_reason := null;
-    end loop;
-
-    if v_reason is null then
-      o_ids := o_ids || v_job.id;
-      o_limits := array_append(o_limits, v_own[1]);
-      v_taken := v_taken || v_own;
-    elsif v_reason = 'busy' or v_reason like 'kind %' then
-      o_left := o_left || v_job.id;
-    else
-      v_aside := v_aside || v_job.id;
-      v_reasons := v_reasons || v_reason;
-      if v_reason <> all (v_full) or v_reason <> v_job.limited_by then
-        v_behind := v_behind || v_job.id;
-      end if;
-    end if;
-  end loop;
-
-  if v_aside <> '{}' then
-    update mdm.aa_job j
-    set available_at = 'infinity',
-      due_at = coalesce(j.due_at, j.available_at),
-      limited_by = v_reasons[array_position(v_aside, j.id)]
-    where j.id = any (v_aside);
+  if v_limits.o_ids is not null then
+    v_busy := mdm._lock_limits(v_limits.o_lock_nos, false);
   end if;
-  if v_behind <> '{}' then
-    -- there is a place for somebody else, who must not sleep
-    perform mdm._wake_waiting(v_behind, false);
+  if v_busy <> '{}' then
+    v_ids := mdm._without(v_ids, array(
+      select l.id
+      from unnest(v_limits.o_ids, v_limits.o_lock_nos) l (id, lock_no)
+      where l.lock_no = any (v_busy)));
+  end if;
+  if v_limits.o_by_key then
+    v_ids := mdm._admit_by_key(v_ids, p_kinds);
+  end if;
+  if v_limits.o_by_tenant then
+    v_ids := mdm._admit_by_tenant(v_ids);
+  elsif v_limits.o_limited_kinds is null and cardinality(v_ids) <= p_limit then
+    o_ids := v_ids;
+    return;
+  end if;
+
+  with kind as materialized (
+    select k.job_kind, k as settings,
+      case when k.max_running is not null then k.max_running - (select count(*) from mdm._running_jobs(k.job_kind)) end as free
+    from mdm.aa_job_kind k
+    where k.job_kind = any (p_kinds)
+      and k.limited),
+  ranked as (
+    select j.id, j.priority, coalesce(j.due_at, j.available_at) as due_at, k.free,
+      row_number() over (partition by j.job_kind order by j.priority, coalesce(j.due_at, j.available_at), j.id) as place,
+      case
+        when mdm._tenant_max_running(k.settings, j.tenant_id, j.limited_by) is not null then mdm._limit_name('tenant', j.tenant_id, j.job_kind)
+        when k.free is not null then 'kind ' || j.job_kind
+      end as limited_by
+    from mdm.aa_job j
+    left join kind k on k.job_kind = j.job_kind
+    where j.id = any (v_ids))
+  select coalesce(array_agg(a.id), '{}'), jsonb_object_agg(a.id, a.limited_by)
+  into o_ids, o_limits
+  from (
+    select r.id, r.limited_by
+    from ranked r
+    where r.free is null
+      or r.place <= r.free
+    order by r.priority, r.due_at, r.id
+    limit p_limit) a;
+
+  if v_limits.o_by_tenant and cardinality(o_ids) < cardinality(v_ids) then
+    -- Jobs may have been parked behind those that did not fit. These now count as waiting, so that cancelling one passes its slot on.
+    update mdm.aa_job j
+    set due_at = coalesce(j.due_at, j.available_at),
+      limited_by = mdm._limit_name('tenant', j.tenant_id, j.job_kind)
+    where j.id = any (mdm._without(v_ids, o_ids))
+      and (j.due_at is null or j.limited_by like 'key %')
+      and exists (select from mdm._waiting_jobs(mdm._limit_name('tenant', j.tenant_id, j.job_kind), 1));
   end if;
 end
 $$;
 
-comment on function mdm._admit_jobs(bigint[], int) is
-  'Those of the locked jobs that may run now, at most p_limit, and for each a limit that it counts for, NULL = none; and those that were left where they are. Private.';
+comment on function mdm._admit_jobs(bigint[], int, text[]) is
+  'At most p_limit of the locked jobs that may run now, and as {id: name} the tenant or kind limit that each counts against. Private.';

@@ -15,18 +15,17 @@ begin
   return query
     select f.id
     from (
-      select distinct on (w.limited_by, w.job_kind) w.id, w.available_at, w.limited_by, w as job
+      select distinct on (w.limited_by, w.job_kind) w.id, w.available_at, w.limited_by, w.tenant_id, w.lock_key
       from mdm.aa_job w
       where w.due_at is not null
         and w.claimed_at is null
         and w.completed_at is null
       order by w.limited_by, w.job_kind, w.priority, w.due_at, w.id) f
     where f.available_at = 'infinity'
-      and exists (
-        select
-        from mdm._limits_of(f.job) l
-        where l.name = f.limited_by
-          and f.id in (select mdm._next_jobs(f.job, l.name, greatest(0, l.max_running - mdm._count_running(f.job, l.name)), '{}')));
+      and case
+        when f.limited_by like 'key %' then f.id = any (mdm._next_of_key(f.tenant_id, f.lock_key, '{}', '{}'))
+        else exists (select from mdm._tenant_slots(array[f.id]) t where t.free > 0)
+      end;
 end
 $$;
 

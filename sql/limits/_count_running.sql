@@ -1,5 +1,4 @@
--- How many running jobs count for a limit of this job. They are counted each time: there is no counter that a crash could leave wrong.
--- Rows of a lock key are told apart by claimed_at: a condition on the status would lead into other indexes.
+-- How many running jobs count against one lock key or limit of this job.
 create or replace function mdm._count_running(p_job mdm.aa_job, p_limit text)
 returns int
 language plpgsql
@@ -8,28 +7,16 @@ parallel safe
 security invoker
 as $$
 begin
-  return case split_part(p_limit, ' ', 1)
-    when 'key' then (
-      select count(*)
-      from mdm.aa_job j
-      where j.lock_key = p_job.lock_key
-        and coalesce(j.tenant_id, '00000000-0000-0000-0000-000000000000') = coalesce(p_job.tenant_id, '00000000-0000-0000-0000-000000000000')
-        and j.completed_at is null
-        and j.claimed_at is not null)
-    when 'tenant' then (
-      select count(*)
-      from mdm.aa_job j
-      where j.status = 'running'
-        and j.job_kind = p_job.job_kind
-        and j.tenant_id is not distinct from p_job.tenant_id)
-    -- a login that is bound to tenants does not see all that run
-    else (
-      select count(*)
-      from mdm._all_jobs j
-      where j.status = 'running'
-        and j.job_kind = p_job.job_kind)
-  end;
+  if p_limit like 'key %' then
+    return (select count(*) from mdm._jobs_of_key(p_job.tenant_id, p_job.lock_key) j where j.claimed_at is not null);
+  end if;
+  return (
+    select count(*)
+    from mdm._running_jobs(p_job.job_kind) r
+    where p_limit like 'kind %'
+      or r.tenant_id is not distinct from p_job.tenant_id);
 end
 $$;
 
-comment on function mdm._count_running(mdm.aa_job, text) is 'How many running jobs count for a limit of this job (a name of _limits_of). Private.';
+comment on function mdm._count_running(mdm.aa_job, text) is
+  'How many running jobs count against a limit of this job (a name from _limits_of). Private.';

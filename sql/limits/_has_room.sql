@@ -7,15 +7,11 @@ parallel unsafe
 security invoker
 as $$
 begin
-  if not mdm._lock_limit('kind ' || p_job_kind, false) then
+  if mdm._lock_limits(array[mdm._lock_no('kind ' || p_job_kind)], false) <> '{}' then
     return false;
   end if;
   -- a statement of its own, which sees what was claimed before the lock was free
-  return p_max_running > (
-    select count(*)
-    from mdm._all_jobs j
-    where j.status = 'running'
-      and j.job_kind = p_job_kind);
+  return p_max_running > (select count(*) from mdm._running_jobs(p_job_kind));
 end
 $$;
 

@@ -36,7 +36,12 @@ begin
         from mdm._limits_of(r.job) l
         where l.name not like 'key %'
           and l.max_running < mdm._count_running(r.job, l.name));
-  return query select 'asleep_in_vain', a.id from mdm._asleep_in_vain() a (id);
+  -- a job behind an earlier one of its key, whose runner has just left, is no violation: maintenance wakes it
+  return query
+    select 'asleep_in_vain', j.id
+    from mdm.aa_job j
+    where j.id = any (array(select mdm._asleep_in_vain()))
+      and (j.limited_by not like 'key %' or j.id = (mdm._next_of_key(j.tenant_id, j.lock_key, '{}', '{}'))[1]);
 end
 $$;
 

@@ -9,14 +9,13 @@ security invoker
 as $$
 begin
   if p_job.lock_key is not null then
-    return query select format('key %s %s', p_job.tenant_id, p_job.lock_key), 1;
+    return query select mdm._limit_name('key', p_job.tenant_id, p_job.lock_key), 1;
   end if;
   return query
     select l.name, coalesce(l.max_running, 2147483647)
     from mdm.aa_job_kind k
     cross join lateral (values
-      (format('tenant %s %s', p_job.tenant_id, k.job_kind),
-        coalesce((k.tenant_max_running ->> p_job.tenant_id::text)::int, k.max_running_per_tenant)),
+      (mdm._limit_name('tenant', p_job.tenant_id, k.job_kind), mdm._tenant_max_running(k, p_job.tenant_id, p_job.limited_by)),
       ('kind ' || k.job_kind, k.max_running)) l (name, max_running)
     where k.job_kind = p_job.job_kind
       and (l.max_running is not null or l.name = p_job.limited_by);

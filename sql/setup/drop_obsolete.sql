@@ -1,5 +1,9 @@
 -- Functions of earlier versions that nothing calls any more. Last, so that whoever runs meanwhile finds the old ones or the new ones.
 drop function if exists
+  mdm._admit_jobs(bigint[], int),
+  mdm._lock_limit(text, boolean),
+  mdm._next_jobs(mdm.aa_job, text, int, bigint[]),
+  mdm._priority(int),
   mdm._mark_together(bigint[]),
   mdm._lock_leased_many(bigint[], bigint[]),
   mdm._cut_bytes(text, int),

@@ -45,12 +45,25 @@
 \ir ../keys/_retire_superseded.sql
 
 -- [limits]
+\ir ../limits/_without.sql
+\ir ../limits/_limit_name.sql
+\ir ../limits/_lock_no.sql
+\ir ../limits/_lock_limits.sql
+\ir ../limits/_tenant_max_running.sql
 \ir ../limits/_limits_of.sql
-\ir ../limits/_lock_limit.sql
+\ir ../limits/_limits_among.sql
+\ir ../limits/_running_jobs.sql
+\ir ../limits/_jobs_of_key.sql
+\ir ../limits/_waiting_jobs.sql
 \ir ../limits/_count_running.sql
 \ir ../limits/_has_room.sql
-\ir ../limits/_next_jobs.sql
+\ir ../limits/_tenant_slots.sql
+\ir ../limits/_next_of_key.sql
+\ir ../limits/_park_jobs.sql
+\ir ../limits/_unpark_jobs.sql
 \ir ../limits/_wake_waiting.sql
+\ir ../limits/_admit_by_key.sql
+\ir ../limits/_admit_by_tenant.sql
 \ir ../limits/_admit_jobs.sql
 \ir ../limits/_asleep_in_vain.sql
 \ir ../limits/_limit_violations.sql
@@ -60,7 +73,6 @@
 
 -- [enqueue]
 \ir ../enqueue/_refuse_enqueue.sql
-\ir ../enqueue/_priority.sql
 \ir ../enqueue/_update_pending.sql
 \ir ../enqueue/_enqueue_keyed.sql
 \ir ../enqueue/_parse_jobs.sql
@@ -92,6 +104,7 @@
 \ir ../end/finish_job.sql
 \ir ../end/finish_jobs.sql
 \ir ../end/fail_job.sql
+\ir ../end/fail_jobs.sql
 \ir ../end/release_job.sql
 \ir ../end/release_jobs.sql
 \ir ../end/release_claims.sql
@@ -128,7 +141,10 @@
 \ir ../admin/set_tenant_limit.sql
 
 -- [steps]
+\ir ../steps/_checked_step.sql
+\ir ../steps/get_step.sql
 \ir ../steps/save_step.sql
+\ir ../steps/save_steps.sql
 \ir ../steps/_note_attempt.sql
 
 -- [schedule]

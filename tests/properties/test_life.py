@@ -261,6 +261,18 @@ class Life(RuleBasedStateMachine):
                 self.model.release(job, None, self.window(began))
 
     @precondition(lambda self: self.leases)
+    @rule(drawn=st.lists(picks, max_size=5), retryable=st.booleans())
+    def fail_many(self, drawn: list[Pick], retryable: bool) -> None:
+        leases = list(map(self.lease, drawn))
+        owned, began, count = self.owned(leases), self.now(), len(leases)
+        saved = call(self.conn, "save_steps", **self.plural(leases), steps=[Jsonb({"traceback": "t"})] * count)
+        assert sorted(row["save_steps"] for row in saved) == ids_of(owned)
+        made = call(self.conn, "fail_jobs", **self.plural(leases), errors=["e"] * count, retryables=[retryable] * count)
+        for job in owned:
+            self.model.fail(job, retryable, None, self.window(began))
+        assert {row["job_id"]: row["status"] for row in made} == {job.id: job.status for job in owned}
+
+    @precondition(lambda self: self.leases)
     @rule(drawn=st.lists(picks, max_size=5))
     def extend(self, drawn: list[Pick]) -> None:
         leases = list(map(self.lease, drawn))

@@ -40,9 +40,10 @@ KINDS = ("limited", "limited_too")
 LIMITS = ("max_running", "max_running_per_tenant")
 TENANTS = ("00000000-0000-0000-0000-00000000000a", None)
 FIRST = """
-    select distinct on (lock_key, tenant_id, job_kind) id from mdm.aa_job
+    select distinct on (lock_key, tenant_id) id from mdm.aa_job
     where status = 'pending' and lock_key is not null and coalesce(due_at, available_at) <= clock_timestamp()
-    order by lock_key, tenant_id, job_kind, priority, coalesce(due_at, available_at), id
+      and job_kind = any(%s)
+    order by lock_key, tenant_id, priority, coalesce(due_at, available_at), id
 """
 
 kinds = st.sampled_from(KINDS)
@@ -77,7 +78,7 @@ class Limited(RuleBasedStateMachine):
 
     @rule(asked=st.sampled_from([KINDS, KINDS[:1], KINDS[1:]]), limit=st.sampled_from([1, 2, 100]))
     def claim(self, asked: tuple[str, ...], limit: int) -> None:
-        first = set(ids(rows(self.conn, FIRST)))
+        first = set(ids(rows(self.conn, FIRST, list(asked))))
         claimed = claim(self.conn, *asked, limit=limit)
         assert {row["id"] for row in claimed if row["lock_key"] is not None} <= first
         self.running += claimed
@@ -98,6 +99,16 @@ class Limited(RuleBasedStateMachine):
         else:
             after = timedelta(0) if how == "again" else timedelta(hours=1)
             fail(self.conn, claimed, retryable=how != "die", retry_after=after)
+
+    @precondition(lambda self: self.running)
+    @rule(count=st.integers(1, 5), fails=st.booleans())
+    def end_many(self, count: int, fails: bool) -> None:
+        batch, self.running = self.running[:count], self.running[count:]
+        leases = {"job_ids": ids(batch), "lease_nos": [row["lease_no"] for row in batch]}
+        if fails:
+            call(self.conn, "fail_jobs", **leases, errors=None)
+        else:
+            call(self.conn, "finish_jobs", **leases)
 
     @rule(place=places, act=st.sampled_from(["stop_job", "discard_job", "replay_job"]))
     def administrate(self, place: int, act: str) -> None:

@@ -65,6 +65,9 @@ def work(conn: Connection, over: Event, seed: int) -> None:
                     finish(conn, claimed)
                 elif dice < 0.6:  # with what has ended already
                     call(conn, "finish_jobs", job_ids=ids(batch), lease_nos=[row["lease_no"] for row in batch])
+                elif dice < 0.65:
+                    leases = {"job_ids": ids(batch), "lease_nos": [row["lease_no"] for row in batch]}
+                    call(conn, "fail_jobs", **leases, errors=None, retry_afters=["0 s"] * len(batch))
                 elif dice < 0.75:
                     fail(conn, claimed, retry_after="0 s")
                 elif dice < 0.85:

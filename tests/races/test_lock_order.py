@@ -34,6 +34,7 @@ from sessions import Connection, background, result, results, together, wait_unt
 Session = Callable[..., Connection]
 ROUNDS = 80  # without the order of id more than every second round deadlocked
 BATCH = 50
+REQUIRED = {"fail_jobs": {"errors": None}, "save_steps": {"steps": None}}
 
 
 def claimed_batch(conn: Connection, jobs: int = BATCH) -> tuple[list[int], list[int]]:
@@ -48,7 +49,7 @@ def claimed_batch(conn: Connection, jobs: int = BATCH) -> tuple[list[int], list[
 def plural(function: str, conn: Connection, job_ids: list[int], lease_nos: list[int]) -> list[Any]:
     """Call a plural function and undo it, so that the next round finds the same rows."""
     with conn.transaction(force_rollback=True):
-        return call(conn, function, job_ids=job_ids, lease_nos=lease_nos)
+        return call(conn, function, job_ids=job_ids, lease_nos=lease_nos, **REQUIRED.get(function, {}))
 
 
 def recover_undone(conn: Connection) -> dict[int, str]:
@@ -74,7 +75,7 @@ def test_b41_plural_calls_in_opposite_order_do_not_deadlock(conn: Connection, se
     assert statuses(conn) == {"running": BATCH}
 
 
-@pytest.mark.parametrize("other", ["release_jobs", "finish_jobs"])
+@pytest.mark.parametrize("other", ["release_jobs", "finish_jobs", *REQUIRED])
 def test_b41_rows_are_locked_in_the_order_of_id_whatever_the_arguments(
     conn: Connection, session: Session, other: str
 ) -> None:
@@ -174,7 +175,7 @@ def test_enqueue_jobs_of_equal_keys_in_opposite_order_do_not_deadlock(
     assert statuses(conn) == {"pending": 1000}
 
 
-@pytest.mark.parametrize("function", ["finish_jobs", "release_jobs"])
+@pytest.mark.parametrize("function", ["finish_jobs", "release_jobs", *REQUIRED])
 def test_plural_end_of_a_zombie_does_not_wait_for_a_producer(conn: Connection, session: Session, function: str) -> None:
     """Its jobs are pending again and an `update` that stays open holds one: nothing of the zombie's is locked, so
     the producer, who goes by key and not by id, cannot deadlock with it either."""
@@ -185,7 +186,7 @@ def test_plural_end_of_a_zombie_does_not_wait_for_a_producer(conn: Connection, s
     producer, zombie = session(), session(patient=False)
     with producer.transaction():
         call(producer, "enqueue_jobs", jobs=keyed("a", on_conflict="update"))
-        assert call(zombie, function, job_ids=ids(batch), lease_nos=[row["lease_no"] for row in batch]) == []
+        assert plural(function, zombie, ids(batch), [row["lease_no"] for row in batch]) == []
         call(producer, "enqueue_jobs", jobs=keyed("b", on_conflict="update"))
     assert ids(rows(conn, "select id from mdm.aa_job where status = 'pending' order by id")) == [first, second]
 

@@ -148,6 +148,7 @@ def test_bound_worker_cannot_end_the_claim_of_another_tenant(world: World) -> No
         with refused("MJ001", detail="gone"):
             call(worker, function, **lease, **more)
     leases = {"job_ids": [claimed["id"]], "lease_nos": [claimed["lease_no"]]}
+    assert call(worker, "fail_jobs", **leases, errors=None) == call(worker, "save_steps", **leases, steps=None) == []
     assert call(worker, "finish_jobs", **leases) == call(worker, "release_jobs", **leases) == []
     assert call(worker, "extend_jobs", **leases) == [{"job_id": claimed["id"], "alive": False}]
     assert snapshot(world.conn) == before

@@ -19,6 +19,10 @@ def finish_many(conn: Connection, claimed: Row) -> None:
     call(conn, "finish_jobs", job_ids=[claimed["id"]], lease_nos=[claimed["lease_no"]])
 
 
+def fail_many(conn: Connection, claimed: Row) -> None:
+    call(conn, "fail_jobs", job_ids=[claimed["id"]], lease_nos=[claimed["lease_no"]], errors=["broken"])
+
+
 def release_many(conn: Connection, claimed: Row) -> None:
     call(
         conn, "release_jobs", job_ids=[claimed["id"]], lease_nos=[claimed["lease_no"]],
@@ -53,6 +57,7 @@ ENDS: dict[str, Callable[[Connection, Row], Any]] = {
     "finish_job": finish,
     "finish_jobs": finish_many,
     "fail_job": fail,
+    "fail_jobs": fail_many,
     "fail_job for good": die,
     "release_job": release_later,
     "release_jobs": release_many,

@@ -20,13 +20,6 @@ ENDED = ("done", "dlq", "failed")
 SPARED = 5  # so many crashes in company are not charged to a job that is to run alone
 
 
-def rounded(priority: int) -> int:
-    """A priority as it is stored: of four and more digits the first two count."""
-    unit: int = 10 ** max(0, len(str(abs(priority))) - 2) if abs(priority) >= 1000 else 1
-    stored = (2 * abs(priority) + unit) // (2 * unit) * unit
-    return stored if priority >= 0 else -stored
-
-
 @dataclass
 class Job:
     """A row of mdm.aa_job, as far as the model foresees it."""
@@ -170,7 +163,7 @@ class Model:
             id=job_id,
             tenant_id=request.tenant_id,
             job_kind=request.job_kind,
-            priority=kind.priority if request.priority is None else rounded(request.priority),
+            priority=kind.priority if request.priority is None else request.priority,
             available_at=request.available_at or window[0],
             n=request.n,
             max_attempts=request.max_attempts or kind.max_attempts,
@@ -183,7 +176,7 @@ class Model:
     def change(self, job: Job, request: Request) -> None:
         """An update of a pending job keeps what is not given, and an attempt before it."""
         job.n = request.n
-        job.priority = job.priority if request.priority is None else rounded(request.priority)
+        job.priority = job.priority if request.priority is None else request.priority
         job.max_attempts = max(request.max_attempts or job.max_attempts, job.attempts + 1)
         if request.available_at is not None and job.attempts == 0:
             job.available_at = request.available_at

@@ -7,6 +7,7 @@ it has, less a margin; and now and then it looks at everything. Pure: the clock 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from math import inf
@@ -20,6 +21,7 @@ WIDE_EVERY_SECONDS: Final = 1.0
 EXACT_EVERY_SECONDS: Final = 1.0
 EXACT_SHARE: Final = 50.0  # an exact scan may take one part in fifty of the time
 FORGET_SECONDS: Final = 60.0  # a lane that gave nothing for so long costs its probe no more
+MAX_LANES: Final = 32  # per kind; with more priorities, probing each costs more than an exact scan
 EPOCH_MAX: Final = 253402300799.0  # the end of year 9999
 
 
@@ -30,6 +32,7 @@ class Floor:
         self._exact_only = exact_only  # a drain always sees the truth
         self._lanes: dict[tuple[str, int], float] = {}
         self._used: dict[tuple[str, int], float] = {}  # when a lane last gave something
+        self._lane_counts = Counter[str]()
         self._exact = True
         self._exact_at = self._wide_at = 0.0
 
@@ -44,6 +47,8 @@ class Floor:
             margin = WIDE_MARGIN_SECONDS
         floor: dict[str, dict[str, str]] = {}
         for (kind, priority), epoch in self._lanes.items():
+            if self._lane_counts[kind] > MAX_LANES:
+                continue
             since = datetime.fromtimestamp(min(max(0.0, epoch - margin), EPOCH_MAX), UTC)
             floor.setdefault(kind, {})[str(priority)] = since.isoformat()
         return floor
@@ -56,10 +61,17 @@ class Floor:
             lane = (row.job_kind, row.priority)
             lows.setdefault(lane, row.available_epoch)  # a claim gives its rows in order
             highs[lane] = row.available_epoch
+        # A floor hides priorities that it has not seen, so scans stay exact while they turn up new ones.
+        discovering = any(lane not in self._lanes and self._lane_counts[lane[0]] for lane in highs)
         for lane, high in highs.items():
+            if lane not in self._lanes:
+                if self._lane_counts[lane[0]] > MAX_LANES:
+                    continue
+                self._lane_counts[lane[0]] += 1
             self._lanes[lane] = lows[lane] if lows[lane] < self._lanes.get(lane, -inf) else high
             self._used[lane] = ended
-        if self._exact:
+        if self._exact and not discovering:
             self._exact_at = ended + max(EXACT_EVERY_SECONDS, EXACT_SHARE * (ended - began))
             for lane in [lane for lane, used in self._used.items() if ended - used > FORGET_SECONDS]:
                 del self._used[lane], self._lanes[lane]
+                self._lane_counts[lane[0]] -= 1

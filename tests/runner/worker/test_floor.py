@@ -115,3 +115,17 @@ def test_floor_are_what_the_database_takes(conn: Any) -> None:
 
     call = claim_job(worker_id="w", kinds=["reindex"], tenant_ids=None, limit=1, floor=floor)
     assert read(send(conn, call), call) == []
+
+
+def test_floor_stays_exact_while_scans_find_new_priorities() -> None:
+    floors = primed(row(T0, "a", 1))
+    assert floors.next(1.5) is None
+    floors.claimed([row(T0, "a", 2)], 1.5, 1.5)
+    assert floors.next(1.6) is None
+    floors.claimed([row(T0, "a", 2)], 1.6, 1.6)
+    assert floors.next(1.7) is not None
+
+
+def test_floor_leaves_out_a_kind_with_many_priorities() -> None:
+    floors = primed(*(row(T0, "a", priority) for priority in range(1000)), row(T0, "b"))
+    assert list(floors.next(0.1) or {}) == ["b"]

@@ -468,36 +468,6 @@ def test_enqueue_job_into_a_paused_kind_works(conn: Connection) -> None:
     assert claim_one(conn)["id"] == job_id
 
 
-# ---- priorities: each that has jobs costs every claim of the kind a look
-
-PRIORITIES = """
-    select count(distinct mdm._priority(p)), bool_and(mdm._priority(p) >= mdm._priority(p - 1)), min(mdm._priority(p))
-    from generate_series(%s::bigint, %s::bigint, %s::bigint) g, cast(g as int) p
-"""
-
-
-def test_priorities_are_few_and_in_order(conn: Connection) -> None:
-    assert rows(conn, "select mdm._priority(p) as p from unnest(array[-999, 0, 999, 1000, 12345, -1250]) p") == [
-        {"p": p} for p in (-999, 0, 999, 1000, 12000, -1300)
-    ]
-    near = conn.execute(PRIORITIES, (-99_999, 99_999, 1)).fetchone()
-    far = conn.execute(PRIORITIES, (-(2**31) + 1, 2**31 - 1, 99_991)).fetchone()
-    assert near is not None
-    assert far is not None
-    assert (near[0] < 2500, near[1]) == (True, True)
-    assert (far[0] < 1000, far[1], far[2]) == (True, True, -2_100_000_000)
-
-
-@pytest.mark.parametrize("key", [None, "k"])
-def test_enqueue_job_rounds_priorities_of_many_digits(conn: Connection, key: str | None) -> None:
-    one = enqueue(conn, priority=123_456, idempotency_key=key)
-    assert job(conn, one)["priority"] == 120_000
-    two = enqueue(conn, priority=-98_765, idempotency_key=key, on_conflict="update")
-    assert job(conn, two)["priority"] == -99_000
-    make_kind(conn, "reindex", priority=7777)
-    assert job(conn, enqueue(conn))["priority"] == 7800
-
-
 # ---- wake-ups (design 5.5)
 
 

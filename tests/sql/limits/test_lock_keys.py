@@ -275,3 +275,49 @@ def test_explain_job_names_the_job_that_holds_the_lock_key(conn: Connection) -> 
     assert [(row["reason"], row["detail"]) for row in call(conn, "explain_job", job_id=second)] == expected
     finish(conn, claimed)
     assert [row["reason"] for row in call(conn, "explain_job", job_id=third)] == ["behind others"]
+
+
+@pytest.mark.parametrize("limit", [1, 4, 100])
+def test_backlog_of_another_kind_does_not_reorder_a_lock_key(conn: Connection, limit: int) -> None:
+    for kind in (KIND, OTHER):
+        make_kind(conn, kind, priority=100)
+    keyed(conn, "a")
+    running = claim_one(conn)
+    waiting = keyed(conn, "a") + keyed(conn, "a", job_kind=OTHER)
+    assert claim(conn, KIND, OTHER, limit=10) == []
+    keyed(conn, *[None] * 10, job_kind=OTHER)
+    finish(conn, running)
+    assert [job for job in drain(conn, KIND, OTHER, limit=limit) if job in waiting] == waiting
+
+
+@pytest.mark.parametrize("then", ["runs", "is cancelled", "is paused", "loses its runner"])
+def test_job_waits_for_an_earlier_one_that_another_runner_serves(conn: Connection, then: str) -> None:
+    call(conn, "announce_runner", runner_id="r", kinds=[KIND])
+    [first], [second] = keyed(conn, "a", priority=1), keyed(conn, "a", job_kind=OTHER, priority=1)
+    assert claim(conn, OTHER) == []
+    if then == "runs":
+        finish(conn, claim_one(conn))
+    elif then == "is cancelled":
+        call(conn, "stop_job", job_id=first)
+    elif then == "is paused":
+        call(conn, "pause_kind", job_kind=KIND)
+    else:
+        call(conn, "announce_runner", runner_id="r", kinds=[])
+        assert violations(conn) == {}
+        call(conn, "cleanup_step")
+    assert ids(claim(conn, OTHER)) == [second]
+
+
+def test_runner_of_other_tenants_holds_up_no_lock_key(conn: Connection) -> None:
+    call(conn, "announce_runner", runner_id="r", kinds=[KIND], tenant_ids=[make_tenant(conn)])
+    keyed(conn, "a", priority=1)
+    second = keyed(conn, "a", job_kind=OTHER, priority=1)
+    assert ids(claim(conn, OTHER)) == second
+
+
+def test_one_completion_wakes_the_next_job_of_each_lock_key(conn: Connection) -> None:
+    jobs = keyed(conn, *"abcde" * 3)
+    for first in (0, 5, 10):
+        batch = claim(conn, limit=100)
+        assert sorted(ids(batch)) == jobs[first : first + 5]
+        call(conn, "finish_jobs", job_ids=ids(batch), lease_nos=[row["lease_no"] for row in batch])

@@ -84,6 +84,9 @@ def ends(conn: Connection) -> Iterator[Step]:
     yield "release_job", {PKEY}, lambda by: release(by, four, retry_after=timedelta(hours=1))
     yield "extend_jobs", {PKEY}, lambda by: call(by, "extend_jobs", **leases([five]))
     yield "finish_jobs", {PKEY}, lambda by: call(by, "finish_jobs", **leases([five]))
+    failing = leases(batch_of(conn))
+    yield "save_steps", {PKEY}, lambda by: call(by, "save_steps", **failing, steps=[Jsonb({"s": 1})] * 3)
+    yield "fail_jobs", {PKEY}, lambda by: call(by, "fail_jobs", **failing, errors=None)
     batch = batch_of(conn)
     yield "release_jobs", {PKEY}, lambda by: call(by, "release_jobs", **leases(batch))
     claim(conn, KIND, limit=3, worker_id="w2")
@@ -162,7 +165,7 @@ def limited(conn: Connection) -> Iterator[Step]:
         enqueue(conn, TWIN, lock_key="a")
     yield "claim, lock key", {CLAIM, PKEY, LOCK_KEY}, take
     yield "claim, lock key taken", {CLAIM, PKEY, LOCK_KEY}, lambda by: claim(by, TWIN, limit=5)
-    yield "finish_job, lock key", {CLAIM, PKEY, LOCK_KEY}, lambda by: finish(by, held.pop())
+    yield "finish_job, lock key", {CLAIM, PKEY, LOCK_KEY, WAITING}, lambda by: finish(by, held.pop())
     for _ in range(2):
         finish(conn, claim_one(conn, TWIN))
     make_kind(conn, TWIN, max_running_per_tenant=1)
@@ -175,7 +178,7 @@ def limited(conn: Connection) -> Iterator[Step]:
         finish(conn, claim_one(conn, TWIN))
     make_kind(conn, TWIN, max_running_per_tenant=None, max_running=1)
     enqueue(conn, TWIN)
-    yield "claim, limit of the kind", {CLAIM, PKEY, RUNNING, WAITING}, take
+    yield "claim, limit of the kind", {CLAIM, PKEY, RUNNING}, take
     yield "claim, limit of the kind reached", {RUNNING}, lambda by: claim(by, TWIN)
     make_kind(conn, TWIN, max_running=None, fair=True)
     for tenant in TENANTS[-2:]:
