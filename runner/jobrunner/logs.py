@@ -10,7 +10,8 @@ import re
 import sys
 import threading
 import traceback
-from collections.abc import Mapping, MutableMapping, Sequence
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any, Final, TextIO
 
@@ -155,9 +156,16 @@ class JsonFormatter(logging.Formatter):
             return json.dumps(head | flat, default=str)
 
 
-def setup(log_format: str, level: int) -> None:
-    """Send the lines of the runner and of its handlers to stderr, in `text` or `json`."""
+def setup(log_format: str, level: int, **constant_fields: Any) -> None:
+    """Log to stderr as `text` or `json`, and to the application's handlers. Every line gets `constant_fields`."""
+
+    def add_constants(record: logging.LogRecord) -> bool:
+        record.constant_fields = constant_fields
+        return True
+
     handler = _Handler()
+    if constant_fields:
+        handler.addFilter(add_constants)
     if log_format == "json":
         handler.setFormatter(JsonFormatter())
     elif sys.stderr.isatty():
@@ -169,6 +177,18 @@ def setup(log_format: str, level: int) -> None:
     logger.setLevel(level)
     logger.propagate = False
     logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns of connections that we know to be lost
+
+
+@contextmanager
+def kept() -> Iterator[None]:
+    """Keep logging through imports that call dictConfig, which by default disables all existing loggers."""
+    own = [each for each in logger.handlers if isinstance(each, _Handler | _Forwarder)]
+    try:
+        yield
+    finally:
+        logger.disabled = False
+        logging.getLogger("jobrunner.handler").disabled = False
+        logger.handlers = logger.handlers or own
 
 
 def log_death(args: threading.ExceptHookArgs) -> None:
@@ -188,6 +208,7 @@ def _parts(record: logging.LogRecord) -> tuple[str, dict[str, Any]]:
     extra = {"message": record.getMessage()} if said else {}
     if said and record.exc_info:  # an event has its own field, cut down to the frames of the handler
         extra["traceback"] = logging.Formatter().formatException(record.exc_info)
+    fields = {**fields, **getattr(record, "constant_fields", {})}
     return name, extra | {key: value for key, value in fields.items() if value is not None}
 
 
