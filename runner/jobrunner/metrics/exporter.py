@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import socket
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -77,8 +78,8 @@ def gauges(target: Target, *, tenant_label: bool) -> Iterator[Gauges]:
 def served(host: str, port: int, registry: CollectorRegistry, health: Health) -> Iterator[int]:
     """Serve for the time of a with block; gives the port, which the system chooses for 0. Raises UsageError."""
     try:
-        server = ThreadingHTTPServer((host, port), _request_class(registry, health))
-    except (OSError, OverflowError) as error:
+        server = _Server(host, port, _request_class(registry, health))
+    except (OSError, OverflowError, UnicodeError) as error:
         remedy = "choose another --metrics-port or --metrics-host"
         raise UsageError(f"metrics cannot be served on {host}:{port}: {error}: {remedy}") from None
     thread = threading.Thread(target=server.serve_forever, args=(0.2,), name="exporter", daemon=True)
@@ -89,6 +90,15 @@ def served(host: str, port: int, registry: CollectorRegistry, health: Health) ->
     finally:
         server.shutdown()
         server.server_close()
+
+
+class _Server(ThreadingHTTPServer):
+    """Listens on IPv6 if the host has no IPv4 address."""
+
+    def __init__(self, host: str, port: int, request: type[BaseHTTPRequestHandler]) -> None:
+        families = {family for family, *_ in socket.getaddrinfo(host or None, port, flags=socket.AI_PASSIVE)}
+        self.address_family = socket.AF_INET if socket.AF_INET in families else socket.AF_INET6
+        super().__init__((host, port), request)
 
 
 def make_registry() -> CollectorRegistry:
@@ -114,7 +124,7 @@ def _request_class(registry: CollectorRegistry, health: Health) -> type[BaseHTTP
             if path == "/metrics":
                 self._answer(200, exposition.generate_latest(registry), METRICS)
             elif path == "/healthz":
-                self._verdict(health.alive(), "the pool's main loop stands still")
+                self._verdict(health.alive(), "the runner's main loop is stuck")
             elif path == "/readyz":
                 self._verdict(health.ready(), "no database, or the runner is starting or stopping")
             else:

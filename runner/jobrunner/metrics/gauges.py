@@ -24,7 +24,8 @@ from jobrunner.metrics.meter import OTHER
 FRESH_SECONDS: Final = 5.0  # no reading before the last one is so old
 WORK_SHARE: Final = 10  # and before so many times its duration have passed
 PATIENCE_SECONDS: Final = 0.1  # a scrape waits so long for a reading
-GONE_SECONDS: Final = 60.0  # values that are older are not shown any more
+STALE_PATIENCE_SECONDS: Final = 5.0  # the same without recent values; half of Prometheus's default timeout
+GONE_SECONDS: Final = 60.0  # older values are hidden if readings fail or hang
 TENANTS_MAX: Final = 1000  # later ones fold into "other"
 KINDS_MAX: Final = 100
 PLATFORM: Final = ""  # the tenant label of the platform's own jobs
@@ -32,16 +33,16 @@ PER_TENANT: Final = ("mdm_jobs_pending", "mdm_jobs_running", "mdm_jobs_dlq")
 WITHOUT_KIND: Final = ("_age_seconds", "_violations")
 
 HELP: Final = {
-    "mdm_jobs_pending": "Pending jobs, due or not (S12.1).",
-    "mdm_jobs_running": "Running jobs (S12.1).",
-    "mdm_jobs_dlq": "Dead jobs (S12.1).",
-    "mdm_jobs_oldest_due_seconds": "How long the oldest due job has been due, 0 = nothing is due.",
-    "mdm_jobs_live_runners": "Live runner processes that serve the kind.",
-    "mdm_jobs_recover_age_seconds": "Time since recovery last ran to its end (D17).",
-    "mdm_jobs_purge_age_seconds": "Time since retention last ran to its end (D22).",
-    "mdm_jobs_compact_age_seconds": "Time since the outbox was last compacted (S2.5).",
-    "mdm_jobs_invariants_age_seconds": "Time since the invariants were last looked at (D17).",
-    "mdm_jobs_violations": "Jobs that the cleanup found to break an invariant within the last 24 hours.",
+    "mdm_jobs_pending": "Pending jobs, including those that are not due yet.",
+    "mdm_jobs_running": "Running jobs.",
+    "mdm_jobs_dlq": "Jobs in the dead letter queue.",
+    "mdm_jobs_oldest_due_seconds": "How long the oldest due job has waited; 0 if none is due.",
+    "mdm_jobs_live_runners": "Active runner processes that serve the kind.",
+    "mdm_jobs_recover_age_seconds": "Time since stale jobs were last recovered.",
+    "mdm_jobs_purge_age_seconds": "Time since expired jobs were last purged.",
+    "mdm_jobs_compact_age_seconds": "Time since the outbox was last compacted.",
+    "mdm_jobs_invariants_age_seconds": "Time since the invariants were last checked.",
+    "mdm_jobs_violations": "Inconsistent jobs found in the last 24 hours.",
 }
 
 Read = Callable[[], Sequence[Gauge]]
@@ -61,6 +62,7 @@ class Gauges(Collector):
         self._up: bool | None = None  # not known before the first reading
         self._read_at: float | None = None
         self._next_at = 0.0
+        self._started_at = 0.0  # of the latest reading
         self._over = False
         self._lock = threading.Lock()
         self._reading: threading.Thread | None = None  # the last one; there is never more than one at a time
@@ -75,18 +77,25 @@ class Gauges(Collector):
             reading = self._reading
             if self._clock() >= self._next_at and not self._over and not (reading and reading.is_alive()):
                 self._reading = reading = threading.Thread(target=self.refresh, name="gauges", daemon=True)
+                self._started_at = self._clock()
                 reading.start()
+            stale = self._read_at is None or self._clock() - self._read_at > GONE_SECONDS
+            hangs = bool(reading and reading.is_alive()) and self._clock() - self._started_at > GONE_SECONDS
+            worth_waiting = stale and self._up is not False and not hangs
         if reading is not None:
-            reading.join(PATIENCE_SECONDS)
+            reading.join(STALE_PATIENCE_SECONDS if worth_waiting else PATIENCE_SECONDS)
         with self._lock:
             up, read_at = self._up, self._read_at
             values = {name: dict(found) for name, found in self._values.items()}
         if up is not None:
             text = "Whether the last reading of the gauges succeeded."
             yield GaugeMetricFamily("mdm_jobs_database_up", text, value=float(up))
-        if read_at is None or (age := self._clock() - read_at) > GONE_SECONDS:
+        if read_at is None:
             return
-        text = "How old the gauges are that come from the database."
+        age = self._clock() - read_at
+        if age > GONE_SECONDS and (hangs or not up):
+            return
+        text = "Age of the gauges that come from the database."
         yield GaugeMetricFamily("mdm_jobs_gauges_age_seconds", text, value=age)
         for name, found in values.items():
             family = self._family(name)

@@ -62,20 +62,20 @@ class PrometheusMeter(Meter):
 
         self._kinds = frozenset(kinds)
         self._latency = histograms(
-            "mdm_jobs_claim_latency_seconds", "Age of a job at its claim: now - created_at (S12.2).", WAIT_BUCKETS
+            "mdm_jobs_claim_latency_seconds", "Time from a job's creation to its claim.", WAIT_BUCKETS
         )
         self._waited = histograms(
-            "mdm_jobs_wait_seconds", "Time from when a job was due until its claim: now - available_at.", WAIT_BUCKETS
+            "mdm_jobs_wait_seconds", "Time from when a job became due to its claim.", WAIT_BUCKETS
         )
-        self._processing = histograms("mdm_jobs_processing_seconds", "Time that a handler ran (S12.3).", RUN_BUCKETS)
+        self._processing = histograms("mdm_jobs_processing_seconds", "Run time of handlers.", RUN_BUCKETS)
         self._attempts = counter(
-            "mdm_jobs_attempts_total", "Runs by how they ended, once the database knows (S12.4).", "kind", "outcome"
+            "mdm_jobs_attempts_total", "Runs by outcome, counted once the database has recorded it.", "kind", "outcome"
         )
-        self._lost = counter("mdm_jobs_lost_leases_total", "Leases that were lost to recovery or to a stop.", "kind")
-        self._throttled = counter("mdm_jobs_rate_limited_total", "Claims that got no token (S7.5).", "kind")
-        self._recovered = counter("mdm_jobs_recovered_total", "Jobs taken back from silent workers (S8).", "outcome")
+        self._lost = counter("mdm_jobs_lost_leases_total", "Leases lost to recovery or cancellation.", "kind")
+        self._throttled = counter("mdm_jobs_rate_limited_total", "Jobs postponed by a rate limit.", "kind")
+        self._recovered = counter("mdm_jobs_recovered_total", "Jobs recovered from dead runners.", "outcome")
         self._workers = prometheus_client.Gauge(
-            "mdm_jobs_workers", "Workers of this runner by what they do now.", ["state"], registry=registry
+            "mdm_jobs_workers", "Workers of this runner by state.", ["state"], registry=registry
         )
         self._start_at_zero()
 

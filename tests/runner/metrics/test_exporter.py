@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import socket
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,7 @@ import pytest
 from devkit import devserver
 from devkit.devserver import Server
 from jobrunner import schema
+from jobrunner.metrics.exporter import Health, make_registry, served
 from jobs import Connection, enqueue, make_kind
 from runnerkit import TERM, Command, eventually, jobrunner, options, run
 from scraped import get, value
@@ -55,6 +58,16 @@ def test_exporter_listens_on_the_loopback_only(conn: Connection, dsn: str) -> No
         lines = Path(f"/proc/{command.pid}/net/tcp").read_text().splitlines()[1:]
         listening = [line.split()[1] for line in lines if line.split()[3] == "0A" and line.split()[1].endswith(wanted)]
         assert listening == [f"0100007F{wanted}"]
+
+
+def test_exporter_listens_on_ipv6() -> None:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no IPv6 loopback")
+    with served("::1", 0, make_registry(), Health()) as port, closing(HTTPConnection("::1", port)) as client:
+        client.request("GET", "/healthz")
+        assert client.getresponse().read() == b"ok\n"
 
 
 def test_exporter_can_leave_the_tenants_out(conn: Connection, dsn: str) -> None:
