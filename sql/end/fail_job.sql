@@ -28,6 +28,12 @@ begin
     and exists (select from mdm._retire_superseded(array[p_job_id], p_actor_principal_id))
   then
     null;
+  elsif coalesce(p_retryable, true) and mdm._interrupted_by_failover(v_job.claimed_at, v_job.recoveries) then
+    -- The job keeps its attempt, and its place among the jobs of its lock key.
+    perform mdm._release_locked(array[p_job_id], array[p_retry_after], 'interrupted by a failover: ' || v_error);
+    update mdm.aa_job j
+    set recoveries = j.recoveries + 1
+    where j.id = p_job_id;
   elsif not coalesce(p_retryable, true) or v_job.attempts >= v_job.max_attempts then
     update mdm.aa_job j
     set status = 'dlq',
@@ -63,4 +69,7 @@ end
 $$;
 
 comment on function mdm.fail_job(bigint, bigint, text, boolean, interval, uuid) is
-  'Ends a run with an error and returns what became of the job: pending again after the kind''s backoff (S5.2, S6.1) or after p_retry_after (clamped to 0 .. max_delay, D8), dlq when p_retryable is false (D10) or attempts >= max_attempts (S5.3), done when a newer job of its key exists (D6). p_error is cut to 8,192 bytes (D9). MJ001 when the lease is gone.';
+  'Records a failed run and returns the job''s new status. It is pending again after the kind''s backoff, or after '
+  'p_retry_after (at most max_delay). It is dlq if p_retryable is false or its attempts are used up, and done if a '
+  'newer job has the same key. A retryable run that began before a failover costs no attempt, up to five times. '
+  'p_error is truncated to 8,192 bytes. Raises MJ001 if the lease is lost.';

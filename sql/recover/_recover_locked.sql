@@ -28,16 +28,17 @@ begin
 
   return query
     with stale as materialized (
-      select j.id, c.spared, not c.spared and j.attempts >= j.max_attempts as dead
+      select j.id, c.spared, c.interrupted, not (c.spared or c.interrupted) and j.attempts >= j.max_attempts as dead
       from mdm.aa_job j
       cross join lateral (
-        select (j.claimed_together > 1 or j.id = any (p_together)) and not (j.run_alone and j.recoveries >= c_spared) as spared) c
+        select (j.claimed_together > 1 or j.id = any (p_together)) and not (j.run_alone and j.recoveries >= c_spared) as spared,
+          mdm._interrupted_by_failover(j.claimed_at, j.recoveries) as interrupted) c
       where j.id = any (p_job_ids)
         and j.id <> all (v_retired)),
     recovered as (
       update mdm.aa_job j
       set status = case when s.dead then 'dlq' else 'pending' end::mdm.job_status,
-        attempts = case when s.spared then greatest(j.attempts - 1, 0) else j.attempts end,
+        attempts = case when s.spared or s.interrupted then greatest(j.attempts - 1, 0) else j.attempts end,
         run_alone = j.run_alone or s.spared,
         recoveries = least(j.recoveries, 2147483646) + 1,
         lease_no = null,

@@ -22,7 +22,8 @@ declare
   v_id bigint;
 begin
   if coalesce(p_limit, 500) not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'Use 1 .. 10000 (D13).');
+    perform mdm._raise('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
+      'Call the function repeatedly to recover more jobs.');
   end if;
 
   for v_kind in
@@ -73,4 +74,7 @@ end
 $$;
 
 comment on function mdm.recover_stale_jobs(int) is
-  'Takes up to p_limit (1 .. 10,000) running jobs whose worker gave no sign of life for the kind''s stale_ttl and says what became of each: pending, dlq (attempts used up, D3) or done (superseded, D6). attempts stay (S8.3), except that a job which went silent together with others, of its batch or of its process, gets its attempt back and runs alone from then on (D3). MJ005 bad limit.';
+  'Recovers up to p_limit (1 to 10,000) running jobs that have had no heartbeat for their kind''s stale_ttl. The '
+  'outcome is pending, dlq (no attempts left) or done (superseded by a newer job). The run counts as an attempt, '
+  'unless a failover interrupted it or its process held other jobs too; in the latter case the job runs in isolation '
+  'from then on. Raises MJ005 for an invalid limit.';

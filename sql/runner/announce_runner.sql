@@ -56,4 +56,7 @@ end
 $$;
 
 comment on function mdm.announce_runner(text, text[], uuid[], boolean, int, int) is
-  'Registers a runner process for 90 seconds: its kinds, its tenants (NULL = all that the login may serve) and whether it wants a NOTIFY on channel mdm_jobs; how many of its workers are free and how many are stuck in a handler, for people (NULL = it does not tell). An empty list of kinds takes it off. Not evidence about any lease. MJ005 when p_runner_id or p_kinds is NULL.';
+  'Registers a runner for 90 seconds, with its kinds and tenants (NULL means all that the login may serve). p_hungry '
+  'asks for notifications on channel mdm_jobs. p_free and p_stuck are optional worker counts for monitoring. An '
+  'empty p_kinds unregisters the runner. Registration does not extend any lease. Raises MJ005 if p_runner_id or '
+  'p_kinds is NULL.';

@@ -19,4 +19,5 @@ as $$
 $$;
 
 comment on function mdm.check_tenants(uuid[]) is
-  'Those of p_tenant_ids of which claim_job gives this login no jobs, and why: there is no such tenant, or the login is bound to others.';
+  'Returns the tenants in p_tenant_ids whose jobs this login cannot claim, because they do not exist or the login is '
+  'bound to others.';

@@ -13,4 +13,5 @@ as $$
   order by k.job_kind;
 $$;
 
-comment on function mdm.job_kind_settings(text[]) is 'Settings that a runner applies, a row per registered kind of p_kinds (S2.9, D5).';
+comment on function mdm.job_kind_settings(text[]) is
+  'Returns the settings that a runner needs, one row for each registered kind in p_kinds.';

@@ -30,4 +30,6 @@ as $$
 $$;
 
 comment on function mdm.rate_limits(text[]) is
-  'Rate limits from aa_tenant.metadata.rate_limit.<job_kind> = {"rps", "burst"} (S7.2): rps jobs per second (0 = none), burst jobs at once. problem is not NULL for a setting that is malformed; its rps and burst are NULL. A login that is bound to tenants gets theirs only.';
+  'Returns the rate limits stored as {"rps", "burst"} in aa_tenant.metadata.rate_limit.<job_kind>. rps is jobs per '
+  'second (0 allows none), and burst is how many may start at once. For an invalid setting both are NULL, and '
+  'problem says why. A login that is bound to tenants sees only theirs.';

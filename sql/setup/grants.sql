@@ -98,6 +98,7 @@ grant select on mdm.v_job_schedule to mdm_monitor, mdm_admin;
 -- upkeep (D17)
 grant execute on function
   mdm.recover_stale_jobs(int),
+  mdm.recover_runner(text, boolean),
   mdm.purge_jobs(int),
   mdm.cleanup_step(int),
   mdm.watch_invariants()

@@ -111,9 +111,11 @@
 
 -- [recover]
 \ir ../recover/_recovery_note.sql
+\ir ../recover/_interrupted_by_failover.sql
 \ir ../recover/_silent_together.sql
 \ir ../recover/_recover_locked.sql
 \ir ../recover/recover_stale_jobs.sql
+\ir ../recover/recover_runner.sql
 
 -- [admin]
 \ir ../admin/_refuse_bound_login.sql

@@ -30,6 +30,7 @@ EVERYBODY = {"job_schema_version", "job_schema_revision"}
 CLAIMING = {"claim_job", "fail_job"}
 UPKEEP = {
     "recover_stale_jobs",
+    "recover_runner",
     "purge_jobs",
     "compact_outbox",
     "wake_outbox",

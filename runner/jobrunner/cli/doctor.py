@@ -239,6 +239,21 @@ def snapshot(session: Session) -> Iterator[Finding]:
         yield Finding("oldest snapshot", OK, found)
 
 
+def failover(session: Session) -> Iterator[Finding]:
+    """Check that commits wait for a standby, if there is one that could be promoted."""
+    [(has_standby, standby_names, commit_level)] = session.run(inspect.replication())
+    if not (has_standby or standby_names):
+        yield Finding("failover", OK, "no standby")
+    elif not standby_names:
+        remedy = "set synchronous_standby_names; with Patroni, synchronous_mode and synchronous_mode_strict"
+        yield Finding("failover", WARN, "replication is asynchronous, so a failover can lose jobs", remedy)
+    elif commit_level in ("off", "local"):
+        found = f"synchronous_commit is {commit_level}, so a failover can lose jobs"
+        yield Finding("failover", WARN, found, "set synchronous_commit = on for producers and runners")
+    else:
+        yield Finding("failover", OK, f"commits wait for a standby ({standby_names})")
+
+
 CHECKS: Final[dict[str, Callable[[Session], Iterator[Finding]]]] = {
     "roles": roles,
     "grants": grants,
@@ -246,4 +261,5 @@ CHECKS: Final[dict[str, Callable[[Session], Iterator[Finding]]]] = {
     "pg_cron": cron,
     "autovacuum": vacuum,
     "oldest snapshot": snapshot,
+    "failover": failover,
 }

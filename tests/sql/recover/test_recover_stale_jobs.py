@@ -77,7 +77,7 @@ def test_d13_limit_counts_jobs_over_all_kinds(conn: Connection) -> None:
 
 @pytest.mark.parametrize("limit", [0, -1, 10001])
 def test_d13_recover_refuses_other_limits(conn: Connection, limit: int) -> None:
-    with refused("MJ005", match=f"p_limit is {limit}"):
+    with refused("MJ005", match=f"p_limit must be between 1 and 10000, got {limit}"):
         recover(conn, limit=limit)
 
 

@@ -174,3 +174,15 @@ def cron() -> Call[Rows]:
            where j.jobname like 'mdm\\_%'""",
         list,
     )
+
+
+def replication() -> Call[Rows]:
+    """Return whether the server has a physical standby, its synchronous_standby_names and its synchronous_commit."""
+    return Call(
+        """select exists (select from pg_catalog.pg_replication_slots s where s.slot_type = 'physical')
+               or exists (
+                 select from pg_catalog.pg_stat_replication r
+                 where not exists (select from pg_catalog.pg_replication_slots s where s.active_pid = r.pid)),
+             current_setting('synchronous_standby_names'), current_setting('synchronous_commit')""",
+        list,
+    )
