@@ -1,4 +1,5 @@
--- Installs or upgrades the engine alone, for an application that is no master data platform: psql -v ON_ERROR_STOP=1 -f sql/engine.sql
+-- Installs or upgrades the engine without the built-in kinds: psql -f sql/engine.sql
+-- A database owner without CREATEROLE adds -v no_roles=on to the first run.
 \set ON_ERROR_STOP on
 \set engine_alone on
 \ir install.sql

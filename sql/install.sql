@@ -1,6 +1,7 @@
--- Installs or upgrades everything with psql alone: psql -v ON_ERROR_STOP=1 -f sql/install.sql. The engine alone: engine.sql
+-- Installs or upgrades mdm jobs: psql -f sql/install.sql. For the engine alone, use engine.sql.
 \set ON_ERROR_STOP on
 set client_min_messages = warning;
+set default_transaction_isolation = 'read committed';
 -- one installer of a database at a time, `jobrunner migrate` among them; the second waits, but not for ever: anybody can take such a lock
 set lock_timeout = '2min';
 do $$
@@ -21,33 +22,48 @@ end
 $$;
 -- How long each step may try to get its locks.
 set lock_timeout = '1min';
-\if :{?engine_alone}
-  -- kinds of an older version would call an engine that is none of theirs
+\ir setup/session.sql
+
+set mdm.no_roles = off;
+\if :{?no_roles}
+  \if :no_roles
+    set mdm.no_roles = on;
+  \endif
+\endif
+-- The built-in kinds need the roles.
+select not :{?engine_alone} and current_setting('mdm.no_roles') = 'off' and pg_temp.uses_roles() as with_kinds \gset
+\if :with_kinds \else
   do $$
   begin
     if to_regclass('mdm.v_reindex_progress') is not null then
-      raise exception 'this database has the kinds too' using hint = 'Run install.sql, which upgrades both.';
+      raise exception 'this database has the kinds too' using hint = 'Run install.sql without options, which upgrades both.';
     end if;
   end
   $$;
 \endif
-\ir setup/session.sql
+
 begin;
 \ir setup/preflight.sql
-\if :{?engine_alone} \else
+\if :with_kinds
   \ir kinds/setup/preflight.sql
 \endif
 commit;
+
 \ir setup/migrations.sql
-\if :{?engine_alone} \else
+\if :with_kinds
   \ir kinds/setup/migrations.sql
 \endif
--- functions are replaced all at once, or not at all
+
 begin;
-set local lock_timeout = '10s';
 \ir setup/repeatable.sql
-\if :{?engine_alone} \else
+\if :with_kinds
   \ir kinds/setup/repeatable.sql
 \endif
 commit;
+
+\ir setup/cleanup.sql
+\if :with_kinds
+  \ir kinds/setup/cleanup.sql
+\endif
+
 do $$ begin perform pg_advisory_unlock(x'6d646d6a6f6273'::bigint); end $$;

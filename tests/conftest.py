@@ -13,7 +13,17 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from pytest_postgresql import factories
 
-from cluster import PgServer, clean, database, has_pg_cron, make_logins, missing, running_server, what_it_holds
+from cluster import (
+    PgServer,
+    clean,
+    database,
+    force_row_security,
+    has_pg_cron,
+    make_logins,
+    missing,
+    running_server,
+    what_it_holds,
+)
 from devkit import devserver
 from devkit.devserver import Server
 from jobrunner import schema
@@ -156,6 +166,7 @@ def fresh_dsn(pg_server: PgServer, template: Any) -> Iterator[str]:
 def shared_admin(pg_server: PgServer, template: Any) -> Iterator[Connection]:
     """The connection that cleans the shared database."""
     with database(pg_server, template.template_dbname) as dsn, psycopg.connect(dsn, autocommit=True) as conn:
+        force_row_security(conn)  # or it would depend on which tests ran before
         yield conn
 
 

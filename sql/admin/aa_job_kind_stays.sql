@@ -1,4 +1,4 @@
--- Kinds are disabled, never deleted (D14). Made where it is missing only: a trigger is not made without stopping those who write.
+-- A kind in use can be disabled, but not deleted. Made where it is missing only: a trigger is not made without stopping those who write.
 do $$
 begin
   if not exists (select from pg_catalog.pg_trigger t where t.tgrelid = 'mdm.aa_job_kind'::regclass and t.tgname = 'aa_job_kind_stays') then

@@ -19,7 +19,7 @@ begin
   select k.* into v_old from mdm.aa_job_kind k where k.job_kind = p_job_kind for no key update;
   v_new := jsonb_populate_record(v_old, v_settings);
   if (v_new.step_function, v_new.cleanup_function) is distinct from (v_old.step_function, v_old.cleanup_function) then
-    if not pg_has_role(session_user, 'mdm_owner', 'member') then
+    if not pg_has_role(session_user, mdm._owner(), 'member') then
       perform mdm._raise('MJ007', format('%I may not name functions for a kind', session_user), 'They run with the rights of mdm_owner.',
         'Have a member of mdm_owner name them; leave out step_function and cleanup_function to change the other settings.');
     end if;

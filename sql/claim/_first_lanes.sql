@@ -1,16 +1,6 @@
 -- Where a claim begins in every kind that it serves (and tenant): at the lanes of p_floor, or else at the first with a due job.
 -- Kinds that are unregistered, paused or at their limit are left out; a login that is bound to tenants (as bound_tenants has it) claims for
 -- these only.
-do $$
-begin
-  -- an earlier version gave the lanes alone; the present one is never dropped, since claims are at work with it
-  if (select p.prorettype from pg_catalog.pg_proc p where p.oid = to_regprocedure('mdm._first_lanes(text[], uuid[], jsonb, timestamptz)'))
-    = 'mdm._lane[]'::regtype
-  then
-    drop function mdm._first_lanes(text[], uuid[], jsonb, timestamptz);
-  end if;
-end
-$$;
 create or replace function mdm._first_lanes(
   p_kinds text[],
   p_tenant_ids uuid[],

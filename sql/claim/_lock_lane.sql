@@ -1,7 +1,6 @@
 -- Locks the next jobs of one lane, passing over those that others hold (S4.2) and those that this claim has already.
 -- The lanes are those of the tenants that the login may serve (_first_lanes).
 -- Where tenants take turns (p_in_turn) _lock_in_turn chooses. Row comparisons: see _next_lanes.
-drop function if exists mdm._lock_lane(mdm._lane, int, bigint[], timestamptz);
 create or replace function mdm._lock_lane(
   p_lane mdm._lane,
   p_limit int,

@@ -66,7 +66,7 @@ begin
 
   return query
     with claimed as (
-      update mdm._all_jobs j
+      update mdm._all_jobs_whole j
       set status = 'running',
         claimed_by = p_worker_id,
         claimed_at = v_now,
@@ -79,7 +79,7 @@ begin
           when v_limits is not null then v_limits ->> j.id::text
         end
       where j.id = any (v_ids)
-      returning j.*)
+      returning (j.job).*)
     select c.*
     from claimed c
     order by c.priority, c.available_at, c.id;

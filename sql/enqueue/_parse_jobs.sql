@@ -1,5 +1,4 @@
 -- Parses and checks the array of enqueue_jobs; raises at the first element that is wrong, naming its place.
-drop function if exists mdm._parse_jobs(jsonb);
 create or replace function mdm._parse_jobs(
   p_jobs jsonb, p_where text default ' (element %s of p_jobs)', out o_jobs mdm._job_request[], out o_lock_keys text[])
 returns record

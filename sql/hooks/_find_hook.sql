@@ -13,10 +13,10 @@ declare
   v_problem text;
 begin
   select p.oid, case
-      when not p.prosecdef and not pg_has_role(p.proowner, 'mdm_owner', 'member')
-        then format('it belongs to %s, who is no member of mdm_owner, and is not security definer', p.proowner::regrole)
-      when not has_schema_privilege('mdm_owner', n.oid, 'usage') then format('mdm_owner may not use schema %s', n.oid::regnamespace)
-      when not has_function_privilege('mdm_owner', p.oid, 'execute') then 'mdm_owner may not execute it'
+      when not p.prosecdef and not pg_has_role(p.proowner, mdm._owner(), 'member')
+        then format('it belongs to %s, who is no member of %s, and is not security definer', p.proowner::regrole, mdm._owner())
+      when not has_schema_privilege(mdm._owner(), n.oid, 'usage') then format('%s may not use schema %s', mdm._owner(), n.oid::regnamespace)
+      when not has_function_privilege(mdm._owner(), p.oid, 'execute') then format('%s may not execute it', mdm._owner())
     end
   into v_function, v_problem
   from pg_proc p
@@ -30,7 +30,7 @@ begin
   if not found or v_problem is not null then
     perform mdm._raise('MJ007', format('no function %s(%s) returns %s that a kind can use', p_function, p_argument, p_result),
       coalesce(v_problem, 'There is none with this schema, name, parameter and result.'),
-      'Create it as a member of mdm_owner and write its name with its schema.');
+      format('Create it as a member of %s and write its name with its schema.', mdm._owner()));
   end if;
   return v_function;
 end

@@ -1,17 +1,4 @@
 -- The state of a job for the producer's own UI, without its payload.
-do $$
-begin
-  -- an earlier version has other columns, and a function cannot change them
-  if not exists (
-    select
-    from pg_catalog.pg_proc f
-    where f.oid operator(pg_catalog.=) pg_catalog.to_regprocedure('mdm.get_job(bigint)')
-      and 'errors' operator(pg_catalog.=) any (f.proargnames))
-  then
-    drop function if exists mdm.get_job(bigint);
-  end if;
-end
-$$;
 create or replace function mdm.get_job(p_job_id bigint)
 returns table (
   job_id bigint,

@@ -1,17 +1,4 @@
 -- The runners that live, and those that have gone silent with jobs in their hands.
-do $$
-begin
-  -- an earlier version gave six columns; a view reads the present one
-  if exists (
-    select
-    from pg_catalog.pg_proc f
-    where f.oid operator(pg_catalog.=) pg_catalog.to_regprocedure('mdm.job_runners()')
-      and pg_catalog.cardinality(f.proallargtypes) operator(pg_catalog.=) 6)
-  then
-    drop function mdm.job_runners();
-  end if;
-end
-$$;
 create or replace function mdm.job_runners()
 returns table (
   runner_id text,

@@ -1,7 +1,6 @@
 -- What recovery does to locked stale jobs (S8.1, D3). A crash charges only who was alone in it: a job that went silent together with
 -- others gets its attempt back and runs alone from then on; a job that was alone and has used up its attempts is dead. A job that runs
 -- alone and nevertheless always has company, because it kills late, is spared five times.
-drop function if exists mdm._recover_locked(bigint[]);
 create or replace function mdm._recover_locked(p_job_ids bigint[], p_together bigint[], out o_job_id bigint, out o_outcome text)
 returns setof record
 language plpgsql

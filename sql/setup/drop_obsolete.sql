@@ -1,4 +1,4 @@
--- Functions of earlier versions that nothing calls any more. Last, so that whoever runs meanwhile finds the old ones or the new ones.
+-- Private functions of earlier releases that nothing calls any more.
 drop function if exists
   mdm._admit_jobs(bigint[], int),
   mdm._lock_limit(text, boolean),
@@ -15,6 +15,5 @@ drop function if exists
   mdm._pick_jobs(text[], uuid[], int, jsonb, timestamptz),
   mdm._enqueue_keyed(text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, uuid),
   mdm._update_pending(bigint, jsonb, int, timestamptz, int, jsonb, uuid),
-  mdm._refuse_enqueue(text, text, jsonb, uuid, text, text, int, timestamptz, jsonb),
-  mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid);
+  mdm._refuse_enqueue(text, text, jsonb, uuid, text, text, int, timestamptz, jsonb);
 drop function if exists mdm._count_minutes(timestamptz, timestamptz);

@@ -1,8 +1,7 @@
--- Who may call what. Run as mdm_owner; applied again by every migrate, so a right that is taken out here goes away.
--- Nobody but the owner has rights on the tables: everything goes through the functions and views.
+-- Who may call what. Only the owner has privileges on the tables; all other access is through functions and views.
 
--- The rights of PUBLIC and of our roles begin anew each time, those of PUBLIC also where a restored dump has left them out: a function
--- without any list of rights is everybody's. What was granted to other roles stays.
+-- Reset the privileges of PUBLIC and of our roles. Grants to other roles stay. A function restored without privileges
+-- has the default ones, which let everybody call it.
 do $$
 declare
   v_right record;
@@ -13,7 +12,7 @@ begin
       select 'routine ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner))
       from pg_catalog.pg_proc p
       where p.pronamespace = 'mdm'::regnamespace
-        and p.proowner = 'mdm_owner'::regrole
+        and p.proowner = mdm._owner()
       union all
       select case c.relkind when 'S' then 'sequence ' else 'table ' end || c.oid::regclass, r.acl
       from pg_catalog.pg_class c
@@ -25,16 +24,21 @@ begin
         from pg_catalog.pg_attribute t
         where t.attrelid = c.oid) r (acl)
       where c.relnamespace = 'mdm'::regnamespace
-        and c.relowner = 'mdm_owner'::regrole
+        and c.relowner = mdm._owner()
         and c.relkind in ('r', 'v', 'S')) o (name, acl)
     cross join lateral aclexplode(o.acl) a
-    where a.grantee in (0, 'mdm_producer'::regrole, 'mdm_worker'::regrole, 'mdm_admin'::regrole, 'mdm_monitor'::regrole,
-        'mdm_indexer'::regrole)
+    where a.grantee = 0
+      or (pg_temp.uses_roles()
+        and pg_get_userbyid(a.grantee) in ('mdm_producer', 'mdm_worker', 'mdm_admin', 'mdm_monitor', 'mdm_indexer'))
   loop
     execute format('revoke all on %s from %s', v_right.name, v_right.role);
   end loop;
 end
 $$;
+
+grant execute on function mdm.job_schema_version() to public;
+
+call pg_temp.if_roles_are_used($grants$
 
 -- producers: S10.1; a handler enqueues the jobs that follow its own
 grant execute on function
@@ -157,4 +161,6 @@ grant select on mdm.v_job_counts to mdm_monitor, mdm_admin, mdm_worker;
 -- as whom the view mdm._all_jobs reads and writes
 grant select, insert, update on mdm.aa_job to mdm_platform;
 
-grant execute on function mdm.job_schema_version(), mdm.job_schema_revision() to public;
+grant execute on function mdm.job_schema_revision() to mdm_producer, mdm_worker, mdm_admin, mdm_monitor;
+
+$grants$);

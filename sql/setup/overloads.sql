@@ -1,31 +1,25 @@
--- A function whose parameters have changed would stand beside its old self, and no call would be clear any more (42725). The one that this
--- transaction has made last stays, and whoever was granted the old one may call it. The views are new by now and call that one.
+-- A function whose parameters have changed now exists twice. The version that this transaction wrote last stays.
+-- A private one keeps its name for calls in flight, unless that makes calls ambiguous.
 do $$
 declare
-  v_new regprocedure;
   v_old regprocedure;
-  v_role regrole;
+  v_rename boolean;
 begin
-  for v_new, v_old in
-    select n.oid, o.oid
+  for v_old, v_rename in
+    select o.oid, bool_or(o.proname !~ '^_'
+      or (int4range(o.pronargs - o.pronargdefaults, o.pronargs, '[]') && int4range(n.pronargs - n.pronargdefaults, n.pronargs, '[]')
+        and o.proargtypes[0:least(o.pronargs, n.pronargs) - 1] = n.proargtypes[0:least(o.pronargs, n.pronargs) - 1]))
     from pg_catalog.pg_proc n
     join pg_catalog.pg_proc o on o.pronamespace = n.pronamespace and o.proname = n.proname and o.proowner = n.proowner and o.oid <> n.oid
     where n.pronamespace = 'mdm'::regnamespace
-      and n.proowner = 'mdm_owner'::regrole
+      and n.proowner = mdm._owner()
       and n.xmin = pg_current_xact_id()::xid
-      -- grants.sql of the engine has touched the old functions of the kinds already
+      and obj_description(n.oid, 'pg_proc') not like 'Superseded by mdm.%'
+      -- the engine's grants.sql has already touched the old functions of the kinds
       and (o.xmin <> n.xmin or o.cmin::text::bigint < n.cmin::text::bigint)
+    group by o.oid
   loop
-    for v_role in
-      select a.grantee
-      from pg_catalog.pg_proc p
-      cross join lateral aclexplode(p.proacl) a
-      where p.oid = v_old
-        and a.grantee not in (0, p.proowner)
-    loop
-      execute format('grant execute on routine %s to %s', v_new, v_role);
-    end loop;
-    execute format('drop routine %s', v_old);
+    call pg_temp.supersede(v_old, v_rename);
   end loop;
 end
 $$;

@@ -6,6 +6,8 @@
 
 -- [functions: private ones first, since a function in plain SQL is checked when it is made]
 \ir as_owner.sql
+\ir lock_views.sql
+\ir changed_results.sql
 
 -- [errors]
 \ir ../errors/_raise.sql
@@ -17,9 +19,12 @@
 \ir ../times/_parse_time.sql
 
 -- [hooks]
+\ir ../hooks/_owner.sql
 \ir ../hooks/_find_hook.sql
 
 -- [tenants]
+\ir ../tenants/_tenant_tables.sql
+\ir ../tenants/isolate_tenants.sql
 \ir ../tenants/bound_tenants.sql
 \ir ../tenants/find_tenant.sql
 
@@ -249,5 +254,5 @@
 -- [kinds, grants]
 \ir seed.sql
 \ir grants.sql
-\ir drop_obsolete.sql
+\ir forwarders.sql
 \ir as_installer.sql

@@ -9,11 +9,11 @@ begin
   where c.relnamespace = to_regnamespace('mdm')
     and c.relname ~ '^aa_job(_|$)'
     and c.relkind in ('r', 'p', 'v', 'm', 'f')
-    and c.relowner is distinct from to_regrole('mdm_owner');
+    and pg_get_userbyid(c.relowner) <> pg_temp.role_for('mdm_owner');
   if v_taken is not null then
     raise exception 'schema mdm has tables that are not those of mdm jobs: %', v_taken
       using errcode = 'duplicate_table',
-        hint = 'Rename them. If they are, restored without their owner, run: alter table ... owner to mdm_owner;';
+        hint = 'Rename them. If they come from a dump of mdm jobs, restore it again without --no-owner.';
   end if;
 end
 $$;

@@ -1,5 +1,6 @@
--- The roles, all nologin: three own, the others may enqueue, work, administer, watch, build indexes. Roles are
--- cluster-wide: one that another database of the cluster already made is used as it is, if the installer may use it.
+-- Creates the roles, none of which can log in. Roles belong to the server, so all of its databases share them.
+call pg_temp.if_roles_are_used($roles$
+
 do $$
 declare
   v_role text;
@@ -14,6 +15,11 @@ begin
     exception
       -- another database's installer was quicker
       when duplicate_object or unique_violation then null;
+      when insufficient_privilege then
+        raise exception '% may not create roles', current_user
+          using errcode = 'insufficient_privilege',
+            hint = 'Run `jobrunner migrate --engine --no-roles` (psql: -v no_roles=on -f sql/engine.sql), '
+              'or use a login with CREATEROLE.';
     end;
   end loop;
 end
@@ -47,33 +53,54 @@ exception
   when insufficient_privilege then
     raise exception 'role % may not act as %', current_user, v_role
       using errcode = 'insufficient_privilege',
-        hint = format('Have an administrator run: grant mdm_owner, mdm_platform, mdm_entity_owner to %I;', current_user);
+        hint = format(
+          'Run `jobrunner migrate --engine --no-roles` (psql: -v no_roles=on -f sql/engine.sql). '
+          'The roles apply in every database that a member can connect to. To use them anyway, have an administrator '
+          'grant CONNECT to the logins of each database, then run: revoke connect on database %s from public; %s'
+          'grant mdm_owner, mdm_platform, mdm_entity_owner to %3$I; '
+          'grant mdm_producer, mdm_worker, mdm_admin, mdm_monitor, mdm_indexer to %3$I with admin option;',
+          (select string_agg(quote_ident(d.datname), ', ' order by d.datname) from pg_temp.databases_with_roles() d),
+          (
+            select string_agg(format('revoke connect on database %I from %I; ', d.datname, current_user), '' order by d.datname)
+            from pg_temp.databases_with_roles() d
+            where d.datname <> current_database()
+              and not pg_has_role(d.datdba, 'member')),
+          current_user);
 end
 $$;
 
--- DDL needs the rights of the table's owner (S2.7, S2.8). So the table that gets indexes has an owner of its own, and the indexer is a member of that.
--- Earlier versions gave it the rights of mdm_platform, who owns the audit and the tenants too.
 do $$
 declare
-  v_grantor regrole;
+  v_exposed record;
+begin
+  for v_exposed in
+    select distinct d.datname, r.rolname
+    from pg_temp.databases_with_roles() d
+    join pg_temp.databases_with_roles() o on current_database() in (d.datname, o.datname)
+    join pg_catalog.pg_roles r on r.oid = o.datdba
+    where not pg_has_role(r.oid, d.datdba, 'member')
+      and pg_has_role(r.oid, 'mdm_owner', 'member')
+      and has_database_privilege(r.oid, d.id, 'connect')
+  loop
+    raise warning '% owns another database and can read the jobs in %', v_exposed.rolname, v_exposed.datname
+      using hint = format('Grant CONNECT to the logins that need it, then run: revoke connect on database %I from public, %I;',
+        v_exposed.datname, v_exposed.rolname);
+  end loop;
+end
+$$;
+
+-- Only a table's owner can index it. So the table that gets indexes has its own owner, and the indexer is a member.
+do $$
 begin
   if not pg_has_role('mdm_indexer', 'mdm_entity_owner', 'member') then
     grant mdm_entity_owner to mdm_indexer;
   end if;
-  for v_grantor in
-    select m.grantor
-    from pg_catalog.pg_auth_members m
-    where m.roleid = 'mdm_platform'::regrole
-      and m.member = 'mdm_indexer'::regrole
-  loop
-    execute format('revoke mdm_platform from mdm_indexer granted by %s', v_grantor);
-  end loop;
 exception
   -- another database's installer was quicker
-  when unique_violation or internal_error then null;
+  when unique_violation then null;
   when insufficient_privilege then
-    raise warning 'mdm_indexer has not the rights that it should have'
-      using hint = 'Have an administrator run: grant mdm_entity_owner to mdm_indexer; revoke mdm_platform from mdm_indexer;';
+    raise warning 'mdm_indexer cannot build indexes'
+      using hint = 'Have an administrator run: grant mdm_entity_owner to mdm_indexer;';
 end
 $$;
 
@@ -86,3 +113,5 @@ revoke create on schema mdm from public, mdm_producer, mdm_worker, mdm_admin, md
 -- What the two owners create from here on is executable by nobody until grants.sql says so.
 alter default privileges for role mdm_owner revoke execute on functions from public;
 alter default privileges for role mdm_platform revoke execute on functions from public;
+
+$roles$);

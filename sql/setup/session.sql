@@ -3,3 +3,4 @@
 \ir session/need.sql
 \ir session/locks.sql
 \ir session/migrate.sql
+\ir session/supersede.sql

@@ -20,7 +20,7 @@ begin
     perform mdm._raise('MJ007', format('role %s cannot log in', current_user), 'pg_cron runs a job as the role that scheduled it.',
       'Call it as a login role that is a member of mdm_admin.');
   end if;
-  if not pg_has_role(current_user, 'mdm_admin', 'usage') then
+  if to_regprocedure('mdm._no_roles()') is null and not pg_has_role(current_user, to_regrole('mdm_admin'), 'usage') then
     perform mdm._raise('MJ007', format('role %s is not a member of mdm_admin', current_user), 'It could not do the upkeep.',
       format('grant mdm_admin to %I;', current_user));
   end if;

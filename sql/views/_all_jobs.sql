@@ -1,28 +1,33 @@
--- The jobs without the policy of the tenants, for the statements that run for every job: there the policy takes as much time as the work. A
--- function that uses it has asked mdm.bound_tenants() itself. It belongs to mdm_platform, since the policy exempts a role and the functions work as
--- mdm_owner. For anybody else it is empty, since pg_read_all_data reads every view. Made anew only where aa_job has a column more, without which no
--- claim succeeds: that holds up every claim.
+-- The jobs without the tenant policy, for statements that run once per job, where the policy would double the cost.
+-- Their callers check mdm.bound_tenants() themselves. The views belong to mdm_platform, which the policy exempts. They
+-- are empty for everybody but mdm_owner, because pg_read_all_data can read any view. Without roles the policy applies.
+--
+-- They name their columns, so that an application can add columns to aa_job and drop them again. They are created only
+-- when needed, because replacing them blocks every claim.
 do $$
+declare
+  c_columns constant text[] := '{id, tenant_id, job_kind, status, priority, available_at, payload, context, attempts,
+    max_attempts, idempotency_key, key_no, lease_no, claimed_by, claimed_at, heartbeat_at, claimed_together, run_alone,
+    releases, recoveries, last_error, created_at, completed_at, lock_key, limited_by, due_at, turn_of}';
+  c_filter constant text := case when pg_temp.uses_roles() then format('where current_user = %L', 'mdm_owner') end;
 begin
+  -- Version 0.1.0 included the application's columns.
   if exists (
-    select
-    from pg_catalog.pg_attribute a
-    where a.attrelid = 'mdm.aa_job'::regclass
-      and a.attnum > 0
-      and not a.attisdropped
-      and not exists (
-        select
-        from pg_catalog.pg_attribute v
-        where v.attrelid = to_regclass('mdm._all_jobs')
-          and v.attname = a.attname))
+    select from pg_catalog.pg_attribute a where a.attrelid = to_regclass('mdm._all_jobs') and a.attname <> all (c_columns))
   then
-    create or replace view mdm._all_jobs as
-    select j.*
-    from mdm.aa_job j
-    where current_user = 'mdm_owner';
+    drop view mdm._all_jobs;
   end if;
+  if to_regclass('mdm._all_jobs') is null then
+    execute format('create view mdm._all_jobs as select %s from mdm.aa_job j %s', array_to_string(c_columns, ', '), c_filter);
+  end if;
+  -- Running calls of 0.1.0 rely on the columns of _all_jobs, so the whole row needs a second view.
+  if to_regclass('mdm._all_jobs_whole') is null then
+    execute format('create view mdm._all_jobs_whole as select %s, j as job from mdm.aa_job j %s',
+      array_to_string(c_columns, ', '), c_filter);
+  end if;
+  call pg_temp.if_roles_are_used('grant select, insert, update on mdm._all_jobs, mdm._all_jobs_whole to mdm_owner');
 end
 $$;
 
-comment on view mdm._all_jobs is 'The jobs of all tenants for the functions of mdm_owner, whoever calls them. Private.';
-grant select, insert, update on mdm._all_jobs to mdm_owner;
+comment on view mdm._all_jobs is 'The jobs of all tenants, for security definer functions. Private.';
+comment on view mdm._all_jobs_whole is 'Like _all_jobs, plus the whole row of aa_job in the column job. Private.';

@@ -43,11 +43,11 @@ RULES: dict[str, LiteralString] = {
         from pg_proc f
         where f.pronamespace = 'mdm'::regnamespace and f.prosecdef
           and not coalesce(f.proconfig, '{}') @> array['search_path=pg_catalog, pg_temp']""",
-    "nothing is executable by PUBLIC but the schema's version and revision": """
+    "nothing is executable by PUBLIC but job_schema_version": """
         select f.oid::regprocedure::text
         from pg_proc f
         cross join lateral aclexplode(coalesce(f.proacl, acldefault('f', f.proowner))) a
-        where f.pronamespace = 'mdm'::regnamespace and a.grantee = 0 and f.proname not like 'job_schema_%'""",
+        where f.pronamespace = 'mdm'::regnamespace and a.grantee = 0 and f.proname <> 'job_schema_version'""",
     # Nobody gains anything by these: _redact is pure and a view calls it with the rights of its reader; the others are
     # called by schedule_cleanup, which is an invoker, with the rights of its caller.
     "private functions are granted to nobody": """
@@ -92,7 +92,7 @@ RULES: dict[str, LiteralString] = {
         from pg_class c
         where c.relnamespace = 'mdm'::regnamespace and c.relkind = 'v'
           and not coalesce(c.reloptions, '{}') @> array['security_barrier=true']
-          and c.relname <> '_all_jobs'""",
+          and c.relname !~ '^_all_jobs'""",
     # It knows no tenants: these look after them by themselves.
     "few functions see the jobs of all tenants": """
         select f.proname::text
@@ -104,7 +104,7 @@ RULES: dict[str, LiteralString] = {
         select a.grantee::regrole::text
         from pg_class c
         cross join lateral aclexplode(c.relacl) a
-        where c.oid = 'mdm._all_jobs'::regclass and a.grantee not in (c.relowner, 'mdm_owner'::regrole)""",
+        where c.relname ~ '^_all_jobs' and a.grantee not in (c.relowner, 'mdm_owner'::regrole)""",
     # Else one that is renamed sees the rows of all tenants.
     "every policy gives a login without a principal the tenants of `unknown`": """
         select p.polname::text

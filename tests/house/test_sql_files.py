@@ -15,13 +15,13 @@ from jobrunner import schema
 pytestmark = pytest.mark.one_leg("18")
 
 SQL = ROOT / "sql"
-PHASES = ("preflight", "migrations", "repeatable")
+PHASES = ("preflight", "migrations", "repeatable", "cleanup")
 LISTS = ("setup/session.sql", *(f"{layer}setup/{phase}.sql" for phase in PHASES for layer in ("", "kinds/")))
 BY_PSQL = ("install.sql", "engine.sql")
 FILES = sorted(str(path.relative_to(SQL)) for path in SQL.rglob("*.sql"))
 SWITCHES = {"setup/as_owner.sql", "setup/as_platform.sql", "setup/as_installer.sql"}
 # what each part needs anew
-REPEATED = SWITCHES | {"platform/needs.sql", "kinds/platform/needs.sql", "setup/overloads.sql"}
+REPEATED = SWITCHES | {"platform/needs.sql", "kinds/platform/needs.sql", "setup/overloads.sql", "setup/forwarders.sql"}
 APART = re.compile(r"(kinds/)?(migrations|platform|setup|views)/|.*/(v|aa)_\w+\.sql$")
 ROUTINES = [
     path for path in FILES if "/" in path.removeprefix("kinds/") and not APART.match(path) and path not in LISTS

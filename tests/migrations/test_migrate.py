@@ -16,7 +16,7 @@ from installed import dump, install, program
 from jobrunner import schema
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
-from jobrunner.schema import install as module
+from jobrunner.schema import session
 from jobrunner.schema.files import migration_files, text_of
 from runnerkit import eventually
 from sessions import background, result, sqlstate, wait_until_blocked
@@ -25,9 +25,9 @@ MIGRATE = "import sys; from jobrunner.schema import migrate; migrate(sys.argv[1]
 # Stops in the middle of the step `tables`, in its transaction, and says so.
 STOP_HALFWAY = """
 import sys
-from jobrunner.schema import install
+from jobrunner.schema import install, session
 
-real = install._run_file
+real = session._run_file
 
 def run_file(conn, path):
     real(conn, path)
@@ -35,7 +35,7 @@ def run_file(conn, path):
         print("halfway", flush=True)
         conn.execute("select pg_sleep(300)")
 
-install._run_file = run_file
+session._run_file = run_file
 install.migrate(sys.argv[1])
 """
 
@@ -116,7 +116,7 @@ def test_b90_killed_migrator_leaves_a_lock_that_the_next_one_breaks(empty_dsn: s
 
 
 def test_migrate_waits_for_another_migrator_and_then_says_so(empty_dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "LOCK_WAIT_SECONDS", 1)
+    monkeypatch.setattr(session, "LOCK_WAIT_SECONDS", 1)
     with psycopg.connect(empty_dsn) as other:
         other.execute("select pg_advisory_lock(%s)", (bookkeeping.LOCK_KEY,))
         with pytest.raises(SchemaError, match="another migration has run for 1 s"):
@@ -165,7 +165,7 @@ def test_install_with_psql_does_not_take_a_newer_schema_back(pg_server: PgServer
 def test_migrate_that_meets_a_locked_table_gives_up_and_leaves_all_as_it_was(
     pg_server: PgServer, fresh_dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "SESSION_OPTIONS", "-c lock_timeout=200ms")
+    monkeypatch.setitem(session.SETTINGS, "lock_timeout", "200ms")
     before = dump(pg_server.server, fresh_dsn)
     with psycopg.connect(fresh_dsn) as other:
         other.execute("lock mdm.v_job_dlq in access share mode")
@@ -241,6 +241,7 @@ def test_installers_of_two_databases_grant_the_same_role_at_once(own_server: Ser
     with first, second, psycopg.connect(own_server.dsn(), autocommit=True) as observer:
         for conn in (first, second):
             conn.execute("create schema mdm")
+            session.prepare(conn)
         first.execute(roles.encode())
         first.execute("revoke mdm_entity_owner from mdm_indexer")
         first.execute("revoke mdm_owner, mdm_platform, mdm_entity_owner from plain")

@@ -26,9 +26,10 @@ from jobs import (
 )
 
 NOBODY = "test_nobody"  # a login that may connect and use the schema, and is a member of nothing
-EVERYBODY = {"job_schema_version", "job_schema_revision"}
+EVERYBODY = {"job_schema_version"}
 CLAIMING = {"claim_job", "fail_job"}
 UPKEEP = {
+    *("settle_emails", "settle_imports", "settle_scans", "settle_index_status"),
     "recover_stale_jobs",
     "recover_runner",
     "purge_jobs",
@@ -43,6 +44,7 @@ UPKEEP = {
 }
 WITHOUT_A_RUNNER = {"run_sql_jobs", "run_sql_job_step", "sql_job_kinds"}
 PRODUCING = {
+    "job_schema_revision",
     "enqueue_batch",
     "enqueue_job",
     "enqueue_jobs",
@@ -53,6 +55,7 @@ PRODUCING = {
     "send_email",
 }
 WATCHING = {
+    "job_schema_revision",
     "check_job_invariants",
     "count_jobs",
     "count_runners",

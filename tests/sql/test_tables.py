@@ -194,6 +194,7 @@ def test_d14_kinds_are_disabled_never_deleted_by_a_function(conn: Connection) ->
 )
 def test_d14_kinds_are_not_deleted_by_hand_either(conn: Connection, statement: LiteralString) -> None:
     """Its jobs would be neither claimed nor recovered nor purged."""
+    conn.execute("select mdm.enqueue_job('reindex')")
     with refused("MJ007", match="can be neither deleted nor renamed"):
         conn.execute(statement)
 

@@ -127,6 +127,12 @@ def database(pg_server: PgServer, template: str | None = None) -> Iterator[str]:
             admin.execute(sql.SQL("drop database {} with (force)").format(made))
 
 
+def force_row_security(conn: psycopg.Connection[Any]) -> None:
+    """Put a database in the state that binding its first login to a tenant leaves."""
+    for (table,) in conn.execute("select mdm._tenant_tables()").fetchall():
+        conn.execute(f"alter table {table} force row level security".encode())
+
+
 def make_logins(conn: psycopg.Connection[Any]) -> None:
     """Make a login role test_<role> for each of our roles, a member of it."""
     for role in ROLES:

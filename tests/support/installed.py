@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+from itertools import groupby
 from pathlib import Path
 
 from cluster import ROOT, missing
@@ -31,6 +32,9 @@ def dump(server: Server, dsn: str, *, seed: bool = True) -> str:
     ]
     # the lines that pg_dump brackets a dump with carry a random word, the principal `unknown` a random id
     lines = [line for text in texts for line in text.splitlines() if "restrict " not in line]
+    # grants are dumped in the order in which they were given
+    runs = groupby(lines, key=lambda line: line.startswith("GRANT "))
+    lines = [line for are_grants, run in runs for line in (sorted(run) if are_grants else run)]
     return re.sub(r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b", "<uuid>", "\n".join(lines))
 
 

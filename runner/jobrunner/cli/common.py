@@ -29,7 +29,7 @@ from jobrunner.db.queries.process import job_kind_settings
 from jobrunner.db.queries.producer import enqueue_job, job_counts, kind_states
 from jobrunner.db.session import Session
 from jobrunner.durations import parse_duration
-from jobrunner.errors import JobrunnerError, SchemaError, UsageError
+from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.words import instant
 
 INT_MAX: Final = 2**31 - 1
@@ -52,28 +52,6 @@ Dsn = Annotated[
 Pooler = Annotated[bool, typer.Option("--pooler", help="--dsn leads to a transaction pooler.")]
 FailOnDead = Annotated[bool, typer.Option("--fail-on-dead", help="With --drain: exit with code 1 if a job has died.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
-
-
-def migrate(
-    dsn: Dsn = None,
-    check: Annotated[bool, typer.Option("--check", help="Change nothing, and show what is pending.")] = False,
-    engine: Annotated[
-        bool, typer.Option("--engine", help="Install the engine alone, without the kinds of a master data platform.")
-    ] = False,
-    as_json: AsJson = False,
-) -> None:
-    """Install or upgrade schema mdm."""
-    where = resolve_dsn(dsn, os.environ)
-    report = (schema.check if check else schema.migrate)(where, engine_only=engine)
-    found = f"{len(report.migrations)} migrations, {len(report.changed)} changed files"
-    if as_json:
-        show_json({"version": schema.SCHEMA_VERSION, "migrations": report.migrations, "changed": report.changed})
-    elif report.current:
-        typer.echo(f"schema mdm is up to date (version {schema.SCHEMA_VERSION}, {report.files} files)")
-    elif not check:
-        typer.echo(f"schema mdm is at version {schema.SCHEMA_VERSION}: applied {found}")
-    if check and not report.current:
-        raise SchemaError(f"pending: {found}: run `jobrunner migrate{' --engine' if engine else ''}`")
 
 
 def enqueue(

@@ -11,7 +11,7 @@ import psycopg
 import typer
 
 from jobrunner import logs
-from jobrunner.cli import admin, common, dlq, doctor, environment, jobs, run, top, web
+from jobrunner.cli import admin, common, dlq, doctor, environment, jobs, run, schema, top, web
 from jobrunner.cli.translate import translated
 from jobrunner.db.call import explain
 from jobrunner.db.dsn import connect_error
@@ -29,7 +29,7 @@ app = typer.Typer(
 )
 app.callback(invoke_without_command=True, epilog=EPILOG)(run.run)
 for command in (
-    *(common.migrate, common.enqueue, common.status, common.kinds),
+    *(schema.migrate, common.enqueue, common.status, common.kinds),
     *(admin.pause, admin.resume, admin.explain, admin.stop),
     *(doctor.doctor, top.top, web.web),
 ):

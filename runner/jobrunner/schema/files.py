@@ -36,7 +36,7 @@ def listed_files(list_name: str) -> list[str]:
 
 
 def phase_files(phase: str, *, engine_only: bool = False) -> list[str]:
-    """Return the files of `preflight`, `migrations` or `repeatable`: the engine's, then those of the built-in kinds."""
+    """Return the files of an installation phase: the engine's, then those of the built-in kinds."""
     folders = ["setup"] if engine_only else ["setup", "kinds/setup"]
     return [path for folder in folders for path in listed_files(f"{folder}/{phase}.sql")]
 

@@ -1,45 +1,26 @@
-"""Install and upgrade schema mdm, in the same three phases as sql/install.sql.
+"""Install and upgrade schema mdm, in the same four phases as sql/install.sql.
 
 The preflight checks the database and creates the roles. Each pending migration then runs in its own transaction.
-Last, one transaction reloads the repeatable files: functions, views and grants.
+One transaction reloads the repeatable files: functions, views and grants. The cleanup drops what they replaced.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from types import ModuleType
-from typing import Any, Final, cast
+from typing import Final
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
 
 from jobrunner.db.call import explain
-from jobrunner.db.dsn import connect_error
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
-from jobrunner.schema.files import hashes_of, listed_files, migration_checksum, migration_files, phase_files, text_of
-
-Connection = psycopg.Connection[Any]
-logger = logging.getLogger(__name__)
+from jobrunner.schema.files import hashes_of, migration_checksum, migration_files, phase_files
+from jobrunner.schema.session import Connection, exclusive_session, open_connection, prepare, run_files
 
 SCHEMA_VERSION: Final = 2  # what mdm.job_schema_version() of this package says
 SCHEMA_REVISION: Final = 3  # the lowest mdm.job_schema_revision() that this package works with
-LOCK_WAIT_SECONDS: Final = 120  # how long to wait for another migrator
-# A migration waits for the users of a table only so long, and holds up what queues behind it no longer. What a killed
-# migrator left running ends within a second, so that the next one need not wait for its locks (B90).
-SESSION_OPTIONS: Final = (
-    "-c lock_timeout=10s -c statement_timeout=30min -c client_connection_check_interval=1s"
-    r" -c default_transaction_isolation=read\ committed"
-)
-REMEDIES: Final = {
-    "55P03": "a session keeps the table for more than 10 s: try again, nothing is half done",
-    "42501": "log in as a superuser, or as the owner of the database with CREATEROLE",
-    "25006": "connect to the primary, as a login that may write",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,50 +41,56 @@ def apply_migration(step_file: str) -> Callable[[Connection], None]:
     """Return a yoyo step that applies the SQL migration with the same name as `step_file`."""
 
     def apply(conn: Connection) -> None:
-        _run_files(conn, listed_files("setup/session.sql"))
-        _run_file(conn, migration_files()[Path(step_file).stem])
+        prepare(conn)
+        run_files(conn, [migration_files()[Path(step_file).stem]])
 
     return apply
 
 
-def migrate(dsn: str, *, engine_only: bool = False) -> MigrationReport:
-    """Install or upgrade schema mdm, or its engine alone; harmless when it is current or when several do it at once.
+def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> MigrationReport:
+    """Install or upgrade schema mdm. Safe to repeat, to run beside jobs, and to run from several processes at once.
 
-    Raises ConnectError, or SchemaError when the schema is newer than this package or a file fails: then
-    nothing of that step is left behind, and the next migrate goes on from there.
+    `engine_only` leaves out the built-in kinds. `no_roles` installs the engine with the login as its only owner,
+    for logins without CREATEROLE; later upgrades remember it.
+
+    Raises ConnectError, UsageError for a connection through a pooler, or SchemaError if the schema is newer than
+    this package or a step fails. A failed step is rolled back, and the next call continues there.
     """
-    with _session(dsn) as conn:
-        if not bookkeeping.take_lock(conn, LOCK_WAIT_SECONDS):
-            pids = bookkeeping.lock_holders(conn)
-            raise SchemaError(
-                f"another migration has run for {LOCK_WAIT_SECONDS} s: wait for it, or end session {pids}"
-            )
+    from jobrunner.schema.steps import apply_steps  # runners import this module, and do not need yoyo
+
+    with exclusive_session(dsn) as conn:
         _refuse_newer(conn)
-        _refuse_half(conn, engine_only)
-        with conn.transaction():
-            _preflight(conn, engine_only)
+        engine_only = _is_engine_only(conn, engine_only or no_roles)
         pending = _pending(conn, engine_only)
+        with conn.transaction():
+            _preflight(conn, engine_only, no_roles)
         recorded = bookkeeping.migration_checksums(conn)
         unrecorded = [name for name in migration_files(engine_only=engine_only) if name not in recorded]
         if unrecorded:
-            _steps().apply_steps(dsn, _options(dsn), unrecorded)
-        bookkeeping.hand_over_bookkeeping(conn)
-        return MigrationReport(pending, *_load_repeatable(conn, engine_only))
+            apply_steps(dsn, unrecorded)
+        changed, files = _load_repeatable(conn, engine_only)
+        run_files(conn, phase_files("cleanup", engine_only=engine_only))
+        return MigrationReport(pending, changed, files)
 
 
-def check(dsn: str, *, engine_only: bool | None = None) -> MigrationReport:
-    """Return what migrate would do, without doing it; raises as migrate does. None = what is installed."""
-    with _session(dsn) as conn:
-        if bookkeeping.job_schema_version(conn) is None:
-            with conn.transaction(force_rollback=True):
-                _preflight(conn, engine_only or False)
-        conn.read_only = True
+def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) -> MigrationReport:
+    """Return what `migrate` would do, and change nothing. Works through a pooler.
+
+    By default it checks the parts that are installed. Raises ConnectError or SchemaError, as `migrate` does.
+    """
+    with open_connection(dsn) as conn, conn.transaction(force_rollback=True):
+        bookkeeping.configure(conn, {"lock_timeout": "10s"})
         _refuse_newer(conn)
+        is_installed = bookkeeping.job_schema_version(conn) is not None
         if engine_only is None:
-            engine_only = bookkeeping.job_schema_version(conn) is not None and not bookkeeping.has_kinds(conn)
-        _refuse_half(conn, engine_only)
+            engine_only = is_installed and not bookkeeping.has_kinds(conn)
+        engine_only = _is_engine_only(conn, engine_only or no_roles)
         hashes = hashes_of(phase_files("repeatable", engine_only=engine_only))
-        return MigrationReport(_pending(conn, engine_only), _changed(conn, hashes), len(hashes))
+        report = MigrationReport(_pending(conn, engine_only), _changed(conn, hashes), len(hashes))
+        if not is_installed:
+            prepare(conn)
+            _preflight(conn, engine_only, no_roles)
+        return report
 
 
 def require_schema(conn: Connection) -> None:
@@ -127,16 +114,6 @@ def _newer(version: int) -> str:
     return f"schema mdm is version {version}, newer than this package ({SCHEMA_VERSION}): upgrade mdm-jobs"
 
 
-def _refuse_other_encoding(conn: Connection) -> None:
-    """Raise SchemaError before psycopg, which takes texts of SQL_ASCII for bytes, stumbles over something else."""
-    encoding = conn.info.parameter_status("server_encoding")
-    if encoding != "UTF8":
-        raise SchemaError(
-            f"database {conn.info.dbname} has encoding {encoding}, mdm jobs needs UTF8: make another with"
-            " create database ... encoding 'UTF8' template template0"
-        )
-
-
 def _refuse_newer(conn: Connection) -> None:
     """Raise SchemaError when a later package has been here: an old one must not take its work back."""
     version = bookkeeping.job_schema_version(conn)
@@ -152,15 +129,16 @@ def _refuse_newer(conn: Connection) -> None:
         )
 
 
-def _refuse_half(conn: Connection, engine_only: bool) -> None:
-    """Raise SchemaError where the engine alone would be upgraded under kinds that stand on it."""
-    if engine_only and bookkeeping.has_kinds(conn):
-        raise SchemaError("this database has the kinds too: run `jobrunner migrate` without --engine")
+def _is_engine_only(conn: Connection, requested: bool) -> bool:
+    """Decide whether to leave out the built-in kinds. Once installed, they must be upgraded with the engine."""
+    if requested and bookkeeping.has_kinds(conn):
+        raise SchemaError("this database has the kinds too: run `jobrunner migrate` without --engine and --no-roles")
+    return requested or not bookkeeping.uses_roles(conn)
 
 
-def _preflight(conn: Connection, engine_only: bool) -> None:
-    _run_files(conn, listed_files("setup/session.sql"))
-    _run_files(conn, phase_files("preflight", engine_only=engine_only))
+def _preflight(conn: Connection, engine_only: bool, no_roles: bool) -> None:
+    bookkeeping.configure(conn, {"mdm.no_roles": "on" if no_roles else "off"})
+    run_files(conn, phase_files("preflight", engine_only=engine_only))
 
 
 def _pending(conn: Connection, engine_only: bool) -> tuple[str, ...]:
@@ -178,41 +156,13 @@ def _pending(conn: Connection, engine_only: bool) -> tuple[str, ...]:
     return tuple(name for name in paths if name not in applied)
 
 
-def _steps() -> ModuleType:
-    """Load what only a migrator needs: yoyo would take 3 MB of every worker."""
-    from jobrunner.schema import steps
-
-    return steps
-
-
-@contextmanager
-def _session(dsn: str) -> Iterator[Connection]:
-    """Open the migrator's own connection; what the server refuses becomes one line with a remedy."""
-    try:
-        conn = psycopg.connect(dsn, autocommit=True, options=_options(dsn))
-    except psycopg.Error as error:
-        raise connect_error(error) from error
-    try:
-        _refuse_other_encoding(conn)
-        yield conn
-    except psycopg.Error as error:
-        raise SchemaError(explain(error, REMEDIES)) from error
-    finally:
-        conn.close()
-
-
-def _options(dsn: str) -> str:
-    """Return the session's settings: those of the DSN, then ours."""
-    return f"{conninfo_to_dict(dsn).get('options') or ''} {SESSION_OPTIONS}".strip()
-
-
 def _load_repeatable(conn: Connection, engine_only: bool) -> tuple[tuple[str, ...], int]:
     """Load the repeatable files in one transaction. Return the changed ones and the number of files."""
     paths = phase_files("repeatable", engine_only=engine_only)
     hashes = hashes_of(paths)
     with conn.transaction():
         changed = _changed(conn, hashes)
-        _run_files(conn, paths)
+        run_files(conn, paths)
         bookkeeping.save_loaded_files(conn, hashes)
     return changed, len(hashes)
 
@@ -221,24 +171,3 @@ def _changed(conn: Connection, hashes: dict[str, str]) -> tuple[str, ...]:
     """Return the files that are new, other or gone since they were loaded."""
     before = bookkeeping.loaded_files(conn)
     return tuple(sorted(path for path in hashes.keys() | before.keys() if hashes.get(path) != before.get(path)))
-
-
-def _run_files(conn: Connection, paths: Sequence[str]) -> None:
-    for path in paths:
-        _run_file(conn, path)
-
-
-def _run_file(conn: Connection, path: str) -> None:
-    """Execute one file of sql/ whole; its warnings go to the log, its error names the file."""
-
-    def tell(diagnostic: psycopg.errors.Diagnostic) -> None:
-        if diagnostic.severity_nonlocalized == "WARNING":
-            logger.warning("sql/%s: %s (%s)", path, diagnostic.message_primary, diagnostic.message_hint or "")
-
-    conn.add_notice_handler(tell)
-    try:
-        conn.execute(cast(Any, text_of(path)))
-    except psycopg.Error as error:
-        raise SchemaError(f"sql/{path}: {explain(error, REMEDIES)}") from error
-    finally:
-        conn.remove_notice_handler(tell)

@@ -17,11 +17,11 @@ from jobrunner.errors import SchemaError
 from jobrunner.schema.files import data_dir
 
 
-def apply_steps(dsn: str, options: str, ids: Sequence[str]) -> None:
+def apply_steps(dsn: str, ids: Sequence[str]) -> None:
     """Apply these steps in order, each in its own transaction."""
     steps = {item.id: item for item in _package_migrations()}
     _name_the_user()
-    arguments = {"conninfo": dsn, "options": options, "schema": "mdm"}
+    arguments = {"conninfo": dsn, "client_encoding": "utf8", "schema": "mdm"}
     uri = DatabaseURI("postgresql+psycopg", None, None, None, None, None, arguments)
     backend = PostgresqlPsycopgBackend(uri, "_yoyo_migration")
     with backend:

@@ -1,12 +1,12 @@
 -- The marks of runs that never said what the provider answered (S2.1): no run is left that finds them, so the log says that nobody
 -- knows. Counted as mdm.mark_email would have: a replay sends at most as often as a retry. Driven by the jobs: dead ones are few, mails many.
-drop function if exists mdm.settle_emails();
 create or replace function mdm.settle_emails(p_job_ids bigint[] default null)
 returns int
 language plpgsql
 volatile
 parallel unsafe
-security invoker
+security definer
+set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
 -- an empty list would prove the predicate of every partial index, and one of them would be walked
 set plan_cache_mode = force_generic_plan
@@ -18,7 +18,9 @@ declare
     select l.id
     from mdm.aa_email_log l
     where l.job_id = any (v_job_ids)
-      and l.status = 'sending');
+      and l.status = 'sending'
+      -- only jobs that the login may see
+      and exists (select from mdm.aa_job j where j.id = l.job_id));
   v_count int;
 begin
   if p_job_ids is null then

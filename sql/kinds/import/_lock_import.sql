@@ -1,5 +1,4 @@
 -- The upload that a bulk_import is about (S2.2), locked: two jobs of one upload take turns, and no row is theirs twice.
-drop function if exists mdm._lock_import(bigint);
 create or replace function mdm._lock_import(p_job_id bigint, p_lease_no bigint)
 returns mdm.aa_import
 language plpgsql

@@ -1,13 +1,13 @@
 -- Uploads that nobody will import any more (S2.2): a job that died without a word (its runner was killed with the last attempt, or it was
 -- stopped) leaves "running" or "pending" behind. Driven by the jobs: an upload that never had one is left alone, an existing platform may
 -- enqueue it later.
-drop function if exists mdm.settle_imports();
 create or replace function mdm.settle_imports(p_job_ids bigint[] default null)
 returns int
 language plpgsql
 volatile
 parallel unsafe
-security invoker
+security definer
+set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
 -- an empty list would prove the predicate of every partial index, and one of them would be walked
 set plan_cache_mode = force_generic_plan

@@ -1,7 +1,6 @@
 -- The next DDL that brings an index to what is wanted (S2.7, S2.8): the drift check before a build. What is there counts only when
 -- it is valid and defined as wanted; an index of ours in the way is dropped first. Ours are marked by a comment: what somebody made by hand is never
 -- dropped. Runs under the lock of mdm.lock_index_builds, so that an invalid index is the leftover of a build that failed, and no build of ours in progress.
-drop function if exists mdm._index_ddl(text, text);
 create or replace function mdm._index_ddl(p_index_name text, p_definition text, p_is_building boolean)
 returns table (statement text, is_build boolean)
 language plpgsql

@@ -1,12 +1,12 @@
 -- Upkeep of index_status (S2.7): a job that died without a word (its runner was killed with the last attempt, it was stopped or
 -- discarded) leaves "building" behind, which nobody builds any more.
-drop function if exists mdm.settle_index_status();
 create or replace function mdm.settle_index_status(p_job_ids bigint[] default null)
 returns int
 language plpgsql
 volatile
 parallel unsafe
-security invoker
+security definer
+set search_path = pg_catalog, pg_temp
 as $$
 declare
   v_attributes int;

@@ -514,4 +514,38 @@ begin
 end
 $$;
 
+-- Whoever indexes ddm_entity has its owner's privileges, so our stand-in belongs to a role that owns nothing else.
+-- Schema version 1 did not mark the indexes that it built: they are recognised by name and status.
+reset role;
+do $$
+declare
+  v_owner regrole := (select c.relowner from pg_catalog.pg_class c where c.oid = 'mdm.ddm_entity'::regclass);
+  v_index regclass;
+begin
+  if v_owner = 'mdm_platform'::regrole then
+    call pg_temp.lock_table('mdm.ddm_entity');
+  end if;
+  if to_regprocedure('mdm._index_ddl(text, text)') is not null and pg_has_role(v_owner, 'usage') then
+    for v_index in
+      select i.indexrelid
+      from pg_catalog.pg_index i
+      join pg_catalog.pg_class c on c.oid = i.indexrelid
+      where i.indrelid = 'mdm.ddm_entity'::regclass
+        and (c.relname ~ '^ix_entity_attribute_.*_[0-9a-f]{12}$'
+          or c.relname ~ '^ix_entity_attributes_gin_' and exists (
+            select
+            from mdm.ddm_entity_type t
+            where t.gin_index_status <> 'none'
+              and strpos(pg_catalog.pg_get_indexdef(c.oid), t.id::text) > 0))
+    loop
+      execute format('comment on index %s is %L', v_index, 'Made by mdm jobs.');
+    end loop;
+  end if;
+  if v_owner = 'mdm_platform'::regrole then
+    alter table mdm.ddm_entity owner to mdm_entity_owner;
+    grant all on mdm.ddm_entity to mdm_platform;
+  end if;
+end
+$$;
+
 $migration$);

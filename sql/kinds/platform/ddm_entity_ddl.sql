@@ -1,14 +1,10 @@
 -- Who builds indexes has the rights of the table's owner: a trigger, a policy or a default of his would run with the rights of mdm_owner when our functions
 -- touch the table, and so would a function that is taken for one of ours. So these logins run the DDL of index builds, and no other. They make tables of
 -- their own, but none in this schema and none that inherits: its rows would be rows of ddm_entity, and its checks would run as whoever updates these.
--- An event trigger takes a superuser, and its function runs as whoever runs DDL: both belong to the superuser who installs. Without one, `jobrunner doctor` warns.
+-- An event trigger usually takes a superuser, and its function runs as whoever runs DDL: both belong to the installer. Without it, `jobrunner doctor` warns.
 -- The caller's search path holds until it is set here; no backslash, since he chooses how strings are read.
 do $do$
 begin
-  if current_setting('is_superuser') = 'off' then
-    return;
-  end if;
-
   create or replace function mdm._refuse_other_ddl()
   returns event_trigger
   language plpgsql
@@ -66,5 +62,8 @@ begin
     alter event trigger mdm_refuse_other_tables enable always;
     comment on event trigger mdm_refuse_other_tables is 'Logins that build indexes make no tables in schema mdm, and none that inherit (mdm jobs).';
   end if;
+exception
+  -- Some hosts let their main login create event triggers, so try instead of asking for a superuser.
+  when insufficient_privilege then null;
 end
 $do$;

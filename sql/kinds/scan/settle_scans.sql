@@ -1,12 +1,12 @@
 -- What nobody will scan any more (S2.6): a job that died without a word (its runner was killed with the last attempt, or it was stopped)
 -- leaves "pending" behind, which would be a promise. Never clean. Driven by the jobs: dead ones are few, attachments may be many.
-drop function if exists mdm.settle_scans();
 create or replace function mdm.settle_scans(p_job_ids bigint[] default null)
 returns int
 language plpgsql
 volatile
 parallel unsafe
-security invoker
+security definer
+set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
 -- an empty list would prove the predicate of every partial index, and one of them would be walked
 set plan_cache_mode = force_generic_plan

@@ -1,4 +1,4 @@
--- Functions of the kinds of earlier versions that nothing calls any more, as gone.sql has them for the engine.
+-- Private functions of earlier releases that nothing calls any more.
 drop function if exists
   mdm._abandon_emails(bigint[], boolean),
   mdm._abandon_imports(bigint[], boolean),
@@ -6,5 +6,5 @@ drop function if exists
   mdm._forget_progress(bigint[]),
   mdm._reindex_progress(bigint, uuid, uuid),
   mdm._store_reindex(bigint, uuid, uuid, uuid, int, int);
--- its place is a step of the job now
+-- reindex_progress.sql has copied its rows
 drop table if exists mdm.aa_reindex_progress;

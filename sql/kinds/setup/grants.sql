@@ -47,6 +47,13 @@ grant execute on function
 to mdm_worker;
 grant execute on function mdm.lock_index_builds() to mdm_indexer;
 
+grant execute on function
+  mdm.settle_emails(bigint[]),
+  mdm.settle_imports(bigint[]),
+  mdm.settle_scans(bigint[]),
+  mdm.settle_index_status(bigint[])
+to mdm_worker, mdm_admin;
+
 grant select on mdm.v_webhook_dlq, mdm.v_reindex_progress to mdm_monitor, mdm_admin;
 
 -- The triggers of our stand-ins: their owner must be allowed to call what they run. _entity_search_vector is pure; its trigger calls it with

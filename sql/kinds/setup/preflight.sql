@@ -1,3 +1,4 @@
 -- Checks the platform's tables that the built-in kinds use.
 \ir ../platform/references.sql
 \ir ../platform/needs.sql
+\ir ../platform/ddm_entity_owner.sql

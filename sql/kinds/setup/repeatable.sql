@@ -3,7 +3,6 @@
 -- [rights on the platform's tables]
 \ir ../../setup/as_installer.sql
 \ir ../platform/needs.sql
-\ir ../platform/ddm_entity_owner.sql
 \ir ../platform/ddm_entity_ddl.sql
 \ir ../../setup/as_owner.sql
 
@@ -104,7 +103,8 @@
 -- [kinds, grants]
 \ir seed.sql
 \ir grants.sql
-\ir drop_obsolete.sql
+\ir ../../setup/forwarders.sql
+\ir reindex_progress.sql
 
 -- [triggers of our stand-ins that enqueue: to make one, its owner must be allowed to call the function]
 \ir ../../setup/as_platform.sql

@@ -30,10 +30,11 @@ begin
 end
 $$;
 
--- Queues for a busy table. Two seconds outlast the default deadlock_timeout, after which autovacuum gives way.
+-- Queues for a busy table. The wait outlasts the default deadlock_timeout, after which autovacuum gives way,
+-- and is shorter than the lock timeouts of the jobs that queue behind it.
 create or replace procedure pg_temp.lock_table(p_table regclass, p_mode text default 'access exclusive')
 language plpgsql
-set lock_timeout = '2s'
+set lock_timeout = '1500ms'
 as $$
 begin
   execute format('lock table %s in %s mode', p_table, p_mode);

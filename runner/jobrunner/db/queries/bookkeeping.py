@@ -6,12 +6,11 @@ from collections.abc import Mapping
 from typing import Any, Final, LiteralString
 
 import psycopg
-from psycopg import sql
 
 Connection = psycopg.Connection[Any]
 
 LOCK_KEY: Final = 0x6D646D6A6F6273  # "mdmjobs"
-YOYO_TABLES: Final = ("_yoyo_log", "_yoyo_migration", "_yoyo_version", "yoyo_lock")
+FIRST_REVISION: Final = 3  # the one that introduced mdm.job_schema_revision()
 
 
 def take_lock(conn: Connection, timeout_seconds: int) -> bool:
@@ -49,9 +48,11 @@ def has_kinds(conn: Connection) -> bool:
 
 def job_schema_revision(conn: Connection) -> int | None:
     """Return the revision of the installed schema, or None before 0.2.0."""
-    if _scalar(conn, "select to_regprocedure('mdm.job_schema_revision()')") is None:
+    may_call = _scalar(conn, "select has_function_privilege(to_regprocedure('mdm.job_schema_revision()'), 'execute')")
+    if may_call is None:
         return None
-    return int(_scalar(conn, "select mdm.job_schema_revision()"))
+    # A login with direct grants instead of one of our roles can only see that the function exists.
+    return int(_scalar(conn, "select mdm.job_schema_revision()")) if may_call else FIRST_REVISION
 
 
 def migration_checksums(conn: Connection) -> dict[str, str]:
@@ -87,16 +88,15 @@ def save_loaded_files(conn: Connection, hashes: Mapping[str, str]) -> None:
     )
 
 
-def hand_over_bookkeeping(conn: Connection) -> None:
-    """Make mdm_owner the owner of yoyo's tables, so that every login with that role can migrate."""
-    for name in YOYO_TABLES:
-        owner = _scalar(
-            conn,
-            "select c.relowner::regrole::text from pg_catalog.pg_class c where c.oid = to_regclass(%s)",
-            (f"mdm.{name}",),
-        )
-        if owner not in (None, "mdm_owner"):
-            conn.execute(sql.SQL("alter table {} owner to mdm_owner").format(sql.Identifier("mdm", name)))
+def uses_roles(conn: Connection) -> bool:
+    """Return False if the schema was installed with --no-roles."""
+    return _scalar(conn, "select to_regprocedure('mdm._no_roles()')") is None
+
+
+def configure(conn: Connection, settings: Mapping[str, str]) -> None:
+    """Change settings for the rest of the session."""
+    for setting in settings.items():
+        conn.execute("select set_config(%s, %s, false)", setting)
 
 
 def _scalar(conn: Connection, query: LiteralString, parameters: tuple[Any, ...] = ()) -> Any:

@@ -1,0 +1,43 @@
+"""The commands that change the schema."""
+
+from __future__ import annotations
+
+import os
+from typing import Annotated
+
+import typer
+
+from jobrunner import schema
+from jobrunner.cli.common import AsJson, Dsn
+from jobrunner.cli.output import show_json
+from jobrunner.db.dsn import resolve_dsn
+from jobrunner.errors import SchemaError
+
+
+def migrate(
+    dsn: Dsn = None,
+    check: Annotated[bool, typer.Option("--check", help="Change nothing, and show what is pending.")] = False,
+    engine: Annotated[
+        bool, typer.Option("--engine", help="Install the engine alone, without the kinds of a master data platform.")
+    ] = False,
+    no_roles: Annotated[
+        bool,
+        typer.Option(
+            "--no-roles", help="Install the engine without creating roles: this login owns it. Upgrades remember this."
+        ),
+    ] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Install or upgrade schema mdm. Needs a direct connection, not a pooler."""
+    where = resolve_dsn(dsn, os.environ)
+    report = (schema.check if check else schema.migrate)(where, engine_only=engine, no_roles=no_roles)
+    found = f"{len(report.migrations)} migrations, {len(report.changed)} changed files"
+    if as_json:
+        show_json({"version": schema.SCHEMA_VERSION, "migrations": report.migrations, "changed": report.changed})
+    elif report.current:
+        typer.echo(f"schema mdm is up to date (version {schema.SCHEMA_VERSION}, {report.files} files)")
+    elif not check:
+        typer.echo(f"schema mdm is at version {schema.SCHEMA_VERSION}: applied {found}")
+    if check and not report.current:
+        flags = (" --engine" if engine else "") + (" --no-roles" if no_roles else "")
+        raise SchemaError(f"pending: {found}: run `jobrunner migrate{flags}`")

@@ -1,0 +1,2 @@
+-- Runs after the engine's cleanup.
+\ir drop_obsolete.sql

@@ -1,0 +1,18 @@
+-- Replacing views one by one could deadlock with their readers, so lock them all first. LOCK TABLE would also lock the
+-- tables behind a view; setting the owner that it already has locks the view alone.
+do $$
+declare
+  c_statements constant text := (
+    select string_agg(format('alter view %s owner to current_user', c.oid::regclass), '; ' order by c.relname)
+    from pg_catalog.pg_class c
+    where c.relnamespace = 'mdm'::regnamespace
+      and c.relkind = 'v'
+      and c.relname !~ '^_'
+      and pg_get_userbyid(c.relowner) = current_user);
+begin
+  call pg_temp.run_with_retries(coalesce(c_statements, ''));
+end
+$$;
+
+-- Readers of the views are waiting from here on.
+set local lock_timeout = '10s';
