@@ -5,18 +5,25 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Mapping
 from contextlib import closing
-from typing import Any, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import psycopg
 
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import checked_dsn
-from jobrunner.db.queries.operator import job_schedule, may_register, register_job_kind, set_schedule
+from jobrunner.db.queries.registration import declare_job_kind, may_register, orphaned_schedules
 from jobrunner.db.session import Session
 from jobrunner.errors import NOT_ALLOWED
 from jobrunner.logs import event
 
 Mode = Literal["deploy", "start", "overwrite"]
+
+MESSAGES: Final = {
+    "changed": "{setting} changed to {value}",
+    "overridden": "{setting} is {value}, not {declared}",
+    "schedule_dropped": "its schedule was dropped: `jobrunner kinds --register --overwrite` restores it",
+    "superseded": "not applied, because newer code has registered it: to roll back, run `jobrunner kinds --register`",
+}
 
 
 class Registered(NamedTuple):
@@ -29,47 +36,65 @@ class Registered(NamedTuple):
 def register(
     database: str | Session, handlers: Mapping[str, object], *, mode: Mode = "deploy", known: Iterable[str] = ()
 ) -> list[Registered]:
-    """Register the missing kinds, and report where the others differ from the code."""
+    """Register new kinds, and apply the settings and schedules whose declaration has changed.
+
+    Args:
+        database: A DSN or an open session. The login needs `mdm_admin`.
+        handlers: Handlers by kind, such as a `Jobs`. Plain functions declare nothing and are skipped.
+        mode: "deploy" also applies a return to earlier code. "start" does not, so that restarting an old runner
+            reverts nothing. "overwrite" also discards operators' overrides of declared values.
+        known: Other kinds that have a handler, so that their schedules are not reported.
+
+    Returns one entry per declared kind, then one per schedule without a handler. Each kind is a transaction of its
+    own. Raises psycopg.Error for an invalid declaration.
+    """
     if isinstance(database, str):
         with closing(Session(detect(Target(checked_dsn(database, "the DSN"))), "register")) as session:
             return register(session, handlers, mode=mode, known=known)
-    found = []
-    for kind, handler in handlers.items():
-        if (settings := getattr(handler, "kind_settings", None)) is None:
-            continue
-        stored = database.run(register_job_kind(job_kind=kind, settings=settings))
-        said = ["registered"] if stored is None else _differences(stored, settings)
-        if (schedule := getattr(handler, "kind_schedule", None)) is not None:
-            said += _schedule(database, kind, schedule)
-        found.append(Registered(kind, "; ".join(said) or "unchanged"))
-    return found
+    declared = _declare(database, handlers, mode)
+    return declared + _orphans(database, [*handlers, *known]) if declared else []
 
 
-def register_at_start(session: Session, handlers: Mapping[str, object], *, known: Iterable[str] = ()) -> None:
-    """Register the kinds of a starting runner, if its login may, and log the changes."""
+def register_at_start(
+    session: Session, handlers: Mapping[str, object], *, known: Iterable[str] = (), mode: Mode = "start"
+) -> None:
+    """Register the kinds of a starting runner, if its login may, and log the outcome."""
     if not session.run(may_register()):
         return
     try:
-        found = register(session, handlers, mode="start", known=known)
+        declared = _declare(session, handlers, mode)
     except psycopg.Error as error:
         if error.sqlstate == NOT_ALLOWED:  # the login is bound to tenants; the runner warns of missing kinds
             return
         raise
-    for kind, outcome in found:
+    for kind, outcome in declared:
         if outcome != "unchanged":
-            event(logging.INFO, "kind_settings", job_kind=kind, outcome=outcome)
+            level = logging.WARNING if outcome == MESSAGES["superseded"] else logging.INFO
+            event(level, "kind_settings", job_kind=kind, outcome=outcome)
+    if declared:
+        for kind, outcome in _orphans(session, [*handlers, *known]):
+            event(logging.WARNING, "schedule_without_handler", job_kind=kind, outcome=outcome)
 
 
-def _schedule(session: Session, kind: str, schedule: Mapping[str, str]) -> list[str]:
-    """Make the schedule of a kind if there is none of its name; say where one that is there differs."""
-    stored = session.run(job_schedule(name=kind))
-    if stored is not None:
-        return _differences(stored, schedule)
-    session.run(
-        set_schedule(name=kind, job_kind=kind, **{key: schedule[key] for key in ("cron", "timezone", "missed")})
-    )
-    return ["scheduled"]
+def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> list[Registered]:
+    found = []
+    for kind, handler in handlers.items():
+        settings = getattr(handler, "kind_settings", None)
+        if settings is None:
+            continue
+        schedule = getattr(handler, "kind_schedule", None)
+        declared = {"job_kind": kind, **settings, **(schedule or {})}
+        rows = session.run(declare_job_kind(job_kind=kind, settings=settings, schedule=schedule, mode=mode))
+        messages = [
+            MESSAGES.get(outcome, outcome).format(setting=setting, value=value, declared=declared.get(setting))
+            for outcome, setting, value in rows
+        ]
+        found.append(Registered(kind, "; ".join(messages) or "unchanged"))
+    return found
 
 
-def _differences(stored: Mapping[str, Any], code: Mapping[str, Any]) -> list[str]:
-    return [f"{name} is {value}, not {code[name]}" for name, value in stored.items() if value != code[name]]
+def _orphans(session: Session, handled: Iterable[str]) -> list[Registered]:
+    return [
+        Registered(kind, f"schedule {name} has no handler here: if it is obsolete, call mdm.drop_schedule")
+        for kind, name in session.run(orphaned_schedules(handled=handled))
+    ]

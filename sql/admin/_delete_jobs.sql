@@ -8,30 +8,7 @@ security invoker
 set enable_seqscan = off
 set jit = off
 as $$
-declare
-  v_waiting bigint[];
-  v_undone bigint[] := array(select j.id from mdm.aa_job j where j.id = any (p_job_ids) and j.status <> 'done');
 begin
-  if v_undone <> '{}' then
-    perform mdm._abandon_work(v_undone);
-    -- it may have been their turn to run next
-    v_waiting := array(
-      select j.id
-      from mdm.aa_job j
-      where j.id = any (v_undone)
-        and j.completed_at is null
-        and (j.lock_key is not null or j.due_at is not null));
-    if v_waiting <> '{}' then
-      perform mdm._wake_waiting(v_waiting, false, v_waiting);
-    end if;
-  end if;
-
-  delete from mdm.aa_job_step s where s.job_id = any (p_job_ids);
-  delete from mdm.aa_job_batch b where b.job_id = any (p_job_ids);
-  with gone as (
-    delete from mdm.aa_job j
-    where j.id = any (p_job_ids)
-    returning j.*)
   insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
   select clock_timestamp(), 'job_discard', mdm._actor(p_actor_principal_id), session_user, g.tenant_id, 'job', g.id::text,
     jsonb_strip_nulls(jsonb_build_object(
@@ -43,9 +20,11 @@ begin
       'created_at', g.created_at,
       'reason', p_reason))
       || jsonb_build_object('payload', mdm._redact(g.payload, coalesce(k.redact, '{}'), 0))
-  from gone g
+  from mdm.aa_job g
   left join mdm.aa_job_kind k on k.job_kind = g.job_kind
-  where g.status <> 'done';
+  where g.id = any (p_job_ids)
+    and g.status <> 'done';
+  perform mdm._erase_jobs(p_job_ids);
 end
 $$;
 

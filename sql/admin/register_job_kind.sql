@@ -29,7 +29,8 @@ begin
 exception
   when data_exception or check_violation or not_null_violation then
     perform mdm._raise('MJ005', format('kind %s cannot be registered: %s', coalesce(p_job_kind, 'NULL'), sqlerrm), null,
-      'A name has a-z, 0-9, "_", ".", ":", "-" and begins with a letter. The settings are those of set_job_kind.');
+      'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_". '
+      'The settings are those of set_job_kind.');
     return null;
 end
 $$;

@@ -66,7 +66,8 @@ begin
 exception
   when data_exception or check_violation or not_null_violation then
     perform mdm._raise('MJ005', format('bad setting for kind %s: %s', coalesce(p_job_kind, 'NULL'), sqlerrm), null,
-      'A name has a-z, 0-9, "_", ".", ":", "-" and begins with a letter. max_attempts >= 1. Intervals are like "30 seconds" or "6 hours"; 0 < base_delay <= max_delay, 0 <= jitter <= 1, stale_ttl >= 15 seconds, max_running and max_running_per_tenant >= 1, retention at most 876000 hours, audit_level full or exceptions. A function is written with its schema.');
+      'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_". '
+      'max_attempts >= 1. Intervals are like "30 seconds" or "6 hours"; 0 < base_delay <= max_delay, 0 <= jitter <= 1, stale_ttl >= 15 seconds, max_running and max_running_per_tenant >= 1, retention at most 876000 hours, audit_level full or exceptions. A function is written with its schema.');
 end
 $$;
 

@@ -1,5 +1,4 @@
--- Enqueues what schedules have due. Every runner calls it, at the moment when the next is due; a schedule that another one is at is left to it.
--- The key has the schedule's name and the time, so that no time gets two jobs, whatever is repeated.
+-- Enqueues the jobs of due schedules. Every runner calls it; a schedule that another session has locked is skipped.
 create or replace function mdm.run_schedules()
 returns table (jobs int, next_at timestamptz)
 language plpgsql
@@ -15,7 +14,6 @@ declare
   v_now timestamptz := clock_timestamp();
   v_schedule mdm.aa_job_schedule;
   v_at timestamptz;
-  v_seconds double precision;
   v_next timestamptz;
   v_job_id bigint;
 begin
@@ -27,21 +25,18 @@ begin
     order by s.due_at
     for no key update skip locked
   loop
-    -- the runner that calls wants to claim too: the rest comes with the next call
+    -- the calling runner also has jobs to claim; its next call continues
     exit when clock_timestamp() > v_now + interval '1 second';
     begin
-      v_at := v_schedule.next_at;
-      -- so long after it the last time that has passed comes at most; each round halves what may be a million minutes
-      v_seconds := extract(epoch from v_now - v_at);
-      while v_schedule.missed <> 'all' and v_seconds >= 1 loop
-        v_seconds := v_seconds / 2;
-        v_next := mdm.next_time(v_schedule.cron, v_schedule.timezone, v_at + make_interval(secs => v_seconds));
-        v_at := case when v_next <= v_now then v_next else v_at end;
-      end loop;
+      v_at := case v_schedule.missed when 'all' then v_schedule.next_at else mdm._latest_time(v_schedule, v_now) end;
+      v_job_id := case when v_schedule.missed <> 'skip' or v_at > v_now - interval '1 minute'
+        then mdm._enqueue_scheduled(v_schedule, v_at, null) end;
+      if v_job_id is null and v_schedule.missed = 'all' then
+        -- every run time must get its job, so this one waits for the previous job
+        update mdm.aa_job_schedule s set due_at = v_now + interval '1 second' where s.id = v_schedule.id;
+        continue;
+      end if;
       v_next := mdm.next_time(v_schedule.cron, v_schedule.timezone, v_at);
-      v_job_id := case when v_schedule.missed <> 'skip' or v_at > v_now - interval '1 minute' then
-        mdm.enqueue_job(v_schedule.job_kind, v_schedule.payload, v_schedule.tenant_id, p_available_at => v_at,
-          p_idempotency_key => v_schedule.name || replace(to_char(v_at at time zone 'UTC', '"@"YYYY-MM-DD"T"HH24:MI:SS"Z"'), ':00Z', 'Z')) end;
       update mdm.aa_job_schedule s
       set (next_at, due_at, problem) = (v_next, v_next, null),
         last_at = case when v_job_id is null then s.last_at else v_at end,
@@ -49,17 +44,19 @@ begin
       where s.id = v_schedule.id;
       jobs := jobs + num_nonnulls(v_job_id);
     exception
-      -- its kind is disabled, say: it is tried again, and the others do not wait for it
+      -- for example a disabled kind: retry later, without holding up other schedules
       when others then
         update mdm.aa_job_schedule s
         set (problem, due_at) = (mdm.cut_bytes(sqlerrm, 8192), v_now + interval '1 minute')
         where s.id = v_schedule.id;
     end;
   end loop;
-  next_at := (select min(s.due_at) from mdm.aa_job_schedule s);
+  next_at := (select nullif(min(s.due_at), 'infinity') from mdm.aa_job_schedule s);
   return next;
 end
 $$;
 
 comment on function mdm.run_schedules() is
-  'Enqueues a job for each schedule that has one due, and returns how many these were and when to call again (NULL = there is no schedule). Runners do it by themselves. A schedule whose job cannot be enqueued is tried again each minute; mdm.v_job_schedule says why.';
+  'Enqueues one job for each due schedule. Returns the number of jobs and when to call again (NULL if no schedule is '
+  'active). Runners and mdm.cleanup_jobs call it. If a job cannot be enqueued, the schedule is retried every minute '
+  'and mdm.v_job_schedule shows the error.';

@@ -81,6 +81,9 @@ grant execute on function
   mdm.discard_jobs(jsonb, int, boolean, text, uuid),
   mdm.set_job_kind(text, jsonb, uuid),
   mdm.register_job_kind(text, jsonb, uuid),
+  mdm.declare_job_kind(text, jsonb, jsonb, text, uuid),
+  mdm.run_job_now(bigint, text, uuid),
+  mdm.purge_tenant(uuid, text, uuid),
   mdm.pause_kind(text, timestamptz, text, uuid),
   mdm.resume_kind(text, uuid),
   mdm.set_default_rate_limits(uuid, text[], double precision, int),
@@ -92,6 +95,9 @@ to mdm_admin;
 -- schedules
 grant execute on function
   mdm.set_schedule(text, text, text, jsonb, uuid, text, text, uuid),
+  mdm.alter_schedule(text, jsonb, uuid, uuid),
+  mdm.pause_schedule(text, uuid, uuid),
+  mdm.resume_schedule(text, uuid, uuid),
   mdm.drop_schedule(text, uuid, uuid),
   mdm.run_schedule(text, uuid, uuid)
 to mdm_admin;

@@ -11,3 +11,5 @@
 \ir ../migrations/0009_workers.sql
 \ir ../migrations/0010_statistics.sql
 \ir ../migrations/0011_failed_attempts.sql
+\ir ../migrations/0012_declarations.sql
+\ir ../migrations/0013_schedule_controls.sql

@@ -125,6 +125,7 @@
 -- [admin]
 \ir ../admin/_refuse_bound_login.sql
 \ir ../admin/_abandon_work.sql
+\ir ../admin/_erase_jobs.sql
 \ir ../admin/_delete_jobs.sql
 \ir ../admin/_lock_for_admin.sql
 \ir ../admin/_replay_locked.sql
@@ -146,6 +147,8 @@
 \ir ../admin/resume_kind.sql
 \ir ../admin/set_default_rate_limits.sql
 \ir ../admin/set_tenant_limit.sql
+\ir ../admin/run_job_now.sql
+\ir ../admin/purge_tenant.sql
 
 -- [steps]
 \ir ../steps/_checked_step.sql
@@ -160,11 +163,24 @@
 \ir ../schedule/_schedule_interval.sql
 \ir ../schedule/_time_zone.sql
 \ir ../schedule/next_time.sql
+\ir ../schedule/_check_schedule.sql
+\ir ../schedule/_lock_schedule.sql
+\ir ../schedule/_latest_time.sql
+\ir ../schedule/_enqueue_scheduled.sql
 \ir ../schedule/set_schedule.sql
+\ir ../schedule/alter_schedule.sql
+\ir ../schedule/pause_schedule.sql
+\ir ../schedule/resume_schedule.sql
 \ir ../schedule/drop_schedule.sql
 \ir ../schedule/run_schedule.sql
 \ir ../schedule/run_schedules.sql
 \ir ../schedule/v_job_schedule.sql
+
+-- [declare]
+\ir ../declare/_changed_keys.sql
+\ir ../declare/_declare_settings.sql
+\ir ../declare/_declare_schedule.sql
+\ir ../declare/declare_job_kind.sql
 
 -- [batch]
 \ir ../batch/enqueue_batch.sql

@@ -23,7 +23,8 @@ begin
   for v_part in
     select p.name, p.cleanup_function
     from (
-      values (1, 'recover', null), (1, 'wake', null), (2, 'minutes', null), (3, 'purge', null), (5, 'invariants', null)
+      values (1, 'recover', null), (1, 'wake', null), (2, 'batches', null), (2, 'minutes', null), (3, 'purge', null),
+        (5, 'invariants', null), (6, 'schedules', null)
       union all
       select 4, k.job_kind, k.cleanup_function
       from mdm.aa_job_kind k
@@ -39,6 +40,9 @@ begin
           when 'minutes' then mdm._note_minutes()
           when 'purge' then mdm.purge_jobs(v_limit)
           when 'wake' then mdm._wake_jobs()
+          when 'batches' then mdm.close_batches()
+          -- a schedule that is catching up gets one job per call, so ask for another round
+          when 'schedules' then (select v_limit from mdm.run_schedules() s where s.jobs > 0 and s.next_at <= clock_timestamp())
           else mdm.watch_invariants()
         end;
       end if;

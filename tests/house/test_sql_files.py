@@ -44,6 +44,7 @@ LAYERS = (
     "admin",
     "steps",
     "schedule",
+    "declare",
     "batch",
     "runner",
     "insight",

@@ -118,7 +118,8 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | WATCHING
     | {"replay_job", "discard_job", "stop_job", "replay_jobs", "discard_jobs", "stop_jobs", "replay_deliveries"}
     | {"set_job_kind", "register_job_kind", "pause_kind", "resume_kind", "set_default_rate_limits", "set_tenant_limit"}
-    | {"set_schedule", "drop_schedule", "run_schedule"}
+    | {"set_schedule", "drop_schedule", "run_schedule", "alter_schedule", "pause_schedule", "resume_schedule"}
+    | {"declare_job_kind", "run_job_now", "purge_tenant"}
     | {"schedule_cleanup", "unschedule_cleanup", "_check_cron", "_cron_entries", "_raise"},
     "mdm_monitor": EVERYBODY | WATCHING | {"find_tenant"},
     "mdm_indexer": EVERYBODY | {"lock_index_builds"},

@@ -120,16 +120,21 @@ def status(
 def kinds(
     handlers: Modules = None,
     register: Annotated[
-        bool, typer.Option("--register", help="Register missing kinds of `Jobs`; the others keep their settings.")
+        bool, typer.Option("--register", help="Register new kinds, and apply changed settings and schedules.")
+    ] = False,
+    overwrite: Annotated[
+        bool, typer.Option("--overwrite", help="With --register: also replace values that an operator has changed.")
     ] = False,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
     """List the job kinds with their handlers and settings."""
+    if overwrite and not register:
+        raise UsageError("--overwrite has no effect on its own: add --register")
     known = load_handlers(names(handlers, "--handlers"))
     if register:
         with open_session(dsn, "mdm_admin") as session:
-            found = registration.register(session, known)
+            found = registration.register(session, known, mode="overwrite" if overwrite else "deploy")
         if not found:
             raise UsageError("there is nothing to register: name a module with `jobs = Jobs()` by --handlers")
         show(registration.Registered._fields, found, as_json=as_json)

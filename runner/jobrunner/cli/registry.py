@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import threading
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Container, Mapping
+from typing import Final
 
 from jobrunner.db.backoff import Backoff, Database
 from jobrunner.db.connect import Target
@@ -14,19 +16,24 @@ from jobrunner.kinds import HANDLERS
 from jobrunner.registration import register_at_start
 from jobrunner.schema import require_schema
 
+# Set by --reload for its runner. A developer who undoes an edit wants the earlier declaration back.
+RELOADING: Final = "MDM_JOBS_RELOADING"
+
 
 def handlers_here(handlers: Mapping[str, Handler], registered: Container[str]) -> dict[str, Handler]:
     """Leave out the kinds of this package that the database does not have: the engine can be installed alone."""
     return {kind: each for kind, each in handlers.items() if kind in registered or each is not HANDLERS.get(kind)}
 
 
-def look_up_kinds(target: Target, handlers: Mapping[str, Handler], *, named: bool) -> dict[str, Handler]:
+def look_up_kinds(
+    target: Target, handlers: Mapping[str, Handler], *, named: bool, known: Collection[str] = ()
+) -> dict[str, Handler]:
     """Register the kinds that a runner is about to serve, if its login may. Returns the `named` ones, or those here."""
     session = Session(target, "start")
 
     def look() -> dict[str, Handler]:
         require_schema(session.connection())
-        register_at_start(session, handlers)
+        register_at_start(session, handlers, known=known, mode="deploy" if RELOADING in os.environ else "start")
         here = {each.job_kind for each in session.run(job_kind_settings(kinds=list(handlers)))}
         return dict(handlers) if named else handlers_here(handlers, here)
 

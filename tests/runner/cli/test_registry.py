@@ -8,9 +8,12 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from jobrunner import schema
+from jobrunner import Jobs, schema
+from jobrunner.cli.registry import RELOADING, look_up_kinds
+from jobrunner.db.connect import Target
+from jobrunner.registration import register
 from jobs import Connection, enqueue, make_kind, make_tenant, rows, statuses, value
-from runnerkit import eventually, jobrunner, run
+from runnerkit import eventually, jobrunner, run, said
 
 MODULE = """
 from jobrunner import Jobs
@@ -69,7 +72,7 @@ def test_command_registers_and_shows_the_difference(conn: Connection, dsn: str) 
     worker = make_conninfo(dsn, user="test_mdm_worker")
     code, _, err = run(worker, *command)
     assert (code, err.count("\n")) == (1, 1)
-    assert "register_job_kind [42501]: ask an administrator to grant mdm_admin to this login" in err
+    assert "declare_job_kind [42501]: ask an administrator to grant mdm_admin to this login" in err
     assert "name a module with `jobs = Jobs()` by --handlers" in run(dsn, "kinds", "--register")[2]
     assert run(dsn, *command)[1].split() == ["kind", "outcome", "ship_order", "registered", "send_mail", "registered"]
     make_kind(conn, "ship_order", max_attempts=8)
@@ -135,3 +138,40 @@ def test_runner_of_the_engine_alone_speaks_of_its_kinds_only(empty_dsn: str) -> 
     assert listed == ["kind", "cleanup_jobs", "send_mail", "ship_order"]
     code, _, log = run(empty_dsn, "--kinds", "reindex", "--drain")
     assert (code, "kind_not_registered job_kind=reindex" in log) == (0, True)
+
+
+def release(cron: str) -> Jobs:
+    jobs = Jobs()
+
+    @jobs.every(cron)
+    def nightly() -> None:
+        pass
+
+    return jobs
+
+
+def test_a_restart_of_old_code_is_logged_and_reverts_nothing(
+    conn: Connection, dsn: str, lines: pytest.LogCaptureFixture
+) -> None:
+    assert register(dsn, release("@daily")) == [("nightly", "registered; scheduled")]
+    assert register(dsn, release("30s")) == [("nightly", "cron changed to 30s")]
+    look_up_kinds(Target(dsn), release("@daily"), named=False)
+    assert "newer code" in said(lines, "kind_settings")[0]["outcome"]
+    assert value(conn, "select cron from mdm.v_job_schedule") == "30s"
+
+
+def test_reload_applies_an_edit_that_was_undone(conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(RELOADING, "1")
+    for cron in ("@daily", "30s", "@daily"):
+        look_up_kinds(Target(dsn), release(cron), named=False)
+        assert value(conn, "select cron from mdm.v_job_schedule") == cron
+
+
+def test_schedules_without_a_handler_are_reported(conn: Connection, dsn: str, lines: pytest.LogCaptureFixture) -> None:
+    for name, kind in (("gone", "gone"), ("a", "elsewhere"), ("b", "cleanup_jobs"), ("c", "other_queue")):
+        conn.execute("select mdm.set_schedule(%s, '@daily', %s)", [name, make_kind(conn, kind)])
+    conn.execute("select mdm.announce_runner('host/1/1', '{gone,elsewhere}', null, false)")
+    [_, orphan] = register(dsn, release("@daily"), known=["other_queue"])
+    assert orphan.outcome.startswith("schedule gone has no handler")
+    look_up_kinds(Target(dsn), release("@daily"), named=False, known=["other_queue"])
+    assert [line["job_kind"] for line in said(lines, "schedule_without_handler")] == ["gone"]

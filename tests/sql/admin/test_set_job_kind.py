@@ -181,14 +181,14 @@ def test_set_job_kind_refuses_a_bad_value(conn: Connection, name: str, settings:
     assert snapshot(conn) == []
 
 
-@pytest.mark.parametrize("name", ["", "Reindex", "9lives", "a b", "a;b", "_x", "a" * 64, "é", "a\n", None])
+@pytest.mark.parametrize("name", ["", "9lives", "a b", "a;b", ".x", "a*", "a" * 201, "é", "a\n", None])
 def test_set_job_kind_refuses_a_bad_name(conn: Connection, name: str | None) -> None:
     with refused("MJ005", match="bad setting for kind"):
         call(conn, "set_job_kind", job_kind=name)
     assert len(rows(conn, "select from mdm.aa_job_kind")) == 8
 
 
-@pytest.mark.parametrize("name", ["a", "a" * 63, "a.b:c-d_e9"])
+@pytest.mark.parametrize("name", ["a", "a" * 200, "_x", "shop.tasks.SendMail", "a.b:c-d_e9"])
 def test_set_job_kind_accepts_these_names(conn: Connection, name: str) -> None:
     make_kind(conn, name)
     assert kind(conn, name)["priority"] == 100

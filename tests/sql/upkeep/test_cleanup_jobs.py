@@ -8,7 +8,7 @@ from typing import LiteralString
 import psycopg
 import pytest
 
-from jobs import Connection, age, make_job, make_kind, status, statuses, value
+from jobs import Connection, age, claim_one, finish, make_job, make_kind, status, statuses, value
 
 LOCK: LiteralString = "select from mdm.aa_job_kind where job_kind = 'cleanup_jobs' for no key update"
 
@@ -96,3 +96,11 @@ def test_cleanup_commits_and_so_refuses_a_transaction(connect: Callable[..., Con
     with pytest.raises(psycopg.Error) as raised:
         connect(autocommit=False).execute("call mdm.cleanup_jobs()")
     assert raised.value.sqlstate == "2D000"
+
+
+def test_cleanup_closes_a_batch_before_it_purges_the_members(conn: Connection) -> None:
+    make_kind(conn, "reindex", retention_done="0s")
+    conn.execute("""select mdm.enqueue_batch('[{"job_kind": "reindex"}]', '{"job_kind": "reindex"}')""")
+    finish(conn, claim_one(conn))
+    conn.execute("call mdm.cleanup_jobs()")
+    assert claim_one(conn)["payload"]["batch"]["done"] == 1

@@ -102,38 +102,6 @@ def stop_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[int,
     return function_call("stop_jobs", outcomes, "job_id, outcome", filter=Jsonb(filter), **options)
 
 
-def may_register() -> Call[bool]:
-    """Say whether this login may register kinds."""
-    return Call(
-        """select coalesce(has_function_privilege(
-             to_regprocedure('mdm.register_job_kind(text, jsonb, uuid)'), 'execute'), false)""",
-        value,
-    )
-
-
-def register_job_kind(*, job_kind: str, settings: Mapping[str, Any]) -> Call[dict[str, Any] | None]:
-    """Register a kind that is missing (None), or return the settings of the registered one that differ from these."""
-    return function_call("register_job_kind", value, job_kind=job_kind, settings=Jsonb(settings))
-
-
-def job_schedule(*, name: str) -> Call[dict[str, Any] | None]:
-    """Return the cron text, time zone and `missed` of a schedule of the platform; None = there is none."""
-    return Call(
-        """select (
-             select jsonb_build_object('cron', s.cron, 'timezone', s.timezone, 'missed', s.missed)
-             from mdm.v_job_schedule s
-             where s.name = %(name)s
-               and s.tenant_id is null)""",
-        value,
-        {"name": name},
-    )
-
-
-def set_schedule(**arguments: str) -> Call[None]:
-    """Make or change a schedule. MJ005 for a cron text or a time zone that is wrong."""
-    return function_call("set_schedule", nothing, **arguments)
-
-
 def pause_kind(
     *, job_kind: str, until: datetime | None, reason: str | None, actor_principal_id: UUID | None
 ) -> Call[None]:

@@ -1,0 +1,48 @@
+"""The queries that register kinds and schedules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from psycopg.types.json import Jsonb
+
+from jobrunner.db.call import Call, Rows, function_call, value
+
+
+def may_register() -> Call[bool]:
+    """Return whether this login may register kinds."""
+    return Call("select has_function_privilege('mdm.declare_job_kind'::regproc, 'execute')", value)
+
+
+def declare_job_kind(
+    *, job_kind: str, settings: Mapping[str, Any], schedule: Mapping[str, Any] | None, mode: str
+) -> Call[Rows]:
+    """Apply a declaration. Returns rows of outcome, setting and current value."""
+    return function_call(
+        "declare_job_kind",
+        list,
+        "outcome, setting, value",
+        job_kind=job_kind,
+        settings=Jsonb(settings),
+        schedule=Jsonb(schedule),
+        mode=mode,
+    )
+
+
+def orphaned_schedules(*, handled: Iterable[str]) -> Call[Rows]:
+    """Return the kind and name of active schedules that none of these kinds, no SQL function and no runner serves.
+
+    A live runner does not count for a schedule named after its kind, as declared ones are: it may have the old code.
+    """
+    return Call(
+        """select distinct s.job_kind, s.name
+           from mdm.v_job_schedule s
+           where not s.paused
+             and s.job_kind <> all (%(handled)s::text[])
+             and s.job_kind not in (select mdm.sql_job_kinds())
+             and (s.name = s.job_kind or not exists (select from mdm.job_runners() r where s.job_kind = any (r.kinds)))
+           order by 1, 2""",
+        list,
+        {"handled": list(handled)},
+    )

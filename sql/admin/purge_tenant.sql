@@ -1,0 +1,63 @@
+-- Erases a tenant's data from the engine. This is the only function that changes audit rows: they keep who did what
+-- and when, and lose what was copied from the job.
+create or replace function mdm.purge_tenant(p_tenant_id uuid, p_reason text, p_actor_principal_id uuid default null)
+returns table (jobs bigint, schedules bigint, audit_rows bigint)
+language plpgsql
+volatile
+parallel unsafe
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  c_copied constant text[] := array['payload', 'last_error', 'idempotency_key'];
+  c_chunk constant int := 1000;
+  v_ids bigint[];
+  v_running bigint;
+begin
+  if p_tenant_id is null or coalesce(btrim(p_reason), '') = '' then
+    perform mdm._raise('MJ005', 'a tenant and a reason are required', null, 'Pass both p_tenant_id and p_reason.');
+  end if;
+  if p_tenant_id <> all (mdm.bound_tenants()) then
+    perform mdm._raise('MJ007', format('this login is not bound to tenant %s', p_tenant_id), null,
+      'Use a login that is bound to this tenant, or to none.');
+  end if;
+
+  -- Schedules first and the audit last: each statement waits for sessions that would add to the next one.
+  delete from mdm.aa_job_schedule s where s.tenant_id = p_tenant_id;
+  get diagnostics schedules = row_count;
+
+  select array_agg(l.id), count(*), count(*) filter (where l.status = 'running')
+  into v_ids, jobs, v_running
+  from (select j.id, j.status from mdm.aa_job j where j.tenant_id = p_tenant_id order by j.id for update) l;
+  if v_running > 0 then
+    perform mdm._raise('MJ004', format('tenant %s has running jobs: %s', p_tenant_id, v_running), null,
+      format('Wait for them, or cancel them: jobrunner jobs stop --tenant %s', p_tenant_id));
+  end if;
+  for i in 1 .. jobs by c_chunk loop
+    perform mdm._erase_jobs(v_ids[i : i + c_chunk - 1]);
+  end loop;
+
+  audit_rows := 0;
+  if has_column_privilege('mdm.aa_audit_log', 'payload', 'update') then
+    update mdm.aa_audit_log a
+    set payload = a.payload - c_copied
+    where a.tenant_id = p_tenant_id and a.object_type = 'job' and a.payload ?| c_copied;
+    get diagnostics audit_rows = row_count;
+  elsif exists (
+    select from mdm.aa_audit_log a where a.tenant_id = p_tenant_id and a.object_type = 'job' and a.payload ?| c_copied)
+  then
+    perform mdm._raise('MJ007', 'the audit log holds job data of this tenant, and may not be changed', null,
+      format('Ask its owner to run: grant update (payload) on mdm.aa_audit_log to %I;', current_user));
+  end if;
+
+  perform mdm.write_audit('job_discard', p_actor_principal_id, p_tenant_id, 'tenant', p_tenant_id::text,
+    jsonb_build_object('reason', p_reason, 'jobs', jobs, 'schedules', schedules, 'audit_rows', audit_rows));
+  return next;
+end
+$$;
+
+comment on function mdm.purge_tenant(uuid, text, uuid) is
+  'Permanently deletes a tenant''s jobs, steps, results and schedules, and removes payload snapshots, error texts and '
+  'idempotency keys from its audit rows. Returns the counts. Audited as one job_discard row for the tenant, with the '
+  'reason and the counts. Scans the job table and the audit log once. Errors: MJ004 jobs are running; MJ005 missing '
+  'tenant or reason; MJ007 the login is bound to other tenants, or the platform''s audit log may not be updated.';

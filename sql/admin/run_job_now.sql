@@ -1,0 +1,40 @@
+-- Ends the delay or retry backoff of a pending job.
+create or replace function mdm.run_job_now(
+  p_job_id bigint,
+  p_reason text default null,
+  p_actor_principal_id uuid default null)
+returns text
+language plpgsql
+volatile
+parallel unsafe
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  -- where mdm.enqueue_batch parks a callback
+  c_waits_for_batch constant timestamptz := timestamptz '9999-12-30 00:00:00+00';
+  v_job mdm.aa_job := mdm._lock_for_admin(p_job_id, array['pending']::mdm.job_status[], 'run now',
+    'Only a pending job can be run now. For a dead or cancelled job, use mdm.replay_job.');
+begin
+  if v_job.available_at = c_waits_for_batch then
+    perform mdm._raise('MJ004', format('job %s is waiting for its batch', p_job_id), null,
+      'It starts when all jobs of the batch have finished or been cancelled.');
+  end if;
+  -- at infinity it is due, and waits for a lock key or a concurrency limit
+  if v_job.available_at <= clock_timestamp() or v_job.available_at = 'infinity' then
+    return 'already_due';
+  end if;
+  update mdm.aa_job j set available_at = clock_timestamp() where j.id = p_job_id;
+  perform mdm.write_audit('job_enqueued', p_actor_principal_id, v_job.tenant_id, 'job', p_job_id::text,
+    jsonb_build_object('job_kind', v_job.job_kind, 'updated', true, 'run_now', true, 'reason', p_reason));
+  perform mdm._notify_runners(v_job.job_kind);
+  return 'due';
+end
+$$;
+
+comment on function mdm.run_job_now(bigint, text, uuid) is
+  'Makes a delayed or retrying job due now, and returns due or already_due. Priorities, pauses, lock keys and limits '
+  'still apply. Audited as job_enqueued with run_now. Errors: MJ002 no such job; MJ004 it is not pending, or waits '
+  'for its batch.';
