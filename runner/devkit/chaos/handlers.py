@@ -51,6 +51,11 @@ def noop(job: Job, ctx: Context) -> None:
     stand(f"{job.job_kind}-before")
 
 
+def result(job: Job, ctx: Context) -> int:
+    """Return a result that shows which run it came from."""
+    return job.lease_no
+
+
 def chunks(job: Job, ctx: Context) -> None:
     """One effect a chunk; a second run goes on where the first stopped."""
     with ctx.chunk() as chunk:
@@ -99,6 +104,7 @@ BASES: dict[str, Handler] = {
     "effect": effect,
     "busy": busy,
     "noop": noop,
+    "result": result,
     "chunks": chunks,
     "flaky": flaky,
     "poison": poison,

@@ -18,6 +18,12 @@ QUERY = """
     from mdm.aa_job j
     where j.job_kind = %s
 """
+WRONG_RESULTS = """
+    select j.id
+    from mdm.aa_job j
+    left join mdm.aa_job_step s on s.job_id = j.id and s.name = 'result'
+    where j.job_kind = %s and s.value is distinct from to_jsonb(j.lease_no)
+"""
 
 
 def judge(world: World, conn: Connection, kinds: Mapping[str, str]) -> Counter[str]:
@@ -31,6 +37,9 @@ def judge(world: World, conn: Connection, kinds: Mapping[str, str]) -> Counter[s
         world.expect(
             not bad, f"{kind}: {len(bad)} jobs ended otherwise, such as {bad[:3]} (id, status, effects, parts, ends)"
         )
+        if base == "result":
+            wrong = conn.execute(WRONG_RESULTS, (kind,)).fetchall()
+            world.expect(not wrong, f"{kind}: jobs lack the result of the run that finished them: {wrong[:3]}")
     found = violations(conn)
     world.expect(not found, f"invariants: {found}")
     return outcomes

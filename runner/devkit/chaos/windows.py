@@ -44,8 +44,20 @@ def deaf(kind: str, where: str, left: str, after: str, at: str = "commit", **mor
 
 
 CLAIM, FINISH, BATCH = "mdm.claim_job(", "mdm.finish_job(", "mdm.finish_jobs("
-FAIL, RELEASE, EXTEND = "mdm.fail_job(", "mdm.release_job", "mdm.extend_jobs("  # released one by one or together
+FAIL, RELEASE, EXTEND = "mdm.fail_jobs(", "mdm.release_job", "mdm.extend_jobs("  # released one by one or together
 STOP: Final = {"at": SYNC, "place": "before", "stops": True}
+# Puts bad rows into the batches: the result of every third job is refused for a second after its claim.
+REFUSE: Final = """
+    create function public.refuse() returns trigger language plpgsql as $$
+    begin
+      if (select claimed_at > clock_timestamp() - interval '1 second' from mdm.aa_job where id = new.job_id) then
+        raise 'not yet';
+      end if;
+      return new;
+    end $$;
+    create trigger refuse before insert on mdm.aa_job_step for each row
+      when (new.name = 'result' and new.job_id % 3 = 0) execute function public.refuse()
+"""
 ALL: Final = (
     cut("w_claim_uncommitted", "between claim and its commit", "pending", CLAIM, SYNC),
     deaf("w_claim_unanswered", "claim committed, answer lost", "running", CLAIM, SYNC),
@@ -56,6 +68,8 @@ ALL: Final = (
     deaf("w_finish_unanswered", "finish committed, answer lost", "done", FINISH),
     cut("w_batch_uncommitted", "between finish_jobs and its commit", "running", BATCH, SYNC),
     deaf("w_batch_unanswered", "finish_jobs committed, answer lost", "done", BATCH, SYNC),
+    cut("w_results_uncommitted", "between a batch of results and its commit", "running", BATCH, SYNC),
+    deaf("w_results_unanswered", "batch of results committed, answer lost", "done", BATCH, SYNC),
     cut("w_chunk_uncommitted", "in a chunk, before its commit", "running", "public.effect"),
     Window("w_chunk_committed", "between two chunks", "running", place="chunk0"),
     cut("w_last_chunk_uncommitted", "last chunk, between finish and commit", "running", FINISH),
@@ -91,9 +105,14 @@ def run(world: World, conn: Connection) -> None:
     kinds = {window.kind: WINDOWS[window.kind] for window in windows}
     conn.execute("update mdm.aa_tenant set metadata = '{}'")
     conn.execute("update mdm.aa_job set available_at = clock_timestamp() where status = 'pending'")
+    for _ in range(JOBS):  # recovered jobs run alone, so these make the batch
+        enqueue(conn, "w_results_uncommitted")
+    conn.execute(REFUSE)
     rest = world.runner(list(kinds), "--drain-all")
     world.expect(rest.end(120) == 0, f"the runner that does the rest: {rest.log[-300:]}")
+    world.expect("end_refused" in rest.log, "no result was refused")
     rest.close()
+    conn.execute("drop function public.refuse cascade")
     print("\nkills per window")
     for window, count in kills.items():
         print(f"  {count:>3}  {window.where}")

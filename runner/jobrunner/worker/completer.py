@@ -1,13 +1,18 @@
-"""The completer: tells the database how jobs ended, many at a time, until it has answered. Nobody waits for it.
+"""The completer: one thread that reports outcomes to the database in batches, and retries until they are stored.
 
-Only what a handler wrote in the transaction of its job is committed by its worker; every other end comes here.
+A worker commits only a job whose handler wrote in the job's transaction. Every other outcome comes here.
 """
 
 from __future__ import annotations
 
+import json
 import logging
+import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import islice
+from math import inf
 from queue import Empty, SimpleQueue
 from time import monotonic, sleep
 from typing import Final
@@ -16,128 +21,220 @@ import psycopg
 
 from jobrunner.db.backoff import Database, passes
 from jobrunner.db.call import first_line
-from jobrunner.db.queries.worker import fail_job, finish_jobs, finish_with, lease_state, release_job, release_jobs
-from jobrunner.errors import LeaseLost
-from jobrunner.handler.outcome import DONE, Outcome, Verdict, released
+from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, release_job, release_jobs
+from jobrunner.handler.outcome import Outcome, Verdict, failed, released
 from jobrunner.logs import job_event
 from jobrunner.worker.leases import Lease, Leases, keys
 from jobrunner.worker.plan import Plan
-from jobrunner.worker.reporter import Tally
+from jobrunner.worker.reporter import Tally, note_left
 from jobrunner.worker.service import Service
 
-GATHER_SECONDS: Final = 0.005  # ends that come within so long are told together
-LOCK_SECONDS: Final = 0.2  # so long an end waits for somebody's lock on the row of its job, and the others with it
-LOCKED_SECONDS: Final = 1.0  # and is told again after so long
-SLOW: Final = ("55P03", "57014")  # a lock, or a statement_timeout that is too short for so many at once
+GATHER_SECONDS: Final = 0.005  # outcomes that arrive within this time share a commit
+MAX_BATCH: Final = 1000  # keeps a batch of the largest results well below the size limit of jsonb
+LOCK_SECONDS: Final = 0.2  # how long a report waits for a locked row, and so holds up the others
+RETRY_SECONDS: Final = 1.0
+REFUSED_SECONDS: Final = 60.0  # how long an outcome is retried after an error that is not known to be transient
+SLOW: Final = ("55P03", "57014")  # a lock, or a statement_timeout that is too short for the batch
+
+Batch = dict[Lease, Outcome]
+Send = Callable[[Batch], None]
+
+
+@dataclass(slots=True)
+class Retry:
+    """An outcome that is reported alone, usually because its batch was refused."""
+
+    outcome: Outcome
+    due_at: float = 0.0
+    refused_at: float | None = None
+    is_last: bool = False
 
 
 class Completer(Service):
-    """Ends jobs for all threads of the process; whoever brings one has the right to end it (Leases.end)."""
+    """Reports outcomes for all threads. Whoever brings one must hold the right to end the job (`Leases.end`)."""
 
     def __init__(self, plan: Plan, leases: Leases, tally: Tally, database: Database) -> None:
         super().__init__("completer", plan, database, lock_seconds=LOCK_SECONDS)
-        self._leases, self._tally = leases, tally
-        self._brought: SimpleQueue[tuple[Lease, Outcome] | None] = SimpleQueue()
-        self._untold: dict[Lease, Outcome] = {}
+        self._leases = leases
+        self._tally = tally
+        self._inbox: SimpleQueue[tuple[Lease, Outcome] | None] = SimpleQueue()
+        self._fresh: Batch = {}
+        self._retries: dict[Lease, Retry] = {}
+        self._hurried = threading.Event()
 
     def end(self, lease: Lease, outcome: Outcome) -> None:
-        """Take over the end of a job."""
-        self._brought.put((lease, outcome))
+        """Take over the outcome of a job."""
+        self._inbox.put((lease, outcome))
 
     def give_back(self, leases: Iterable[Lease], reason: str, after_seconds: float | None = None) -> None:
-        """End jobs that no worker has begun."""
+        """Release those of the jobs that no worker has started."""
         for lease in leases:
             if self._leases.end(lease, unless_started=True):
                 self.end(lease, released(reason, after_seconds))
 
+    def hurry(self) -> None:
+        """Give refused outcomes only one more try, because the runner is shutting down."""
+        self._hurried.set()
+        self.wake()
+
     def wake(self) -> None:
-        self._brought.put(None)
+        self._inbox.put(None)
 
     def turn(self) -> None:
-        """Wait for an end, and a moment for others to come with it; what is untold is not kept waiting."""
-        retry_at = min((lease.retry_at for lease in self._untold), default=None)
+        """Report what has arrived. A transient error ends the turn, and what is unreported stays for the next."""
+        self._collect()
+        self._report_fresh()
+        self._report_retries()
+
+    def _collect(self) -> None:
+        due_at = 0.0 if self._fresh else min(map(self._due_at, self._retries.values()), default=inf)
         with suppress(Empty):
-            brought = self._brought.get(timeout=None if retry_at is None else max(0.0, retry_at - monotonic()))
-            sleep(GATHER_SECONDS)
-            while brought is not None:
-                self._untold[brought[0]] = brought[1]
-                brought = self._brought.get_nowait()
-        self._tell(monotonic())
+            arrived = self._inbox.get(timeout=None if due_at == inf else max(0.0, due_at - monotonic()))
+            if arrived is not None and not arrived[0].row.limited:  # otherwise another job may wait for its slot
+                sleep(GATHER_SECONDS)
+            while arrived is not None:
+                self._fresh[arrived[0]] = arrived[1]
+                arrived = self._inbox.get_nowait()
 
-    def _tell(self, now: float) -> None:
-        """Tell what there is to tell: what is done or was never begun in one call each, the rest one by one."""
-        due = [(lease, outcome) for lease, outcome in self._untold.items() if lease.retry_at <= now]
-        self.tell_progress(lease for lease, _ in due)
-        # The answer names ids: of a job that was lost and claimed again, the other lease is told on its own.
-        done = {lease.row.id: lease for lease, outcome in due if outcome is DONE and not lease.retry_at}
-        self._try(list(done.values()), self._finish)
-        self._try([lease for lease, _ in due if not lease.started_at and not lease.retry_at], self._release)
-        for lease, outcome in due:
-            if lease in self._untold and monotonic() - now < LOCKED_SECONDS:
-                self._try([lease], self._finish if outcome is DONE else self._end)
+    def _report_fresh(self) -> None:
+        # Answers name job IDs, so if a job was lost and claimed again, one of its two leases waits for the next turn.
+        leases = {lease.row.id: lease for lease in islice(self._fresh, MAX_BATCH)}
+        batches: dict[Send, Batch] = {}
+        for lease in leases.values():
+            outcome = self._fresh[lease]
+            if outcome.verdict is Verdict.RELEASED and lease.started_at:  # only release_job stores a reason
+                self._retries[lease] = Retry(self._fresh.pop(lease))
+            else:
+                batches.setdefault(self._sender(lease, outcome), {})[lease] = outcome
+        for send, batch in batches.items():
+            error = self._attempt(send, batch)
+            if error is not None:  # one bad row must not hold up the others
+                self._retries.update((lease, Retry(outcome)) for lease, outcome in batch.items())
+            for lease in batch:
+                del self._fresh[lease]
 
-    def _try(self, leases: Sequence[Lease], tell: Callable[[Sequence[Lease]], None]) -> None:
-        """Tell the database of some ends; what it refuses for good blocks nothing that stands beside it.
+    def _report_retries(self) -> None:
+        """Report due retries one by one, but only briefly, because fresh outcomes are waiting."""
+        began = monotonic()
+        for lease, retry in sorted(self._retries.items(), key=lambda item: self._due_at(item[1])):
+            if self._due_at(retry) > began or monotonic() - began > LOCK_SECONDS:
+                return
+            error = self._attempt(self._sender(lease, retry.outcome), {lease: retry.outcome})
+            if error is None:
+                del self._retries[lease]
+            elif error.sqlstate in SLOW:
+                retry.due_at = monotonic() + RETRY_SECONDS
+            else:
+                self._refused(lease, retry, error)
 
-        Raises psycopg.Error for what passes by itself: then all that is untold is told again.
-        """
-        if not leases:
-            return
+    def _due_at(self, retry: Retry) -> float:
+        hurried = retry.refused_at is not None and self._hurried.is_set()
+        return retry.due_at - RETRY_SECONDS if hurried else retry.due_at
+
+    def _attempt(self, send: Send, batch: Batch) -> psycopg.Error | None:
+        """Send a batch. Returns an error that concerns these jobs, and raises one that concerns the database."""
         try:
-            tell(leases)
+            send(batch)
         except psycopg.Error as error:
             if passes(error) and error.sqlstate not in SLOW:
                 raise
-            for lease in leases:  # from now on each is told on its own
-                lease.retry_at = monotonic() + (LOCKED_SECONDS if len(leases) == 1 else 0)
-            if len(leases) > 1 or error.sqlstate in SLOW:
-                return
-            # Forgotten it has no heartbeat any more, and recovery finds it.
-            job_event(logging.ERROR, "end_refused", leases[0].row, error=first_line(error), sqlstate=error.sqlstate)
-        for lease in leases:
-            del self._untold[lease]
-        self._leases.forget(leases)
+            return error
+        self._leases.forget(batch)
+        return None
 
-    def _finish(self, leases: Sequence[Lease]) -> None:
-        """Finish jobs whose handlers wrote nothing here."""
-        accepted = self.session.run(finish_jobs(*keys(leases)))
-        states = {lease: self.session.run(lease_state(*lease.key)) for lease in leases if lease.row.id not in accepted}
-        self._tally.note_done([lease.row for lease in leases if states.get(lease, "done") == "done"])
-        for lease, state in states.items():
-            if state != "done":
-                self._tally.note_ended(lease.row, state, DONE)
-
-    def _release(self, leases: Sequence[Lease]) -> None:
-        """Give back jobs that did not run, with their attempts (D4)."""
-        delays = [self._untold[lease].after_seconds for lease in leases]
-        self.session.run(release_jobs(*keys(leases), retry_after_seconds=delays))
-        for reason in {self._untold[lease].text for lease in leases}:
-            self._tally.note_unrun([lease.row for lease in leases if self._untold[lease].text == reason], reason)
-
-    def _end(self, leases: Sequence[Lease]) -> None:
-        """End a run that has a result, or did not end well."""
-        [lease] = leases
-        outcome, row = self._untold[lease], lease.row
-        text, seconds = outcome.text, outcome.after_seconds
-        if (lease.finish_sent or lease.finished) and (state := self.session.run(lease_state(*lease.key))) != "running":
-            self._tally.note_ended(row, state, outcome, expected=True)
-            return
-        try:
+    def _refused(self, lease: Lease, retry: Retry, error: psycopg.Error) -> None:
+        """Retry for a while rather than repeat finished work. Then fail the job, or else leave it to recovery."""
+        now = monotonic()
+        outcome = retry.outcome
+        if _is_unreadable_value(error) and _steps(lease, outcome):
             if outcome.result is not None:
-                self.session.run(finish_with(*lease.key, result=outcome.result))
-                self._tally.note_done([row])
-            elif outcome.verdict is Verdict.RELEASED:
-                self.session.run(release_job(*lease.key, retry_after_seconds=seconds, reason=text))
-                self._tally.note_released(row, text, seconds)
-            else:
-                fail = fail_job(
-                    *lease.key,
-                    error=text,
-                    traceback=outcome.traceback,
-                    retryable=outcome.retryable,
-                    retry_after_seconds=seconds,
-                )
-                status, retry_in_seconds = self.session.run(fail) or ("pending", None)
-                self._tally.note_failed(row, status, retry_in_seconds, outcome)
-        except LeaseLost:
-            self._tally.note_ended(row, self.session.run(lease_state(*lease.key)), outcome)
+                job_event(logging.WARNING, "result_dropped", lease.row, reason=first_line(error))
+            lease.progress = None
+            retry.outcome = replace(outcome, result=None, traceback=None)
+            return
+        if retry.refused_at is None:
+            retry.refused_at = now
+            job_event(logging.ERROR, "end_refused", lease.row, error=first_line(error), sqlstate=error.sqlstate)
+        if retry.is_last:
+            del self._retries[lease]
+            note_left([lease.row])
+            self._leases.forget([lease])  # its heartbeat stops
+        elif now - retry.refused_at < REFUSED_SECONDS and not self._hurried.is_set():
+            retry.due_at = now + RETRY_SECONDS
+        else:
+            if outcome.verdict is Verdict.DONE:
+                outcome = failed(f"{type(error).__name__} while completing the job: {first_line(error)}")
+            lease.progress = None  # the steps may be what is refused
+            retry.outcome = replace(outcome, traceback=None)
+            retry.is_last = True
+
+    def _sender(self, lease: Lease, outcome: Outcome) -> Send:
+        if outcome.verdict is Verdict.DONE:
+            return self._finish
+        if outcome.verdict is Verdict.FAILED:
+            return self._fail
+        return self._release_started if lease.started_at else self._release_unstarted
+
+    def _finish(self, batch: Batch) -> None:
+        accepted = self.session.run(finish_jobs(*keys(batch), steps=_steps_of(batch)))
+        self._note_skipped(batch, [lease for lease in batch if lease.row.id not in accepted])
+        self._tally.note_done([lease.row for lease in batch if lease.row.id in accepted])
+
+    def _fail(self, batch: Batch) -> None:
+        call = fail_jobs(
+            *keys(batch),
+            steps=_steps_of(batch),
+            errors=[outcome.text for outcome in batch.values()],
+            retryables=[outcome.retryable for outcome in batch.values()],
+            retry_after_seconds=[outcome.after_seconds for outcome in batch.values()],
+        )
+        accepted = self.session.run(call)
+        self._note_skipped(batch, [lease for lease in batch if lease.row.id not in accepted])
+        for lease, outcome in batch.items():
+            if lease.row.id in accepted:
+                self._tally.note_failed(lease.row, *accepted[lease.row.id], outcome)
+
+    def _release_unstarted(self, batch: Batch) -> None:
+        delays = [outcome.after_seconds for outcome in batch.values()]
+        self.session.run(release_jobs(*keys(batch), retry_after_seconds=delays))
+        for reason in {outcome.text for outcome in batch.values()}:
+            self._tally.note_unrun([lease.row for lease, outcome in batch.items() if outcome.text == reason], reason)
+
+    def _release_started(self, batch: Batch) -> None:
+        [(lease, outcome)] = batch.items()
+        call = release_job(
+            *lease.key, retry_after_seconds=outcome.after_seconds, reason=outcome.text, steps=_steps_of(batch)
+        )
+        if self.session.run(call):
+            self._tally.note_released(lease.row, outcome.text, outcome.after_seconds)
+        else:
+            self._note_skipped(batch, [lease])
+
+    def _note_skipped(self, batch: Batch, leases: Sequence[Lease]) -> None:
+        """Account for jobs that had already ended. All are looked up first, so that a repeat counts none twice."""
+        states = {lease: self.session.run(lease_state(*lease.key)) for lease in leases}
+        for lease, state in states.items():
+            self._tally.note_ended(lease.row, state, batch[lease], expected=lease.finish_sent or lease.finished)
+
+
+def _steps(lease: Lease, outcome: Outcome) -> str:
+    """Return what is stored with an outcome, as the members of a JSON object."""
+    members = []
+    if lease.progress is not None:
+        members.append(f'"progress":{lease.progress}')
+    if outcome.result is not None:
+        members.append(f'"result":{outcome.result}')
+    if outcome.traceback is not None:
+        members.append(f'"traceback":{json.dumps(outcome.traceback)}')
+    return ",".join(members)
+
+
+def _steps_of(batch: Batch) -> str | None:
+    """Return a JSON array with the steps of each job, or None if no job has any."""
+    steps = [_steps(lease, outcome) for lease, outcome in batch.items()]
+    return "[{" + "},{".join(steps) + "}]" if any(steps) else None
+
+
+def _is_unreadable_value(error: psycopg.Error) -> bool:
+    """Return whether the server could not read an argument, such as text outside the database's encoding."""
+    return (error.sqlstate or "").startswith(("22", "54")) and "PL/pgSQL" not in (error.diag.context or "")

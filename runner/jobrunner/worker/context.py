@@ -17,7 +17,7 @@ from psycopg.pq import TransactionStatus
 from jobrunner.db.backoff import Backoff, Database, is_login_refused, passes
 from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries.finish import finish_in
-from jobrunner.db.queries.worker import check_lease, finish_job, get_payload, save_step
+from jobrunner.db.queries.worker import check_lease, finish_job, get_payload, get_step, save_step
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.db.shared import SharedSessions
 from jobrunner.errors import Cancelled, LeaseLost, PermanentError
@@ -268,6 +268,8 @@ class JobContext:
     def _step_call(self, name: str, value: str | None = None) -> Call[str | None]:
         """Return the call that saves a step or, without a value, reads it."""
         self._require_no_transaction("step()")
+        if value is None:
+            return get_step(*self._lease.key, name=name)
         return save_step(*self._lease.key, name=name, value=value)
 
     def _step_value(self, name: str, stored: str) -> Any:

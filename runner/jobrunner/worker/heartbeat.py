@@ -16,8 +16,9 @@ import psycopg
 
 from jobrunner.db.backoff import Database
 from jobrunner.db.queries.process import Kinds, announce_runner, job_kind_settings, rate_limits, sign_off
-from jobrunner.db.queries.worker import extend_jobs, lease_state
+from jobrunner.db.queries.worker import extend_jobs, lease_state, save_step
 from jobrunner.db.session import Session
+from jobrunner.errors import LeaseLost
 from jobrunner.logs import event
 from jobrunner.worker.leases import Leases, keys
 from jobrunner.worker.plan import Plan
@@ -85,7 +86,7 @@ class Heartbeat(Service):
             self.refresh(self.session)
         if monotonic() - self._told_at >= PROGRESS_SECONDS:
             self._told_at = monotonic()
-            self.tell_progress(lease for lease in self._leases.held if not lease.ending)
+            self._flush_progress()
 
     def close(self) -> None:
         with suppress(psycopg.Error):  # the runner's row expires then
@@ -102,6 +103,15 @@ class Heartbeat(Service):
         self.session.run(announce_runner(plan.runner_id, plan.kinds, plan.tenant_ids, wants_notify, workers))
         self._announced = wants_notify
         self._announced_at = now
+
+    def _flush_progress(self) -> None:
+        """Save new progress of running jobs, as a best effort. The final progress is stored with the outcome."""
+        for lease in self._leases.held:
+            progress = lease.progress
+            if progress is not None and progress is not lease.progress_told and not lease.ending:
+                lease.progress_told = progress
+                with suppress(LeaseLost, psycopg.Error):
+                    self.session.run(save_step(*lease.key, name="progress", value=progress))
 
     def _extend(self, *, every: bool) -> None:
         """Extend the leases that are due, all in one call; a handler whose lease is lost has to stop."""

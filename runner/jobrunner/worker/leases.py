@@ -34,7 +34,6 @@ class Lease:
     finished: bool = False  # it was, though the handler may go on
     progress: str | None = None  # what the handler told last, as JSON
     progress_told: str | None = None  # and what the database knows of it
-    retry_at: float = 0.0  # its end could not be told with others: it is told on its own, not before this
 
     @property
     def key(self) -> tuple[int, int]:

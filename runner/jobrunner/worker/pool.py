@@ -192,6 +192,7 @@ class Pool:
     def _stop_claiming(self) -> None:
         self._runtime.stopping.set()
         self._fetcher.stop_claiming()
+        self._completer.hurry()
 
     def _unfinished(self) -> list[Lease]:
         """Return the held jobs, except those that have timed out already."""

@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable
-from contextlib import suppress
 
 import psycopg
 
 from jobrunner.db.backoff import Backoff, Database
-from jobrunner.db.queries.worker import save_step
 from jobrunner.db.session import Session
-from jobrunner.errors import LeaseLost
-from jobrunner.worker.leases import Lease
 from jobrunner.worker.plan import Plan
 
 
@@ -48,14 +43,6 @@ class Service(threading.Thread):
 
     def wake(self) -> None:
         """End the wait of a turn. From any thread."""
-
-    def tell_progress(self, leases: Iterable[Lease]) -> None:
-        """Tell the database how far jobs are; nothing hangs on it."""
-        for lease in leases:
-            if lease.progress is not lease.progress_told:
-                lease.progress_told = lease.progress
-                with suppress(LeaseLost, psycopg.Error):
-                    self.session.run(save_step(*lease.key, name="progress", value=lease.progress_told))
 
     def close(self) -> None:
         """Close the connections."""

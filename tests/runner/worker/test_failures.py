@@ -21,12 +21,10 @@ from jobrunner.job import Context, Job
 from jobrunner.worker import pool, upkeep
 from jobs import (
     Connection,
-    age,
     enqueue,
     enqueue_many,
     job,
     make_kind,
-    recover,
     rows,
     status,
     statuses,
@@ -98,10 +96,9 @@ def test_end_that_the_database_refuses_for_good_holds_up_no_other(
         assert (line["job_id"], line["sqlstate"]) == (refused, "P0001")
         enqueue_many(db, KIND, 10)
         eventually(lambda: statuses(db)["done"] == served.tally.done == 210)
-    assert status(db, refused) == "running"
-    db.execute("drop trigger refuse on mdm.aa_audit_log")
-    age(db, refused)
-    assert recover(db) == {refused: "pending"}, "its heartbeat has stopped: recovery finds it"
+        assert status(db, refused) == "running"
+    assert status(db, refused) == "pending", "at shutdown it fails with the real error"
+    assert "the audit takes no more rows" in job(db, refused)["last_error"]
 
 
 def test_read_only_spell_leaves_all_workers_of_use(db: Connection, fresh_dsn: str) -> None:

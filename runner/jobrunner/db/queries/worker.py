@@ -33,8 +33,15 @@ CLAIMED: Final = """j.id, j.lease_no, j.job_kind, j.tenant_id::text, j.priority,
     j.attempts, j.max_attempts, j.idempotency_key, j.key_no, j.claimed_by,
     date_part('epoch', j.claimed_at), date_part('epoch', j.created_at),
     j.releases, j.recoveries, j.run_alone, j.last_error, coalesce(j.lock_key, j.limited_by) is not null"""
-# applies to the transaction of this statement only
-WITHOUT_WAIT: Final = "set_config('synchronous_commit', 'off', true) s,"
+# Applies to this statement's transaction only. With a synchronous standby, a failover must not forget the claim.
+WITHOUT_WAIT: Final = """set_config('synchronous_commit', case
+    when current_setting('synchronous_standby_names') = '' then 'off'
+    else current_setting('synchronous_commit') end, true) s,"""
+# Only a running job can save steps, so the calls that end jobs take their arguments from this subquery.
+SAVED: Final = """(
+    select %(job_ids)s::bigint[] as ids, count(*) as jobs
+    from mdm.save_steps(%(job_ids)s, %(lease_nos)s,
+      nullif(array(select jsonb_array_elements(%(steps)s)), '{}'))) saved"""
 
 
 def claim_job(
@@ -91,62 +98,67 @@ def finish_job(job_id: int, lease_no: int) -> Call[None]:
     return function_call("finish_job", nothing, job_id=job_id, lease_no=lease_no)
 
 
-def finish_with(job_id: int, lease_no: int, *, result: str) -> Call[None]:
-    """Finish a job and keep its result, which is JSON text; MJ001 when the lease is lost."""
-    return Call(
-        """select mdm.finish_job(%(job_id)s, %(lease_no)s)
-           from mdm.save_step(%(job_id)s, %(lease_no)s, 'result', %(result)s)""",
-        nothing,
-        {"job_id": job_id, "lease_no": lease_no, "result": result},
-    )
+def get_step(job_id: int, lease_no: int, *, name: str) -> Call[str | None]:
+    """Read the value of a step as JSON text; MJ001 when the lease is lost."""
+    return function_call("get_step", value, "get_step::text", job_id=job_id, lease_no=lease_no, name=name)
 
 
-def save_step(job_id: int, lease_no: int, *, name: str, value: str | None = None) -> Call[str | None]:
-    """Store the value of a step, which is JSON text, or with None read it; MJ001 when the lease is lost."""
+def save_step(job_id: int, lease_no: int, *, name: str, value: str) -> Call[str | None]:
+    """Store the value of a step, which is JSON text; MJ001 when the lease is lost."""
     arguments = {"job_id": job_id, "lease_no": lease_no, "name": name, "value": value}
     return function_call("save_step", lambda rows: rows[0][0], "save_step::text", **arguments)
 
 
-def finish_jobs(job_ids: Sequence[int], lease_nos: Sequence[int]) -> Call[set[int]]:
-    """Finish many jobs; returns the ids whose lease was valid."""
-    return function_call("finish_jobs", ids, job_ids=_array(job_ids), lease_nos=_array(lease_nos))
+def finish_jobs(job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str | None = None) -> Call[set[int]]:
+    """Finish many jobs and return the IDs whose lease was valid. `steps` is a JSON array with an object per job."""
+    leases = {"job_ids": _array(job_ids), "lease_nos": _array(lease_nos)}
+    if steps is None:
+        return function_call("finish_jobs", ids, **leases)
+    return Call(f"select mdm.finish_jobs(saved.ids, %(lease_nos)s) from {SAVED}", ids, {**leases, "steps": steps})
 
 
-def fail_job(
-    job_id: int,
-    lease_no: int,
+def fail_jobs(
+    job_ids: Sequence[int],
+    lease_nos: Sequence[int],
     *,
-    error: str,
-    traceback: str | None = None,
-    retryable: bool = True,
-    retry_after_seconds: float | None = None,
-) -> Call[tuple[str, float] | None]:
-    """Record a failed run with its traceback (S5.2, S5.3); returns the new status, and in how many seconds it is due.
-
-    The traceback is a step of the job, which only its lease can save: the left side of the join runs first. MJ001 when
-    the lease is lost.
-    """
+    steps: str | None,
+    errors: list[str],
+    retryables: list[bool],
+    retry_after_seconds: Sequence[float | None],
+) -> Call[dict[int, tuple[str, float]]]:
+    """Fail many jobs. For each whose lease was valid, return its new status and the seconds until it is due."""
     return Call(
-        """select f.status::text, date_part('epoch', f.available_at - clock_timestamp())
-           from mdm.save_step(%(job_id)s, %(lease_no)s, 'traceback', to_jsonb(%(traceback)s::text)) s
-           left join mdm.fail_job(%(job_id)s, %(lease_no)s, %(error)s, %(retryable)s, %(retry_after)s) f on true""",
-        lambda rows: (rows[0][0], rows[0][1]) if rows[0][0] else None,
+        f"""select f.job_id, f.status::text, date_part('epoch', f.available_at - clock_timestamp())
+            from {SAVED}, mdm.fail_jobs(saved.ids, %(lease_nos)s, %(errors)s, %(retryables)s, %(retry_afters)s) f""",
+        lambda rows: {job_id: (status, seconds) for job_id, status, seconds in rows},
         {
-            "job_id": job_id,
-            "lease_no": lease_no,
-            "error": error,
-            "traceback": traceback,
-            "retryable": retryable,
-            "retry_after": _interval(retry_after_seconds),
+            "job_ids": _array(job_ids),
+            "lease_nos": _array(lease_nos),
+            "steps": steps,
+            "errors": errors,
+            "retryables": retryables,
+            "retry_afters": [_interval(seconds) for seconds in retry_after_seconds],
         },
     )
 
 
-def release_job(job_id: int, lease_no: int, *, retry_after_seconds: float | None, reason: str | None) -> Call[None]:
-    """Give a job back with its attempt (D4); MJ001 when the lease is lost."""
-    retry_after = _interval(retry_after_seconds)
-    return function_call(
-        "release_job", nothing, job_id=job_id, lease_no=lease_no, retry_after=retry_after, reason=reason
+def release_job(
+    job_id: int, lease_no: int, *, retry_after_seconds: float | None, reason: str | None, steps: str | None = None
+) -> Call[bool]:
+    """Release a job without costing it an attempt. Returns whether the lease was valid."""
+    return Call(
+        f"""select mdm.release_job(saved.ids[1], %(lease_no)s, %(retry_after)s, %(reason)s)
+            from {SAVED}
+            where saved.jobs > 0""",
+        bool,
+        {
+            "job_ids": _array([job_id]),
+            "lease_nos": _array([lease_no]),
+            "lease_no": lease_no,
+            "steps": steps,
+            "retry_after": _interval(retry_after_seconds),
+            "reason": reason,
+        },
     )
 
 
