@@ -3,22 +3,28 @@
 An application that only enqueues imports nothing of the runner here, and no driver but its own.
 """
 
+from jobrunner.app import HandlerSettings
 from jobrunner.context import Chunk, Context
-from jobrunner.errors import Cancelled, LeaseLost, PermanentError, RetryLater, Snooze
+from jobrunner.errors import Cancelled, LeaseLost, PayloadError, PayloadWarning, PermanentError, RetryLater, Snooze
 from jobrunner.job import Job
 from jobrunner.jobs import Jobs, Kind
 from jobrunner.requirements import needs
 from jobrunner.settings import Options, Settings
+from jobrunner.status import JobStatus
 
 __all__ = [
     "Cancelled",
     "Chunk",
     "Context",
+    "HandlerSettings",
     "Job",
+    "JobStatus",
     "Jobs",
     "Kind",
     "LeaseLost",
     "Options",
+    "PayloadError",
+    "PayloadWarning",
     "PermanentError",
     "RetryLater",
     "Settings",

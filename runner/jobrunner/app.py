@@ -1,53 +1,107 @@
-"""What an application writes: `jobs = Jobs()`, handlers below `@jobs.handler`, and `ship_order.enqueue(...)`."""
+"""`Jobs`: an application's handlers, and what it can do with their jobs."""
 
 # An object that fits the form for an asynchronous driver fits the other as well. The first form wins.
 # mypy: disable-error-code="overload-overlap"
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
-from typing import Any, Final, Unpack, overload
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from typing import Any, Final, TypeVar, Unpack, overload
 
+from jobrunner.db.default import DefaultConnection
+from jobrunner.db.queries.application import CANCEL, ENQUEUE_BATCH, STATUS
 from jobrunner.db.transaction import ENQUEUE_MANY, ask
+from jobrunner.durations import parse_duration
 from jobrunner.job import Handler
-from jobrunner.kind import Asynchronous, Kind, Q, R, Schedule
+from jobrunner.kind import Asynchronous, BatchCallback, Kind, Q, R, Schedule, Shared
+from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload import dump
-from jobrunner.settings import Settings, columns
+from jobrunner.selection import DEFAULT_QUEUE, choose
+from jobrunner.settings import Settings, columns, schedule
+from jobrunner.status import JobStatus, read_status
+
+HookFunction = TypeVar("HookFunction", bound=Call)
+
+MAX_JOBS_PER_CALL: Final = 500_000
+MAX_BYTES_PER_CALL: Final = 256 * 2**20  # the largest jsonb value
+QUEUE_NAME: Final = re.compile(r"[^\s,]+")  # what --queues and JOBRUNNER_QUEUES can express
 
 
+class HandlerSettings(Settings, total=False):
+    """The keyword arguments of `@jobs.handler`: all of `Settings`, and two that only the runner knows.
+
+    Attributes:
+        queue: A label for `jobrunner --queues`. The default is "default". Changing it also moves waiting jobs.
+        retry_on: Retry only these exceptions; any other sends the job to the dead letter queue. `RetryLater`,
+            timeouts and crashes are still retried. The default, None, retries every exception.
+
+    Example:
+        @jobs.handler(queue="mail", retry_on=(OSError,), max_attempts=5)
+        def send_receipt(order_id: int): ...
+    """
+
+    queue: str
+    retry_on: Errors | None
+
+
+@dataclass(frozen=True, slots=True)
 class Decorator:
-    """What `@jobs.handler` is, with settings or without."""
+    """`@jobs.handler` or `@jobs.every`, with the arguments that it has received so far."""
+
+    jobs: Jobs
+    name: str | None = None
+    settings: Mapping[str, Any] = field(default_factory=dict)
+    schedule: Schedule = None
+
+    @overload
+    def __call__(self, function: Callable[Q, R], /, **settings: Unpack[HandlerSettings]) -> Kind[Q, R]: ...
+    @overload
+    def __call__(self, name: str | None = None, /, **settings: Unpack[HandlerSettings]) -> Decorator: ...
+    def __call__(self, function: Callable[..., Any] | str | None = None, /, **settings: Any) -> Any:
+        """Register a function, or take more arguments."""
+        merged = {**self.settings, **_checked(settings)}
+        if function is None or isinstance(function, str):
+            return replace(self, name=function or self.name, settings=merged)
+        return self.jobs._register(function, self.name, merged, self.schedule)
+
+
+class Jobs(Mapping[str, Handler]):
+    """An application's job kinds. It is a mapping from their names to their handlers.
+
+    Args:
+        connection: Returns the connection or session for calls that pass none. Not needed in Django.
+        prefix: Put before the name of every kind, such as "mail.".
+        dotted_names: Name kinds "module.function" instead of "function". Moving a function then renames its kind.
+        **defaults: Settings for all handlers, which each can override. See `HandlerSettings`.
+
+    Raises:
+        TypeError: A setting is unknown, or `connection` is not a function.
+        ValueError: A setting is invalid.
+
+    Example:
+        jobs = Jobs(max_attempts=3, timeout="30m")
+    """
 
     def __init__(
         self,
-        kinds: dict[str, Kind[..., Any]],
-        name: str | None,
-        settings: Mapping[str, Any],
-        schedule: Schedule = None,
+        *,
+        connection: Callable[[], Any] | None = None,
+        prefix: str = "",
+        dotted_names: bool = False,
+        **defaults: Unpack[HandlerSettings],
     ) -> None:
-        self._kinds, self._name, self._settings, self._schedule = kinds, name, settings, schedule
-
-    @overload
-    def __call__(self, function: Callable[Q, R], /) -> Kind[Q, R]: ...
-    @overload
-    def __call__(self, name: str | None = None, /, **settings: Unpack[Settings]) -> Decorator: ...
-    def __call__(self, function: Callable[..., Any] | str | None = None, /, **settings: Any) -> Any:
-        """Make a function the handler of a kind, which has the function's name unless another comes first."""
-        if function is None or isinstance(function, str):
-            return Decorator(self._kinds, function, columns(settings, Settings))
-        name = self._name or function.__name__
-        if name in self._kinds:
-            raise ValueError(f'kind {name} has two handlers: name one of them, with @jobs.handler("another_{name}")')
-        self._kinds[name] = Kind(name, function, self._settings, self._schedule)
-        return self._kinds[name]
-
-
-class Jobs(Mapping[str, "Handler"]):
-    """The job kinds of an application: a mapping of kinds to handlers, as a dict HANDLERS is."""
-
-    def __init__(self) -> None:
+        # A session factory would return a new session, whose jobs nobody commits.
+        if connection is not None and (not callable(connection) or type(connection).__name__.endswith("sessionmaker")):
+            raise TypeError("connection must be a function that returns the current session: lambda: db.session")
         self._kinds: dict[str, Kind[..., Any]] = {}
-        self.handler: Final = Decorator(self._kinds, None, {})
+        self._shared = Shared(DefaultConnection(connection))
+        self._prefix = prefix
+        self._dotted_names = dotted_names
+        self._defaults = _checked(defaults)
 
     def __getitem__(self, kind: str) -> Handler:
         return self._kinds[kind].handler()
@@ -58,14 +112,84 @@ class Jobs(Mapping[str, "Handler"]):
     def __len__(self) -> int:
         return len(self._kinds)
 
+    @overload
+    def handler(self, function: Callable[Q, R], /, **settings: Unpack[HandlerSettings]) -> Kind[Q, R]: ...
+    @overload
+    def handler(self, name: str | None = None, /, **settings: Unpack[HandlerSettings]) -> Decorator: ...
+    def handler(self, name: Any = None, /, **settings: Any) -> Any:
+        """Register a plain or async function as a job handler. The decorator returns a `Kind`.
+
+        Parameters named `job` and `ctx` come from the runner, and all others from the job's payload.
+
+        Args:
+            name: The name of the kind, up to 200 characters. The default is the name of the function.
+            **settings: See `HandlerSettings`.
+
+        Raises:
+            TypeError: A setting is unknown, or the function has `*args` or positional-only parameters.
+            ValueError: A setting is invalid, or the kind already has a handler.
+
+        Example:
+            @jobs.handler(max_attempts=5, timeout="5m")
+            def ship_order(order_id: int): ...
+        """
+        return Decorator(self)(name, **settings)
+
     def every(
-        self, cron: str, /, *, timezone: str = "UTC", missed: str = "once", **settings: Unpack[Settings]
+        self,
+        when: str | timedelta,
+        /,
+        *,
+        name: str | None = None,
+        timezone: str = "UTC",
+        missed: str = "once",
+        overlap: bool = True,
+        **settings: Unpack[HandlerSettings],
     ) -> Decorator:
-        """Make a function the handler of a kind, and enqueue a job of it at these times (mdm.set_schedule)."""
-        if not isinstance(cron, str):
-            raise TypeError('@jobs.every needs its times: write @jobs.every("0 2 * * *")')
-        schedule = {"cron": cron, "timezone": timezone, "missed": missed}
-        return Decorator(self._kinds, None, columns(settings, Settings), schedule)
+        """Register a handler and run it on a schedule.
+
+        Args:
+            when: A cron expression, a shorthand such as "@daily", or an interval such as "30s".
+            name: The name of the kind and its schedule. The default is the name of the function.
+            timezone: The time zone of the cron expression.
+            missed: What to do about runs missed during downtime: "once", "all" or "skip".
+            overlap: If false, skip a run while the previous job is pending or running.
+            **settings: See `HandlerSettings`.
+
+        Raises:
+            TypeError: `when` is missing, a setting is unknown, or a parameter of the function has no default.
+            ValueError: A setting is invalid, or the kind already has a handler.
+
+        Example:
+            @jobs.every("30s", overlap=False)
+            def poll_carrier(): ...
+        """
+        if not isinstance(when, str | timedelta):
+            raise TypeError('@jobs.every needs a schedule: write @jobs.every("0 2 * * *") or @jobs.every("30s")')
+        return Decorator(
+            self, name, _checked(settings), schedule(when, timezone=timezone, missed=missed, overlap=overlap)
+        )
+
+    def around(self, function: HookFunction, /) -> HookFunction:
+        """Register middleware that runs around every handler of this object, in the handler's thread or task.
+
+        The hook registered first is the outermost. If a hook swallows the handler's exception, the job succeeds.
+
+        Args:
+            function: A generator function of `(job, ctx)`. The handler runs at its `yield`. It may be async if all
+                handlers are.
+
+        Raises:
+            TypeError: The function does not yield, or has other parameters.
+
+        Example:
+            @jobs.around
+            def timed(job, ctx):
+                with statsd.timer(job.job_kind):
+                    yield
+        """
+        self._shared.hooks.append(hook_of(function))
+        return function
 
     @overload
     def enqueue_many(
@@ -73,9 +197,227 @@ class Jobs(Mapping[str, "Handler"]):
     ) -> Coroutine[Any, Any, list[int]]: ...
     @overload
     def enqueue_many(self, transaction: object, jobs: Iterable[dict[str, Any]]) -> list[int]: ...
-    def enqueue_many(self, transaction: object, jobs: Iterable[dict[str, Any]]) -> Any:
-        """Enqueue jobs made by `new`, of any kinds, in one call: all or none. Returns their ids in this order."""
-        made = list(jobs)
-        if not all(isinstance(job, Mapping) for job in made):
-            raise TypeError("enqueue_many takes jobs that `new` has made: [ship_order.new(order_id=7), ...]")
-        return ask(transaction, ENQUEUE_MANY, dump(made), list)
+    @overload
+    def enqueue_many(self, jobs: Iterable[dict[str, Any]], /) -> list[int]: ...
+    def enqueue_many(self, transaction: Any = None, jobs: Any = None) -> Any:
+        """Enqueue jobs of any kinds in one statement, all or none. Return their IDs in the same order.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            jobs: Jobs from `Kind.new`.
+
+        Raises:
+            TypeError: An item is not a job.
+            ValueError: There are more than 500,000 jobs, or more than 256 MiB of JSON.
+
+        Example:
+            jobs.enqueue_many(session, [ship_order.new(order_id=number) for number in (7, 8)])
+        """
+        transaction, jobs = self._shared.connection.pair(transaction, jobs)
+        return ask(transaction, ENQUEUE_MANY, _dump_jobs(jobs), list)
+
+    @overload
+    def enqueue_batch(
+        self, transaction: Asynchronous, jobs: Iterable[dict[str, Any]], *, then: dict[str, Any]
+    ) -> Coroutine[Any, Any, int]: ...
+    @overload
+    def enqueue_batch(self, transaction: object, jobs: Iterable[dict[str, Any]], *, then: dict[str, Any]) -> int: ...
+    @overload
+    def enqueue_batch(self, jobs: Iterable[dict[str, Any]], /, *, then: dict[str, Any]) -> int: ...
+    def enqueue_batch(self, transaction: Any = None, jobs: Any = None, *, then: Any) -> Any:
+        """Enqueue jobs, and a callback that runs when all are done, dead or cancelled. Return the callback's ID.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            jobs: At least one job from `Kind.new`.
+            then: The callback, from `Kind.new`. If its handler has a parameter `batch`, that receives the counts
+                `done`, `dlq`, `failed` and `deleted`.
+
+        Raises:
+            TypeError: An item is not a job, or the callback was given its own `batch` argument.
+            ValueError: The batch is empty, or exceeds the limits of `enqueue_many`.
+
+        Example:
+            jobs.enqueue_batch(session, [import_file.new(name) for name in names], then=report.new())
+        """
+        transaction, jobs = self._shared.connection.pair(transaction, jobs)
+        if not isinstance(then, Mapping):
+            raise TypeError("then must be a job that `new` has made: then=report.new()")
+        if "batch" in (then.get("payload") or {}):
+            raise TypeError("the callback's `batch` argument would be replaced by the counts: leave it out")
+        members = _dump_jobs(jobs)
+        if members == "[]":
+            raise ValueError("the batch has no jobs: enqueue the callback by itself")
+        return ask(transaction, ENQUEUE_BATCH, f'{{"jobs": {members}, "callback": {dump(then)}}}', lambda ids: ids[0])
+
+    @overload
+    def status(self, transaction: Asynchronous, job_id: int) -> Coroutine[Any, Any, JobStatus | None]: ...
+    @overload
+    def status(self, transaction: object, job_id: int) -> JobStatus | None: ...
+    @overload
+    def status(self, job_id: int, /) -> JobStatus | None: ...
+    def status(self, transaction: Any = None, job_id: Any = None) -> Any:
+        """Return a job's `JobStatus`, with progress and result, or None if it does not exist or has been purged.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            job_id: What `enqueue` returned.
+
+        Raises:
+            ValueError: `job_id` is not a 64-bit integer.
+
+        Example:
+            jobs.status(session, job_id).result
+        """
+        transaction, job_id = self._shared.connection.pair(transaction, job_id)
+        return ask(transaction, STATUS, checked_job_id(job_id), read_status)
+
+    @overload
+    def cancel(
+        self, transaction: Asynchronous, job_id: int, *, reason: str | None = None
+    ) -> Coroutine[Any, Any, bool]: ...
+    @overload
+    def cancel(self, transaction: object, job_id: int, *, reason: str | None = None) -> bool: ...
+    @overload
+    def cancel(self, job_id: int, /, *, reason: str | None = None) -> bool: ...
+    def cancel(self, transaction: Any = None, job_id: Any = None, *, reason: str | None = None) -> Any:
+        """Cancel a pending or running job when you commit. Return False if it has finished or does not exist.
+
+        The job's status becomes `failed`, and a running handler is told to stop. The login must own the schema,
+        have `mdm_admin`, or have been granted `execute` on `mdm.cancel_job`; otherwise your driver raises an error.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            job_id: What `enqueue` returned.
+            reason: Stored with the job and in the audit log.
+
+        Raises:
+            ValueError: `job_id` is not a 64-bit integer.
+
+        Example:
+            jobs.cancel(session, job_id, reason="the order was withdrawn")
+        """
+        transaction, job_id = self._shared.connection.pair(transaction, job_id)
+        arguments = dump({"job_id": checked_job_id(job_id), "reason": reason})
+        return ask(transaction, CANCEL, arguments, lambda rows: rows[0])
+
+    def install(self, dsn: Any = None, *, no_roles: bool | None = None) -> None:
+        """Install or upgrade the schema, and apply these kinds' settings and schedules. Call it at each deployment.
+
+        It uses its own connections and commits. It is safe to repeat, and needs the `runner` extra.
+
+        Args:
+            dsn: A connection string or SQLAlchemy URL. The default is JOBRUNNER_DSN, then the PG* variables.
+            no_roles: Whether a new installation creates no roles, so that this login owns everything. By default
+                that depends on whether the login may create roles.
+
+        Raises:
+            ConnectError: The database cannot be reached.
+            SchemaError: The login may not install the schema, or the schema is newer than this package.
+            UsageError: The connection string or a handler is invalid.
+
+        Example:
+            jobs.install(engine.url)
+        """
+        from jobrunner.deployment import dsn_of, install
+
+        install(dsn_of(dsn), dict(self), no_roles=no_roles)
+
+    def running(
+        self,
+        dsn: Any = None,
+        *,
+        concurrency: int = 4,
+        grace: float | str | timedelta = 30.0,
+        kinds: Iterable[str] = (),
+        queues: Iterable[str] = (),
+    ) -> AbstractAsyncContextManager[None]:
+        """Run jobs in this process during an `async with` block. It needs the `runner` extra.
+
+        Async handlers run on the caller's event loop, so they can share its pools. Plain ones run in threads.
+
+        Args:
+            dsn: As for `install`.
+            concurrency: How many jobs run at once.
+            grace: How long running jobs may take at the end of the block, in seconds or as a duration.
+            kinds: Names or patterns of the kinds to run. The default is all.
+            queues: The queues to run, in addition to `kinds`.
+
+        Raises:
+            ConnectError: The database cannot be reached.
+            SchemaError: The schema is missing or too old.
+            UsageError: The connection string is invalid, or a kind or queue has no handler.
+
+        Example:
+            @asynccontextmanager
+            async def lifespan(app):
+                async with jobs.running(engine.url):
+                    yield
+        """
+        from jobrunner.deployment import dsn_of, running
+
+        seconds = grace if isinstance(grace, int | float) else parse_duration(grace).total_seconds()
+        handlers = choose(dict(self), _names(kinds), _names(queues))
+        return running(dsn_of(dsn), handlers, known=list(self), concurrency=concurrency, grace_seconds=seconds)
+
+    def _register(
+        self, function: Callable[Q, R], name: str | None, settings: Mapping[str, Any], schedule: Schedule
+    ) -> Kind[Q, R]:
+        if not name:
+            name = f"{function.__module__}.{function.__name__}" if self._dotted_names else function.__name__
+        name = self._prefix + name
+        if name in self._kinds:
+            raise ValueError(f'kind {name} has two handlers: name one of them, with @jobs.handler("another_{name}")')
+        kind = self._make_kind(name, function, settings, schedule)
+        self._kinds[name] = kind
+        return kind
+
+    def _make_kind(
+        self, name: str, function: Callable[Q, R], settings: Mapping[str, Any], schedule: Schedule = None
+    ) -> Kind[Q, R]:
+        stored = {**self._defaults, **settings}
+        queue = stored.pop("queue", DEFAULT_QUEUE)
+        retry_on = stored.pop("retry_on", None)
+        return Kind(
+            name, function, columns(stored, Settings), schedule, queue=queue, retry_on=retry_on, shared=self._shared
+        )
+
+
+def checked_job_id(job_id: object) -> str:
+    """Return a job ID as text. Raises ValueError for one that would abort the caller's transaction."""
+    text = str(job_id)
+    if not re.fullmatch(r"-?[0-9]{1,19}", text) or abs(int(text)) >= 2**63:
+        raise ValueError(f"job_id must be the integer that enqueue returned, got {job_id!r}")
+    return text
+
+
+def _checked(settings: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Report a wrong setting at the line that has it."""
+    columns(settings, HandlerSettings)
+    queue = settings.get("queue", DEFAULT_QUEUE)
+    if not isinstance(queue, str) or not QUEUE_NAME.fullmatch(queue):
+        raise ValueError(f"queue must be a name without spaces or commas, got {queue!r}")
+    return settings
+
+
+def _names(given: Iterable[str]) -> Iterable[str]:
+    return given.split(",") if isinstance(given, str) else given
+
+
+def _dump_jobs(jobs: Iterable[object]) -> str:
+    """Write jobs as a JSON array. The limits are checked on the way, before they cost the server any memory."""
+    texts = []
+    size_bytes = 0
+    for job in jobs:
+        if not isinstance(job, Mapping):
+            raise TypeError("expected jobs that `new` has made: [ship_order.new(order_id=7), ...]")
+        if isinstance(job, BatchCallback):
+            raise TypeError(f"{job['job_kind']}: batch is missing: pass it, or use this job as then= of enqueue_batch")
+        texts.append(dump(job))
+        size_bytes += len(texts[-1])
+        if len(texts) > MAX_JOBS_PER_CALL or size_bytes > MAX_BYTES_PER_CALL:
+            raise ValueError(
+                f"one call takes at most {MAX_JOBS_PER_CALL:,} jobs and {MAX_BYTES_PER_CALL // 2**20} MiB of JSON:"
+                " split them into several calls"
+            )
+    return f"[{','.join(texts)}]"

@@ -39,7 +39,7 @@ class ConnectError(JobrunnerError):
 
 
 class UnfinishedError(JobrunnerError):
-    """The runner was stopped before its jobs ended. It gave them back, or left them to recovery."""
+    """The runner shut down with jobs still running. They were released or will be recovered."""
 
     exit_code = 5
 
@@ -57,11 +57,42 @@ class StuckError(JobrunnerError):
 
 
 class PermanentError(Exception):
-    """Raised by a handler: another try cannot help, and the job goes to the dead letter queue at once (D10)."""
+    """Raise this in a handler to send the job to the dead letter queue without further attempts.
+
+    Example:
+        raise PermanentError(f"order {order_id} does not exist")
+    """
+
+
+class PayloadError(PermanentError):
+    """The stored payload does not fit the handler's parameters. The message names fields, never values.
+
+    Unlike its base class it is retried, because a runner of another release may understand the payload.
+
+    Example:
+        with pytest.raises(PayloadError, match="order_id is missing"):
+            call(ship_order, {})
+    """
+
+
+class PayloadWarning(UserWarning):
+    """A job was enqueued with an argument that contradicts its annotation, or that will arrive as another type.
+
+    Example:
+        warnings.simplefilter("error", PayloadWarning)  # refuse such jobs
+    """
 
 
 class RetryLater(Exception):
-    """Raised by a handler: the run failed; try again after `seconds` (D8)."""
+    """Raise this in a handler to fail the attempt and choose the delay before the next one.
+
+    Args:
+        seconds: The delay, capped at the kind's `max_delay`.
+        message: Stored as the job's last error.
+
+    Example:
+        raise RetryLater(60, "the carrier is closed")
+    """
 
     def __init__(self, seconds: float, message: str) -> None:
         super().__init__(message)
@@ -69,7 +100,15 @@ class RetryLater(Exception):
 
 
 class Snooze(Exception):
-    """Raised by a handler: not now. The job is due again after `seconds`, and loses no attempt (D4)."""
+    """Raise this in a handler to postpone the job without using an attempt.
+
+    Args:
+        seconds: How long to wait.
+        reason: Why the job cannot run yet.
+
+    Example:
+        raise Snooze(30, "the export is not ready")
+    """
 
     def __init__(self, seconds: float, reason: str) -> None:
         super().__init__(reason)
@@ -78,11 +117,31 @@ class Snooze(Exception):
 
 
 class Cancelled(Exception):
-    """Raised inside a handler that has to stop, because its lease is lost or the runner ends."""
+    """Raised by `ctx` when the handler must stop: the job was cancelled or timed out, or the runner is exiting.
+
+    Example:
+        try:
+            ctx.raise_if_cancelled()
+        except Cancelled:
+            upload.abort()
+            raise
+    """
 
 
 class LeaseLost(Exception):
-    """SQLSTATE MJ001: this lease of the job is no longer valid (D2). `detail` says what happened to the job."""
+    """Raised by `ctx` when the job no longer belongs to this attempt (SQLSTATE MJ001). Let it propagate.
+
+    Args:
+        message: The database's message.
+        detail: What happened to the job.
+
+    Example:
+        try:
+            ctx.step("charge", charge)
+        except LeaseLost as error:
+            ctx.logger.info("giving up: %s", error.detail)
+            raise
+    """
 
     def __init__(self, message: str, detail: str) -> None:
         super().__init__(f"{message} ({detail})")

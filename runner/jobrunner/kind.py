@@ -7,23 +7,25 @@ from __future__ import annotations
 
 import copy
 import functools
+import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
+from dataclasses import dataclass, field
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 
+from jobrunner.db.default import DefaultConnection, awaited, is_django
 from jobrunner.db.transaction import ENQUEUE, ask
+from jobrunner.job import Context, Handler, Job
+from jobrunner.middleware import Errors, Hook, retry_only, surround
 from jobrunner.payload import Parameters, dump
+from jobrunner.selection import DEFAULT_QUEUE
 from jobrunner.settings import Options, columns
-
-if TYPE_CHECKING:
-    from jobrunner.job import Context, Handler, Job
 
 P = ParamSpec("P")  # the parameters that the payload fills
 Q = ParamSpec("Q")  # all parameters of the function
 R = TypeVar("R")
 
-Schedule = Mapping[str, str] | None
+Schedule = Mapping[str, Any] | None
 
 
 class Asynchronous(Protocol):
@@ -33,31 +35,76 @@ class Asynchronous(Protocol):
         """Close it."""
 
 
-class Kind(Generic[Q, R]):
-    """A kind of job: the function that does its work, which can be called as before, and the way to enqueue one.
+class BatchCallback(dict[str, Any]):
+    """A new job that lacks its `batch` argument, and so can only be the callback of a batch."""
 
-    Types can leave out only the first parameters of a function: type checkers know `job, ctx` and `ctx` there.
+
+@dataclass(frozen=True, slots=True)
+class Shared:
+    """What the kinds of one `Jobs` have in common."""
+
+    connection: DefaultConnection = field(default_factory=DefaultConnection)
+    hooks: list[Hook] = field(default_factory=list)
+
+
+class Kind(Generic[Q, R]):
+    """A handler, as `@jobs.handler` returns it. Calling it runs the function directly; `enqueue` creates a job.
+
+    Type checkers know the arguments of `enqueue` if `job, ctx` or `ctx` come first in the function's parameters.
+
+    Attributes:
+        job_kind: The name of the kind.
+        kind_queue: The label that `--queues` selects.
+
+    Example:
+        ship_order(order_id=7)  # now
+        ship_order.enqueue(session, order_id=7)  # in the background
     """
 
-    def __init__(self, name: str, function: Callable[Q, R], settings: Mapping[str, Any], schedule: Schedule) -> None:
+    def __init__(
+        self,
+        name: str,
+        function: Callable[Q, R],
+        settings: Mapping[str, Any],
+        schedule: Schedule,
+        *,
+        queue: str = DEFAULT_QUEUE,
+        retry_on: Errors | None = None,
+        shared: Shared | None = None,
+    ) -> None:
         functools.update_wrapper(self, function)
-        self.job_kind, self.kind_settings, self.kind_schedule = name, settings, schedule
+        self.job_kind = name
+        self.kind_settings = settings
+        self.kind_schedule = schedule
+        self.kind_queue = queue
         self._function: Callable[..., R] = function
         self._parameters = Parameters(function, name)
         self._options: dict[str, Any] = {}
+        self._shared = shared or Shared()
+        self._own_hooks = [] if retry_on is None else [retry_only(retry_on)]
         if schedule:
-            self._parameters.payload()  # refuses parameters that need a value
+            self._parameters.require({})
 
     def __call__(self, /, *args: Q.args, **kwargs: Q.kwargs) -> R:
         """Call the function itself."""
         return self._function(*args, **kwargs)
 
     def options(self, **options: Unpack[Options]) -> Kind[Q, R]:
-        """Set options for a job: `ship_order.options(key="order-7", at=tomorrow).enqueue(session, order_id=7)`."""
-        if (at := options.get("at")) is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
-            raise ValueError(f"at={at} has no offset from UTC: use datetime.now(UTC), or another time zone")
+        """Return a copy that enqueues with these options. They are separate so that no parameter name is reserved.
+
+        Args:
+            **options: See `Options`. A duration in `at` counts from each enqueue.
+
+        Raises:
+            TypeError: An option is unknown.
+            ValueError: `at` is neither a time with a time zone nor a duration.
+
+        Example:
+            ship_order.options(key="order-7", at=timedelta(minutes=5)).enqueue(session, order_id=7)
+        """
+        columns(options, Options)  # report mistakes at this call
         chosen = copy.copy(self)
-        chosen._options = self._options | columns(options, Options)
+        chosen._options = {**self._options, **options}
         return chosen
 
     @overload
@@ -67,11 +114,27 @@ class Kind(Generic[Q, R]):
     @overload
     def new(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
     def new(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> dict[str, Any]:
-        """Return a job for `Jobs.enqueue_many`. Raises TypeError for an argument that is missing or unknown."""
-        job = {"job_kind": self.job_kind, "payload": self._parameters.payload(*args, **kwargs), **self._options}
-        if traceparent := _traceparent():
-            job["context"] = {"traceparent": traceparent, **self._options.get("context", {})}
-        return job
+        """Describe a job for `Jobs.enqueue_many` or `Jobs.enqueue_batch`, without enqueuing it.
+
+        Args:
+            *args: The handler's arguments by position, without `job` and `ctx`.
+            **kwargs: The handler's arguments by name.
+
+        Raises:
+            TypeError: An argument is missing, is unknown or would not arrive intact.
+            ValueError: An argument cannot be stored, such as NaN.
+
+        Example:
+            jobs.enqueue_many(session, [ship_order.new(order_id=number) for number in (7, 8)])
+        """
+        payload = self._parameters.payload(*args, **kwargs)
+        job: dict[str, Any] = {"job_kind": self.job_kind, "payload": payload}
+        if self._options:
+            job |= columns(self._options, Options)
+        context = job.get("context") or {}
+        if (headers := _trace_headers()) and "traceparent" not in context:
+            job["context"] = {**headers, **context}
+        return BatchCallback(job) if self._parameters.lacks_batch(payload) else job
 
     @overload
     def enqueue(
@@ -95,33 +158,96 @@ class Kind(Generic[Q, R]):
     ) -> int: ...
     @overload
     def enqueue(self: Kind[P, R], transaction: object, /, *args: P.args, **kwargs: P.kwargs) -> int: ...
-    def enqueue(self: Kind[..., Any], transaction: object = None, /, *args: Any, **kwargs: Any) -> Any:
-        """Enqueue a job in the caller's transaction and return its id; from an asynchronous driver, an awaitable of it.
+    @overload
+    def enqueue(self: Kind[Concatenate[Job, Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    @overload
+    def enqueue(self: Kind[Concatenate[Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    @overload
+    def enqueue(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    def enqueue(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Enqueue a job in your transaction and return its ID. If the transaction rolls back, there is no job.
 
-        `transaction` is what holds the transaction: a connection of psycopg, asyncpg, pg8000 or Django, a session or
-        connection of SQLAlchemy. Raises TypeError for an argument that is missing or unknown.
+        Args:
+            *args: First the connection or session: SQLAlchemy, Django, psycopg, asyncpg or pg8000. Await the call if
+                it is asynchronous. Leave it out in Django, or with `Jobs(connection=...)`. Then the handler's
+                arguments by position.
+            **kwargs: The handler's arguments by name.
+
+        Raises:
+            TypeError: There is no connection, or an argument is missing, is unknown or would not arrive intact.
+            ValueError: An argument cannot be stored, such as NaN.
+
+        Example:
+            job_id = ship_order.enqueue(session, order_id=7)
         """
-        return ask(transaction, ENQUEUE, dump(self.new(*args, **kwargs)), lambda ids: ids[0])
+        transaction, args = self._shared.connection.split(args)
+        job = self.new(*args, **kwargs)
+        self._parameters.require(job["payload"])
+        return ask(transaction, ENQUEUE, dump(job), lambda ids: ids[0])
+
+    @overload
+    async def aenqueue(
+        self: Kind[Concatenate[Job, Context, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
+    ) -> int: ...
+    @overload
+    async def aenqueue(
+        self: Kind[Concatenate[Context, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
+    ) -> int: ...
+    @overload
+    async def aenqueue(self: Kind[P, R], transaction: object, /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    @overload
+    async def aenqueue(self: Kind[Concatenate[Job, Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    @overload
+    async def aenqueue(self: Kind[Concatenate[Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    @overload
+    async def aenqueue(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    async def aenqueue(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Enqueue from an async Django view, or with an asynchronous default connection.
+
+        It takes the same arguments as `enqueue`, and raises the same errors.
+
+        Example:
+            job_id = await ship_order.aenqueue(order_id=7)
+        """
+        transaction, args = self._shared.connection.split(args)
+        enqueue = functools.partial(self.enqueue, transaction, *args, **kwargs)
+        if is_django(transaction):
+            from asgiref.sync import sync_to_async
+
+            return await sync_to_async(enqueue)()
+        return await awaited(enqueue())
 
     def handler(self) -> Handler:
-        """Return the function in the form that the runner calls, with a job and a context."""
-        function, given, read = self._function, self._parameters.given, self._parameters.reader()
+        """Return the function of `(job, ctx)` that a runner calls, with its middleware.
 
-        def run(job: Job, ctx: Context) -> Any:
+        Raises:
+            UsageError: An annotation cannot be resolved, or an async hook would wrap a plain function.
+
+        Example:
+            HANDLERS = {"ship": ship_order.handler()}  # also serve the kind's former name
+        """
+        function = self._function
+        parameters = self._parameters
+        parameters.resolve()
+
+        def call(job: Job, ctx: Context) -> Any:
             own = {"job": job, "ctx": ctx}
-            return function(**{name: own[name] for name in given}, **read(job.payload))
+            return function(**{name: own[name] for name in parameters.given}, **parameters.read(job))
 
-        functools.update_wrapper(run, self)  # with its marks: the settings, and what `needs` says
-        del vars(run)["__wrapped__"]  # its parameters are not those of the function
+        hooks = [*self._own_hooks, *self._shared.hooks]
+        run = surround(self.job_kind, call, hooks, is_async=inspect.iscoroutinefunction(function))
+        # Copy the name and the marks (settings, `needs`), but nothing that describes the function's parameters.
+        functools.update_wrapper(run, self, assigned=("__module__", "__name__", "__qualname__", "__doc__"))
+        for name in ("__wrapped__", "__signature__"):
+            vars(run).pop(name, None)
         return run
 
 
-def _traceparent() -> str | None:
-    """Return the trace that the application is in, if it uses OpenTelemetry. The run of the job is a part of it."""
-    if "opentelemetry.trace" not in sys.modules:
-        return None
-    from opentelemetry import propagate
-
+def _trace_headers() -> dict[str, str]:
+    """Return the current trace and baggage, if the application uses OpenTelemetry."""
     carrier: dict[str, str] = {}
-    propagate.inject(carrier)
-    return carrier.get("traceparent")
+    if "opentelemetry.trace" in sys.modules:
+        from opentelemetry import propagate
+
+        propagate.inject(carrier)
+    return carrier

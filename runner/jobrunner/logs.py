@@ -182,7 +182,7 @@ def setup(log_format: str, level: int, **constant_fields: Any) -> None:
 @contextmanager
 def kept() -> Iterator[None]:
     """Keep logging through imports that call dictConfig, which by default disables all existing loggers."""
-    own = [each for each in logger.handlers if isinstance(each, _Handler | _Forwarder)]
+    own: list[logging.Handler] = [each for each in logger.handlers if isinstance(each, _Handler | _Forwarder)]
     try:
         yield
     finally:

@@ -1,31 +1,35 @@
-"""What a handler takes of its payload: its keys are the parameters, and both ends of the queue check them."""
+"""Maps a handler's parameters to the keys of a payload. Both ends of the queue check them."""
 
 from __future__ import annotations
 
 import inspect
-import json
+import sys
+import warnings
 from collections.abc import Callable, Mapping
-from dataclasses import fields, is_dataclass
-from datetime import date, time
-from decimal import Decimal
-from enum import Enum
 from inspect import Parameter
-from types import NoneType, SimpleNamespace, UnionType
-from typing import Any, Final, Union, get_args, get_origin, get_type_hints
-from uuid import UUID
+from types import SimpleNamespace
+from typing import Any, Final, get_type_hints
 
-from jobrunner.errors import PermanentError, UsageError
+from jobrunner.decoding import Mismatch, load
+from jobrunner.encoding import dump
+from jobrunner.errors import PayloadError, PayloadWarning, Snooze, UsageError
+from jobrunner.job import Job
+from jobrunner.round_trip import check
 from jobrunner.settings import Options
 
+__all__ = ["Parameters", "dump", "load", "signature_of", "wait_for_newer_runner"]
+
 GIVEN: Final = ("job", "ctx")  # by the runner, not by the payload
-AS_THEY_ARE: Final = (int, float, str, bool, list, dict, Any)
+BATCH_COUNTS: Final = frozenset({"done", "dlq", "failed", "deleted"})
+DEPLOY_SNOOZE_SECONDS: Final = 30
+DEPLOY_SNOOZES: Final = 20
 
 
 class Parameters:
     """The parameters of a handler that its payload fills."""
 
     def __init__(self, function: Callable[..., Any], name: str) -> None:
-        every = inspect.signature(function).parameters
+        every = signature_of(function).parameters
         rest = [parameter for parameter in every.values() if parameter.name not in GIVEN]
         self._text = f"{name}{inspect.Signature([each.replace(annotation=_shown(each.annotation)) for each in rest])}"
         if any(each.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL) for each in rest):
@@ -37,45 +41,127 @@ class Parameters:
         self._needed = {name for name, default in self._known.items() if default is Parameter.empty}
         self._annotations = {each.name: each.annotation for each in rest if each.annotation is not Parameter.empty}
         self._names = getattr(inspect.unwrap(function), "__globals__", {})
+        self._rest = next((each.name for each in rest if each.kind is Parameter.VAR_KEYWORD), "")
+        self._hints: dict[str, Any] = {}
 
     def payload(self, /, *args: Any, **kwargs: Any) -> dict[str, Any]:
-        """Return the payload for a call with these arguments; raises TypeError when one is missing or unknown."""
+        """Return the payload for a call with these arguments. It may lack `batch`, which the queue can supply.
+
+        Raises TypeError or ValueError for an argument that is missing, is unknown or would not arrive intact.
+        """
         placed = dict(zip(self._known, args, strict=False))
-        twice = len(args) > len(placed) or placed.keys() & kwargs.keys()
-        if problem := "too many arguments" if twice else self._problem(placed | kwargs):
-            options = [name for name in kwargs if name not in self._known and name in Options.__annotations__]
+        if len(args) > len(placed) or placed.keys() & kwargs.keys():
+            raise TypeError(f"{self._text}: too many arguments")
+        arguments = placed | kwargs
+        self.require(arguments | {"batch": None} if "batch" in self._needed else arguments)
+        return {name: self._checked(name, value) for name, value in arguments.items()}
+
+    def require(self, payload: Mapping[str, Any]) -> None:
+        """Raise TypeError if a key is missing or unknown."""
+        if problem := self._problem(payload):
+            options = [name for name in payload if name not in self._known and name in Options.__annotations__]
             remedy = f": write an option as .options({options[0]}=...).enqueue(...)" if options else ""
             raise TypeError(f"{self._text}: {problem}{remedy}")
-        return placed | kwargs
 
-    def reader(self) -> Callable[[Mapping[str, Any]], dict[str, Any]]:
-        """Return the function that makes arguments of a payload. Raises UsageError for an annotation without a meaning.
+    def lacks_batch(self, payload: Mapping[str, Any]) -> bool:
+        """Return whether the payload only fits as that of a batch callback."""
+        return "batch" in self._needed and "batch" not in payload
 
-        The function raises PermanentError for a payload that does not fit.
-        """
-        if self._reads_itself:
-            return lambda payload: {}
+    def resolve(self) -> None:
+        """Evaluate all annotations. Raises UsageError for a name that is not defined at run time."""
         try:
-            hints = get_type_hints(SimpleNamespace(__annotations__=self._annotations), self._names)
+            for name in self._annotations:
+                self._hint(name)
         except NameError as error:
-            raise UsageError(f"{self._text}: {error}: import it, and not for type checkers only") from None
-        loaded = {name: hint for name, hint in hints.items() if hint not in AS_THEY_ARE}
+            raise UsageError(f"{self._text}: {error}: import it outside `if TYPE_CHECKING`") from None
 
-        def read(payload: Mapping[str, Any]) -> dict[str, Any]:
-            if not self._needed <= payload.keys() <= self._known.keys() and (problem := self._problem(payload)):
-                raise PermanentError(f"the payload does not fit {self._text}: {problem}")
+    def read(self, job: Job) -> dict[str, Any]:
+        """Return the arguments in a job's payload. Raises PayloadError, or Snooze to wait for a deployment."""
+        if self._reads_itself:
+            return {}
+        payload = job.payload
+        if "batch" in payload and "batch" in self._unknown(payload) and _is_batch_counts(payload["batch"]):
+            payload = {name: value for name, value in payload.items() if name != "batch"}
+        problem = self._problem(payload)
+        if not problem:
             try:
-                return {name: load(loaded[name], value) if name in loaded else value for name, value in payload.items()}
-            except (TypeError, ValueError, ArithmeticError) as error:
-                raise PermanentError(f"the payload does not fit {self._text}: {error}") from error
+                return {name: self._loaded(name, value) for name, value in payload.items()}
+            except Mismatch as mismatch:
+                problem = str(mismatch)
+        # Raised outside `except`, so that no error that quotes a value is chained to it.
+        message = f"the payload does not fit {self._text}: {problem}"
+        if self._unknown(payload):
+            wait_for_newer_runner(job, message)
+        raise PayloadError(message)
 
-        return read
+    def _hint(self, key: str) -> Any:
+        """Evaluate an annotation at its first use: it may name a class that is defined after the handler."""
+        name = key if key in self._known else self._rest
+        if name not in self._hints:
+            annotated = SimpleNamespace(__annotations__={name: self._annotations.get(name, Any)})
+            self._hints[name] = get_type_hints(annotated, self._names, include_extras=True)[name]
+        return self._hints[name]
+
+    def _is_default_none(self, name: str, value: Any) -> bool:
+        return value is None and self._known.get(name, Parameter.empty) is None
+
+    def _loaded(self, name: str, value: Any) -> Any:
+        return None if self._is_default_none(name, value) else load(self._hint(name), value, name)
+
+    def _checked(self, name: str, value: Any) -> Any:
+        if self._is_default_none(name, value):
+            return None
+        try:
+            hint = self._hint(name)
+        except Exception:  # the runner reports a broken annotation when it starts
+            return value
+        try:
+            checked = check(hint, value, name)
+        except (TypeError, ValueError) as error:
+            error.args = (f"{self._text}: {error}",)
+            raise
+        if checked.warning and not self._reads_itself:
+            warnings.warn(f"{self._text}: {checked.warning}", PayloadWarning, stacklevel=_caller_level())
+        return checked.value
+
+    def _unknown(self, payload: Mapping[str, Any]) -> list[str]:
+        return [] if self._takes_all else [name for name in payload if name not in self._known]
 
     def _problem(self, payload: Mapping[str, Any]) -> str:
-        """Say which keys are missing or unknown; empty = the payload fits."""
+        """Say which keys are missing or unknown. Empty if the payload fits."""
+        if self._needed <= payload.keys() <= self._known.keys():
+            return ""
         missing = [f"{name} is missing" for name in self._known if name in self._needed and name not in payload]
-        unknown = [f"{name} is unknown" for name in payload if name not in self._known and not self._takes_all]
-        return ", ".join(missing + unknown)
+        return ", ".join(missing + [f"{name} is unknown" for name in self._unknown(payload)])
+
+
+def wait_for_newer_runner(job: Job, reason: str) -> None:
+    """Snooze a job that seems to come from a newer release, if it has no retries to outlast the deployment."""
+    if job.max_attempts == 1 and job.releases < DEPLOY_SNOOZES:
+        raise Snooze(DEPLOY_SNOOZE_SECONDS, reason)
+
+
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Return a signature without failing on annotations that are imported only for type checkers."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
+def _is_batch_counts(value: Any) -> bool:
+    return isinstance(value, dict) and value.keys() >= BATCH_COUNTS
+
+
+def _caller_level() -> int:
+    """Return the `stacklevel` of the application's call."""
+    level = 1
+    frame = sys._getframe(1)
+    while frame.f_back and frame.f_globals.get("__package__") == __package__:
+        frame = frame.f_back
+        level += 1
+    return level
 
 
 class _Text(str):
@@ -86,47 +172,3 @@ class _Text(str):
 
 def _shown(annotation: Any) -> Any:
     return _Text(annotation) if isinstance(annotation, str) else annotation
-
-
-def dump(value: Any) -> str:
-    """Write a value as JSON. Raises TypeError for a type that has no place there, ValueError for NaN."""
-    return json.dumps(value, default=_plain, allow_nan=False)
-
-
-def _plain(value: Any) -> Any:
-    """Turn a value that JSON does not know into one from which `load` makes it again."""
-    if hasattr(value, "model_dump"):  # pydantic
-        return value.model_dump(mode="json", by_alias=True, round_trip=True)
-    if is_dataclass(value) and not isinstance(value, type):
-        return {field.name: getattr(value, field.name) for field in fields(value)}
-    if isinstance(value, date | time):
-        return value.isoformat()
-    if isinstance(value, UUID | Decimal):
-        return str(value)
-    if isinstance(value, Enum):
-        return value.value
-    raise TypeError(f"a {type(value).__name__} cannot be written as JSON: pass its id, or what the job needs of it")
-
-
-def load(annotation: Any, value: Any) -> Any:
-    """Make what the annotation says of a value out of JSON. What JSON knows itself is passed on unchecked."""
-    origin, members = get_origin(annotation), get_args(annotation)
-    if origin in (Union, UnionType):
-        members = tuple(each for each in members if each is not NoneType)
-        return load(members[0], value) if len(members) == 1 and value is not None else value
-    if origin is list and isinstance(value, list):
-        return [load(members[0], each) for each in value]
-    if origin is dict and isinstance(value, dict):
-        return {key: load(members[1], each) for key, each in value.items()}
-    if not isinstance(annotation, type):
-        return value
-    if hasattr(annotation, "model_validate_json"):  # pydantic
-        return annotation.model_validate_json(json.dumps(value))
-    if is_dataclass(annotation):
-        hints = get_type_hints(annotation)
-        return annotation(**{name: load(hints.get(name), each) for name, each in dict(value).items()})
-    if issubclass(annotation, date | time):
-        return annotation.fromisoformat(value)
-    if issubclass(annotation, UUID | Decimal | Enum):
-        return annotation(value)
-    return value

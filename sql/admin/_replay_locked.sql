@@ -9,6 +9,7 @@ set enable_seqscan = off
 set jit = off
 as $$
 begin
+  perform mdm._reopen_batch(p_job.id);
   update mdm.aa_job j
   set status = 'pending',
     attempts = 0,

@@ -38,7 +38,12 @@ begin
     end if;
     delete from mdm.aa_job_batch b where b.job_id = v_batch.job_id;
     continue when not found;
-    -- one that was stopped learns it for its replay
+    -- dead and cancelled members can be replayed, so a replayed callback has to count again
+    if not v_ended.counts @> '{"dlq": 0, "failed": 0}' then
+      insert into mdm.aa_job_batch_closed (job_id, member_ids)
+      values (v_batch.job_id, v_batch.member_ids);
+    end if;
+    -- a cancelled callback gets the counts too, for its replay
     update mdm.aa_job j
     set available_at = clock_timestamp(),
       payload = j.payload || jsonb_build_object('batch', v_ended.counts)
@@ -51,4 +56,5 @@ end
 $$;
 
 comment on function mdm.close_batches() is
-  'Lets the closing jobs of those batches start whose jobs have all ended, and returns how many these were, NULL when no batch is open. Runners call it every second while one is.';
+  'Makes the callbacks of finished batches due. Returns how many there were, or NULL if no batch is open. Runners call '
+  'it every second while a batch is open.';

@@ -31,8 +31,8 @@ begin
     then 'the jobs of the batch are not all of the tenant of p_then'
   end;
   if v_problem is not null then
-    perform mdm._raise('MJ005', v_problem, 'The job of p_then starts when all of p_jobs have ended.',
-      'Pass at least one job, and a p_then that is none of them, with their tenant or without one.');
+    perform mdm._raise('MJ005', v_problem, 'p_then is the callback, which runs when all of p_jobs have finished.',
+      'Pass at least one job, and a separate callback that has their tenant or no tenant.');
   end if;
   insert into mdm.aa_job_batch (job_id, member_ids, waits_for)
   values (v_closing.job_id, v_member_ids, (select max(m.id) from unnest(v_member_ids) m (id)));
@@ -42,4 +42,8 @@ end
 $$;
 
 comment on function mdm.enqueue_batch(jsonb, jsonb, uuid) is
-  'Enqueues a JSON array of jobs, and p_then, a job that starts when all of them have ended: done, dead or stopped. Returns the id of that one. Each is an object as in mdm.enqueue_jobs. The payload of p_then gets {"batch": {"done": 97, "dlq": 2, "failed": 1, "deleted": 0}}. A job that exists already, by its key, becomes part of the batch; when p_then exists already, nothing is enqueued. Errors: MJ003 unknown or disabled kind, MJ005 bad argument or empty batch, MJ007 another tenant than the login is bound to.';
+  'Enqueues a JSON array of jobs and a callback, p_then, that runs when all are done, dead or cancelled. Returns the '
+  'callback''s ID. Each job is an object as in mdm.enqueue_jobs. The callback''s payload gains {"batch": {"done": 97, '
+  '"dlq": 2, "failed": 1, "deleted": 0}}. If a member''s idempotency key exists, the existing job joins the batch; if '
+  'the callback''s exists, nothing is enqueued. Errors: MJ003 unknown or disabled kind, MJ005 bad argument or empty '
+  'batch, MJ007 a tenant that the login is not bound to.';

@@ -45,6 +45,7 @@ grant execute on function
   mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid, text),
   mdm.enqueue_jobs(jsonb, uuid),
   mdm.enqueue_batch(jsonb, jsonb, uuid),
+  mdm.get_django_task(bigint),
   mdm.get_job(bigint)
 to mdm_producer, mdm_worker, mdm_admin;
 
@@ -75,6 +76,7 @@ to mdm_worker;
 grant execute on function
   mdm.replay_job(bigint, text, uuid),
   mdm.discard_job(bigint, text, uuid),
+  mdm.cancel_job(bigint, text),
   mdm.stop_job(bigint, text, uuid),
   mdm.replay_jobs(jsonb, int, boolean, text, uuid),
   mdm.stop_jobs(jsonb, int, boolean, text, uuid),

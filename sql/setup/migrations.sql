@@ -13,3 +13,4 @@
 \ir ../migrations/0011_failed_attempts.sql
 \ir ../migrations/0012_declarations.sql
 \ir ../migrations/0013_schedule_controls.sql
+\ir ../migrations/0014_closed_batches.sql

@@ -185,6 +185,11 @@
 -- [batch]
 \ir ../batch/enqueue_batch.sql
 \ir ../batch/close_batches.sql
+\ir ../batch/_reopen_batch.sql
+
+-- [producer]
+\ir ../producer/cancel_job.sql
+\ir ../producer/get_django_task.sql
 
 -- [runner]
 \ir ../runner/announce_runner.sql

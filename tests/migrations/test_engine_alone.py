@@ -43,7 +43,15 @@ def engine(engine_dsn: str) -> Iterator[psycopg.Connection[Any]]:
 
 def test_engine_alone_has_no_table_and_no_kind_of_the_platform(engine: psycopg.Connection[Any]) -> None:
     assert [row["relname"] for row in rows(engine, TABLES)] == [
-        *("aa_audit_log", "aa_job", "aa_job_batch", "aa_job_kind", "aa_job_lock", "aa_job_minute"),
+        *(
+            "aa_audit_log",
+            "aa_job",
+            "aa_job_batch",
+            "aa_job_batch_closed",
+            "aa_job_kind",
+            "aa_job_lock",
+            "aa_job_minute",
+        ),
         "aa_job_quarter_hour",
         *("aa_job_runner", "aa_job_schedule", "aa_job_step", "aa_job_upkeep", "aa_job_violation"),
         *("aa_principal", "aa_principal_tenant", "aa_schema_migration", "aa_schema_object", "aa_tenant"),

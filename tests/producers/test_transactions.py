@@ -213,7 +213,7 @@ def test_options_are_those_of_the_job(conn: Connection) -> None:
     assert job(conn, ship_order.enqueue(conn, order_id=7))["idempotency_key"] is None
     with pytest.raises(ValueError, match=r"at=2031-01-31 12:00:00 has no offset from UTC: use datetime.now\(UTC\)"):
         ship_order.options(at=at.replace(tzinfo=None))
-    with pytest.raises(ValueError, match="at=tomorrow has no offset from UTC"):
+    with pytest.raises(ValueError, match="at='tomorrow' is not a valid time"):
         ship_order.options(at="tomorrow")  # type: ignore[typeddict-item]
     with pytest.raises(TypeError, match="prioritty is unknown: use key, lock_key, on_conflict, "):
         ship_order.options(prioritty=7)  # type: ignore[call-arg]
@@ -225,7 +225,7 @@ def test_options_and_settings_are_all_that_there_are(conn: Connection) -> None:
     assert options == {name.removeprefix("p_") for name in names} - {"job_kind", "payload", "actor_principal_id"}
     with pytest.raises(psycopg.Error) as refused:
         make_kind(conn, "ship_order", retries=3)
-    known = re.findall(r"\w+", str(refused.value.diag.message_hint).partition(";")[0].removeprefix("The settings are "))
+    known = re.findall(r"\w+", str(refused.value.diag.message_hint).partition(".")[0].removeprefix("The settings are "))
     settings = {COLUMNS.get(name, name) for name in Settings.__annotations__}
     assert settings == set(known) - {"enabled", "step_function", "cleanup_function"}  # an operator's, and the owner's
 

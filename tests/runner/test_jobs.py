@@ -124,7 +124,7 @@ def test_kind_is_still_the_function(jobs: Jobs) -> None:
         ({"oder_id": 7}, "order_id is missing, oder_id is unknown"),
     ],
 )
-def test_payload_that_does_not_fit_is_refused_at_the_enqueue_and_dead_by_sql(
+def test_payload_that_does_not_fit_is_refused_at_the_enqueue_and_retried_by_sql(
     conn: Connection, dsn: str, jobs: Jobs, given: dict[str, Any], complaint: str
 ) -> None:
     @jobs.handler
@@ -138,21 +138,22 @@ def test_payload_that_does_not_fit_is_refused_at_the_enqueue_and_dead_by_sql(
     assert (str(caught.value), statuses(conn)) == (said, {})
     job_id = enqueue(conn, "ship_order", given)
     drain(dsn, jobs)
-    dead = job(conn, job_id)
-    assert (dead["status"], dead["last_error"]) == ("dlq", f"PermanentError: the payload does not fit {said}")
+    found = job(conn, job_id)
+    assert (found["status"], found["attempts"]) == ("pending", 1)
+    assert found["last_error"] == f"PayloadError: the payload does not fit {said}"
 
 
 @pytest.mark.parametrize("value", ["yesterday", None, 7, {"a": 1}])
-def test_value_that_an_annotation_refuses_is_a_dead_job(conn: Connection, dsn: str, jobs: Jobs, value: Any) -> None:
+def test_value_that_an_annotation_refuses_fails_the_attempt(conn: Connection, dsn: str, jobs: Jobs, value: Any) -> None:
     @jobs.handler
     def remind(at: datetime, to: Address | None = None) -> None:
         raise AssertionError("was called")
 
-    make_kind(conn, "remind")
+    make_kind(conn, "remind", max_attempts=1)
     job_id = enqueue(conn, "remind", {"at": value})
     drain(dsn, jobs)
     assert job(conn, job_id)["status"] == "dlq"
-    assert job(conn, job_id)["last_error"].startswith("PermanentError: the payload does not fit remind(at: datetime, ")
+    assert job(conn, job_id)["last_error"].startswith("PayloadError: the payload does not fit remind(at: datetime, ")
 
 
 @pytest.mark.parametrize("value", [object(), {1, 2}, float("nan")])

@@ -49,6 +49,7 @@ PRODUCING = {
     "enqueue_job",
     "enqueue_jobs",
     "find_tenant",
+    "get_django_task",
     "get_job",
     "next_time",
     "request_reindex",
@@ -116,6 +117,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | SETTINGS
     | PRODUCING
     | WATCHING
+    | {"cancel_job"}
     | {"replay_job", "discard_job", "stop_job", "replay_jobs", "discard_jobs", "stop_jobs", "replay_deliveries"}
     | {"set_job_kind", "register_job_kind", "pause_kind", "resume_kind", "set_default_rate_limits", "set_tenant_limit"}
     | {"set_schedule", "drop_schedule", "run_schedule", "alter_schedule", "pause_schedule", "resume_schedule"}

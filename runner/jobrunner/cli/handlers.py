@@ -4,25 +4,25 @@ from __future__ import annotations
 
 import importlib
 import inspect
-import logging
 import os
 import shlex
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from importlib.metadata import entry_points
+from importlib.util import find_spec
 from pathlib import Path
 from shutil import which
 from typing import Any, Final
 
-import psycopg
-
-from jobrunner.errors import JobrunnerError, UsageError
+from jobrunner import logs
+from jobrunner.errors import UsageError
+from jobrunner.handler.environment import able as able
 from jobrunner.handler.outcome import outcome_of
 from jobrunner.integrations import django
 from jobrunner.integrations.executable import program
-from jobrunner.job import Handler, Need
+from jobrunner.job import Handler
 from jobrunner.kinds import HANDLERS
-from jobrunner.logs import event
+from jobrunner.selection import choose as choose
 
 GROUP: Final = "jobrunner.handlers"
 
@@ -41,19 +41,33 @@ def load_handlers(modules: Iterable[str]) -> dict[str, Handler]:
 
 def _load_modules(names: Sequence[str]) -> dict[str, Handler]:
     """Return the handlers of the modules of --handlers. Django is set up before, where its settings are named."""
-    found: dict[str, Handler] = {}
-    if names and os.getcwd() not in sys.path:
+    if not names:
+        return {}
+    if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())  # like `python -m`: find modules in the current directory
-    if names and django.is_used():
-        _loaded("DJANGO_SETTINGS_MODULE", django.set_up)
-    for name in names:
+    uses_django = django.is_used() or django.APP in names
+    with logs.kept():
+        if uses_django:
+            _loaded("DJANGO_SETTINGS_MODULE", django.set_up)
+        # All are imported first: a later module may add middleware to the Jobs of an earlier one.
+        modules = {name: _import(name) for name in names}
+    found: dict[str, Handler] = {}
+    for name, module in modules.items():
         source = f"--handlers {name}"
-        if name.endswith(".py") or "/" in name:
-            raise UsageError(
-                f"{source} is a file: name its module, {Path(name).stem}, and set PYTHONPATH to its directory"
-            )
-        found |= _handlers_of(_loaded(source, lambda name=name: importlib.import_module(name)), name, source)
-    return {kind: django.with_fresh_connections(each) for kind, each in found.items()} if django.is_used() else found
+        found |= _loaded(source, module.handlers) if name == django.APP else _handlers_of(module, name, source)
+    return {kind: django.with_fresh_connections(each) for kind, each in found.items()} if uses_django else found
+
+
+def _import(name: str) -> Any:
+    """Import a module of --handlers. A package without handlers stands for its submodule `jobs`."""
+    source = f"--handlers {name}"
+    if name.endswith(".py") or "/" in name:
+        raise UsageError(f"{source} is a file: name its module, {Path(name).stem}, and set PYTHONPATH to its directory")
+    module = _loaded(source, lambda: importlib.import_module(name))
+    has_handlers = hasattr(module, "HANDLERS") or isinstance(getattr(module, "jobs", None), Mapping)
+    if not has_handlers and hasattr(module, "__path__") and find_spec(f"{name}.jobs"):
+        return _import(f"{name}.jobs")
+    return module
 
 
 def load_programs(options: Iterable[str] | None) -> dict[str, Handler]:
@@ -71,46 +85,6 @@ def load_programs(options: Iterable[str] | None) -> dict[str, Handler]:
             raise UsageError(f"--exec {option!r}: there is no program {argv[0]}: correct its name, or PATH")
         found[kind.strip()] = program(argv)
     return found
-
-
-def choose(handlers: Mapping[str, Handler], kinds: Iterable[str]) -> dict[str, Handler]:
-    """Return the handlers of these kinds, or all of them; raises UsageError for a kind without a handler."""
-    wanted = list(dict.fromkeys(kinds)) or list(handlers)
-    missing = [kind for kind in wanted if kind not in handlers]
-    if missing:
-        raise UsageError(
-            f"no handler for kind {', '.join(missing)}: there are handlers for {', '.join(sorted(handlers))}"
-            " (--handlers MODULE adds more)"
-        )
-    return {kind: handlers[kind] for kind in wanted}
-
-
-def able(handlers: Mapping[str, Handler], environ: Mapping[str, str], *, named: bool) -> dict[str, Handler]:
-    """Return the handlers that have what they need of this runner (`needs` in jobrunner.job).
-
-    Without its variable, a kind is refused if it was `named`, else left out. Raises UsageError with the remedy.
-    """
-    return {kind: handler for kind, handler in handlers.items() if _is_able(kind, handler, environ, named)}
-
-
-def _is_able(kind: str, handler: Handler, environ: Mapping[str, str], named: bool) -> bool:
-    need = getattr(handler, "needs", None)
-    if not isinstance(need, Need):
-        return True
-    if not environ.get(need.variable, "").strip():
-        text = f"kind {kind} cannot run here: {need.variable} is not set: set it to {need.value}"
-        if named:
-            raise UsageError(text)
-        event(logging.INFO, "kind_left_out", job_kind=kind, reason=text)
-        return False
-    try:
-        need.check(environ)
-    except (JobrunnerError, psycopg.Error):
-        raise
-    except Exception as error:  # the check may be code of another package
-        found = outcome_of(error)
-        raise UsageError(f"kind {kind} cannot run here: {found.text}: see {found.where}") from error
-    return True
 
 
 def _loaded(source: str, load: Any) -> Any:

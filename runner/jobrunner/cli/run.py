@@ -26,7 +26,12 @@ LogLevel = StrEnum("LogLevel", ["DEBUG", "INFO", "WARNING", "ERROR"])
 def run(
     context: typer.Context,
     kinds: Annotated[
-        list[str] | None, typer.Option(help="Kinds to work on, as a,b or repeated. Default: all that have a handler.")
+        list[str] | None,
+        typer.Option(help="Kinds to run: names or patterns such as 'mail.*', as a,b or repeated. Default: all."),
+    ] = None,
+    queues: Annotated[list[str] | None, typer.Option(help="Run the kinds in these queues, as a,b or repeated.")] = None,
+    except_kinds: Annotated[
+        list[str] | None, typer.Option(help="Kinds to skip: names or patterns, as a,b or repeated.")
     ] = None,
     tenants: Annotated[
         list[str] | None, typer.Option(help="Names or ids of tenants, as a,b or repeated. Default: all tenants.")
@@ -95,6 +100,8 @@ def run(
     options = RunnerOptions(
         pooler=pooler,
         kinds=common.names(kinds, "--kinds"),
+        queues=common.names(queues, "--queues"),
+        except_kinds=common.names(except_kinds, "--except-kinds"),
         tenants=common.names(tenants, "--tenants"),
         modules=common.names(handlers, "--handlers"),
         programs=exec,

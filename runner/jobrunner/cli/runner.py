@@ -27,6 +27,8 @@ class RunnerOptions:
 
     pooler: bool
     kinds: list[str]
+    queues: list[str]
+    except_kinds: list[str]
     tenants: list[str]
     modules: list[str]
     programs: list[str] | None
@@ -42,9 +44,10 @@ def make_plan(options: RunnerOptions, dsn: str, listen_dsn: str | None) -> Plan:
     listen = None if target.pooler else target
     if listen_dsn:
         listen = Target(listen_dsn)
-    named = bool(options.kinds)
     known = load_handlers(options.modules) | load_programs(options.programs)
-    chosen = look_up_kinds(target, choose(known, options.kinds), named=named)
+    selected = choose(known, options.kinds, options.queues, options.except_kinds)
+    named = selected.keys() <= set(options.kinds)  # a pattern or queue may include kinds that cannot run here
+    chosen = look_up_kinds(target, selected, named=named)
     return Plan(
         target=target,
         handlers=able(chosen, os.environ, named=named),

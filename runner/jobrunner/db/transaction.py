@@ -6,8 +6,8 @@ It imports no driver. The one that `transaction` belongs to has been imported by
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from inspect import isawaitable, ismethod
 from typing import Any, Final, LiteralString
 
@@ -22,10 +22,6 @@ ENQUEUE: Final = """
       available_at timestamptz, max_attempts int, context jsonb, lock_key text)"""
 ENQUEUE_MANY: Final = "select job_id from mdm.enqueue_jobs(cast(cast({} as text) as jsonb)) order by ord"
 
-FINISH: Final = """
-    select mdm.finish_job((j.lease ->> 0)::bigint, (j.lease ->> 1)::bigint)::text
-    from (select cast(cast({} as text) as jsonb)) j (lease)"""
-
 
 def ask(transaction: Any, sql: LiteralString, document: str, read: Callable[[list[Any]], Any]) -> Any:
     """Run a statement with one parameter, and read the first column of its rows.
@@ -35,9 +31,12 @@ def ask(transaction: Any, sql: LiteralString, document: str, read: Callable[[lis
     names = {base.__module__.partition(".")[0] for base in type(transaction).__mro__}
     if "psycopg" in names and hasattr(transaction, "cursor"):
         return _by_psycopg(transaction, sql.format("%s"), document, read)
+    if "sqlalchemy" in names and hasattr(transaction, "dbapi_connection"):  # engine.raw_connection()
+        if hasattr(transaction.dbapi_connection, "run_async"):
+            raise TypeError("the raw connection of an async engine bypasses its transaction: pass the AsyncConnection")
+        return ask(transaction.dbapi_connection, sql, document, read)
     if "sqlalchemy" in names and hasattr(transaction, "execute"):
-        text = sys.modules["sqlalchemy"].text(sql.format(":document"))
-        return _then(transaction.execute(text, {"document": document}), lambda rows: read(rows.scalars().all()))
+        return _by_sqlalchemy(transaction, sql.format(":document"), document, read)
     if "asyncpg" in names and hasattr(transaction, "is_in_transaction"):  # a pool has none
         return _then(transaction.fetch(sql.format("$1"), document), lambda rows: read([row[0] for row in rows]))
     if "pg8000" in names and not hasattr(transaction, "cursor"):
@@ -45,7 +44,7 @@ def ask(transaction: Any, sql: LiteralString, document: str, read: Callable[[lis
     if hasattr(transaction, "cursor"):  # Django, and every other driver with the interface of PEP 249
         with closing(transaction.cursor()) as cursor:
             cursor.execute(sql.format("%s"), [document])
-            return read([row[0] for row in cursor.fetchall()])
+            return read([next(iter(row.values())) if isinstance(row, Mapping) else row[0] for row in cursor.fetchall()])
     raise TypeError(
         f"a {type(transaction).__name__} holds no transaction: pass the connection or session that writes your data"
     )
@@ -72,6 +71,26 @@ def _by_psycopg(transaction: Any, sql: str, document: str, read: Callable[[list[
         return read([row[0] for row in await cursor.fetchall()])
 
     return later()
+
+
+def _by_sqlalchemy(transaction: Any, sql: str, document: str, read: Callable[[list[Any]], Any]) -> Any:
+    sqlalchemy = sys.modules["sqlalchemy"]
+
+    @contextmanager
+    def explained() -> Iterator[None]:
+        try:
+            yield
+        except sqlalchemy.exc.UnboundExecutionError as error:
+            remedy = 'pass session.connection(bind_arguments={"mapper": YourModel})'
+            raise type(error)(f"the session has no default engine: {remedy}") from error
+
+    async def later() -> Any:
+        with explained():
+            return read((await answer).scalars().all())
+
+    with explained():
+        answer = transaction.execute(sqlalchemy.text(sql), {"document": document})
+    return later() if isawaitable(answer) else read(answer.scalars().all())
 
 
 def _then(answer: Any, read: Callable[[Any], Any]) -> Any:

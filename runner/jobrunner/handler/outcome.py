@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
 
-from jobrunner.errors import PermanentError, RetryLater, Snooze
+from jobrunner.errors import PayloadError, PermanentError, RetryLater, Snooze
 from jobrunner.handler.tracebacks import clear_locals, handler_part, place
 from jobrunner.job import Context, Handler, Job
 from jobrunner.logs import event
@@ -118,7 +118,7 @@ def outcome_of(error: BaseException) -> Outcome:
     return Outcome(
         Verdict.FAILED,
         clean(f"{type(error).__name__}: {told}"),  # this has a text even when str(error) raises
-        retryable=not isinstance(error, PermanentError),
+        retryable=isinstance(error, PayloadError) or not isinstance(error, PermanentError),
         after_seconds=error.seconds if isinstance(error, RetryLater) else None,
         where=place(traceback.walk_tb(error.__traceback__)),
         traceback=clean("".join(told.format()).rstrip()[-TRACEBACK_CHARACTERS:])

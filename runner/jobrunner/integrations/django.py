@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import functools
+import inspect
 import os
 from importlib import import_module
-from typing import Any
+from typing import Any, Final
 
+from jobrunner.db.default import awaited
 from jobrunner.job import Context, Handler, Job
+
+APP: Final = "jobrunner.django"  # as a module of --handlers, it stands for all handlers of the project
 
 
 def is_used() -> bool:
@@ -16,19 +20,32 @@ def is_used() -> bool:
 
 
 def set_up() -> None:
-    """Load the settings and the apps, as manage.py does."""
-    import_module("django").setup()
+    """Load the settings and the apps, unless manage.py has done so."""
+    if not import_module("django.apps").apps.ready:
+        import_module("django").setup()
 
 
 def with_fresh_connections(handler: Handler) -> Handler:
-    """Let Django close what is broken or too old of its connections, before and after each job."""
-    renew = import_module("django.db").close_old_connections
+    """Manage Django's connections around each job, as Django does around a request."""
+    from asgiref.sync import ThreadSensitiveContext, sync_to_async
+
+    db = import_module("django.db")
 
     def run(job: Job, ctx: Context) -> Any:
-        renew()
+        db.close_old_connections()
         try:
             return handler(job, ctx)
         finally:
-            renew()
+            db.reset_queries()
+            db.close_old_connections()
 
-    return functools.update_wrapper(run, handler)  # with its marks: the settings, and what `needs` says
+    async def run_async(job: Job, ctx: Context) -> Any:
+        # Without this context, the ORM calls of all jobs would share one thread, and one connection.
+        async with ThreadSensitiveContext():
+            try:
+                return await awaited(handler(job, ctx))
+            finally:
+                await sync_to_async(db.connections.close_all)()
+
+    wrapper = run_async if inspect.iscoroutinefunction(handler) else run
+    return functools.update_wrapper(wrapper, handler)  # with its marks: the settings, and what `needs` says

@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-import re
+import json
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Final
 
 from jobrunner.handler.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
 
 try:
-    from opentelemetry import propagate, trace
+    from opentelemetry import context, propagate, trace
 except ImportError:
     INSTALLED = False
 else:
     INSTALLED = True
-
-TRACEPARENT: Final = re.compile(r'"traceparent": ?"([0-9a-f-]+)"')
 
 
 def tracing() -> bool:
@@ -29,24 +26,55 @@ def tracing() -> bool:
 @contextmanager
 def job_span(row: ClaimedRow) -> Iterator[Callable[[Outcome], None]]:
     """Open a span below the `traceparent` in the job's context, and yield the function that records the outcome."""
-    parent = TRACEPARENT.search(row.context or "")
-    with trace.get_tracer("jobrunner").start_as_current_span(
-        f"process {row.job_kind}",
-        context=propagate.extract({"traceparent": parent[1]} if parent else {}),
-        kind=trace.SpanKind.CONSUMER,
-        attributes={
-            "messaging.system": "mdm_jobs",
-            "messaging.operation.type": "process",
-            "messaging.destination.name": row.job_kind,
-            "messaging.message.id": str(row.id),
-            "mdm_jobs.attempt": row.attempts,
-        },
-    ) as span:
+    with (
+        _producer_context(row),
+        trace.get_tracer("jobrunner").start_as_current_span(
+            f"process {row.job_kind}",
+            kind=trace.SpanKind.CONSUMER,
+            attributes={
+                "messaging.system": "mdm_jobs",
+                "messaging.operation.name": "process",
+                "messaging.operation.type": "process",
+                "messaging.destination.name": row.job_kind,
+                "messaging.message.id": str(row.id),
+                "mdm_jobs.attempt": row.attempts,
+            },
+        ) as span,
+    ):
         yield partial(_record, span)
+
+
+@contextmanager
+def _producer_context(row: ClaimedRow) -> Iterator[None]:
+    """Make the producer's trace and baggage current. A job's context may be any JSON."""
+    carrier = {}
+    with suppress(ValueError, RecursionError):
+        stored = json.loads(row.context or "{}")
+        if isinstance(stored, dict):
+            carrier = {key: value for key, value in stored.items() if isinstance(value, str)}
+    token = context.attach(propagate.extract(carrier, context.Context()))
+    try:
+        yield
+    finally:
+        context.detach(token)
+
+
+def _error_type(error: BaseException | None) -> str:
+    if error is None:
+        return "_OTHER"  # the fallback of the semantic conventions
+    return f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
 
 
 def _record(span: trace.Span, outcome: Outcome) -> None:
     if outcome.verdict is Verdict.FAILED:
         span.set_status(trace.StatusCode.ERROR, outcome.text)
+        span.set_attribute("error.type", _error_type(outcome.error))
         if outcome.traceback:
-            span.add_event("exception", {"exception.message": outcome.text, "exception.stacktrace": outcome.traceback})
+            span.add_event(
+                "exception",
+                {
+                    "exception.type": _error_type(outcome.error),
+                    "exception.message": outcome.text,
+                    "exception.stacktrace": outcome.traceback,
+                },
+            )

@@ -253,7 +253,7 @@ def test_explain_job_says_what_the_closing_job_waits_for(conn: Connection) -> No
     assert actions(conn, closing) == ["job_enqueued"]
     for claimed in claim(conn, limit=2):
         finish(conn, claimed)
-    assert call(conn, "explain_job", job_id=closing)[0]["detail"].startswith("all of its jobs have ended")
+    assert call(conn, "explain_job", job_id=closing)[0]["detail"].startswith("the batch is complete")
 
 
 def test_a_look_at_an_open_batch_is_quick_however_large_it_is(conn: Connection) -> None:
@@ -267,3 +267,30 @@ def test_a_look_at_an_open_batch_is_quick_however_large_it_is(conn: Connection) 
     finish(conn, claim_one(conn))
     assert close(conn) == 1
     assert counted(conn, closing)["done"] == 5000
+
+
+@pytest.mark.parametrize("callback_first", [False, True])
+def test_replayed_callback_waits_for_replayed_members_and_counts_again(conn: Connection, callback_first: bool) -> None:
+    callback = enqueue_batch(conn, {}, {})
+    good, bad = claim(conn, limit=2)
+    finish(conn, good)
+    fail(conn, bad, retryable=False)
+    assert close(conn) == 1
+    fail(conn, claim_one(conn, "last"), retryable=False)
+    for job_id in (callback, bad["id"]) if callback_first else (bad["id"], callback):
+        call(conn, "replay_job", job_id=job_id)
+    assert (close(conn), claim(conn, "last"), violations(conn)) == (0, [], {})
+    finish(conn, claim_one(conn))
+    assert close(conn) == 1
+    assert claim_one(conn, "last")["payload"]["batch"] == {"done": 2, "dlq": 0, "failed": 0, "deleted": 0}
+    assert rows(conn, "select from mdm.aa_job_batch_closed") == []
+
+
+def test_members_of_a_failed_batch_are_forgotten_with_its_callback(conn: Connection) -> None:
+    callback = enqueue_batch(conn, {})
+    fail(conn, claim_one(conn), retryable=False)
+    close(conn)
+    fail(conn, claim_one(conn, "last"), retryable=False)
+    assert value(conn, "select job_id from mdm.aa_job_batch_closed") == callback
+    call(conn, "discard_job", job_id=callback)
+    assert rows(conn, "select from mdm.aa_job_batch_closed") == []

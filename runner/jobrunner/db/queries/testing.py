@@ -12,9 +12,22 @@ WAITING: Final = """
     order by j.id"""
 # the batches first, whose last jobs may start now: the claim is given what their look returned
 CLAIM: Final = """
-    select to_jsonb(j)::text
+    select (to_jsonb(j) || jsonb_build_object('steps', (
+      select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id)))::text
     from mdm.close_batches() c
     cross join lateral mdm.claim_job('test/1/test', array(
       select k.value from jsonb_array_elements_text(cast(cast({} as text) as jsonb)) k
       where c is distinct from -1)) j"""
+ENDED_JOB: Final = """
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (
+      id bigint, lease_no bigint, steps jsonb, message text, retryable boolean, seconds float)"""
+SAVE_STEPS: Final = f"""
+    select count(mdm.save_step(j.id, j.lease_no, s.step ->> 0, cast(s.step ->> 1 as jsonb))) {ENDED_JOB}
+    cross join lateral jsonb_array_elements(j.steps) s (step)"""
+FINISH: Final = f"select mdm.finish_job(j.id, j.lease_no)::text {ENDED_JOB}"
+FAIL: Final = f"""
+    select mdm.fail_job(j.id, j.lease_no, j.message, j.retryable, make_interval(secs => j.seconds))::text {ENDED_JOB}"""
+RELEASE: Final = f"""
+    select mdm.release_job(j.id, j.lease_no, make_interval(secs => j.seconds), j.message)::text {ENDED_JOB}"""
+CLEAR: Final = "select mdm._delete_jobs(array(select j.id from mdm.aa_job j), cast({} as text), null)::text"
 NOTHING: Final = "select cast({} as text)"

@@ -1,0 +1,7 @@
+"""The members of batches that closed with failures."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]

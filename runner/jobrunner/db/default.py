@@ -1,0 +1,59 @@
+"""The connection to use when a call names none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from inspect import isawaitable
+from typing import Any, ClassVar, Final
+
+LIBRARIES: Final = frozenset({"asyncpg", "pg8000", "psycopg", "psycopg2", "psycopg_pool", "sqlalchemy"})
+
+
+@dataclass(frozen=True, slots=True)
+class DefaultConnection:
+    """The function of `Jobs(connection=...)`, with that of the web framework as a fallback."""
+
+    own: Callable[[], Any] | None = None
+    of_framework: ClassVar[Callable[[], Any] | None] = None  # set by jobrunner.django
+
+    def get(self) -> Any:
+        """Return the connection. Raises TypeError if there is no default."""
+        provider = self.own or DefaultConnection.of_framework
+        if provider is None:
+            raise TypeError(
+                "the call holds no transaction: pass the connection or session that writes your data,"
+                " or set Jobs(connection=...)"
+            )
+        return provider()
+
+    def split(self, args: tuple[Any, ...]) -> tuple[Any, tuple[Any, ...]]:
+        """Return the connection, which is the first argument or the default, and the other arguments."""
+        has_default = self.own or DefaultConnection.of_framework
+        if args and (not has_default or _is_database_handle(args[0])):
+            return args[0], args[1:]
+        return self.get(), args
+
+    def pair(self, first: Any, second: Any) -> tuple[Any, Any]:
+        """Resolve the arguments of a method that is called with (connection, value) or with (value)."""
+        if second is None:
+            return self.get(), first
+        return self.get() if first is None else first, second
+
+
+def is_django(transaction: Any) -> bool:
+    """Return whether this is a Django connection, which may only be used outside the event loop."""
+    return hasattr(transaction, "ensure_connection")
+
+
+async def awaited(answer: Any) -> Any:
+    """Return the answer of a synchronous or an asynchronous call."""
+    return await answer if isawaitable(answer) else answer
+
+
+def _is_database_handle(value: Any) -> bool:
+    """Pools and engines count too, so that they are refused as connections rather than as arguments."""
+    if callable(getattr(value, "cursor", None)):
+        return True
+    from_library = any(base.__module__.partition(".")[0] in LIBRARIES for base in type(value).__mro__)
+    return from_library and any(hasattr(value, name) for name in ("close", "dispose"))

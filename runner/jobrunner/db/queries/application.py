@@ -1,0 +1,18 @@
+"""Statements of the Python API. Those with `{}` run in the application's transaction (see transaction.ask)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+STATUS: Final = "select to_jsonb(j)::text from mdm.get_job(cast(cast({} as text) as bigint)) j"
+DJANGO_TASK: Final = "select mdm.get_django_task(cast(cast({} as text) as bigint))::text"
+CANCEL: Final = """
+    select mdm.cancel_job(a.job_id, a.reason)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (job_id bigint, reason text)"""
+ENQUEUE_BATCH: Final = """
+    select mdm.enqueue_batch(a.jobs, a.callback)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (jobs jsonb, callback jsonb)"""
+MAY_USE_ROLES: Final = """
+    select r.rolsuper or r.rolcreaterole or coalesce(pg_has_role(to_regrole('mdm_owner'), 'member'), false)
+    from pg_catalog.pg_roles r
+    where r.rolname = current_user"""

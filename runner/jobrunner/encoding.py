@@ -1,0 +1,96 @@
+"""Writes Python values as JSON. `decoding` restores them from their annotations."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import fields, is_dataclass
+from datetime import date, time
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from pathlib import PurePath
+from typing import Any, Final
+from uuid import UUID
+
+SCALARS: Final = frozenset({str, int, float, bool, type(None)})
+_STRING_OR_LARGE_FLOAT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|(\d(?:\.\d+)?e\+\d+)')
+_encode: Final = json.JSONEncoder(allow_nan=False).encode
+
+
+def dump(value: Any) -> str:
+    """Write a value as JSON. Raises TypeError for an unsupported type, ValueError for NaN or a circular value."""
+    return Encoder().dump(value)
+
+
+class Encoder:
+    """Converts values to JSON, and notes what a caller needs to judge the result."""
+
+    def __init__(self) -> None:
+        self.needs_annotation = False  # it met a type that is only accepted where an annotation restores it
+
+    def dump(self, value: Any) -> str:
+        """Return the JSON text."""
+        try:
+            text = _encode(self._plain(value))
+        except RecursionError:
+            raise ValueError("a circular or very deeply nested value cannot be written as JSON") from None
+        return _STRING_OR_LARGE_FLOAT.sub(_with_decimal_point, text) if "e+" in text else text
+
+    def _plain(self, value: Any) -> Any:
+        if value is None or isinstance(value, (str, int, float)):
+            return value
+        if isinstance(value, dict):
+            plain = {self._key(key): self._plain(each) for key, each in value.items()}
+            if len(plain) < len(value):
+                raise ValueError("two keys of a dict are the same in JSON: use keys of one type")
+            return plain
+        if isinstance(value, list | tuple):
+            return [self._plain(each) for each in value]
+        if hasattr(value, "model_dump"):
+            return value.model_dump(mode="json", by_alias=True, round_trip=True)
+        if is_dataclass(value) and not isinstance(value, type):
+            return {field.name: self._plain(getattr(value, field.name)) for field in fields(value)}
+        if isinstance(value, date | time):
+            return value.isoformat()
+        if isinstance(value, UUID | Decimal):
+            return str(value)
+        if isinstance(value, Enum):
+            return self._plain(value.value)
+
+        self.needs_annotation = True
+        if isinstance(value, set | frozenset):
+            return sorted((self._plain(each) for each in value), key=_encode)
+        if isinstance(value, PurePath):
+            return str(value)
+        if hasattr(value, "__get_pydantic_core_schema__"):
+            return pydantic_adapter(type(value)).dump_python(value, mode="json")
+        raise TypeError(f"a {type(value).__name__} cannot be written as JSON: pass its id, or the fields that you need")
+
+    def _key(self, key: Any) -> str:
+        if isinstance(key, str):
+            return key
+        if key is not None and not isinstance(key, int | float):
+            self.needs_annotation = True
+        plain = self._plain(key)
+        return plain if isinstance(plain, str) else _encode(plain)
+
+
+def _with_decimal_point(found: re.Match[str]) -> str:
+    """Write 1e+23 in full: jsonb would return it as an integer, which is not even equal to the float."""
+    return f"{Decimal(found[1]):f}.0" if found[1] else found[0]
+
+
+def pydantic_adapter(annotation: Any) -> Any:
+    """Return pydantic's adapter for one of its types. Building one is slow."""
+    try:
+        return _cached_adapter(annotation)
+    except TypeError:  # metadata in Annotated may be unhashable
+        return _cached_adapter.__wrapped__(annotation)
+
+
+@lru_cache(maxsize=1024)
+def _cached_adapter(annotation: Any) -> Any:
+    from pydantic import TypeAdapter
+
+    return TypeAdapter(annotation)

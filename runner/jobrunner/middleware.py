@@ -1,0 +1,114 @@
+"""What surrounds a handler in its own thread or task: the hooks of `@jobs.around`, and `retry_on`."""
+
+from __future__ import annotations
+
+import contextvars
+import inspect
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from typing import Any, Final, NamedTuple
+
+from jobrunner.errors import Cancelled, LeaseLost, PayloadError, PermanentError, RetryLater, Snooze, UsageError
+from jobrunner.job import Context, Job
+from jobrunner.payload import signature_of
+
+Errors = type[BaseException] | tuple[type[BaseException], ...]
+Call = Callable[[Job, Context], Any]
+
+INSTRUCTIONS: Final = (Cancelled, LeaseLost, RetryLater, Snooze)  # these decide a job's fate themselves
+
+
+class Hook(NamedTuple):
+    """A function of (job, ctx) that returns a context manager."""
+
+    enter: Call
+    is_async: bool = False
+
+
+def hook_of(function: Call) -> Hook:
+    """Turn a generator function into a hook. Raises TypeError for anything else."""
+    usage = "@jobs.around takes a function of (job, ctx) that yields once, where the handler is to run"
+    try:
+        signature_of(function).bind(None, None)
+    except TypeError:
+        raise TypeError(usage) from None
+    if inspect.isasyncgenfunction(function):
+        return Hook(asynccontextmanager(function), is_async=True)
+    if inspect.isgeneratorfunction(function):
+        return Hook(contextmanager(function))
+    raise TypeError(usage)
+
+
+def retry_only(errors: Errors) -> Hook:
+    """Return a hook that makes all other exceptions permanent. Raises TypeError unless `errors` are exceptions."""
+    classes = errors if isinstance(errors, tuple) else (errors,)
+    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+        raise TypeError(f"retry_on must be an exception class or a tuple of them, got {errors!r}")
+
+    def convert(job: Job, ctx: Context) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            if isinstance(error, PermanentError) or is_retried(error, errors):
+                raise
+            permanent = PermanentError(f"{type(error).__name__}: {error}")
+            raise permanent.with_traceback(error.__traceback__) from error
+
+    return hook_of(convert)
+
+
+def is_retried(error: BaseException, retry_on: Errors | None) -> bool:
+    """Return whether a job that raised this error runs again, if it has attempts left."""
+    if isinstance(error, PermanentError):
+        return isinstance(error, PayloadError)
+    return retry_on is None or not isinstance(error, Exception) or isinstance(error, (INSTRUCTIONS, retry_on))
+
+
+def surround(kind: str, call: Call, hooks: Sequence[Hook], *, is_async: bool) -> Call:
+    """Wrap a handler in hooks, the first one outermost. Raises UsageError for an async hook around a plain handler."""
+    if is_async:
+        return _surround_async(call, hooks)
+    for hook in hooks:
+        if hook.is_async:
+            raise UsageError(
+                f"the async hook {hook.enter.__name__} cannot wrap the plain handler of {kind}:"
+                " make the hook a plain function, or the handler async"
+            )
+
+    def run_in(variables: contextvars.Context, job: Job, ctx: Context) -> Any:
+        with ExitStack() as stack:
+            for hook in hooks:
+                stack.enter_context(hook.enter(job, ctx))
+            result = call(job, ctx)
+            # A plain decorator may hide a coroutine function, whose work has not begun yet.
+            return _await_within(stack.pop_all(), variables, result) if inspect.isawaitable(result) else result
+
+    def run(job: Job, ctx: Context) -> Any:
+        variables = contextvars.copy_context()
+        return variables.run(run_in, variables, job, ctx)
+
+    return run if hooks else call
+
+
+def _surround_async(call: Call, hooks: Sequence[Hook]) -> Call:
+    async def run(job: Job, ctx: Context) -> Any:
+        if not hooks:
+            return await call(job, ctx)
+        async with AsyncExitStack() as stack:
+            for hook in hooks:
+                if hook.is_async:
+                    await stack.enter_async_context(hook.enter(job, ctx))
+                else:
+                    stack.enter_context(hook.enter(job, ctx))
+            return await call(job, ctx)
+
+    return run
+
+
+async def _await_within(hooks: ExitStack, variables: contextvars.Context, result: Awaitable[Any]) -> Any:
+    """Await with the hooks' context variables, then leave the hooks in the context whose tokens they hold."""
+    for variable, value in variables.items():
+        variable.set(value)
+    with ExitStack() as stack:
+        stack.push(lambda *error: variables.run(hooks.__exit__, *error))
+        return await result

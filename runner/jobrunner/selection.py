@@ -1,0 +1,46 @@
+"""Selects the kinds that a runner serves: by name, pattern and queue."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from fnmatch import fnmatchcase
+from typing import Final
+
+from jobrunner.errors import UsageError
+from jobrunner.job import Handler
+
+DEFAULT_QUEUE: Final = "default"
+
+
+def choose(
+    handlers: Mapping[str, Handler], kinds: Iterable[str], queues: Iterable[str] = (), except_kinds: Iterable[str] = ()
+) -> dict[str, Handler]:
+    """Return the handlers that match `kinds` or are in `queues`, or all if both are empty, minus `except_kinds`.
+
+    Raises UsageError for a name, pattern or queue without a handler, and when nothing is left.
+    """
+    wanted = _matching(handlers, kinds) + _in_queues(handlers, queues)
+    excluded = set(_matching(handlers, except_kinds))
+    chosen = {kind: handlers[kind] for kind in wanted or handlers if kind not in excluded}
+    if excluded and not chosen:
+        raise UsageError("--except-kinds excludes every selected kind: exclude fewer")
+    return chosen
+
+
+def _matching(handlers: Mapping[str, Handler], patterns: Iterable[str]) -> list[str]:
+    matches = {pattern: [kind for kind in handlers if fnmatchcase(kind, pattern)] for pattern in patterns}
+    if missing := [pattern for pattern, kinds in matches.items() if not kinds]:
+        raise UsageError(
+            f"no handler for kind {', '.join(missing)}: there are handlers for {', '.join(sorted(handlers))}"
+            " (--handlers MODULE adds more)"
+        )
+    return [kind for kinds in matches.values() for kind in kinds]
+
+
+def _in_queues(handlers: Mapping[str, Handler], queues: Iterable[str]) -> list[str]:
+    wanted = set(queues)
+    queue_of = {kind: getattr(handler, "kind_queue", DEFAULT_QUEUE) for kind, handler in handlers.items()}
+    known = set(queue_of.values())
+    if missing := wanted - known:
+        raise UsageError(f"no handler in queue {', '.join(sorted(missing))}: the queues are {', '.join(sorted(known))}")
+    return [kind for kind, queue in queue_of.items() if queue in wanted]

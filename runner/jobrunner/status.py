@@ -1,0 +1,65 @@
+"""What a producer can learn about a job after enqueuing it."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Literal
+from uuid import UUID
+
+from jobrunner.decoding import load
+
+
+@dataclass(frozen=True, slots=True)
+class JobStatus:
+    """A snapshot of a job, without its payload.
+
+    Attributes:
+        job_id: The number that `enqueue` returned.
+        job_kind: The name of the kind.
+        tenant_id: The job's tenant, if it has one.
+        status: `pending` (also between retries), `running`, `done`, `dlq` (dead) or `failed` (cancelled).
+        attempts: How many attempts have started.
+        max_attempts: How many attempts the job gets.
+        available_at: When it is or was due.
+        created_at: When it was enqueued.
+        completed_at: When it finished, or None.
+        last_error: The error of the last failed attempt, or the reason for cancelling.
+        progress: The last `ctx.progress()`, with the keys `done`, `total` and `note`.
+        result: What the handler returned, in JSON's types.
+        errors: The last 100 failed attempts, each with the keys `attempt`, `at` and `error`.
+
+    Example:
+        found = jobs.status(session, job_id)
+        if found and found.status == "done":
+            print(found.result)
+    """
+
+    job_id: int
+    job_kind: str
+    tenant_id: UUID | None
+    status: Literal["pending", "running", "done", "dlq", "failed"]
+    attempts: int
+    max_attempts: int
+    available_at: datetime
+    created_at: datetime
+    completed_at: datetime | None
+    last_error: str | None
+    progress: dict[str, Any] | None
+    result: Any
+    errors: list[dict[str, Any]]
+
+    @property
+    def finished(self) -> bool:
+        """True when the job is done, dead or cancelled."""
+        return self.completed_at is not None
+
+
+def read_status(rows: list[str]) -> JobStatus | None:
+    """Build the status from a row of mdm.get_job, given as JSON."""
+    if not rows:
+        return None
+    row = json.loads(rows[0])
+    status: JobStatus = load(JobStatus, row | {"errors": row["errors"] or []})
+    return status
