@@ -17,7 +17,7 @@ from jobrunner.cli.output import show
 from jobrunner.db.call import first_line
 from jobrunner.db.connect import Target
 from jobrunner.db.dsn import connect_error, resolve_dsn
-from jobrunner.db.queries import inspect
+from jobrunner.db.queries import bookkeeping, inspect
 from jobrunner.db.queries.operator import job_health
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError
@@ -133,8 +133,8 @@ def schema_files(dsn: str) -> Finding:
         return Finding("migrations", OK, f"not checked: {found}", remedy)
     if report.current:
         return Finding("migrations", OK, f"none pending, {report.files} files as in this package")
-    if report.migrations and len(report.changed) == report.files:
-        return Finding("migrations", OK, "unknown, since psql installed the schema; `jobrunner migrate` keeps a record")
+    if not report.migrations and len(report.changed) == report.files:
+        return Finding("migrations", OK, "none pending; functions not compared, because psql installed the schema")
     found = f"{len(report.migrations)} pending, {len(report.changed)} files differ from this package"
     return Finding("migrations", WARN, found, "run `jobrunner migrate`")
 
@@ -144,7 +144,9 @@ def roles(session: Session) -> Iterator[Finding]:
     login, known = session.run(inspect.login()), session.run(inspect.roles())
     missing = [name for name, exists, _ in known if not exists]
     has = [name for name, _, member in known if member]
-    if missing:
+    if not bookkeeping.uses_roles(session.connection()):
+        yield Finding("roles", OK, "not used: installed with --no-roles")
+    elif missing:
         yield Finding("roles", FAIL, f"missing: {', '.join(missing)}", "run `jobrunner migrate`")
     elif login.superuser:
         remedy = "create a separate login for runners, with mdm_worker"
@@ -167,7 +169,7 @@ def grants(session: Session) -> Iterator[Finding]:
         yield Finding("owners", FAIL, found, remedy)
     free = [name for (name,) in session.run(inspect.free_indexers())]
     if free:
-        remedy = "run `jobrunner migrate` once as a superuser, who can limit their DDL to index builds"
+        remedy = "run `jobrunner migrate` once as a login that may create event triggers, usually a superuser"
         yield Finding("indexers", WARN, f"{', '.join(free)} can act as mdm_owner by a trigger on ddm_entity", remedy)
 
 

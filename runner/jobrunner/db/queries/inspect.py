@@ -59,12 +59,12 @@ def wrong_grants() -> Call[Rows]:
            from (values ('mdm_producer', 'enqueue_job'), ('mdm_worker', 'claim_job'), ('mdm_worker', 'finish_job'),
              ('mdm_admin', 'replay_job'), ('mdm_admin', 'discard_job'), ('mdm_monitor', 'job_metrics')) w (role, name)
            join pg_catalog.pg_proc p on p.proname = w.name and p.pronamespace = to_regnamespace('mdm')
-           where to_regrole(w.role) is not null
+           where to_regrole(w.role) is not null and to_regproc('mdm._no_roles') is null
              and not pg_catalog.has_function_privilege(to_regrole(w.role), p.oid, 'execute')
            union all
            select w.role || ' may not use schema mdm'
            from unnest(array['mdm_producer', 'mdm_worker', 'mdm_admin', 'mdm_monitor']) as w (role)
-           where to_regrole(w.role) is not null
+           where to_regrole(w.role) is not null and to_regproc('mdm._no_roles') is null
              and not pg_catalog.has_schema_privilege(to_regrole(w.role), to_regnamespace('mdm'), 'usage')
            order by 1""",
         list,
