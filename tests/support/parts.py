@@ -5,7 +5,16 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[1]
 PARTS = ("quick", "slow", "version-dependent")
 # Every test below these paths is slow, unless it is marked `smoke`.
-SLOW_PATHS = ("devkit", "docs", "journeys", "monitoring", "planner", "properties", "runner/web/test_chromium.py")
+SLOW_PATHS = (
+    "devkit",
+    "docs",
+    "journeys",
+    "monitoring",
+    "planner",
+    "properties",
+    "releases",
+    "runner/web/test_chromium.py",
+)
 
 
 def is_slow(item):

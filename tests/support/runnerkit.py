@@ -116,12 +116,12 @@ def serving(dsn: str, handlers: Mapping[str, Handler], **plan: Any) -> Iterator[
 class Command:
     """A `jobrunner` process; what it writes goes to files."""
 
-    def __init__(self, dsn: str, *arguments: str, **environ: str) -> None:
+    def __init__(self, dsn: str, *arguments: str, program: str | Path = COMMAND, **environ: str) -> None:
         self._out = tempfile.TemporaryFile("w+")  # noqa: SIM115
         self._err = tempfile.TemporaryFile("w+")  # noqa: SIM115
         clean = {name: value for name, value in os.environ.items() if not name.startswith(("PG", "JOBRUNNER_DSN"))}
         self.process = subprocess.Popen(
-            [str(COMMAND), *arguments],
+            [str(program), *arguments],
             stdout=self._out,
             stderr=self._err,
             stdin=subprocess.DEVNULL,

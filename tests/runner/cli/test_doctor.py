@@ -75,7 +75,7 @@ def test_doctor_sees_a_file_that_differs(fresh_dsn: str, connect: Callable[..., 
 
 
 def test_doctor_of_a_schema_that_psql_installed(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
-    connect(dsn=fresh_dsn).execute("truncate mdm._yoyo_migration, mdm.aa_schema_migration, mdm.aa_schema_object")
+    connect(dsn=fresh_dsn).execute("truncate mdm._yoyo_migration, mdm.aa_schema_object")
     _, found = examined(fresh_dsn)
     assert (found["migrations"]["state"], found["migrations"]["remedy"]) == ("ok", None)
     assert "psql installed the schema" in str(found["migrations"]["found"])

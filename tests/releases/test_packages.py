@@ -1,0 +1,82 @@
+"""The package works outside the checkout, however it was installed."""
+
+import socket
+import sys
+import tomllib
+
+import pytest
+
+from cluster import ROOT
+from devkit.demo import data, reindexing
+from devkit.demo.ports import free_port
+from jobs import enqueue, job, make_kind, value
+from releases.versions import UV, Version, execute, make_environment, require_commit
+from runnerkit import eventually
+from scraped import get
+
+pytestmark = pytest.mark.one_leg("15")
+
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+DEVELOPMENT_EXTRAS = {"dev", "demo", "embedded"}
+IMPORT_EVERYTHING = """
+import importlib, pkgutil, jobrunner
+for module in pkgutil.walk_packages(jobrunner.__path__, "jobrunner."):
+    if not {"django", "pytest_plugin"} & set(module.name.split(".")):  # these need the application's framework
+        importlib.import_module(module.name)
+"""
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory):
+    """A wheel, built from the source distribution."""
+    folder = tmp_path_factory.mktemp("dist")
+    execute(UV, "build", "--python", sys.executable, "--out-dir", folder, ROOT)
+    [path] = folder.glob("*.whl")
+    return path
+
+
+@pytest.mark.parametrize("origin", ["wheel", "git"])
+def test_installed_package_reindexes_the_demo_data(origin, wheel, tmp_path, own_server, connect):
+    if origin == "git":
+        require_commit("HEAD")
+    requirement = wheel if origin == "wheel" else f"mdm-jobs[runner] @ git+{ROOT.as_uri()}"
+    installed = Version(origin, ROOT, make_environment(tmp_path, requirement))
+    dsn = own_server.dsn()
+    for command in ("migrate", "migrate", "migrate --check"):
+        installed.run(dsn, *command.split())
+    conn = connect(dsn=dsn)
+    job_ids = reindexing.prepare(conn, data.entities())
+    installed.run(dsn, "--kinds", "reindex", "--drain-all")
+    assert reindexing.report(conn, job_ids)
+
+
+def test_application_that_only_enqueues_needs_no_dependencies(wheel, tmp_path):
+    python = make_environment(tmp_path, "--no-deps", wheel) / "python"
+    program = "import jobrunner; jobrunner.Jobs(); print(jobrunner.__version__)"
+    assert execute(python, "-I", "-c", program).strip() == PROJECT["version"]
+
+
+def test_lowest_declared_versions_work(wheel, tmp_path, empty_dsn, connect):
+    extras = [needs for name, needs in PROJECT["optional-dependencies"].items() if name not in DEVELOPMENT_EXTRAS]
+    requirements = [need for needs in (PROJECT["dependencies"], *extras) for need in needs if "mdm-jobs" not in need]
+    lowest = Version("lowest", ROOT, make_environment(tmp_path, "--resolution=lowest-direct", wheel, *requirements))
+    execute(lowest.bin / "python", "-I", "-c", IMPORT_EVERYTHING)
+    for command in ("--help", "migrate", "enqueue reindex", "--kinds reindex --drain", "status", "doctor"):
+        lowest.run(empty_dsn, *command.split())
+    with lowest.start(empty_dsn, "explain") as command:
+        assert command.end() == 2
+        assert "Missing argument" in command.log
+
+    conn = connect(dsn=empty_dsn)
+    job_id = enqueue(conn, make_kind(conn, "hang", handler_timeout="1 s", max_attempts=1))
+    port = free_port()
+    with lowest.start(empty_dsn, "--handlers=releases.handlers", "--kinds=hang", f"--metrics-port={port}") as runner:
+        eventually(lambda: job(conn, job_id)["status"] == "dlq")
+        sleeping = "select count(*) from pg_stat_activity where wait_event = 'PgSleep' and datname = current_database()"
+        eventually(lambda: value(conn, sleeping) == 0)
+        eventually(lambda: "mdm_jobs_dlq{" in get(port, "/metrics")[1])
+        assert "TypeError" not in runner.log
+    port = free_port()
+    with lowest.start(empty_dsn, "web", f"--port={port}"):
+        eventually(lambda: socket.create_connection(("127.0.0.1", port))).close()
+        assert "<html" in get(port, "/")[1]

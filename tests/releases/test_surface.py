@@ -1,0 +1,55 @@
+"""Everything that a released version offers to programs is still there."""
+
+import shutil
+from functools import cache
+
+import pytest
+
+from cluster import ROOT, running_server
+from releases.surface import breaks, surface
+from releases.versions import CHECKOUT, RELEASED, Version, make_environment
+
+pytestmark = pytest.mark.one_leg("15")
+
+
+@cache
+def surface_of(version):
+    with running_server() as server:  # releases differ in their roles, which belong to the server
+        return surface(version, server.dsn())
+
+
+def test_checkout_keeps_the_public_surface(release):
+    broken = breaks(surface_of(release), surface_of(CHECKOUT))
+    assert not broken, "\n".join(broken)
+
+
+# text to replace, its replacement, and the start of the fact that must be reported
+PLANTED = [
+    ("p_retry_after", "p_retry_in", "signature fail_job("),
+    ("mdm.find_tenant(text) to mdm_producer, ", "mdm.find_tenant(text) to ", "grant find_tenant to mdm_producer"),
+    ("FakeContext", "StubContext", "python jobrunner.testing.FakeContext"),
+    ("--fail-on-dead", "--strict", "command jobrunner --fail-on-dead"),
+    ('"changed": report', '"files": report', "json migrate .changed"),
+    ("database_up", "database_alive", "metric mdm_jobs_database_up"),
+    ('"database_lost"', '"database_gone"', "event database_lost"),
+    ('"/runners"', '"/workers"', "route /runners"),
+]
+
+
+def test_planted_breaks_are_reported(released, tmp_path):
+    source = tmp_path / "source"
+    shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "__pycache__", "tests", "docs"))
+    for path in (*source.rglob("*.py"), *source.rglob("*.sql")):
+        text = path.read_text()
+        for old, new, _ in PLANTED:
+            text = text.replace(old, new)
+        path.write_text(text)
+    planted = Version("planted", source, make_environment(tmp_path / "venv", source))
+    broken = breaks(surface_of(released(RELEASED[-1])), surface_of(planted))
+    assert [fact for _, _, fact in PLANTED if not any(found.startswith(fact) for found in broken)] == []
+
+
+def test_new_required_argument_is_a_break_and_an_optional_one_is_not():
+    old = {"python f", "python f takes a", "python f requires a"}
+    assert breaks(old, {"python f", "python f takes a", "python f takes b"}) == []
+    assert breaks(old, old | {"python f takes b", "python f requires b"}) == ["python f requires b"]

@@ -1,0 +1,1 @@
+"""Install released versions, fill their databases, and compare them with the checkout."""

@@ -1,0 +1,73 @@
+"""Print the Python API and the command line of the installed package, one fact per line. Runs in any release."""
+
+import inspect
+from importlib import import_module
+
+import typer
+
+MODULES = """
+    jobrunner jobrunner.errors jobrunner.job jobrunner.jobs jobrunner.testing
+    jobrunner.handlers.virus_scan jobrunner.providers.clamd jobrunner.providers.scanner jobrunner.providers.storage
+    jobrunner.kinds.scan.handler jobrunner.kinds.scan.clamd jobrunner.kinds.scan.scanner jobrunner.kinds.scan.storage
+"""
+# What only the runner constructs or calls.
+INTERNAL = {"ClaimedRow"}
+
+
+def parameters(path, function):
+    for position, parameter in enumerate(inspect.signature(function).parameters.values()):
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            yield f"{path} takes {parameter.kind.description}"
+            continue
+        name = position if parameter.kind is parameter.POSITIONAL_ONLY else parameter.name
+        yield f"{path} takes {name}"
+        if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
+            yield f"{path} takes {name} at {position}"
+        if parameter.default is parameter.empty:
+            yield f"{path} requires {name}"
+
+
+def definition(path, thing):
+    yield path
+    if inspect.isfunction(thing):
+        yield from parameters(path, thing)
+    elif inspect.isclass(thing):
+        yield from (f"{path} is a {base.__name__}" for base in thing.__mro__ if issubclass(base, BaseException))
+        for name in {*dir(thing), *getattr(thing, "__annotations__", ())}:
+            if not name.startswith("_") or name in ("__init__", "__call__"):
+                yield from definition(f"{path}.{name}", getattr(thing, name, None))
+
+
+def python_api():
+    for module_name in MODULES.split():
+        try:
+            module = import_module(module_name)
+        except ModuleNotFoundError:
+            continue
+        for name, thing in vars(module).items():
+            home = str(getattr(thing, "__module__", ""))
+            if name.startswith("_") or name in INTERNAL or not home.startswith("jobrunner"):
+                continue
+            is_own = home == module.__name__ or name in getattr(module, "__all__", ())
+            # An imported name keeps an earlier promise, but makes no new one.
+            yield from definition(f"{'python' if is_own else 'imported'} {module_name}.{name}", thing)
+
+
+def command_line(path, command):
+    yield path
+    for parameter in command.params:
+        is_option = parameter.param_type_name == "option"
+        for flag in (*parameter.opts, *parameter.secondary_opts) if is_option else ():
+            yield f"{path} {flag}"
+            if parameter.required:
+                yield f"{path} requires {flag}"
+        if is_option and parameter.allow_from_autoenv:
+            yield f"{path} reads variable {parameter.name}"
+    for name, subcommand in getattr(command, "commands", {}).items():
+        yield from command_line(f"{path} {name}", subcommand)
+
+
+if __name__ == "__main__":
+    cli = import_module("jobrunner.cli")
+    app = getattr(cli, "app", None) or import_module("jobrunner.cli.main").app
+    print(*python_api(), *command_line("command jobrunner", typer.main.get_command(app)), sep="\n")

@@ -1,0 +1,95 @@
+"""Data and load for a database of any release."""
+
+import threading
+from contextlib import contextmanager
+
+import psycopg
+
+from entities import add_entities, chunk, make_stale, make_type
+from jobs import call, claim_one, enqueue, fail, make_job, make_kind, make_tenant, rows, value
+from sessions import background, result
+
+RUNNER = ("--handlers", "releases.handlers", "--kinds", "write,plain", "--log-format", "json")
+STATES = ("dlq", "done", "failed", "running", "pending")
+DEAD_JOB = "1"
+# The installer's own records, what every runner rewrites, and a table whose rows become steps.
+NOT_COMPARED = "yoyo|^aa_schema_|^aa_job_(runner|upkeep|minute)$|^aa_reindex_progress$"
+
+
+def fill(conn):
+    """Store jobs in every state and of every kind. Return a reindex that has rebuilt 20 of its 50 rows."""
+    tenant = make_tenant(conn, "North")
+    conn.execute("create table public.effect (job_id bigint)")
+    for kind in ("write", "plain", "stored", "retried"):
+        make_kind(conn, kind, base_delay="1 hour")
+    for state in STATES:
+        payload = {"city": "Zürich", "numbers": [1.5, 10**20, None]}
+        make_job(conn, state, "stored", payload=payload, tenant_id=tenant, priority=123456, idempotency_key=state)
+    enqueue(conn, "retried", context={"traceparent": "00-1-2-01"})
+    fail(conn, claim_one(conn, "retried"))
+    call(conn, "pause_kind", job_kind="retried", reason="maintenance")
+
+    add_entities(conn, tenant, make_type(conn, searchable=["name"]), [{"name": f"n{n}"} for n in range(50)])
+    make_stale(conn)
+    call(conn, "request_reindex", tenant_id=tenant)
+    reindex = claim_one(conn, "reindex")
+    assert chunk(conn, reindex, 20)["rows_rebuilt"] == 20
+
+    conn.execute("select mdm.send_email(%s, '{a@example.org}', 'Hello', 'Text')", (tenant,))
+    conn.execute("insert into mdm.aa_outbox_event (event_type) values ('stored')")
+    for kind in ("bulk_import", "virus_scan", "index_sync", "gin_backfill", "cleanup_jobs"):
+        enqueue(conn, kind, tenant_id=tenant)
+    if value(conn, "select mdm.job_schema_version()") >= 2:
+        _fill_version_2(conn)
+    return reindex
+
+
+def _fill_version_2(conn):
+    make_kind(conn, "limited", max_running=1, fair=True)
+    for key in ("a", "a", "b"):
+        enqueue(conn, "limited", lock_key=key)
+    running = claim_one(conn, "limited", limit=3)
+    call(conn, "save_step", job_id=running["id"], lease_no=running["lease_no"], name="half", value={"at": 5})
+    conn.execute("select mdm.set_schedule('leap day', p_job_kind => 'stored', p_cron => '0 0 29 2 *')")
+    conn.execute("""select mdm.enqueue_batch('[{"job_kind": "stored"}]', '{"job_kind": "stored"}')""")
+
+
+def all_rows(conn):
+    tables = rows(conn, "select tablename from pg_tables where schemaname = 'mdm' and tablename !~ %s", NOT_COMPARED)
+    return {
+        name: [row for (row,) in conn.execute(f"select to_jsonb(t) from mdm.{name} t")]
+        for name in (table["tablename"] for table in tables)
+    }
+
+
+def lost_rows(before, after):
+    """Return the rows that are gone or have changed. New rows and new columns are fine."""
+    return [
+        (table, row)
+        for table, old_rows in before.items()
+        for row in old_rows
+        if not any(row.items() <= new.items() for new in after.get(table, ()))
+    ]
+
+
+@contextmanager
+def clients(dsn):
+    """Enqueue and read views on long-lived connections. Any error fails the test."""
+    stop = threading.Event()
+
+    def repeat(statement, pause_seconds):
+        with psycopg.connect(dsn, autocommit=True) as conn:
+            while not stop.wait(pause_seconds):
+                conn.execute(statement)
+
+    running = [
+        background(repeat, "select mdm.enqueue_job('write')", 0.005),
+        background(repeat, "select mdm.enqueue_job('plain', p_idempotency_key => gen_random_uuid()::text)", 0.005),
+        background(repeat, "select count(*) from mdm.v_job_health", 0.2),
+    ]
+    try:
+        yield
+    finally:
+        stop.set()
+    for client in running:
+        result(client)

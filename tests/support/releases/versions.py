@@ -1,0 +1,68 @@
+"""The released commits, each installed in its own environment."""
+
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+from cluster import ROOT, missing
+from installed import try_install
+from runnerkit import TESTS, jobrunner
+
+# Add the commit of each release.
+RELEASED = ("eaaf3d2", "3e81e3e")
+# Schema version 1: the next release extended some of its functions, and its runners refuse later schemas.
+FIRST = RELEASED[0]
+UV = Path(sys.executable).with_name("uv")
+
+
+def execute(*command, **options):
+    """Run a program outside the checkout, and return its output."""
+    done = subprocess.run(command, cwd="/", capture_output=True, text=True, **options)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@dataclass(frozen=True)
+class Version:
+    name: str
+    source: Path
+    bin: Path
+
+    def start(self, dsn, *arguments):
+        return jobrunner(dsn, *arguments, program=self.bin / "jobrunner", PYTHONPATH=str(TESTS))
+
+    def run(self, dsn, *arguments):
+        with self.start(dsn, *arguments) as command:
+            assert command.end(180) == 0, command.log
+            return command.out
+
+    def install_schema(self, server, dsn, how):
+        if how == "migrate":
+            self.run(dsn, "migrate")
+        else:
+            code, errors = try_install(server, dsn, self.source / "sql" / "install.sql")
+            assert code == 0, errors
+
+
+CHECKOUT = Version("checkout", ROOT, Path(sys.executable).parent)
+
+
+def make_environment(folder, *requirements):
+    """Install packages into a new virtual environment, and return its bin directory."""
+    execute(UV, "venv", "--python", sys.executable, folder)
+    execute(UV, "pip", "install", "--python", folder, *requirements)
+    return folder / "bin"
+
+
+def require_commit(commit):
+    if subprocess.run(["git", "-C", ROOT, "cat-file", "-e", commit], capture_output=True).returncode:
+        missing("git_history", f"this checkout lacks commit {commit}")
+
+
+def install_release(commit, folder):
+    require_commit(commit)
+    execute("git", "-C", ROOT, "archive", "--prefix=source/", "--output", folder / "source.tar", commit)
+    execute("tar", "-xf", folder / "source.tar", "-C", folder)
+    source = folder / "source"
+    return Version(commit, source, make_environment(folder / "venv", source if commit == FIRST else f"{source}[web]"))
