@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Container
+from collections.abc import Container, Iterable
 
 from jobrunner.cli import common
 from jobrunner.errors import UsageError
@@ -11,8 +11,8 @@ from jobrunner.logs import event
 from jobrunner.worker.rate_limits import Cap
 
 
-def read_caps(values: list[str] | None, known: Container[str]) -> dict[str, Cap]:
-    """Read --cap (S7.3), and warn of a kind without a handler, which may be misspelt."""
+def read_caps(values: list[str] | None) -> dict[str, Cap]:
+    """Parse --cap. Raises UsageError."""
     caps: dict[str, Cap] = {}
     for name in common.names(values, "--cap"):
         kind, _, limit = name.partition("=")
@@ -23,7 +23,12 @@ def read_caps(values: list[str] | None, known: Container[str]) -> dict[str, Cap]
             raise UsageError(f"--cap {name!r} is not valid: use kind=10, or kind=10/20 for a burst of 20") from None
         if not kind or not 0 < cap.rps <= 1_000_000 or not 1 <= cap.burst <= 1_000_000:
             raise UsageError(f"--cap {name!r} is out of range: use up to 1000000 jobs per second, and bursts from 1")
-        if kind not in known:
-            event(logging.WARNING, "cap_of_no_handler", job_kind=kind, remedy="correct the kind in --cap")
         caps[kind] = cap
     return caps
+
+
+def warn_of_unused_caps(kinds: Iterable[str], known: Container[str]) -> None:
+    """Log the capped kinds that have no handler, and so may be misspelled."""
+    for kind in kinds:
+        if kind not in known:
+            event(logging.WARNING, "cap_of_no_handler", job_kind=kind, remedy="correct the kind in --cap")

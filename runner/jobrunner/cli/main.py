@@ -12,16 +12,16 @@ import typer
 
 from jobrunner import logs
 from jobrunner.cli import admin, common, dlq, doctor, environment, jobs, run, schema, top, web
+from jobrunner.cli.databases import for_each_database
+from jobrunner.cli.failures import command_error
+from jobrunner.cli.signals import exit_process
 from jobrunner.cli.translate import translated
-from jobrunner.db.call import explain
-from jobrunner.db.dsn import connect_error
 from jobrunner.errors import InterruptedCommand, JobrunnerError, UsageError
 
 EPILOG: Final = (
-    "Each option has a variable in the environment: JOBRUNNER_LOG_LEVEL for --log-level. "
-    "Exit codes: 0 success; 1 an error; 2 a wrong option or setting; 3 the schema is missing, or of another version "
-    "than this package; 4 the database cannot be reached; 5 stopped before its jobs ended, and gave them back; "
-    "70 more handlers hang than there are workers; 130 interrupted by Ctrl-C."
+    "Every option can also be set in the environment, such as JOBRUNNER_LOG_LEVEL for --log-level. "
+    "Exit codes: 0 success; 1 error; 2 invalid option or setting; 3 schema missing or incompatible; "
+    "4 database unreachable; 5 shut down with jobs still running; 70 stuck handlers; 130 interrupted by Ctrl-C."
 )
 
 app = typer.Typer(
@@ -29,9 +29,9 @@ app = typer.Typer(
 )
 app.callback(invoke_without_command=True, epilog=EPILOG)(run.run)
 for command in (
-    *(schema.migrate, common.enqueue, common.status, common.kinds),
+    *(for_each_database(schema.migrate), common.enqueue, for_each_database(common.status), common.kinds),
     *(admin.pause, admin.resume, admin.explain, admin.stop),
-    *(doctor.doctor, top.top, web.web),
+    *(for_each_database(doctor.doctor), top.top, web.web),
 ):
     app.command()(command)
 app.add_typer(jobs.group, name="jobs")
@@ -40,22 +40,17 @@ app.add_typer(dlq.group, name="dlq")
 # The base class of the parser's errors. It is in the package click or in typer, depending on typer's version.
 _ParseError: Final = cast(type[Any], typer.BadParameter.__mro__[2])
 
-AWAY: Final = ("08", "53", "57P")  # SQLSTATEs of a server that goes, comes, or is full
-
 
 def main() -> NoReturn:
     """Run the command line. Every error is one line that names the remedy."""
     threading.excepthook = logs.log_death
-    code = execute(sys.argv[1:])
-    sys.stdout.flush()
-    sys.stderr.flush()
-    if threading.active_count() > 1:
-        os._exit(code)  # a handler hangs in its thread, and sys.exit would wait for it
-    sys.exit(code)
+    exit_process(execute(sys.argv[1:]))
 
 
 def execute(arguments: list[str]) -> int:
     """Run a command line; returns the exit code."""
+    if os.environ.get("JOBRUNNER_METRICS_PORT", "").startswith("tcp://"):
+        del os.environ["JOBRUNNER_METRICS_PORT"]  # Kubernetes sets this for a service named jobrunner-metrics
     try:
         code = int(app(arguments, prog_name="jobrunner", standalone_mode=False) or 0)
     except JobrunnerError as error:
@@ -68,9 +63,7 @@ def execute(arguments: list[str]) -> int:
     except typer.Abort:
         code = InterruptedCommand.exit_code
     except psycopg.Error as error:
-        if error.sqlstate is not None and not error.sqlstate.startswith(AWAY):
-            return _complain(explain(error), JobrunnerError.exit_code)
-        found = connect_error(error)
+        found = command_error(error)
         return _complain(str(found), found.exit_code)
     return _complain("interrupted", code) if code == InterruptedCommand.exit_code else code
 

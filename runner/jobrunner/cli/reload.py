@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from jobrunner.cli.registry import RELOADING
 from jobrunner.cli.signals import heard
 
 TICK_SECONDS: Final = 0.3
@@ -19,6 +20,7 @@ TICK_SECONDS: Final = 0.3
 def run_reloading(arguments: Sequence[str]) -> int:
     """Run `jobrunner` until it ends well or is told to end, and return its exit code. An error waits for a change."""
     environ = {name: value for name, value in os.environ.items() if name != "JOBRUNNER_RELOAD"}
+    environ[RELOADING] = "1"
     command = [sys.executable, "-P", "-m", "jobrunner", *(each for each in arguments if each != "--reload")]
     over = threading.Event()
     while True:

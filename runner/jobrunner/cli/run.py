@@ -6,18 +6,23 @@ import logging
 import os
 import sys
 from enum import StrEnum
-from typing import Annotated, Any, cast
+from typing import Annotated, Any, Final, cast
 
 import typer
 
 from jobrunner import logs
 from jobrunner.cli import admin, common, environment
+from jobrunner.cli.caps import read_caps
+from jobrunner.cli.databases import Databases, read_databases
 from jobrunner.cli.reload import run_reloading
 from jobrunner.cli.runner import RunnerOptions, make_plan, run_pool
+from jobrunner.cli.supervise import supervise
 from jobrunner.db.dsn import checked_dsn, resolve_dsn
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.metrics.exporter import Export
-from jobrunner.worker.plan import Mode
+from jobrunner.worker.plan import MAX_CONCURRENCY, Mode
+
+MAX_PROCESSES: Final = 128
 
 LogFormat = StrEnum("LogFormat", ["TEXT", "JSON"])
 LogLevel = StrEnum("LogLevel", ["DEBUG", "INFO", "WARNING", "ERROR"])
@@ -34,23 +39,41 @@ def run(
         list[str] | None, typer.Option(help="Kinds to skip: names or patterns, as a,b or repeated.")
     ] = None,
     tenants: Annotated[
-        list[str] | None, typer.Option(help="Names or ids of tenants, as a,b or repeated. Default: all tenants.")
+        list[str] | None,
+        typer.Option(
+            help="Names or ids of tenants, as a,b or repeated. Default: all tenants.", allow_from_autoenv=False
+        ),
     ] = None,
-    concurrency: Annotated[int, typer.Option(min=1, max=256, help="How many jobs run at the same time.")] = 4,
-    drain: Annotated[bool, typer.Option("--drain", help="End when no job is due or running.")] = False,
+    concurrency: Annotated[
+        int, typer.Option(min=1, max=MAX_CONCURRENCY, help="Number of jobs that each process runs at the same time.")
+    ] = 4,
+    processes: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=MAX_PROCESSES,
+            help="Run this many processes for each database, under a supervisor that kills stuck ones and replaces "
+            "dead ones. Default: one process, without a supervisor.",
+        ),
+    ] = None,
+    max_jobs: Annotated[
+        int | None, typer.Option(min=1, help="Replace a process after this many jobs. Turns on the supervisor.")
+    ] = None,
+    drain: Annotated[bool, typer.Option("--drain", help="Exit when no job is due or running.")] = False,
     drain_all: Annotated[bool, typer.Option("--drain-all", help="Like --drain, but also wait for retries.")] = False,
-    once: Annotated[bool, typer.Option("--once", help="End after one job, or when no job is due.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Exit after one job, or when no job is due.")] = False,
     fail_on_dead: common.FailOnDead = False,
     handlers: common.Modules = None,
     exec: Annotated[
         list[str] | None,
         typer.Option(
             metavar="KIND=COMMAND",
-            help="Run a program for each job of a kind. Can be repeated; JOBRUNNER_EXEC has one a line.",
+            help="Run a program for each job of a kind. Can be repeated; in JOBRUNNER_EXEC, write one per line.",
             allow_from_autoenv=False,  # which would split it at each space
         ),
     ] = None,
     dsn: common.Dsn = None,
+    database: Databases = None,
     listen_dsn: Annotated[
         str | None, typer.Option(help="Direct connection for LISTEN, if --dsn leads to a pooler.")
     ] = None,
@@ -63,7 +86,12 @@ def run(
         ),
     ] = None,
     grace: Annotated[
-        float, typer.Option(min=0, help="Seconds that running jobs may take after the first signal.")
+        float,
+        typer.Option(
+            parser=common.seconds,
+            metavar="DURATION",
+            help="Time for running jobs to finish at shutdown, and for a timed-out or cancelled handler to stop.",
+        ),
     ] = 30.0,
     metrics_port: Annotated[
         int | None,
@@ -71,14 +99,15 @@ def run(
     ] = None,
     metrics_host: Annotated[str, typer.Option(help="Address for --metrics-port.")] = "127.0.0.1",
     tenant_label: Annotated[
-        bool, typer.Option("--tenant-label/--no-tenant-label", help="Whether the gauges have a label for the tenant.")
+        bool, typer.Option("--tenant-label/--no-tenant-label", help="Label the gauges by tenant.")
     ] = True,
-    log_format: Annotated[LogFormat, typer.Option(help="Format of the log.")] = LogFormat.TEXT,
+    log_format: Annotated[LogFormat, typer.Option(case_sensitive=False, help="Log format.")] = LogFormat.TEXT,
     log_level: Annotated[
-        LogLevel | None, typer.Option(help="Lowest level to log. Default: info; warning when draining.")
+        LogLevel | None,
+        typer.Option(case_sensitive=False, help="Lowest level to log. Default: info; warning when draining."),
     ] = None,
     reload: Annotated[
-        bool, typer.Option("--reload", help="Start again when a Python file below this directory changes.")
+        bool, typer.Option("--reload", help="Restart when a Python file below this directory changes.")
     ] = False,
     version: Annotated[
         bool,
@@ -99,19 +128,27 @@ def run(
     environment.warn_of_unknown(os.environ, context.params, cast(Any, context.command).commands)
     options = RunnerOptions(
         pooler=pooler,
+        listen_dsn=listen_dsn and checked_dsn(listen_dsn, "--listen-dsn"),
         kinds=common.names(kinds, "--kinds"),
         queues=common.names(queues, "--queues"),
         except_kinds=common.names(except_kinds, "--except-kinds"),
-        tenants=common.names(tenants, "--tenants"),
+        tenants=common.names(tenants or _tenants_of_environment(), "--tenants"),
         modules=common.names(handlers, "--handlers"),
         programs=exec,
-        caps=cap,
+        caps=read_caps(cap),
         concurrency=1 if once else concurrency,
         mode=mode,
         grace_seconds=grace,
+        max_jobs=max_jobs,
+        log_format=log_format.value,
+        log_level=level,
     )
-    plan = make_plan(options, resolve_dsn(dsn, os.environ), listen_dsn and checked_dsn(listen_dsn, "--listen-dsn"))
-    dead = run_pool(plan, Export(metrics_host, metrics_port, tenant_label) if metrics_port is not None else None)
+    export = Export(metrics_host, metrics_port, tenant_label) if metrics_port is not None else None
+    dsns: dict[str | None, str] = dict(read_databases(database, dsn).items())
+    if dsns or processes or max_jobs:
+        dead = supervise(options, dsns or {None: resolve_dsn(dsn, os.environ)}, processes or 1, export)
+    else:
+        dead = run_pool(make_plan(options, resolve_dsn(dsn, os.environ)), export)
     if dead and fail_on_dead:
         raise JobrunnerError(f"{admin.jobs_text(dead)} died: see `jobrunner dlq list`")
 
@@ -123,6 +160,12 @@ def _refuse_options_before(subcommand: str, context: typer.Context) -> None:
         if source is not None and source.name == "COMMANDLINE":
             option = f"--{name.replace('_', '-')}"
             raise UsageError(f"{option} before {subcommand} has no effect: write options after {subcommand}")
+
+
+def _tenants_of_environment() -> list[str]:
+    """Read the variable whole: the parser would split it at the spaces in a tenant's name."""
+    value = os.environ.get("JOBRUNNER_TENANTS", "").strip()
+    return [value] if value else []
 
 
 def _mode(*, drain: bool, drain_all: bool, once: bool) -> Mode:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from time import monotonic
 
 from jobrunner.cli import progress
-from jobrunner.cli.caps import read_caps
+from jobrunner.cli.caps import warn_of_unused_caps
 from jobrunner.cli.handlers import able, choose, load_handlers, load_programs
 from jobrunner.cli.registry import look_up_kinds
 from jobrunner.cli.signals import heard, reset_in_children
@@ -17,8 +17,10 @@ from jobrunner.cli.tenants import served_tenants
 from jobrunner.db.connect import Target, detect
 from jobrunner.logs import event
 from jobrunner.metrics.exporter import Export, exporting
+from jobrunner.supervisor.supervisor import Supervisor
 from jobrunner.worker.plan import Mode, Plan
 from jobrunner.worker.pool import Pool
+from jobrunner.worker.rate_limits import Cap
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,28 +28,33 @@ class RunnerOptions:
     """The options that every runner process of a command shares."""
 
     pooler: bool
+    listen_dsn: str | None
     kinds: list[str]
     queues: list[str]
     except_kinds: list[str]
     tenants: list[str]
     modules: list[str]
     programs: list[str] | None
-    caps: list[str] | None
+    caps: dict[str, Cap]
     concurrency: int
     mode: Mode
     grace_seconds: float
+    max_jobs: int | None
+    log_format: str
+    log_level: int
 
 
-def make_plan(options: RunnerOptions, dsn: str, listen_dsn: str | None) -> Plan:
+def make_plan(options: RunnerOptions, dsn: str) -> Plan:
     """Import the handlers, and look up their kinds and the tenants in the database."""
     target = _target(Target(dsn, options.pooler))
     listen = None if target.pooler else target
-    if listen_dsn:
-        listen = Target(listen_dsn)
+    if options.listen_dsn:
+        listen = Target(options.listen_dsn)
     known = load_handlers(options.modules) | load_programs(options.programs)
     selected = choose(known, options.kinds, options.queues, options.except_kinds)
     named = selected.keys() <= set(options.kinds)  # a pattern or queue may include kinds that cannot run here
-    chosen = look_up_kinds(target, selected, named=named)
+    chosen = look_up_kinds(target, selected, named=named, known=known)
+    warn_of_unused_caps(options.caps, known)
     return Plan(
         target=target,
         handlers=able(chosen, os.environ, named=named),
@@ -55,7 +62,8 @@ def make_plan(options: RunnerOptions, dsn: str, listen_dsn: str | None) -> Plan:
         concurrency=options.concurrency,
         mode=options.mode,
         grace_seconds=options.grace_seconds,
-        caps=read_caps(options.caps, known),
+        caps=options.caps,
+        max_jobs=options.max_jobs,
         listen=listen,
     )
 
@@ -68,15 +76,20 @@ def run_pool(plan: Plan, export: Export | None = None) -> int:
         health.alive, health.ready = (lambda: pool.alive), (lambda: pool.ready)
         with heard(sys.exit):  # nothing is claimed yet, and somebody's lock may hold this up
             due = sum(each.due for each in pool.prepare())
-        if plan.mode is Mode.SERVE:
-            pool.run(lambda tally: None)
-            return pool.tally.dead
-        try:
-            with progress.shown(sys.stdout, due) as watch:
-                pool.run(watch)
-        finally:
-            print(progress.summary(pool.tally, monotonic() - started), flush=True)
-        return pool.tally.dead
+        return run_with_progress(pool, plan.mode, due, started)
+
+
+def run_with_progress(runner: Pool | Supervisor, mode: Mode, due: int, started_at: float) -> int:
+    """Run to the end; a drain shows its progress and a summary. Returns how many jobs were dead-lettered."""
+    if mode is Mode.SERVE:
+        runner.run(lambda tally: None)
+        return runner.tally.dead
+    try:
+        with progress.shown(sys.stdout, due) as watch:
+            runner.run(watch)
+    finally:
+        print(progress.summary(runner.tally, monotonic() - started_at), flush=True)
+    return runner.tally.dead
 
 
 def _target(given: Target) -> Target:

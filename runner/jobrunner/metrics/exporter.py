@@ -63,10 +63,10 @@ def exporting(export: Export | None, target: Target, kinds: Iterable[str]) -> It
 
 
 @contextmanager
-def gauges(target: Target, *, tenant_label: bool) -> Iterator[Gauges]:
+def gauges(target: Target, *, tenant_label: bool, database: str | None = None) -> Iterator[Gauges]:
     """The gauges of the database for the time of a with block, on a session of their own."""
     session = Session(target, "metrics")
-    collector = Gauges(lambda: session.run(job_metrics()), tenant_label=tenant_label)
+    collector = Gauges(lambda: session.run(job_metrics()), tenant_label=tenant_label, database=database)
     try:
         yield collector
     finally:

@@ -52,9 +52,12 @@ Key = tuple[str, ...]
 class Gauges(Collector):
     """The collector; each reading has a thread, so that no scrape has to wait for its end."""
 
-    def __init__(self, read: Read, *, tenant_label: bool, clock: Callable[[], float] = monotonic) -> None:
+    def __init__(
+        self, read: Read, *, tenant_label: bool, database: str | None = None, clock: Callable[[], float] = monotonic
+    ) -> None:
         self._read = read
         self._tenant_label = tenant_label
+        self._database = database
         self._clock = clock
         self._tenants: set[str] = set()
         self._kinds: set[str] = set()
@@ -111,7 +114,13 @@ class Gauges(Collector):
         except psycopg.Error as error:
             found = None
             if self._up is not False and not self._over:
-                event(logging.WARNING, "gauges_lost", error=first_line(error), sqlstate=error.sqlstate)
+                event(
+                    logging.WARNING,
+                    "gauges_lost",
+                    database=self._database,
+                    error=first_line(error),
+                    sqlstate=error.sqlstate,
+                )
         with self._lock:
             now = self._clock()
             self._up = found is not None

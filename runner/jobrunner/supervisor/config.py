@@ -1,0 +1,31 @@
+"""What a supervisor is asked to do."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from jobrunner.worker.plan import Mode
+from jobrunner.worker.rate_limits import Cap
+
+
+@dataclass(frozen=True, slots=True)
+class Database:
+    """A database, and how to start a child for it."""
+
+    name: str | None  # None for the only database of a command without --database
+    dsn: str
+    environ: Mapping[str, str]
+    assignment: object  # sent to the child, which finds it in Link.assignment
+
+
+@dataclass(frozen=True, slots=True)
+class Config:
+    """The settings of the whole command."""
+
+    command: Sequence[str]  # starts a child; the arguments of Link are appended
+    databases: Sequence[Database]
+    processes: int  # for each database
+    mode: Mode
+    grace_seconds: float
+    caps: Mapping[str, Cap]

@@ -1,0 +1,72 @@
+"""The children that serve one database."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+
+import prometheus_client
+
+from jobrunner.db.connect import Target
+from jobrunner.errors import JobrunnerError
+from jobrunner.metrics.meter import Meter, PrometheusMeter
+from jobrunner.supervisor.config import Config, Database
+from jobrunner.supervisor.limits import SharedLimits
+from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, TakeTokens, TenantRates
+from jobrunner.supervisor.shutdown import Shutdown
+from jobrunner.supervisor.slot import Slot
+
+
+class Group:
+    """Answers their messages and keeps their metrics, which therefore survive the replacement of a child."""
+
+    def __init__(self, config: Config, database: Database, limits: SharedLimits, shutdown: Shutdown) -> None:
+        self.database = database
+        self.target = Target(database.dsn, pooler=True)  # works with or without one, so nothing has to be detected
+        self.started: Started | None = None  # from the first child that got this far
+        self.registry = prometheus_client.CollectorRegistry()
+        self.meter = Meter()
+        self.slots = [Slot(config, self, shutdown) for _ in range(config.processes)]
+        self._limits = limits
+        self._lock = threading.Lock()
+        self._processes = prometheus_client.Gauge(
+            "mdm_jobs_processes", "Child processes that are running.", registry=self.registry
+        )
+        self._exits = prometheus_client.Counter(
+            "mdm_jobs_process_exits_total", "Exits of child processes.", ["reason"], registry=self.registry
+        )
+        for reason in ("retired", "killed", "crashed"):
+            self._exits.labels(reason)
+
+    @property
+    def startup_error(self) -> JobrunnerError | None:
+        """Why no child has started yet, if one has failed."""
+        return None if self.started else next((slot.error for slot in self.slots if slot.error), None)
+
+    def handle(self, message: Message) -> object:
+        """Handle a child's message, and return the reply if it needs one."""
+        match message:
+            case Started():
+                with self._lock:
+                    if self.started is None:
+                        self.meter = PrometheusMeter(self.registry, message.kinds)
+                        self.started = message
+            case Report():
+                for method, arguments in message.measurements:
+                    getattr(self.meter, method)(*arguments)
+            case TenantRates():
+                self._limits.configure(self.database.name, message.limits)
+            case TakeTokens():
+                return self._limits.take(self.database.name, message.jobs)
+            case MayFinish():  # a running job may still enqueue work for all of them
+                return all(slot.idle for slot in self.slots)
+        return None
+
+    def count_exit(self, reason: str) -> None:
+        self._exits.labels(reason).inc()
+
+    def update_gauges(self) -> None:
+        children = [child for child in (slot.child for slot in self.slots) if child and child.started]
+        workers = sum((child.report.workers for child in children), Counter[str]())
+        self.meter.workers(free=workers["free"], busy=workers["busy"], stuck=workers["stuck"])
+        self._processes.set(len(children))

@@ -1,0 +1,30 @@
+"""The token buckets that all children share."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Mapping
+from itertools import chain
+
+from jobrunner.db.queries.process import RateLimit
+from jobrunner.worker.rate_limits import Cap, RateLimits
+
+
+class SharedLimits:
+    """Caps hold across databases. A tenant's rate belongs to the database that defines it."""
+
+    def __init__(self, caps: Mapping[str, Cap]) -> None:
+        self._lock = threading.Lock()
+        self._buckets = RateLimits(caps)
+        self._rates: dict[str | None, list[RateLimit]] = {}
+
+    def configure(self, database: str | None, limits: Iterable[RateLimit]) -> None:
+        with self._lock:
+            self._rates[database] = [limit._replace(tenant_id=f"{database}/{limit.tenant_id}") for limit in limits]
+            self._buckets.configure(chain(*self._rates.values()))
+
+    def take(self, database: str | None, jobs: Iterable[tuple[str | None, str]]) -> tuple[list[float | None], bool]:
+        """Return each job's delay, or None if it may run, and whether frequent polling is worthwhile."""
+        with self._lock:
+            delays = [self._buckets.take(f"{database}/{tenant}", kind) for tenant, kind in jobs]
+            return delays, self._buckets.awaited

@@ -1,0 +1,209 @@
+"""The child's side: connects an ordinary runner to its supervisor."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+import sys
+import threading
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from multiprocessing.connection import Connection
+from time import monotonic, sleep
+from typing import Any, Final, NamedTuple
+
+from jobrunner.db.queries.process import RateLimit
+from jobrunner.metrics.meter import Meter
+from jobrunner.row import ClaimedRow
+from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, TakeTokens, TenantRates
+from jobrunner.supervisor.scoreboard import Scoreboard
+from jobrunner.worker.leases import Lease
+from jobrunner.worker.observer import Observer
+from jobrunner.worker.plan import Mode, Plan
+from jobrunner.worker.pool import Pool
+from jobrunner.worker.rate_limits import Cap, Key, RateLimits
+
+REPORT_SECONDS: Final = 0.2
+IDLE_SECONDS: Final = 0.1  # between the polls of a drained child that waits for its siblings
+OUTCOMES: Final = ("done", "failed", "released", "dead", "lost")
+
+
+class Link:
+    """Built from the three file descriptors that a child inherits. Safe to use from any thread."""
+
+    def __init__(self, channel: int, scoreboard: int, lifeline: int) -> None:
+        for fd in (channel, scoreboard, lifeline):
+            os.set_inheritable(fd, False)
+        _die_with_supervisor(lifeline)
+        self._channel = Connection(channel)
+        self._lock = threading.RLock()
+        self.scoreboard = Scoreboard(scoreboard)
+        self.assignment: Any = self._channel.recv()
+
+    def send(self, message: Message) -> None:
+        with self._lock:
+            self._channel.send(message)
+
+    def ask(self, message: Message) -> Any:
+        with self._lock:
+            self.send(message)
+            return self._channel.recv()
+
+
+class _Observer(Observer):
+    """Keeps the scoreboard."""
+
+    def __init__(self, link: Link, plan: Plan) -> None:
+        self._link = link
+        self._scoreboard = link.scoreboard
+        self._cleanup_seconds = {kind: getattr(each, "cleanup_seconds", 0.0) for kind, each in plan.handlers.items()}
+
+    def started(self, lease: Lease, timeout_seconds: float | None) -> None:
+        self._scoreboard.add(lease, *lease.key, timeout_seconds, self._cleanup_seconds[lease.row.job_kind])
+        if lease.cancelled_at:
+            self.cancelled(lease)
+
+    def cancelled(self, lease: Lease) -> None:
+        self._scoreboard.cancel(lease)
+
+    def stopped(self, lease: Lease) -> None:
+        self._scoreboard.remove(lease)
+
+    def may_finish(self) -> bool:
+        allowed: bool = self._link.ask(MayFinish())
+        if not allowed:
+            sleep(IDLE_SECONDS)
+        return allowed
+
+
+class SupervisedRunner(Meter):
+    """A pool whose state and measurements are reported to the supervisor."""
+
+    def __init__(self, plan: Plan, link: Link, *, metered: bool) -> None:
+        self._plan = plan
+        self._link = link
+        self._metered = metered
+        self._measurements: deque[tuple[str, tuple[Any, ...]]] = deque(maxlen=None if metered else 0)
+        self._workers: Counter[str] = Counter()
+        self._report_lock = threading.Lock()
+        self._stop_requests = 0
+        self._pool = Pool(plan, self, observer=_Observer(link, plan), limits=_RemoteLimits(link, plan.caps))
+
+    def prepare(self) -> int:
+        """Check the database, and return the number of due jobs."""
+        return sum(kind.due for kind in self._pool.prepare())
+
+    def run(self, due_jobs: int) -> None:
+        self._link.send(Started(self._plan.runner_id, self._plan.kinds, due_jobs))
+        if self._link.scoreboard.stop_requests:  # the application may have swallowed the signal during its import
+            return
+        with self._reporting():
+            self._pool.run(lambda tally: None)
+
+    def stop(self) -> None:
+        """Handle a signal. The supervisor's count decides, because a service manager may signal both processes."""
+        while self._stop_requests < max(1, self._link.scoreboard.stop_requests):
+            self._stop_requests += 1
+            self._pool.stop()
+
+    def claimed(self, rows: Sequence[ClaimedRow]) -> None:
+        self._measure_rows("claimed", rows)
+
+    def throttled(self, rows: Sequence[ClaimedRow]) -> None:
+        self._measure_rows("throttled", rows)
+
+    def ran(self, job_kind: str, seconds: float) -> None:
+        self._measurements.append(("ran", (job_kind, seconds)))
+
+    def ended(self, kinds: Iterable[str], outcome: str) -> None:
+        self._measurements.append(("ended", (list(kinds), outcome)))
+        if self._plan.mode is not Mode.SERVE:
+            self._report()  # the summary should count these jobs even if the next one crashes the process
+
+    def lost(self, job_kind: str) -> None:
+        self._measurements.append(("lost", (job_kind,)))
+
+    def recovered(self, outcomes: Mapping[str, int]) -> None:
+        self._measurements.append(("recovered", (dict(outcomes),)))
+
+    def workers(self, *, free: int, busy: int, stuck: int) -> None:
+        self._workers = Counter(free=free, busy=busy, stuck=stuck)
+
+    def _measure_rows(self, method: str, rows: Sequence[ClaimedRow]) -> None:
+        if rows and self._metered:
+            times = [_Times(row.job_kind, row.created_epoch, row.available_epoch, row.claimed_epoch) for row in rows]
+            self._measurements.append((method, (times,)))
+
+    @contextmanager
+    def _reporting(self) -> Iterator[None]:
+        """Report from a thread of its own, so that silence means that the whole process is frozen."""
+        finished = threading.Event()
+
+        def report() -> None:
+            while not finished.wait(REPORT_SECONDS):
+                self._report()
+
+        thread = threading.Thread(target=report, name="link", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            finished.set()
+            thread.join()
+            self._report()
+
+    def _report(self) -> None:
+        pool = self._pool
+        retiring = self._link.scoreboard.starts == self._plan.max_jobs  # a planned replacement is no outage
+        with self._report_lock:
+            outcomes = Counter({name: getattr(pool.tally, name) for name in OUTCOMES})
+            measurements = [self._measurements.popleft() for _ in range(len(self._measurements))]
+            self._link.send(Report(pool.alive, pool.ready or retiring, self._workers, outcomes, measurements))
+
+
+class _Times(NamedTuple):
+    """The fields of a ClaimedRow that a meter reads."""
+
+    job_kind: str
+    created_epoch: float
+    available_epoch: float
+    claimed_epoch: float
+
+
+class _RemoteLimits(RateLimits):
+    """Takes tokens from the supervisor's buckets: one round trip for each claim that has rate-limited jobs."""
+
+    def __init__(self, link: Link, caps: Mapping[str, Cap]) -> None:
+        super().__init__(caps)
+        self._link = link
+
+    def configure(self, limits: Iterable[RateLimit]) -> dict[Key, str]:
+        limits = list(limits)
+        self._link.send(TenantRates(limits))
+        return super().configure(limits)
+
+    def sort(self, rows: Sequence[ClaimedRow]) -> tuple[Sequence[ClaimedRow], list[tuple[ClaimedRow, float]]]:
+        if not any(row.job_kind in self._caps or (row.tenant_id, row.job_kind) in self._buckets for row in rows):
+            return rows, []
+        delays, awaited = self._link.ask(TakeTokens([(row.tenant_id, row.job_kind) for row in rows]))
+        allowed = [row for row, delay in zip(rows, delays, strict=True) if delay is None]
+        refused = [(row, delay) for row, delay in zip(rows, delays, strict=True) if delay is not None]
+        if refused and awaited:
+            self._awaited_until = max(self._awaited_until, monotonic() + max(delay for _, delay in refused))
+        return allowed, refused
+
+
+def _die_with_supervisor(lifeline: int) -> None:
+    """Kill this process group when the pipe's other end closes, which only the supervisor holds."""
+    if sys.platform == "linux":  # the kernel does it, so it also works while a handler holds the GIL
+        fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(lifeline, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
+
+    def wait() -> None:  # for other systems, and for a supervisor that has died already
+        os.read(lifeline, 1)
+        os.killpg(os.getpid(), signal.SIGKILL)
+
+    threading.Thread(target=wait, name="lifeline", daemon=True).start()

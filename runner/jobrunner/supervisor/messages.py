@@ -1,0 +1,59 @@
+"""What a child sends to its supervisor, pickled, over a private socket pair."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from typing import Any
+
+from jobrunner.db.queries.process import RateLimit
+from jobrunner.errors import JobrunnerError
+
+
+@dataclass(frozen=True, slots=True)
+class Started:
+    """The child has loaded its handlers and checked the database. It claims nothing before this message."""
+
+    runner_id: str
+    kinds: tuple[str, ...]
+    due_jobs: int
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The child's state. Reports stop while a handler holds the GIL."""
+
+    alive: bool
+    ready: bool
+    workers: Counter[str]
+    outcomes: Counter[str]  # the fields of its Tally
+    measurements: list[tuple[str, tuple[Any, ...]]]  # calls of Meter methods since the last report
+
+
+@dataclass(frozen=True, slots=True)
+class TenantRates:
+    """The rate limits that the child has just read from its database."""
+
+    limits: list[RateLimit]
+
+
+@dataclass(frozen=True, slots=True)
+class TakeTokens:
+    """Asks for a token for each (tenant, kind). The reply is that of SharedLimits.take."""
+
+    jobs: list[tuple[str | None, str]]
+
+
+@dataclass(frozen=True, slots=True)
+class MayFinish:
+    """A draining child has nothing left to do. The reply says whether the same is true of its siblings."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stopped:
+    """The child is about to exit. An exit without this message is a crash, whatever its code."""
+
+    error: JobrunnerError | None
+
+
+Message = Started | Report | TenantRates | TakeTokens | MayFinish | Stopped

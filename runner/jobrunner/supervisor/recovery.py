@@ -1,0 +1,77 @@
+"""Settles the jobs of a child that has died."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+import psycopg
+
+from jobrunner.db.queries.supervisor import describe_job, fail_job, recover_runner
+from jobrunner.db.session import Session
+from jobrunner.errors import LeaseLost
+from jobrunner.logs import event
+from jobrunner.metrics.meter import Meter
+from jobrunner.supervisor.scoreboard import Running
+
+TALLY_FIELDS: Final = {"pending": "failed", "dlq": "dead", "done": "done"}
+METRIC_OUTCOMES: Final = {"pending": "failed", "dlq": "dlq", "done": "superseded"}
+
+
+class Recovery:
+    """Each method raises psycopg.Error, and is safe to repeat."""
+
+    def __init__(self, session: Session, database: str | None, runner_id: str, meter: Meter) -> None:
+        self.outcomes: Counter[str] = Counter()  # by the fields of Tally
+        self._session = session
+        self._database = database
+        self._runner_id = runner_id
+        self._meter = meter
+
+    def fail_timed_out(self, jobs: Sequence[Running]) -> None:
+        for job in jobs:
+            error = f"HandlerTimeout: ran longer than {job.timeout_seconds:g} s"
+            try:
+                failed = self._session.run(fail_job(job.job_id, job.lease_no, error=error))
+            except (LeaseLost, psycopg.errors.LockNotAvailable):
+                continue
+            for status, retry_in_seconds in failed:
+                self._report_failure(job.job_id, status, retry_in_seconds)
+
+    def recover_rest(self, *, crashed: bool) -> None:
+        """Apply the poison-job rules after a crash. Otherwise the remaining jobs are innocent, and are released."""
+        jobs = self._session.run(recover_runner(self._runner_id, crashed=crashed))
+        if jobs and not crashed:
+            self.outcomes["released"] += len(jobs)
+            reason = "their process was killed"
+            event(logging.INFO, "jobs_released", database=self._database, count=len(jobs), reason=reason)
+        elif jobs:
+            counts = Counter(job.outcome for job in jobs)
+            self._meter.recovered(counts)
+            self.outcomes["lost"] += len(jobs) - counts["dlq"]
+            event(logging.WARNING, "jobs_recovered", database=self._database, count=len(jobs), **counts)
+            for job in jobs:
+                if job.outcome == "dlq":
+                    self._report_failure(job.job_id, job.outcome, None)
+
+    def _report_failure(self, job_id: int, status: str, retry_in_seconds: float | None) -> None:
+        self.outcomes[TALLY_FIELDS[status]] += 1
+        for job in self._session.run(describe_job(job_id)):
+            self._meter.ended([job.job_kind], METRIC_OUTCOMES[status])
+            fields = {
+                "database": self._database,
+                "job_id": job_id,
+                "job_kind": job.job_kind,
+                "tenant_id": job.tenant_id or "-",
+                "worker_id": self._runner_id,
+                "attempt": job.attempts,
+                "error": job.last_error,
+            }
+            if status == "dlq":
+                event(logging.ERROR, "job_dead", **fields)
+            elif status == "done":
+                event(logging.INFO, "job_superseded", **fields)
+            else:
+                event(logging.WARNING, "job_failed", **fields, retry_in_seconds=retry_in_seconds)

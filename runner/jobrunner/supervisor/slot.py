@@ -1,0 +1,240 @@
+"""A thread that keeps one child running: start it, watch it, recover its jobs, and start the next."""
+
+from __future__ import annotations
+
+import logging
+import signal
+import threading
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import closing
+from math import inf
+from time import monotonic, sleep
+from typing import TYPE_CHECKING, Final
+
+import psycopg
+
+from jobrunner.db.backoff import passes
+from jobrunner.db.call import first_line
+from jobrunner.db.connect import connect
+from jobrunner.db.queries.supervisor import revoked_leases
+from jobrunner.db.session import Session
+from jobrunner.errors import ConnectError, JobrunnerError, UnfinishedError
+from jobrunner.logs import event
+from jobrunner.supervisor.child import Child
+from jobrunner.supervisor.config import Config
+from jobrunner.supervisor.deadlines import FROZEN_SECONDS, Deadlines, Kill
+from jobrunner.supervisor.messages import Started
+from jobrunner.supervisor.recovery import Recovery
+from jobrunner.supervisor.scoreboard import Running
+from jobrunner.supervisor.shutdown import Shutdown
+from jobrunner.worker.plan import Mode
+
+if TYPE_CHECKING:
+    from jobrunner.supervisor.group import Group
+
+TICK_SECONDS: Final = 0.05
+CHECK_SECONDS: Final = 0.25  # between two readings of the scoreboard
+FIRST_BACKOFF_SECONDS: Final = 0.1
+MAX_BACKOFF_SECONDS: Final = 30.0
+STABLE_SECONDS: Final = 10.0  # a child that has worked this long resets the backoff
+MAX_FAILED_STARTS: Final = 5  # in a row, before a drain gives up
+RECONNECT_SECONDS: Final = 1.0
+LOCK_SECONDS: Final = 3.0
+EXIT_SECONDS: Final = 12.0  # after the grace period, for a child to stop its programs and release its jobs
+UNHEALTHY_SECONDS: Final = 30.0
+UNFINISHED: Final = "shut down with jobs still running; they were released or will be recovered: a longer --grace helps"
+
+
+class Slot(threading.Thread):
+    """Other threads only read its public attributes."""
+
+    def __init__(self, config: Config, group: Group, shutdown: Shutdown) -> None:
+        super().__init__(name="slot", daemon=True)
+        self.child: Child | None = None
+        self.error: JobrunnerError | None = None  # why the last child failed
+        self.finished = False
+        self._config = config
+        self._group = group
+        self._database = group.database
+        self._shutdown = shutdown
+        self._lock = threading.Lock()
+        self._past_outcomes: Counter[str] = Counter()
+        self._recycling = False  # the last child retired as planned
+        self._failed_starts = 0
+        self._backoff_seconds = 0.0
+
+    @property
+    def outcomes(self) -> Counter[str]:
+        """The outcomes of all its children so far."""
+        with self._lock:
+            return self._past_outcomes + (self.child.report.outcomes if self.child else Counter())
+
+    @property
+    def idle(self) -> bool:
+        child = self.child
+        return self.finished or (child is not None and child.idle)
+
+    @property
+    def ready(self) -> bool:
+        child = self.child
+        if child is None or child.started is None:
+            return self._recycling
+        return child.report.ready and monotonic() - child.heard_at < FROZEN_SECONDS
+
+    @property
+    def healthy(self) -> bool:
+        """False if the child hangs, and no deadline will end that."""
+        child = self.child
+        if child is None or child.started is None:
+            return True
+        responds = child.report.alive and monotonic() - child.heard_at < UNHEALTHY_SECONDS
+        return responds or any(job.deadline < inf for job in child.scoreboard.running())
+
+    def run(self) -> None:
+        while not self._shutdown.requests:
+            try:
+                child = Child(self._config.command, self._database, self._group.handle)
+            except OSError as error:
+                self._note_failure(JobrunnerError(f"cannot start a process: {error}: try fewer --processes"), None)
+            else:
+                self._supervise(child)
+                if child.drained and not self.error:
+                    break
+            if self._gives_up():
+                break
+            self._back_off()
+        self.finished = True
+
+    def _supervise(self, child: Child) -> None:
+        self.child = child
+        if self._group.started:
+            self.error = None
+        with closing(child):
+            kill = self._watch(child)
+        with self._lock:
+            self._past_outcomes += child.report.outcomes
+            self.child = None
+        self._note_exit(child, kill)
+        if child.started and not self._recycling:
+            self._recover(child.started, kill, _timed_out(child, kill))
+
+    def _watch(self, child: Child) -> Kill | None:
+        """Return when the child has exited, or must be killed."""
+        deadlines = Deadlines(child, self._config.grace_seconds, self._revoked)
+        check_at = 0.0
+        while child.exit_code is None:
+            child.forward(self._shutdown.requests)
+            overdue_seconds = self._shutdown.overdue_seconds
+            if overdue_seconds > 0:
+                frozen = not child.stopped and monotonic() - child.heard_at > FROZEN_SECONDS
+                if frozen or overdue_seconds > EXIT_SECONDS:
+                    return Kill("shutdown", ())
+            elif monotonic() >= check_at:
+                check_at = monotonic() + CHECK_SECONDS
+                kill = deadlines.check()
+                if kill:
+                    return kill
+            sleep(TICK_SECONDS)
+        return None
+
+    def _note_exit(self, child: Child, kill: Kill | None) -> None:
+        """Log and count the exit, and set the backoff."""
+        self._recycling = child.stopped and not child.error and child.exit_code == 0
+        if child.started:
+            self._failed_starts = 0
+        if self._recycling or kill or monotonic() - child.started_at > STABLE_SECONDS:
+            self._backoff_seconds = 0.0
+        if self._recycling:
+            self.error = None
+            self._group.count_exit("retired")
+        elif kill:
+            self.error = UnfinishedError(UNFINISHED) if self._shutdown.requests else None
+            self._group.count_exit("killed")
+            job_ids = ",".join(str(job.job_id) for job in kill.culprits or ()) or None
+            name = self._database.name
+            event(logging.ERROR, "process_killed", database=name, pid=child.pid, reason=kill.reason, job_ids=job_ids)
+        elif self._shutdown.requests and child.started:
+            self.error = UnfinishedError(str(child.error or _crash_error(child)))
+        elif not self._shutdown.requests:
+            self._note_failure(child.error or _crash_error(child), child)
+
+    def _note_failure(self, error: JobrunnerError, child: Child | None) -> None:
+        self.error = error
+        self._recycling = False
+        self._backoff_seconds = min(max(FIRST_BACKOFF_SECONDS, 2 * self._backoff_seconds), MAX_BACKOFF_SECONDS)
+        if not (child and child.started) and not isinstance(error, ConnectError):
+            self._failed_starts += 1
+        self._group.count_exit("crashed")
+        if self._group.started or self._database.name:  # otherwise the command is about to exit with this error
+            event(
+                logging.ERROR,
+                "process_died",
+                database=self._database.name,
+                pid=child.pid if child else None,
+                error=str(error),
+                restart_in_seconds=None if self._gives_up() else self._backoff_seconds,
+            )
+
+    def _gives_up(self) -> bool:
+        if self._shutdown.requests or self._config.mode is Mode.ONCE:
+            return True
+        if self._config.mode is Mode.SERVE:
+            return False
+        return self._failed_starts >= MAX_FAILED_STARTS or (self.error is not None and not self._group.started)
+
+    def _recover(self, started: Started, kill: Kill | None, timed_out: Sequence[Running]) -> None:
+        """Settle a dead child's jobs, waiting out an outage. Whatever remains is recovered after its stale_ttl."""
+        name = self._database.name
+        with closing(Session(self._group.target, "supervisor", lock_seconds=LOCK_SECONDS)) as session:
+            recovery = Recovery(session, name, started.runner_id, self._group.meter)
+            while True:
+                try:
+                    recovery.fail_timed_out(timed_out)
+                    recovery.recover_rest(crashed=kill is None or kill.culprits is None)
+                    break
+                except psycopg.Error as error:
+                    if self._shutdown.requests or not passes(error):
+                        event(logging.ERROR, "recovery_failed", database=name, error=first_line(error))
+                        break
+                    self._sleep(RECONNECT_SECONDS)
+        with self._lock:
+            self._past_outcomes += recovery.outcomes
+
+    def _back_off(self) -> None:
+        self._sleep(self._backoff_seconds)
+        # A connection attempt costs far less than a process, so it can be frequent.
+        while isinstance(self.error, ConnectError) and not self._shutdown.requests and not self._is_reachable():
+            self._sleep(RECONNECT_SECONDS)
+
+    def _is_reachable(self) -> bool:
+        try:
+            connect(self._group.target, "supervisor").close()
+        except psycopg.Error:
+            return False
+        return True
+
+    def _revoked(self, jobs: Sequence[Running]) -> set[int]:
+        try:
+            with closing(Session(self._group.target, "supervisor", lock_seconds=LOCK_SECONDS)) as session:
+                return session.run(revoked_leases([job.job_id for job in jobs], [job.lease_no for job in jobs]))
+        except psycopg.Error:
+            return set()
+
+    def _sleep(self, seconds: float) -> None:
+        until = monotonic() + seconds
+        while monotonic() < until and not self._shutdown.requests:
+            sleep(TICK_SECONDS)
+
+
+def _timed_out(child: Child, kill: Kill | None) -> list[Running]:
+    """Return the jobs of a dead child that have timed out through their own fault."""
+    culprits = {job.lease_no for job in kill.culprits or ()} if kill else set()
+    running = child.scoreboard.running()
+    return [job for job in running if job.timeout_at < (monotonic() if job.lease_no in culprits else child.heard_at)]
+
+
+def _crash_error(child: Child) -> JobrunnerError:
+    code = child.exit_code or 0
+    how = f"was ended by signal {-code} ({signal.strsignal(-code)})" if code < 0 else f"exited with code {code}"
+    return JobrunnerError(f"a runner process {how}: look for a crash in the log, or for a lack of memory")

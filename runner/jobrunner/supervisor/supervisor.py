@@ -1,0 +1,113 @@
+"""The supervisor's main thread: one lifetime, one tally and one metrics port for all children."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from time import sleep
+from typing import Final
+
+from jobrunner.errors import ConnectError, JobrunnerError, UnfinishedError
+from jobrunner.logs import event
+from jobrunner.metrics.databases import ByDatabase
+from jobrunner.metrics.exporter import Export, Health, gauges, make_registry, served
+from jobrunner.supervisor.config import Config
+from jobrunner.supervisor.group import Group
+from jobrunner.supervisor.limits import SharedLimits
+from jobrunner.supervisor.shutdown import Shutdown
+from jobrunner.supervisor.slot import EXIT_SECONDS, UNFINISHED
+from jobrunner.worker.plan import Mode
+from jobrunner.worker.reporter import Tally
+
+TICK_SECONDS: Final = 0.1
+ABANDON_SECONDS: Final = EXIT_SECONDS + 2  # after the grace period; a slot that is still busy hangs on the database
+
+
+class Supervisor:
+    """Call `start`, then `run`. The children die with this process."""
+
+    def __init__(self, config: Config) -> None:
+        limits = SharedLimits(config.caps)
+        self._config = config
+        self._shutdown = Shutdown(config.grace_seconds)
+        self._groups = [Group(config, database, limits, self._shutdown) for database in config.databases]
+        self._slots = [slot for group in self._groups for slot in group.slots]
+
+    @property
+    def tally(self) -> Tally:
+        total = sum((slot.outcomes for slot in self._slots), Counter[str]())
+        return Tally(total["done"], total["failed"], total["released"], total["dead"], total["lost"])
+
+    @contextmanager
+    def exporting(self, export: Export | None) -> Iterator[None]:
+        """Serve the metrics and probes during a with block."""
+        with ExitStack() as stack:
+            if export is not None:
+                for group in self._groups:
+                    collector = gauges(group.target, tenant_label=export.tenant_label, database=group.database.name)
+                    group.registry.register(stack.enter_context(collector))
+                registry = make_registry()
+                registry.register(ByDatabase({group.database.name: group.registry for group in self._groups}))
+                stack.enter_context(served(export.host, export.port, registry, Health(self._is_alive, self._is_ready)))
+            yield
+
+    def start(self) -> int:
+        """Start the children, wait until each database has been tried, and return the number of due jobs.
+
+        Raises the first error if no database can be served, unless one that has a name may still come up.
+        """
+        event(logging.INFO, "supervisor_started", processes=len(self._slots))
+        for slot in self._slots:
+            slot.start()
+        while not self._shutdown.requests and not all(group.started or group.startup_error for group in self._groups):
+            self._tick()
+        errors = [self._fatal_error(group) for group in self._groups]
+        if errors[0] and all(errors):
+            self.stop()
+            self._wait(lambda tally: None)
+            raise errors[0]
+        return sum(group.started.due_jobs for group in self._groups if group.started)
+
+    def run(self, watch: Callable[[Tally], None]) -> None:
+        """Wait until all children have finished. Raises the error of one that could not complete its work."""
+        self._wait(watch)
+        for group in self._groups:
+            for slot in group.slots:
+                if slot.error and (isinstance(slot.error, UnfinishedError) or not self._shutdown.requests):
+                    raise _named(slot.error, group)
+
+    def stop(self) -> None:
+        """Begin a graceful shutdown; a second call ends the grace period. Safe in a signal handler."""
+        self._shutdown.request()
+
+    def _wait(self, watch: Callable[[Tally], None]) -> None:
+        while not all(slot.finished for slot in self._slots):
+            if self._shutdown.overdue_seconds > ABANDON_SECONDS:
+                raise UnfinishedError(UNFINISHED)
+            self._tick()
+            watch(self.tally)
+
+    def _tick(self) -> None:
+        sleep(TICK_SECONDS)
+        if not all(slot.is_alive() or slot.finished for slot in self._slots):
+            raise JobrunnerError("a thread of the supervisor died, see the log: start the runner again")
+        for group in self._groups:
+            group.update_gauges()
+
+    def _fatal_error(self, group: Group) -> JobrunnerError | None:
+        error = group.startup_error
+        awaited = isinstance(error, ConnectError) and group.database.name and self._config.mode is Mode.SERVE
+        return _named(error, group) if error and not awaited else None
+
+    def _is_alive(self) -> bool:
+        return all(slot.healthy for slot in self._slots)
+
+    def _is_ready(self) -> bool:
+        return not self._shutdown.requests and all(any(slot.ready for slot in group.slots) for group in self._groups)
+
+
+def _named(error: JobrunnerError, group: Group) -> JobrunnerError:
+    name = group.database.name
+    return type(error)(f"database {name}: {error}") if name else error

@@ -1,0 +1,270 @@
+"""--processes, --max-jobs and --database, through the real command."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from devkit import devserver
+from devkit.devserver import Server
+from jobrunner import schema
+from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_tenant, status, statuses, value
+from runnerkit import INT, KILL, TERM, Command, eventually, faults, jobrunner
+from scraped import get
+from scraped import value as metric
+
+pytestmark = pytest.mark.one_leg("15")
+slow = pytest.mark.slow
+
+
+class Stage:
+    """Starts commands, and reads what their handlers have noted."""
+
+    def __init__(self, dsn: str, marks: Path, stack: ExitStack) -> None:
+        self.marks = marks
+        self.commands: list[Command] = []
+        self._dsn = dsn
+        self._stack = stack
+
+    def start(self, options: str, **databases: str) -> Command:
+        arguments = ["--handlers", "supervisedjobs", "--kinds", "act,timed", *options.split()]
+        arguments += [f"--database={name}={dsn}" for name, dsn in databases.items()]
+        self.commands.append(self._stack.enter_context(jobrunner(self._dsn, *arguments, MARKS=str(self.marks))))
+        return self.commands[-1]
+
+    def runs(self) -> list[list[str]]:
+        return [line.split() for line in (self.marks / "runs").read_text().splitlines()]
+
+    def pid_of(self, job_id: int) -> int:
+        """Wait until the job has started, and return the process of its first run."""
+        return int(eventually(lambda: [pid for each, pid, _ in self.runs() if each == str(job_id)])[0])
+
+    def open(self, name: str = "go") -> None:
+        (self.marks / name).touch()
+
+
+@pytest.fixture
+def stage(conn: Connection, dsn: str, tmp_path: Path) -> Iterator[Stage]:
+    make_kind(conn, "act", max_attempts=1)
+    make_kind(conn, "timed", max_attempts=1, handler_timeout="1 second")
+    with ExitStack() as stack:
+        made = Stage(dsn, tmp_path, stack)
+        yield made
+        for command in made.commands:
+            print(command.out, command.log)
+            assert faults(command.log) == ""
+
+
+def is_gone(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
+def port_of(command: Command) -> int:
+    return int(eventually(lambda: re.search(r"metrics_served.*port\W+(\d+)", command.log))[1])
+
+
+def state(conn: Connection, job_id: int) -> tuple[str, int]:
+    row = job(conn, job_id)
+    return row["status"], row["attempts"]
+
+
+def test_drain_keeps_all_processes_until_the_end_and_has_one_summary(stage: Stage, conn: Connection) -> None:
+    enqueue(conn, "act", {"wait": "both are up", "then": "fan out"})
+    command = stage.start("--processes 2 --concurrency 1 --drain")
+    eventually(lambda: value(conn, "select count(*) from mdm.aa_job_runner") == 2)
+    stage.open("both are up")
+    eventually(lambda: len(stage.runs()) == 3)
+    stage.open()
+    assert command.end() == 0
+    assert len({pid for _, pid, _ in stage.runs()} - {str(command.pid)}) == 2
+    assert re.findall(r"^done \d+", command.out, re.MULTILINE) == ["done 3"]
+
+
+def test_startup_error_is_printed_once_with_its_exit_code(stage: Stage) -> None:
+    command = stage.start("--processes 2 --handlers nowhere")
+    assert command.end() == 2
+    assert command.log.count("cannot be imported") == 1
+
+
+@slow
+@pytest.mark.parametrize("misbehaviour", ["hang", "hold the GIL"])
+def test_timeout_kills_the_process_and_spares_its_other_jobs(stage: Stage, conn: Connection, misbehaviour: str) -> None:
+    innocent = enqueue(conn, "act", {"wait": "go"})
+    command = stage.start("--processes 1 --grace 1 --drain --fail-on-dead")
+    pid = stage.pid_of(innocent)
+    guilty = enqueue(conn, "timed", {"then": misbehaviour})
+    eventually(lambda: state(conn, guilty) == ("dlq", 1))
+    assert is_gone(pid)
+    stage.open()
+    assert command.end() == 1
+    assert job(conn, guilty)["last_error"] == "HandlerTimeout: ran longer than 1 s"
+    assert state(conn, innocent) == ("done", 1)
+    assert not job(conn, innocent)["run_alone"]
+    assert re.search(r"done 1, .*released 1, dead 1", command.out)
+    assert len(command.events("process_killed")) == 1
+
+
+@slow
+def test_job_that_is_late_only_because_another_holds_the_gil_keeps_its_attempt(stage: Stage, conn: Connection) -> None:
+    make_kind(conn, "timed", handler_timeout="3 seconds")
+    innocent = enqueue(conn, "timed", {"wait": "go"})
+    guilty = enqueue(conn, "timed", {"wait": "freeze", "then": "hold the GIL"})
+    command = stage.start("--processes 1 --grace 1 --drain")
+    assert stage.pid_of(innocent) == stage.pid_of(guilty)
+    stage.open("freeze")
+    eventually(lambda: command.events("process_killed"))
+    stage.open()
+    assert command.end() == 0
+    assert [state(conn, innocent), state(conn, guilty)] == [("done", 1), ("dlq", 1)]
+
+
+@slow
+@pytest.mark.parametrize("misbehaviour", ["hang", "hold the GIL"])
+def test_cancellation_kills_the_process_and_frees_the_key(stage: Stage, conn: Connection, misbehaviour: str) -> None:
+    cancelled = enqueue(conn, "act", {"then": misbehaviour}, lock_key="k")
+    following = enqueue(conn, "act", lock_key="k")
+    stage.start("--processes 1 --grace 1")
+    pid = stage.pid_of(cancelled)
+    call(conn, "stop_job", job_id=cancelled)
+    eventually(lambda: is_gone(pid))
+    eventually(lambda: status(conn, following) == "done")
+    assert status(conn, cancelled) == "failed"
+
+
+@slow
+@pytest.mark.parametrize("death", ["crash", "exit"])
+def test_poison_job_is_found_without_waiting_for_the_stale_ttl(stage: Stage, conn: Connection, death: str) -> None:
+    innocent = enqueue(conn, "act", {"wait": "go"})
+    poison = enqueue(conn, "act", {"then": death})
+    command = stage.start("--processes 1 --drain")
+    eventually(lambda: command.events("process_died"))
+    stage.open()
+    assert command.end() == 0
+    assert [state(conn, innocent), state(conn, poison)] == [("done", 1), ("dlq", 1)]
+    assert re.search(r"done 1, .*dead 1", command.out)
+
+
+@slow
+def test_crashing_child_is_restarted_with_backoff(stage: Stage, conn: Connection) -> None:
+    command = stage.start("--processes 1 --metrics-port 0")
+    first = enqueue(conn, "act")
+    pid = stage.pid_of(first)
+    stage.open("crash on import")
+    os.kill(pid, KILL)
+    eventually(lambda: len(command.events("process_died")) >= 3)
+    assert re.findall(r"restart_in_seconds=(\S+)", command.log)[:3] == ["0.1", "0.2", "0.4"]
+    assert [get(port_of(command), path)[0] for path in ("/healthz", "/readyz")] == [200, 503]
+    (stage.marks / "crash on import").unlink()
+    assert stage.pid_of(enqueue(conn, "act")) != pid
+
+
+@slow
+def test_each_job_can_have_a_fresh_process_and_metrics_add_up(stage: Stage, conn: Connection) -> None:
+    enqueue_many(conn, "act", 4)
+    command = stage.start("--processes 2 --concurrency 1 --max-jobs 1 --metrics-port 0")
+    port = port_of(command)
+    eventually(lambda: metric(get(port, "/metrics")[1], "mdm_jobs_process_exits_total", reason="retired") == 4)
+    assert get(port, "/readyz")[0] == 200
+    eventually(lambda: metric(get(port, "/metrics")[1], "mdm_jobs_workers", state="free") == 2)
+    text = get(port, "/metrics")[1]
+    assert metric(text, "mdm_jobs_attempts_total", kind="act", outcome="done") == 4
+    assert metric(text, "mdm_jobs_processing_seconds_count", kind="act") == 4
+    assert metric(text, "mdm_jobs_wait_seconds_count", kind="act") == 4
+    assert metric(text, "mdm_jobs_database_up") == 1
+    assert len({pid for _, pid, _ in stage.runs()}) == 4
+
+
+@slow
+@pytest.mark.parametrize("limit", ["cap", "tenant"])
+def test_rate_limits_hold_across_processes_and_replacements(stage: Stage, conn: Connection, limit: str) -> None:
+    rate = {"rate_limit": {"act": {"rps": 0.001, "burst": 3}}}
+    tenant = make_tenant(conn, metadata=rate if limit == "tenant" else None)
+    for _ in range(8):
+        enqueue(conn, "act", tenant_id=tenant)
+    command = stage.start(f"--processes 2 --max-jobs 2 --drain {'--cap act=0.001/3' if limit == 'cap' else ''}")
+    assert command.end() == 0
+    assert statuses(conn) == {"done": 3, "pending": 5}
+
+
+def test_one_signal_to_every_process_is_still_graceful(stage: Stage, conn: Connection) -> None:
+    running = enqueue(conn, "act", {"wait": "go"})
+    command = stage.start("--processes 1 --metrics-port 0")
+    os.kill(stage.pid_of(running), TERM)
+    eventually(lambda: command.events("runner_stopping"))
+    command.signal(TERM)
+    eventually(lambda: get(port_of(command), "/readyz")[0] == 503)
+    stage.open()
+    assert command.end() == 0
+    assert state(conn, running) == ("done", 1)
+
+
+@slow
+@pytest.mark.parametrize("misbehaviour", ["hang", "hold the GIL"])
+def test_second_signal_releases_running_jobs(stage: Stage, conn: Connection, misbehaviour: str) -> None:
+    running = enqueue(conn, "act", {"then": misbehaviour})
+    command = stage.start("--processes 1 --grace 1h")
+    pid = stage.pid_of(running)
+    command.signal(TERM)
+    command.signal(INT)
+    assert command.end() == 5
+    assert is_gone(pid)
+    assert state(conn, running) == ("pending", 0)
+
+
+def test_nothing_outlives_a_killed_supervisor(stage: Stage, conn: Connection) -> None:
+    frozen = enqueue(conn, "act", {"spawn": True, "then": "hold the GIL"})
+    command = stage.start("--processes 1")
+    pids = [stage.pid_of(frozen), int((stage.marks / "spawning").read_text())]
+    command.signal(KILL)
+    eventually(lambda: all(map(is_gone, pids)))
+
+
+@slow
+def test_database_that_is_down_at_the_start_stops_no_other(
+    stage: Stage, conn: Connection, dsn: str, own_server: Server, connect: Callable[..., Connection]
+) -> None:
+    schema.migrate(own_server.dsn())
+    south = connect(dsn=own_server.dsn())
+    make_kind(south, "act")
+    enqueue_many(south, "act", 3)
+    devserver.stop(own_server)
+    enqueue_many(conn, "act", 2)
+    options = "--metrics-port 0 --log-format json --cap act=0.001/3"
+    command = stage.start(options, north=dsn, south=own_server.dsn())
+    port = port_of(command)
+
+    def sample(name: str, **labels: str) -> float | None:
+        return metric(get(port, "/metrics")[1], f"mdm_jobs_{name}", **labels)
+
+    eventually(lambda: sample("attempts_total", database="north", kind="act", outcome="done") == 2)
+    assert [sample("database_up", database=name) for name in ("north", "south")] == [1, 0]
+    assert [get(port, path)[0] for path in ("/healthz", "/readyz")] == [200, 503]
+    devserver.start(own_server.base)
+    eventually(lambda: sample("rate_limited_total", database="south", kind="act") == 2)
+    eventually(lambda: sample("attempts_total", database="south", kind="act", outcome="done") == 1)
+    eventually(lambda: get(port, "/readyz")[0] == 200)
+    command.signal(TERM)
+    assert command.end() == 0
+    assert [name for *_, name in stage.runs()] == ["north", "north", "south"]
+    lines = [json.loads(line) for line in command.log.splitlines()]
+    assert {line["event"] for line in lines if "database" not in line} == {"metrics_served", "supervisor_started"}
+
+
+@slow
+def test_drain_does_the_other_databases_and_names_the_one_that_failed(
+    stage: Stage, conn: Connection, dsn: str, empty_dsn: str
+) -> None:
+    enqueue(conn, "act")
+    command = stage.start("--drain", north=dsn, south=empty_dsn)
+    assert command.end() == 3
+    assert statuses(conn) == {"done": 1}
+    assert command.log.splitlines()[-1].startswith("jobrunner: database south: ")

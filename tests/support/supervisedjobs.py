@@ -1,0 +1,41 @@
+"""Handlers that misbehave, for the supervisor's tests. Each run appends a line to the file `runs` in $MARKS."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+from pathlib import Path
+from time import sleep
+
+from jobrunner import Context, Job
+
+MARKS = Path(os.environ["MARKS"])
+
+if (MARKS / "crash on import").exists():
+    os._exit(9)
+
+
+def act(job: Job, ctx: Context) -> None:
+    """Follow the payload: start a subprocess, wait for a file, then misbehave or fan out."""
+    if job.payload.get("spawn"):
+        (MARKS / "spawning").write_text(str(subprocess.Popen(["sleep", "300"]).pid))
+    with (MARKS / "runs").open("a") as runs:
+        runs.write(f"{job.id} {os.getpid()} {os.environ.get('JOBRUNNER_DATABASE_NAME')}\n")
+    while "wait" in job.payload and not (MARKS / job.payload["wait"]).exists():
+        sleep(0.05)
+    match job.payload.get("then"):
+        case "hang":
+            sleep(300)
+        case "hold the GIL":
+            re.match(r"(a+)+$", "a" * 60 + "b")
+        case "crash":
+            os.kill(os.getpid(), signal.SIGKILL)
+        case "exit":
+            os._exit(0)
+        case "fan out":
+            ctx.connection().execute("""select mdm.enqueue_job('act', '{"wait": "go"}') from generate_series(1, 2)""")
+
+
+HANDLERS = {"act": act, "timed": act}
