@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import psycopg
 import pytest
 
+import incli
 from cluster import PgServer
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.worker import claim_job, finish_jobs
 from jobrunner.db.session import Session
-from jobs import Connection, enqueue, make_kind, make_tenant, status, statuses, value, violations
+from jobs import Connection, enqueue, make_job, make_kind, make_tenant, status, statuses, value, violations
 from pgbouncer import pgbouncer, through
 from runnerkit import TERM, eventually, jobrunner, options, run, said, serving
 from testhandlers import TABLE, noop
@@ -142,3 +144,56 @@ def test_b59_runner_hears_nothing_from_another_database(
         job_id = enqueue(conn, "noop")
         eventually(lambda: status(conn, job_id) == "done")
     assert len(said(lines, "listen_deaf")) == 1
+
+
+@pytest.mark.parametrize("ignored", ["extra_float_digits", "options"])
+def test_every_command_works_through_a_pooler(
+    conn: Connection, dsn: str, pg_server: PgServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ignored: str
+) -> None:
+    """With one server connection, which shows whatever a command leaves behind on it."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    Path("two.jsonl").write_text("{}\n{}")
+    Path("pooled_jobs.py").write_text("import jobrunner\njobs = jobrunner.Jobs()\n@jobs.every('@yearly')\ndef a(): ...")
+    make_tenant(conn, "Acme")
+    dead = make_job(conn, "dlq")["id"]
+    expected = {
+        "kinds --register --handlers pooled_jobs": "registered; scheduled",
+        "kinds": "reindex",
+        "enqueue a --tenant Acme --json": "job_id",
+        "enqueue a --payloads two.jsonl --json": "job_ids",
+        "pause a": "a is paused",
+        "status": "paused",
+        "resume a": "a is open",
+        "top": "reindex",
+        "doctor": "pooler",
+        "migrate --check": "up to date",
+        "jobs list --kind a": "Acme",
+        "jobs stop --kind a --yes": "stopped",
+        "dlq list": "broken",
+        "dlq list --group": "broken",
+        f"dlq show {dead}": "broken",
+        f"jobs show {dead}": "broken",
+        f"explain {dead}": "reason",
+        f"dlq replay {dead}": "broken",
+        "dlq replay --all --yes": "replayed",
+        f"stop {dead} --yes": "stopped",
+        f"dlq discard {dead} --yes": "discarded",
+    }
+    with pgbouncer(pg_server.server, servers=1, ignored=ignored) as port:
+        pooled = through(dsn, port)
+        for command, text in expected.items():
+            code, out, err = incli.run(pooled, *command.split())
+            assert (code, text in out) == (0, True), (command, out, err)
+        for command in ("migrate", "uninstall --yes"):
+            code, _, err = incli.run(pooled, *command.split())
+            assert (code, "direct" in err) == (2, True), (command, err)
+        with psycopg.connect(pooled) as after:
+            assert value(after, "select count(*) from pg_prepared_statements") == 0
+            assert (
+                after.execute(
+                    "select name from pg_settings where source = 'session' and name ~ 'timeout|transaction|path'"
+                ).fetchall()
+                == []
+            )
+    assert statuses(conn) == {"failed": 3}

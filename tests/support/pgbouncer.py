@@ -30,7 +30,7 @@ auth_file = {directory}/users
 pool_mode = transaction
 default_pool_size = {servers}
 max_client_conn = 200
-ignore_startup_parameters = extra_float_digits
+ignore_startup_parameters = {ignored}
 logfile = {directory}/log
 pidfile = {directory}/pid
 """
@@ -45,7 +45,7 @@ def program() -> str:
 
 
 @contextmanager
-def pgbouncer(server: Server, servers: int = 4) -> Iterator[int]:
+def pgbouncer(server: Server, servers: int = 4, ignored: str = "extra_float_digits") -> Iterator[int]:
     """Run it with so many connections to each database; gives its port. It refuses root, as the server does."""
     path = program()
     port = free_port()
@@ -60,6 +60,7 @@ def pgbouncer(server: Server, servers: int = 4) -> Iterator[int]:
                 listen_port=port,
                 directory=directory,
                 servers=servers,
+                ignored=ignored,
             )
         )
         for each in (directory, directory / "users", directory / "ini"):

@@ -1,4 +1,4 @@
-"""The subcommands pause, resume, explain and stop. Each calls one function of schema mdm (S9, D12)."""
+"""The subcommands pause, resume, explain and stop. Each calls one function of schema mdm."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from jobrunner.words import instant
 ID_MAX: Final = 2**63 - 1
 OURS: Final = "MJ"  # class of the SQLSTATEs that refuse a single job
 
-JobId = Annotated[int, typer.Argument(metavar="ID", min=1, max=ID_MAX, help="Id of the job.")]
-JobIds = Annotated[list[int], typer.Argument(metavar="ID...", min=1, max=ID_MAX, help="Ids of the jobs.")]
+JobId = Annotated[int, typer.Argument(metavar="ID", min=1, max=ID_MAX, help="Job id.")]
+JobIds = Annotated[list[int], typer.Argument(metavar="ID...", min=1, max=ID_MAX, help="Job ids.")]
 Reason = Annotated[str | None, typer.Option(help="Reason for the audit log.")]
 Actor = Annotated[
-    str | None, typer.Option(help="Id of the principal for whom you act. Default: the principal of the login.")
+    str | None, typer.Option(help="Principal id to record in the audit log. Default: the login's principal.")
 ]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
@@ -43,14 +43,14 @@ class Outcome(NamedTuple):
 def pause(
     kind: str,
     until: Annotated[
-        str | None, typer.Option(help="End: 2h (from now), or ISO 8601 with an offset. Default: until resumed.")
+        str | None, typer.Option(help="When to resume: 2h (from now), or ISO 8601 with an offset. Default: never.")
     ] = None,
     reason: Reason = None,
     actor: Actor = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Start no more jobs of a kind. Running jobs continue, and new ones can be enqueued."""
+    """Pause a kind. Running jobs continue, and new jobs can still be enqueued."""
     when = instant(until) if until is not None else None
     if when is not None and when <= datetime.now(UTC):
         raise UsageError(f"{until} has passed: use a time in the future, or run `jobrunner resume {kind}`")
@@ -62,7 +62,7 @@ def pause(
 
 
 def resume(kind: str, actor: Actor = None, dsn: Dsn = None, as_json: AsJson = False) -> None:
-    """Start jobs of a paused kind again."""
+    """Resume a paused kind."""
     with open_session(dsn, "mdm_admin") as session:
         session.run(resume_kind(job_kind=kind, actor_principal_id=principal(actor)))
     say(f"{kind} is open", {"kind": kind, "state": "open"}, as_json=as_json)
@@ -83,7 +83,7 @@ def stop(
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Stop jobs for good (status failed). The runner rolls back what a running job has written."""
+    """Cancel jobs by id. Their status becomes failed, and a running job's transaction is rolled back."""
     act = partial(stop_job, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
         one_by_one(session, jobs, "stop", act, yes=yes, as_json=as_json)

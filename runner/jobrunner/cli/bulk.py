@@ -16,7 +16,7 @@ from jobrunner.db.session import Session
 SHOWN: Final = 20  # more jobs than these are counted, not listed
 
 Outcomes = list[tuple[int, str]]
-All = Annotated[bool, typer.Option("--all", help="All of them; use it instead of a filter.")]
+All = Annotated[bool, typer.Option("--all", help="Select all jobs instead of using a filter.")]
 
 
 def in_bulk(

@@ -2,38 +2,37 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from enum import StrEnum
-from functools import partial
-from pathlib import Path
-from typing import Annotated, Final, NoReturn
+from typing import Annotated, Final
 
 import psycopg
 import typer
+from psycopg.types.json import set_json_loads
 
 from jobrunner import __version__, logs, registration, schema
 from jobrunner.cli import registry
 from jobrunner.cli.handlers import load_handlers
 from jobrunner.cli.output import say, show, show_json
+from jobrunner.cli.payloads import read_payload, read_payloads
 from jobrunner.cli.tenants import tenant_ids
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
+from jobrunner.db.display_json import load_for_display
 from jobrunner.db.dsn import resolve_dsn
 from jobrunner.db.queries.operator import job_health
 from jobrunner.db.queries.process import job_kind_settings
-from jobrunner.db.queries.producer import enqueue_job, job_counts, kind_states
+from jobrunner.db.queries.producer import enqueue_job, enqueue_payloads, job_counts, kind_states
 from jobrunner.db.session import Session
 from jobrunner.durations import parse_duration
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.words import instant
 
 INT_MAX: Final = 2**31 - 1
-PAYLOAD_BYTES: Final = 32 << 20  # of text; the database's own limit is on the stored form
 COUNTED: Final = 10_000  # nobody needs to know a backlog to the last job
 
 OnConflict = StrEnum("OnConflict", ["IGNORE", "UPDATE"])
@@ -41,7 +40,7 @@ OnConflict = StrEnum("OnConflict", ["IGNORE", "UPDATE"])
 Modules = Annotated[
     list[str] | None,
     typer.Option(
-        help="Module with handlers (`jobs = Jobs()`, or a dict HANDLERS), as a,b or repeated.",
+        help="Modules that define `jobs = Jobs()` or a HANDLERS dict. Comma-separated or repeated.",
         envvar="JOBRUNNER_HANDLERS",
     ),
 ]
@@ -49,48 +48,62 @@ Dsn = Annotated[
     str | None,
     typer.Option(help="Connection string. Default: JOBRUNNER_DSN, then the PG* variables.", allow_from_autoenv=False),
 ]
-Pooler = Annotated[bool, typer.Option("--pooler", help="--dsn leads to a transaction pooler.")]
-FailOnDead = Annotated[bool, typer.Option("--fail-on-dead", help="With --drain: exit with code 1 if a job has died.")]
+Pooler = Annotated[bool, typer.Option("--pooler", help="Treat --dsn as a transaction pooler.")]
+FailOnDead = Annotated[
+    bool, typer.Option("--fail-on-dead", help="With --drain: exit with code 1 if any job was dead-lettered.")
+]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def enqueue(
     kind: str,
-    payload: Annotated[str, typer.Option(help="JSON object; @FILE reads a file, - reads stdin.")] = "{}",
-    tenant: Annotated[
-        str | None, typer.Option(help="Name or id of the tenant. Default: a job of the platform.")
+    payload: Annotated[
+        str | None, typer.Option(help="JSON object; @FILE reads a file, - reads stdin. Default: {}.")
     ] = None,
+    payloads: Annotated[
+        str | None,
+        typer.Option(metavar="FILE", help="Enqueue one job per object in a JSON Lines file or JSON array; - is stdin."),
+    ] = None,
+    tenant: Annotated[str | None, typer.Option(help="Tenant name or id. Default: no tenant.")] = None,
     key: Annotated[str | None, typer.Option(help="Idempotency key.")] = None,
-    on_conflict: Annotated[OnConflict, typer.Option(help="What to do if the key exists.")] = OnConflict.IGNORE,
-    priority: Annotated[int | None, typer.Option(min=-INT_MAX - 1, max=INT_MAX, help="Lower goes first.")] = None,
+    on_conflict: Annotated[
+        OnConflict, typer.Option(case_sensitive=False, help="What to do if the key exists.")
+    ] = OnConflict.IGNORE,
+    priority: Annotated[int | None, typer.Option(min=-INT_MAX - 1, max=INT_MAX, help="Lower runs first.")] = None,
     at: Annotated[str | None, typer.Option(help="Earliest start: 2h (from now), or ISO 8601 with an offset.")] = None,
-    max_attempts: Annotated[int | None, typer.Option(min=1, max=INT_MAX, help="Number of attempts.")] = None,
+    max_attempts: Annotated[int | None, typer.Option(min=1, max=INT_MAX, help="Maximum number of attempts.")] = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Enqueue a job and print its id."""
-    call = partial(
-        enqueue_job,
-        job_kind=kind,
-        payload=payload_text(payload),
-        idempotency_key=key,
-        on_conflict=on_conflict.value,
-        priority=priority,
-        available_at=instant(at) if at is not None else None,
-        max_attempts=max_attempts,
-    )
+    """Enqueue a job and print its id. With --payloads, enqueue many in one transaction."""
+    if payloads is not None and (payload is not None or key is not None):
+        raise UsageError("--payloads cannot be combined with --payload or --key, which describe one job")
+    texts = read_payloads(payloads) if payloads is not None else [read_payload("{}" if payload is None else payload)]
+    options: dict[str, object] = {
+        "job_kind": kind,
+        "idempotency_key": key,
+        "on_conflict": on_conflict.value,
+        "priority": priority,
+        "available_at": instant(at) if at is not None else None,
+        "max_attempts": max_attempts,
+    }
     with open_session(dsn, "mdm_producer") as session:
-        [tenant_id] = tenant_ids(session, [tenant]) if tenant is not None else [None]
-        job_id = session.run(call(tenant_id=tenant_id))
-    say(job_id, {"job_id": job_id}, as_json=as_json)
+        if tenant is not None:
+            [options["tenant_id"]] = tenant_ids(session, [tenant])
+        if payloads is None:
+            job_id = session.run(enqueue_job(payload=texts[0], **options))
+            say(job_id, {"job_id": job_id}, as_json=as_json)
+        else:
+            job_ids = session.run(enqueue_payloads(texts, **options))
+            say("\n".join(map(str, job_ids)), {"job_ids": job_ids}, as_json=as_json)
 
 
 def status(
-    every: Annotated[bool, typer.Option("--all", help="Also show kinds without jobs.")] = False,
+    every: Annotated[bool, typer.Option("--all", help="Include kinds without jobs on a terminal too.")] = False,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Count the jobs of each kind by state, and show warnings. Counts end at 10,000, but with --json."""
+    """Show job counts and health warnings. Counts are capped at 10,000 unless you pass --json."""
     head = ["kind", "due", "later", "running", "done", "failed", "dlq", "state"]
     with open_session(dsn, "mdm_monitor") as session:
         counts, health = session.run(job_counts(limit=None if as_json else COUNTED)), None
@@ -100,9 +113,10 @@ def status(
         kinds = [dict(zip(head, count, strict=True)) for count in counts]
         show_json({"kinds": kinds, "health": None if health is None else [line._asdict() for line in health]})
         return
+    every = every or not sys.stdout.isatty()  # scripts look for the row of their kind
     shown = [count for count in counts if every or any(count[1:-1]) or count.state != "open"]
     show(head, [[f"{cell}+" if cell == COUNTED else cell for cell in count] for count in shown])
-    if not shown:
+    if not any(any(count[1:-1]) for count in counts):
         typer.echo("there are no jobs")
     warnings = [line for line in health or () if line.warning]
     if sys.stdout.isatty():
@@ -136,7 +150,7 @@ def kinds(
         with open_session(dsn, "mdm_admin") as session:
             found = registration.register(session, known, mode="overwrite" if overwrite else "deploy")
         if not found:
-            raise UsageError("there is nothing to register: name a module with `jobs = Jobs()` by --handlers")
+            raise UsageError("there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`")
         show(registration.Registered._fields, found, as_json=as_json)
         return
     with open_session(dsn, "mdm_worker") as session:
@@ -183,20 +197,6 @@ def show_version(wanted: bool) -> None:
         raise typer.Exit
 
 
-def payload_text(option: str) -> str:
-    """Return the payload as JSON text, with its numbers unchanged. Raises UsageError."""
-    text = _read(option)
-    try:
-        value = json.loads(text, parse_int=str, parse_float=str, parse_constant=_no_constant)
-    except ValueError as error:
-        raise UsageError(f"the payload is not JSON: {error}: quote it for the shell, or use --payload @FILE") from None
-    except RecursionError:
-        raise UsageError("the payload is nested too deeply: make it flatter") from None
-    if not isinstance(value, dict):
-        raise UsageError('the payload is not a JSON object: use \'{"name": "value"}\'')
-    return text
-
-
 @contextmanager
 def open_session(dsn: str | None, role: str) -> Iterator[Session]:
     """Open a session for one command, and check the schema. A login without the rights is told which role it needs."""
@@ -204,31 +204,10 @@ def open_session(dsn: str | None, role: str) -> Iterator[Session]:
     session = Session(detect(Target(resolve_dsn(dsn, os.environ))), "command")
     try:
         schema.require_schema(session.connection())
+        set_json_loads(load_for_display, session.connection())
         yield session
     except psycopg.errors.InsufficientPrivilege as error:
         remedy = f"ask an administrator to grant {role} to this login"
         raise JobrunnerError(explain(error, {"42501": remedy})) from error
     finally:
         session.close()
-
-
-def _read(option: str) -> str:
-    """Read the payload from the option, a file or stdin, up to the limit."""
-    try:
-        if option == "-":
-            data = sys.stdin.buffer.read(PAYLOAD_BYTES + 1)
-        elif option.startswith("@"):
-            with Path(option[1:]).open("rb") as file:
-                data = file.read(PAYLOAD_BYTES + 1)
-        else:
-            data = os.fsencode(option)
-        text = data.decode()
-    except (OSError, UnicodeDecodeError) as error:
-        raise UsageError(f"the payload cannot be read: {error}: use a readable file with UTF-8 text") from None
-    if len(data) > PAYLOAD_BYTES:
-        raise UsageError(f"the payload is larger than {PAYLOAD_BYTES >> 20} MiB: store the data and pass a reference")
-    return text
-
-
-def _no_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not a JSON number")

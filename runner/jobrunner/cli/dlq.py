@@ -1,4 +1,4 @@
-"""The subcommand `dlq`: list, show, replay and discard the jobs in the dead letter queue (S9)."""
+"""The subcommand `dlq`: list, show, replay and discard the jobs in the dead letter queue."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import typer
 from jobrunner.cli.admin import ID_MAX, Actor, JobId, Reason, Yes, one_by_one, principal
 from jobrunner.cli.bulk import All, Outcomes, in_bulk, say_none
 from jobrunner.cli.common import AsJson, Dsn, open_session
-from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter
+from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.output import show, show_json, show_one
 from jobrunner.db.call import Call
 from jobrunner.db.queries.operator import (
@@ -30,7 +30,7 @@ NONE: Final = "no dead job matches"
 
 SomeIds = Annotated[
     list[int] | None,
-    typer.Argument(metavar="[ID...]", min=1, max=ID_MAX, help="Ids of the jobs. Or select jobs with filters."),
+    typer.Argument(metavar="[ID...]", min=1, max=ID_MAX, help="Job ids. Omit them to select jobs by filter."),
 ]
 
 group = typer.Typer(rich_markup_mode=None, help="List, replay or discard the jobs in the dead letter queue.")
@@ -45,7 +45,7 @@ def list_jobs(
     error: Error = None,
     like: Like = None,
     grouped: Annotated[
-        bool, typer.Option("--group", help="Count them by kind and sort of error: --like takes such an error.")
+        bool, typer.Option("--group", help="Count jobs by kind and error pattern. Pass a pattern to --like.")
     ] = False,
     limit: Limit = 50,
     dsn: Dsn = None,
@@ -57,10 +57,11 @@ def list_jobs(
         _list_groups(filter, limit, dsn, as_json)
         return
     with open_session(dsn, "mdm_monitor") as session:
+        warn_of_unknown_kind(session, kind)
         found = session.run(dead_jobs(filter, limit=limit))
     say_none(found, NONE)
     if found and found[-1].id is None:
-        typer.echo(f"the last {found.pop().last_error.partition(':')[0]}: choose a --kind to see further", err=True)
+        typer.echo(f"the last {found.pop().last_error.partition(':')[0]}: pass --kind to search further", err=True)
     if as_json:
         show_json([job._asdict() for job in found])
         return
@@ -87,7 +88,7 @@ def show_dead(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
             raise JobrunnerError(f"job {job} is not in the dead letter queue: see `jobrunner jobs show {job}`")
         history = session.run(job_history(job_id=job))
     if as_json:
-        show_json(found[0]._asdict() | {"history": [moment._asdict() for moment in history]})
+        show_json(found[0]._asdict() | {"id": job, "history": [moment._asdict() for moment in history]})
         return
     show_one(found[0]._asdict())
     typer.echo("")
@@ -97,7 +98,7 @@ def show_dead(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
 def _add(verb: str, text: str, one: Callable[..., Call[str]], many: Callable[..., Call[Outcomes]]) -> None:
     """Add the subcommand that acts on dead jobs: on `one` by its id, or on `many` by a filter."""
 
-    @group.command(verb, help=f"{text} Without --yes it shows the jobs and asks first.")
+    @group.command(verb, help=f"{text} Asks for confirmation unless you pass --yes.")
     def act(
         jobs: SomeIds = None,
         kind: Kind = None,
@@ -117,24 +118,26 @@ def _add(verb: str, text: str, one: Callable[..., Call[str]], many: Callable[...
         audit = {"reason": reason, "actor_principal_id": principal(actor)}
         chosen = make_filter(kind, tenant, after, before, error, like) | ({"all": True} if every else {})
         if jobs and chosen:
-            raise UsageError("ids and filters exclude each other: use one of them")
+            raise UsageError("ids cannot be combined with filters: use one or the other")
         if not jobs and not chosen:
             raise UsageError("no jobs selected: give ids, a filter such as --kind, or --all")
         with open_session(dsn, "mdm_admin") as session:
             if jobs:
                 one_by_one(session, jobs, verb, partial(one, **audit), yes=yes, as_json=as_json)
             else:
+                warn_of_unknown_kind(session, kind)
                 call = partial(many, chosen, limit=limit, **audit)
                 in_bulk(session, verb, call, limit, none=NONE, yes=yes, as_json=as_json)
 
 
-_add("replay", "Run dead jobs again, with all their attempts.", replay_job, replay_jobs)
-_add("discard", "Delete jobs for good; the audit log keeps their payloads.", discard_job, discard_jobs)
+_add("replay", "Retry dead jobs, with their attempts reset.", replay_job, replay_jobs)
+_add("discard", "Permanently delete jobs. The audit log keeps their payloads.", discard_job, discard_jobs)
 
 
 def _list_groups(filter: dict[str, Any], limit: int, dsn: str | None, as_json: bool) -> None:
     """Show how many dead jobs there are of each kind and sort of error."""
     with open_session(dsn, "mdm_monitor") as session:
+        warn_of_unknown_kind(session, filter.get("job_kind"))
         found = session.run(group_dead_jobs(filter))[:limit]
     say_none(found, NONE)
     if as_json:

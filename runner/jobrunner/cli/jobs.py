@@ -12,7 +12,7 @@ import typer
 from jobrunner.cli.admin import Actor, JobId, Reason, Yes, principal
 from jobrunner.cli.bulk import All, in_bulk, say_none
 from jobrunner.cli.common import AsJson, Dsn, open_session
-from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter
+from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.output import show, show_json, show_one
 from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, show_job, stop_jobs
 from jobrunner.errors import JobrunnerError, UsageError
@@ -20,13 +20,13 @@ from jobrunner.errors import JobrunnerError, UsageError
 Status = StrEnum("Status", ["PENDING", "RUNNING", "DONE", "FAILED", "DLQ"])
 Open = StrEnum("Open", ["PENDING", "RUNNING"])
 
-group = typer.Typer(rich_markup_mode=None, help="List, show or stop jobs in any state.")
+group = typer.Typer(rich_markup_mode=None, help="Inspect and cancel jobs.")
 
 
 @group.command("list")
 def list_them(
     kind: Kind = None,
-    status: Annotated[Status | None, typer.Option(help="Only jobs in this state.")] = None,
+    status: Annotated[Status | None, typer.Option(case_sensitive=False, help="Only jobs in this state.")] = None,
     tenant: Tenant = None,
     after: After = None,
     before: Before = None,
@@ -34,15 +34,16 @@ def list_them(
     like: Like = None,
     limit: Limit = 50,
     next_key: Annotated[
-        str | None, typer.Option("--next", help="Go on after the page that ended with this key.")
+        str | None, typer.Option("--next", help="Show the next page, using the key that the previous page printed.")
     ] = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """List jobs: pending ones as they will run, running ones with the longest first, others with the last first."""
+    """List jobs, newest first. With --status, pending jobs are in run order and running jobs longest first."""
     filter = make_filter(kind, tenant, after, before, error, like) | ({"status": status.value} if status else {})
     call = list_jobs(filter, limit=limit, before=_key(next_key))
     with open_session(dsn, "mdm_monitor") as session:
+        warn_of_unknown_kind(session, kind)
         found = session.run(call)
     jobs = [job for job in found if job.job_id is not None]
     if as_json:
@@ -63,7 +64,7 @@ def list_them(
         show(["id", "kind", "tenant", "status", "at", "attempts", "last_error"], rows, one_line=True)
     say_none(found, "no job matches")
     if len(found) == limit or len(jobs) < len(found):
-        text = "more" if len(jobs) == len(found) else f"{found[-1].last_error.partition(':')[0]}; look further"
+        text = "more" if len(jobs) == len(found) else f"{found[-1].last_error.partition(':')[0]}; to continue"
         typer.echo(f"{text}: --next '{json.dumps(found[-1].key)}'", err=True)
 
 
@@ -89,7 +90,9 @@ def show_it(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
 @group.command("stop")
 def stop_them(
     kind: Kind = None,
-    status: Annotated[Open | None, typer.Option(help="Only jobs in this state. Default: both.")] = None,
+    status: Annotated[
+        Open | None, typer.Option(case_sensitive=False, help="Only jobs in this state. Default: both.")
+    ] = None,
     tenant: Tenant = None,
     error: Error = None,
     like: Like = None,
@@ -101,13 +104,14 @@ def stop_them(
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Stop many pending and running jobs. Without --yes it shows the jobs and asks first. By id: `jobrunner stop`."""
+    """Cancel pending and running jobs by filter, after confirmation. To cancel by id, use `jobrunner stop`."""
     filter = make_filter(kind, tenant, error=error, like=like) | ({"all": True} if every else {})
     if not filter:
         raise UsageError("no jobs selected: give a filter such as --kind, or --all")
     filter |= {"status": status.value} if status else {}
     call = partial(stop_jobs, filter, limit=limit, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
+        warn_of_unknown_kind(session, kind)
         in_bulk(session, "stop", call, limit, none="no open job matches", yes=yes, as_json=as_json)
 
 
@@ -116,4 +120,4 @@ def _key(text: str | None) -> Any:
     try:
         return json.loads(text) if text is not None else None
     except ValueError:
-        raise UsageError(f"--next {text!r} is not a key: use what the last page ended with, in quotes") from None
+        raise UsageError(f"--next {text!r} is not a key: copy it from the previous page, with its quotes") from None

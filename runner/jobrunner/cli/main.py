@@ -60,6 +60,10 @@ def execute(arguments: list[str]) -> int:
         variable = environment.variable_of(error.ctx, getattr(error, "param", None))
         message = f"{variable}{error.format_message()} (see {where} --help)"
         return _complain(translated(arguments) or message, UsageError.exit_code)
+    except UnicodeEncodeError as error:
+        # Python passes on undecodable bytes in arguments and variables as lone surrogates.
+        problem = "an argument is not valid UTF-8" if "surrogate" in error.reason else str(error)
+        return _complain(f"{problem}: set the terminal's or script's encoding to UTF-8", UsageError.exit_code)
     except typer.Abort:
         code = InterruptedCommand.exit_code
     except psycopg.Error as error:

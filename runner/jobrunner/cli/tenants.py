@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from uuid import UUID
 
 import psycopg
@@ -35,4 +35,15 @@ def _uuid(text: str) -> UUID | None:
 def served_tenants(target: Target, texts: Sequence[str]) -> tuple[UUID, ...] | None:
     """Return the ids of the tenants that a runner serves; None = all."""
     with closing(Session(target, "start")) as session:
-        return tuple(tenant_ids(session, texts)) or None
+        return tuple(found for text in texts for found in _name_or_list(session, text)) or None
+
+
+def _name_or_list(session: Session, text: str) -> list[UUID]:
+    """Look up one tenant. If there is none, try a space-separated list, which JOBRUNNER_TENANTS also accepts."""
+    try:
+        return tenant_ids(session, [text])
+    except UsageError as error:
+        if str(error).startswith("no tenant") and len(text.split()) > 1:
+            with suppress(UsageError):
+                return tenant_ids(session, text.split())
+        raise

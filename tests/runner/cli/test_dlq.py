@@ -131,7 +131,7 @@ def test_dlq_all_must_be_said(conn: Connection, dsn: str, verb: str) -> None:
     assert "--all" in log
     code, _, log = run(dsn, "dlq", verb, str(job_id), "--all", "--yes")
     assert code == 2
-    assert "exclude each other" in log
+    assert "cannot be combined" in log
     assert status(conn, job_id) == "dlq"
     assert run(dsn, "dlq", verb, "--all", "--yes")[0] == 0
     assert status(conn, job_id) != "dlq"

@@ -148,13 +148,14 @@ def test_colour_says_what_is_wrong_unless_it_is_unwanted(conn: Connection, dsn: 
     assert "\x1b" not in run(dsn, "jobs", "list")[1]
 
 
-def test_status_leaves_out_kinds_without_jobs(conn: Connection, dsn: str) -> None:
+def test_status_leaves_out_kinds_without_jobs_on_a_terminal_only(conn: Connection, dsn: str) -> None:
     assert "there are no jobs" in run(dsn, "status")[1]
     enqueue(conn)
     call(conn, "pause_kind", job_kind="index_sync")
-    shown = run(dsn, "status")[1]
+    shown = on_terminal(dsn, "status")
     assert ("reindex" in shown, "index_sync" in shown, "email_send" in shown) == (True, True, False)
-    assert "email_send" in run(dsn, "status", "--all")[1]
+    assert "email_send" in on_terminal(dsn, "status", "--all")
+    assert "email_send" in run(dsn, "status")[1]
 
 
 def test_top_shows_the_queue_until_ctrl_c(conn: Connection, dsn: str) -> None:

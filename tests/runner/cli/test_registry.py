@@ -73,7 +73,7 @@ def test_command_registers_and_shows_the_difference(conn: Connection, dsn: str) 
     code, _, err = run(worker, *command)
     assert (code, err.count("\n")) == (1, 1)
     assert "declare_job_kind [42501]: ask an administrator to grant mdm_admin to this login" in err
-    assert "name a module with `jobs = Jobs()` by --handlers" in run(dsn, "kinds", "--register")[2]
+    assert "a module that defines `jobs = Jobs()`" in run(dsn, "kinds", "--register")[2]
     assert run(dsn, *command)[1].split() == ["kind", "outcome", "ship_order", "registered", "send_mail", "registered"]
     make_kind(conn, "ship_order", max_attempts=8)
     assert run(dsn, *command)[1].splitlines()[1:] == ["ship_order  max_attempts is 8, not 5", "send_mail   unchanged"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -22,6 +23,20 @@ class Open(NamedTuple):
 def enqueue_job(**arguments: Any) -> Call[int]:
     """Enqueue a job and return its id (S10.1); `payload` is JSON text. MJ003 unknown kind, MJ005 bad argument."""
     return function_call("enqueue_job", value, **arguments)
+
+
+def enqueue_payloads(payloads: Sequence[str], **options: object) -> Call[list[int]]:
+    """Enqueue one job per payload (JSON text), all with the same options. Returns the ids in order."""
+    given = {name: option for name, option in options.items() if option is not None}
+    return Call(
+        """select job_id
+           from mdm.enqueue_jobs((
+             select jsonb_agg(%(options)s::jsonb || jsonb_build_object('payload', p.value) order by p.place)
+             from jsonb_array_elements(%(payloads)s::jsonb) with ordinality p (value, place)))
+           order by ord""",
+        lambda rows: [job_id for (job_id,) in rows],
+        {"options": json.dumps(given, default=str), "payloads": f"[{','.join(payloads)}]"},
+    )
 
 
 def job_counts(*, limit: int | None) -> Call[list[Any]]:

@@ -1,0 +1,69 @@
+"""Pooler detection behind proxies that are not PgBouncer. Each stands in front of the real server."""
+
+from __future__ import annotations
+
+import socket
+import socketserver
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+import psycopg
+import pytest
+
+from jobrunner.db.connect import Target, detect
+from jobs import Connection
+from pgbouncer import through
+
+pytestmark = pytest.mark.one_leg("15")
+
+REFUSAL = b"SFATAL\0C0A000\0MThis proxy does not support command-line options\0\0"
+
+
+@contextmanager
+def proxy(conn: Connection, behaviour: str) -> Iterator[int]:
+    """Relay a loopback port to the server, and report a process id of its own."""
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            data = self.request.recv(65536)
+            if behaviour == "refuses everything" or (behaviour == "refuses options" and b"options\0" in data):
+                self.request.sendall(b"E" + (len(REFUSAL) + 4).to_bytes(4) + REFUSAL)
+                return
+            with socket.socket(socket.AF_UNIX) as server, suppress(OSError):
+                server.connect(f"{conn.info.host}/.s.PGSQL.{conn.info.port}")
+                answers = threading.Thread(target=self.answer, args=[server], daemon=True)
+                answers.start()
+                while data:
+                    server.sendall(data)
+                    data = self.request.recv(65536)
+                answers.join()
+
+        def answer(self, server: socket.socket) -> None:
+            with server.makefile("rb") as stream, suppress(OSError):
+                while head := stream.read(5):
+                    body = stream.read(int.from_bytes(head[1:]) - 4)
+                    if head.startswith(b"K"):
+                        body = (1).to_bytes(4) + body[4:]
+                    if not (head.startswith(b"A") and behaviour == "drops notifications"):
+                        self.request.sendall(head + body)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Relay) as listener:
+        threading.Thread(target=listener.serve_forever, args=[0.01]).start()
+        try:
+            yield listener.server_address[1]
+        finally:
+            listener.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("behaviour", "is_pooler"), [("relays", False), ("refuses options", True), ("drops notifications", True)]
+)
+def test_a_proxy_is_judged_by_what_it_does(conn: Connection, dsn: str, behaviour: str, is_pooler: bool) -> None:
+    with proxy(conn, behaviour) as port:
+        assert detect(Target(through(dsn, port))).pooler is is_pooler
+
+
+def test_a_refusal_that_remains_without_options_is_raised(conn: Connection, dsn: str) -> None:
+    with proxy(conn, "refuses everything") as port, pytest.raises(psycopg.OperationalError, match="This proxy"):
+        detect(Target(through(dsn, port)))
