@@ -31,4 +31,5 @@ end
 $$;
 
 comment on function mdm._abandon_work(bigint[]) is
-  'Has the kinds end what these jobs, which are not done, leave under way (aa_job_kind.cleanup_function). 55P03 somebody holds such a row. Private.';
+  'Calls the cleanup function of each kind for these unfinished jobs. Raises 55P03 if a row that it needs is locked. '
+  'Private.';

@@ -28,4 +28,5 @@ begin
 end
 $$;
 
-comment on function mdm._delete_jobs(bigint[], text, uuid) is 'Deletes jobs; job_discard with a snapshot for each that was not done (S9.3, D22). Private.';
+comment on function mdm._delete_jobs(bigint[], text, uuid) is
+  'Deletes locked jobs, and audits a snapshot of each one that was not done. Private.';

@@ -14,7 +14,7 @@ declare
     array['job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
 begin
   if p_limit not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'Use 1 .. 10000 (D13).');
+    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'p_limit must be between 1 and 10000.');
   end if;
 
   return query
@@ -30,4 +30,5 @@ end
 $$;
 
 comment on function mdm._lock_dead(jsonb, int) is
-  'Locks the dlq jobs that a filter names, passing over those that others hold; MJ005 bad filter, MJ006 empty filter. Private.';
+  'Locks the dead jobs that match a filter, skipping locked ones. Raises MJ005 for an invalid filter and MJ006 for an '
+  'empty one. Private.';

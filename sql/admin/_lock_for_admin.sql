@@ -18,7 +18,7 @@ begin
   for update;
   if not found then
     perform mdm._raise('MJ002', format('no job %s', coalesce(p_job_id::text, 'NULL')),
-      'It never existed, was discarded, or was purged after its retention.', 'Look for it in the audit log by object_id.');
+      'It never existed, was discarded, or was purged after its retention.', 'Search the audit log for its id in object_id.');
   end if;
   if v_job.status <> all (p_states) then
     perform mdm._raise('MJ004', format('job %s is %s and cannot be %s', p_job_id, v_job.status, p_act), null, p_hint);
@@ -28,4 +28,4 @@ end
 $$;
 
 comment on function mdm._lock_for_admin(bigint, mdm.job_status[], text, text) is
-  'The job, locked for update; MJ002 when there is none, MJ004 unless it is in one of p_states. Private.';
+  'Locks and returns a job. Raises MJ002 if it does not exist, and MJ004 unless its status is in p_states. Private.';

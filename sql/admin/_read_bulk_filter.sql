@@ -11,11 +11,11 @@ declare
 begin
   -- every text contains the empty one, and a state alone is half of the table
   if v_filter - '{all,status}'::text[] in ('{}', '{"last_error": ""}') and v_filter -> 'all' is distinct from 'true' then
-    perform mdm._raise('MJ006', 'the filter is empty', 'It would take every job.', 'Say {"all": true} if that is meant.');
+    perform mdm._raise('MJ006', 'the filter is empty', 'It would match every job.', 'Pass {"all": true} to select all jobs.');
   end if;
   return v_filter;
 end
 $$;
 
 comment on function mdm._read_bulk_filter(jsonb, text[]) is
-  'The filter as _read_filter gives it. MJ005 bad filter, MJ006 an empty one without {"all": true}. Private.';
+  'Like _read_filter, but raises MJ006 for an empty filter without {"all": true}. Private.';

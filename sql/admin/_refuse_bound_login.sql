@@ -9,7 +9,7 @@ as $$
 begin
   if mdm.bound_tenants() is not null then
     perform mdm._raise('MJ007', format('%s may not change a job kind', session_user),
-      'The login is bound to tenants, and a kind is common to all of them.', 'Use a login that is bound to no tenant.');
+      'The login is bound to tenants, and kinds are shared by all tenants.', 'Use a login that is not bound to tenants.');
   end if;
 end
 $$;

@@ -27,4 +27,5 @@ begin
 end
 $$;
 
-comment on function mdm._replay_locked(mdm.aa_job, text, uuid) is 'Puts a locked job back to pending with attempts 0; audit job_replay (S9.2). Private.';
+comment on function mdm._replay_locked(mdm.aa_job, text, uuid) is
+  'Makes a locked job pending again with its attempts reset, and audits job_replay. Private.';

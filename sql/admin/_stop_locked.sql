@@ -26,4 +26,4 @@ end
 $$;
 
 comment on function mdm._stop_locked(mdm.aa_job, text, uuid) is
-  'Moves a locked job to failed; audit job_stop, and its worker is notified (S5.4). Private.';
+  'Cancels a locked job, audits job_stop and notifies its runner. Private.';

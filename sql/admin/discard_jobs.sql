@@ -25,4 +25,7 @@ end
 $$;
 
 comment on function mdm.discard_jobs(jsonb, int, boolean, text, uuid) is
-  'Deletes up to p_limit (1 .. 10,000) dlq jobs that p_filter names (keys as in replay_jobs), each with a job_discard audit row. Dry run unless p_dry_run is false. Outcomes discarded, would_discard. What they leave under way is ended as by discard_job; 55P03 somebody holds a row of that, MJ007 the cleanup_function cannot be used. MJ005 bad filter, MJ006 empty filter without {"all": true}.';
+  'Deletes up to p_limit (1 to 10,000) dead jobs that match p_filter, each as discard_job does. The filter is as in '
+  'replay_jobs. This is a dry run unless p_dry_run is false. Outcomes: discarded, would_discard. Errors: MJ005 '
+  'invalid filter; MJ006 empty filter without {"all": true}; MJ007 unusable cleanup_function; 55P03 a row that the '
+  'cleanup needs is locked.';

@@ -19,7 +19,7 @@ begin
   where k.job_kind = p_job_kind;
   if not found then
     perform mdm._raise('MJ003', format('unknown job kind %s', coalesce(quote_literal(p_job_kind), 'NULL')), null,
-      'Look for the name in mdm.aa_job_kind.');
+      'Check the name in mdm.v_job_kind.');
   end if;
   -- its jobs no longer hold up other kinds that share their lock keys
   perform mdm._wake_jobs();
@@ -29,4 +29,5 @@ end
 $$;
 
 comment on function mdm.pause_kind(text, timestamptz, text, uuid) is
-  'Jobs of the kind are not claimed before p_until (infinity = until resume_kind); enqueue works and running jobs go on. Audit job_kind_changed. MJ003 unknown kind, MJ007 a login that is bound to tenants.';
+  'Pauses a kind until p_until, by default until resume_kind. Running jobs continue, and new jobs can still be '
+  'enqueued. Audited as job_kind_changed. Errors: MJ003 unknown kind; MJ007 the login is bound to tenants.';

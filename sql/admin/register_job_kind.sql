@@ -36,4 +36,6 @@ end
 $$;
 
 comment on function mdm.register_job_kind(text, jsonb, uuid) is
-  'Registers a kind with these settings when it is missing, and returns NULL. One that is registered keeps its settings; returns those of them that differ from p_settings. p_settings as in set_job_kind. MJ005 bad name, unknown setting or bad value, MJ007 as set_job_kind.';
+  'Creates a missing kind with p_settings (as in set_job_kind) and returns NULL. For an existing kind it changes '
+  'nothing, and returns the stored settings that differ. To apply changes, use declare_job_kind. Errors: MJ005 '
+  'invalid name or setting; MJ007 as for set_job_kind.';

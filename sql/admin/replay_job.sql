@@ -9,13 +9,13 @@ set search_path = pg_catalog, pg_temp
 as $$
 declare
   v_job mdm.aa_job := mdm._lock_for_admin(p_job_id, array['dlq', 'failed']::mdm.job_status[], 'replayed',
-    'Only dlq and failed jobs are replayed; enqueue a new job to repeat a done one.');
+    'Only dead (dlq) and cancelled (failed) jobs can be replayed. To repeat a done job, enqueue a new one.');
   v_newest record;
 begin
   v_newest := mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key);
   if v_newest.o_key_no > v_job.key_no then
     perform mdm._raise('MJ004', format('job %s is superseded by %s', p_job_id, v_newest.o_id),
-      format('superseded by %s', v_newest.o_id), 'The newer job of the same key does its work (D6); replay that one.');
+      format('superseded by %s', v_newest.o_id), 'A newer job has the same idempotency key. Replay that one instead.');
   end if;
 
   perform mdm._replay_locked(v_job, p_reason, p_actor_principal_id);
@@ -25,4 +25,6 @@ end
 $$;
 
 comment on function mdm.replay_job(bigint, text, uuid) is
-  'Puts a dlq or failed job back to pending with attempts 0, due now, and returns replayed (S9.2). Audit job_replay. What its earlier life left under way is ended as by discard_job. 55P03 somebody holds a row of that, MJ002 no such job, MJ004 wrong state or superseded by a newer job of its key (D6), MJ007 the cleanup_function of its kind cannot be used.';
+  'Retries a dead or cancelled job now, with its attempts reset, and returns replayed. The kind''s cleanup_function '
+  'runs in the same transaction. Audited as job_replay. Errors: MJ002 no such job; MJ004 wrong status, or a newer job '
+  'has the same idempotency key; MJ007 unusable cleanup_function; 55P03 a row that the cleanup needs is locked.';

@@ -36,4 +36,8 @@ end
 $$;
 
 comment on function mdm.replay_jobs(jsonb, int, boolean, text, uuid) is
-  'Replays up to p_limit (1 .. 10,000) dlq jobs that p_filter names: job_kind, tenant (name or id), tenant_id (null = platform jobs), completed_after, completed_before, last_error (contains), similar_error (as in group_dead_jobs), all. Dry run unless p_dry_run is false. Gives an outcome per job: replayed, would_replay, superseded (a newer job of its key exists, D6). Jobs that another session holds are left out. What their earlier lives left under way is ended as by discard_job. MJ005 bad filter, MJ006 empty filter without {"all": true}, MJ007 a cleanup_function cannot be used.';
+  'Replays up to p_limit (1 to 10,000) dead jobs that match p_filter, each as replay_job does, and skips locked ones. '
+  'Filter keys: job_kind, tenant (name or id), tenant_id (null for jobs without one), completed_after, '
+  'completed_before, last_error (substring), similar_error (from group_dead_jobs), all. This is a dry run unless '
+  'p_dry_run is false. Outcomes: replayed, would_replay, superseded (a newer job has the same idempotency key). '
+  'Errors: MJ005 invalid filter; MJ006 empty filter without {"all": true}; MJ007 unusable cleanup_function.';

@@ -15,11 +15,12 @@ begin
   where k.job_kind = p_job_kind;
   if not found then
     perform mdm._raise('MJ003', format('unknown job kind %s', coalesce(quote_literal(p_job_kind), 'NULL')), null,
-      'Look for the name in mdm.aa_job_kind.');
+      'Check the name in mdm.v_job_kind.');
   end if;
   perform mdm.write_audit('job_kind_changed', p_actor_principal_id, null, 'job_kind', p_job_kind, '{"paused_until": "resumed"}');
 end
 $$;
 
 comment on function mdm.resume_kind(text, uuid) is
-  'Ends the pause of a kind; its due jobs are claimed again. Audit job_kind_changed. MJ003 unknown kind, MJ007 a login that is bound to tenants.';
+  'Resumes a paused kind. Audited as job_kind_changed. Errors: MJ003 unknown kind; MJ007 the login is bound to '
+  'tenants.';

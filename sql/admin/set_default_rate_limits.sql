@@ -21,8 +21,8 @@ declare
   v_new jsonb;
 begin
   if v_rps not between 0 and 1000000 or v_burst not between 1 and 1000000 then
-    perform mdm._raise('MJ005', format('a rate of %s jobs/s with a burst of %s', v_rps, v_burst), null,
-      'p_rps is within 0 .. 1000000, p_burst within 1 .. 1000000.');
+    perform mdm._raise('MJ005', format('invalid rate limit: %s jobs/s with a burst of %s', v_rps, v_burst), null,
+      'p_rps must be between 0 and 1000000, and p_burst between 1 and 1000000.');
   end if;
   select string_agg(quote_nullable(u.kind), ', ' order by u.kind)
   into v_unknown
@@ -32,7 +32,7 @@ begin
     perform mdm._raise('MJ003', format('unknown job kind %s', v_unknown), null, 'Register it with mdm.set_job_kind.');
   end if;
   if p_tenant_id <> all (mdm.bound_tenants()) then
-    perform mdm._raise('MJ007', format('tenant %s is not one of this login''s', p_tenant_id), null,
+    perform mdm._raise('MJ007', format('this login is not bound to tenant %s', p_tenant_id), null,
       'Use a login that is bound to this tenant, or to none.');
   end if;
   select coalesce(t.metadata, '{}') into v_metadata from mdm.aa_tenant t where t.id = p_tenant_id for no key update;
@@ -56,4 +56,7 @@ end
 $$;
 
 comment on function mdm.set_default_rate_limits(uuid, text[], double precision, int) is
-  'Writes the default rate limits of a new tenant into aa_tenant.metadata.rate_limit (S7.2) and returns how many. p_kinds: NULL = the kinds that require a tenant. A kind that has a setting keeps it. p_rps: jobs per second, p_burst: jobs at once. Errors: MJ003 unknown kind, MJ005 bad number or no such tenant, MJ007 a login that is bound to other tenants.';
+  'Gives a new tenant default rate limits in aa_tenant.metadata.rate_limit, and returns how many were added. Existing '
+  'limits stay. p_kinds defaults to the kinds that require a tenant. p_rps is jobs per second, and p_burst the burst '
+  'size. Errors: MJ003 unknown kind; MJ005 invalid number or unknown tenant; MJ007 the login is bound to other '
+  'tenants.';

@@ -20,8 +20,8 @@ begin
   v_new := jsonb_populate_record(v_old, v_settings);
   if (v_new.step_function, v_new.cleanup_function) is distinct from (v_old.step_function, v_old.cleanup_function) then
     if not pg_has_role(session_user, mdm._owner(), 'member') then
-      perform mdm._raise('MJ007', format('%I may not name functions for a kind', session_user), 'They run with the rights of mdm_owner.',
-        'Have a member of mdm_owner name them; leave out step_function and cleanup_function to change the other settings.');
+      perform mdm._raise('MJ007', format('%I may not set the functions of a kind', session_user), 'They run with the privileges of mdm_owner.',
+        'Ask a member of mdm_owner, or omit step_function and cleanup_function.');
     end if;
     -- a function that cannot be used is an error now, not when it is needed
     perform mdm._find_hook(v_new.step_function, 'mdm.aa_job', 'boolean') where v_new.step_function <> coalesce(v_old.step_function, '');
@@ -67,9 +67,14 @@ exception
   when data_exception or check_violation or not_null_violation then
     perform mdm._raise('MJ005', format('bad setting for kind %s: %s', coalesce(p_job_kind, 'NULL'), sqlerrm), null,
       'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_". '
-      'max_attempts >= 1. Intervals are like "30 seconds" or "6 hours"; 0 < base_delay <= max_delay, 0 <= jitter <= 1, stale_ttl >= 15 seconds, max_running and max_running_per_tenant >= 1, retention at most 876000 hours, audit_level full or exceptions. A function is written with its schema.');
+      'Required: max_attempts >= 1, 0 < base_delay <= max_delay, 0 <= jitter <= 1, stale_ttl >= 15 seconds, '
+      'max_running and max_running_per_tenant >= 1, retention at most 876000 hours, audit_level full or exceptions. '
+      'Function names must include their schema.');
 end
 $$;
 
 comment on function mdm.set_job_kind(text, jsonb, uuid) is
-  'Registers a kind that is missing (with the defaults of S6.2, D14) and changes the settings given: keys are the columns of aa_job_kind but job_kind, paused_* and what set_tenant_limit sets. Takes effect with the next claim or failure. Only a member of mdm_owner may change step_function and cleanup_function. Audit job_kind_changed. MJ005 bad name, unknown setting or bad value, MJ007 a function that cannot be used, no member of mdm_owner, or a login that is bound to tenants.';
+  'Creates a kind if it is missing, and changes the given settings. The keys are the columns of aa_job_kind, except '
+  'the name, the pause and the limits of individual tenants. Changes apply from the next claim or failure. Only '
+  'members of mdm_owner may change step_function and cleanup_function. Audited as job_kind_changed. Errors: MJ005 '
+  'invalid name or setting; MJ007 unusable function, missing membership, or a login that is bound to tenants.';

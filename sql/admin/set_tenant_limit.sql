@@ -29,12 +29,12 @@ begin
       else s.value::numeric not between 0 and 1000000
     end;
   if v_bad is not null or jsonb_typeof(p_settings) is distinct from 'object' then
-    perform mdm._raise('MJ005', format('not a limit of a tenant: %s', coalesce(v_bad, p_settings::text, 'NULL')), null,
-      'The settings are max_running (0 = none of its jobs is claimed), rps (jobs per second) and burst (jobs at once, at least 1), up to 1000000; null takes one away.');
+    perform mdm._raise('MJ005', format('invalid tenant limit: %s', coalesce(v_bad, p_settings::text, 'NULL')), null,
+      'Use max_running (0 holds all jobs), rps (jobs per second) or burst (at least 1), up to 1000000. null removes a limit.');
   end if;
   select t.metadata into v_metadata from mdm.aa_tenant t where t.id = p_tenant_id for no key update;
   if not found then
-    perform mdm._raise('MJ005', format('no tenant %s', coalesce(p_tenant_id::text, 'NULL')), null, 'Look for its id in mdm.aa_tenant.');
+    perform mdm._raise('MJ005', format('no tenant %s', coalesce(p_tenant_id::text, 'NULL')), null, 'Check the id in mdm.aa_tenant.');
   end if;
 
   if p_settings ? 'max_running' then
@@ -47,7 +47,7 @@ begin
   end if;
   if not found then
     perform mdm._raise('MJ003', format('unknown job kind %s', coalesce(quote_literal(p_job_kind), 'NULL')), null,
-      'Look for the name in mdm.aa_job_kind.');
+      'Check the name in mdm.v_job_kind.');
   end if;
 
   if p_settings ?| array['rps', 'burst'] then
@@ -73,4 +73,7 @@ end
 $$;
 
 comment on function mdm.set_tenant_limit(uuid, text, jsonb, uuid) is
-  'Limits the jobs of a kind for one tenant: max_running at once, over all runners (0 = none is claimed; it goes before the kind''s max_running_per_tenant), rps jobs per second with a burst (S7.2, kept in aa_tenant.metadata.rate_limit; the missing one of the two is 10 or 20). What is not named stays, null takes a limit away, rps null the burst too. Audit job_kind_changed. MJ003 unknown kind, MJ005 bad setting or no such tenant, MJ007 a login that is bound to tenants.';
+  'Limits one tenant''s jobs of a kind. max_running caps concurrent jobs across all runners and overrides the kind''s '
+  'max_running_per_tenant; 0 holds all of them. rps and burst set a rate limit in aa_tenant.metadata.rate_limit, and '
+  'default to 10 and 20. Omitted settings stay, and null removes a limit. Audited as job_kind_changed. Errors: MJ003 '
+  'unknown kind; MJ005 invalid setting or unknown tenant; MJ007 the login is bound to tenants.';

@@ -11,7 +11,7 @@ set jit = off
 as $$
 declare
   v_job mdm.aa_job := mdm._lock_for_admin(p_job_id, array['pending', 'running', 'dlq']::mdm.job_status[], 'stopped',
-    'It has ended already.');
+    'It has already finished.');
 begin
   perform mdm._stop_locked(v_job, p_reason, p_actor_principal_id);
   if v_job.limited_by is not null or v_job.lock_key is not null then
@@ -22,4 +22,6 @@ end
 $$;
 
 comment on function mdm.stop_job(bigint, text, uuid) is
-  'Moves a pending, running or dlq job to failed, tried no more until replayed, and returns stopped (S5.4). Waits for a finish under way. The worker of a running one is notified: channel mdm_jobs, payload stop <worker_id>. Audit job_stop. MJ002 no such job, MJ004 done or failed.';
+  'Cancels a pending, running or dead job, and returns stopped. Its status becomes failed, and it runs again only if '
+  'replayed. Waits for a finish that is in progress. The runner of a running job is notified on channel mdm_jobs with '
+  'the payload stop <worker_id>. Audited as job_stop. Errors: MJ002 no such job; MJ004 already done or cancelled.';

@@ -26,10 +26,10 @@ declare
   v_ended boolean := false;
 begin
   if v_limit not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'Use 1 .. 10000 (D13).');
+    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'p_limit must be between 1 and 10000.');
   end if;
   if v_filter ->> 'status' not in ('pending', 'running') then
-    perform mdm._raise('MJ005', format('jobs that are %s are not stopped by filter', v_filter ->> 'status'), null, 'The states are pending and running.');
+    perform mdm._raise('MJ005', format('jobs with status %s cannot be stopped by filter', v_filter ->> 'status'), null, 'Use pending or running.');
   end if;
 
   for v_job in
@@ -65,4 +65,8 @@ end
 $$;
 
 comment on function mdm.stop_jobs(jsonb, int, boolean, text, uuid) is
-  'Stops up to p_limit (1 .. 10,000) pending and running jobs that p_filter names, each as stop_job does: job_kind, status (pending or running), tenant (name or id), tenant_id (null = platform jobs), last_error (contains), similar_error, all. Dry run unless p_dry_run is false. Outcomes stopped, would_stop. Jobs that another session holds or ends meanwhile are left out, where stop_job waits or raises MJ002 or MJ004: repeat the call until it returns no rows. MJ005 bad filter, MJ006 empty filter without {"all": true}.';
+  'Cancels up to p_limit (1 to 10,000) pending and running jobs that match p_filter. Filter keys: job_kind, status '
+  '(pending or running), tenant (name or id), tenant_id (null for jobs without one), last_error (substring), '
+  'similar_error, all. This is a dry run unless p_dry_run is false. Outcomes: stopped, would_stop. It skips jobs for '
+  'which stop_job would wait or raise MJ002 or MJ004, so repeat the call until it returns no rows. Errors: MJ005 '
+  'invalid filter; MJ006 empty filter without {"all": true}.';

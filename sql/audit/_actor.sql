@@ -15,4 +15,5 @@ begin
 end
 $$;
 
-comment on function mdm._actor(uuid) is 'The acting principal of an audit row (D11). Private.';
+comment on function mdm._actor(uuid) is
+  'Returns the principal to record in an audit row. Private.';

@@ -36,4 +36,6 @@ end
 $$;
 
 comment on function mdm._redact(jsonb, text[], int) is
-  'The payload with the values of p_keys replaced by "[redacted]", and whatever lies deeper than 30 levels below p_level 0; a large payload with numbers of more than 1,000 digits is not shown. Pure; the views call it with the rights of their reader.';
+  'Replaces the values of p_keys, and anything nested more than 30 levels deep, with "[redacted]". Hides a large '
+  'payload that has numbers of over 1,000 digits. Reads no tables, so views can call it with the reader''s '
+  'privileges.';

@@ -20,4 +20,5 @@ end
 $$;
 
 comment on function mdm.write_audit(mdm.audit_action, uuid, uuid, text, text, jsonb) is
-  'Writes one row of the audit log in the current transaction (S11). p_actor_principal_id: NULL = the principal of the login; the login itself is stored beside it.';
+  'Writes an audit row in the current transaction. p_actor_principal_id defaults to the login''s principal. The login '
+  'is always recorded too.';

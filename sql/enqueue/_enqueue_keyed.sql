@@ -68,4 +68,4 @@ end
 $$;
 
 comment on function mdm._enqueue_keyed(text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid) is
-  'Enqueues with a key; outcome inserted, existing or updated (S10.1, D6). Arguments are checked by the caller. Private.';
+  'Enqueues a validated job that has an idempotency key. The outcome is inserted, existing or updated. Private.';

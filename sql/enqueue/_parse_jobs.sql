@@ -54,7 +54,7 @@ begin
   exception
     when data_exception then
       perform mdm._raise('MJ005', format('a value in p_jobs has the wrong type: %s', sqlerrm), null,
-        'priority and max_attempts are int, tenant_id is a uuid, available_at a timestamp with time zone.');
+        'priority and max_attempts must be integers, tenant_id a UUID, and available_at ISO 8601 with an offset.');
   end;
 
   select r.*
@@ -87,4 +87,5 @@ end
 $$;
 
 comment on function mdm._parse_jobs(jsonb, text) is
-  'The elements of enqueue_jobs, checked, and their lock keys by ord; MJ003, MJ005 or MJ007 names the first bad one, where p_where says how. Private.';
+  'Validates and returns the jobs of enqueue_jobs and their lock keys. Raises MJ003, MJ005 or MJ007 for the first '
+  'invalid one; p_where formats its position. Private.';

@@ -27,43 +27,43 @@ begin
       'Check the spelling, or register the kind: select mdm.set_job_kind(''name'', ''{}''); or, with its handler, jobrunner kinds --register.');
   elsif not v_kind.enabled then
     perform mdm._raise('MJ003', format('job kind %s is disabled%s', p_job_kind, p_where),
-      'Jobs that are queued are still worked off; new ones are refused.',
+      'Queued jobs still run, but new ones are refused.',
       format('Enable it: select mdm.set_job_kind(%L, ''{"enabled": true}'');', p_job_kind));
   elsif jsonb_typeof(p_payload) <> 'object' then
     perform mdm._raise('MJ005', format('payload is a JSON %s, not an object%s', jsonb_typeof(p_payload), p_where),
       null, 'Wrap it: {"items": [...]}.');
   elsif v_payload_bytes > 16777216 then
     perform mdm._raise('MJ005', format('payload of %s bytes is too large%s', v_payload_bytes, p_where),
-      'A payload may have 16 MiB.', 'Store the data elsewhere and pass a reference to it.');
+      'The limit is 16 MiB.', 'Store the data elsewhere and pass a reference to it.');
   elsif pg_column_size(p_context || '{}') > 65536 or octet_length(p_context::text) > 65536 then
     perform mdm._raise('MJ005', format('context is larger than 64 KiB%s', p_where),
-      null, 'Put data into the payload; the context is for traceparent and the like.');
+      null, 'Put data in the payload. The context is for metadata such as traceparent.');
   elsif p_tenant_id is null and v_kind.tenant_required then
     perform mdm._raise('MJ005', format('job kind %s needs a tenant%s', p_job_kind, p_where),
       null, 'Pass p_tenant_id.');
   -- before the next: whether other tenants exist is none of a bound login's business
   elsif coalesce(p_tenant_id, '00000000-0000-0000-0000-000000000000'::uuid) <> all (mdm.bound_tenants()) then
     perform mdm._raise('MJ007', format('%s may not enqueue for %s%s', session_user, coalesce('tenant ' || p_tenant_id, 'the platform'), p_where),
-      'Its principal (unknown where mdm.aa_principal has none for it) is bound to tenants by mdm.aa_principal_tenant.',
+      'mdm.aa_principal_tenant binds its principal to tenants. A login without a principal uses the one named unknown.',
       'Pass one of its tenants as p_tenant_id, or use another login.');
   elsif p_tenant_id is not null and not exists (select from mdm.aa_tenant t where t.id = p_tenant_id) then
     perform mdm._raise('MJ005', format('unknown tenant %s%s', p_tenant_id, p_where),
-      'No row of mdm.aa_tenant has this id.', 'Check the id; a tenant is created before its jobs.');
+      'No row of mdm.aa_tenant has this id.', 'Check the id, or create the tenant first.');
   elsif octet_length(p_idempotency_key) not between 1 and 255 then
     perform mdm._raise('MJ005', format('idempotency key of %s bytes%s', octet_length(p_idempotency_key), p_where),
-      'A key has 1 to 255 bytes.', 'Instead of a long key use its hash; for no key pass NULL.');
+      'A key must have 1 to 255 bytes.', 'Hash a longer key, or pass NULL for no key.');
   elsif octet_length(p_lock_key) not between 1 and 255 then
     perform mdm._raise('MJ005', format('lock key of %s bytes%s', octet_length(p_lock_key), p_where),
-      'A key has 1 to 255 bytes.', 'Instead of a long key use its hash; for no key pass NULL.');
+      'A key must have 1 to 255 bytes.', 'Hash a longer key, or pass NULL for no key.');
   elsif p_on_conflict not in ('ignore', 'update') then
     perform mdm._raise('MJ005', format('on_conflict is %L%s', p_on_conflict, p_where),
-      null, 'Use ignore or update (S10.1).');
+      null, 'Use ignore or update.');
   elsif p_max_attempts < 1 then
     perform mdm._raise('MJ005', format('max_attempts is %s%s', p_max_attempts, p_where),
       null, 'Use 1 or more, or NULL for the default of the kind.');
   else
     perform mdm._raise('MJ005', format('available_at %s is out of range%s', p_available_at, p_where),
-      'It must lie between the years 1970 and 9999.', 'Pass NULL for "now".');
+      'It must be between the years 1970 and 9999.', 'Pass NULL for "now".');
   end if;
 end
 $$;

@@ -69,4 +69,5 @@ end
 $$;
 
 comment on function mdm._update_pending(bigint, jsonb, int, timestamptz, int, jsonb, text, uuid) is
-  'Changes a job that is still pending and the newest of its key; false, with nothing written or locked, when it is not (D6). Private.';
+  'Updates a job if it is still pending and the newest with its key. Otherwise returns false and leaves nothing '
+  'locked. Private.';

@@ -100,4 +100,10 @@ end
 $$;
 
 comment on function mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid, text) is
-  'Enqueues a job in the caller''s transaction and returns its id, also when the key existed (S2, S10.1, D6). p_payload: an object of at most 16 MiB. p_on_conflict: ignore (the newest job of the key comes back) or update (a pending job takes the new payload; else the next generation is made). p_priority: the smaller goes first, p_max_attempts >= 1, NULL = the kind''s. p_available_at: not claimed before, NULL = now; a time without zone is read in the session''s (D7). p_context: carried, never interpreted, at most 64 KiB of text. p_lock_key: of the jobs of a tenant with the same lock key, over all kinds, one runs at a time, in the order of the claim; between the attempts of a job the key is free. Errors: MJ003 unknown or disabled kind, MJ005 bad argument, MJ007 a login that is bound to tenants names another one.';
+  'Enqueues a job in the caller''s transaction and returns its id. p_payload is a JSON object of up to 16 MiB. If '
+  'p_idempotency_key exists, p_on_conflict ignore returns the newest job with that key; update changes it while it is '
+  'pending, and enqueues a new one otherwise. A lower p_priority runs first. p_priority and p_max_attempts default to '
+  'the kind''s. p_available_at delays the job; a time without an offset uses the session''s time zone. p_context is '
+  'opaque metadata of up to 64 KiB. A tenant''s jobs with the same p_lock_key run one at a time, across all kinds; '
+  'the key is free between a job''s attempts. Errors: MJ003 unknown or disabled kind; MJ005 invalid argument; MJ007 '
+  'the login is bound to other tenants.';

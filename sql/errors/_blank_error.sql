@@ -23,4 +23,4 @@ end
 $$;
 
 comment on function mdm._blank_error(text) is
-  'The first line of an error without what differs from job to job; what has been blanked already stays as it is. Private.';
+  'Returns the first line of an error with addresses, ids and numbers masked. Idempotent. Private.';

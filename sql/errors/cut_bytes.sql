@@ -22,4 +22,5 @@ begin
 end
 $$;
 
-comment on function mdm.cut_bytes(text, int) is 'The beginning of a text, at most p_bytes bytes, without half a character at its end (D9).';
+comment on function mdm.cut_bytes(text, int) is
+  'Truncates text to at most p_bytes bytes without splitting a character.';

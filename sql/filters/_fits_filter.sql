@@ -15,4 +15,5 @@ as $$
     and (p_filter -> 'similar_error' is null or mdm._blank_error((p_job).last_error) = mdm._blank_error(p_filter ->> 'similar_error'));
 $$;
 
-comment on function mdm._fits_filter(mdm.aa_job, jsonb) is 'Whether a filter names a job: a key that it lacks asks for nothing. Private.';
+comment on function mdm._fits_filter(mdm.aa_job, jsonb) is
+  'Returns whether a job matches a filter. Private.';

@@ -12,7 +12,7 @@ declare
   v_key text;
 begin
   if jsonb_typeof(p_filter) is distinct from 'object' then
-    perform mdm._raise('MJ005', 'p_filter is not a JSON object', null, 'Pass for instance {"job_kind": "<kind>"}.');
+    perform mdm._raise('MJ005', 'p_filter is not a JSON object', null, 'Pass an object such as {"job_kind": "<kind>"}.');
   end if;
   select string_agg(quote_literal(f.key), ', ' order by f.key)
   into v_unknown
@@ -36,10 +36,10 @@ begin
 exception
   when data_exception then
     perform mdm._raise('MJ005', format('a value of the filter has the wrong type: %s', sqlerrm), null,
-      'tenant_id is a uuid (null = the platform''s own jobs), completed_after and completed_before are timestamps with time zone.');
+      'tenant_id must be a UUID or null, status a job status, and times ISO 8601 with an offset.');
     return null;
 end
 $$;
 
 comment on function mdm._read_filter(jsonb, text[]) is
-  'The filter, checked, with tenant_id in place of a tenant''s name. MJ005 bad filter. Private.';
+  'Validates a filter, and resolves its tenant name and times. Raises MJ005 if it is invalid. Private.';

@@ -90,4 +90,5 @@ end
 $$;
 
 comment on function mdm._walk_jobs(mdm.job_status, text, uuid, jsonb, int) is
-  'Ids of up to p_rows jobs of a state (NULL = any), in the order of list_jobs, those after the key p_before. p_tenant_id counts for pending jobs only. Private.';
+  'Returns up to p_rows ids of jobs with a status (NULL for any), in the order of list_jobs, after the key p_before. '
+  'p_tenant_id applies to pending jobs only. Private.';

@@ -14,7 +14,7 @@ declare
 begin
   select p.oid, case
       when not p.prosecdef and not pg_has_role(p.proowner, mdm._owner(), 'member')
-        then format('it belongs to %s, who is no member of %s, and is not security definer', p.proowner::regrole, mdm._owner())
+        then format('it belongs to %s, who is not a member of %s, and is not security definer', p.proowner::regrole, mdm._owner())
       when not has_schema_privilege(mdm._owner(), n.oid, 'usage') then format('%s may not use schema %s', mdm._owner(), n.oid::regnamespace)
       when not has_function_privilege(mdm._owner(), p.oid, 'execute') then format('%s may not execute it', mdm._owner())
     end
@@ -29,12 +29,13 @@ begin
     and not p.proretset;
   if not found or v_problem is not null then
     perform mdm._raise('MJ007', format('no function %s(%s) returns %s that a kind can use', p_function, p_argument, p_result),
-      coalesce(v_problem, 'There is none with this schema, name, parameter and result.'),
-      format('Create it as a member of %s and write its name with its schema.', mdm._owner()));
+      coalesce(v_problem, 'No function has this schema, name and signature.'),
+      format('Create it as a member of %s and include the schema in its name.', mdm._owner()));
   end if;
   return v_function;
 end
 $$;
 
 comment on function mdm._find_hook(text, regtype, regtype) is
-  'The function of this name, written with its schema, with one parameter of the given type and the given result; MJ007 when there is none that may run as mdm_owner. Private.';
+  'Looks up a kind''s function by qualified name, parameter type and result type. Raises MJ007 unless it may run as '
+  'the owner. Private.';

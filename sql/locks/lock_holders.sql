@@ -21,4 +21,5 @@ as $$
 $$;
 
 comment on function mdm.lock_holders(regproc, int, int) is
-  'The modes in which other sessions hold the advisory lock (p_class, p_key), if their login may call p_function.';
+  'Returns the modes in which other sessions hold the advisory lock (p_class, p_key). Only logins that may call '
+  'p_function count.';

@@ -22,4 +22,6 @@ begin
 end
 $$;
 
-comment on function mdm.bound_tenants() is 'The tenants that the login is bound to, NULL = it sees all. A function that runs as mdm_owner filters tables of its own by them.';
+comment on function mdm.bound_tenants() is
+  'Returns the tenants that the login is bound to, or NULL if it sees all. Functions that run as mdm_owner use it to '
+  'filter their own tables.';

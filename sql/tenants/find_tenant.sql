@@ -21,11 +21,12 @@ begin
       format('Use an id: %s.', array_to_string(v_ids, ', ')));
   elsif v_ids = '{}' then
     perform mdm._raise('MJ005', format('no tenant %s', coalesce(quote_literal(p_tenant), 'NULL')), null,
-      'Use the name of a tenant, as it is written in mdm.aa_tenant, or its id.');
+      'Use the exact name or the id from mdm.aa_tenant.');
   end if;
   return v_ids[1];
 end
 $$;
 
 comment on function mdm.find_tenant(text) is
-  'The id of the tenant with this name or id, among those that the login may see. MJ005 none, or several of one name.';
+  'Returns the id of the tenant with this name or id, among those that the login may see. Errors: MJ005 no such '
+  'tenant, or an ambiguous name.';

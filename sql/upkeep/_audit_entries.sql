@@ -23,4 +23,5 @@ begin
 end
 $$;
 
-comment on function mdm._audit_entries(bigint) is 'Audit rows from an id on that tell of ends of jobs and of settings of kinds. Private.';
+comment on function mdm._audit_entries(bigint) is
+  'Returns the audit rows about finished jobs and kind settings, starting at an id. Private.';

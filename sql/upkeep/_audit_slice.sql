@@ -67,4 +67,4 @@ end
 $$;
 
 comment on function mdm._audit_slice(timestamptz, int, int) is
-  'Which ended jobs (after o_since) and which audit rows (ids from o_entry on) can be checked against each other quickly. Private.';
+  'Chooses a range of finished jobs (after o_since) and audit rows (from o_entry) that is cheap to compare. Private.';

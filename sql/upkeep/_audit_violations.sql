@@ -66,4 +66,5 @@ end
 $$;
 
 comment on function mdm._audit_violations(timestamptz, bigint) is
-  'Jobs that ended after a time (NULL = all, infinity = none) without their audit row, or that the audit rows from an id on (NULL = all) say were done twice. Private.';
+  'Returns jobs finished after p_since that lack an audit row, or were audited as done twice. NULL means no bound. '
+  'Private.';

@@ -10,8 +10,8 @@ as $$
 begin
   if not exists (select from pg_catalog.pg_extension e where e.extname = 'pg_cron') then
     perform mdm._raise('MJ007', format('pg_cron is not installed in database %s', current_database()),
-      'The extension lives in one database of a server, the one that cron.database_name says.',
-      'Without it every runner does the upkeep by itself (D17); with it: create extension pg_cron.');
+      'pg_cron can only be installed in the database named by cron.database_name.',
+      'Runners do maintenance without it. To use it, run: create extension pg_cron.');
   end if;
   if not has_schema_privilege(current_user, 'cron', 'usage') then
     perform mdm._raise('MJ007', format('role %s may not use schema cron', current_user), null, format('grant usage on schema cron to %I;', current_user));
@@ -21,10 +21,12 @@ begin
       'Call it as a login role that is a member of mdm_admin.');
   end if;
   if to_regprocedure('mdm._no_roles()') is null and not pg_has_role(current_user, to_regrole('mdm_admin'), 'usage') then
-    perform mdm._raise('MJ007', format('role %s is not a member of mdm_admin', current_user), 'It could not do the upkeep.',
+    perform mdm._raise('MJ007', format('role %s is not a member of mdm_admin', current_user), 'Maintenance needs that role.',
       format('grant mdm_admin to %I;', current_user));
   end if;
 end
 $$;
 
-comment on function mdm._check_cron() is 'MJ007 unless pg_cron is here and the role may use it for the upkeep. Called by invoker functions, so their callers may call it.';
+comment on function mdm._check_cron() is
+  'Raises MJ007 unless pg_cron is installed and the role may run maintenance with it. Runs with the caller''s '
+  'privileges.';

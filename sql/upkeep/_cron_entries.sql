@@ -19,4 +19,5 @@ begin
 end
 $$;
 
-comment on function mdm._cron_entries() is 'The entries of schedule_cleanup. Called by invoker functions, so their callers may call it.';
+comment on function mdm._cron_entries() is
+  'Returns the pg_cron jobs that schedule_cleanup creates. Runs with the caller''s privileges.';

@@ -16,4 +16,5 @@ begin
 end
 $$;
 
-comment on function mdm._lock_upkeep() is 'Locks the upkeep until the end of the transaction; false when another session has it. Private.';
+comment on function mdm._lock_upkeep() is
+  'Takes the maintenance lock for this transaction. Returns false if another session holds it. Private.';

@@ -49,4 +49,5 @@ begin
 end
 $$;
 
-comment on function mdm._row_violations(bigint, bigint) is 'What breaks a rule about single rows, among the jobs of a range of ids. Private.';
+comment on function mdm._row_violations(bigint, bigint) is
+  'Returns the per-row invariants that jobs in a range of ids violate. Private.';

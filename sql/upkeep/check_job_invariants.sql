@@ -37,4 +37,7 @@ as $$
 $$;
 
 comment on function mdm.check_job_invariants(timestamptz, bigint, bigint, bigint) is
-  'Checks what must always hold of the stored jobs and their audit rows; a row per invariant with the number of violations and the ids of the first ten. Without arguments it reads whole tables. p_since: the rules about the audit (audit_row_missing, done_twice) look only at jobs that ended after it, infinity = none; p_entry: and only at audit rows with ids from it on, which must have those of these jobs among them. p_from, p_to: the other rules look only at jobs with ids from .. to. The cleanup looks at a slice each time (watch_invariants).';
+  'Checks the consistency of jobs and their audit rows. Returns a row per invariant with the number of violations and '
+  'the first ten job ids. Without arguments it scans whole tables. p_since limits the audit checks '
+  '(audit_row_missing, done_twice) to jobs finished after it; infinity skips them. p_entry is the lowest audit id to '
+  'read, and must cover those jobs. p_from and p_to limit the other checks to a range of job ids.';

@@ -24,4 +24,6 @@ end
 $$;
 
 comment on procedure mdm.cleanup_jobs(interval) is
-  'Repeats mdm.cleanup_step in transactions of its own, with a pause as long as each took, until nothing is left or p_budget (default 60 s) is over (S2.5, D17, D22). Call it alone, in autocommit. Safe to call twice at the same moment: one call works, the other returns.';
+  'Runs all maintenance, including due schedules and finished batches, until nothing is left or p_budget is used up. '
+  'It commits after each mdm.cleanup_step and then pauses briefly, so call it outside a transaction. If another '
+  'session is doing maintenance, it returns at once.';

@@ -15,7 +15,7 @@ declare
   v_more boolean := false;
 begin
   if v_limit not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'Use 1 .. 10000 (D13).');
+    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'p_limit must be between 1 and 10000.');
   end if;
   if not mdm._lock_upkeep() then
     return false;
@@ -57,4 +57,7 @@ end
 $$;
 
 comment on function mdm.cleanup_step(int) is
-  'One batch of each part of the upkeep: recovery and retention of at most p_limit (1 .. 10,000) jobs, the figures of the last minutes, the cleanup function of each kind that has one, and a look for broken invariants (S2.5, D17). True when more is left. A part that fails raises a warning and does not stop the others. Does nothing while another session is at it. MJ005 bad limit.';
+  'Runs one round of maintenance: recovery, batch callbacks, statistics, retention, the kinds'' cleanup functions, '
+  'invariant checks and due schedules. Recovers and deletes at most p_limit (1 to 10,000) jobs. Returns true if more '
+  'is left. A part that fails raises a warning, and the others continue. Does nothing while another session is doing '
+  'maintenance. Errors: MJ005 invalid limit.';

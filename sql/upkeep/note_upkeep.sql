@@ -25,4 +25,6 @@ begin
 end
 $$;
 
-comment on function mdm.note_upkeep(text, int) is 'Notes that a part of the upkeep ran to its end and how many rows it handled, without waiting for anybody; v_job_health warns when the part is overdue. A login that is bound to tenants notes nothing.';
+comment on function mdm.note_upkeep(text, int) is
+  'Records that a maintenance task finished and how many rows it handled, so that v_job_health can warn when it is '
+  'overdue. Never blocks. Does nothing for a login that is bound to tenants.';

@@ -20,7 +20,7 @@ declare
   v_whole boolean := true;
 begin
   if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'Use 1 .. 10000 (D13).');
+    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'p_limit must be between 1 and 10000.');
   end if;
 
   for v_kind in
@@ -89,4 +89,6 @@ end
 $$;
 
 comment on function mdm.purge_jobs(int) is
-  'Deletes up to p_limit (1 .. 10,000) ended jobs that are older than the retention of their kind and returns how many (D22). The audit stays; dlq and failed rows write job_discard; where their kind cannot end now what they left under way they wait for the next call. A job stays while an older one of its key is not done (D6). MJ005 bad limit.';
+  'Deletes up to p_limit (1 to 10,000) finished jobs that are past their kind''s retention, and returns the count. '
+  'Audit rows stay, and dead or cancelled jobs are audited as job_discard. A job is kept if its kind''s cleanup '
+  'function fails, or while an older job with the same idempotency key is not done. Errors: MJ005 invalid limit.';

@@ -20,7 +20,7 @@ begin
   select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
   select k.step_function into v_function from mdm.aa_job_kind k where k.job_kind = v_job.job_kind;
   if v_function is null then
-    perform mdm._raise('MJ005', format('jobs of kind %s are not run by SQL alone', v_job.job_kind), null,
+    perform mdm._raise('MJ005', format('jobs of kind %s need a runner', v_job.job_kind), null,
       'Start a runner: jobrunner --kinds ' || v_job.job_kind);
   end if;
 
@@ -40,4 +40,6 @@ end
 $$;
 
 comment on function mdm.run_sql_job_step(bigint, bigint) is
-  'Does the next step of a claimed job whose kind has a step_function, in the caller''s transaction; true when the claim has ended with it (finished or given back). Called by mdm.run_sql_jobs. MJ001 lease lost, MJ005 another kind, MJ007 the step_function cannot be used.';
+  'Runs the next step of a claimed job whose kind has a step_function, in the caller''s transaction. Returns true '
+  'once the job is finished or released. Called by mdm.run_sql_jobs. Errors: MJ001 lease lost; MJ005 the kind has no '
+  'step_function; MJ007 unusable step_function.';

@@ -42,4 +42,5 @@ end
 $$;
 
 comment on procedure mdm.run_sql_jobs(text[], int) is
-  'Claims and works off up to p_limit due jobs of the kinds whose work is SQL: those that have a step_function (NULL = all of them); other kinds in p_kinds are left alone. Call it alone, in autocommit.';
+  'Claims and runs up to p_limit due jobs of kinds that have a step_function. p_kinds restricts these kinds. It '
+  'commits, so call it outside a transaction.';

@@ -23,4 +23,6 @@ end
 $$;
 
 comment on function mdm.schedule_cleanup() is
-  'Schedules recovery, mdm.run_schedules and mdm.close_batches each minute, the cleanup each five, and the trimming of cron.job_run_details each day with pg_cron, as the calling role; calling it again changes nothing (S13.4, D17). MJ007 when pg_cron is not in this database, or the role cannot log in or is not a member of mdm_admin.';
+  'Sets up pg_cron jobs for the calling role: recovery, schedules and batches every minute, full maintenance every '
+  'five minutes, and a daily trim of cron.job_run_details. Safe to repeat. Errors: MJ007 pg_cron is not installed in '
+  'this database, or the role cannot log in or is not a member of mdm_admin.';

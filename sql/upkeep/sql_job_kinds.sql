@@ -12,4 +12,5 @@ as $$
   where k.step_function is not null;
 $$;
 
-comment on function mdm.sql_job_kinds() is 'The kinds whose work is SQL, which mdm.run_sql_jobs does: those that have a step_function.';
+comment on function mdm.sql_job_kinds() is
+  'Returns the kinds that have a step_function, which mdm.run_sql_jobs can run.';

@@ -19,4 +19,5 @@ end
 $$;
 
 comment on function mdm.unschedule_cleanup() is
-  'Removes what schedule_cleanup scheduled for the calling role and returns how many entries that were. MJ007 as schedule_cleanup.';
+  'Removes the calling role''s pg_cron jobs that schedule_cleanup created, and returns the count. Errors: MJ007 as '
+  'for schedule_cleanup.';

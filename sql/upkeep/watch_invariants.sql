@@ -58,7 +58,7 @@ begin
     where c.violations > 0
   loop
     raise warning 'invariant % does not hold: % jobs, %', v_found.name, v_found.violations, v_found.sample
-      using hint = 'Look at them before you change anything; docs/how-to/watch.md says what each may mean.';
+      using hint = 'Inspect these jobs before changing them. See docs/how-to/watch.md.';
     insert into mdm.aa_job_violation as v (name, found_at, violations, sample)
     values (v_found.name, v_now, v_found.violations, v_found.sample)
     on conflict (name) do update
@@ -82,4 +82,6 @@ end
 $$;
 
 comment on function mdm.watch_invariants() is
-  'Looks at the next slice of what mdm.check_job_invariants checks, at most once a minute, and returns how many violations that has: the next 10,000 rows by id, and of the jobs that ended since the last time and the audit of that time as much as can be read quickly. Each broken invariant is a warning and a row of aa_job_violation, which v_job_health shows for a day. Part of mdm.cleanup_jobs; does nothing for a login that is bound to tenants.';
+  'Runs mdm.check_job_invariants on the next 10,000 jobs and on recently finished ones, at most once a minute, and '
+  'returns the number of violations. Each violated invariant raises a warning and is stored in aa_job_violation, '
+  'which v_job_health shows for a day. Part of mdm.cleanup_jobs. Does nothing for a login that is bound to tenants.';

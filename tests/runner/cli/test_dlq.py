@@ -141,7 +141,11 @@ def test_dlq_all_must_be_said(conn: Connection, dsn: str, verb: str) -> None:
 def test_dlq_says_that_nothing_matches(conn: Connection, dsn: str, verb: str) -> None:
     dead(conn)
     code, out, log = run(dsn, "dlq", verb, "--kind", "reindx", "--json")
-    assert (code, json.loads(out), log) == (0, [], "no dead job matches\n")
+    assert (code, json.loads(out), log) == (
+        0,
+        [],
+        "unknown job kind 'reindx': did you mean reindex?\nno dead job matches\n",
+    )
 
 
 @pytest.mark.parametrize("verb", ["list", "replay", "discard"])

@@ -156,7 +156,7 @@ def test_administrator_who_is_no_member_of_the_owner_may_name_none(
     admin, owner = connect(role="mdm_admin"), connect(role="mdm_owner")
     functions = {"step_function": "thumbs.make", "cleanup_function": "thumbs.clean_up"}
     for kind, function in ((KIND, None), ("another", functions[name])):
-        with refused("MJ007", match="test_mdm_admin may not name functions for a kind"):
+        with refused("MJ007", match="test_mdm_admin may not set the functions of a kind"):
             make_kind(admin, kind, **{name: function})
     make_kind(admin, KIND, priority=7, **{name: functions[name]})
     assert value(thumbs, "select priority from mdm.aa_job_kind where job_kind = %s", KIND) == 7
@@ -171,7 +171,7 @@ BAD = {
     "": "not a valid identifier",
     "thumbs.other_result": "There is none",
     "thumbs.many": "There is none",
-    "thumbs.foreign_one": "it belongs to test_mdm_admin, who is no member of mdm_owner",
+    "thumbs.foreign_one": "it belongs to test_mdm_admin, who is not a member of mdm_owner",
     "thumbs.secret": "mdm_owner may not execute it",
     "hidden.make": "mdm_owner may not use schema hidden",
 }
