@@ -9,7 +9,7 @@ set search_path = pg_catalog, pg_temp
 as $$
 begin
   perform mdm._lock_for_admin(p_job_id, array['pending', 'dlq', 'failed']::mdm.job_status[], 'discarded',
-    'Cancel a running job first with mdm.stop_job. Done jobs are deleted after their retention period.');
+    'Cancel a running job first with mdm.stop_job; done jobs are deleted after their retention period.');
   perform mdm._delete_jobs(array[p_job_id], p_reason, p_actor_principal_id);
   return 'discarded';
 end

@@ -86,7 +86,7 @@ def test_jobs_list_filters_and_pages(conn: Connection, dsn: str) -> None:
     assert run(dsn, "jobs", "list", "--kind", "reindx") == (
         0,
         run(dsn, "jobs", "list", "--kind", "reindx")[1],
-        "no job matches\n",
+        "unknown job kind 'reindx': did you mean reindex?\nno job matches\n",
     )
 
 

@@ -164,13 +164,13 @@ def test_administrator_who_is_no_member_of_the_owner_may_name_none(
 
 
 BAD = {
-    "thumbs.nothing": "There is none",
-    "make": "There is none",  # whatever the search path
+    "thumbs.nothing": "No function has",
+    "make": "No function has",  # whatever the search path
     "thumbs.make(mdm.aa_job)": "not a valid identifier",
     "thumbs.make; drop table x": "not a valid identifier",
     "": "not a valid identifier",
-    "thumbs.other_result": "There is none",
-    "thumbs.many": "There is none",
+    "thumbs.other_result": "No function has",
+    "thumbs.many": "No function has",
     "thumbs.foreign_one": "it belongs to test_mdm_admin, who is not a member of mdm_owner",
     "thumbs.secret": "mdm_owner may not execute it",
     "hidden.make": "mdm_owner may not use schema hidden",
