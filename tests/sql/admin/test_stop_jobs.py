@@ -74,7 +74,7 @@ def test_stop_jobs_passes_over_what_another_session_holds(conn: Connection, conn
     [
         ({}, {}, "MJ006", "empty"),
         ({"status": "pending"}, {}, "MJ006", "empty"),
-        ({"status": "done", "all": True}, {}, "MJ005", "are done"),
+        ({"status": "done", "all": True}, {}, "MJ005", "status done cannot be stopped"),
         ({"completed_before": "2020-01-01"}, {}, "MJ005", "unknown filter key"),
         ({"all": True}, {"limit": 10_001}, "MJ005", "p_limit"),
     ],
