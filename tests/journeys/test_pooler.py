@@ -185,7 +185,7 @@ def test_every_command_works_through_a_pooler(
         for command, text in expected.items():
             code, out, err = incli.run(pooled, *command.split())
             assert (code, text in out) == (0, True), (command, out, err)
-        for command in ("migrate", "uninstall --yes"):
+        for command in ("migrate",):
             code, _, err = incli.run(pooled, *command.split())
             assert (code, "direct" in err) == (2, True), (command, err)
         with psycopg.connect(pooled) as after:

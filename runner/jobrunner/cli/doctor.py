@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
@@ -15,7 +15,7 @@ from jobrunner import schema
 from jobrunner.cli.common import AsJson, Dsn, Pooler
 from jobrunner.cli.output import show
 from jobrunner.db.call import first_line
-from jobrunner.db.connect import Target
+from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import connect_error, resolve_dsn
 from jobrunner.db.queries import bookkeeping, inspect
 from jobrunner.db.queries.operator import job_health
@@ -42,7 +42,10 @@ class Finding(NamedTuple):
 def doctor(dsn: Dsn = None, pooler: Pooler = False, as_json: AsJson = False) -> None:
     """Check the connection, schema, rights, upkeep and server. The exit code is 1 if a check fails."""
     where = resolve_dsn(dsn, os.environ)
-    with closing(Session(Target(where, pooler), "doctor")) as session:
+    target = Target(where, pooler)
+    with suppress(psycopg.OperationalError):  # the connection check reports it
+        target = detect(target)
+    with closing(Session(target, "doctor")) as session:
         findings = list(examine(session, where, pooler=pooler))
     show(["check", "state", "found", "remedy"], findings, as_json=as_json)
     failed = [finding.check for finding in findings if finding.state == FAIL]
@@ -63,7 +66,7 @@ def examine(session: Session, dsn: str, *, pooler: bool) -> Iterator[Finding]:
         return
     yield Finding("connection", OK, f"{login.role} in database {login.database}")
     yield server_version(login)
-    yield connection_path(login, conn.pgconn.backend_pid, pooler=pooler)
+    yield connection_path(login, conn.pgconn.backend_pid if session.is_pooled else login.backend_pid, pooler=pooler)
     yield clock_skew(login.clock, before, after)
     version = schema_version(session)
     yield version

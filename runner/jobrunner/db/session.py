@@ -73,6 +73,11 @@ class Session:
         return conn
 
     @property
+    def is_pooled(self) -> bool:
+        """Whether it connects through a transaction pooler."""
+        return self._target.pooler
+
+    @property
     def current(self) -> psycopg.Connection[Any] | None:
         """The connection, usable or not; None when there is none."""
         return self._conn

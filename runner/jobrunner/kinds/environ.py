@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
+from jobrunner.durations import parse_duration
 from jobrunner.errors import Snooze, UsageError
 
 T = TypeVar("T")
@@ -31,12 +32,13 @@ def required(environ: Mapping[str, str], name: str, what: str) -> str:
 
 
 def number(environ: Mapping[str, str], name: str, default: float) -> float:
-    """Return a variable as a number above 0; raises UsageError for any other value."""
+    """Return a variable as a number above 0, or raise UsageError. A *_SECONDS variable may be a duration."""
     text = environ.get(name, "").strip()
     if not text:
         return default
     try:
-        value = float(text)
+        has_unit = name.endswith("_SECONDS") and (text[-1].isalpha() or ":" in text)
+        value = parse_duration(text).total_seconds() if has_unit else float(text)
     except ValueError:
         value = math.nan
     if not 0 < value < math.inf:

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from pathlib import Path
 from random import Random
 
 import pytest
+import typer
 from psycopg.conninfo import make_conninfo
 
 from incli import run
+from jobrunner.cli.common import seconds
 from jobrunner.cli.payloads import MAX_VALUES, read_payload, read_payloads
 from jobrunner.cli.tenants import served_tenants
 from jobrunner.db.connect import Target
 from jobrunner.errors import UsageError
-from jobs import Connection, job, make_job, make_tenant, statuses, value
+from jobrunner.kinds.environ import number
+from jobs import Connection, enqueue, job, make_job, make_tenant, statuses, value
 
 
 @pytest.fixture
@@ -113,3 +118,27 @@ def test_a_tenant_name_may_contain_spaces(conn: Connection, dsn: str) -> None:
     assert served_tenants(Target(dsn), [f"{other} Zürich"]) == (other, city)
     with pytest.raises(UsageError, match="no tenant 'Bern AG'"):
         served_tenants(Target(dsn), ["Bern AG"])
+
+
+def test_options_and_variables_in_seconds_take_durations() -> None:
+    for text in ("90", " 1m30s ", "1.5 Minutes", "00:01:30"):
+        assert seconds(text) == number({"A_SECONDS": text}, "A_SECONDS", 1) == 90
+    for text in ("1,5", "-1s", "nan"):
+        with pytest.raises(typer.BadParameter):
+            seconds(text)
+    with pytest.raises(UsageError):
+        number({"A_BYTES": "25m"}, "A_BYTES", 1)
+
+
+@pytest.mark.slow
+def test_the_runner_reads_its_environment_leniently(
+    conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for tenant in ("Zürich AG", "Bern", "Basel"):
+        enqueue(conn, tenant_id=make_tenant(conn, tenant))
+    for name, text in {"TENANTS": "Zürich AG, Bern", "LOG_LEVEL": "INFO", "LOG_FORMAT": "JSON", "GRACE": "30s"}.items():
+        monkeypatch.setenv(f"JOBRUNNER_{name}", text)
+    command = [sys.executable, "-m", "jobrunner", "--dsn", dsn, "--kinds", "reindex", "--drain"]
+    log = subprocess.run(command, capture_output=True, text=True, check=True, timeout=120).stderr
+    assert "job_done" in [json.loads(line)["event"] for line in log.splitlines()]
+    assert statuses(conn) == {"done": 2, "pending": 1}
