@@ -17,7 +17,27 @@ DURATIONS: Final = frozenset(
 
 
 class Settings(TypedDict, total=False):
-    """The settings of a kind: columns of mdm.aa_job_kind. A duration is a timedelta or text like "1h30m"."""
+    """The settings of a job kind. A duration is a timedelta or text such as "1h30m".
+
+    Attributes:
+        description: What the kind does, for operators.
+        max_attempts: Attempts before a job is dead-lettered. Default: 10.
+        base_delay: Delay before the first retry; it doubles with each attempt. Default: 30 seconds.
+        max_delay: Longest delay between attempts. Default: 24 hours.
+        jitter: Largest random addition to a delay, as a fraction from 0 to 1. Default: 0.1.
+        priority: Lower runs first. Default: 100.
+        timeout: Time limit for one attempt. Default: none.
+        stale_ttl: Time without a heartbeat before a job is recovered, at least 15 seconds. Default: 15 minutes.
+        retention_done: How long done jobs are kept; None is forever. Default: 7 days.
+        retention_dlq: How long dead jobs are kept. Default: forever.
+        retention_failed: How long cancelled jobs are kept. Default: forever.
+        audit_level: "exceptions" omits the audit rows for enqueue and success. Default: "full".
+        tenant_required: Whether every job needs a tenant. Default: False.
+        redact: Payload keys to hide in views, the dashboard and audit snapshots, at any depth. Default: none.
+        fair: Whether jobs of equal priority are scheduled round-robin across tenants. Default: False.
+        max_running: Concurrency limit across all runners. Default: none.
+        max_running_per_tenant: Concurrency limit for each tenant. Default: none.
+    """
 
     description: str
     max_attempts: int
@@ -39,7 +59,19 @@ class Settings(TypedDict, total=False):
 
 
 class Options(TypedDict, total=False):
-    """The options of a single job: parameters of mdm.enqueue_job."""
+    """The options of one job.
+
+    Attributes:
+        key: Idempotency key of up to 255 bytes, unique per tenant and kind until the job is deleted.
+        lock_key: A tenant's jobs with the same lock key run one at a time, across all kinds.
+        on_conflict: What happens if `key` exists. "ignore" (default) returns that job. "update" changes it while it
+            is pending, and otherwise enqueues a new one.
+        at: Earliest start: a datetime with a time zone, a timedelta, or text such as "in 2h". Default: now.
+        priority: Lower runs first. Default: the kind's.
+        max_attempts: Attempts before the job is dead-lettered. Default: the kind's.
+        tenant_id: The job's tenant. Default: none.
+        context: Metadata of up to 64 KiB, which the handler gets as `job.context`.
+    """
 
     key: str  # idempotency_key
     lock_key: str

@@ -11,12 +11,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NoReturn
 
+from jobrunner.app import MAX_JOBS_PER_CALL
 from jobrunner.errors import UsageError
 
 MAX_BYTES: Final = 32 << 20
 # jsonb needs at least 4 bytes per key or value, so no payload of 16 MiB has more. Parsing takes far more memory.
 MAX_VALUES: Final = 4 << 20
-MAX_JOBS: Final = 500_000  # the limit of mdm.enqueue_jobs
 
 SPACE: Final = re.compile(r"[ \t\r\n]*")
 STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?')
@@ -50,8 +50,8 @@ def read_payloads(path: str) -> list[str]:
     with _explained("correct it there"):
         for payload in _objects(text):
             found.append(payload)
-            if len(found) > MAX_JOBS:
-                raise UsageError(f"there are more than {MAX_JOBS:,} payloads: split the file")
+            if len(found) > MAX_JOBS_PER_CALL:
+                raise UsageError(f"there are more than {MAX_JOBS_PER_CALL:,} payloads: split the file")
     if not found:
         raise UsageError("there are no payloads: write one JSON object per line, or an array of objects")
     return found
