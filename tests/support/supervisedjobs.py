@@ -38,4 +38,8 @@ def act(job: Job, ctx: Context) -> None:
             ctx.connection().execute("""select mdm.enqueue_job('act', '{"wait": "go"}') from generate_series(1, 2)""")
 
 
-HANDLERS = {"act": act, "timed": act}
+async def block_the_loop(job: Job, ctx: Context) -> None:
+    act(job, ctx)
+
+
+HANDLERS = {"act": act, "timed": block_the_loop if (MARKS / "async").exists() else act}

@@ -38,7 +38,7 @@ CHECK_SECONDS: Final = 0.25  # between two readings of the scoreboard
 FIRST_BACKOFF_SECONDS: Final = 0.1
 MAX_BACKOFF_SECONDS: Final = 30.0
 STABLE_SECONDS: Final = 10.0  # a child that has worked this long resets the backoff
-MAX_FAILED_STARTS: Final = 5  # in a row, before a drain gives up
+MAX_FAILED_STARTS: Final = 5  # a drain gives up when this many children in a row die without starting a job
 RECONNECT_SECONDS: Final = 1.0
 LOCK_SECONDS: Final = 3.0
 EXIT_SECONDS: Final = 12.0  # after the grace period, for a child to stop its programs and release its jobs
@@ -126,8 +126,11 @@ class Slot(threading.Thread):
         while child.exit_code is None:
             child.forward(self._shutdown.requests)
             overdue_seconds = self._shutdown.overdue_seconds
+            silent_seconds = monotonic() - child.heard_at
+            if child.stopped and silent_seconds > UNHEALTHY_SECONDS:  # an atexit hook hangs
+                return Kill("shutdown", ())
             if overdue_seconds > 0:
-                frozen = not child.stopped and monotonic() - child.heard_at > FROZEN_SECONDS
+                frozen = not child.stopped and silent_seconds > FROZEN_SECONDS
                 if frozen or overdue_seconds > EXIT_SECONDS:
                     return Kill("shutdown", ())
             elif monotonic() >= check_at:
@@ -140,8 +143,8 @@ class Slot(threading.Thread):
 
     def _note_exit(self, child: Child, kill: Kill | None) -> None:
         """Log and count the exit, and set the backoff."""
-        self._recycling = child.stopped and not child.error and child.exit_code == 0
-        if child.started:
+        self._recycling = child.stopped and not child.error
+        if child.scoreboard.starts:
             self._failed_starts = 0
         if self._recycling or kill or monotonic() - child.started_at > STABLE_SECONDS:
             self._backoff_seconds = 0.0
@@ -163,7 +166,7 @@ class Slot(threading.Thread):
         self.error = error
         self._recycling = False
         self._backoff_seconds = min(max(FIRST_BACKOFF_SECONDS, 2 * self._backoff_seconds), MAX_BACKOFF_SECONDS)
-        if not (child and child.started) and not isinstance(error, ConnectError):
+        if not (child and child.scoreboard.starts) and not isinstance(error, ConnectError):
             self._failed_starts += 1
         self._group.count_exit("crashed")
         if self._group.started or self._database.name:  # otherwise the command is about to exit with this error

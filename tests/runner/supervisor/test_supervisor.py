@@ -114,6 +114,27 @@ def test_timeout_kills_the_process_and_spares_its_other_jobs(stage: Stage, conn:
 
 
 @slow
+@pytest.mark.parametrize("misbehaviour", ["hang", "hold the GIL"])
+def test_async_handler_that_never_yields_is_killed(stage: Stage, conn: Connection, misbehaviour: str) -> None:
+    stage.open("async")
+    guilty = enqueue(conn, "timed", {"then": misbehaviour})
+    assert stage.start("--processes 1 --grace 0 --once").end() == 0
+    assert job(conn, guilty)["last_error"].startswith("HandlerTimeout")
+
+
+@slow
+def test_program_does_not_outlive_a_killed_supervisor(stage: Stage, conn: Connection) -> None:
+    script = stage.marks / "program"
+    script.write_text('#!/bin/sh\nsleep 300 &\necho $! > "$MARKS/spawning"\nwait\n')
+    script.chmod(0o755)
+    enqueue(conn, "act")
+    command = stage.start(f"--processes 1 --exec act={script}")
+    pid = int(eventually((stage.marks / "spawning").read_text))
+    command.signal(KILL)
+    eventually(lambda: is_gone(pid))
+
+
+@slow
 def test_job_that_is_late_only_because_another_holds_the_gil_keeps_its_attempt(stage: Stage, conn: Connection) -> None:
     make_kind(conn, "timed", handler_timeout="3 seconds")
     innocent = enqueue(conn, "timed", {"wait": "go"})
