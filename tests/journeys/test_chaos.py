@@ -32,6 +32,8 @@ def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
         pytest.param(("windows", "zombies"), marks=pytest.mark.one_leg("18")),
         pytest.param(("silent", "returns", "failover"), marks=pytest.mark.one_leg("15")),
         pytest.param(("disk", "storm"), marks=pytest.mark.one_leg("18")),
+        pytest.param(("supervisor",), marks=pytest.mark.one_leg("18")),
+        pytest.param(("patroni",), marks=pytest.mark.one_leg("15")),
     ],
 )
 def test_chaos_loses_nothing(chapters: tuple[str, ...]) -> None:

@@ -16,6 +16,7 @@ from reindexing import reindex
 from retention import retention
 from scaling import scale
 from streams import held_snapshot, steady
+from supervised import databases, processes
 from throttled import throttled
 from webhooks import webhooks
 from writes import write
@@ -35,4 +36,6 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "import": import_rows,
     "webhooks": webhooks,
     "reindex": reindex,
+    "processes": processes,
+    "databases": databases,
 }

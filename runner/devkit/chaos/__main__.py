@@ -6,7 +6,7 @@ import argparse
 import sys
 from time import monotonic
 
-from devkit.chaos import beats, disk, failover, returns, silent, storm, windows, zombies
+from devkit.chaos import beats, disk, failover, patroni, returns, silent, storm, supervisor, windows, zombies
 from devkit.chaos.world import world
 from leftovers import begin_run
 
@@ -18,13 +18,15 @@ CHAPTERS = {
     "returns": returns.run,
     "disk": disk.run,
     "failover": failover.run,
+    "patroni": patroni.run,
+    "supervisor": supervisor.run,
     "storm": storm.run,
 }
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="bin/chaos", description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="about a minute instead of ten")
+    parser.add_argument("--quick", action="store_true", help="fewer rounds of each case")
     parser.add_argument("chapter", nargs="*", choices=[*CHAPTERS, []], help="default: all")
     options = parser.parse_args()
     begin_run()

@@ -6,6 +6,7 @@ A file `hold-<place>` in $CHAOS_MARKS makes a handler wait there, after it has m
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from time import monotonic, sleep
 
@@ -82,6 +83,14 @@ def poison(job: Job, ctx: Context) -> None:
     raise PermanentError("not in a thousand years")
 
 
+def stuck(job: Job, ctx: Context) -> None:
+    """Write, and never return. The regular expression also holds the GIL."""
+    ctx.connection().execute(INSERT, (job.id, 0, os.getpid()))
+    if job.payload["in"] == "regex":
+        re.match(r"(a+)+$", "a" * 60 + "b")
+    sleep(3600)
+
+
 def timeouts(job: Job, ctx: Context) -> None:
     """Run into a timeout of the server the first time: statement, lock or idle, by the job's number."""
     conn = ctx.connection()
@@ -108,6 +117,7 @@ BASES: dict[str, Handler] = {
     "chunks": chunks,
     "flaky": flaky,
     "poison": poison,
+    "stuck": stuck,
     "timeouts": timeouts,
 }
 HANDLERS: dict[str, Handler] = {kind: BASES[base] for kind, base in {**WINDOWS, **STORM}.items()}

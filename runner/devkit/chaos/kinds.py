@@ -36,6 +36,15 @@ WINDOWS: Final = {
     "after_return": "effect",
     "failover": "effect",
     "disk": "effect",
+    "p_plain": "effect",
+    "p_held": "effect",
+    "p_keyed": "effect",
+    "p_scheduled": "effect",
+    "p_callback": "effect",
+    "v_effect": "effect",
+    "v_chunks": "chunks",
+    "v_flaky": "flaky",
+    "v_stuck": "stuck",
 }
 STORM: Final = {
     "s_effect": "effect",
@@ -55,5 +64,6 @@ ENDS: Final = {
     "chunks": ("done", CHUNKS),
     "flaky": ("done", 1),
     "poison": ("dlq", 0),
+    "stuck": ("dlq", 0),
     "timeouts": ("done", 1),
 }

@@ -1,0 +1,130 @@
+"""The scenarios `processes` (CPU-bound jobs) and `databases` (one command for two slow servers)."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from time import monotonic, sleep
+from typing import Final
+
+import psycopg
+from kit import HERE, Bench, durable_server
+from machine import resident_mb
+from tables import fill, together, wait_until
+
+from devkit.devserver import Server
+from devkit.processes import signal_all, signal_server
+
+PERIOD_SECONDS: Final = 0.05
+SERVER_SHARE: Final = 0.1  # of each period; the server is suspended for the rest
+PATIENCE_SECONDS: Final = 120
+
+
+def processes(bench: Bench) -> None:
+    """Compare one process, two processes and Celery's prefork pool of two, each with its default settings."""
+    jobs = 60 if bench.quick else 300
+    memory: list[float] = []
+
+    def ours(*arguments: str) -> float:
+        with bench.database() as dsn:
+            with psycopg.connect(dsn) as conn:
+                conn.execute("select mdm.enqueue_job('noop') from generate_series(1, %s)", (jobs,))
+            with bench.runner(
+                dsn, *arguments, handlers="cpu_job", environ={"PYTHONPATH": str(HERE / "peers")}
+            ) as process:
+                rate = _steady_rate(bench, jobs)
+                if arguments:
+                    memory.append(resident_mb(process.pid))
+                return rate
+
+    systems: dict[str, Callable[[], float]] = {"one process": ours, "two": partial(ours, "--processes", "2")}
+    python = os.environ.get("BENCH_PYTHON", sys.executable)
+    if bench.options.peers and _has_celery(bench, python):
+        systems["Celery prefork"] = partial(_celery, bench, python, jobs)
+    rates = bench.alternate(systems)
+    two = rates.pop("two")
+    for name, baseline in rates.items():
+        bench.report("processes", f"CPU-bound jobs, {name}", baseline, "jobs/s")
+        bench.report("processes", "CPU-bound jobs, --processes 2", two, "jobs/s", baseline, name)
+    bench.report("processes", "memory of the supervisor", memory, "MB")
+
+
+def databases(bench: Bench) -> None:
+    """Drain one server, then two. Each is slowed down, so that the servers are the bottleneck and not this machine."""
+    with durable_server(bench.options) as second:
+        rates = bench.alternate({1: partial(_drain, [bench]), 2: partial(_drain, [bench, second])})
+    bench.report("databases", "no-op jobs, one slow server", rates[1], "jobs/s")
+    bench.report("databases", "no-op jobs, two slow servers", rates[2], "jobs/s", rates[1], "one server")
+
+
+def _has_celery(bench: Bench, python: str) -> bool:
+    probe = "import celery, redis, shutil; assert shutil.which('redis-server'); print(celery.__version__)"
+    try:
+        version = subprocess.check_output([python, "-c", probe], text=True, stderr=subprocess.DEVNULL)
+    except (OSError, subprocess.CalledProcessError):
+        print("bench: Celery is left out: it needs celery[redis] in BENCH_PYTHON, and redis-server", file=sys.stderr)
+        return False
+    bench.version("Celery", version.strip())
+    return True
+
+
+def _celery(bench: Bench, python: str, jobs: int) -> float:
+    bench.forget()
+    with bench.redis() as url, bench.process([python, str(HERE / "peers" / "cpu_celery.py"), url, str(jobs)], {}):
+        return _steady_rate(bench, jobs)
+
+
+def _drain(benches: Sequence[Bench]) -> float:
+    bench = benches[0]
+    jobs = 2_000 if bench.quick else 12_000
+    with ExitStack() as stack:
+        dsns = [stack.enter_context(each.database()) for each in benches]
+        with ExitStack() as gates:
+            for dsn in dsns:
+                fill(dsn, "noop", jobs)
+                gates.enter_context(together(dsn, 1))
+            stack.enter_context(bench.runner(dsns[0], *(f"--database=d{i}={dsn}" for i, dsn in enumerate(dsns))))
+        for index, each in enumerate(benches):
+            stack.enter_context(_slowed(each.server, phase=index / len(benches)))
+        return _steady_rate(bench, jobs * len(dsns))
+
+
+def _steady_rate(bench: Bench, jobs: int) -> float:
+    """Wait for the jobs, and return their rate without the first and the last tenth."""
+
+    def all_ran() -> bool:
+        sleep(0.2)  # leave the CPU to the jobs
+        return bench.started() >= jobs
+
+    wait_until(all_ran, PATIENCE_SECONDS, "the end of the jobs")
+    times = sorted(at for _, at in bench.starts())[jobs // 10 : -(jobs // 10)]
+    return (len(times) - 1) / (times[-1] - times[0])
+
+
+@contextmanager
+def _slowed(server: Server, phase: float) -> Iterator[None]:
+    """Let a server run for only a share of each period. Unlike a cgroup, this needs no privileges."""
+    finished = threading.Event()
+
+    def throttle() -> None:
+        while not finished.is_set():
+            pids = signal_server(server, signal.SIGSTOP)  # also finds new sessions
+            sleep((phase * PERIOD_SECONDS - monotonic()) % PERIOD_SECONDS)
+            signal_all(pids, signal.SIGCONT)
+            sleep(SERVER_SHARE * PERIOD_SECONDS)
+            signal_all(pids, signal.SIGSTOP)
+        signal_server(server, signal.SIGCONT)
+
+    thread = threading.Thread(target=throttle)
+    thread.start()
+    try:
+        yield
+    finally:
+        finished.set()
+        thread.join()
