@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, closing, contextmanager
 from datetime import UTC, datetime
 from typing import Any
 
@@ -15,6 +15,7 @@ import django.db
 import pg8000.dbapi
 import pg8000.native
 import psycopg
+import psycopg2.extras
 import pytest
 import sqlalchemy
 from psycopg.conninfo import conninfo_to_dict
@@ -25,6 +26,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from jobrunner import Jobs
 from jobrunner.settings import COLUMNS, Options, Settings
 from jobs import Connection, job, make_kind, make_tenant, rows, value
+from orms import url_of
 
 jobs = Jobs()
 
@@ -54,9 +56,7 @@ def socket(dsn: str) -> str:
 
 
 def url(dsn: str, driver: str) -> sqlalchemy.URL:
-    where = parts(dsn)
-    query = {"host": where["host"], "port": str(where["port"])}
-    return sqlalchemy.URL.create(f"postgresql+{driver}", where["user"], database=where["dbname"], query=query)
+    return url_of(dsn, driver).set(username=parts(dsn)["user"])
 
 
 # Each opens a connection or session; its transaction is committed at the end of the with block, unless that raises.
@@ -255,3 +255,28 @@ def test_pool_holds_no_transaction(dsn: str) -> None:
 
     with pytest.raises(TypeError, match="a Pool holds no transaction"):
         asyncio.run(run())
+
+
+def test_enqueue_takes_dict_cursors_and_raw_connections(conn: Connection, dsn: str) -> None:
+    engine = sqlalchemy.create_engine(url(dsn, "psycopg"), poolclass=sqlalchemy.NullPool)
+    with_dicts = psycopg2.connect(**parts(dsn), cursor_factory=psycopg2.extras.RealDictCursor)
+    for connection in (with_dicts, engine.raw_connection()):
+        with closing(connection):
+            job_id = ship_order.enqueue(connection, order_id=7)
+            connection.commit()
+        assert job(conn, job_id)["payload"] == {"order_id": 7}
+
+
+def test_session_with_several_binds_is_told_what_to_pass(dsn: str) -> None:
+    class Base(sqlalchemy.orm.DeclarativeBase): ...
+
+    class Order(Base):
+        __tablename__ = "orders"
+        id = sqlalchemy.Column(sqlalchemy.Integer, primary_key=True)
+
+    engine = sqlalchemy.create_engine(url(dsn, "psycopg"), poolclass=sqlalchemy.NullPool)
+    with Session(binds={Base: engine}) as session:
+        with pytest.raises(sqlalchemy.exc.UnboundExecutionError, match=r"pass session.connection\(bind_arguments"):
+            ship_order.enqueue(session, order_id=7)
+        connection = session.connection(bind_arguments={"mapper": Order})
+        assert jobs.status(connection, ship_order.enqueue(connection, order_id=7)).status == "pending"

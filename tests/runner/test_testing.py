@@ -13,12 +13,14 @@ from typing import Any
 import psycopg
 import pytest
 import sqlalchemy
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from jobrunner import Context, Job, Jobs, PermanentError
+from jobrunner import Context, Job, Jobs, PermanentError, Snooze
 from jobrunner.errors import Cancelled
-from jobrunner.testing import FakeContext, call, enqueued, run_due
-from jobs import Connection, make_kind, rows
+from jobrunner.testing import FakeContext, call, clear, enqueued, run_due
+from jobs import Connection, make_due, make_kind, rows, violations
+from orms import url_of
 
 jobs = Jobs()
 
@@ -130,3 +132,49 @@ def test_fixture_rolls_back(conn: Connection, dsn: str, tmp_path: Path) -> None:
     done = subprocess.run(command, env={**os.environ, "JOBRUNNER_DSN": dsn}, capture_output=True, text=True)
     assert "1 passed" in done.stdout, done.stdout
     assert rows(conn, "select from mdm.aa_job") == []
+
+
+def test_helpers_are_awaited_with_an_async_session(conn: Connection, dsn: str) -> None:
+    own = Jobs()
+    session = AsyncSession(create_async_engine(url_of(dsn, "asyncpg"), poolclass=sqlalchemy.NullPool))
+
+    @own.handler
+    async def add(ctx: Context) -> None:
+        total = await ctx.step("add", lambda: session.scalar(sqlalchemy.text("select 1 + 2")))
+        await ctx.finish(session, total)
+
+    async def test() -> None:
+        async with session:
+            job_id = await add.enqueue(session)
+            assert await enqueued(session, add) == [{}]
+            assert [job.id for job in await run_due(session, own)] == [job_id]
+            assert (await own.status(session, job_id)).result == 3
+            await clear(session)
+            assert await own.status(session, job_id) is None
+
+    make_kind(conn, "add")
+    asyncio.run(test())
+
+
+def test_without_raise_errors_jobs_end_as_in_a_runner(conn: Connection) -> None:
+    own = Jobs()
+    errors = [Snooze(600, "early"), KeyError("colour"), PermanentError("no such order")]
+    charges = []
+
+    @own.handler
+    def pay(ctx: Context) -> None:
+        ctx.step("charge", lambda: charges.append(1))
+        ctx.connection().execute("insert into mdm.aa_tenant values (gen_random_uuid(), 'rolled back')")
+        raise errors.pop(0)
+
+    make_kind(conn, "pay")
+    with conn.transaction():
+        job_id = pay.enqueue(conn)
+        for expected in (("pending", 0), ("pending", 1), ("dlq", 2)):
+            make_due(conn, job_id)
+            run_due(conn, own, raise_errors=False)
+            found = own.status(conn, job_id)
+            assert (found.status, found.attempts) == expected
+    assert (charges, rows(conn, "select from mdm.aa_tenant")) == ([1], [])
+    clear(conn)
+    assert (own.status(conn, job_id), violations(conn)) == (None, {})

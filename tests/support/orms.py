@@ -9,11 +9,17 @@ from typing import Any
 import django
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
-from sqlalchemy import Engine, create_engine, text
+from sqlalchemy import URL, Engine, create_engine, text
 from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool
 
 Opened = tuple[Any, Callable[[str], Any]]
+
+
+def url_of(dsn: str, driver: str) -> URL:
+    where = conninfo_to_dict(dsn)
+    query = {"host": where["host"], "port": str(where["port"])}
+    return URL.create(f"postgresql+{driver}", where["user"], database=where["dbname"], query=query)
 
 
 def engine_of(dsn: str, **options: Any) -> Engine:

@@ -12,7 +12,7 @@ import psycopg
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 from sqlalchemy.orm import Session
 
-from jobrunner import Context, Job, Jobs
+from jobrunner import Context, Job, Jobs, JobStatus
 
 jobs = Jobs()
 
@@ -53,6 +53,11 @@ def enqueue(session: Session, connection: psycopg.Connection[Any], anything: Any
     call_partner.enqueue(connection, url="https://partner.example")
     report.enqueue(session, month=datetime.now(UTC))
     assert_type(jobs.enqueue_many(session, [ship_order.new(order_id=7), call_partner.new(url="")]), list[int])
+    assert_type(ship_order.enqueue(order_id=7), int)
+    assert_type(jobs.status(session, 7), JobStatus | None)
+    assert_type(jobs.cancel(7, reason="withdrawn"), bool)
+    jobs.handler(queue="mail", retry_on=(OSError,))
+    ship_order.enqueue(order_id="7")  # wrong
     ship_order.enqueue(session)  # missing
     ship_order.enqueue(session, order_id="7")  # wrong
     ship_order.enqueue(session, order_id=7, colour="red")  # wrong
@@ -71,6 +76,8 @@ async def enqueue_async(
 ) -> None:
     assert_type(await ship_order.enqueue(session, order_id=7), int)
     assert_type(await ship_order.enqueue(connection, order_id=7), int)
+    assert_type(await ship_order.aenqueue(order_id=7), int)
+    assert_type(await jobs.cancel(session, 7), bool)
     await ship_order.enqueue(own, order_id=7)
     assert_type(await jobs.enqueue_many(session, []), list[int])
     ship_order.enqueue(session, order_id=7) + 1  # wrong

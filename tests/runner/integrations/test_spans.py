@@ -6,7 +6,8 @@ import asyncio
 import json
 
 import pytest
-from opentelemetry import trace
+from opentelemetry import baggage, propagate, trace
+from opentelemetry.context import attach, detach
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -64,6 +65,7 @@ def test_span_of_a_failed_run_has_its_error(
     assert drain(dsn, {KIND: handler}).failed == 1
     [span] = spans.get_finished_spans()
     assert (span.parent, span.status.is_ok, span.status.description) == (None, False, "ValueError: broken")
+    assert (span.attributes["error.type"], span.attributes["messaging.operation.name"]) == ("ValueError", "process")
     [event] = span.events
     assert str(event.attributes["exception.stacktrace"]).endswith("ValueError: broken")
 
@@ -87,3 +89,22 @@ def test_job_that_its_handler_enqueues_belongs_to_the_trace_of_the_producer(
     parents = [span.parent.span_id for span in runs if span.parent is not None]
     assert (len(runs), parents) == (3, [request.get_span_context().span_id] * 2)
     assert conn.execute("select context -> 'other' from mdm.aa_job order by id").fetchall() == [(None,), (7,), (None,)]
+
+
+def test_tracestate_and_baggage_reach_the_handler(conn: Connection, dsn: str) -> None:
+    jobs = Jobs()
+
+    @jobs.handler
+    def tried() -> list[object]:
+        return [trace.get_current_span().get_span_context().trace_state["shop"], baggage.get_baggage("plan")]
+
+    make_kind(conn, KIND)
+    token = attach(
+        propagate.extract({"traceparent": f"00-{TRACE}-{PARENT}-01", "tracestate": "shop=1", "baggage": "plan=pro"})
+    )
+    try:
+        job_id = tried.enqueue(conn)
+    finally:
+        detach(token)
+    drain(dsn, jobs)
+    assert jobs.status(conn, job_id).result == ["1", "pro"]

@@ -1,0 +1,25 @@
+"""The Django app. Add "jobrunner.django" to INSTALLED_APPS.
+
+`manage.py migrate` then installs the schema and registers the kinds, `manage.py jobrunner` runs the jobs, and
+`enqueue` uses Django's connection. `jobs` is a ready-made `Jobs` for the whole project: it names kinds
+"module.function", and its middleware also wraps the tasks of django.tasks.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from jobrunner.django.discovery import handlers, jobs
+
+if TYPE_CHECKING:
+    from jobrunner.django.backend import Backend
+
+__all__ = ["Backend", "handlers", "jobs"]
+
+
+def __getattr__(name: str) -> Any:
+    if name == "Backend":  # needs Django 6 or the backport, which the rest of the app does not
+        from jobrunner.django.backend import Backend
+
+        return Backend
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

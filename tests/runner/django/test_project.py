@@ -1,0 +1,77 @@
+"""The Django app and its django.tasks backend, in the project tests/support/djangosite."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from cluster import ROOT, missing
+from jobs import value
+
+pytestmark = [pytest.mark.slow, pytest.mark.one_leg("15")]
+
+MANAGE = ROOT / "tests" / "support" / "djangosite" / "manage.py"
+
+
+def succeed(*command, **variables):
+    done = subprocess.run(
+        command, env=os.environ | variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600
+    )
+    assert done.returncode == 0, done.stdout
+    return done.stdout
+
+
+def manage(dsn, *arguments, python=sys.executable, tasks="django_tasks", **variables):
+    elsewhere = make_conninfo(dsn, dbname="absent")  # DATABASES must win
+    return succeed(python, MANAGE, *arguments, SITE_DSN=dsn, SITE_TASKS=tasks, JOBRUNNER_DSN=elsewhere, **variables)
+
+
+def python_for_django_6():
+    candidates = [
+        sys.executable,
+        *filter(None, (shutil.which(f"python3.{minor}") for minor in (14, 13, 12))),
+        *sorted(Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")).glob("versions/3.1*/bin/python")),
+    ]
+    for python in candidates:
+        probe = [python, "-c", "import sys; assert sys.version_info >= (3, 12)"]
+        if subprocess.run(probe, capture_output=True).returncode == 0:
+            return python
+    return missing("django6", "Django 6 needs Python 3.12 or newer")
+
+
+@pytest.fixture
+def django_6(tmp_path):
+    """The Python of a new environment with Django 6, Wagtail and this package's wheel."""
+    python = tmp_path / "venv" / "bin" / "python"
+    succeed(python_for_django_6(), "-m", "venv", "--without-pip", tmp_path / "venv")
+    packages = ("django>=6,<7", "wagtail>=8,<9", f"{ROOT}[runner]")
+    succeed(sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--no-compile", *packages)
+    yield python
+    shutil.rmtree(tmp_path / "venv")
+
+
+def test_installed_app_is_the_whole_setup_even_without_createrole(empty_dsn, connect):
+    admin = connect(dsn=empty_dsn)
+    name = admin.info.dbname
+    admin.execute(f"create role {name}_site login; alter database {name} owner to {name}_site")
+    dsn = make_conninfo(empty_dsn, user=f"{name}_site")
+    assert "Job kind place_order: registered" in manage(dsn, "migrate")
+    assert "Job kind" not in manage(dsn, "migrate")
+    assert "shop.jobs.place_order" in manage(dsn, "jobrunner", "kinds")
+    manage(dsn, "jobrunner", "--drain", "--processes", "2")
+    assert value(admin, "select item from shop_order") == "from a migration"
+
+
+def test_with_the_backport(empty_dsn):
+    assert "\nOK\n" in manage(empty_dsn, "test", "shop.cases")
+
+
+def test_with_django_6_and_unchanged_wagtail(empty_dsn, django_6, tmp_path):
+    for tasks in ("django.tasks", "django_tasks"):
+        assert "\nOK\n" in manage(empty_dsn, "test", "shop.cases", python=django_6, tasks=tasks)
+    arguments = ("test", "wagtail_cases", "--settings", "wagtail_settings")
+    assert "\nOK\n" in manage(empty_dsn, *arguments, python=django_6, SITE_MEDIA=str(tmp_path))

@@ -1,0 +1,9 @@
+"""A Django project for tests/runner/django. SITE_DSN names its database, and SITE_TASKS its tasks package."""
+
+import os
+
+from django.core.management import execute_from_command_line
+
+if __name__ == "__main__":
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "site_settings")
+    execute_from_command_line()

@@ -1,0 +1,169 @@
+"""Run by `manage.py test`, on the test database that Django creates."""
+
+# ruff: noqa: PT027
+
+import json
+from datetime import datetime, timedelta
+
+from asgiref.sync import async_to_sync
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError, call_command
+from django.db import connection, transaction
+from django.test import TestCase, TransactionTestCase, override_settings
+from django.utils import timezone
+
+from jobrunner import Cancelled, Jobs
+from jobrunner.django import Backend, handlers
+from jobrunner.errors import UsageError
+from jobrunner.testing import clear, enqueued, run_due
+
+from . import tasks
+from .jobs import count_orders, jobs, place_order
+from .models import Order
+from .tasks import api
+
+rival = Jobs().handler("place_order")(lambda: None)
+
+
+def drain(*options):
+    call_command("jobrunner", "--drain", "--concurrency", "1", *options)
+
+
+def items():
+    return list(Order.objects.order_by("id").values_list("item", flat=True))
+
+
+class InOneTransaction(TestCase):
+    def setUp(self):
+        clear(connection)
+
+    def test_enqueue_joins_the_open_transaction(self):
+        with transaction.atomic():
+            place_order.enqueue(item="tea")
+            result = tasks.order.enqueue("milk")
+            assert enqueued(connection, place_order) == [{"item": "tea"}]
+            transaction.set_rollback(True)
+        assert enqueued(connection, place_order) == []
+        with self.assertRaises(api.exceptions.TaskResultDoesNotExist):
+            result.refresh()
+
+    def test_run_due_runs_jobs_and_tasks(self):
+        async_to_sync(place_order.aenqueue)("tea")
+        counted = count_orders.enqueue()
+        good = tasks.count.enqueue()
+        bad = tasks.parse.enqueue("{")
+        run_due(connection, handlers(), raise_errors=False)
+        assert jobs.status(counted).result == tasks.count.get_result(good.id).return_value == 1
+        assert tasks.parse.get_result(bad.id).errors[0].exception_class is json.JSONDecodeError
+
+    async def test_async_api(self):
+        result = await tasks.order.using(priority=7, queue_name="mail").aenqueue("tea", copies=2)
+        again = await tasks.order.aget_result(result.id)
+        assert isinstance(again, api.TaskResult)
+        assert (again.task, again.args, again.kwargs) == (result.task, ["tea"], {"copies": 2})
+        assert (again.status, again.attempts, again.started_at) == (api.TaskResultStatus.READY, 0, None)
+
+    def test_only_tasks_have_results(self):
+        for result_id in ("0", "seven", "9" * 30, str(place_order.enqueue("tea"))):
+            with self.assertRaises(api.exceptions.TaskResultDoesNotExist):
+                api.default_task_backend.get_result(result_id)
+
+    def test_task_that_could_not_run_is_refused(self):
+        with self.assertRaisesRegex(TypeError, "shop.tasks.order: .*colour"):
+            tasks.order.enqueue("tea", colour="green")
+        with self.assertRaises(TypeError):
+            tasks.order.enqueue(object())
+        with self.assertRaisesRegex(api.exceptions.TaskException, "it is not a task"):
+            api.task(tasks.plain).enqueue()
+        with self.assertRaisesRegex(api.exceptions.TaskException, "not valid for backend"):
+            tasks.order.using(queue_name="absent")
+
+    def test_unknown_task_or_argument_waits_for_a_newer_runner(self):
+        names = ("plain", "added_later", "order")
+        payloads = [{"django_task": f"shop.tasks.{name}"} for name in names]
+        ids = jobs.enqueue_many([{"job_kind": "django.default", "payload": payload} for payload in payloads])
+        assert len(run_due(connection, handlers(), raise_errors=False)) == 3
+        assert ([jobs.status(job_id).status for job_id in ids], items()) == (["pending"] * 3, [])
+
+    def test_cancelled_task_has_failed(self):
+        result = tasks.order.enqueue("tea")
+        assert jobs.cancel(result.id)
+        result.refresh()
+        assert (result.status, result.errors[0].exception_class) == ("FAILED", Cancelled)
+
+    @override_settings(USE_TZ=False, TIME_ZONE="Asia/Tokyo")
+    def test_naive_times_are_local(self):
+        result = tasks.order.using(run_after=datetime(2100, 1, 1, 9)).enqueue("tea")
+        result.refresh()
+        assert timezone.is_naive(result.enqueued_at)
+        assert jobs.status(result.id).available_at == datetime.fromisoformat("2100-01-01T00:00Z")
+
+    def test_wrong_settings_are_explained(self):
+        with override_settings(JOBRUNNER={"DB": "x"}), self.assertRaisesRegex(CommandError, "unknown key 'DB'"):
+            call_command("check")
+        with override_settings(JOBRUNNER={"MODULES": [__name__]}), self.assertRaisesRegex(UsageError, "in both"):
+            handlers()
+        with self.assertRaisesRegex(ImproperlyConfigured, "retries is unknown"):
+            Backend("other", {"OPTIONS": {"retries": 3}})
+
+
+class WithARunner(TransactionTestCase):
+    def setUp(self):
+        clear(connection)
+        self.signals = []
+        for name in ("task_enqueued", "task_started", "task_finished"):
+            signal = getattr(api.signals, name)
+            signal.connect(self.receive, sender=Backend)
+            self.addCleanup(signal.disconnect, self.receive, sender=Backend)
+
+    def receive(self, task_result, **details):
+        self.signals.append(task_result.status)
+
+    def test_success(self):
+        result = tasks.order.enqueue("tea", copies=2)
+        drain()
+        result.refresh()
+        assert (result.return_value, result.errors, result.attempts) == (["tea", 2], [], 1)
+        assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
+        assert self.signals == ["READY", "RUNNING", "SUCCESSFUL"]
+        assert int(result.id) in tasks.wrapped
+
+    def test_failure_is_not_retried(self):
+        result = tasks.parse.enqueue("{")
+        with self.assertRaises(CommandError):
+            drain("--fail-on-dead")
+        result.refresh()
+        [error] = result.errors
+        assert (result.status, error.exception_class) == ("FAILED", json.JSONDecodeError)
+        assert "return json.loads(text)" in error.traceback
+        assert self.signals == ["READY", "RUNNING", "FAILED"]
+
+    def test_every_attempt_is_kept(self):
+        result = tasks.third_time_lucky.enqueue()
+        call_command("jobrunner", "--drain-all")
+        result.refresh()
+        assert (result.return_value, result.attempts) == (2, 3)
+        assert [error.exception_class for error in result.errors] == [KeyError, OSError]
+        assert result.started_at < result.last_attempted_at
+        assert self.signals == ["READY", *["RUNNING"] * 3, "SUCCESSFUL"]
+
+    def test_priority_run_after_and_queues(self):
+        tasks.order.using(priority=-100).enqueue("low")
+        place_order.enqueue("normal")
+        tasks.order.using(priority=100).enqueue("high")
+        tasks.order.using(run_after=timezone.now() + timedelta(days=1)).enqueue("tomorrow")
+        tasks.order.using(queue_name="mail").enqueue("mail")
+        drain("--queues", "default")
+        assert items() == ["high", "normal", "low"]
+        drain("--kinds", "django.*", "--except-kinds", "*.default")
+        assert items()[3:] == ["mail"]
+
+    def test_async_code_uses_the_orm_and_is_cancelled_at_its_timeout(self):
+        Order.objects.create(item="tea")
+        job_id = count_orders.enqueue()
+        slow = tasks.count.using(backend="hasty").enqueue(3600)
+        quick = tasks.count.enqueue()
+        drain()
+        assert jobs.status(job_id).result == tasks.count.get_result(quick.id).return_value == 1
+        slow.refresh()
+        assert (slow.status, slow.errors[0].exception_class) == ("FAILED", TimeoutError)

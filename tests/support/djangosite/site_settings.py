@@ -1,0 +1,23 @@
+import os
+
+from psycopg.conninfo import conninfo_to_dict
+
+where = conninfo_to_dict(os.environ["SITE_DSN"])
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": where["dbname"],
+        "HOST": where["host"],
+        "PORT": where["port"],
+        "USER": where["user"],
+    }
+}
+SECRET_KEY = "for tests"
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+INSTALLED_APPS = ["jobrunner.django", "shop"]
+BACKEND = "jobrunner.django.Backend"
+TASKS = {
+    "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"]},
+    "patient": {"BACKEND": BACKEND, "QUEUES": [], "OPTIONS": {"max_attempts": 3, "base_delay": "0.01s"}},
+    "hasty": {"BACKEND": BACKEND, "OPTIONS": {"timeout": "1s"}},
+}
