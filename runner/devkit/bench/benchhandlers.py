@@ -1,27 +1,62 @@
-"""Handlers of the measured jobs: both note when they start, in a file of shared memory (about 2 microseconds)."""
+"""The measured handlers. Each records its start in a file in shared memory, as the handlers of the peers do."""
 
 from __future__ import annotations
 
+import asyncio
 import os
 import struct
-from time import time
+from time import sleep, time
 from typing import Final
 
-from jobrunner.job import Context, Handler, Job
+from jobrunner import Context, Jobs
 
 RECORD: Final = struct.Struct("<dd")  # the "t" of the payload, the wall clock at the handler's start
 _file = os.open(f"{os.environ['BENCH_LOG']}/{os.getpid()}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
 
-
-def noop(job: Job, ctx: Context) -> None:
-    """Do nothing."""
-    os.write(_file, RECORD.pack(float(job.payload.get("t", 0)), time()))
+jobs = Jobs()
 
 
-def write(job: Job, ctx: Context) -> None:
-    """Write one row in the job's own transaction."""
-    ctx.connection().execute("insert into bench_effect (job_id) values (%s)", (job.id,))
-    os.write(_file, RECORD.pack(0, time()))
+def record(t: float = 0) -> None:
+    os.write(_file, RECORD.pack(t, time()))
 
 
-HANDLERS: Final[dict[str, Handler]] = {"noop": noop, "write": write}
+@jobs.handler
+def noop(n: int = 0, t: float = 0) -> None:
+    record(t)
+
+
+@jobs.handler
+async def noop_async(n: int) -> None:
+    record()
+    await asyncio.sleep(0)
+
+
+@jobs.handler
+def result(n: int) -> dict[str, int]:
+    record()
+    return {"n": n}
+
+
+@jobs.handler
+def flaky(n: int) -> None:
+    record()
+    if n % 10 == 0:
+        raise ValueError("provider is down")
+
+
+@jobs.handler
+def wait(n: int) -> None:
+    record()
+    sleep(0.02)
+
+
+@jobs.handler
+async def wait_async(n: int) -> None:
+    record()
+    await asyncio.sleep(600)
+
+
+@jobs.handler
+def write(ctx: Context, n: int = 0) -> None:
+    record()
+    ctx.connection().execute("insert into bench_effect (job_id) values (%s)", (n,))

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from statistics import median
 from time import monotonic, sleep, time
 from typing import Final
 
 import psycopg
+from chart import draw
 from kit import Bench
-from machine import busy_seconds, resident_mb, wal_bytes
-from queues import OURS, Queue, beside, database, load, peers, worker
+from machine import CORES, busy_seconds, family_mb, wal_bytes
+from queues import OURS, Queue, beside, database, load, peers, unfinished, worker
 from tables import Connection, fill, number_of, settle, together, wait_until
+from work import Work
 
 BATCH: Final = 500
 CLIENTS: Final = 2
 LONGEST_SECONDS: Final = 60.0
+PEER_SECONDS: Final = 6.0
 LOOK_SECONDS: Final = 0.2
 # claim and finish of a batch, with the audit rows, as bare statements
 BARE: Final = f"""
@@ -44,7 +49,7 @@ BARE: Final = f"""
 
 @dataclass(frozen=True, slots=True)
 class Drained:
-    """What a drain reached and used; the CPU of the whole machine, the memory of the largest process."""
+    """The result of a drain. CPU is that of the whole machine, memory that of the largest worker with its children."""
 
     rate: float
     cpu_microseconds: float
@@ -53,75 +58,84 @@ class Drained:
 
 
 def drain(bench: Bench) -> None:
-    """No-op jobs and one process; ours with both audit levels, beside bare statements in batches."""
-    jobs = 5_000 if bench.quick else 50_000
-    theirs = {}
-    for peer in peers(bench):
-        with database(bench, peer) as dsn:
-            theirs[peer.name] = measured = load_and_drain(bench, peer, dsn, jobs)
-        tell(bench, f"{jobs:,} no-op jobs, {peer.name}", measured)
-    bare = _bare(bench, jobs)
-    for level in ("full", "exceptions"):
-        with bench.database() as dsn:
-            with psycopg.connect(dsn, autocommit=True) as conn:
-                conn.execute("select mdm.set_job_kind('noop', jsonb_build_object('audit_level', %s::text))", (level,))
-            measured = load_and_drain(bench, OURS, dsn, jobs)
-        tell(bench, f"{jobs:,} no-op jobs, audit {level}", measured, bare)
-        rates = {name: drained.rate for name, drained in theirs.items()}
-        beside(bench, "drain", f"audit {level}, drain", measured.rate, "jobs/s", rates, most=True)
-        cpu = {name: drained.cpu_microseconds for name, drained in theirs.items()}
-        beside(bench, "drain", f"audit {level}, CPU", measured.cpu_microseconds, "µs/job", cpu, most=False)
+    """Drain no-op jobs with each system in turn, and with bare statements as the upper bound."""
+    work = Work(jobs=5_000 if bench.quick else 50_000)
+    theirs = {peer.name: replace(peer, work=work) for peer in peers(bench, on_redis=True)}
+    ours = {
+        "audit full": replace(OURS, work=work),
+        "audit exceptions": replace(OURS, work=replace(work, audit_level="exceptions")),
+        "--processes 2": replace(OURS, work=work, processes=2),
+    }
+    queues = ours | theirs
+    runs = bench.alternate({name: partial(measure, bench, queue) for name, queue in queues.items()})
+    bare = [_bare(bench, work.jobs) for _ in range(bench.options.runs)]
+    rates = {name: [run.rate for run in drains] for name, drains in runs.items()}
+    for name, queue in queues.items():
+        what = f"{min(work.jobs, queue.max_jobs):,} no-op jobs, {name}"
+        bench.report("drain", what, rates[name], "jobs/s", bare, f"bare statements by pgbench, {CLIENTS} clients")
+        bench.report("drain", f"{what}: CPU of the machine", [run.cpu_microseconds for run in runs[name]], "µs/job")
+        bench.report("drain", f"{what}: memory of the process", [run.resident_mb for run in runs[name]], "MB")
+        if not queue.on_redis:
+            bench.report("drain", f"{what}: WAL", [run.wal_bytes for run in runs[name]], "bytes/job")
+    medians = {name: median(rate) for name, rate in rates.items()}
+    for name in ours:
+        beside(bench, "drain", f"{name}, drain", medians[name], "jobs/s", medians, most=True)
+    if bench.options.chart:
+        bars = {f"mdm jobs, {name}": rates[name] for name in ours}
+        bars |= {f"{name} {bench.versions[name]}": rates[name] for name in theirs}
+        title = f"No-op jobs per second: median and range of {bench.options.runs} runs on {CORES} cores"
+        bench.options.chart.write_text(draw(title, bars, highlight="mdm jobs"), encoding="utf-8")
 
 
-def tell(bench: Bench, what: str, measured: Drained, bare: float | None = None) -> None:
-    """Report a drain."""
-    limit = f"bare statements by pgbench, {CLIENTS} clients"
-    bench.report("drain", what, measured.rate, "jobs/s", bare, limit)
-    bench.report("drain", f"{what}: CPU of the machine", measured.cpu_microseconds, "µs/job")
-    bench.report("drain", f"{what}: memory of the process", measured.resident_mb, "MB")
-    bench.report("drain", f"{what}: WAL", measured.wal_bytes, "bytes/job")
+def measure(bench: Bench, queue: Queue) -> Drained:
+    """Drain the queue's workload in a fresh database."""
+    with database(bench, queue) as dsn:
+        return load_and_drain(bench, queue, dsn, min(queue.work.jobs, queue.max_jobs))
 
 
 def load_and_drain(bench: Bench, queue: Queue, dsn: str, jobs: int) -> Drained:
-    """Enqueue so many jobs, let the server come to rest, and drain them with one process."""
+    """Enqueue so many jobs, let the server come to rest, and drain them."""
     load(queue, dsn, jobs)
-    with psycopg.connect(dsn, autocommit=True) as conn:
+    with psycopg.connect(bench.server.dsn("postgres") if queue.on_redis else dsn, autocommit=True) as conn:
         settle(conn)
         return drain_loaded(bench, queue, dsn, conn, jobs)
 
 
-def drain_loaded(bench: Bench, queue: Queue, dsn: str, conn: Connection, jobs: int, processes: int = 1) -> Drained:
-    """Drain so many jobs that are there and due; several processes (of ours) begin at the same time.
+def drain_loaded(bench: Bench, queue: Queue, dsn: str, conn: Connection, jobs: int, commands: int = 1) -> Drained:
+    """Drain so many due jobs, from the first start to the last stored completion. All processes begin together.
 
-    A peer that is not through in LONGEST_SECONDS is measured by what it has started until then.
+    A peer that needs more than PEER_SECONDS is measured by what it has completed until then.
     """
     bench.forget()
-    rest = number_of(conn, queue.left) - (jobs if queue.driver else 0)
     wal = wal_bytes(conn)
-    with ExitStack() as stack:
+    processes = commands * queue.processes
+    with unfinished(queue, dsn) as left, ExitStack() as stack:
+        rest = 0 if queue.driver else left()
         with together(dsn, processes) if processes > 1 else nullcontext():
-            pids = [stack.enter_context(worker(bench, queue, dsn)).pid for _ in range(processes)]
-        wait_until(lambda: bench.started() > 0, 60, "the start of the first job")
+            pids = [stack.enter_context(worker(bench, queue, dsn)).pid for _ in range(commands)]
+        wait_until(lambda: bench.started() > 0, 60, f"the start of the first job of {queue.name}")
         cpu = busy_seconds()
-        resident = _watch(lambda: bench.started() >= jobs and number_of(conn, queue.left) <= rest, pids)
-        done = bench.started()
-        seconds = time() - min(at for _, at in bench.starts())
+        longest = PEER_SECONDS if queue.driver else LONGEST_SECONDS
+        resident = _watch(lambda: bench.started() >= jobs and left() <= rest, pids, longest)
+        ended = time()
         cpu = busy_seconds() - cpu
+        done = (jobs if queue.driver else bench.started()) - (left() - rest)
         wal = wal_bytes(conn) - wal
-    if done != jobs and not queue.driver:
-        raise SystemExit(f"bench: {done} starts for {jobs} jobs")
+    if not done or (done != jobs and not queue.driver):
+        raise SystemExit(f"bench: {queue.name} completed {done} of {jobs} jobs ({queue.work.name})")
+    seconds = ended - min(at for _, at in bench.starts())
     return Drained(done / seconds, cpu / done * 1e6, wal / done, resident)
 
 
-def _watch(over: Callable[[], bool], pids: list[int]) -> float:
+def _watch(over: Callable[[], bool], pids: list[int], seconds: float) -> float:
     """Wait until all is over, or for the longest time; return the memory of the largest process meanwhile."""
-    resident, look_at, limit = 0.0, 0.0, monotonic() + LONGEST_SECONDS
+    resident, look_at, limit = 0.0, 0.0, monotonic() + seconds
     while not over() and monotonic() < limit:
         if monotonic() > look_at:
-            resident = max(resident, *map(resident_mb, pids))
+            resident = max(resident, *map(family_mb, pids))
             look_at = monotonic() + LOOK_SECONDS
         sleep(0.005)
-    return max(resident, *map(resident_mb, pids))
+    return max(resident, *map(family_mb, pids))
 
 
 def _bare(bench: Bench, jobs: int) -> float:

@@ -47,6 +47,8 @@ class Options:
     large: bool = False
     minutes: float | None = None
     runs: int = 1
+    workloads: Sequence[str] = ()
+    chart: Path | None = None
 
 
 class Turns(NamedTuple):

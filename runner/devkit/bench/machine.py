@@ -36,6 +36,15 @@ def resident_mb(pid: int) -> float:
     return sum(int(line.split()[1]) for line in lines if line.startswith("VmRSS:")) * 1024 / 1e6
 
 
+def family_mb(pid: int) -> float:
+    """Resident memory of a process and its children in MB. Pages that they share count for each."""
+    try:
+        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    except OSError:
+        children = []
+    return resident_mb(pid) + sum(family_mb(int(child)) for child in children)
+
+
 def wal_bytes(conn: psycopg.Connection[Any]) -> int:
     """How far the server has written its WAL."""
     [(position,)] = conn.execute("select (pg_current_wal_insert_lsn() - '0/0')::bigint").fetchall()

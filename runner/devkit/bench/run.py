@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import platform
+import subprocess
 import sys
+from importlib.metadata import version
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tests" / "support"))
@@ -12,6 +15,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 from kit import Options, durable_server
 from queues import PEERS, installed, interpreter
 from scenarios import SCENARIOS
+from work import WORKLOADS
 
 from leftovers import begin_run
 
@@ -30,12 +34,19 @@ def main(arguments: list[str] | None = None) -> int:
         "--quick", action="store_true", help="small and short, to see that it works; the figures mean little"
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object a line for each figure")
-    parser.add_argument(
-        "--peers", action="store_true", help="run the installed peers too: drain, pickup, steady, held-snapshot"
-    )
+    parser.add_argument("--peers", action="store_true", help="run the installed peers too")
     parser.add_argument("--large", action="store_true", help="scale: also beside 10,000,000 done rows")
     parser.add_argument("--minutes", type=float, help="length of steady and held-snapshot (default: 1 and 2)")
     parser.add_argument("--runs", type=int, help="rounds per comparison (default: 3, or 1 with --quick)")
+    parser.add_argument(
+        "--workload",
+        action="append",
+        default=[],
+        choices=WORKLOADS,
+        metavar="NAME",
+        help="workloads: only this one (repeatable)",
+    )
+    parser.add_argument("--chart", type=Path, metavar="FILE", help="drain: draw the result as an SVG file")
     options = parser.parse_args(arguments)
     unknown = [name for name in options.scenarios if name not in SCENARIOS]
     if unknown:
@@ -44,16 +55,32 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error("--minutes must be more than 0")
     if options.runs is not None and options.runs < 1:
         parser.error("--runs must be at least 1")
+    if options.chart and not (options.chart.parent.is_dir() and "drain" in (options.scenarios or SCENARIOS)):
+        parser.error("--chart needs the scenario drain and a file in an existing directory")
     if options.peers:
         _name_the_missing()
     begin_run()
     runs = options.runs or (1 if options.quick else 3)
-    asked = Options(options.quick, options.json, options.peers, options.large, options.minutes, runs)
+    asked = Options(
+        options.quick,
+        options.json,
+        options.peers,
+        options.large,
+        options.minutes,
+        runs,
+        options.workload,
+        options.chart,
+    )
     with durable_server(asked) as bench:
         if not (bench.server.bin / "pgbench").exists():
             parser.error(
                 f"{bench.server.bin} has no pgbench: set JOBRUNNER_PG_BIN to one that has (Debian: postgresql-15)"
             )
+        bench.version("mdm jobs", version("mdm-jobs"))
+        bench.version("Python", platform.python_version())
+        bench.version(
+            "PostgreSQL", subprocess.check_output([bench.server.bin / "postgres", "-V"], text=True).split()[2]
+        )
         for name in options.scenarios or SCENARIOS:
             SCENARIOS[name](bench)
     return 0
@@ -64,6 +91,7 @@ def _name_the_missing() -> None:
     for peer in PEERS:
         if not installed(peer):
             where = f"{peer.variable} or NODE_PATH" if peer.driver.endswith(".cjs") else peer.variable
+            where += "; it also needs redis-server" if peer.on_redis else ""
             print(f"bench: {peer.name} is left out: {interpreter(peer)} has none ({where})", file=sys.stderr)
 
 

@@ -19,11 +19,14 @@ from streams import held_snapshot, steady
 from supervised import databases, processes
 from throttled import throttled
 from webhooks import webhooks
+from workloads import waiting, workloads
 from writes import write
 
 SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "enqueue": enqueue,
     "drain": drain,
+    "workloads": workloads,
+    "waiting": waiting,
     "write": write,
     "pickup": pickup,
     "steady": steady,

@@ -6,9 +6,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import monotonic, sleep
 from typing import Any, Final
+from uuid import UUID
 
 import psycopg
 from psycopg.types.json import Jsonb
+from work import Work
 
 WAITING: Final = "select count(*) from pg_locks where relation = 'mdm.aa_job'::regclass and not granted"
 Connection = psycopg.Connection[Any]
@@ -28,6 +30,28 @@ def fill(dsn: str, kind: str, jobs: int) -> float:
         seconds = monotonic() - began
         settle(conn)
     return jobs / seconds
+
+
+def fill_with(dsn: str, work: Work, jobs: int) -> None:
+    """Register the kind and the tenants of a workload, and enqueue its jobs."""
+    settings = {name: getattr(work, name) for name in ("max_running", "max_running_per_tenant", "fair", "audit_level")}
+    requests = [
+        {
+            "job_kind": work.handler,
+            "payload": {"n": n},
+            "max_attempts": 1,
+            "lock_key": str(n // work.jobs_per_lock_key) if work.jobs_per_lock_key else None,
+            "tenant_id": str(UUID(int=1 + n // work.jobs_per_tenant)) if work.jobs_per_tenant else None,
+            "idempotency_key": str(n) if work.idempotency_keys else None,
+        }
+        for n in range(jobs)
+    ]
+    tenants = list({request["tenant_id"] for request in requests} - {None})
+    with psycopg.connect(dsn, autocommit=True) as conn:
+        conn.execute("select mdm.set_job_kind(%s, %s)", (work.handler, Jsonb(settings)))
+        conn.execute("insert into mdm.aa_tenant (id, name) select t::uuid, t from unnest(%s::text[]) t", (tenants,))
+        for first in range(0, jobs, 1000):
+            conn.execute("select count(*) from mdm.enqueue_jobs(%s)", (Jsonb(requests[first : first + 1000]),))
 
 
 def settle(conn: Connection) -> None:

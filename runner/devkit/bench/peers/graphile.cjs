@@ -1,29 +1,24 @@
 // graphile-worker: setup | bulk N | worker. NODE_PATH leads to graphile-worker and pg, BENCH_DSN to the database.
-const fs = require("fs");
+const { WORK, batches, handle } = require("./peerwork.cjs");
 const { Logger, makeWorkerUtils, run, runMigrations } = require("graphile-worker");
 
 const connectionString = process.env.BENCH_DSN;
 const logger = new Logger(() => () => {});
-const CONCURRENT_JOBS = 24;
-const LOCAL_QUEUE = 500;
+const CONCURRENT_JOBS = WORK.handler === "wait" ? WORK.concurrency : 24;
+// Jobs that share a named queue are fetched one at a time, so that a batch cannot hold two of them.
+const LOCAL_QUEUE = WORK.jobs_per_lock_key > 1 ? -1 : 500;
 
 async function bulk(jobs) {
   const utils = await makeWorkerUtils({ connectionString, logger });
-  for (let done = 0; done < jobs; done += 1000) {
-    const batch = Array.from({ length: Math.min(1000, jobs - done) }, () => ({ identifier: "noop", payload: { t: 0 } }));
-    await utils.addJobs(batch);
+  for (const batch of batches(jobs)) {
+    await utils.addJobs(
+      batch.map(({ payload, lockKey, key }) => ({ identifier: "noop", payload, queueName: lockKey, jobKey: key, maxAttempts: 1 })),
+    );
   }
   await utils.release();
 }
 
 async function work() {
-  const file = fs.openSync(`${process.env.BENCH_LOG}/${process.pid}`, "a");
-  const record = Buffer.alloc(16);
-  const noop = (payload) => {
-    record.writeDoubleLE(+payload.t, 0);
-    record.writeDoubleLE((performance.timeOrigin + performance.now()) / 1000, 8);
-    fs.writeSync(file, record);
-  };
   const worker = {
     connectionString,
     logger,
@@ -34,7 +29,7 @@ async function work() {
     completeJobBatchDelay: 0,
     failJobBatchDelay: 0,
   };
-  const runner = await run({ preset: { worker }, taskList: { noop } });
+  const runner = await run({ preset: { worker }, taskList: { noop: handle } });
   await runner.promise;
 }
 

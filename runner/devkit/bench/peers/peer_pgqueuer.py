@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import asyncpg
 import uvloop
+from peerwork import HANDLER, WORK, run_async
 from pgqueuer import PgQueuer
 from pgqueuer.db import AsyncpgDriver
 from pgqueuer.queries import Queries
-from records import Records
 
 DSN: Final = os.environ["BENCH_DSN"]
 DEQUEUERS: Final = 2
@@ -26,24 +26,26 @@ async def bulk(queries: Any, jobs: int) -> None:
     """Enqueue so many jobs."""
     for done in range(0, jobs, 1000):
         size = min(1000, jobs - done)
-        await queries.enqueue(["noop"] * size, [b'{"t": 0}'] * size, [0] * size)
+        await queries.enqueue(["noop"] * size, [b'{"n": %d}' % n for n in range(done, done + size)], [0] * size)
 
 
-async def dequeuer(records: Records) -> Any:
+async def dequeuer(pool: Any) -> Any:
     """Make one that takes jobs in batches."""
     made = PgQueuer(AsyncpgDriver(await asyncpg.connect(DSN)))
 
-    @made.entrypoint("noop")
+    @made.entrypoint("noop", concurrency_limit=WORK["max_running"] or 0)
     async def noop(job: Any) -> None:
-        records.add(float(json.loads(job.payload)["t"]))
+        await run_async(**json.loads(job.payload))
+        if HANDLER == "write":
+            await pool.execute("insert into bench_effect values ($1)", job.id)
 
     return made
 
 
 async def work() -> None:
     """Work until SIGTERM."""
-    records = Records()
-    dequeuers = [await dequeuer(records) for _ in range(DEQUEUERS)]
+    pool = await asyncpg.create_pool(DSN, min_size=0, max_size=16)
+    dequeuers = [await dequeuer(pool) for _ in range(DEQUEUERS)]
 
     def stop() -> None:
         for each in dequeuers:

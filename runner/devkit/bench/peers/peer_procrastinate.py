@@ -5,30 +5,31 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from functools import cache
 from typing import Final
 
 import procrastinate
 import uvloop
-from records import Records
+from peerwork import HANDLER, WORK, concurrency, run_async
 
-CONCURRENCY: Final = 20
+CONCURRENCY: Final = concurrency(20)
 app: Final = procrastinate.App(
     connector=procrastinate.PsycopgConnector(conninfo=os.environ["BENCH_DSN"], min_size=1, max_size=CONCURRENCY)
 )
-records: Final = cache(Records)
 
 
 @app.task(name="noop", queue="default")
-async def noop(t: float) -> None:
-    """Do nothing."""
-    records().add(float(t))
+async def noop(n: int = 0, t: float = 0) -> None:
+    await run_async(n, t)
+    if HANDLER == "write":
+        await app.connector.execute_query_async("insert into bench_effect values (%(n)s)", n=n)
 
 
 async def bulk(jobs: int) -> None:
     """Enqueue so many jobs."""
-    for done in range(0, jobs, 1000):
-        await noop.batch_defer_async(*[{"t": 0} for _ in range(min(1000, jobs - done))])
+    size = WORK["jobs_per_lock_key"] or 1000
+    for first in range(0, jobs, size):
+        deferrer = noop.configure(lock=str(first) if WORK["jobs_per_lock_key"] else None)
+        await deferrer.batch_defer_async(*[{"n": n} for n in range(first, min(first + size, jobs))])
 
 
 async def main(command: str, count: str = "0") -> None:

@@ -1,5 +1,5 @@
 // pg-boss 12: setup | bulk N | single | worker. NODE_PATH leads to pg-boss and pg, BENCH_DSN to the database.
-const fs = require("fs");
+const { WORK, batches, handle } = require("./peerwork.cjs");
 const path = require("path");
 
 const WORKERS = 2;
@@ -21,14 +21,14 @@ async function open(worker) {
 
 async function setup() {
   const boss = await open(false);
-  await boss.createQueue("noop", { notify: true });
+  await boss.createQueue("noop", { notify: true, retryLimit: 0, policy: WORK.jobs_per_lock_key ? "singleton" : "standard" });
   await boss.stop();
 }
 
 async function bulk(jobs) {
   const boss = await open(false);
-  for (let done = 0; done < jobs; done += 1000) {
-    await boss.insert("noop", Array.from({ length: Math.min(1000, jobs - done) }, () => ({ data: { t: 0 } })));
+  for (const batch of batches(jobs)) {
+    await boss.insert("noop", batch.map(({ payload, lockKey }) => ({ data: payload, singletonKey: lockKey })));
   }
   await boss.stop({ graceful: false });
 }
@@ -43,21 +43,25 @@ async function single() {
 
 async function work() {
   const boss = await open(true);
-  const file = fs.openSync(`${process.env.BENCH_LOG}/${process.pid}`, "a");
-  const record = Buffer.alloc(16);
+  const database = { query: (text, values) => boss.getDb().executeSql(text, values) };
+  const outcome = ({ id, data }) => {
+    try {
+      return { id, status: "completed", output: handle(data) };
+    } catch (error) {
+      return { id, status: "failed", output: error };
+    }
+  };
   const settings = {
     batchSize: BATCH,
     localConcurrency: WORKERS,
+    perJobResults: ["result", "flaky"].includes(WORK.handler),
     burstWhenBatchFull: true,
     pollingIntervalSeconds: 0.5,
     notifyPollingIntervalSeconds: 0.5,
   };
   await boss.work("noop", settings, async (jobs) => {
-    for (const job of jobs) {
-      record.writeDoubleLE(+job.data.t, 0);
-      record.writeDoubleLE((performance.timeOrigin + performance.now()) / 1000, 8);
-      fs.writeSync(file, record);
-    }
+    if (settings.perJobResults) return jobs.map(outcome);
+    await Promise.all(jobs.map((job) => handle(job.data, database)));
   });
   await new Promise((resolve) => process.on("SIGTERM", resolve));
   await boss.stop({ graceful: true, timeout: 5000 });

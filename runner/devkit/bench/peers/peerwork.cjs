@@ -1,0 +1,31 @@
+// What the handlers of the Node.js peers do: the same as benchhandlers.py, for the workload in BENCH_WORK.
+const fs = require("fs");
+const { setTimeout } = require("timers/promises");
+
+const WORK = JSON.parse(process.env.BENCH_WORK);
+const record = Buffer.alloc(16);
+let file;
+
+function handle({ n = 0, t = 0 }, database) {
+  file ??= fs.openSync(`${process.env.BENCH_LOG}/${process.pid}`, "a");
+  record.writeDoubleLE(+t, 0);
+  record.writeDoubleLE((performance.timeOrigin + performance.now()) / 1000, 8);
+  fs.writeSync(file, record);
+  if (WORK.handler === "flaky" && n % 10 === 0) throw new Error("provider is down");
+  if (WORK.handler === "result") return { n };
+  if (WORK.handler === "noop_async") return Promise.resolve();
+  if (WORK.handler === "wait") return setTimeout(20);
+  if (WORK.handler === "write") return database.query("insert into bench_effect values ($1)", [n]);
+}
+
+function* batches(jobs) {
+  for (let first = 0; first < jobs; first += 1000) {
+    yield Array.from({ length: Math.min(1000, jobs - first) }, (_, i) => ({
+      payload: { n: first + i },
+      lockKey: WORK.jobs_per_lock_key ? String(Math.floor((first + i) / WORK.jobs_per_lock_key)) : undefined,
+      key: WORK.idempotency_keys ? String(first + i) : undefined,
+    }));
+  }
+}
+
+module.exports = { WORK, batches, handle };

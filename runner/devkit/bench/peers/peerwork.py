@@ -1,0 +1,43 @@
+"""What the handlers of the Python peers do: the same as benchhandlers.py, for the workload in BENCH_WORK."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from functools import cache
+from time import sleep
+from typing import Final
+
+from records import Records
+
+WORK: Final = json.loads(os.environ["BENCH_WORK"])
+HANDLER: Final[str] = WORK["handler"]
+WAIT_SECONDS: Final = 0.02
+records: Final = cache(Records)  # opened in the process that runs the job
+
+
+def run(n: int) -> dict[str, int] | None:
+    _start(n, 0)
+    if HANDLER == "wait":
+        sleep(WAIT_SECONDS)
+    return {"n": n} if HANDLER == "result" else None
+
+
+async def run_async(n: int = 0, t: float = 0) -> None:
+    _start(n, t)
+    if HANDLER == "wait":
+        await asyncio.sleep(WAIT_SECONDS)
+    elif HANDLER == "noop_async":
+        await asyncio.sleep(0)
+
+
+def concurrency(preferred: int) -> int:
+    """Jobs that wait get the same number of workers everywhere; otherwise each peer has its own setting."""
+    return int(WORK["concurrency"]) if HANDLER == "wait" else preferred
+
+
+def _start(n: int, t: float) -> None:
+    records().add(float(t))
+    if HANDLER == "flaky" and n % 10 == 0:
+        raise ValueError("provider is down")

@@ -1,0 +1,46 @@
+"""The scenarios workloads and waiting: what each feature costs, and the memory of many waiting async jobs."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from drains import measure
+from kit import Bench
+from machine import resident_mb
+from queues import OURS, database, load, peers, worker
+from tables import wait_until
+from work import WORKLOADS, Work
+
+
+def workloads(bench: Bench) -> None:
+    """Drain each workload, and compare it with the same jobs without the feature and with the peers that have it."""
+    names = set(bench.options.workloads or WORKLOADS)
+    names |= {WORKLOADS[name].baseline for name in names}
+    queues = [
+        replace(queue, work=replace(work, jobs=work.jobs // 10) if bench.quick else work)
+        for name, work in WORKLOADS.items()
+        for queue in (OURS, *peers(bench, on_redis=True))
+        if name in names and (queue is OURS or name in queue.workloads)
+    ]
+    runs = bench.alternate({(queue.name, queue.work.name): partial(measure, bench, queue) for queue in queues})
+    rates = {key: [run.rate for run in drains] for key, drains in runs.items()}
+    for (system, name), rate in rates.items():
+        baseline = WORKLOADS[name].baseline
+        if system != OURS.name:
+            bench.report("workloads", f"{name}, {system}", rate, "jobs/s", rates[OURS.name, name], OURS.name)
+        else:
+            bench.report("workloads", name, rate, "jobs/s", rates[system, baseline], baseline)
+
+
+def waiting(bench: Bench) -> None:
+    """Measure the memory of one process while all its async jobs wait at once."""
+    jobs = 300 if bench.quick else 2_000
+    queue = replace(OURS, work=Work(handler="wait_async", jobs=jobs, concurrency=jobs))
+    with database(bench, queue) as dsn:
+        load(queue, dsn, jobs)
+        with worker(bench, queue, dsn) as process:
+            wait_until(lambda: bench.started() >= jobs, 60, "the start of all jobs")
+            memory = resident_mb(process.pid)
+            process.kill()
+    bench.report("waiting", f"{jobs:,} waiting async jobs: memory of the process", memory, "MB")
