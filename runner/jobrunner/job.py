@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -69,26 +70,33 @@ class Job(NamedTuple):
     @classmethod
     def from_row(cls, row: ClaimedRow) -> Job:
         """Build the job; raises PermanentError when Python cannot hold the payload."""
-        return cls(
-            row.id,
-            row.lease_no,
-            row.job_kind,
-            UUID(row.tenant_id) if row.tenant_id is not None else None,
-            row.priority,
-            _instant(row.available_epoch),
-            _parsed(row.payload or "null"),
-            _parsed(row.context) if row.context is not None else None,
-            row.attempts,
-            row.max_attempts,
-            row.idempotency_key,
-            row.key_no,
-            row.claimed_by,
-            _instant(row.claimed_epoch),
-            _instant(row.created_epoch),
-            row.releases,
-            row.recoveries,
-            row.last_error,
+        # This runs for every job, and unpacking is cheaper than reading the fields by name.
+        (
+            job_id, lease_no, job_kind, tenant_id, priority, available, payload, context, attempts, max_attempts,
+            key, key_no, claimed_by, claimed, created, releases, recoveries, _, last_error, _,
+        ) = row  # fmt: skip
+        available_at = _instant(available)
+        fields = (
+            job_id,
+            lease_no,
+            job_kind,
+            _tenant(tenant_id) if tenant_id is not None else None,
+            priority,
+            available_at,
+            _parsed(payload or "null"),
+            _parsed(context) if context is not None else None,
+            attempts,
+            max_attempts,
+            key,
+            key_no,
+            claimed_by,
+            _claim_instant(claimed),
+            available_at if created == available else _instant(created),
+            releases,
+            recoveries,
+            last_error,
         )
+        return tuple.__new__(cls, fields)
 
 
 Handler = Callable[[Job, Context], object]  # its result; an async one returns an awaitable
@@ -101,6 +109,10 @@ def _instant(epoch_seconds: float) -> datetime:
     except (OverflowError, ValueError):
         edge = datetime.min if epoch_seconds < 0 else datetime.max
         return edge.replace(tzinfo=UTC)
+
+
+_claim_instant = lru_cache(maxsize=8)(_instant)  # the jobs of one claim share it
+_tenant = lru_cache(maxsize=1024)(UUID)
 
 
 def _parsed(text: str) -> Any:

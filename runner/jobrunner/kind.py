@@ -231,6 +231,8 @@ class Kind(Generic[Q, R]):
         parameters.resolve()
 
         def call(job: Job, ctx: Context) -> Any:
+            if not parameters.given:
+                return function(**parameters.read(job))
             own = {"job": job, "ctx": ctx}
             return function(**{name: own[name] for name in parameters.given}, **parameters.read(job))
 

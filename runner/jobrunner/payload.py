@@ -80,6 +80,8 @@ class Parameters:
         if self._reads_itself:
             return {}
         payload = job.payload
+        if self._fits_as_is(payload):
+            return payload
         if "batch" in payload and "batch" in self._unknown(payload) and _is_batch_counts(payload["batch"]):
             payload = {name: value for name, value in payload.items() if name != "batch"}
         problem = self._problem(payload)
@@ -93,6 +95,13 @@ class Parameters:
         if self._unknown(payload):
             wait_for_newer_runner(job, message)
         raise PayloadError(message)
+
+    def _fits_as_is(self, payload: dict[str, Any]) -> bool:
+        """Recognize the usual case quickly: no key is missing, and each value already has its annotated type."""
+        for name, value in payload.items():
+            if type(value) is not self._hints.get(name):
+                return False
+        return payload.keys() >= self._needed
 
     def _hint(self, key: str) -> Any:
         """Evaluate an annotation at its first use: it may name a class that is defined after the handler."""

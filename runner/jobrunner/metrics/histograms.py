@@ -6,7 +6,7 @@ prometheus_client's own takes one value in about 2 µs; three for each job were 
 from __future__ import annotations
 
 import threading
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 
@@ -28,12 +28,22 @@ class Histograms(Collector):
 
     def observe(self, kind: str, values: Sequence[float]) -> None:
         """Count the values of one kind."""
-        bounds = self._bounds
+        ordered = sorted(values)
+        counted = 0
         with self._lock:
             counts = self._counts[kind]
-            for value in values:
-                counts[bisect_left(bounds, value)] += 1
+            while counted < len(ordered):  # one round for each bucket that has values
+                bucket = bisect_left(self._bounds, ordered[counted])
+                end = bisect_right(ordered, self._bounds[bucket]) if bucket < len(self._bounds) else len(ordered)
+                counts[bucket] += end - counted
+                counted = end
             self._sums[kind] += sum(values)
+
+    def observe_one(self, kind: str, value: float) -> None:
+        bucket = bisect_left(self._bounds, value)
+        with self._lock:
+            self._counts[kind][bucket] += 1
+            self._sums[kind] += value
 
     def collect(self) -> Iterator[HistogramMetricFamily]:
         """Give what was counted so far, as prometheus_client wants it."""

@@ -92,11 +92,11 @@ class PrometheusMeter(Meter):
             )
 
     def ran(self, job_kind: str, seconds: float) -> None:
-        self._processing.observe(self._folded(job_kind), (seconds,))
+        self._processing.observe_one(self._folded(job_kind), seconds)
 
     def ended(self, kinds: Iterable[str], outcome: str) -> None:
-        for kind, count in Counter(map(self._folded, kinds)).items():
-            self._attempts.labels(kind, outcome).inc(count)
+        for kind, count in Counter(kinds).items():
+            self._attempts.labels(self._folded(kind), outcome).inc(count)
 
     def lost(self, job_kind: str) -> None:
         self._lost.labels(self._folded(job_kind)).inc()

@@ -22,7 +22,7 @@ import psycopg
 from jobrunner.db.backoff import Database, passes
 from jobrunner.db.call import first_line
 from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, release_job, release_jobs
-from jobrunner.handler.outcome import Outcome, Verdict, failed, released
+from jobrunner.handler.outcome import DONE, Outcome, Verdict, failed, released
 from jobrunner.logs import job_event
 from jobrunner.worker.leases import Lease, Leases, keys
 from jobrunner.worker.plan import Plan
@@ -99,15 +99,18 @@ class Completer(Service):
     def _report_fresh(self) -> None:
         # Answers name job IDs, so if a job was lost and claimed again, one of its two leases waits for the next turn.
         leases = {lease.row.id: lease for lease in islice(self._fresh, MAX_BATCH)}
-        batches: dict[Send, Batch] = {}
+        done: Batch = {}
+        batches: dict[Send, Batch] = {self._finish: done}
         for lease in leases.values():
             outcome = self._fresh[lease]
-            if outcome.verdict is Verdict.RELEASED and lease.started_at:  # only release_job stores a reason
+            if outcome is DONE:
+                done[lease] = outcome
+            elif outcome.verdict is Verdict.RELEASED and lease.started_at:  # only release_job stores a reason
                 self._retries[lease] = Retry(self._fresh.pop(lease))
             else:
                 batches.setdefault(self._sender(lease, outcome), {})[lease] = outcome
         for send, batch in batches.items():
-            error = self._attempt(send, batch)
+            error = self._attempt(send, batch) if batch else None
             if error is not None:  # one bad row must not hold up the others
                 self._retries.update((lease, Retry(outcome)) for lease, outcome in batch.items())
             for lease in batch:
@@ -177,7 +180,8 @@ class Completer(Service):
 
     def _finish(self, batch: Batch) -> None:
         accepted = self.session.run(finish_jobs(*keys(batch), steps=_steps_of(batch)))
-        self._note_skipped(batch, [lease for lease in batch if lease.row.id not in accepted])
+        if len(accepted) < len(batch):
+            self._note_skipped(batch, [lease for lease in batch if lease.row.id not in accepted])
         self._tally.note_done([lease.row for lease in batch if lease.row.id in accepted])
 
     def _fail(self, batch: Batch) -> None:

@@ -42,9 +42,13 @@ class Executor:
         """Run a plain handler in the calling thread."""
         context = self._begin(lease, session)
         handler = self._handlers[lease.row.job_kind]
-        with job_span(lease.row) if self._tracing else NO_SPAN as record:
-            outcome = run_handler(handler, context.load, context, partial(self._wait_for, lease))
-            record(outcome)
+        wait_for = partial(self._wait_for, lease)
+        if self._tracing:
+            with job_span(lease.row) as record:
+                outcome = run_handler(handler, context.load, context, wait_for)
+                record(outcome)
+        else:  # even an empty context manager shows in the profile of short jobs
+            outcome = run_handler(handler, context.load, context, wait_for)
         self._complete(lease, context, outcome)
         del outcome  # its exception refers to this frame, and the cycle would keep both in memory
 

@@ -149,7 +149,7 @@ class Fetcher(Service):
             throttled = self._dispatch(rows)
         finally:
             self._in_flight = False
-        self._plan_next_claim(found=bool(rows), full=len(rows) >= size, throttled=throttled)
+        self._plan_next_claim(rows, full=len(rows) >= size, throttled=throttled)
         if self._plan.mode is Mode.ONCE or self._jobs_left <= 0:
             self.drained = True
         elif was_idle and not rows:
@@ -199,15 +199,18 @@ class Fetcher(Service):
             self._leases.add(postponed)
             self._completer.give_back(postponed, "rate limit", seconds)
         self._jobs_left -= len(allowed)
-        self._prefetch.claimed(allowed=len(allowed), throttled=len(throttled))
+        self._prefetch.claimed(allowed=len(allowed), throttled=len(throttled), limited=all(row.limited for row in rows))
         self._meter.claimed(allowed)
         self._meter.throttled([row for row, _ in throttled])
         return bool(throttled)
 
-    def _plan_next_claim(self, *, found: bool, full: bool, throttled: bool) -> None:
+    def _plan_next_claim(self, rows: Sequence[ClaimedRow], *, full: bool, throttled: bool) -> None:
         """Claim again at once if more jobs may be due; otherwise wait for a notification or the next poll."""
         self._heartbeat.claimed(full=full)
-        may_be_more = found and (full or throttled or self._isolation.active or not self._listener.hears)
+        found = bool(rows)
+        # A claim that had to park jobs is short although others may be due behind them.
+        cut_short = self._isolation.active or (self._workers.free > 0 and any(row.limited for row in rows))
+        may_be_more = found and (full or throttled or cut_short or not self._listener.hears)
         self._claim_at = 0.0 if may_be_more else monotonic() + self._poll_seconds
         longest = THROTTLED_POLL_SECONDS if self._limits.awaited else LONGEST_POLL_SECONDS
         self._poll_seconds = FIRST_POLL_SECONDS if found else min(self._poll_seconds * 2, longest)

@@ -39,7 +39,7 @@ class Tally:
             return
         with self._lock:
             self.done += len(rows)
-        self.meter.ended((row.job_kind for row in rows), "done")
+        self.meter.ended([row.job_kind for row in rows], "done")
         if len(rows) == 1:
             job_event(logging.INFO, "job_done", rows[0])
             return

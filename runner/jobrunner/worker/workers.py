@@ -159,14 +159,14 @@ class Workers:
         self._idle.append(worker)
         return None
 
-    def _advance(self, worker: Worker) -> None:
-        """Move a worker whose job has ended on to the next one."""
+    def _advance(self, worker: Worker) -> Lease | None:
+        """Assign the next job, if there is one, to a worker whose job has ended."""
         with self._lock:
             if self._closed or worker in self._stuck:
                 self._busy.pop(worker, None)
                 self._stuck.pop(worker, None)
                 worker.close()
-                return
+                return None
             self.completed += 1
             lease = self._assign(worker)
             notify = self.free >= self._wanted
@@ -174,8 +174,7 @@ class Workers:
                 self._wanted = inf
         if notify:
             self._on_free()
-        if lease is not None:
-            self._start(worker, lease)
+        return lease
 
     def _start(self, worker: Worker, lease: Lease) -> None:
         if lease.row.job_kind in self._executor.async_kinds:
@@ -188,12 +187,18 @@ class Workers:
 
     def _serve(self, worker: Worker) -> None:
         """Run plain handlers in a worker's thread, each with empty context variables."""
-        while (lease := worker.inbox.get()) is not None:
+        lease = worker.inbox.get()
+        while lease is not None:
             try:
                 contextvars.Context().run(self._executor.run, lease, worker.session)
             except BaseException as error:
                 self._crashed(worker, lease, error)
-            self._advance(worker)
+            lease = self._advance(worker)
+            if lease is None:
+                lease = worker.inbox.get()
+            elif lease.row.job_kind in self._executor.async_kinds:
+                self._start(worker, lease)
+                lease = worker.inbox.get()
 
     def _start_task(self, worker: Worker, lease: Lease) -> None:
         """Run an async handler as a task, with empty context variables."""
@@ -207,7 +212,9 @@ class Workers:
             task.result()
         except BaseException as error:
             self._crashed(worker, lease, error)
-        self._advance(worker)
+        following = self._advance(worker)
+        if following is not None:
+            self._start(worker, following)
 
     def _crashed(self, worker: Worker, lease: Lease, error: BaseException) -> None:
         """Retire a worker after an error in the runner itself. A handler's errors never get here."""

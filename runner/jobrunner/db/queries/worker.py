@@ -62,7 +62,7 @@ def claim_job(
         f"""select {CLAIMED}
             from {"" if durable else WITHOUT_WAIT} mdm.claim_job(p_worker_id => %(worker_id)s, p_kinds => %(kinds)s,
               p_tenant_ids => %(tenant_ids)s, p_limit => %(limit)s, p_floor => %(floor)s) j""",
-        lambda rows: [ClaimedRow._make(row) for row in rows],
+        lambda rows: [tuple.__new__(ClaimedRow, row) for row in rows],
         {
             "worker_id": worker_id,
             "kinds": _texts(tuple(kinds)),
