@@ -11,7 +11,7 @@ end
 $$;
 
 comment on type mdm.job_status is
-  'Life cycle of a job (S5): pending waits, running is claimed, done succeeded, failed was stopped by hand (S5.4), dlq is dead (S5.3).';
+  'State of a job: pending (waiting), running (claimed), done (succeeded), failed (cancelled), dlq (in the dead letter queue).';
 
 -- One element of enqueue_jobs after parsing. Private.
 do $$
@@ -63,7 +63,7 @@ begin
   end if;
   if (select pg_get_userbyid(t.typowner) from pg_catalog.pg_type t where t.oid = 'mdm.audit_action'::regtype) = pg_temp.role_for('mdm_platform') then
     comment on type mdm.audit_action is
-      'What an audit row reports (S11): the platform''s actions, job_* of the job system, and those of job kinds.';
+      'What an audit row reports: the platform''s actions, job_* of the job system, and those of job kinds.';
   end if;
 end
 $$;

@@ -15,13 +15,15 @@ begin
     name text not null default '',
     metadata jsonb not null default '{}'
   );
-
-  comment on table mdm.aa_tenant is 'Tenants of the platform (a stand-in where the platform brings none, D20).';
-  comment on column mdm.aa_tenant.id is 'The tenant.';
-  comment on column mdm.aa_tenant.name is 'For people.';
-  comment on column mdm.aa_tenant.metadata is 'Settings; rate_limit.<job_kind> = {"rps": jobs per second, "burst": jobs} limits a kind for this tenant (S7.2).';
 end
 $$;
+
+call pg_temp.if_stand_in('mdm.aa_tenant', $$
+  comment on table mdm.aa_tenant is 'Tenants. A stand-in, created only if the platform has no such table.';
+  comment on column mdm.aa_tenant.id is 'The tenant.';
+  comment on column mdm.aa_tenant.name is 'Display name.';
+  comment on column mdm.aa_tenant.metadata is 'Settings; rate_limit.<job_kind> = {"rps": jobs per second, "burst": jobs} limits a kind for this tenant.';
+$$);
 
 -- Stand-in for the platform's principals (D20): who acts. role_name maps a database login to its principal (D11).
 do $$
@@ -36,14 +38,16 @@ begin
     kind text not null default 'user',
     role_name name unique
   );
-
-  comment on table mdm.aa_principal is 'Who acts: users and service accounts (a stand-in where the platform brings none, D20).';
-  comment on column mdm.aa_principal.id is 'The principal; audit rows carry it as actor_principal_id (S11.1).';
-  comment on column mdm.aa_principal.name is 'Unique name. The principal "unknown" stands for a session that no principal is mapped to (D11).';
-  comment on column mdm.aa_principal.kind is 'user, service or system.';
-  comment on column mdm.aa_principal.role_name is 'Database login (session_user) that acts as this principal, NULL = none (D11).';
 end
 $$;
+
+call pg_temp.if_stand_in('mdm.aa_principal', $$
+  comment on table mdm.aa_principal is 'Users and service accounts. A stand-in, created only if the platform has no such table.';
+  comment on column mdm.aa_principal.id is 'The principal; audit rows carry it as actor_principal_id.';
+  comment on column mdm.aa_principal.name is 'Unique name. The principal "unknown" stands for a session that no principal is mapped to.';
+  comment on column mdm.aa_principal.kind is 'user, service or system.';
+  comment on column mdm.aa_principal.role_name is 'Database login (session_user) that acts as this principal, NULL = none.';
+$$);
 
 -- Stand-in for the platform's binding of principals to tenants (D20). No row = all tenants; row-level security reads it. So no row goes
 -- by itself: a login whose only tenant, or whose principal, is deleted would see all the others.
@@ -60,12 +64,14 @@ begin
   );
 
   create index ix_aa_principal_tenant_tenant on mdm.aa_principal_tenant (tenant_id);
-
-  comment on table mdm.aa_principal_tenant is 'The tenants a principal is bound to; a principal without a row sees all tenants and the platform''s own jobs.';
-  comment on column mdm.aa_principal_tenant.principal_id is 'The bound principal.';
-  comment on column mdm.aa_principal_tenant.tenant_id is 'A tenant it may see.';
 end
 $$;
+
+call pg_temp.if_stand_in('mdm.aa_principal_tenant', $$
+  comment on table mdm.aa_principal_tenant is 'Binds principals to tenants; a principal without a row sees all jobs. A stand-in, created only if the platform has no such table.';
+  comment on column mdm.aa_principal_tenant.principal_id is 'The bound principal.';
+  comment on column mdm.aa_principal_tenant.tenant_id is 'A tenant it may see.';
+$$);
 
 -- Stand-in for the platform's audit log (D20). Append-only; no foreign key, so that nothing the audit speaks of is held by it.
 do $$
@@ -92,19 +98,21 @@ begin
   -- Finds the rows of a job between its birth and its end without a b-tree entry for each audit row. A search reads what is not
   -- summarized, too. autosummarize forgets ranges while much is written, so that vacuum has to come soon, however large the table is.
   create index ix_aa_audit_log_occurred_at on mdm.aa_audit_log using brin (occurred_at) with (autosummarize = on);
+end
+$$;
 
-  comment on table mdm.aa_audit_log is 'Append-only audit (a stand-in where the platform brings none, D20); written in the transaction of the act (S11).';
+call pg_temp.if_stand_in('mdm.aa_audit_log', $$
+  comment on table mdm.aa_audit_log is 'The audit log, written in the transaction of each action. A stand-in, created only if the platform has no such table.';
   comment on column mdm.aa_audit_log.id is 'Row number, in the order of writing.';
-  comment on column mdm.aa_audit_log.occurred_at is 'When it happened (clock, not transaction start, D7).';
-  comment on column mdm.aa_audit_log.action is 'What happened (S11.1).';
-  comment on column mdm.aa_audit_log.actor_principal_id is 'Who is said to have done it (D11).';
-  comment on column mdm.aa_audit_log.session_role is 'The database login that did it (session_user): the fact beside the claim (D11).';
+  comment on column mdm.aa_audit_log.occurred_at is 'Clock time of the action.';
+  comment on column mdm.aa_audit_log.action is 'What happened.';
+  comment on column mdm.aa_audit_log.actor_principal_id is 'The principal that the caller named, or that of the login.';
+  comment on column mdm.aa_audit_log.session_role is 'The database login (session_user).';
   comment on column mdm.aa_audit_log.tenant_id is 'Tenant of the object, NULL = the platform.';
   comment on column mdm.aa_audit_log.object_type is 'job for the life cycle of jobs, job_kind for settings.';
   comment on column mdm.aa_audit_log.object_id is 'The job''s id, or the kind.';
-  comment on column mdm.aa_audit_log.payload is 'Details of the act: job_kind, last_error, reason, a snapshot of what is deleted.';
-end
-$$;
+  comment on column mdm.aa_audit_log.payload is 'Details such as job_kind, last_error, reason, or a snapshot of a deleted job.';
+$$);
 
 -- The tenant policies read these tables.
 reset role;

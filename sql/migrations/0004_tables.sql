@@ -43,25 +43,25 @@ create table if not exists mdm.aa_job_kind (
   constraint aa_job_kind_audit_level_check check (audit_level in ('full', 'exceptions'))
 );
 
-comment on table mdm.aa_job_kind is 'Registry of job kinds with every per-kind setting (D14). Change it with mdm.set_job_kind; kinds are disabled, never deleted.';
-comment on column mdm.aa_job_kind.job_kind is 'Name of the kind, for instance cleanup_jobs (S2).';
-comment on column mdm.aa_job_kind.description is 'What a job of this kind does, for people.';
-comment on column mdm.aa_job_kind.base_delay is 'Backoff after the first failed attempt (S6).';
-comment on column mdm.aa_job_kind.max_delay is 'Cap of the backoff, also of p_retry_after (S6, D8).';
-comment on column mdm.aa_job_kind.jitter is 'Fraction of the delay that is added at random, 0 to 1 (D8).';
-comment on column mdm.aa_job_kind.max_attempts is 'Claims that count before a job is dead (S5.3); a job can carry its own.';
-comment on column mdm.aa_job_kind.priority is 'Default priority, the smaller goes first (S4.1).';
-comment on column mdm.aa_job_kind.stale_ttl is 'Without a heartbeat for this long a running job is taken from its worker (S8, D5); at least 15 seconds.';
-comment on column mdm.aa_job_kind.handler_timeout is 'Longest run of a handler, NULL = no limit; independent of stale_ttl (D5).';
-comment on column mdm.aa_job_kind.retention_done is 'How long done jobs are kept, NULL or negative = for ever (D22).';
-comment on column mdm.aa_job_kind.retention_dlq is 'How long dead jobs are kept, NULL or negative = for ever (D22).';
-comment on column mdm.aa_job_kind.retention_failed is 'How long stopped jobs are kept, NULL or negative = for ever (D22).';
-comment on column mdm.aa_job_kind.audit_level is 'full, or exceptions: no job_enqueued and no job_done rows (D15).';
-comment on column mdm.aa_job_kind.tenant_required is 'Whether a job of this kind must name a tenant (D14).';
+comment on table mdm.aa_job_kind is 'Job kinds and their settings. Change them with mdm.set_job_kind.';
+comment on column mdm.aa_job_kind.job_kind is 'Name of the kind, for instance cleanup_jobs.';
+comment on column mdm.aa_job_kind.description is 'What jobs of this kind do.';
+comment on column mdm.aa_job_kind.base_delay is 'Backoff after the first failed attempt.';
+comment on column mdm.aa_job_kind.max_delay is 'Upper limit of the backoff and of p_retry_after.';
+comment on column mdm.aa_job_kind.jitter is 'Fraction of the delay that is added at random, 0 to 1.';
+comment on column mdm.aa_job_kind.max_attempts is 'Default number of attempts before a job is dead.';
+comment on column mdm.aa_job_kind.priority is 'Default priority. Lower numbers run first.';
+comment on column mdm.aa_job_kind.stale_ttl is 'A running job is recovered after this long without a heartbeat; at least 15 seconds.';
+comment on column mdm.aa_job_kind.handler_timeout is 'Longest run of a handler, NULL = no limit; independent of stale_ttl.';
+comment on column mdm.aa_job_kind.retention_done is 'How long done jobs are kept, NULL or negative = forever.';
+comment on column mdm.aa_job_kind.retention_dlq is 'How long dead jobs are kept, NULL or negative = forever.';
+comment on column mdm.aa_job_kind.retention_failed is 'How long cancelled jobs are kept, NULL or negative = forever.';
+comment on column mdm.aa_job_kind.audit_level is 'full, or exceptions: no job_enqueued and no job_done rows.';
+comment on column mdm.aa_job_kind.tenant_required is 'Whether a job of this kind must name a tenant.';
 comment on column mdm.aa_job_kind.redact is 'Payload keys whose values are hidden in views and audit snapshots, at any depth and in upper or lower case.';
 comment on column mdm.aa_job_kind.paused_until is 'Not claimed before this time; infinity = until resumed, NULL = not paused.';
-comment on column mdm.aa_job_kind.paused_reason is 'Why it is paused, for people.';
-comment on column mdm.aa_job_kind.enabled is 'false: enqueue answers MJ003, what is queued is still worked off (D14).';
+comment on column mdm.aa_job_kind.paused_reason is 'Why it is paused.';
+comment on column mdm.aa_job_kind.enabled is 'If false, enqueue raises MJ003. Queued jobs still run.';
 
 -- The jobs (S4, S5). Written only by the functions of this schema: a transition is visible in the function that makes it, so there
 -- is no trigger here, and no foreign key in either direction (D14; discard and purge delete rows).
@@ -150,30 +150,30 @@ $$;
 
 -- Comments need this lock. It interrupts autovacuum and blocks no client.
 call pg_temp.lock_table('mdm.aa_job', 'share update exclusive');
-comment on table mdm.aa_job is 'Jobs of the platform (S1): mandatory asynchronous work. Enqueue with mdm.enqueue_job, never by insert.';
-comment on column mdm.aa_job.id is 'The job.';
-comment on column mdm.aa_job.tenant_id is 'Tenant that the job works for, NULL = a job of the platform itself (D1).';
-comment on column mdm.aa_job.job_kind is 'What is to be done (S2); a name out of mdm.aa_job_kind.';
-comment on column mdm.aa_job.status is 'Where it stands in its life cycle (S5).';
-comment on column mdm.aa_job.priority is 'The smaller goes first (S4.1).';
-comment on column mdm.aa_job.available_at is 'Not claimed before this time (S4.1, S5.2).';
-comment on column mdm.aa_job.payload is 'Arguments of the work, a JSON object.';
-comment on column mdm.aa_job.context is 'traceparent and the like: carried, never interpreted.';
-comment on column mdm.aa_job.attempts is 'Claims that count (S4.1, D4): releases give theirs back, recoveries do not add one (S8.3).';
-comment on column mdm.aa_job.max_attempts is 'Attempts after which a failure is final (S5.3).';
-comment on column mdm.aa_job.idempotency_key is 'Key of the producer, unique per tenant and kind while the row lives (S10.1, D6); 1 to 255 bytes.';
-comment on column mdm.aa_job.key_no is 'Generation of the key: an update that meets a job which is not pending makes the next one (D6).';
-comment on column mdm.aa_job.lease_no is 'Random number of the claim; whoever shows it may end the claim (D2). NULL after recovery and replay.';
-comment on column mdm.aa_job.claimed_by is 'worker_id of the last claim, <host>/<pid>/<uuid> (S3.2); NULL while pending.';
+comment on table mdm.aa_job is 'The jobs. Enqueue with mdm.enqueue_job, never with INSERT.';
+comment on column mdm.aa_job.id is 'Job ID.';
+comment on column mdm.aa_job.tenant_id is 'The tenant, or NULL for a job without one.';
+comment on column mdm.aa_job.job_kind is 'A name from mdm.aa_job_kind.';
+comment on column mdm.aa_job.status is 'Current state.';
+comment on column mdm.aa_job.priority is 'Lower numbers run first.';
+comment on column mdm.aa_job.available_at is 'Not claimed before this time.';
+comment on column mdm.aa_job.payload is 'The arguments, as a JSON object.';
+comment on column mdm.aa_job.context is 'Trace context and other metadata.';
+comment on column mdm.aa_job.attempts is 'Attempts so far. A claim adds one and a release takes it back.';
+comment on column mdm.aa_job.max_attempts is 'Attempts after which a failure is final.';
+comment on column mdm.aa_job.idempotency_key is 'Unique per tenant and kind until the job is purged; 1 to 255 bytes.';
+comment on column mdm.aa_job.key_no is 'Generation of the key. An update of a job that is no longer pending creates the next one.';
+comment on column mdm.aa_job.lease_no is 'Random number that identifies the claim and is needed to finish it. NULL after recovery or replay.';
+comment on column mdm.aa_job.claimed_by is 'worker_id of the last claim, <host>/<pid>/<uuid>; NULL while pending.';
 comment on column mdm.aa_job.claimed_at is 'Time of the last claim; NULL while pending.';
-comment on column mdm.aa_job.heartbeat_at is 'Last sign of life of the worker (D5); NULL before the first.';
-comment on column mdm.aa_job.claimed_together is 'How many rows the last claim call took; 2 also when another job of its process went silent at the same time (D3).';
-comment on column mdm.aa_job.run_alone is 'Claimed and run alone from now on, because it was one of several jobs whose worker died (D3).';
-comment on column mdm.aa_job.releases is 'Times a worker gave it back without running it to an end (D4).';
-comment on column mdm.aa_job.recoveries is 'Times it was taken from a dead worker (S8).';
-comment on column mdm.aa_job.last_error is 'Text of the last failure or recovery, at most 8,192 bytes (S5.2, D9).';
-comment on column mdm.aa_job.created_at is 'Time of the enqueue.';
-comment on column mdm.aa_job.completed_at is 'Time of the end; set exactly in done, dlq and failed.';
+comment on column mdm.aa_job.heartbeat_at is 'Time of the last heartbeat; NULL before the first.';
+comment on column mdm.aa_job.claimed_together is 'Number of jobs in the last claim; 2 if another job of the same process went stale with it.';
+comment on column mdm.aa_job.run_alone is 'Runs in isolation, because it was one of several jobs whose worker died.';
+comment on column mdm.aa_job.releases is 'How often it was released unfinished.';
+comment on column mdm.aa_job.recoveries is 'How often it was recovered from a dead worker.';
+comment on column mdm.aa_job.last_error is 'Text of the last failure or recovery, at most 8,192 bytes.';
+comment on column mdm.aa_job.created_at is 'When it was enqueued.';
+comment on column mdm.aa_job.completed_at is 'When it became done, dlq or failed; otherwise NULL.';
 
 -- Registry of live runner processes: which of them want a NOTIFY, and whether a kind is served at all. Unlogged: after a crash
 -- the runners announce themselves again. Never evidence about a lease.
@@ -186,11 +186,11 @@ create unlogged table if not exists mdm.aa_job_runner (
   expires_at timestamptz not null
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_cost_delay = 0);
 
-comment on table mdm.aa_job_runner is 'Live runner processes (mdm.announce_runner). Tells enqueue whether a NOTIFY is wanted; says nothing about leases.';
+comment on table mdm.aa_job_runner is 'Live runner processes, written by mdm.announce_runner. Enqueue reads it to decide whether to notify.';
 comment on column mdm.aa_job_runner.runner_id is 'The process, <host>/<pid>/<uuid>.';
 comment on column mdm.aa_job_runner.kinds is 'Kinds it serves.';
-comment on column mdm.aa_job_runner.tenant_ids is 'Tenants it is restricted to, NULL = all (S3.3).';
-comment on column mdm.aa_job_runner.hungry is 'Whether it waits for work: enqueue notifies only then.';
+comment on column mdm.aa_job_runner.tenant_ids is 'Tenants it is restricted to, NULL = all.';
+comment on column mdm.aa_job_runner.hungry is 'Whether it is waiting for work. Enqueue notifies only then.';
 comment on column mdm.aa_job_runner.seen_at is 'Last announcement.';
 comment on column mdm.aa_job_runner.expires_at is 'Counts as gone after this time.';
 
@@ -203,12 +203,12 @@ create table if not exists mdm.aa_job_upkeep (
   next_at timestamptz
 ) with (fillfactor = 50);
 
-comment on table mdm.aa_job_upkeep is 'When each part of the upkeep last ran to its end; v_job_health warns when one is overdue.';
-comment on column mdm.aa_job_upkeep.part is 'recover, purge, invariants, or what a kind''s cleanup function noted with mdm.note_upkeep.';
+comment on table mdm.aa_job_upkeep is 'When each maintenance task last completed. v_job_health warns when one is overdue.';
+comment on column mdm.aa_job_upkeep.part is 'The task: recover, purge, invariants, or a name passed to mdm.note_upkeep.';
 comment on column mdm.aa_job_upkeep.last_at is 'End of its last run.';
-comment on column mdm.aa_job_upkeep.last_jobs is 'Rows that it handled then; of invariants the violations that it found.';
-comment on column mdm.aa_job_upkeep.last_id is 'Id of the job that the look at the invariants came to; NULL = it begins anew.';
-comment on column mdm.aa_job_upkeep.next_at is 'No look at the invariants before this time.';
+comment on column mdm.aa_job_upkeep.last_jobs is 'Rows handled in the last run; for invariants, the violations found.';
+comment on column mdm.aa_job_upkeep.last_id is 'Last job ID that the invariant check reached; NULL = it starts over.';
+comment on column mdm.aa_job_upkeep.next_at is 'Earliest time of the next invariant check.';
 
 -- What the cleanup found to be wrong (S11, D17): a warning is gone with the session that it was given to.
 create table if not exists mdm.aa_job_violation (
@@ -218,7 +218,7 @@ create table if not exists mdm.aa_job_violation (
   sample text not null
 );
 
-comment on table mdm.aa_job_violation is 'What the cleanup last found of each broken invariant; v_job_health shows it for a day. mdm.check_job_invariants() says what is wrong now.';
+comment on table mdm.aa_job_violation is 'The latest violation that maintenance found of each invariant. v_job_health shows it for a day; mdm.check_job_invariants() checks the current state.';
 comment on column mdm.aa_job_violation.name is 'The invariant.';
 comment on column mdm.aa_job_violation.found_at is 'When it was last found to be broken.';
 comment on column mdm.aa_job_violation.violations is 'How many jobs of that slice broke it.';
@@ -231,7 +231,7 @@ create table if not exists mdm.aa_schema_object (
   loaded_at timestamptz not null default clock_timestamp()
 );
 
-comment on table mdm.aa_schema_object is 'The files that `jobrunner migrate` loads every time (sql/always.sql), as they were loaded last.';
+comment on table mdm.aa_schema_object is 'Checksums of the repeatable files that `jobrunner migrate` last loaded.';
 comment on column mdm.aa_schema_object.path is 'The file below sql/.';
 comment on column mdm.aa_schema_object.sha256 is 'Hash of its text, in hex.';
 comment on column mdm.aa_schema_object.loaded_at is 'When this text was loaded for the first time.';

@@ -37,11 +37,11 @@ begin
 end
 $$;
 
-comment on index mdm.ix_aa_job_claim is 'Serves claim_job: lanes of kind and priority in the order of S4.1.';
-comment on index mdm.ix_aa_job_claim_tenant is 'Serves claim_job of workers bound to tenants (S3.3).';
+comment on index mdm.ix_aa_job_claim is 'Serves claim_job, in the order of priority, due time and ID.';
+comment on index mdm.ix_aa_job_claim_tenant is 'Serves claim_job of workers bound to tenants.';
 comment on index mdm.ix_aa_job_running is 'Serves recover_stale_jobs and the views of running jobs.';
-comment on index mdm.uq_aa_job_key is 'One row per idempotency key and generation (S10.1, D6).';
-comment on index mdm.ix_aa_job_done is 'Serves purge_jobs (D22) and watch_invariants.';
+comment on index mdm.uq_aa_job_key is 'One row per idempotency key and generation.';
+comment on index mdm.ix_aa_job_done is 'Serves purge_jobs and watch_invariants.';
 comment on index mdm.ix_aa_job_dead is 'Serves v_job_dlq, purge_jobs and watch_invariants.';
 
 $migration$);

@@ -18,9 +18,9 @@ end
 $$;
 
 comment on column mdm.aa_job_kind.step_function is
-  'Function (mdm.aa_job) returns boolean that does the next step of a claimed job in SQL; true = it was the last. Called by mdm.run_sql_jobs. NULL = jobs of the kind need a runner.';
+  'Function (mdm.aa_job) returns boolean that runs the next step of a job in SQL and returns true after the last. Called by mdm.run_sql_jobs. NULL = the kind needs a runner.';
 comment on column mdm.aa_job_kind.cleanup_function is
-  'Function (bigint[]) returns int that tidies up behind jobs of the kind and says how many rows it handled. Called with the ids of jobs that are deleted before they were done, or replayed, and with NULL by every cleanup. NULL = there is nothing to tidy up.';
+  'Function (bigint[]) returns int that cleans up after jobs and returns a row count. Called with the IDs of unfinished jobs that are deleted or replayed, and with NULL by maintenance.';
 
 -- How many jobs run at once, over all runners. The last column spares the claim a look at the others.
 do $$
@@ -41,10 +41,10 @@ begin
 end
 $$;
 
-comment on column mdm.aa_job_kind.max_running is 'How many jobs of the kind run at once, over all runners; NULL = no limit.';
-comment on column mdm.aa_job_kind.max_running_per_tenant is 'How many of them run at once for one tenant; NULL = no limit.';
-comment on column mdm.aa_job_kind.tenant_max_running is 'The same for single tenants, {tenant_id: number}; 0 = none of them is claimed. Set by mdm.set_tenant_limit.';
-comment on column mdm.aa_job_kind.limits_set_at is 'When one of these limits was last changed: jobs that ran then may be more than it allows.';
+comment on column mdm.aa_job_kind.max_running is 'Concurrency limit across all runners; NULL = no limit.';
+comment on column mdm.aa_job_kind.max_running_per_tenant is 'Concurrency limit for each tenant; NULL = no limit.';
+comment on column mdm.aa_job_kind.tenant_max_running is 'Limits for individual tenants, {tenant_id: number}; 0 pauses the tenant. Set by mdm.set_tenant_limit.';
+comment on column mdm.aa_job_kind.limits_set_at is 'When a limit last changed. Jobs that were already running may exceed it.';
 comment on column mdm.aa_job_kind.limited is 'Whether the kind has such a limit.';
 
 do $$
@@ -56,6 +56,6 @@ begin
 end
 $$;
 
-comment on column mdm.aa_job_kind.fair is 'Within a priority the tenants take turns, however many jobs each has; false = the job that has waited longest goes first.';
+comment on column mdm.aa_job_kind.fair is 'If true, tenants are served in rotation within a priority. If false, the oldest due job runs first.';
 
 $migration$);

@@ -15,9 +15,9 @@ begin
 end
 $$;
 
-comment on column mdm.aa_job.lock_key is 'Of the jobs of a tenant with the same lock key, over all kinds, one runs at a time; NULL = it needs none. 1 to 255 bytes.';
-comment on column mdm.aa_job.limited_by is 'The limit that it waits for, or counted for when it was claimed last; NULL = none.';
-comment on column mdm.aa_job.due_at is 'Since when it waits for its lock key or a limit: its available_at from before. NULL = it does not wait.';
+comment on column mdm.aa_job.lock_key is 'Jobs with the same tenant and lock key run one at a time, across kinds; 1 to 255 bytes.';
+comment on column mdm.aa_job.limited_by is 'The limit that it is waiting for, or that its last claim counted against.';
+comment on column mdm.aa_job.due_at is 'The original available_at while it waits for a lock key or limit; otherwise NULL.';
 
 -- Tenants that take turns.
 do $$
@@ -29,7 +29,7 @@ begin
 end
 $$;
 
-comment on column mdm.aa_job.turn_of is 'Tenant whose turn it waits for, ffffffff-... = the platform; NULL = its kind was not fair when it was enqueued.';
+comment on column mdm.aa_job.turn_of is 'Its tenant for fair scheduling (ffffffff-... without one). NULL if the kind was not fair at enqueue.';
 
 -- What decides who runs next; only jobs that have a lock key, wait for a limit or take turns are in these.
 do $$
@@ -77,7 +77,7 @@ create table if not exists mdm.aa_job_lock (
   lock_no int primary key
 );
 
-comment on table mdm.aa_job_lock is 'Rows 0 to 1023, which claims and ends of runs lock while they look at a lock key or limit. They are never changed.';
+comment on table mdm.aa_job_lock is 'Rows 0 to 1023, locked while a lock key or limit is checked. They never change.';
 comment on column mdm.aa_job_lock.lock_no is 'Hash of the lock key or limit.';
 
 -- Two limits that share a row wait for each other for a moment; that is all.
@@ -123,20 +123,20 @@ begin
 end
 $$;
 
-comment on table mdm.aa_job_schedule is 'Jobs that are enqueued again and again. Change it with mdm.set_schedule, look at it in mdm.v_job_schedule.';
+comment on table mdm.aa_job_schedule is 'Recurring jobs. Change them with mdm.set_schedule and read them in mdm.v_job_schedule.';
 comment on column mdm.aa_job_schedule.id is 'The schedule.';
 comment on column mdm.aa_job_schedule.tenant_id is 'Tenant of its jobs, NULL = the platform''s own.';
 comment on column mdm.aa_job_schedule.name is 'Its name, unique for the tenant.';
 comment on column mdm.aa_job_schedule.job_kind is 'Kind of its jobs.';
 comment on column mdm.aa_job_schedule.payload is 'Payload of its jobs.';
 comment on column mdm.aa_job_schedule.cron is 'Minute, hour, day of the month, month and weekday.';
-comment on column mdm.aa_job_schedule.timezone is 'Time zone of the clock that cron speaks of.';
-comment on column mdm.aa_job_schedule.missed is 'Which of the times that passed during an outage get a job: once = the last, all, skip = none.';
-comment on column mdm.aa_job_schedule.next_at is 'The first time that has no job yet.';
+comment on column mdm.aa_job_schedule.timezone is 'Time zone of the cron expression.';
+comment on column mdm.aa_job_schedule.missed is 'Which runs missed during downtime are enqueued: once = the latest, all, skip = none.';
+comment on column mdm.aa_job_schedule.next_at is 'Next scheduled time.';
 comment on column mdm.aa_job_schedule.due_at is 'When its job is enqueued: at next_at, or at the next try after a problem.';
-comment on column mdm.aa_job_schedule.last_at is 'The last time that got a job.';
-comment on column mdm.aa_job_schedule.last_job_id is 'That job.';
-comment on column mdm.aa_job_schedule.problem is 'Why the job of next_at could not be enqueued, NULL = it has not been tried or all is well.';
+comment on column mdm.aa_job_schedule.last_at is 'Scheduled time of the last job.';
+comment on column mdm.aa_job_schedule.last_job_id is 'ID of the last job.';
+comment on column mdm.aa_job_schedule.problem is 'Why the next job could not be enqueued, or NULL.';
 
 -- What a job has come to: its steps, its progress, its result, and the attempts that failed. Deleted with the job; no foreign key, as everywhere.
 create table if not exists mdm.aa_job_step (
@@ -147,11 +147,11 @@ create table if not exists mdm.aa_job_step (
   primary key (job_id, name)
 );
 
-comment on table mdm.aa_job_step is 'What jobs have come to. Written by mdm.save_step under the lease and by whatever fails an attempt, shown by mdm.get_job.';
+comment on table mdm.aa_job_step is 'Saved steps, progress, results and failed attempts of jobs. Read them with mdm.get_job.';
 comment on column mdm.aa_job_step.job_id is 'The job.';
-comment on column mdm.aa_job_step.name is 'The step; progress, result, traceback, or attempt and the lease of one that failed.';
-comment on column mdm.aa_job_step.value is 'What the step gave.';
-comment on column mdm.aa_job_step.saved_at is 'When.';
+comment on column mdm.aa_job_step.name is 'Name of the step; or progress, result, traceback, or attempt with the lease number of a failed attempt.';
+comment on column mdm.aa_job_step.value is 'The saved value.';
+comment on column mdm.aa_job_step.saved_at is 'When it was saved.';
 
 -- Batches whose jobs have not all ended. The row goes when the closing job may start; no job ever writes it.
 create table if not exists mdm.aa_job_batch (
@@ -161,8 +161,8 @@ create table if not exists mdm.aa_job_batch (
 );
 
 comment on table mdm.aa_job_batch is 'Open batches (mdm.enqueue_batch).';
-comment on column mdm.aa_job_batch.job_id is 'The closing job, which sleeps meanwhile.';
+comment on column mdm.aa_job_batch.job_id is 'The callback job, which waits until the batch closes.';
 comment on column mdm.aa_job_batch.member_ids is 'The jobs of the batch.';
-comment on column mdm.aa_job_batch.waits_for is 'One of them that had not ended at the last look: nothing else is looked at until it has.';
+comment on column mdm.aa_job_batch.waits_for is 'A member that was unfinished at the last check. The others are not checked until it finishes.';
 
 $migration$);

@@ -11,8 +11,8 @@ begin
 end
 $$;
 
-comment on column mdm.aa_job_runner.free is 'Workers that could take a job; NULL = it does not tell.';
-comment on column mdm.aa_job_runner.stuck is 'Handlers that go on though their jobs were taken away; others work in their place.';
-comment on column mdm.aa_job_runner.busy_since is 'Since when no worker is free, NULL = one is.';
+comment on column mdm.aa_job_runner.free is 'Idle workers; NULL if not reported.';
+comment on column mdm.aa_job_runner.stuck is 'Handlers that are still running after cancellation.';
+comment on column mdm.aa_job_runner.busy_since is 'Since when all workers have been busy; NULL if one is idle.';
 
 $migration$);

@@ -12,61 +12,79 @@ call pg_temp.act_as('mdm_platform');
 do $$
 begin
   create type mdm.index_status as enum ('none', 'building', 'active', 'failed');
-  comment on type mdm.index_status is 'State of the index behind an attribute or a type (S2.7): none is wanted, building, active, failed.';
 exception
   when duplicate_object then null;
 end
 $$;
+
+call pg_temp.if_stand_in('mdm.index_status', $$
+  comment on type mdm.index_status is 'State of the index behind an attribute or a type: none is wanted, building, active, failed.';
+$$);
 
 -- Stand-in for the platform's type (D20): what the scan of an attachment said.
 do $$
 begin
   create type mdm.virus_scan_status as enum ('pending', 'clean', 'infected', 'failed');
-  comment on type mdm.virus_scan_status is 'Result of the scan of an attachment (S2.6): pending, clean, infected; failed = could not be scanned and is never served as clean.';
 exception
   when duplicate_object then null;
 end
 $$;
+
+call pg_temp.if_stand_in('mdm.virus_scan_status', $$
+  comment on type mdm.virus_scan_status is 'Result of the scan of an attachment: pending, clean, infected; failed = could not be scanned and is never served as clean.';
+$$);
 
 -- Stand-in for the platform's type (D20): how far one email came.
 do $$
 begin
   create type mdm.email_status as enum ('sending', 'sent', 'failed', 'suppressed');
-  comment on type mdm.email_status is 'State of one email (S2.1): sending is marked before the provider is called, sent, failed, suppressed.';
 exception
   when duplicate_object then null;
 end
 $$;
+
+call pg_temp.if_stand_in('mdm.email_status', $$
+  comment on type mdm.email_status is 'State of one email: sending is marked before the provider is called, sent, failed, suppressed.';
+$$);
 
 -- Stand-in for the platform's type (D20): how far an upload came.
 do $$
 begin
   create type mdm.import_status as enum ('uploading', 'pending', 'running', 'done', 'failed');
-  comment on type mdm.import_status is 'State of an upload (S2.2): uploading is not complete yet, pending waits for its job, running, done (with or without rejected rows), failed.';
 exception
   when duplicate_object then null;
 end
 $$;
+
+call pg_temp.if_stand_in('mdm.import_status', $$
+  comment on type mdm.import_status is 'State of an upload: uploading is not complete yet, pending waits for its job, running, done (with or without rejected rows), failed.';
+$$);
 
 -- Stand-in for the platform's type (D20): what became of one row of an upload.
 do $$
 begin
   create type mdm.import_row_status as enum ('pending', 'imported', 'rejected');
-  comment on type mdm.import_row_status is 'State of one row of an upload (S2.2): pending, imported, rejected (error says why).';
 exception
   when duplicate_object then null;
 end
 $$;
 
+call pg_temp.if_stand_in('mdm.import_row_status', $$
+  comment on type mdm.import_row_status is 'State of one row of an upload: pending, imported, rejected (error says why).';
+$$);
+
 -- Stand-in for the platform's type (D20): how far an event came on its way to one endpoint.
 do $$
 begin
   create type mdm.webhook_delivery_status as enum ('pending', 'delivered', 'failed', 'dlq');
-  comment on type mdm.webhook_delivery_status is 'State of one event on its way to one endpoint (S2.4): pending, delivered, failed (tried again later), dlq (given up).';
 exception
   when duplicate_object then null;
 end
 $$;
+
+call pg_temp.if_stand_in('mdm.webhook_delivery_status', $$
+  comment on type mdm.webhook_delivery_status is 'State of one event on its way to one endpoint: pending, delivered, failed (tried again later), dlq (given up).';
+$$);
 
 -- Stand-in for the platform's registry of entity types (D20), for instance airport. Types belong to the platform, not to a tenant.
 do $$
@@ -84,17 +102,19 @@ begin
     created_at timestamptz not null default clock_timestamp(),
     constraint ddm_entity_type_key_check check (type_key <> '')
   );
+end
+$$;
 
-  comment on table mdm.ddm_entity_type is 'Registry of entity types (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.ddm_entity_type', $$
+  comment on table mdm.ddm_entity_type is 'Registry of entity types (a stand-in if the platform has none).';
   comment on column mdm.ddm_entity_type.id is 'The type.';
   comment on column mdm.ddm_entity_type.type_key is 'Its name in payloads, index names and code, for instance airport.';
   comment on column mdm.ddm_entity_type.name is 'Its name for people.';
   comment on column mdm.ddm_entity_type.is_external_source_target is
-    'true: external sources match against its attributes, which wants a GIN index (S2.8).';
-  comment on column mdm.ddm_entity_type.gin_index_status is 'Where that index stands (S2.8).';
+    'true: external sources match against its attributes, which wants a GIN index.';
+  comment on column mdm.ddm_entity_type.gin_index_status is 'Where that index stands.';
   comment on column mdm.ddm_entity_type.created_at is 'When the type was registered.';
-end
-$$;
+$$);
 
 -- Stand-in for the platform's registry of attributes (D20): which keys of ddm_entity.attributes a type has, and what a steward wants of them.
 do $$
@@ -125,27 +145,30 @@ begin
   -- the foreign key
   create index ix_ddm_entity_type_attribute_reference on mdm.ddm_entity_type_attribute (reference_type_id)
     where reference_type_id is not null;
+end
+$$;
 
-  comment on table mdm.ddm_entity_type_attribute is 'Attributes of the entity types (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.ddm_entity_type_attribute', $$
+  comment on table mdm.ddm_entity_type_attribute is 'Attributes of the entity types (a stand-in if the platform has none).';
   comment on column mdm.ddm_entity_type_attribute.id is 'The attribute.';
   comment on column mdm.ddm_entity_type_attribute.entity_type_id is 'The type that has it.';
   comment on column mdm.ddm_entity_type_attribute.attribute_key is 'Top-level key in ddm_entity.attributes; below it any JSON value may stand.';
   comment on column mdm.ddm_entity_type_attribute.name is 'Its name for people.';
   comment on column mdm.ddm_entity_type_attribute.data_type is
     'text, number, boolean, date or timestamp: what the value is cast to in an index.';
-  comment on column mdm.ddm_entity_type_attribute.required is 'true: an import rejects rows without it (S2.2).';
+  comment on column mdm.ddm_entity_type_attribute.required is 'true: an import rejects rows without it.';
   comment on column mdm.ddm_entity_type_attribute.reference_type_id is
-    'The value is the entity_key of an entity of this type and the same tenant; an import rejects others (S2.2). NULL = no reference.';
+    'The value is the entity_key of an entity of this type and the same tenant; an import rejects others. NULL = no reference.';
   comment on column mdm.ddm_entity_type_attribute.searchable is
-    'true: its words are in ddm_entity.search_vector. After a change a reindex of the type is due (S2.3, S2.7).';
-  comment on column mdm.ddm_entity_type_attribute.sortable is 'true: an expression index for sorting is wanted (S2.7).';
-  comment on column mdm.ddm_entity_type_attribute.index_status is 'Where the attribute''s index stands (S2.7).';
+    'true: its words are in ddm_entity.search_vector. After a change a reindex of the type is due.';
+  comment on column mdm.ddm_entity_type_attribute.sortable is 'true: an expression index for sorting is wanted.';
+  comment on column mdm.ddm_entity_type_attribute.index_status is 'Where the attribute''s index stands.';
   comment on column mdm.ddm_entity_type_attribute.index_error is 'Why the last build failed, NULL = it did not.';
-end
-$$;
+$$);
 
 -- Stand-in for the platform's master data (D20). The id is a uuid: records are made in several systems and keep their id when they
 -- move between them; with the index on (tenant, type, id) it chunks as well as a number does.
+-- An existing table keeps its comments: changing them would wait for index builds.
 do $$
 begin
   if to_regclass('mdm.ddm_entity') is not null then
@@ -213,8 +236,11 @@ begin
   -- the foreign keys
   create index ix_ddm_attachment_tenant on mdm.ddm_attachment (tenant_id);
   create index ix_ddm_attachment_entity on mdm.ddm_attachment (entity_id) where entity_id is not null;
+end
+$$;
 
-  comment on table mdm.ddm_attachment is 'Attachments of entities (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.ddm_attachment', $$
+  comment on table mdm.ddm_attachment is 'Attachments of entities (a stand-in if the platform has none).';
   comment on column mdm.ddm_attachment.id is 'The attachment.';
   comment on column mdm.ddm_attachment.tenant_id is 'The tenant that it belongs to.';
   comment on column mdm.ddm_attachment.entity_id is 'The entity that it hangs on, NULL = none yet.';
@@ -222,12 +248,11 @@ begin
   comment on column mdm.ddm_attachment.content_type is 'Media type that the client gave.';
   comment on column mdm.ddm_attachment.size_bytes is 'Size of the content in bytes.';
   comment on column mdm.ddm_attachment.storage_key is 'Where the content lies in the object store.';
-  comment on column mdm.ddm_attachment.virus_scan_status is 'What the scan said (S2.6); served to nobody unless clean.';
+  comment on column mdm.ddm_attachment.virus_scan_status is 'What the scan said; served to nobody unless clean.';
   comment on column mdm.ddm_attachment.virus_scan_result is 'Name of what was found, or why there is no result.';
   comment on column mdm.ddm_attachment.scanned_at is 'When the result came.';
   comment on column mdm.ddm_attachment.created_at is 'When the upload was committed.';
-end
-$$;
+$$);
 
 -- Stand-in for the platform's email log (D20): one row an email that a job sends; the mark "sending" is committed before the
 -- provider is called, so that a second run knows that the first may have sent it (S10.2).
@@ -261,8 +286,11 @@ begin
   create unique index uq_aa_email_log_job_recipient on mdm.aa_email_log (job_id, recipient) where job_id is not null;
   -- the foreign key
   create index ix_aa_email_log_tenant on mdm.aa_email_log (tenant_id);
+end
+$$;
 
-  comment on table mdm.aa_email_log is 'Emails sent or tried (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.aa_email_log', $$
+  comment on table mdm.aa_email_log is 'Emails sent or tried (a stand-in if the platform has none).';
   comment on column mdm.aa_email_log.id is 'Row number.';
   comment on column mdm.aa_email_log.tenant_id is 'The tenant in whose name it was sent, NULL = the platform.';
   comment on column mdm.aa_email_log.job_id is 'The job that sends it; no foreign key, jobs are deleted before their log.';
@@ -270,15 +298,14 @@ begin
   comment on column mdm.aa_email_log.subject is 'Subject line.';
   comment on column mdm.aa_email_log.status is 'How far it came.';
   comment on column mdm.aa_email_log.provider is 'Who carried it.';
-  comment on column mdm.aa_email_log.provider_message_id is 'The provider''s id, unique for a provider: the key of deduplication (S10.2).';
+  comment on column mdm.aa_email_log.provider_message_id is 'The provider''s id, unique for a provider: the key of deduplication.';
   comment on column mdm.aa_email_log.error is 'What the provider said when it refused.';
   comment on column mdm.aa_email_log.refused is 'true: the provider refused it for good; a retry leaves it alone, a replay tries again.';
   comment on column mdm.aa_email_log.unknown_sends is
     'Runs that ended between the mark and the provider''s answer: each may have sent it. After the second it is not sent again.';
   comment on column mdm.aa_email_log.created_at is 'When the first try began.';
   comment on column mdm.aa_email_log.sent_at is 'When the provider took it; set exactly in status sent.';
-end
-$$;
+$$);
 
 -- Stand-in for the platform's list of addresses that get no email (D20, S2.1).
 do $$
@@ -300,15 +327,17 @@ begin
   create unique index uq_aa_email_suppression_address on mdm.aa_email_suppression (address, tenant_id) nulls not distinct;
   -- the foreign key
   create index ix_aa_email_suppression_tenant on mdm.aa_email_suppression (tenant_id);
+end
+$$;
 
-  comment on table mdm.aa_email_suppression is 'Addresses that get no email (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.aa_email_suppression', $$
+  comment on table mdm.aa_email_suppression is 'Addresses that get no email (a stand-in if the platform has none).';
   comment on column mdm.aa_email_suppression.id is 'Row number.';
-  comment on column mdm.aa_email_suppression.tenant_id is 'For whose email it holds, NULL = for everybody''s.';
+  comment on column mdm.aa_email_suppression.tenant_id is 'For whose email it holds, NULL = foreverybody''s.';
   comment on column mdm.aa_email_suppression.address is 'The address in lower case.';
   comment on column mdm.aa_email_suppression.reason is 'bounce, complaint, unsubscribe ...';
   comment on column mdm.aa_email_suppression.created_at is 'Since when.';
-end
-$$;
+$$);
 
 -- Stand-in for the platform's uploads (D20): one row a file that bulk_import brings into ddm_entity (S2.2).
 do $$
@@ -337,8 +366,11 @@ begin
   -- the foreign keys
   create index ix_aa_import_tenant on mdm.aa_import (tenant_id);
   create index ix_aa_import_entity_type on mdm.aa_import (entity_type_id);
+end
+$$;
 
-  comment on table mdm.aa_import is 'Uploads for bulk_import (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.aa_import', $$
+  comment on table mdm.aa_import is 'Uploads for bulk_import (a stand-in if the platform has none).';
   comment on column mdm.aa_import.id is 'The upload; the job''s payload names it.';
   comment on column mdm.aa_import.tenant_id is 'The tenant that gets the entities.';
   comment on column mdm.aa_import.entity_type_id is 'Their type.';
@@ -352,8 +384,7 @@ begin
   comment on column mdm.aa_import.report is 'What people want to know at the end: rows, imported, rejected, and errors (error, rows, first_row), the most frequent 20.';
   comment on column mdm.aa_import.created_at is 'When it was uploaded.';
   comment on column mdm.aa_import.completed_at is 'When it ended; set exactly in done and failed.';
-end
-$$;
+$$);
 
 -- Stand-in for the platform's staging rows (D20): the rows of an upload, before and after bulk_import has taken them (S2.2).
 do $$
@@ -376,8 +407,11 @@ begin
 
   -- the foreign key
   create index ix_aa_import_row_entity on mdm.aa_import_row (entity_id) where entity_id is not null;
+end
+$$;
 
-  comment on table mdm.aa_import_row is 'Rows of the uploads (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.aa_import_row', $$
+  comment on table mdm.aa_import_row is 'Rows of the uploads (a stand-in if the platform has none).';
   comment on column mdm.aa_import_row.import_id is 'The upload.';
   comment on column mdm.aa_import_row.row_no is 'Place in the file, from 1.';
   comment on column mdm.aa_import_row.entity_key is 'Key of the entity as the file has it; nothing is checked before the job runs.';
@@ -385,8 +419,7 @@ begin
   comment on column mdm.aa_import_row.status is 'What became of the row.';
   comment on column mdm.aa_import_row.error is 'Why it was rejected.';
   comment on column mdm.aa_import_row.entity_id is 'The entity that it made or changed.';
-end
-$$;
+$$);
 
 -- Stand-in for the platform's outbox (D20): events for external consumers, dispatched by outbox_dispatch (S1.2, S2.4). A row has a
 -- state of its own; a cursor over ids would miss what commits late.
@@ -414,8 +447,11 @@ begin
   create index ix_aa_outbox_event_dispatched on mdm.aa_outbox_event (dispatched_at) where dispatched_at is not null;
   -- the foreign key
   create index ix_aa_outbox_event_tenant on mdm.aa_outbox_event (tenant_id);
+end
+$$;
 
-  comment on table mdm.aa_outbox_event is 'Events for external consumers (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.aa_outbox_event', $$
+  comment on table mdm.aa_outbox_event is 'Events for external consumers (a stand-in if the platform has none).';
   comment on column mdm.aa_outbox_event.id is 'The event.';
   comment on column mdm.aa_outbox_event.tenant_id is 'The tenant that it concerns, NULL = the platform.';
   comment on column mdm.aa_outbox_event.event_type is 'What happened, for instance entity.updated.';
@@ -425,9 +461,8 @@ begin
   comment on column mdm.aa_outbox_event.created_at is 'When it happened.';
   comment on column mdm.aa_outbox_event.planned_at is 'When its deliveries were made, one an endpoint that wants it; NULL = not yet.';
   comment on column mdm.aa_outbox_event.dispatched_at is
-    'When its last delivery came to an end, NULL = not yet; deleted some time later by compact_outbox (S2.5).';
-end
-$$;
+    'When its last delivery came to an end, NULL = not yet; deleted some time later by compact_outbox.';
+$$);
 
 -- Stand-in for the platform's webhook consumers (D20, S2.4).
 do $$
@@ -451,8 +486,11 @@ begin
 
   -- the foreign key
   create index ix_aa_webhook_endpoint_tenant on mdm.aa_webhook_endpoint (tenant_id);
+end
+$$;
 
-  comment on table mdm.aa_webhook_endpoint is 'Consumers of events (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.aa_webhook_endpoint', $$
+  comment on table mdm.aa_webhook_endpoint is 'Consumers of events (a stand-in if the platform has none).';
   comment on column mdm.aa_webhook_endpoint.id is 'The endpoint.';
   comment on column mdm.aa_webhook_endpoint.tenant_id is 'The tenant whose events it gets.';
   comment on column mdm.aa_webhook_endpoint.url is 'Where events are posted to.';
@@ -462,8 +500,7 @@ begin
   comment on column mdm.aa_webhook_endpoint.failures is 'Posts without any answer since the last answer; after one, a single post at a time tries again.';
   comment on column mdm.aa_webhook_endpoint.paused_until is 'It did not answer: nothing is posted to it before this time, NULL = it is not paused.';
   comment on column mdm.aa_webhook_endpoint.created_at is 'When it was registered.';
-end
-$$;
+$$);
 
 -- Stand-in for the platform's deliveries (D20): one row an event and endpoint (S2.4).
 do $$
@@ -498,8 +535,11 @@ begin
   create index ix_aa_webhook_delivery_dlq on mdm.aa_webhook_delivery (endpoint_id, event_id) where status = 'dlq';
   -- the foreign key
   create index ix_aa_webhook_delivery_endpoint on mdm.aa_webhook_delivery (endpoint_id);
+end
+$$;
 
-  comment on table mdm.aa_webhook_delivery is 'Events on their way to endpoints (a stand-in where the platform brings none, D20).';
+call pg_temp.if_stand_in('mdm.aa_webhook_delivery', $$
+  comment on table mdm.aa_webhook_delivery is 'Events on their way to endpoints (a stand-in if the platform has none).';
   comment on column mdm.aa_webhook_delivery.event_id is 'The event.';
   comment on column mdm.aa_webhook_delivery.endpoint_id is 'Where it goes.';
   comment on column mdm.aa_webhook_delivery.status is 'How far it came.';
@@ -511,8 +551,7 @@ begin
   comment on column mdm.aa_webhook_delivery.last_error is 'Why the last post failed.';
   comment on column mdm.aa_webhook_delivery.created_at is 'When the delivery was planned.';
   comment on column mdm.aa_webhook_delivery.completed_at is 'When it ended; set exactly in delivered and dlq.';
-end
-$$;
+$$);
 
 -- Whoever indexes ddm_entity has its owner's privileges, so our stand-in belongs to a role that owns nothing else.
 -- Schema version 1 did not mark the indexes that it built: they are recognised by name and status.
