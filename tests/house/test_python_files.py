@@ -47,7 +47,7 @@ def test_only_the_bookkeeping_knows_a_table(path: Path) -> None:
         if re.search(r"\b(from|join|into|update|table)\s+mdm\.(aa|ddm)_", text)
     ]
     # no function shows what waits, which the tests of an application want to see
-    assert path.name in ("bookkeeping.py", "testing.py") or found == []
+    assert path.name in ("bookkeeping.py", "removal.py", "testing.py") or found == []
 
 
 def test_the_rules_would_notice() -> None:

@@ -11,11 +11,11 @@ import pytest
 from cluster import ROOT
 from filerules import for_each_file
 from jobrunner import schema
+from jobrunner.schema.files import PHASES
 
 pytestmark = pytest.mark.one_leg("18")
 
 SQL = ROOT / "sql"
-PHASES = ("preflight", "migrations", "repeatable", "cleanup")
 LISTS = ("setup/session.sql", *(f"{layer}setup/{phase}.sql" for phase in PHASES for layer in ("", "kinds/")))
 BY_PSQL = ("install.sql", "engine.sql")
 FILES = sorted(str(path.relative_to(SQL)) for path in SQL.rglob("*.sql"))

@@ -19,7 +19,9 @@ from devkit.devserver import Server
 from installed import dump, install
 from jobrunner import schema
 from jobs import claim_one, enqueue, finish, rows, status, value
+from runnerkit import eventually, serving
 
+DONE_AT_ONCE: LiteralString = "select status = 'done' and attempts = 1 from mdm.aa_job where id = %s"
 BEFORE = Path(__file__).with_name("installed_before_0007.sql.gz")
 
 
@@ -37,13 +39,22 @@ def old_dsn(pg_server: PgServer, template: Any) -> Iterator[str]:
         yield dsn
 
 
-def test_column_that_a_later_version_adds_comes_with_the_claims(fresh_dsn: str) -> None:
-    """A claim reads its jobs through a view, which knows the columns that there were when it was made."""
-    with psycopg.connect(fresh_dsn, autocommit=True) as conn:
-        enqueue(conn)
-        conn.execute("alter table mdm.aa_job add column later int default 7")
+def test_claims_go_on_while_an_application_adds_and_drops_a_column(fresh_dsn: str) -> None:
+    with psycopg.connect(fresh_dsn, autocommit=True) as conn, serving(fresh_dsn, {"reindex": lambda job, ctx: None}):
+
+        def run_jobs() -> None:
+            for _ in range(8):  # enough for cached plans
+                job_id = enqueue(conn)
+                eventually(lambda job_id=job_id: value(conn, DONE_AT_ONCE, job_id))
+
+        run_jobs()
+        conn.execute("alter table mdm.aa_job add column extra int default 7")
+        run_jobs()
+        enqueue(conn, "cleanup_jobs")
+        assert claim_one(conn, "cleanup_jobs")["extra"] == 7
         schema.migrate(fresh_dsn)
-        assert claim_one(conn)["later"] == 7
+        conn.execute("alter table mdm.aa_job drop column extra")
+        run_jobs()
 
 
 MADE_BY_HAND: LiteralString = """

@@ -8,6 +8,9 @@ import subprocess
 from itertools import groupby
 from pathlib import Path
 
+import psycopg
+from psycopg.conninfo import make_conninfo
+
 from cluster import ROOT, missing
 from devkit.devserver import Server
 
@@ -38,10 +41,10 @@ def dump(server: Server, dsn: str, *, seed: bool = True) -> str:
     return re.sub(r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b", "<uuid>", "\n".join(lines))
 
 
-def try_install(server: Server, dsn: str, name: str = "install.sql") -> tuple[int, str]:
+def try_install(server: Server, dsn: str, name: str = "install.sql", *options: str) -> tuple[int, str]:
     """What a DBA does with psql alone: its exit code and its errors."""
     done = subprocess.run(
-        [program(server, "psql"), "-X", "-q", "-v", "ON_ERROR_STOP=1", "-d", dsn, "-f", ROOT / "sql" / name],
+        [program(server, "psql"), "-X", "-q", "-v", "ON_ERROR_STOP=1", *options, "-d", dsn, "-f", ROOT / "sql" / name],
         capture_output=True,
         text=True,
         env={**os.environ, "PGOPTIONS": "-c client_min_messages=warning"},
@@ -51,6 +54,24 @@ def try_install(server: Server, dsn: str, name: str = "install.sql") -> tuple[in
     return done.returncode, done.stderr
 
 
-def install(server: Server, dsn: str, name: str = "install.sql") -> None:
+def install(server: Server, dsn: str, name: str = "install.sql", *options: str) -> None:
     """The same, with success and nothing said."""
-    assert try_install(server, dsn, name) == (0, "")
+    assert try_install(server, dsn, name, *options) == (0, "")
+
+
+def hand_to_plain_owner(dsn: str, login: str = "Shop Owner", attributes: str = "") -> str:
+    """Give the database to a login that is no superuser, and return its DSN. The default name needs quoting."""
+    with psycopg.connect(dsn, autocommit=True) as conn:
+        if conn.execute("select 1 from pg_roles where rolname = %s", (login,)).fetchone() is None:
+            conn.execute(f'create role "{login}" login {attributes}'.encode())
+        conn.execute(f'alter database {conn.info.dbname} owner to "{login}"'.encode())
+    return make_conninfo(dsn, user=login)
+
+
+def bind_to_tenant(conn: psycopg.Connection, login: str, tenant_id: object) -> None:
+    """Restrict a login to a tenant."""
+    conn.execute(
+        """with principal as (insert into mdm.aa_principal (name, role_name) values (%s, %s) returning id)
+           insert into mdm.aa_principal_tenant select id, %s from principal""",
+        (login, login, tenant_id),
+    )

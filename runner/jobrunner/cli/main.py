@@ -31,7 +31,7 @@ app.callback(invoke_without_command=True, epilog=EPILOG)(run.run)
 for command in (
     *(for_each_database(schema.migrate), common.enqueue, for_each_database(common.status), common.kinds),
     *(admin.pause, admin.resume, admin.explain, admin.stop),
-    *(for_each_database(doctor.doctor), top.top, web.web),
+    *(for_each_database(doctor.doctor), top.top, web.web, schema.uninstall),
 ):
     app.command()(command)
 app.add_typer(jobs.group, name="jobs")

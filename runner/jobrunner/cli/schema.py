@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import textwrap
+from collections import Counter
 from typing import Annotated
 
 import typer
 
 from jobrunner import schema
+from jobrunner.cli.admin import confirmed
 from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.output import show_json
 from jobrunner.db.dsn import resolve_dsn
@@ -41,3 +44,29 @@ def migrate(
     if check and not report.current:
         flags = (" --engine" if engine else "") + (" --no-roles" if no_roles else "")
         raise SchemaError(f"pending: {found}: run `jobrunner migrate{flags}`")
+
+
+def uninstall(
+    dsn: Dsn = None,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.", allow_from_autoenv=False)
+    ] = False,
+) -> None:
+    """Remove mdm jobs and its job history from the database. Refuses while jobs are pending or running."""
+    where = resolve_dsn(dsn, os.environ)
+    _show_removal(schema.uninstall(where, dry_run=True))
+    if yes or confirmed("Remove all of this?"):
+        schema.uninstall(where)
+        typer.echo("mdm jobs was removed from this database")
+
+
+def _show_removal(plan: schema.Removal) -> None:
+    kinds = Counter(item.kind for item in plan.removed if item.kind != "table")
+    sections = {
+        "jobs to delete": [f"{count} {status}" for status, count in plan.jobs.items()],
+        "tables to drop": [item.name for item in plan.removed if item.kind == "table"],
+        "also to drop": [f"{count} {kind}s" for kind, count in kinds.items()],
+        "platform tables to keep": [item.name for item in plan.kept if item.kind == "table"],
+    }
+    for title, items in sections.items():
+        typer.echo(textwrap.fill(f"{title}: {', '.join(items) or 'none'}", width=100, subsequent_indent="  "))

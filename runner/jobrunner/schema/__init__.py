@@ -9,3 +9,5 @@ from jobrunner.schema.install import apply_migration as apply_migration
 from jobrunner.schema.install import check as check
 from jobrunner.schema.install import migrate as migrate
 from jobrunner.schema.install import require_schema as require_schema
+from jobrunner.schema.removal import Removal as Removal
+from jobrunner.schema.removal import uninstall as uninstall

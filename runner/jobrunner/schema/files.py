@@ -11,6 +11,7 @@ from typing import Final
 
 from jobrunner.errors import SchemaError
 
+PHASES: Final = ("preflight", "migrations", "repeatable", "cleanup")
 INCLUDE: Final = re.compile(r"\\ir (\S+)")
 
 

@@ -59,7 +59,7 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
     from jobrunner.schema.steps import apply_steps  # runners import this module, and do not need yoyo
 
     with exclusive_session(dsn) as conn:
-        _refuse_newer(conn)
+        refuse_newer(conn)
         engine_only = _is_engine_only(conn, engine_only or no_roles)
         pending = _pending(conn, engine_only)
         with conn.transaction():
@@ -80,7 +80,7 @@ def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) 
     """
     with open_connection(dsn) as conn, conn.transaction(force_rollback=True):
         bookkeeping.configure(conn, {"lock_timeout": "10s"})
-        _refuse_newer(conn)
+        refuse_newer(conn)
         is_installed = bookkeeping.job_schema_version(conn) is not None
         if engine_only is None:
             engine_only = is_installed and not bookkeeping.has_kinds(conn)
@@ -114,7 +114,7 @@ def _newer(version: int) -> str:
     return f"schema mdm is version {version}, newer than this package ({SCHEMA_VERSION}): upgrade mdm-jobs"
 
 
-def _refuse_newer(conn: Connection) -> None:
+def refuse_newer(conn: Connection) -> None:
     """Raise SchemaError when a later package has been here: an old one must not take its work back."""
     version = bookkeeping.job_schema_version(conn)
     if version is not None and version > SCHEMA_VERSION:

@@ -11,11 +11,13 @@ MODULES = """
     jobrunner.kinds.scan.handler jobrunner.kinds.scan.clamd jobrunner.kinds.scan.scanner jobrunner.kinds.scan.storage
 """
 # What only the runner constructs or calls.
-INTERNAL = {"ClaimedRow"}
+INTERNAL = {"ClaimedRow", "Decorator"}
 
 
 def parameters(path, function):
     for position, parameter in enumerate(inspect.signature(function).parameters.values()):
+        if parameter.kind <= parameter.VAR_POSITIONAL:
+            yield f"{path} takes {position}"
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             yield f"{path} takes {parameter.kind.description}"
             continue
@@ -46,14 +48,14 @@ def python_api():
             continue
         for name, thing in vars(module).items():
             home = str(getattr(thing, "__module__", ""))
-            if name.startswith("_") or name in INTERNAL or not home.startswith("jobrunner"):
+            if name.startswith("_") or name in INTERNAL or not callable(thing) or not home.startswith("jobrunner"):
                 continue
             is_own = home == module.__name__ or name in getattr(module, "__all__", ())
             # An imported name keeps an earlier promise, but makes no new one.
             yield from definition(f"{'python' if is_own else 'imported'} {module_name}.{name}", thing)
 
 
-def command_line(path, command):
+def command_line(path, command, has_variables):
     yield path
     for parameter in command.params:
         is_option = parameter.param_type_name == "option"
@@ -61,13 +63,16 @@ def command_line(path, command):
             yield f"{path} {flag}"
             if parameter.required:
                 yield f"{path} requires {flag}"
-        if is_option and parameter.allow_from_autoenv:
+        if is_option and parameter.allow_from_autoenv and has_variables:
             yield f"{path} reads variable {parameter.name}"
     for name, subcommand in getattr(command, "commands", {}).items():
-        yield from command_line(f"{path} {name}", subcommand)
+        yield from command_line(f"{path} {name}", subcommand, has_variables)
 
 
 if __name__ == "__main__":
     cli = import_module("jobrunner.cli")
     app = getattr(cli, "app", None) or import_module("jobrunner.cli.main").app
-    print(*python_api(), *command_line("command jobrunner", typer.main.get_command(app)), sep="\n")
+    root = typer.main.get_command(app)
+    print(
+        *python_api(), *command_line("command jobrunner", root, "auto_envvar_prefix" in root.context_settings), sep="\n"
+    )

@@ -12,7 +12,7 @@ def plain(job, ctx):
     errors = {
         "retry": RetryLater(3600, "busy"),
         "dead": PermanentError("no"),
-        "snooze": Snooze(3600),
+        "snooze": Snooze(3600, "later"),
         "bug": ValueError("bug"),
     }
     if "raise" in job.payload:

@@ -31,33 +31,33 @@ def lock_holders(conn: Connection) -> str:
     """Return the pids of the sessions that hold the migrator's lock."""
     query = """select string_agg(l.pid::text, ', ' order by l.pid) from pg_catalog.pg_locks l
                where l.locktype = 'advisory' and l.granted and l.classid = %s and l.objid = %s"""
-    return str(_scalar(conn, query, (LOCK_KEY >> 32, LOCK_KEY & 0xFFFFFFFF)))
+    return str(scalar(conn, query, (LOCK_KEY >> 32, LOCK_KEY & 0xFFFFFFFF)))
 
 
 def job_schema_version(conn: Connection) -> int | None:
     """Return the version of the installed schema (mdm.job_schema_version); None when there is no schema."""
-    if _scalar(conn, "select to_regprocedure('mdm.job_schema_version()')") is None:
+    if scalar(conn, "select to_regprocedure('mdm.job_schema_version()')") is None:
         return None
-    return int(_scalar(conn, "select mdm.job_schema_version()"))
+    return int(scalar(conn, "select mdm.job_schema_version()"))
 
 
 def has_kinds(conn: Connection) -> bool:
     """Tell whether the kinds of a master data platform stand on the engine: by a view of theirs."""
-    return bool(_scalar(conn, "select to_regclass('mdm.v_reindex_progress') is not null"))
+    return bool(scalar(conn, "select to_regclass('mdm.v_reindex_progress') is not null"))
 
 
 def job_schema_revision(conn: Connection) -> int | None:
     """Return the revision of the installed schema, or None before 0.2.0."""
-    may_call = _scalar(conn, "select has_function_privilege(to_regprocedure('mdm.job_schema_revision()'), 'execute')")
+    may_call = scalar(conn, "select has_function_privilege(to_regprocedure('mdm.job_schema_revision()'), 'execute')")
     if may_call is None:
         return None
     # A login with direct grants instead of one of our roles can only see that the function exists.
-    return int(_scalar(conn, "select mdm.job_schema_revision()")) if may_call else FIRST_REVISION
+    return int(scalar(conn, "select mdm.job_schema_revision()")) if may_call else FIRST_REVISION
 
 
 def migration_checksums(conn: Connection) -> dict[str, str]:
     """Return the checksum of each applied migration by its id."""
-    if _scalar(conn, "select to_regclass('mdm.aa_schema_migration')") is None:
+    if scalar(conn, "select to_regclass('mdm.aa_schema_migration')") is None:
         return {}
     return dict(conn.execute("select id, sha256 from mdm.aa_schema_migration").fetchall())
 
@@ -65,14 +65,14 @@ def migration_checksums(conn: Connection) -> dict[str, str]:
 def applied_migrations(conn: Connection) -> frozenset[str]:
     """Return the ids of the applied migrations, including those that 0.1.0 recorded only in yoyo's table."""
     applied = frozenset(migration_checksums(conn))
-    if _scalar(conn, "select to_regclass('mdm._yoyo_migration')") is None:
+    if scalar(conn, "select to_regclass('mdm._yoyo_migration')") is None:
         return applied
     return applied | {row[0] for row in conn.execute("select migration_id from mdm._yoyo_migration")}
 
 
 def loaded_files(conn: Connection) -> dict[str, str]:
     """Return path -> sha256 of the files that migrate loaded last."""
-    if _scalar(conn, "select to_regclass('mdm.aa_schema_object')") is None:
+    if scalar(conn, "select to_regclass('mdm.aa_schema_object')") is None:
         return {}
     return dict(conn.execute("select path, sha256 from mdm.aa_schema_object").fetchall())
 
@@ -90,7 +90,7 @@ def save_loaded_files(conn: Connection, hashes: Mapping[str, str]) -> None:
 
 def uses_roles(conn: Connection) -> bool:
     """Return False if the schema was installed with --no-roles."""
-    return _scalar(conn, "select to_regprocedure('mdm._no_roles()')") is None
+    return scalar(conn, "select to_regprocedure('mdm._no_roles()')") is None
 
 
 def configure(conn: Connection, settings: Mapping[str, str]) -> None:
@@ -99,7 +99,7 @@ def configure(conn: Connection, settings: Mapping[str, str]) -> None:
         conn.execute("select set_config(%s, %s, false)", setting)
 
 
-def _scalar(conn: Connection, query: LiteralString, parameters: tuple[Any, ...] = ()) -> Any:
+def scalar(conn: Connection, query: LiteralString, parameters: tuple[Any, ...] = ()) -> Any:
     """Return the single value of a query."""
     row = conn.execute(query, parameters).fetchone()
     return None if row is None else row[0]

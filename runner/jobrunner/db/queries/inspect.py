@@ -62,6 +62,14 @@ def wrong_grants() -> Call[Rows]:
            where to_regrole(w.role) is not null and to_regproc('mdm._no_roles') is null
              and not pg_catalog.has_function_privilege(to_regrole(w.role), p.oid, 'execute')
            union all
+           select 'tenants are not isolated'
+           from pg_catalog.pg_class c
+           where c.oid = to_regclass('mdm.aa_job')
+             and not c.relforcerowsecurity
+             and not exists (
+               select from pg_catalog.pg_trigger t
+               where t.tgfoid = to_regproc('mdm.isolate_tenants') and t.tgenabled = 'A')
+           union all
            select w.role || ' may not use schema mdm'
            from unnest(array['mdm_producer', 'mdm_worker', 'mdm_admin', 'mdm_monitor']) as w (role)
            where to_regrole(w.role) is not null and to_regproc('mdm._no_roles') is null

@@ -1,0 +1,97 @@
+"""The database calls of `jobrunner uninstall`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from jobrunner.db.queries.bookkeeping import Connection, scalar
+
+# The rows that mdm jobs itself writes to the platform's tables.
+OUR_ROWS: Final = {"aa_principal": "name = 'unknown'", "aa_audit_log": "starts_with(action::text, 'job_')"}
+
+
+class SchemaObject(NamedTuple):
+    """An object in schema mdm."""
+
+    kind: str  # as DROP names it
+    name: str
+    identity: str  # quoted by the server
+    has_our_owner: bool
+    comment: str
+
+
+def schema_objects(conn: Connection) -> list[SchemaObject]:
+    """Return the objects in schema mdm, and the triggers that call its functions."""
+    query = """
+        with routines as (select oid, tableoid, proname, proowner, prorettype
+          from pg_proc where pronamespace = 'mdm'::regnamespace),
+        objects (kind, name, class, id, owner) as (
+          select 'routine', proname, tableoid, oid,
+            case when prorettype = 'event_trigger'::regtype then mdm._owner() else proowner end
+          from routines
+          union all
+          select case relkind when 'v' then 'view' else 'table' end, relname, tableoid, oid, relowner
+          from pg_class where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p', 'v')
+          union all
+          select 'type', typname, tableoid, oid, typowner from pg_type where typnamespace = 'mdm'::regnamespace
+          union all
+          select 'trigger', t.tgname, t.tableoid, t.oid, c.relowner
+          from pg_trigger t join routines r on r.oid = t.tgfoid join pg_class c on c.oid = t.tgrelid
+          union all
+          select 'event trigger', e.evtname, e.tableoid, e.oid, mdm._owner()
+          from pg_event_trigger e join routines r on r.oid = e.evtfoid)
+        select o.kind, o.name::text, (pg_identify_object(o.class, o.id, 0)).identity,
+          o.owner = mdm._owner() or pg_get_userbyid(o.owner) in ('mdm_platform', 'mdm_entity_owner'),
+          coalesce(obj_description(o.id, o.class::regclass::name), '')
+        from objects o
+        order by 1, 2"""
+    return [SchemaObject._make(row) for row in conn.execute(query)]
+
+
+def is_bound(conn: Connection) -> bool:
+    """Return whether the login is bound to tenants, and so cannot see all jobs."""
+    return bool(scalar(conn, "select mdm.bound_tenants() is not null"))
+
+
+def job_counts(conn: Connection) -> dict[str, int]:
+    """Return the number of jobs by status."""
+    return dict(conn.execute("select status::text, count(*) from mdm.aa_job group by 1 order by 1").fetchall())
+
+
+def has_platform_rows(conn: Connection, table: SchemaObject) -> bool:
+    """Return whether a stand-in table has rows that somebody else wrote."""
+    query = f"select from {table.identity} where not ({OUR_ROWS.get(table.name, 'false')}) limit 1"
+    return conn.execute(query.encode()).fetchone() is not None
+
+
+def cron_logins(conn: Connection) -> list[str]:
+    """Return the logins whose pg_cron entries call mdm jobs, as far as this login can see them."""
+    if not scalar(conn, "select has_schema_privilege(to_regnamespace('cron'), 'usage')"):
+        return []
+    query = "select distinct j.username from cron.job j join mdm._cron_entries() e on e.job_name = j.jobname order by 1"
+    return [login for (login,) in conn.execute(query)]
+
+
+def lock(conn: Connection, tables: Sequence[SchemaObject]) -> None:
+    """Lock the tables until the transaction ends, without deadlocking with their users."""
+    statement = f"lock table {', '.join(table.identity for table in tables)}"
+    conn.execute("call pg_temp.run_with_retries(%s)", (statement,))
+
+
+def drop(conn: Connection, objects: Sequence[SchemaObject]) -> None:
+    """Drop objects of one kind. They may depend on each other, but nothing else may depend on them."""
+    conn.execute(f"drop {objects[0].kind} {', '.join(item.identity for item in objects)} restrict".encode())
+
+
+def drop_schema_if_empty(conn: Connection) -> None:
+    """Drop schema mdm unless something is left in it."""
+    query = """select exists (
+        select from pg_depend where refclassid = 'pg_namespace'::regclass and refobjid = 'mdm'::regnamespace)"""
+    if not scalar(conn, query):
+        conn.execute("drop schema mdm")
+
+
+def reset_default_privileges(conn: Connection) -> None:
+    """Undo the installer's default privileges, which would keep the roles from being dropped."""
+    conn.execute("alter default privileges for role mdm_owner, mdm_platform grant execute on functions to public")

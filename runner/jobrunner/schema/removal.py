@@ -1,0 +1,118 @@
+"""Remove mdm jobs from a database, and nothing else.
+
+An object is ours if our SQL files create it and one of our roles owns it. Nothing is dropped with CASCADE.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import psycopg
+
+from jobrunner.db.queries import bookkeeping, removal
+from jobrunner.db.queries.removal import SchemaObject
+from jobrunner.errors import JobrunnerError
+from jobrunner.schema.files import PHASES, migration_files, phase_files, text_of
+from jobrunner.schema.install import refuse_newer, require_schema
+from jobrunner.schema.session import Connection, exclusive_session
+
+CREATE: Final = re.compile(
+    r"\bcreate (?:or replace |unlogged )?(table|view|type|function|procedure|trigger|event trigger)"
+    r" (?:if not exists )?(?:mdm\.)?(\w+)"
+)
+YOYO_TABLES: Final = {("table", name) for name in ("_yoyo_log", "_yoyo_migration", "_yoyo_version", "yoyo_lock")}
+STAND_IN_MIGRATIONS: Final = ("0003_platform", "kinds_0001_platform")
+DROP_ORDER: Final = ("event trigger", "trigger", "view", "routine", "table", "type")
+
+
+@dataclass(frozen=True, slots=True)
+class Removal:
+    """What `uninstall` removes and keeps."""
+
+    removed: Sequence[SchemaObject]
+    kept: Sequence[SchemaObject]  # the platform's tables and types
+    jobs: Mapping[str, int]  # by status
+
+
+def uninstall(dsn: str, *, dry_run: bool = False) -> Removal:
+    """Remove the job system in one transaction. The roles stay, because other databases may use them.
+
+    The platform's tables stay too, unless all of them are our stand-ins and hold no data of the application.
+    Raises JobrunnerError while jobs are pending or running, or if other objects depend on ours.
+    """
+    with exclusive_session(dsn) as conn, conn.transaction():
+        require_schema(conn)
+        refuse_newer(conn)
+        plan = _plan(conn)
+        if dry_run:
+            return plan
+        removal.lock(conn, [item for item in plan.removed if item.kind == "table"])
+        plan = _plan(conn)  # rows may have been written before the lock
+        if bookkeeping.uses_roles(conn):
+            removal.reset_default_privileges(conn)
+        _drop(conn, plan.removed)
+        removal.drop_schema_if_empty(conn)
+        return plan
+
+
+def _plan(conn: Connection) -> Removal:
+    jobs = removal.job_counts(conn)
+    _refuse_while_in_use(conn, jobs)
+    engine_only = not bookkeeping.has_kinds(conn)
+    names = YOYO_TABLES | _created_by(path for phase in PHASES for path in phase_files(phase, engine_only=engine_only))
+    platform_names = {("type", "audit_action")} | _created_by(migration_files()[name] for name in STAND_IN_MIGRATIONS)
+    found = [
+        item
+        for item in removal.schema_objects(conn)
+        if (item.kind, item.name) in names or item.comment.startswith("Forwards to mdm.")
+    ]
+    platform = [item for item in found if (item.kind, item.name) in platform_names]
+    kept = [] if all(_is_unused_stand_in(conn, item) for item in platform) else platform
+    return Removal([item for item in found if item.has_our_owner and item not in kept], kept, jobs)
+
+
+def _refuse_while_in_use(conn: Connection, jobs: Mapping[str, int]) -> None:
+    if removal.is_bound(conn):
+        raise JobrunnerError("this login is bound to tenants and cannot see all jobs: use one that is not")
+    open_jobs = " and ".join(f"{jobs[status]} {status}" for status in ("pending", "running") if status in jobs)
+    if open_jobs:
+        raise JobrunnerError(f"jobs are open ({open_jobs}): let them finish, or cancel them with `jobrunner jobs stop`")
+    logins = ", ".join(removal.cron_logins(conn))
+    if logins:
+        raise JobrunnerError(f"pg_cron still runs the maintenance: call mdm.unschedule_cleanup() as {logins}")
+
+
+def _created_by(paths: Iterable[str]) -> set[tuple[str, str]]:
+    """Return the kind and name of each object that these files create."""
+    return {
+        ("routine" if kind in ("function", "procedure") else kind, name)
+        for path in paths
+        for kind, name in CREATE.findall(text_of(path))
+    }
+
+
+def _is_unused_stand_in(conn: Connection, item: SchemaObject) -> bool:
+    if not item.has_our_owner:
+        return False
+    if item.kind != "table":
+        return True
+    # Without roles the application's tables have our owner too. The comment tells them apart.
+    is_stand_in = bookkeeping.uses_roles(conn) or "stand-in" in item.comment
+    return is_stand_in and not removal.has_platform_rows(conn, item)
+
+
+def _drop(conn: Connection, objects: Sequence[SchemaObject]) -> None:
+    try:
+        for kind in DROP_ORDER:
+            group = [item for item in objects if item.kind == kind]
+            if kind == "trigger":  # DROP TRIGGER takes no list
+                for trigger in group:
+                    removal.drop(conn, [trigger])
+            elif group:
+                removal.drop(conn, group)
+    except psycopg.errors.DependentObjectsStillExist as error:
+        dependents = "; ".join((error.diag.message_detail or "").splitlines())
+        raise JobrunnerError(f"nothing was removed, because {dependents}: drop or change that first") from error

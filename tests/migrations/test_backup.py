@@ -1,0 +1,99 @@
+"""The owner's plain pg_dump works until a login is bound to a tenant, and isolation starts at that moment."""
+
+import subprocess
+
+import pytest
+
+from incli import run
+from installed import bind_to_tenant, hand_to_plain_owner, program
+from jobrunner import schema
+from jobs import call, enqueue, finish, make_job, make_kind, make_tenant, rows, status, value, violations
+from runnerkit import drain, eventually
+from sessions import background, result
+
+WORKER = "test_mdm_worker"
+UNFORCED = "select count(*) from pg_class where relrowsecurity and not relforcerowsecurity"
+
+
+def client(server, name, *arguments):
+    done = subprocess.run([program(server, name), *arguments], capture_output=True, text=True)
+    return done.returncode, done.stderr
+
+
+def sees(conn, job_id):
+    return bool(call(conn, "get_job", job_id=job_id))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("no_roles", [False, True])
+def test_owner_dumps_restores_and_carries_on(own_server, connect, tmp_path, no_roles):
+    admin = connect(dsn=own_server.dsn())
+    admin.execute("create database restored")
+    dsn = hand_to_plain_owner(own_server.dsn(), "owner", "" if no_roles else "createrole")
+    restored = hand_to_plain_owner(own_server.dsn("restored"), "successor" if no_roles else "owner")
+    schema.migrate(dsn, no_roles=no_roles)
+    conn = connect(dsn=dsn)
+    tenant, kind = make_tenant(conn), make_kind(conn, "greet")
+    stored = [make_job(conn, state, kind) for state in ("done", "dlq", "running", "pending")]
+    backup = tmp_path / "backup"
+    assert client(own_server, "pg_dump", "-Fc", "-f", backup, dsn) == (0, "")
+    if no_roles:
+        assert client(own_server, "pg_restore", "--no-owner", "-d", restored, backup) == (0, "")
+    else:  # the roles can own objects only in a schema where they may create them
+        connect(dsn=restored).execute(
+            "alter default privileges grant usage, create on schemas to mdm_owner, mdm_platform, mdm_entity_owner"
+        )
+        assert client(own_server, "pg_restore", "-d", restored, backup) == (0, "")
+
+    assert schema.migrate(restored).current
+    conn = connect(dsn=restored)
+    assert rows(conn, "select * from mdm.aa_job order by id") == stored
+    finish(conn, stored[2])
+    own_job = enqueue(conn, kind, tenant_id=tenant)
+    drain(restored, {kind: lambda job, ctx: None})
+    assert (status(conn, stored[3]["id"]), status(conn, own_job), violations(conn)) == ("done", "done", {})
+
+    admin.execute(f"create role north login in role {'successor' if no_roles else 'mdm_producer'}")
+    bind_to_tenant(conn, "north", tenant)
+    schema.migrate(restored)
+    north = connect(dsn=restored, user="north")
+    assert (sees(north, own_job), sees(north, stored[0]["id"])) == (True, False)
+    assert client(own_server, "pg_dump", "--enable-row-security", "-f", backup, restored) == (0, "")
+    conn.execute("delete from mdm.aa_principal_tenant")
+    schema.migrate(restored)
+    assert client(own_server, "pg_dump", "-f", backup, restored) == (0, "")
+
+
+@pytest.mark.parametrize("replication_role", ["origin", "replica"])
+def test_first_binding_isolates_a_session_with_cached_plans(fresh_dsn, connect, replication_role):
+    conn, worker = connect(dsn=fresh_dsn), connect(dsn=fresh_dsn, user=WORKER)
+    job_id = enqueue(conn)
+    assert all(sees(worker, job_id) for _ in range(12))
+    assert value(conn, UNFORCED) > 0
+    conn.execute(f"set session_replication_role = {replication_role}")
+    with conn.transaction():
+        bind_to_tenant(conn, WORKER, make_tenant(conn))
+        assert value(conn, "show lock_timeout") == "0"
+    assert not sees(worker, job_id)
+    assert value(conn, UNFORCED) == 0
+
+
+def test_first_binding_gives_way_to_a_transaction_that_locks_in_another_order(fresh_dsn, connect):
+    conn, other, observer = (connect(dsn=fresh_dsn) for _ in range(3))
+    with other.transaction():
+        other.execute("select from mdm.aa_job_schedule")
+        binding = background(bind_to_tenant, conn, WORKER, make_tenant(conn))
+        event = "select wait_event from pg_stat_activity where pid = %s"
+        eventually(lambda: value(observer, event, conn.info.backend_pid) == "PgSleep")
+        enqueue(other)
+    result(binding)
+    assert value(conn, UNFORCED) == 0
+
+
+def test_without_the_trigger_row_security_is_always_forced(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute("alter table mdm.aa_principal_tenant disable trigger isolate_tenants")
+    code, output, _ = run(fresh_dsn, "doctor")
+    assert (code, "tenants are not isolated" in output) == (1, True)
+    schema.migrate(fresh_dsn)
+    assert value(conn, UNFORCED) == 0

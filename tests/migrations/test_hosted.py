@@ -1,0 +1,109 @@
+"""Hosted databases: no CREATEROLE, shared servers, poolers."""
+
+import re
+
+import psycopg
+import pytest
+
+from cluster import database
+from incli import run
+from installed import bind_to_tenant, dump, hand_to_plain_owner, install, try_install
+from jobrunner import schema
+from jobrunner.errors import SchemaError
+from jobrunner.schema import session
+from jobs import (
+    enqueue,
+    make_kind,
+    make_tenant,
+    refused,
+    rows,
+    status,
+    value,
+)
+from pgbouncer import pgbouncer, through
+from runnerkit import drain
+
+NO_ROLES = ("engine.sql", "-v", "no_roles=on")
+
+
+def test_plain_owner_is_told_about_no_roles_and_then_runs_jobs(own_server, connect):
+    dsn = hand_to_plain_owner(own_server.dsn())
+    conn = connect(dsn=dsn)
+    code, _, error = run(dsn, "migrate", "--engine")
+    assert (code, "--no-roles" in error) == (3, True)
+    assert "no_roles=on" in try_install(own_server, dsn, "engine.sql")[1]
+    assert value(conn, "select to_regnamespace('mdm')") is None
+
+    assert run(dsn, "migrate", "--engine", "--no-roles")[0] == 0
+    job_id = enqueue(conn, make_kind(conn, "greet"))
+    drain(dsn, {"greet": lambda job, ctx: None})
+    assert status(conn, job_id) == "done"
+    for command in ("migrate --check", "status", "doctor"):
+        code, output, error = run(dsn, *command.split())
+        assert code == 0, output + error
+    assert rows(conn, "select rolname from pg_roles where rolname ~ '^mdm_'") == []
+
+
+@pytest.mark.slow
+def test_both_installers_give_the_same_schema_and_remember_the_mode(pg_server, owner_dsn, template):
+    server = pg_server.server
+    schema.migrate(owner_dsn, no_roles=True)
+    expected = dump(server, owner_dsn)
+    assert not re.search(r"\bTO mdm_", expected)  # although another database has made the roles
+    assert run(owner_dsn, "doctor")[0] == 0
+    with database(pg_server) as other:
+        dsn = hand_to_plain_owner(other)
+        install(server, dsn, *NO_ROLES)
+        install(server, dsn)
+        schema.migrate(other)  # as a superuser
+        assert dump(server, dsn) == expected
+
+
+def test_installation_with_roles_keeps_them(empty_dsn):
+    schema.migrate(empty_dsn, engine_only=True)
+    with pytest.raises(SchemaError, match="was installed with roles"):
+        schema.migrate(empty_dsn, no_roles=True)
+
+
+def test_binding_is_refused_if_the_only_owner_bypasses_row_security(empty_dsn, connect):
+    schema.migrate(empty_dsn, no_roles=True)
+    conn = connect(dsn=empty_dsn)
+    with refused("MJ007", match="bypasses row-level security"):
+        bind_to_tenant(conn, "anybody", make_tenant(conn))
+
+
+@pytest.mark.slow
+def test_following_the_hint_keeps_the_owners_of_two_databases_apart(own_server, connect):
+    admin = connect(dsn=own_server.dsn("postgres"))
+    admin.execute("create database second")
+    schema.migrate(hand_to_plain_owner(own_server.dsn(), "one", "createrole"), engine_only=True)
+    second = hand_to_plain_owner(own_server.dsn("second"), "two")
+    with pytest.raises(SchemaError, match="--no-roles") as refusal:
+        schema.migrate(second, engine_only=True)
+    admin.execute(str(refusal.value).partition("then run: ")[2])
+    install(own_server, second, "engine.sql")
+    for login, name in (("one", "second"), ("two", "mdm")):
+        with pytest.raises(psycopg.OperationalError, match="permission denied for database"):
+            connect(dsn=own_server.dsn(name), user=login)
+    admin.execute("create role runner login")
+    connect(dsn=second).execute("grant mdm_worker to runner")
+
+    admin.execute("grant connect on database mdm to public")
+    assert "two owns another database and can read the jobs in mdm" in try_install(own_server, second, "engine.sql")[1]
+
+
+@pytest.mark.one_leg("15")
+def test_through_a_pooler_check_works_and_changes_ask_for_a_direct_connection(pg_server, fresh_dsn):
+    with pgbouncer(pg_server.server) as port:
+        pooled = through(fresh_dsn, port)
+        assert run(pooled, "migrate", "--check")[0] == 0
+        for command in ("migrate", "uninstall"):
+            code, _, error = run(pooled, command)
+            assert (code, "needs a direct connection" in error) == (2, True)
+
+
+def test_server_may_refuse_the_connection_check(empty_dsn, monkeypatch):
+    """A server on Windows refuses any value but 0, with the error that others give for a negative one."""
+    monkeypatch.setitem(session.OPTIONAL_SETTINGS, "client_connection_check_interval", "-1")
+    schema.migrate(empty_dsn, engine_only=True)
+    assert schema.check(empty_dsn).current

@@ -1,0 +1,94 @@
+"""`jobrunner uninstall` removes what is ours, and only that."""
+
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from entities import add_entities, make_type
+from incli import run
+from installed import bind_to_tenant, dump
+from jobrunner import schema
+from jobrunner.errors import JobrunnerError
+from jobs import enqueue, make_job, make_tenant, status, value
+from runnerkit import eventually
+from sessions import background, result
+
+
+def exists(conn, table):
+    return value(conn, "select to_regclass(%s) is not null", table)
+
+
+def test_shows_first_and_then_leaves_no_trace(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    make_job(conn, "dlq")
+    code, output, error = run(fresh_dsn, "uninstall")
+    assert (code, "1 dlq" in output, "aa_job_kind" in output, "--yes" in error) == (0, True, True, True)
+    assert exists(conn, "mdm.aa_job")
+    assert run(fresh_dsn, "uninstall", "--yes")[::2] == (0, "")
+    assert value(conn, "select to_regnamespace('mdm')") is None
+    owned = "select count(*) from pg_shdepend s join pg_database d on d.oid = s.dbid where datname = current_database()"
+    eventually(lambda: value(conn, owned) == 0)
+
+
+@pytest.mark.parametrize("state", ["pending", "running"])
+def test_refuses_while_a_job_is_open(fresh_dsn, connect, state):
+    make_job(connect(dsn=fresh_dsn), state)
+    with pytest.raises(JobrunnerError, match=f"1 {state}"):
+        schema.uninstall(fresh_dsn)
+
+
+def test_waits_for_an_uncommitted_job_and_refuses(fresh_dsn, connect):
+    producer, observer = connect(dsn=fresh_dsn), connect(dsn=fresh_dsn)
+    with producer.transaction():
+        enqueue(producer)
+        removal = background(schema.uninstall, fresh_dsn)
+        eventually(lambda: value(observer, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'"))
+    with pytest.raises(JobrunnerError, match="1 pending"):
+        result(removal)
+
+
+def test_refuses_a_login_that_cannot_see_all_jobs(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    bind_to_tenant(conn, "test_mdm_owner", make_tenant(conn))
+    with pytest.raises(JobrunnerError, match="bound to tenants"):
+        schema.uninstall(make_conninfo(fresh_dsn, user="test_mdm_owner"))
+
+
+@pytest.mark.slow
+def test_refuses_while_pg_cron_runs_the_maintenance(cron_dsn, connect):
+    conn = connect(dsn=cron_dsn)
+    conn.execute("delete from mdm.aa_job; select mdm.schedule_cleanup()")
+    with pytest.raises(JobrunnerError, match="unschedule_cleanup"):
+        schema.uninstall(cron_dsn, dry_run=True)
+
+
+def test_names_what_depends_on_us_and_removes_nothing(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute("create table public.orders (state mdm.job_status)")
+    with pytest.raises(JobrunnerError, match="column state of table orders"):
+        schema.uninstall(fresh_dsn)
+    assert status(conn, enqueue(conn)) == "pending"
+
+
+@pytest.mark.slow
+def test_master_data_stays_and_a_new_installation_uses_it(pg_server, fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    add_entities(conn, make_tenant(conn), make_type(conn), [{"name": "Oslo"}])
+    before = dump(pg_server.server, fresh_dsn)
+    schema.uninstall(fresh_dsn)
+    assert not exists(conn, "mdm.aa_job")
+    assert value(conn, "update mdm.ddm_entity set attributes = attributes returning attributes") == {"name": "Oslo"}
+    schema.migrate(fresh_dsn)
+    assert dump(pg_server.server, fresh_dsn) == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("table", ["orders", "aa_tenant", "aa_import"])
+def test_without_roles_the_owners_other_objects_stay(owner_dsn, connect, table):
+    conn = connect(dsn=owner_dsn)
+    conn.execute(f"create schema mdm; create table mdm.{table} (id uuid primary key, name text, metadata jsonb)")
+    conn.execute("create function mdm.mine() returns int return 1")
+    schema.migrate(owner_dsn, no_roles=True)
+    schema.uninstall(owner_dsn)
+    assert exists(conn, f"mdm.{table}")
+    assert exists(conn, "mdm.aa_principal") == (table == "aa_tenant")
+    assert value(conn, "select array_agg(proname) from pg_proc where pronamespace = 'mdm'::regnamespace") == ["mine"]
