@@ -20,6 +20,13 @@ def span(length: timedelta | float | None) -> str:
     return f"{seconds / size:.0f} {unit}"
 
 
+def duration(seconds: float | None) -> str:
+    """Write a measured time, which may be short: 12 ms, 1.5 s, 12 min."""
+    if seconds is None or seconds >= 10:
+        return span(seconds)
+    return f"{seconds:.1f} s" if seconds >= 1 else f"{seconds * 1000:.0f} ms"
+
+
 def ago(at: datetime | None, now: datetime | None = None) -> str:
     """Write a time by its distance: 2 min ago, in 3 h."""
     if at is None:

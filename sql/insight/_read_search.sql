@@ -8,7 +8,7 @@ security invoker
 as $$
 declare
   v_filter jsonb := mdm._read_filter(coalesce(p_filter, '{}'), array[
-    'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'job_kind', 'status', 'tenant', 'tenant_id',
+    'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'delayed', 'job_kind', 'status', 'tenant', 'tenant_id',
     'completed_after', 'completed_before', 'last_error', 'similar_error']);
   v_key text;
 begin
@@ -20,6 +20,9 @@ begin
   end loop;
   if v_filter ? 'batch' and coalesce(v_filter ->> 'batch', '') !~ '^[0-9]{1,18}$' then
     perform mdm._raise('MJ005', 'batch must be a job ID', null, 'Use the ID that mdm.enqueue_batch returned.');
+  end if;
+  if v_filter -> 'delayed' <> 'true' then
+    perform mdm._raise('MJ005', 'delayed must be true', null, 'Omit it to include jobs that are due.');
   end if;
   if jsonb_typeof(v_filter -> 'payload') <> 'object'
     or v_filter @? 'strict $.payload.*.type() ? (@ == "object" || @ == "array" || @ == "null")'

@@ -15,12 +15,14 @@ declare
   v_kind text := p_filter ->> 'job_kind';
   v_tenant_id uuid := (p_filter ->> 'tenant_id')::uuid;
   v_batch_id bigint := (p_filter ->> 'batch')::bigint;
-  v_kinds text[];
+  v_kinds text[] := array(select k.job_kind from mdm.aa_job_kind k where v_kind is null or k.job_kind = v_kind);
+  v_priority int := coalesce((p_before ->> 0)::int, -2147483648);
+  v_at timestamptz := coalesce((p_before ->> 1)::timestamptz, '-infinity');
 begin
   if v_batch_id is not null then
     return array(
       select m.id
-      from mdm.aa_job_batch b
+      from mdm._batches() b
       cross join unnest(b.member_ids) m (id)
       where b.job_id = v_batch_id
         and m.id < v_before_id
@@ -30,7 +32,6 @@ begin
       limit p_rows);
   elsif v_key is not null then
     -- The key's index begins with the tenant and the kind, so probe it for each pair.
-    v_kinds := array(select k.job_kind from mdm.aa_job_kind k where v_kind is null or k.job_kind = v_kind);
     return array(
       select f.id
       from (
@@ -49,6 +50,21 @@ begin
         offset 0) f
       where f.id < v_before_id
       order by f.id desc
+      limit p_rows);
+  elsif p_filter ? 'delayed' then
+    -- Skips the due jobs inside the index, without reading their rows.
+    return array(
+      select d.id
+      from unnest(v_kinds) k (job_kind)
+      cross join lateral (
+        select j.id, j.priority, j.available_at
+        from mdm.aa_job j
+        where j.status = 'pending' and j.job_kind = k.job_kind
+          and j.available_at > statement_timestamp() and j.available_at < 'infinity'
+          and (j.priority, j.available_at, j.id) > (v_priority, v_at, v_before_id)
+        order by j.priority, j.available_at, j.id
+        limit p_rows) d
+      order by d.priority, d.available_at, d.id
       limit p_rows);
   end if;
   return array(

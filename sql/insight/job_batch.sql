@@ -18,9 +18,9 @@ begin
   select n.job_id, n.member_ids
   into callback_id, v_member_ids
   from (
-    (select b.job_id, b.member_ids from mdm.aa_job_batch b where b.job_id <= p_job_id order by b.job_id desc limit c_nearest)
+    (select b.job_id, b.member_ids from mdm._batches() b where b.job_id <= p_job_id order by b.job_id desc limit c_nearest)
     union all
-    (select b.job_id, b.member_ids from mdm.aa_job_batch b where b.job_id > p_job_id order by b.job_id limit c_nearest)) n
+    (select b.job_id, b.member_ids from mdm._batches() b where b.job_id > p_job_id order by b.job_id limit c_nearest)) n
   where (n.job_id = p_job_id or p_job_id = any (n.member_ids))
     -- A login that can see the callback can see the whole batch.
     and (select true from mdm.aa_job c where c.id = n.job_id)
@@ -46,4 +46,4 @@ end
 $$;
 
 comment on function mdm.job_batch(bigint) is
-  'Returns the open batch that a job belongs to or is the callback of, with its job counts by status. Counts are estimated for batches of more than 10,000 jobs. Only the 200 open batches nearest to the job''s ID are searched. Returns no row once the batch is complete; the callback''s payload then holds the counts.';
+  'Returns the batch that a job belongs to or is the callback of, with its job counts by status. Counts are estimated for batches of more than 10,000 jobs. Only the 200 batches nearest to the job''s ID are searched. Returns no row once every job of the batch has succeeded; the callback''s payload then holds the counts.';

@@ -69,6 +69,8 @@ begin
         coalesce(j.completed_at, j.claimed_at, j.available_at) as at,
         mdm._fits_filter(j, v_filter)
           and (not v_filter ? 'idempotency_key' or j.idempotency_key is not distinct from v_filter ->> 'idempotency_key')
+          and (not v_filter ? 'delayed'
+            or (j.status = 'pending' and j.available_at > statement_timestamp() and j.available_at < 'infinity'))
           and (not v_filter ? 'lock_key' or j.lock_key is not distinct from v_filter ->> 'lock_key')
           and (not v_filter ? 'payload' or not exists (
             select
@@ -122,4 +124,4 @@ end
 $$;
 
 comment on function mdm.search_jobs(jsonb, int, jsonb, interval) is
-  'Returns up to p_limit (1 to 10,000) jobs that match every key of p_filter, with the start of their redacted arguments and the duration of their last attempt. Takes the filter keys of list_jobs, and: idempotency_key (exact, uses an index); lock_key (exact); payload (fields compared as text, with dots for nesting, such as {"order.id": 4711}); text (part of either key, or a whole payload value); batch (the callback ID of an open batch). Redacted values never match. Jobs are ordered as in list_jobs, or newest first with idempotency_key or batch. The search stops after about p_budget (at most 1 minute); a final row without job_id then means that more jobs remain. To continue, pass the last row''s key as p_before. Raises MJ005 for an invalid argument.';
+  'Returns up to p_limit (1 to 10,000) jobs that match every key of p_filter, with the start of their redacted arguments and the duration of their last attempt. Takes the filter keys of list_jobs, and: idempotency_key (exact, uses an index); lock_key (exact); payload (fields compared as text, with dots for nesting, such as {"order.id": 4711}); text (part of either key, or a whole payload value); batch (a callback_id from job_batch); delayed (true for pending jobs that are not yet due). Redacted values never match. Jobs are ordered as in list_jobs, or newest first with idempotency_key or batch. The search stops after about p_budget (at most 1 minute); a final row without job_id then means that more jobs remain. To continue, pass the last row''s key as p_before. Raises MJ005 for an invalid argument.';

@@ -219,6 +219,7 @@
 \ir ../insight/first_job_at.sql
 \ir ../insight/_completion_rate.sql
 \ir ../insight/job_backlog.sql
+\ir ../insight/_batches.sql
 \ir ../insight/job_batch.sql
 \ir ../insight/job_timeline.sql
 \ir ../insight/_payload_preview.sql

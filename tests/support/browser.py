@@ -1,4 +1,4 @@
-"""A desk that serves in a thread of this process, and a client that behaves as a browser does."""
+"""A dashboard that serves in a thread of this process, and a client that behaves as a browser does."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from typing import Any
 import httpx
 import uvicorn
 
-from jobrunner.web.app import Desk
+from jobrunner.web.app import Dashboard
 from jobrunner.web.logins import Logins
 from runnerkit import eventually
 
 ADMIN, MONITOR, PRODUCER = "test_mdm_admin", "test_mdm_monitor", "test_mdm_producer"
 PASSWORD = "open sesame"
-PAGES = ("/", "/jobs", "/dead", "/kinds", "/tenants", "/schedules", "/runners")
+PAGES = ("/", "/jobs", "/dead", "/kinds", "/kinds/reindex", "/tenants", "/schedules", "/runners")
 _clients: list[httpx.Client] = []
 
 
@@ -28,8 +28,8 @@ class Browser:
 
     def __init__(self, address: str) -> None:
         self.address = address
-        self.client = httpx.Client(base_url=address, timeout=30)
-        _clients.append(self.client)  # closed with the desk
+        self.client = httpx.Client(base_url=address, timeout=30, verify=False)  # plain HTTP: skip loading CAs
+        _clients.append(self.client)  # closed with the dashboard
 
     def get(self, path: str, **headers: str) -> httpx.Response:
         """Open a page."""
@@ -54,13 +54,13 @@ class Browser:
 
 
 @contextmanager
-def serving(dsn: str, *, changes: bool = False, **options: Any) -> Iterator[str]:
-    """Serve a desk for the time of a with block; gives its address."""
+def serving(dsn: str, *, changes: bool = False, root: str = "", **options: Any) -> Iterator[str]:
+    """Serve a dashboard for the time of a with block; gives its address."""
     with socket.socket(proto=socket.IPPROTO_TCP) as listener:  # only where it is named, asyncio sends answers at once
         listener.bind(("127.0.0.1", 0))
         address = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        desk = Desk(Logins(dsn, **options), [address], changes=changes)
-        server = uvicorn.Server(uvicorn.Config(desk.app, log_level="warning", access_log=False, ws="none"))
+        dashboard = Dashboard(Logins(dsn, **options), [address], changes=changes, root=root)
+        server = uvicorn.Server(uvicorn.Config(dashboard.app, log_level="warning", access_log=False, ws="none"))
         thread = threading.Thread(target=server.run, kwargs={"sockets": [listener]})
         thread.start()
         try:

@@ -1,4 +1,4 @@
-"""People at the desk in a real browser, who notice what is wrong with a page."""
+"""People at the dashboard in a real browser, who notice what is wrong with a page."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FOCUSED = """() => {
   return at.matches(':focus-visible') ? (at.labels?.[0] ?? at).innerText.trim() || at.ariaLabel || '' : '';
 }"""
 AXE = """async () => {
-  const alike = ['tr:nth-child(n+4)', 'details:nth-of-type(n+4)'];
+  const alike = ['tr:nth-child(n+4)', 'svg g'];
   const found = await axe.run({exclude: alike});
   return found.violations.flatMap(broken => broken.nodes.map(node => `${broken.id}: ${node.target}`));
 }"""

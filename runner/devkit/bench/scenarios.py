@@ -11,6 +11,7 @@ from enqueueing import enqueue
 from fair import fair
 from imports import import_rows
 from kit import Bench
+from pages import dashboard
 from pickups import pickup
 from reindexing import reindex
 from retention import retention
@@ -41,4 +42,5 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "reindex": reindex,
     "processes": processes,
     "databases": databases,
+    "dashboard": dashboard,
 }

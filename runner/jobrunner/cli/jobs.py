@@ -41,7 +41,7 @@ def list_them(
 ) -> None:
     """List jobs, newest first. With --status, pending jobs are in run order and running jobs longest first."""
     filter = make_filter(kind, tenant, after, before, error, like) | ({"status": status.value} if status else {})
-    call = list_jobs(filter, limit=limit, before=_key(next_key))
+    call = list_jobs(filter, limit=limit, before=page_key(next_key))
     with open_session(dsn, "mdm_monitor") as session:
         warn_of_unknown_kind(session, kind)
         found = session.run(call)
@@ -115,7 +115,7 @@ def stop_them(
         in_bulk(session, "stop", call, limit, none="no open job matches", yes=yes, as_json=as_json)
 
 
-def _key(text: str | None) -> Any:
+def page_key(text: str | None) -> Any:
     """Read --next; raises UsageError."""
     try:
         return json.loads(text) if text is not None else None

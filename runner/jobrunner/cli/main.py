@@ -11,7 +11,7 @@ import psycopg
 import typer
 
 from jobrunner import logs
-from jobrunner.cli import admin, common, dlq, doctor, environment, jobs, run, schema, top, web
+from jobrunner.cli import admin, common, dlq, doctor, environment, jobs, run, schema, search, top, web
 from jobrunner.cli.databases import for_each_database
 from jobrunner.cli.failures import command_error
 from jobrunner.cli.signals import exit_process
@@ -34,6 +34,7 @@ for command in (
     *(for_each_database(doctor.doctor), top.top, web.web, schema.uninstall),
 ):
     app.command()(command)
+jobs.group.command()(search.search)
 app.add_typer(jobs.group, name="jobs")
 app.add_typer(dlq.group, name="dlq")
 

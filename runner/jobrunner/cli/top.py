@@ -29,11 +29,11 @@ class Part(NamedTuple):
 
 
 def top(
-    every: Annotated[float, typer.Option(min=0.5, help="Seconds between two looks.")] = 2.0,
+    every: Annotated[float, typer.Option(min=0.5, help="Refresh interval in seconds.")] = 2.0,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Show what is due, what runs and who works. On a terminal it goes on until Ctrl-C."""
+    """Show due jobs, running jobs and active runners. In a terminal, refresh until Ctrl-C."""
     with open_session(dsn, "mdm_monitor") as session:
         if as_json:
             show_json(

@@ -1,12 +1,12 @@
-"""The subcommand `web`: serves the desk, pages that show the queue to whoever may log in to the database."""
+"""The `web` command, which serves the dashboard."""
 
 from __future__ import annotations
 
 import os
+import re
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Annotated, Final
-from urllib.parse import urlsplit
 
 import typer
 
@@ -15,56 +15,68 @@ from jobrunner.db.dsn import resolve_dsn
 from jobrunner.errors import UsageError
 
 PORT: Final = 8017
+PUBLIC_URL: Final = re.compile(r"(?P<origin>https://[\w.:\[\]-]+)(?P<path>(/[\w~-][\w.~-]*)*)/?", re.ASCII | re.I)
 
 
 def web(
     port: Annotated[int, typer.Option(min=1, max=65535, help="Port to listen on.")] = PORT,
     host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
     url: Annotated[
-        str | None, typer.Option(help="Address that people use, if a proxy with TLS stands in front: https://...")
+        str | None, typer.Option(help="Public URL behind a TLS proxy, such as https://example.org/queue.")
     ] = None,
     changes: Annotated[
-        bool, typer.Option("--changes", help="Let people replay, discard, stop and pause, if their login may.")
+        bool, typer.Option("--changes", help="Enable actions such as replay and pause for logins that have mdm_admin.")
     ] = False,
     no_passwords: Annotated[
         bool,
         typer.Option(
             "--no-passwords",
-            help="Also accept logins for which the server asks no password. Whoever reaches the page can be anybody.",
+            help="Accept logins that need no password. Anyone who can reach the dashboard can then use them.",
         ),
     ] = False,
     dsn: Dsn = None,
 ) -> None:
-    """Serve pages about the queue. People log in with their database login, and see and do what it may."""
+    """Start the web dashboard. Users log in with a database login and have its privileges."""
     where = resolve_dsn(dsn, os.environ)
-    origins = _origins(host, port, url)
+    origins, root = (_local_origins(host, port), "") if url is None else _public_address(url)
     try:
         import uvicorn
 
-        from jobrunner.web.app import Desk
+        from jobrunner.web.app import Dashboard
         from jobrunner.web.logins import Logins
     except ImportError as error:
-        raise UsageError(f"{error.name} is not installed: pip install 'mdm-jobs[web]'") from None
-    desk = Desk(Logins(where, trusting=no_passwords), origins, changes=changes)
-    typer.echo(f"{origins[0]} ({'with changes' if changes else 'read only'}), until Ctrl-C")
+        raise UsageError(f"{error.name} is not installed: pip install '.[web]'") from None
+    dashboard = Dashboard(Logins(where, trusting=no_passwords), origins, changes=changes, root=root)
+    typer.echo(f"{origins[0]}{root} ({'with changes' if changes else 'read only'}), until Ctrl-C")
     config = uvicorn.Config(
-        desk.app, host=host, port=port, log_level="warning", access_log=False, proxy_headers=False, server_header=False
+        dashboard.app,
+        host=host,
+        port=port,
+        log_level="warning",
+        access_log=False,
+        proxy_headers=False,
+        server_header=False,
     )
     with suppress(KeyboardInterrupt):
         uvicorn.Server(config).run()
 
 
-def _origins(host: str, port: int, url: str | None) -> list[str]:
-    """Return the addresses under which people reach the desk. Raises UsageError where passwords could be overheard."""
-    if url is not None:
-        parts = urlsplit(url)
-        if parts.scheme != "https" or not parts.netloc:
-            raise UsageError(f"--url {url!r} is not the address of a proxy with TLS: use https://desk.example.org")
-        return [f"https://{parts.netloc.lower()}"]
+def _public_address(url: str) -> tuple[list[str], str]:
+    """Split --url into the origin, as browsers send it, and the path prefix. Raises UsageError."""
+    match = PUBLIC_URL.fullmatch(url)
+    if match is None:
+        raise UsageError(
+            f"--url must be an https URL with an optional plain path, such as https://example.org/queue, got {url!r}"
+        )
+    return [match["origin"].lower().removesuffix(":443")], match["path"]
+
+
+def _local_origins(host: str, port: int) -> list[str]:
+    """Return the origins of a dashboard without a proxy. Raises UsageError unless the host is a loopback address."""
     if not _is_loopback(host):
         raise UsageError(
-            f"--host {host} would send passwords over the network as they are:"
-            " put a proxy with TLS in front, and name its address with --url https://..."
+            f"--host {host} would send passwords over the network unencrypted:"
+            " use a TLS proxy and pass its address with --url https://..."
         )
     return [
         f"http://{name}:{port}"

@@ -1,5 +1,4 @@
-"""The desk of an operator: pages that show the queue to whoever may log in to the database.
+"""The web dashboard.
 
-The process has no rights of its own. Each person logs in as a database role, and the database decides who sees and does
-what.
+The process has no privileges of its own. Users log in as database roles, and PostgreSQL decides what each may do.
 """

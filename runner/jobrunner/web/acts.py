@@ -1,95 +1,145 @@
-"""What people can do at the desk. An act is a verb and the fields of a form: a job, or a filter, or a kind."""
+"""Actions on jobs, kinds, tenants and schedules. An action is a verb and the fields of a form."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, NamedTuple
+from typing import Final, LiteralString
+from uuid import UUID
 
-from jobrunner.db.call import Call
-from jobrunner.db.queries import desk, operator
+import psycopg
+
+from jobrunner.db.call import Call, first_line
+from jobrunner.db.queries import dashboard, operator
+from jobrunner.errors import UsageError
+from jobrunner.web.formats import plural
 from jobrunner.web.logins import Login
-from jobrunner.words import instant
+from jobrunner.web.search import PAGE_SIZE, SEARCH_KEYS, filter_of
 
-LIMIT: Final = 10_000  # of one call (D13)
-FILTER: Final = (
-    "job_kind",
-    "status",
-    "tenant",
-    "tenant_id",
-    "last_error",
-    "similar_error",
-    "completed_after",
-    "completed_before",
-)
-TIMES: Final = {"completed_after", "completed_before"}
-
-
-class Act(NamedTuple):
-    """The functions that do it to one job and to many, and what has happened then."""
-
-    one: Callable[..., Call[str]]
-    many: Callable[..., Call[list[tuple[int, str]]]]
-    warning: str
-
-
-ACTS: Final = {
-    "replay": Act(operator.replay_job, operator.replay_jobs, "They run again, with all their attempts."),
-    "discard": Act(
-        operator.discard_job, operator.discard_jobs, "They are deleted. The audit log keeps their payloads."
-    ),
-    "stop": Act(operator.stop_job, operator.stop_jobs, "They do not run again unless they are replayed."),
-}
+FILTER_LIMIT: Final = 10_000
+SELECTION_LIMIT: Final = 2 * PAGE_SIZE  # a search adds a page of exact key matches
+SKIPPED: Final = ("MJ002", "MJ004", "55P03")  # the job is gone, in another state, or locked
+NOT_ALLOWED: Final = "This action needs a dashboard started with --changes and a login that has mdm_admin."
 PAUSES: Final = {"1": "for an hour", "24": "for a day", "": "until resumed"}
 
 
-class Plan(NamedTuple):
-    """What would happen: how many jobs have which outcome, and how many of them the act changes."""
+@dataclass(frozen=True, slots=True)
+class Action:
+    """The label of an action, the SQL function that the login must be allowed to call, and its effect."""
 
-    outcomes: Mapping[str, int]
+    label: str
+    function: LiteralString
+    effect: str
+
+
+@dataclass(frozen=True, slots=True)
+class JobCalls:
+    """How to apply an action to one job and to the jobs of a filter."""
+
+    outcome: str
+    one: Callable[..., Call[str]]
+    many: Callable[..., Call[list[tuple[int, str]]]] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """How many jobs an action changed, and notes on those that it did not."""
+
     changed: int
+    notes: list[str]
 
 
-def filter_of(fields: Mapping[str, str]) -> dict[str, Any]:
-    """Return the filter that a query string or a form has; an empty field asks for nothing. Raises UsageError."""
-    filter = {key: fields[key] for key in FILTER if fields.get(key) or (key == "similar_error" and key in fields)}
-    return filter | {key: instant(filter[key], past=True).isoformat() for key in TIMES & filter.keys()}
+ACTIONS: Final = {
+    "replay": Action("Replay", "replay_job", "A replayed job runs again, with its attempts reset."),
+    "discard": Action("Discard", "discard_job", "A discarded job is deleted. The audit log keeps its payload."),
+    "stop": Action("Stop", "stop_job", "A stopped job is cancelled. It runs again only if you replay it."),
+    "run": Action("Run", "run_job_now", "A delayed job becomes due now. Pauses and limits still apply."),
+    "pause": Action("Pause", "pause_kind", "No more jobs of this kind will start. Running jobs will finish."),
+    "resume": Action("Resume", "resume_kind", "Runners will start jobs of this kind again."),
+    "limit": Action("Limit", "set_tenant_limit", "Limits how many of this tenant's jobs of this kind run at once."),
+    "pause-schedule": Action("Pause", "pause_schedule", "The schedule enqueues no jobs until you resume it."),
+    "resume-schedule": Action("Resume", "resume_schedule", "The schedule continues with its next run."),
+    "run-schedule": Action("Run", "run_schedule", "Enqueues one job now. The next regular run is not affected."),
+}
+ON_JOBS: Final = {
+    "replay": JobCalls("replayed", operator.replay_job, operator.replay_jobs),
+    "discard": JobCalls("discarded", operator.discard_job, operator.discard_jobs),
+    "stop": JobCalls("stopped", operator.stop_job, operator.stop_jobs),
+    "run": JobCalls("made due", dashboard.run_job_now),
+}
+ON_SCHEDULES: Final = {
+    "pause-schedule": "Schedule {name} is paused.",
+    "resume-schedule": "Schedule {name} was resumed.",
+    "run-schedule": "Schedule {name} enqueued job {result}.",
+}
 
 
-def plan(login: Login, verb: str, fields: Mapping[str, str]) -> Plan:
-    """Try an act and undo it. Raises psycopg.Error as the act would."""
-    found = _run(login, verb, fields, None, keep=False)
-    outcomes = Counter(outcome for _, outcome in found)
-    return Plan(outcomes, sum(count for outcome, count in outcomes.items() if outcome != "superseded"))
+def allowed(login: Login) -> set[str]:
+    """Return the verbs that the database permits this login."""
+    return {verb for verb, action in ACTIONS.items() if action.function in login.who.may}
 
 
 def perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
-    """Do it, and say what has happened."""
-    reason = fields.get("reason") or None
+    """Perform an action and describe its result."""
+    if verb in ON_JOBS:
+        result = change_jobs(login, ON_JOBS[verb], fields, keep=True)
+        return " ".join([f"{plural(result.changed, 'job')} {ON_JOBS[verb].outcome}.", *result.notes])
+    if verb in ON_SCHEDULES:
+        tenant_id = UUID(fields["tenant_id"]) if fields.get("tenant_id") else None
+        returned = login.act(dashboard.change_schedule(ACTIONS[verb].function, fields["schedule"], tenant_id))
+        return ON_SCHEDULES[verb].format(name=fields["schedule"], result=returned)
+    return _change_kind(login, verb, fields)
+
+
+def change_jobs(login: Login, calls: JobCalls, fields: Mapping[str, str], *, keep: bool) -> Result:
+    """Apply an action to the selected or matching jobs. Without `keep`, it is rolled back as a preview."""
+    options = {"reason": fields.get("reason") or None, "actor_principal_id": None}
+    if fields.get("job_id"):
+        job_ids = sorted(set(map(int, fields["job_id"].split(","))))
+        return _change_each(login, [calls.one(job_id, **options) for job_id in job_ids], keep=keep)
+    # Bulk functions cannot search, and ignoring the search would change jobs that the user never saw.
+    if calls.many is None or any(fields.get(key) for key in ("selection", *SEARCH_KEYS)):
+        raise UsageError("No jobs are selected. Go back and select at least one.")
+    rows = login.act(calls.many(filter_of(fields), limit=FILTER_LIMIT, dry_run=False, **options), keep=keep)
+    superseded = sum(outcome == "superseded" for _, outcome in rows)
+    notes = []
+    if superseded:
+        notes.append(f"Skipped: {plural(superseded, 'job')} superseded by a newer job with the same key.")
+    if len(rows) == FILTER_LIMIT:
+        notes.append(f"An action changes at most {FILTER_LIMIT:,} jobs. Repeat it for the rest.")
+    return Result(len(rows) - superseded, notes)
+
+
+def _change_each(login: Login, calls: list[Call[str]], *, keep: bool) -> Result:
+    """Use one transaction per job, so that a job that has finished meanwhile does not block the others."""
+    if len(calls) > SELECTION_LIMIT:
+        raise UsageError(f"Select at most {SELECTION_LIMIT} jobs, or use a filter.")
+    notes = []
+    for call in calls:
+        try:
+            outcome = login.act(call, keep=keep)
+        except psycopg.Error as error:
+            if len(calls) == 1 or error.sqlstate not in SKIPPED:
+                raise
+            notes.append(f"Skipped: {first_line(error)}.")
+        else:
+            if outcome == "already_due":
+                notes.append(f"Skipped: job {call.params['job_id']} is already due.")
+    return Result(len(calls) - len(notes), notes)
+
+
+def _change_kind(login: Login, verb: str, fields: Mapping[str, str]) -> str:
+    kind = fields["job_kind"]
     if verb == "pause":
         hours = int(fields.get("hours") or 0)
         until = datetime.now(UTC) + timedelta(hours=hours) if hours else None
-        login.act(operator.pause_kind(job_kind=fields["job_kind"], until=until, reason=reason, actor_principal_id=None))
-        return f"{fields['job_kind']} is paused {PAUSES.get(str(hours or ''), '')}"
+        reason = fields.get("reason") or None
+        login.act(operator.pause_kind(job_kind=kind, until=until, reason=reason, actor_principal_id=None))
+        return f"{kind} is paused {PAUSES.get(str(hours or ''), f'for {hours} hours')}."
     if verb == "resume":
-        login.act(operator.resume_kind(job_kind=fields["job_kind"], actor_principal_id=None))
-        return f"{fields['job_kind']} is open"
-    if verb == "limit":
-        login.act(desk.set_tenant_limit(fields["tenant"], fields["job_kind"], fields.get("max_running", "")))
-        return f"{fields['job_kind']} runs {fields.get('max_running') or 'without a limit'} at once for this tenant"
-    found = _run(login, verb, fields, reason, keep=True)
-    text = ", ".join(f"{count:,} {outcome}" for outcome, count in Counter(outcome for _, outcome in found).items())
-    more = ": there may be more, repeat it" if len(found) == LIMIT else ""
-    return f"{text or 'nothing was left to do'}{more}"
-
-
-def _run(
-    login: Login, verb: str, fields: Mapping[str, str], reason: str | None, *, keep: bool
-) -> list[tuple[int, str]]:
-    options = {"reason": reason, "actor_principal_id": None}
-    if fields.get("job_id"):
-        job_id = int(fields["job_id"])
-        return [(job_id, login.act(ACTS[verb].one(job_id, **options), keep=keep))]
-    call = ACTS[verb].many(filter_of(fields), limit=LIMIT, dry_run=False, **options)
-    return login.act(call, keep=keep)
+        login.act(operator.resume_kind(job_kind=kind, actor_principal_id=None))
+        return f"{kind} was resumed."
+    limit = fields.get("max_running", "")
+    login.act(dashboard.set_tenant_limit(fields["tenant"], kind, limit))
+    return f"This tenant's limit for {kind} is now {limit or 'the default'}."

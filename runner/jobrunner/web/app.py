@@ -1,4 +1,4 @@
-"""The pages, each read with the rights of whoever is logged in. Links and forms do everything; htmx only refreshes."""
+"""Routes, logins and error pages. Links and forms do everything; htmx only refreshes the page."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from jobrunner.logs import event
 from jobrunner.web import acts, views
 from jobrunner.web.guard import Guard
 from jobrunner.web.logins import Login, Logins
-from jobrunner.web.render import render
+from jobrunner.web.render import local_path, render
 
 COOKIE: Final = "desk"
 STILL: Final = "still"  # a person who wants pages to stand still has this cookie
@@ -34,21 +34,27 @@ EXPIRE_SECONDS: Final = 30.0
 REFUSED_SECONDS: Final = 1.0  # what a wrong password costs
 # Part of a SQLSTATE -> the status of the answer
 STATUSES: Final = {"MJ002": 404, "MJ003": 404, "MJ": 400, "22": 400, "42501": 403, "57014": 504}
-SLOW: Final = {"57014": "the database took too long: narrow the filter, or try again later"}
+SLOW: Final = {"57014": "The database took too long. Narrow the filter, or try again later."}
+BAD_INPUT: Final = (ValueError, KeyError, OverflowError, RecursionError)
+FAILURES: Final = (psycopg.Error, JobrunnerError, *BAD_INPUT)
 
 
-class Desk:
-    """The application of one process, for one database."""
+class Dashboard:
+    """The web application for one database. `root` is its path prefix, such as "/queue"."""
 
-    def __init__(self, logins: Logins, origins: list[str], *, changes: bool = False) -> None:
-        self.logins, self.changes = logins, changes
-        self._secure = origins[0].startswith("https:")
+    def __init__(self, logins: Logins, origins: list[str], *, changes: bool = False, root: str = "") -> None:
+        self.logins = logins
+        self.changes = changes
+        self._root = root
+        secure = origins[0].startswith("https:")
+        self._cookie: dict[str, Any] = {"httponly": True, "samesite": "strict", "secure": secure, "path": root or "/"}
         pages: dict[str, views.View] = {
-            "/": views.health,
+            "/": views.overview,
             "/jobs": views.jobs,
             "/jobs/{job_id:int}": views.job,
             "/dead": views.dead,
             "/kinds": views.kinds,
+            "/kinds/{job_kind}": views.kind,
             "/tenants": views.tenants,
             "/schedules": views.schedules,
             "/runners": views.runners,
@@ -64,10 +70,11 @@ class Desk:
                 Route("/healthz", lambda request: PlainTextResponse("ok\n")),
                 Mount("/static", StaticFiles(packages=[("jobrunner.web", "static")])),
             ],
-            middleware=[Middleware(Guard, origins=origins)],
+            middleware=[Middleware(Guard, origins=origins, root=root)],
             exception_handlers={HTTPException: self._missing},
             lifespan=self._lifespan,
         )
+        self.app.router.redirect_slashes = False  # Starlette would redirect to http:// behind a proxy
 
     async def act(self, request: Request) -> Response:
         """Do what a form says, and go back to where its result can be seen."""
@@ -76,18 +83,13 @@ class Desk:
         if login is None:
             return self._ask_who(request, "You were logged out. Nothing was changed.")
         verb = request.path_params["verb"]
-        if not self.changes or not views.may(login, verb):
-            return self._trouble(
-                request,
-                login,
-                403,
-                "this desk may not do that: start it with --changes, and use a login with mdm_admin",
-            )
+        if verb not in self._allowed(login):
+            return self._trouble(request, login, 403, acts.NOT_ALLOWED)
         try:
             login.said = await to_thread.run_sync(acts.perform, login, verb, fields)
-        except (psycopg.Error, JobrunnerError, ValueError, KeyError) as error:
+        except FAILURES as error:
             return self._failed(request, login, error)
-        return _to(fields.get("back"))
+        return self._redirect(fields.get("back"))
 
     async def log_in(self, request: Request) -> Response:
         """Open a session with the name and password of a form."""
@@ -101,27 +103,27 @@ class Desk:
             said = (
                 str(error)
                 if isinstance(error, JobrunnerError)
-                else "The database refuses this login, or cannot be reached."
+                else "The database rejected this login or is unreachable."
             )
             return self._ask_who(request, said, fields.get("back"))
-        answer = _to(fields.get("back"))
-        answer.set_cookie(COOKIE, secret, httponly=True, samesite="strict", secure=self._secure)
+        answer = self._redirect(fields.get("back"))
+        answer.set_cookie(COOKIE, secret, **self._cookie)
         return answer
 
     async def log_out(self, request: Request) -> Response:
         """Close the session."""
         await to_thread.run_sync(self.logins.close, request.cookies.get(COOKIE, ""))
-        answer = _to("/")
-        answer.delete_cookie(COOKIE, httponly=True, samesite="strict", secure=self._secure)
+        answer = self._redirect("/")
+        answer.delete_cookie(COOKIE, **self._cookie)
         return answer
 
     async def stand_still(self, request: Request) -> Response:
         """Switch the refreshing of pages off or on, for this browser."""
-        answer = _to((await _form(request)).get("back"))
+        answer = self._redirect((await _form(request)).get("back"))
         if STILL in request.cookies:
-            answer.delete_cookie(STILL)
+            answer.delete_cookie(STILL, **self._cookie)
         else:
-            answer.set_cookie(STILL, "1", samesite="strict", httponly=True)
+            answer.set_cookie(STILL, "1", **self._cookie)
         return answer
 
     def _page(self, view: views.View) -> Callable[[Request], Response]:
@@ -133,13 +135,19 @@ class Desk:
             if login is None:
                 return self._ask_who(request)
             try:
-                template, values = view(login, {**request.query_params, **request.path_params})
-            except (psycopg.Error, JobrunnerError, ValueError, KeyError) as error:
+                template, values = view(login, _fields(request.url.query) | request.path_params)
+            except FAILURES as error:
                 return self._failed(request, login, error)
             said, login.said = login.said, None
             return self._render(request, login, template, 200, said=said, **values)
 
         return endpoint
+
+    def _allowed(self, login: Login) -> set[str]:
+        return acts.allowed(login) if self.changes else set()
+
+    def _redirect(self, path: str | None, status: int = 303) -> Response:
+        return RedirectResponse(self._root + local_path(path), status)
 
     def _login(self, request: Request) -> Login | None:
         return self.logins.find(request.cookies.get(COOKIE, ""))
@@ -148,24 +156,24 @@ class Desk:
         """Show the login form; afterwards the person is where they wanted to be."""
         if request.headers.get("sec-fetch-site") == "cross-site" and request.method == "GET":
             # a link from elsewhere comes without our strict cookie: asked for again by a page of ours it has it
-            return render("again.html", 200, url=_here(request))
+            return render("again.html", 200, url=self._root + _here(request))
         here = back or (_here(request) if request.method == "GET" else "/")
-        return render("login.html", 401, said=said, back=here)
+        return render("login.html", 401, said=said, back=here, root=self._root)
 
     def _failed(self, request: Request, login: Login, error: Exception) -> Response:
         """Answer an error with its remedy."""
-        if isinstance(error, (KeyError, ValueError)):
+        if isinstance(error, BAD_INPUT):
             return self._trouble(
-                request, login, 400, "the address or the form is not complete: begin at a page of the desk"
+                request, login, 400, "The URL or form has a missing or invalid value. Go back and try again."
             )
         if not isinstance(error, psycopg.Error):
             return self._trouble(request, login, 404 if isinstance(error, views.Missing) else 400, str(error))
-        state = error.sqlstate or ""
+        state = error.sqlstate or ("22" if isinstance(error, psycopg.DataError) else "")
         status = next((status for part, status in STATUSES.items() if state.startswith(part)), 503)
         if status == 503:
             event(logging.WARNING, "database_lost", error=first_line(error), sqlstate=error.sqlstate)
         said = (
-            f"the database does not answer: {first_line(error)}" if status == 503 else SLOW.get(state) or explain(error)
+            f"The database is unavailable: {first_line(error)}" if status == 503 else SLOW.get(state) or explain(error)
         )
         return self._trouble(request, login, status, said)
 
@@ -175,18 +183,20 @@ class Desk:
     def _missing(self, request: Request, error: Exception) -> Response:
         """Answer for an address that is not there."""
         status = error.status_code if isinstance(error, HTTPException) else 500
-        text = "there is no such page" if status == 404 else f"the desk cannot answer this ({status})"
-        return render("trouble.html", status, number=status, text=text)
+        if status == 404 and request.url.path.endswith("/"):
+            return self._redirect(_here(request, request.url.path.rstrip("/")), 307)
+        text = "There is no such page." if status == 404 else f"The request was rejected (HTTP {status})."
+        return render("trouble.html", status, number=status, text=text, root=self._root)
 
     def _render(self, request: Request, login: Login, template: str, code: int, **values: Any) -> Response:
-        still = STILL in request.cookies or request.url.path.startswith("/act/")
-        may = {verb for verb in (*acts.ACTS, *views.NEEDS) if self.changes and views.may(login, verb)}
         page: Mapping[str, Any] = {
             "who": login.who,
             "here": _here(request),
             "path": request.url.path,
-            "live": not still,
-            "may": may,
+            "root": self._root,
+            "live": STILL not in request.cookies,
+            "refreshable": not request.url.path.startswith("/act/") and code != 504,
+            "may": self._allowed(login),
         }
         return render(template, code, **{"said": None, **page, **values})
 
@@ -206,6 +216,9 @@ class Desk:
         await to_thread.run_sync(self.logins.close_all)
 
 
+Desk = Dashboard  # the name in earlier releases
+
+
 async def _form(request: Request) -> dict[str, str]:
     """Read the fields of a form, up to a limit."""
     body = b""
@@ -213,15 +226,16 @@ async def _form(request: Request) -> dict[str, str]:
         body += chunk
         if len(body) > FORM_BYTES:
             raise HTTPException(413)
-    return dict(parse_qsl(body.decode("utf-8", "replace"), keep_blank_values=True))
+    return _fields(body.decode("utf-8", "replace"))
 
 
-def _here(request: Request) -> str:
-    """The path and query of a request."""
-    return request.url.path + (f"?{request.url.query}" if request.url.query else "")
+def _fields(query: str) -> dict[str, str]:
+    """Parse a query string. Checkboxes repeat job_id, so its values are joined with commas."""
+    pairs = parse_qsl(query, keep_blank_values=True)
+    job_ids = [value for name, value in pairs if name == "job_id"]
+    return dict(pairs) | ({"job_id": ",".join(job_ids)} if job_ids else {})
 
 
-def _to(path: str | None) -> Response:
-    """Send the browser to a page of ours."""
-    ours = path is not None and path.startswith("/") and not path.startswith(("//", "/\\"))
-    return RedirectResponse(path if path and ours else "/", 303)
+def _here(request: Request, path: str = "") -> str:
+    """Return the path and query of a request, without the prefix."""
+    return (path or request.url.path) + (f"?{request.url.query}" if request.url.query else "")

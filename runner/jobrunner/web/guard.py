@@ -23,9 +23,10 @@ HEADERS: Final = {
 
 
 class Guard:
-    """ASGI middleware. `origins` are the addresses under which people reach the desk."""
+    """ASGI middleware. `origins` and the path prefix `root` are the dashboard's public address."""
 
-    def __init__(self, app: ASGIApp, origins: Iterable[str]) -> None:
+    def __init__(self, app: ASGIApp, origins: Iterable[str], root: str = "") -> None:
+        self._root = root
         self._app = app
         self._origins = frozenset(origins)
         self._hosts = frozenset(urlsplit(origin).netloc for origin in self._origins)
@@ -43,16 +44,20 @@ class Guard:
                 headers.setdefault("cache-control", "no-store")
             await send(message)
 
-        problem = self._problem(scope["method"], Headers(scope=scope))
+        if f"{scope['path']}/".startswith(f"{self._root}/"):
+            scope = {**scope, "path": scope["path"].removeprefix(self._root) or "/"}
+        # Probes address a container by its IP, and the response reveals nothing.
+        problem = None if scope["path"] == "/healthz" else self._problem(scope["method"], Headers(scope=scope))
         answer = self._app if problem is None else PlainTextResponse(f"{problem}\n", 403)
         await answer(scope, receive, send_with_headers)
 
     def _problem(self, method: str, headers: Headers) -> str | None:
         """Say why a request is refused: another site may have sent it, under our name or with our cookie."""
-        if headers.get("host", "") not in self._hosts:
-            return f"this address is not known here: use {' or '.join(sorted(self._origins))}, or start it with --url"
+        host = headers.get("host", "").lower()
+        if host not in self._hosts and host.removesuffix(":443") not in self._hosts:
+            return f"Unknown host name. Use {' or '.join(sorted(self._origins))}, or start the dashboard with --url."
         if method in ("GET", "HEAD"):
             return None
         if headers.get("origin") not in self._origins or headers.get("sec-fetch-site", "same-origin") != "same-origin":
-            return "this form was sent by another site"
+            return "This form was sent by another site."
         return None

@@ -1,4 +1,4 @@
-"""The people at the desk: each has a database session of their own, opened with their name and password."""
+"""Dashboard logins. Each has its own database session, opened with the user's name and password."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from jobrunner import schema
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
-from jobrunner.db.queries.desk import READ_ONLY, Person, act, person
+from jobrunner.db.queries.dashboard import READ_ONLY, Person, act, person
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
 
@@ -45,16 +45,18 @@ class Login:
 
     def ask_seldom(self, call: Call[T]) -> T:
         """Read something that may take long; the answer is used again for ten times as long as it took."""
-        until, found = self._kept.get(call.sql, (0.0, None))
+        key = f"{call.sql} {call.params}"
+        until, found = self._kept.get(key, (0.0, None))
         if monotonic() >= until:
             began = monotonic()
             found = self.ask(call)
-            self._kept[call.sql] = (monotonic() + WORK_SHARE * (monotonic() - began), found)
+            self._kept[key] = (monotonic() + WORK_SHARE * (monotonic() - began), found)
         return cast(T, found)  # what was kept came from the same call
 
     def act(self, call: Call[T], *, keep: bool = True) -> T:
         """Change something, or only try what would happen."""
         with self._lock:
+            self._kept.clear()  # the next page must show the change
             return act(self._session, call, keep=keep)
 
     def close(self) -> None:
@@ -73,10 +75,10 @@ class Logins:
     def open(self, user: str, password: str) -> str:
         """Log in and return the secret. Raises psycopg.Error or JobrunnerError."""
         if not user or not (password or self._trusting):
-            raise UsageError("a name and a password are needed: use those of your database login")
+            raise UsageError("Enter the name and password of your database login.")
         self.expire()
         if len(self._logins) >= LOGINS_MAX:
-            raise UsageError(f"{LOGINS_MAX} people are logged in: try again in a few minutes")
+            raise UsageError(f"{LOGINS_MAX} users are already logged in. Try again in a few minutes.")
         session = Session(Target(self._login_dsn(user, password)), "desk")
         try:
             schema.require_schema(session.connection())

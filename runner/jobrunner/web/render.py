@@ -1,62 +1,36 @@
-"""Makes HTML of a template."""
+"""Renders templates and builds links."""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 from urllib.parse import urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse
 
-from jobrunner.words import ago, process, span
+from jobrunner.web import charts, formats
+from jobrunner.words import ago, duration, process, span
 
-MINUTES: Final = 60
-
-
-class Bar(NamedTuple):
-    """A minute of a chart: where it stands, and how high its two parts are."""
-
-    x: int
-    done: float
-    dead: float
-
-
-class Chart(NamedTuple):
-    """The last hour of a kind."""
-
-    bars: list[Bar]
-    done: int
-    dead: int
-
-
-def charts(minutes: Iterable[Any], height: int = 20) -> dict[str, Chart]:
-    """Make the bars of each kind; its busiest minute is as high as the chart."""
-    found: dict[str, list[Any]] = {}
-    for minute in minutes:
-        found.setdefault(minute.job_kind, []).append(minute)
-    made = {}
-    for kind, ended in found.items():
-        scale = height / max(minute.done + minute.dead for minute in ended)
-        # a few dead jobs beside thousands are seen, too
-        bars = [
-            Bar(MINUTES - 1 - m.age, m.done * scale, max(m.dead * scale, 2.0 * bool(m.dead)))
-            for m in ended
-            if m.age < MINUTES
-        ]
-        made[kind] = Chart(bars, sum(m.done for m in ended), sum(m.dead for m in ended))
-    return made
+STATUS_NAMES: Final = {"pending": "pending", "running": "running", "done": "done", "failed": "stopped", "dlq": "dead"}
 
 
 def render(template: str, status: int, **values: Any) -> HTMLResponse:
-    """Fill in a template."""
+    """Render a template as a response."""
     return HTMLResponse(_pages.get_template(template).render(values), status)
 
 
-def _query(**fields: Any) -> str:
-    """Write a query string of the fields that are not None."""
-    return urlencode({key: value for key, value in fields.items() if value is not None})
+def link(path: str, /, **fields: Any) -> str:
+    """Return a path with a query string of the fields that are not None."""
+    query = urlencode({key: value for key, value in fields.items() if value is not None})
+    return f"{path}?{query}" if query else path
+
+
+def local_path(path: str | None) -> str:
+    """Return a path from a request if it stays on this site, and "/" otherwise."""
+    # Browsers drop tabs and line breaks from a URL.
+    if path and path.isprintable() and path.startswith("/") and not path.startswith(("//", "/\\")):
+        return path
+    return "/"
 
 
 _pages: Final = Environment(
@@ -68,8 +42,13 @@ _pages: Final = Environment(
 )
 _pages.filters |= {
     "ago": ago,
-    "span": span,
-    "json": lambda value: json.dumps(value, ensure_ascii=False, indent=2, default=str),
+    "duration": duration,
+    "indent_json": formats.indent_json,
+    "number": formats.number,
+    "plural": formats.plural,
     "process": process,
+    "span": span,
+    "sparkline": charts.sparkline,
+    "timestamp": formats.timestamp,
 }
-_pages.globals["query"] = _query
+_pages.globals.update(link=link, status_names=STATUS_NAMES)

@@ -1,118 +1,187 @@
-"""What each page shows: a view reads it with a login and names the template."""
+"""One function per page. Each reads with the user's login and returns a template with its values."""
 
 from __future__ import annotations
 
-import json
+import re
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
 from typing import Any, Final
 
-from jobrunner.db.queries import desk, operator
-from jobrunner.errors import JobrunnerError
-from jobrunner.web import acts
-from jobrunner.web.logins import Login
-from jobrunner.web.render import charts
+from psycopg.errors import QueryCanceled
 
-PAGE: Final = 50
-NEEDS: Final = {"pause": "pause_kind", "resume": "resume_kind", "limit": "set_tenant_limit"}  # else <verb>_job
+from jobrunner.db.queries import dashboard, operator
+from jobrunner.errors import JobrunnerError
+from jobrunner.web import acts, search
+from jobrunner.web.alerts import alerts
+from jobrunner.web.charts import charts
+from jobrunner.web.logins import Login
+from jobrunner.web.render import local_path
+from jobrunner.web.stats import PERIODS, Stats
+
+JOB_ID: Final = re.compile(r"(#?)([0-9]{1,18})")
+OVERVIEW_KINDS: Final = 12
 
 Fields = Mapping[str, Any]
-View = Callable[[Login, Fields], tuple[str, dict[str, Any]]]
+Page = tuple[str, dict[str, Any]]
+View = Callable[[Login, Fields], Page]
 
 
 class Missing(JobrunnerError):
-    """What the address names does not exist."""
+    """The URL names something that does not exist."""
 
 
-def may(login: Login, verb: str) -> bool:
-    """Whether the database lets this login do it."""
-    return NEEDS.get(verb, f"{verb}_job") in login.who.may
-
-
-def health(login: Login, fields: Fields) -> tuple[str, dict[str, Any]]:
-    """What is wrong, then what there is to do and what was done in the last hour."""
-    hour = charts(login.ask_seldom(desk.job_minutes()))
-    kinds = [
+def overview(login: Login, fields: Fields) -> Page:
+    """Warnings, totals, charts and the busiest kinds."""
+    backlog = login.ask_seldom(dashboard.job_backlog())
+    stats = _stats(login, fields, backlog)
+    active = [
         kind
-        for kind in login.ask(operator.job_overview(limit=1000))
-        if kind.due or kind.later or kind.running or kind.dlq or kind.job_kind in hour or kind.state != "open"
+        for kind in backlog
+        if kind.due
+        or kind.later
+        or kind.running
+        or kind.dlq
+        or kind.state != "open"
+        or stats.by_kind[kind.job_kind].done
     ]
-    warnings = [line for line in login.ask_seldom(operator.job_health()) if line.warning]
-    return "health.html", {
-        "warnings": warnings,
-        "kinds": kinds,
-        "hour": hour,
-        "runners": login.ask(operator.job_runners()),
+    active.sort(key=lambda kind: (kind.due, kind.dlq, stats.by_kind[kind.job_kind].done), reverse=True)
+    return "overview.html", {
+        "alerts": alerts(login.ask_seldom(operator.job_health()), backlog),
+        "backlog": backlog,
+        "busiest": active[:OVERVIEW_KINDS],
+        "stats": stats,
+        "charts": charts(stats),
+        "runners": _live_runners(login),
     }
 
 
-def jobs(login: Login, fields: Fields) -> tuple[str, dict[str, Any]]:
-    """A page of jobs, or the one whose id somebody has typed."""
+def jobs(login: Login, fields: Fields) -> Page:
+    """A list of jobs, or the job whose ID was entered as #4711."""
     if fields.get("job_id"):
         return job(login, fields)
-    filter = acts.filter_of(fields)
-    before = json.loads(fields["before"]) if fields.get("before") else None
-    found = login.ask(operator.list_jobs(filter, limit=PAGE, before=before))
-    rows = [job for job in found if job.job_id is not None]
-    more = json.dumps(found[-1].key) if len(found) == PAGE or len(rows) < len(found) else None
-    kinds = [kind.job_kind for kind in login.ask_seldom(desk.job_kinds())]
+    job_id = JOB_ID.fullmatch(fields.get("q", "").strip())
+    if job_id and job_id[1]:
+        return job(login, {"job_id": job_id[2]})
+    filter = search.filter_of(fields)
+    terms = {key: fields[key] for key in (*search.SEARCH_KEYS, "in") if fields.get(key)}
+    page = search.find(login, fields)
     return "jobs.html", {
-        "jobs": rows,
-        "filter": filter,
-        "more": more,
-        "all_kinds": kinds,
-        "cut": len(rows) < len(found),
+        "page": page,
+        "rounds": min(int(fields.get("rounds", search.AUTOMATIC_ROUNDS)), search.AUTOMATIC_ROUNDS),
+        "form": {key: fields[key] for key in filter} | terms,
+        "bulk": {} if terms.keys() & search.SEARCH_KEYS else {key: filter[key] for key in filter if key != "status"},
+        "same_id": login.ask(dashboard.show_job(int(job_id[2]))) if job_id else [],
+        "all_kinds": [kind.job_kind for kind in login.ask_seldom(dashboard.job_kinds())],
+        "scopes": search.SCOPES,
+        "refreshable": not fields.get("before") and not page.timed_out,  # a long search is too costly to repeat
     }
 
 
-def job(login: Login, fields: Fields) -> tuple[str, dict[str, Any]]:
-    """All about one job, and first of all why it is not running."""
+def job(login: Login, fields: Fields) -> Page:
+    """One job with its timeline and batch."""
     job_id = int(fields["job_id"])
-    found = login.ask(operator.show_job(job_id=job_id))
-    if not found:
-        raise Missing(f"there is no job {job_id}: it never existed, was discarded, or was purged after its retention")
-    reasons, history = login.ask(operator.explain_job(job_id=job_id)), login.ask(operator.job_history(job_id=job_id))
-    return "job.html", {"job": found[0], "reasons": reasons, "history": history}
+    rows = login.ask(dashboard.show_job(job_id))
+    if not rows:
+        raise Missing(f"There is no job {job_id}. It may have been discarded, or purged after its retention period.")
+    [job] = rows
+    full_audit = fields.get("audit") == "full"
+    timeline = login.ask(dashboard.job_timeline(job_id, full_audit=full_audit))
+    shown = {event.detail for event in timeline} | {f"stopped: {event.detail}" for event in timeline}
+    return "job.html", {
+        "job": job,
+        "reasons": _reasons(login, job),
+        "timeline": timeline,
+        "other_error": None if job.last_error in shown else job.last_error,
+        "batches": login.ask(dashboard.job_batch(job_id)),
+        "json_characters": dashboard.JSON_CHARACTERS,
+        "refreshable": not full_audit,
+    }
 
 
-def dead(login: Login, fields: Fields) -> tuple[str, dict[str, Any]]:
-    """The dead jobs as decisions: one for each kind and sort of error."""
-    filter = acts.filter_of(fields)
+def dead(login: Login, fields: Fields) -> Page:
+    """Dead jobs, grouped by kind and error."""
+    filter = search.filter_of(fields)
     return "dead.html", {"groups": login.ask(operator.group_dead_jobs(filter)), "filter": filter}
 
 
-def kinds(login: Login, fields: Fields) -> tuple[str, dict[str, Any]]:
-    """The settings of all kinds."""
-    return "kinds.html", {"kinds": login.ask(desk.job_kinds())}
+def kinds(login: Login, fields: Fields) -> Page:
+    """The figures of every kind."""
+    backlog = login.ask_seldom(dashboard.job_backlog())
+    return "kinds.html", {"backlog": backlog, "stats": _stats(login, fields, backlog)}
 
 
-def tenants(login: Login, fields: Fields) -> tuple[str, dict[str, Any]]:
-    """Who fills the queue."""
-    return "tenants.html", {"tenants": login.ask_seldom(desk.job_tenants())}
+def kind(login: Login, fields: Fields) -> Page:
+    """The figures, charts and settings of one kind, and why its next job is waiting."""
+    name = fields["job_kind"]
+    backlog = [kind for kind in login.ask_seldom(dashboard.job_backlog()) if kind.job_kind == name]
+    settings = [kind for kind in login.ask(dashboard.job_kinds()) if kind.job_kind == name]
+    if not backlog or not settings:
+        raise Missing(f"There is no kind named {name}.")
+    stats = _stats(login, fields, backlog)
+    first = login.ask(operator.list_jobs({"job_kind": name, "status": "pending"}, limit=1))
+    reasons = [reason for job in first for reason in _reasons(login, job)] if backlog[0].due else []
+    return "kind.html", {
+        "kind": settings[0],
+        "backlog": backlog,
+        "stats": stats,
+        "charts": charts(stats),
+        "runners": [runner for runner in _live_runners(login) if name in runner.kinds],
+        "reasons": [each for each in reasons if each.reason in ("no live runner", "workers busy", "limit reached")],
+    }
 
 
-def schedules(login: Login, fields: Fields) -> tuple[str, dict[str, Any]]:
-    """What comes when."""
-    return "schedules.html", {"schedules": login.ask(desk.job_schedules())}
+def tenants(login: Login, fields: Fields) -> Page:
+    """Job counts by tenant and kind."""
+    return "tenants.html", {"tenants": login.ask_seldom(dashboard.job_tenants())}
 
 
-def runners(login: Login, fields: Fields) -> tuple[str, dict[str, Any]]:
-    """Who works, and on what for how long."""
-    running = login.ask(operator.list_jobs({"status": "running"}, limit=PAGE))
-    return "runners.html", {"runners": login.ask(operator.job_runners()), "jobs": running}
+def schedules(login: Login, fields: Fields) -> Page:
+    """Schedules with their next and last runs."""
+    return "schedules.html", {"schedules": login.ask(dashboard.job_schedules())}
 
 
-def act(login: Login, fields: Fields) -> tuple[str, dict[str, Any]]:
-    """What an act would do, and the form that does it."""
+def runners(login: Login, fields: Fields) -> Page:
+    """Runner processes and the longest-running jobs."""
+    running = search.find(login, {"status": "running"})
+    return "runners.html", {"runners": login.ask(operator.job_runners()), "jobs": running.jobs}
+
+
+def act(login: Login, fields: Fields) -> Page:
+    """The preview of an action, and the form that confirms it."""
     verb = fields["verb"]
-    if verb not in (*acts.ACTS, *NEEDS):
-        raise Missing(f"nothing here is called {verb}")
-    hidden = {key: fields[key] for key in ("job_id", "job_kind", "tenant") if fields.get(key)} | acts.filter_of(fields)
-    plan = acts.plan(login, verb, fields) if verb in acts.ACTS else None
+    if verb not in acts.ACTIONS:
+        raise Missing(f"There is no action called {verb}.")
+    target = {key: fields[key] for key in ("job_id", "schedule") if fields.get(key)} | search.filter_of(fields)
     return "act.html", {
         "verb": verb,
-        "fields": hidden,
-        "plan": plan,
-        "warning": acts.ACTS[verb].warning if plan else None,
+        "action": acts.ACTIONS[verb],
+        "fields": target,
+        "preview": acts.change_jobs(login, acts.ON_JOBS[verb], fields, keep=False) if verb in acts.ON_JOBS else None,
         "pauses": acts.PAUSES,
-        "back": fields.get("back", "/"),
+        "not_allowed": acts.NOT_ALLOWED,
+        "back": local_path(fields.get("back")),
     }
+
+
+def _stats(login: Login, fields: Fields, backlog: list[Any]) -> Stats:
+    period = PERIODS[fields.get("period", "hour")]
+    names = [kind.job_kind for kind in backlog]
+    try:
+        return Stats(period, login.ask_seldom(dashboard.job_stats(period.name)), names, datetime.now(UTC))
+    except QueryCanceled:
+        # Warnings and counts matter most when the database is overloaded, so show the page without statistics.
+        stats = Stats(period, [], names, datetime.now(UTC))
+        stats.counted_until = stats.starts[0]
+        return stats
+
+
+def _live_runners(login: Login) -> list[Any]:
+    return [runner for runner in login.ask(operator.job_runners()) if runner.seen_at]
+
+
+def _reasons(login: Login, job: Any) -> list[Any]:
+    """Return why a pending job is not running, without the error that its timeline shows."""
+    if job.status != "pending":
+        return []
+    reasons = login.ask(dashboard.explain_job(job.job_id))
+    return [reason._replace(detail=reason.detail.removesuffix(f": {job.last_error}")) for reason in reasons]

@@ -1,4 +1,4 @@
-"""A desk in front of a server that asks for passwords."""
+"""A dashboard in front of a server that asks for passwords."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def guarded() -> Iterator[Server]:
             for role in (ADMIN, MONITOR, PRODUCER):
                 conn.execute(sql.SQL("alter role {} password {}").format(sql.Identifier(role), PASSWORD))
             # a person, for the pictures
-            conn.execute(sql.SQL("create role anna login password {} in role mdm_monitor, mdm_admin").format(PASSWORD))
+            conn.execute(sql.SQL("create role ops login password {} in role mdm_monitor, mdm_admin").format(PASSWORD))
             hba = Path(value(conn, "show hba_file"))
             hba.write_text("local all postgres trust\nlocal all all scram-sha-256\n")
             conn.execute("select pg_reload_conf()")
@@ -42,7 +42,7 @@ def conn(guarded: Server) -> Iterator[Connection]:
 
 
 @pytest.fixture
-def desk(guarded: Server, conn: Connection) -> Iterator[str]:
-    """A desk that lets people change things; gives its address."""
+def dashboard(guarded: Server, conn: Connection) -> Iterator[str]:
+    """A dashboard that lets people change things; gives its address."""
     with serving(guarded.dsn(), changes=True) as address:
         yield address

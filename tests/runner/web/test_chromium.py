@@ -1,8 +1,9 @@
-"""The desk in a real browser: every page in every look, every act by the keyboard alone, other sites, and bad days."""
+"""The dashboard in Chromium: themes and widths, keyboard use, cross-site requests and outages."""
 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -10,22 +11,30 @@ import pytest
 from playwright.sync_api import Browser
 
 from browser import ADMIN, MONITOR, PAGES
-from chromium import Person, chromium
+from chromium import WIDER, Person, chromium
 from cluster import crash
 from dashboardworld import DEAD, JOB, fill
 from devkit import devserver
 from devkit.devserver import Server
-from jobs import Connection, audit, call, enqueue, make_job, status, statuses
+from jobs import Connection, audit, call, enqueue, enqueue_many, make_job, make_kind, make_tenant, status, statuses
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = [pytest.mark.one_leg("15"), pytest.mark.slow]
 
 ELSEWHERE = "elsewhere.example.org"  # leads here, too
-# colours depend on the one, the arrangement on the other
 LOOKS: list[dict[str, Any]] = [
-    {"color_scheme": "light", "viewport": {"width": 1280, "height": 560}},
-    {"color_scheme": "dark", "viewport": {"width": 390, "height": 800}},
+    {"color_scheme": scheme, "viewport": {"width": width, "height": 400}}
+    for scheme in ("light", "dark")
+    for width in (1280, 390)
 ]
-SHOWN = (*PAGES, "/jobs?status=dlq", f"/jobs/{JOB}", "/act/discard?job_kind=email_send", "/act/pause?job_kind=reindex")
+SHOWN = (
+    *PAGES,
+    "/?period=week",
+    "/jobs?status=dlq",
+    "/jobs?status=failed",
+    f"/jobs/{JOB}",
+    "/act/discard?job_kind=email_send",
+    "/act/pause?job_kind=reindex",
+)
 
 
 @pytest.fixture(scope="module")
@@ -35,63 +44,67 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.mark.parametrize("look", LOOKS, ids=lambda look: f"{look['color_scheme']}-{look['viewport']['width']}")
-def test_pages_are_right_in_every_look(browser: Browser, desk: str, conn: Connection, look: dict[str, Any]) -> None:
-    """With DESK_PICTURES=FOLDER they are photographed."""
+def test_pages_are_right_in_every_look(
+    browser: Browser, dashboard: str, conn: Connection, look: dict[str, Any]
+) -> None:
+    """With DASHBOARD_PICTURES=FOLDER they are photographed."""
     fill(conn)
-    person, folder, found = Person(browser, desk, **look).log_in("anna"), os.environ.get("DESK_PICTURES"), {}
+    person, folder, found = Person(browser, dashboard, **look).log_in("ops"), os.environ.get("DASHBOARD_PICTURES"), {}
     for path in (*SHOWN, "/nowhere"):
         person.page.goto(path)
         found[path] = person.findings()
         if folder:
-            name = path.partition("?")[0].strip("/").replace("/", "-") or "health"
-            person.page.screenshot(path=f"{folder}/{name}-{look['color_scheme']}-{look['viewport']['width']}.png")
+            name = "-".join(re.findall(r"\w+", path)) or "overview"
+            person.page.screenshot(
+                path=f"{folder}/{name}-{look['color_scheme']}-{look['viewport']['width']}.png", full_page=True
+            )
     assert {path: complaints for path, complaints in found.items() if complaints} == {}
 
 
-def test_every_act_is_done_by_the_keyboard_alone(browser: Browser, desk: str, conn: Connection) -> None:
+def test_every_act_is_done_by_the_keyboard_alone(browser: Browser, dashboard: str, conn: Connection) -> None:
     fill(conn)
-    anna = Person(browser, desk).log_in(ADMIN)
-    anna.press("Dead")
-    anna.press("Replay")
-    anna.write("mail is back", "Enter")
-    anna.reads("replayed")
+    user = Person(browser, dashboard).log_in(ADMIN)
+    user.press("Dead")
+    user.press("Replay")
+    user.write("mail is back", "Enter")
+    user.reads("replayed")
     replayed = DEAD + 129 - statuses(conn)["dlq"]
     assert replayed > 2_000, "the largest group"
-    anna.press("Discard")
-    anna.press("Cancel")
+    user.press("Discard")
+    user.press("Cancel")
     assert statuses(conn)["dlq"] == DEAD + 129 - replayed
 
-    anna.press("Job id")
-    anna.write(str(JOB), "Enter")
-    anna.reads("Why is it not running?")
+    user.press("Find jobs")
+    user.write(f"#{JOB}", "Enter")
+    user.reads("Why is it not running?")
     for verb, becomes in (("Stop", "failed"), ("Replay", "pending"), ("Discard", "gone")):
-        anna.press(verb)
-        anna.write("night shift", "Enter")
-        anna.reads("1 " + verb.lower())
+        user.press(verb)
+        user.write("night shift", "Enter")
+        user.reads("1 job " + verb.lower())
         assert status(conn, JOB) == becomes
     assert audit(conn, JOB)[-1]["session_role"] == ADMIN
 
-    anna.press("Tenants")
-    anna.press("Limit")  # of the one that floods
-    anna.write("5", "Enter")
-    anna.reads("runs 5 at once for this tenant")
-    anna.press("Stop pending")
-    anna.write("flood", "Enter")
-    anna.reads("1,200 stopped")
+    user.press("Tenants")
+    user.press("Limit")  # of the one that floods
+    user.write("5", "Enter")
+    user.reads("limit for email_send is now 5")
+    user.press("Stop pending")
+    user.write("flood", "Enter")
+    user.reads("1,200 jobs stopped")
 
-    anna.press("Kinds")
-    anna.press("bulk_import")
-    anna.press("Resume")
-    anna.press("Resume bulk_import")
-    anna.reads("bulk_import is open")
-    anna.press("● live")
-    anna.reads("○ still")
-    anna.press("Log out")
-    anna.reads("Database login")
-    assert anna.complaints == []
+    user.press("Kinds")
+    user.press("bulk_import")
+    user.press("Resume")
+    user.press("Resume bulk_import")
+    user.reads("bulk_import was resumed")
+    user.press("Live")
+    user.reads("Live off")
+    user.press("Log out")
+    user.reads("Database login")
+    assert user.complaints == []
 
 
-def test_pages_show_each_login_what_is_theirs(browser: Browser, desk: str, conn: Connection) -> None:
+def test_pages_show_each_login_what_is_theirs(browser: Browser, dashboard: str, conn: Connection) -> None:
     """A monitor finds no button that changes anything; who is bound to a tenant finds no other one."""
     fill(conn)
     conn.execute(
@@ -99,7 +112,7 @@ def test_pages_show_each_login_what_is_theirs(browser: Browser, desk: str, conn:
         " insert into mdm.aa_principal_tenant select p.id, t.id from p, mdm.aa_tenant t where t.name = 'Acme'",
         (ADMIN,),
     )
-    monitor, bound = Person(browser, desk).log_in(MONITOR), Person(browser, desk).log_in(ADMIN)
+    monitor, bound = Person(browser, dashboard).log_in(MONITOR), Person(browser, dashboard).log_in(ADMIN)
     for path in (*PAGES, f"/jobs/{JOB}"):
         monitor.page.goto(path)
         assert monitor.page.locator("a[href^='/act/']").count() == 0
@@ -108,37 +121,89 @@ def test_pages_show_each_login_what_is_theirs(browser: Browser, desk: str, conn:
     assert [*monitor.complaints, *bound.complaints] == []
 
 
-def test_pages_refresh_themselves(browser: Browser, desk: str, conn: Connection) -> None:
+def test_pages_refresh_themselves(browser: Browser, dashboard: str, conn: Connection) -> None:
     """What somebody types or has opened stays; who was logged out meanwhile is asked who they are."""
-    anna = Person(browser, desk)
-    anna.page.clock.install()
-    anna.log_in(ADMIN)
-    anna.press("Jobs")
-    anna.page.focus("input[name=last_error]")
-    anna.write("no ro")
+    user = Person(browser, dashboard)
+    user.page.clock.install()
+    user.log_in(ADMIN)
+    user.press("Jobs")
+    user.page.focus("input[name=last_error]")
+    user.write("no ro")
     enqueue(conn)
-    anna.page.clock.run_for(6_000)
-    anna.reads("0 of 5")
-    anna.write("ute")
-    assert anna.page.input_value("input[name=last_error]") == "no route"
-    anna.press("Kinds")
-    anna.press("reindex")
+    user.page.clock.run_for(6_000)
+    user.reads("0 of 5")
+    user.write("ute")
+    assert user.page.input_value("input[name=last_error]") == "no route"
+    user.press("Kinds")
+    user.press("reindex")
     call(conn, "pause_kind", job_kind="reindex", reason="repair")
-    anna.page.clock.run_for(6_000)
-    anna.reads("repair")
-    assert anna.page.locator("details[open]").count() == 1
-    anna.page.context.clear_cookies()
-    anna.page.clock.run_for(6_000)
-    anna.reads("Database login")
-    assert anna.complaints == []
+    user.page.clock.run_for(6_000)
+    user.reads("repair")
+    failed = make_job(conn, "running", "index_sync")
+    conn.execute("insert into mdm.aa_job_step values (%s, 'traceback', '1')", (failed["id"],))
+    user.page.goto(f"/jobs/{failed['id']}")
+    user.press("Traceback")
+    call(conn, "stop_job", job_id=failed["id"])
+    user.page.clock.run_for(6_000)
+    user.reads("Stopped by")
+    assert user.page.locator("details[open]").count() == 1
+    user.page.context.clear_cookies()
+    user.page.clock.run_for(6_000)
+    user.reads("Database login")
+    assert user.complaints == []
 
 
-def test_other_sites_get_nothing_done(browser: Browser, desk: str, conn: Connection) -> None:
-    """Neither with a form of theirs, nor under a name that leads to the desk; a link of theirs is followed."""
+def test_selected_jobs_stay_selected_and_stop_together(browser: Browser, dashboard: str, conn: Connection) -> None:
+    first, spared, third = (enqueue(conn) for _ in range(3))
+    user = Person(browser, dashboard)
+    user.page.clock.install()
+    user.log_in(ADMIN).press("Jobs")
+    user.page.get_by_label("Select all").check()
+    user.page.get_by_label(f"Select job {spared}").uncheck()
+    newer = enqueue(conn)
+    requests: list[str] = []
+    user.page.on("request", lambda request: requests.append(request.resource_type))
+    user.page.clock.run_for(6_000)
+    user.press("Stop selected")
+    user.write("duplicates", "Enter")
+    user.reads("2 jobs stopped")
+    assert "fetch" not in requests
+    assert [status(conn, job_id) for job_id in (first, spared, third, newer)] == ["failed", "pending"] * 2
+
+
+def test_search_continues_by_itself(
+    browser: Browser, dashboard: str, conn: Connection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("jobrunner.web.search.FIRST_SECONDS", 0)
+    monkeypatch.setattr("jobrunner.web.search.FURTHER_SECONDS", 0)
+    enqueue(conn, payload={"order": "A-4711"})
+    enqueue_many(conn, "reindex", 3500)
+    user = Person(browser, dashboard).log_in(MONITOR)
+    user.page.goto("/jobs?q=A-4711")
+    user.reads('{"order": "A-4711"}')
+    assert user.complaints == []
+
+
+def test_long_names_do_not_widen_pages(browser: Browser, dashboard: str, conn: Connection) -> None:
+    name = make_kind(conn, "App.Tasks." + "X" * 190)
+    tenant_id = make_tenant(conn, name)
+    job_id = make_job(conn, "dlq", name, tenant_id=tenant_id, idempotency_key=name, payload={name: name})["id"]
+    call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind=name)
+    call(conn, "announce_runner", runner_id=name, kinds=[name])
+    page = Person(browser, dashboard).log_in(ADMIN).page
+    for path in (*PAGES, f"/kinds/{name}", f"/jobs/{job_id}", f"/act/pause?job_kind={name}"):
+        assert page.goto(path).ok
+        for width in (320, 800, 1050, 1280):
+            page.set_viewport_size({"width": width, "height": 600})
+            assert not page.evaluate(WIDER), (path, width)
+
+
+def test_other_sites_get_nothing_done(browser: Browser, dashboard: str, conn: Connection) -> None:
+    """Neither by a form, nor under a name that leads here; a link of theirs is followed."""
     job_id = make_job(conn, "dlq")["id"]
-    page = Person(browser, desk).log_in(ADMIN).page
-    form = f'<form action="{desk}/act/discard" method="post"><input name="job_id" value="{job_id}"><button>Win</button>'
-    link = f'</form><a href="{desk}/jobs/{job_id}">job</a>'
+    page = Person(browser, dashboard).log_in(ADMIN).page
+    form = f'<form action="{dashboard}/act/discard" method="post"><input name="job_id" value="{job_id}"><button>Win</button>'
+    link = f'</form><a href="{dashboard}/jobs/{job_id}">job</a>'
     page.route("http://evil.example.org/", lambda route: route.fulfill(body=form + link, content_type="text/html"))
     page.goto("http://evil.example.org/")
     page.click("button")
@@ -147,24 +212,24 @@ def test_other_sites_get_nothing_done(browser: Browser, desk: str, conn: Connect
     page.goto("http://evil.example.org/")
     page.click("a")
     page.wait_for_selector("h1:has-text('reindex')")
-    page.goto(desk.replace("127.0.0.1", ELSEWHERE))
-    assert "this address is not known here" in page.inner_text("body")
+    page.goto(dashboard.replace("127.0.0.1", ELSEWHERE))
+    assert "Unknown host name" in page.inner_text("body")
 
 
-def test_pages_come_back_with_the_database(browser: Browser, guarded: Server, desk: str, conn: Connection) -> None:
+def test_pages_come_back_with_the_database(browser: Browser, guarded: Server, dashboard: str, conn: Connection) -> None:
     enqueue(conn)
     conn.execute("checkpoint")
-    anna = Person(browser, desk)
-    anna.page.clock.install()
-    anna.log_in(ADMIN)
-    anna.press("Jobs")
-    anna.reads("reindex")
+    user = Person(browser, dashboard)
+    user.page.clock.install()
+    user.log_in(ADMIN)
+    user.press("Jobs")
+    user.reads("reindex")
     crash(guarded)
-    anna.page.clock.run_for(6_000)
-    anna.reads("does not answer")
+    user.page.clock.run_for(6_000)
+    user.reads("is unavailable")
     devserver.start(guarded.base)
     for _ in range(30):
-        anna.page.clock.run_for(6_000)
-        if "does not answer" not in anna.page.inner_text("main"):
+        user.page.clock.run_for(6_000)
+        if "is unavailable" not in user.page.inner_text("main"):
             break
-    anna.reads("pending")
+    user.reads("pending")

@@ -63,6 +63,11 @@ def test_job_batch_is_found_from_its_callback_and_its_jobs(conn: Connection) -> 
         assert call(conn, "job_batch", job_id=job_id) == [{"callback_id": callback, **counts}]
     assert call(conn, "job_batch", job_id=enqueue(conn)) == []
 
+    for _ in range(2):
+        finish(conn, claim_one(conn))
+    assert call(conn, "close_batches") == [{"close_batches": 1}]
+    assert [(row["done"], row["dlq"]) for row in call(conn, "job_batch", job_id=callback + 2)] == [(3, 1)]
+
 
 def test_job_details_are_hidden_from_other_tenants(conn: Connection, connect: Callable[..., Connection]) -> None:
     callback = enqueue_batch(conn, 1)

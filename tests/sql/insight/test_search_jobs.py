@@ -96,6 +96,14 @@ def test_search_lists_a_batch_past_its_deleted_jobs(conn: Connection) -> None:
     assert found(conn, batch=batch) == [batch + 2, batch + 1]
 
 
+def test_search_lists_delayed_jobs_behind_a_backlog(conn: Connection) -> None:
+    enqueue_many(conn, "reindex", 1200)
+    last, first = (enqueue(conn, available_at=f"{year}-01-01Z") for year in (2200, 2100))
+    [row] = search(conn, {"delayed": True}, limit=1, budget="0")
+    [following] = search(conn, {"delayed": True}, before=row["key"])
+    assert (row["job_id"], following["job_id"]) == (first, last)
+
+
 def test_search_filters_by_completion_time(conn: Connection) -> None:
     _, second, third = (make_job(conn, "done") for _ in range(3))
     after, before = second["completed_at"].isoformat(), third["completed_at"].isoformat()
@@ -114,7 +122,7 @@ def test_search_returns_arguments_and_duration(conn: Connection) -> None:
 
 def test_search_rejects_invalid_arguments(conn: Connection) -> None:
     filters = [{"key": 1}, {"text": ""}, {"lock_key": None}, {"batch": "x"}, {"payload": 1}, {"payload": {"a": [1]}}]
-    for job_filter in filters:
+    for job_filter in [*filters, {"delayed": False}]:
         with refused("MJ005"):
             search(conn, job_filter)
     for options in ({"limit": 0}, {"budget": "1 hour"}, {"before": [0, "never", 1]}):

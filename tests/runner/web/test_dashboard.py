@@ -1,18 +1,20 @@
-"""The desk with real logins: who sees and does what is what the database says; other sites get nothing done."""
+"""The dashboard with real logins: who sees and does what is what the database says; other sites get nothing done."""
 
 from __future__ import annotations
 
-from time import monotonic
 from typing import Any
 
+import anyio
 import psycopg
 import pytest
 
 from browser import ADMIN, MONITOR, PAGES, PASSWORD, PRODUCER, Browser, serving
 from cluster import crash, make_logins
+from dashboardworld import bind
 from devkit import devserver
 from devkit.devserver import Server
 from jobrunner import schema
+from jobrunner.web import app
 from jobs import STATES, Connection, audit, call, claim_one, enqueue, fail, make_job, make_tenant, status, value
 from runnerkit import eventually
 
@@ -25,11 +27,26 @@ def dead(conn: Connection, error: str, **parameters: Any) -> int:
     return job_id
 
 
+@pytest.fixture
+def delays(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """Record the delay after a failed login instead of waiting for it."""
+    recorded: list[float] = []
+
+    async def sleep(seconds: float) -> None:
+        if seconds == app.EXPIRE_SECONDS:
+            await anyio.sleep(seconds)
+        else:
+            recorded.append(seconds)
+
+    monkeypatch.setattr(app, "sleep", sleep)
+    return recorded
+
+
 # -- who comes in
 
 
-def test_desk_asks_who_is_there(desk: str) -> None:
-    stranger = Browser(desk)
+def test_dashboard_asks_who_is_there(dashboard: str) -> None:
+    stranger = Browser(dashboard)
     for page in (*PAGES, "/jobs/1", "/act/replay?job_id=1"):
         answer = stranger.get(page)
         assert answer.status_code == 401
@@ -44,29 +61,34 @@ def test_desk_asks_who_is_there(desk: str) -> None:
     assert stranger.get("/").status_code == 401
 
 
-def test_desk_refuses_a_wrong_password_slowly_and_tells_no_names(desk: str, conn: Connection) -> None:
-    began = monotonic()
-    known, unknown = (Browser(desk).post("/login", user=name, password="wrong") for name in (MONITOR, "nobody_at_all"))
-    assert monotonic() - began >= 2
+def test_dashboard_refuses_a_wrong_password_slowly_and_tells_no_names(dashboard: str, delays: list[float]) -> None:
+    known, unknown = (
+        Browser(dashboard).post("/login", user=name, password="wrong") for name in (MONITOR, "nobody_at_all")
+    )
+    assert delays == [1, 1]
     assert known.status_code == unknown.status_code == 401
     assert known.text == unknown.text
     assert "set-cookie" not in known.headers
 
 
-def test_desk_lends_nobody_the_rights_of_its_process(desk: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dashboard_lends_nobody_the_rights_of_its_process(
+    dashboard: str, delays: list[float], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Neither an account that needs no password, nor a password that the process knows, opens the door."""
     monkeypatch.setenv("PGPASSWORD", PASSWORD)
     for user, password in (("postgres", "x"), (ADMIN, ""), ("", PASSWORD), (f"{ADMIN} options=-cx=y", PASSWORD)):
-        assert Browser(desk).post("/login", user=user, password=password).status_code == 401, user
+        assert Browser(dashboard).post("/login", user=user, password=password).status_code == 401, user
 
 
 @pytest.mark.parametrize("back", ["//evil.example.org", "https://evil.example.org", "/\\evil.example.org", ""])
-def test_desk_sends_nobody_to_another_site(desk: str, back: str) -> None:
-    answer = Browser(desk).post("/login", user=MONITOR, password=PASSWORD, back=back)
+def test_dashboard_sends_nobody_to_another_site(dashboard: str, back: str) -> None:
+    answer = Browser(dashboard).post("/login", user=MONITOR, password=PASSWORD, back=back)
     assert answer.headers["location"] == "/"
+    page = Browser(dashboard).log_in(ADMIN).get(f"/act/pause?job_kind=reindex&back={back}").text
+    assert 'href="/">Cancel' in page
 
 
-def test_desk_forgets_who_has_gone(guarded: Server, conn: Connection) -> None:
+def test_dashboard_forgets_who_has_gone(guarded: Server, conn: Connection) -> None:
     with serving(guarded.dsn(), idle_seconds=0.5) as address:
         browser = Browser(address).log_in(MONITOR)
         sessions = "select count(*) from pg_stat_activity where usename = %s"
@@ -78,24 +100,24 @@ def test_desk_forgets_who_has_gone(guarded: Server, conn: Connection) -> None:
 # -- what they see
 
 
-def test_desk_shows_jobs_in_every_state(desk: str, conn: Connection) -> None:
+def test_dashboard_shows_jobs_in_every_state(dashboard: str, conn: Connection) -> None:
     acme = make_tenant(conn, "Acme")
     made = {state: make_job(conn, state, tenant_id=acme)["id"] for state in (*STATES[1:], "pending")}
-    browser = Browser(desk).log_in(MONITOR)
+    browser = Browser(dashboard).log_in(MONITOR)
     assert "Jobs are due, but no runner is alive" in browser.text("/")
     for state, job_id in made.items():
         listed = browser.get(f"/jobs?status={state}&job_kind=&tenant=Acme").text
         assert listed.count("/jobs/") == 1
         assert f"/jobs/{job_id}" in listed
-        assert "job_enqueued".removeprefix("job_") in browser.text(f"/jobs/{job_id}")
-    assert "no live runner" in browser.text(f"/jobs/{made['pending']}")
-    assert "1 jobs" in browser.text("/dead")
+        assert "Enqueued by" in browser.text(f"/jobs/{job_id}")
+    assert "No live runner" in browser.text(f"/jobs/{made['pending']}")
+    assert "1 job in 1 group" in browser.text("/dead")
     assert "Acme reindex 1 1 1" in browser.text("/tenants")
     assert "email_send" in browser.text("/kinds")
-    assert "silent: its jobs will be recovered" in browser.text("/runners")
+    assert "Unresponsive; its jobs will be recovered" in browser.text("/runners")
 
 
-def test_desk_says_where_it_stopped_counting(desk: str, conn: Connection) -> None:
+def test_dashboard_says_where_it_stopped_counting(dashboard: str, conn: Connection) -> None:
     acme = make_tenant(conn, "Acme")
     for state in ("pending", "dlq"):
         conn.execute(
@@ -104,14 +126,14 @@ def test_desk_says_where_it_stopped_counting(desk: str, conn: Connection) -> Non
             " from generate_series(1, 10001)",
             (acme, state, state),
         )
-    browser = Browser(desk).log_in(MONITOR)
+    browser = Browser(dashboard).log_in(MONITOR)
     assert "Acme reindex 10,001 0 10,000+" in browser.text("/tenants")
-    assert "The last 10,000 jobs, 1 sort of errors" in browser.text("/dead")
+    assert "The latest 10,000 jobs in 1 group" in browser.text("/dead")
 
 
-def test_desk_pages_through_jobs(desk: str, conn: Connection) -> None:
+def test_dashboard_pages_through_jobs(dashboard: str, conn: Connection) -> None:
     made = {enqueue(conn) for _ in range(51)}
-    browser = Browser(desk).log_in(MONITOR)
+    browser = Browser(dashboard).log_in(MONITOR)
     first = browser.get("/jobs?status=pending").text
     [more] = [part.split('"')[0] for part in first.split('class="button" href="')[1:] if "before=" in part]
     second = browser.get(more.replace("&amp;", "&")).text
@@ -119,15 +141,16 @@ def test_desk_pages_through_jobs(desk: str, conn: Connection) -> None:
     assert sum(f'/jobs/{job_id}"' in second for job_id in made) == 1
 
 
-def test_desk_writes_what_jobs_say_as_text(desk: str, conn: Connection) -> None:
+def test_dashboard_writes_what_jobs_say_as_text(dashboard: str, conn: Connection) -> None:
     evil = "<script>alert(1)</script>"
     job_id = dead(conn, evil, payload={"x": evil}, tenant_id=make_tenant(conn, evil))
-    browser = Browser(desk).log_in(ADMIN)
+    browser = Browser(dashboard).log_in(ADMIN)
     for page in (
         *PAGES,
         f"/jobs/{job_id}",
         f"/act/replay?job_id={job_id}",
         f"/jobs?tenant={evil}",
+        f"/jobs?q={evil}",
         f"/dead?last_error={evil}",
     ):
         answer = browser.get(page)
@@ -136,23 +159,19 @@ def test_desk_writes_what_jobs_say_as_text(desk: str, conn: Connection) -> None:
         assert answer.headers["cache-control"] == "no-store"
 
 
-def test_desk_hides_what_the_kind_hides(desk: str, conn: Connection) -> None:
+def test_dashboard_hides_what_the_kind_hides(dashboard: str, conn: Connection) -> None:
     call(conn, "set_job_kind", job_kind="reindex", settings={"redact": ["token"]})
     job_id = enqueue(conn, payload={"token": "s3cret"})
-    page = Browser(desk).log_in(MONITOR).text(f"/jobs/{job_id}")
+    page = Browser(dashboard).log_in(MONITOR).text(f"/jobs/{job_id}")
     assert "[redacted]" in page
     assert "s3cret" not in page
 
 
-def test_desk_shows_a_bound_login_its_tenant_only(desk: str, conn: Connection) -> None:
+def test_dashboard_shows_a_bound_login_its_tenant_only(dashboard: str, conn: Connection) -> None:
     ours, theirs = make_tenant(conn, "Ours"), make_tenant(conn, "Theirs")
-    conn.execute(
-        "with p as (insert into mdm.aa_principal (name, role_name) values ('bound', %s) returning id)"
-        " insert into mdm.aa_principal_tenant select p.id, %s from p",
-        (ADMIN, ours),
-    )
+    bind(conn, ADMIN, ours)
     mine, other = dead(conn, "broken", tenant_id=ours), dead(conn, "broken", tenant_id=theirs)
-    browser = Browser(desk).log_in(ADMIN)
+    browser = Browser(dashboard).log_in(ADMIN)
     for page in PAGES:
         assert "Theirs" not in browser.text(page)
     assert f"/jobs/{other}" not in browser.get("/jobs").text
@@ -167,18 +186,24 @@ def test_desk_shows_a_bound_login_its_tenant_only(desk: str, conn: Connection) -
         ("/jobs/99", 404, "no job 99"),
         ("/jobs?tenant=nobody", 400, "no tenant"),
         ("/jobs?completed_before=yesterday", 400, "2h"),
-        ("/jobs?before=x", 400, "not complete"),
+        ("/jobs?before=x", 400, "invalid value"),
+        ("/?period=year", 400, "invalid value"),
+        ("/jobs?q=x&in=payload", 400, "name=value"),
+        ("/jobs?q=%00", 400, "u0000"),
+        ("/kinds/nope", 404, "no kind named nope"),
+        ("/act/stop?selection=1", 400, "No jobs are selected"),
+        ("/act/stop?job_kind=reindex&q=4711", 400, "No jobs are selected"),
         ("/act/fly", 404, "called fly"),
         ("/nowhere", 404, "no such page"),
     ],
 )
-def test_desk_says_what_is_wrong_with_an_address(desk: str, path: str, code: int, text: str) -> None:
-    answer = Browser(desk).log_in(ADMIN).get(path)
+def test_dashboard_says_what_is_wrong_with_an_address(dashboard: str, path: str, code: int, text: str) -> None:
+    answer = Browser(dashboard).log_in(ADMIN).get(path)
     assert (answer.status_code, text in answer.text) == (code, True), answer.text
 
 
-def test_desk_tells_a_login_without_rights_what_it_lacks(desk: str) -> None:
-    answer = Browser(desk).log_in(PRODUCER).get("/")
+def test_dashboard_tells_a_login_without_rights_what_it_lacks(dashboard: str) -> None:
+    answer = Browser(dashboard).log_in(PRODUCER).get("/")
     assert answer.status_code == 403
     assert "42501" in answer.text
 
@@ -186,10 +211,10 @@ def test_desk_tells_a_login_without_rights_what_it_lacks(desk: str) -> None:
 # -- what they do
 
 
-def test_desk_replays_a_group_after_it_has_shown_what_would_happen(desk: str, conn: Connection) -> None:
+def test_dashboard_replays_a_group_after_it_has_shown_what_would_happen(dashboard: str, conn: Connection) -> None:
     group = [dead(conn, f"451 user{n}@example.org: try later") for n in range(3)]
     other = dead(conn, "no such name")
-    browser = Browser(desk).log_in(ADMIN)
+    browser = Browser(dashboard).log_in(ADMIN)
     page = browser.get("/dead").text
     [address] = [
         part.split('"')[0] for part in page.split('href="')[1:] if part.startswith("/act/replay") and "451" in part
@@ -202,16 +227,16 @@ def test_desk_replays_a_group_after_it_has_shown_what_would_happen(desk: str, co
         "/act/replay", job_kind="reindex", similar_error="451 … try later", reason="mail is back", back="/dead"
     )
     assert (answer.status_code, answer.headers["location"]) == (303, "/dead")
-    assert "3 replayed" in browser.text("/dead")
-    assert "3 replayed" not in browser.text("/dead"), "it is said once"
+    assert "3 jobs replayed" in browser.text("/dead")
+    assert "3 jobs replayed" not in browser.text("/dead"), "it is said once"
     assert [status(conn, job_id) for job_id in (*group, other)] == ["pending"] * 3 + ["dlq"]
     last = audit(conn, group[0])[-1]
     assert (last["session_role"], last["payload"]["reason"]) == (ADMIN, "mail is back")
 
 
-def test_desk_stops_replays_discards_one_job(desk: str, conn: Connection) -> None:
+def test_dashboard_stops_replays_discards_one_job(dashboard: str, conn: Connection) -> None:
     job_id = enqueue(conn)
-    browser = Browser(desk).log_in(ADMIN)
+    browser = Browser(dashboard).log_in(ADMIN)
     for verb, becomes in (("stop", "failed"), ("replay", "pending"), ("discard", "gone")):
         assert f"/act/{verb}?job_id={job_id}" in browser.get(f"/jobs/{job_id}").text.replace("&amp;", "&")
         assert f"{verb.capitalize()} 1 job?" in browser.text(f"/act/{verb}?job_id={job_id}")
@@ -221,8 +246,8 @@ def test_desk_stops_replays_discards_one_job(desk: str, conn: Connection) -> Non
     assert (answer.status_code, "MJ002" in answer.text) == (404, True)
 
 
-def test_desk_pauses_and_resumes_a_kind(desk: str, conn: Connection) -> None:
-    browser = Browser(desk).log_in(ADMIN)
+def test_dashboard_pauses_and_resumes_a_kind(dashboard: str, conn: Connection) -> None:
+    browser = Browser(dashboard).log_in(ADMIN)
     assert "Pause reindex?" in browser.text("/act/pause?job_kind=reindex")
     browser.post("/act/pause", job_kind="reindex", hours="1", reason="repair")
     assert "reindex is paused for an hour" in browser.text("/kinds")
@@ -234,11 +259,11 @@ def test_desk_pauses_and_resumes_a_kind(desk: str, conn: Connection) -> None:
     assert value(conn, "select paused_until is null from mdm.aa_job_kind where job_kind = 'reindex'")
 
 
-def test_desk_tames_a_tenant_and_shows_schedules(desk: str, conn: Connection) -> None:
+def test_dashboard_tames_a_tenant_and_shows_schedules(dashboard: str, conn: Connection) -> None:
     acme = make_tenant(conn, "Acme")
     enqueue(conn, tenant_id=acme)
     call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind="cleanup_jobs")
-    browser = Browser(desk).log_in(ADMIN)
+    browser = Browser(dashboard).log_in(ADMIN)
     assert f"/act/limit?tenant={acme}&job_kind=reindex" in browser.get("/tenants").text.replace("&amp;", "&")
     assert "Jobs at once" in browser.text(f"/act/limit?tenant={acme}&job_kind=reindex&back=/tenants")
     for limit, stored in (("0", {str(acme): 0}), ("", {})):
@@ -248,10 +273,10 @@ def test_desk_tames_a_tenant_and_shows_schedules(desk: str, conn: Connection) ->
     assert "nightly cleanup_jobs 0 2 * * *" in browser.text("/schedules")
 
 
-def test_desk_lets_nobody_do_what_the_database_does_not(guarded: Server, desk: str, conn: Connection) -> None:
+def test_dashboard_lets_nobody_do_what_the_database_does_not(guarded: Server, dashboard: str, conn: Connection) -> None:
     """A monitor has no buttons, and a form that it makes itself does nothing; without --changes nobody has any."""
     job_id = dead(conn, "broken")
-    monitor = Browser(desk).log_in(MONITOR)
+    monitor = Browser(dashboard).log_in(MONITOR)
     assert "/act/" not in monitor.get(f"/jobs/{job_id}").text
     assert monitor.post("/act/discard", job_id=job_id).status_code == 403
     assert monitor.get(f"/act/discard?job_id={job_id}").status_code == 403
@@ -262,9 +287,9 @@ def test_desk_lets_nobody_do_what_the_database_does_not(guarded: Server, desk: s
     assert status(conn, job_id) == "dlq"
 
 
-def test_desk_does_not_act_for_an_empty_filter(desk: str, conn: Connection) -> None:
+def test_dashboard_does_not_act_for_an_empty_filter(dashboard: str, conn: Connection) -> None:
     job_id = dead(conn, "broken")
-    answer = Browser(desk).log_in(ADMIN).post("/act/discard", reason="oops")
+    answer = Browser(dashboard).log_in(ADMIN).post("/act/discard", reason="oops")
     assert (answer.status_code, "MJ006" in answer.text) == (400, True)
     assert status(conn, job_id) == "dlq"
 
@@ -281,34 +306,34 @@ def test_desk_does_not_act_for_an_empty_filter(desk: str, conn: Connection) -> N
     ],
     ids=str,
 )
-def test_desk_takes_no_form_of_another_site(desk: str, conn: Connection, headers: dict[str, str]) -> None:
+def test_dashboard_takes_no_form_of_another_site(dashboard: str, conn: Connection, headers: dict[str, str]) -> None:
     job_id = dead(conn, "broken")
-    browser = Browser(desk).log_in(ADMIN)
-    sent = {name: desk if text == "OURS" else text for name, text in headers.items()}
+    browser = Browser(dashboard).log_in(ADMIN)
+    sent = {name: dashboard if text == "OURS" else text for name, text in headers.items()}
     for path in ("/act/discard", "/login", "/logout"):
         assert browser.client.post(path, data={"job_id": job_id}, headers=sent).status_code == 403
     assert status(conn, job_id) == "dlq"
     assert browser.get("/").status_code == 200
 
 
-def test_desk_does_not_answer_to_another_name(desk: str) -> None:
+def test_dashboard_does_not_answer_to_another_name(dashboard: str) -> None:
     """A page of a site whose name was pointed to this address would read ours."""
-    browser = Browser(desk).log_in(MONITOR)
+    browser = Browser(dashboard).log_in(MONITOR)
     assert browser.get("/", host="evil.example.org").status_code == 403
 
 
-def test_desk_follows_a_link_from_elsewhere(desk: str) -> None:
+def test_dashboard_follows_a_link_from_elsewhere(dashboard: str) -> None:
     """Browsers leave a strict cookie out then: a page of ours asks again, with the cookie."""
-    answer = Browser(desk).get("/jobs/1?x=%22%3E", **{"sec-fetch-site": "cross-site"})
+    answer = Browser(dashboard).get("/jobs/1?x=%22%3E", **{"sec-fetch-site": "cross-site"})
     assert 'http-equiv="refresh" content="0; url=/jobs/1?x=%22%3E"' in answer.text
 
 
-def test_desk_reads_no_endless_form(desk: str) -> None:
-    assert Browser(desk).post("/login", user="x" * 100_000).status_code == 413
+def test_dashboard_reads_no_endless_form(dashboard: str) -> None:
+    assert Browser(dashboard).post("/login", user="x" * 100_000).status_code == 413
 
 
-def test_desk_stands_still_when_asked(desk: str) -> None:
-    browser = Browser(desk).log_in(MONITOR)
+def test_dashboard_stands_still_when_asked(dashboard: str) -> None:
+    browser = Browser(dashboard).log_in(MONITOR)
     assert 'hx-trigger="every 5s"' in browser.get("/").text
     assert browser.post("/still", back="/jobs").headers["location"] == "/jobs"
     assert "hx-trigger" not in browser.get("/").text
@@ -319,7 +344,7 @@ def test_desk_stands_still_when_asked(desk: str) -> None:
 # -- when the database goes away
 
 
-def test_desk_survives_its_database(own_server: Server) -> None:
+def test_dashboard_survives_its_database(own_server: Server) -> None:
     schema.migrate(own_server.dsn())
     with psycopg.connect(own_server.dsn(), autocommit=True) as conn:
         make_logins(conn)
@@ -330,7 +355,7 @@ def test_desk_survives_its_database(own_server: Server) -> None:
         assert browser.get("/jobs").status_code == 200
         crash(own_server)
         answer = browser.get("/jobs")
-        assert (answer.status_code, "does not answer" in answer.text) == (503, True)
+        assert (answer.status_code, "is unavailable" in answer.text) == (503, True)
         assert browser.post("/act/stop", job_id=job_id).status_code == 503
         devserver.start(own_server.base)
         eventually(lambda: browser.get("/jobs").status_code == 200)

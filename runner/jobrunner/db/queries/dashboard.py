@@ -1,0 +1,171 @@
+"""Queries of the dashboard, and the transaction in which it changes data."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import Any, Final, LiteralString, NamedTuple, TypeVar
+from uuid import UUID
+
+import psycopg
+from psycopg.types.json import Jsonb
+
+from jobrunner.db.call import Call, function_call, nothing, read, send, value
+from jobrunner.db.session import Session
+
+T = TypeVar("T")
+
+# A session only reads, and for no longer than this; what changes something says so, and may take longer.
+READ_ONLY: Final = "-c default_transaction_read_only=on -c statement_timeout=3s"
+ACT_SECONDS: Final = 60
+ACT: Final = Call(f"set transaction read write; set local statement_timeout = '{ACT_SECONDS}s'", nothing)
+JSON_CHARACTERS: Final = 50_000  # of a payload or result on a job's page
+
+
+class Person(NamedTuple):
+    """Who has logged in, and the functions that this login may call."""
+
+    role: str
+    database: str
+    sees_all: bool  # a superuser or BYPASSRLS: no rule of the database binds it
+    may: list[str]
+
+
+def person() -> Call[Person]:
+    """Ask who the login is and what it may do."""
+    return Call(
+        """select r.rolname::text, current_database()::text, r.rolsuper or r.rolbypassrls,
+             array(
+               select p.proname::text
+               from pg_catalog.pg_proc p
+               where p.pronamespace = 'mdm'::regnamespace
+                 and has_function_privilege(p.oid, 'execute'))
+           from pg_catalog.pg_roles r
+           where r.rolname = current_user""",
+        lambda rows: Person._make(rows[0]),
+    )
+
+
+def act(session: Session, call: Call[T], *, keep: bool) -> T:
+    """Run a call that changes something; without `keep` it is undone, and only shows what would happen."""
+    conn = session.begin(ACT_SECONDS, ACT)
+    try:
+        found = read(send(conn, call), call)
+    except psycopg.Error:
+        session.rollback()
+        raise
+    if keep:
+        session.commit()
+    else:
+        session.rollback()
+    return found
+
+
+def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float, before: Any = None) -> Call[list[Any]]:
+    """Return a page of matching jobs. A last row without job_id means that the time ran out; continue at its key."""
+    return function_call(
+        "search_jobs",
+        list,
+        """job_id, job_kind, tenant_id, tenant_name, status, case when isfinite(at) then at end as at,
+           date_part('epoch', duration) as duration_seconds, attempts, max_attempts, idempotency_key, lock_key,
+           arguments, last_error, key""",
+        filter=Jsonb(filter),
+        limit=limit,
+        before=None if before is None else Jsonb(before),
+        budget=timedelta(seconds=budget_seconds),
+    )
+
+
+def show_job(job_id: int) -> Call[list[Any]]:
+    """Return a job, or no row. JSON stays text, because PostgreSQL accepts deeper nesting than Python can parse."""
+    return Call(
+        """select job_id, job_kind, tenant_id, tenant_name, status, attempts, max_attempts, priority, created_at,
+             case when isfinite(available_at) then available_at end as available_at, claimed_at, heartbeat_at,
+             completed_at, claimed_by, releases, recoveries, idempotency_key, lock_key, last_error, traceback,
+             date_part('epoch', coalesce(completed_at, clock_timestamp()) - claimed_at) as duration_seconds,
+             left(payload::text, %(characters)s) as payload, left(result::text, %(characters)s) as result,
+             left(context::text, %(characters)s) as context, left(progress ->> 'done', 50) as progress_done,
+             left(progress ->> 'total', 50) as progress_total, left(progress ->> 'note', 1000) as progress_note
+           from mdm.show_job(%(job_id)s)""",
+        list,
+        {"job_id": job_id, "characters": JSON_CHARACTERS},
+        named=True,
+    )
+
+
+def explain_job(job_id: int) -> Call[list[Any]]:
+    """Return the reasons why a job is not running."""
+    return function_call("explain_job", list, "reason, detail, nullif(until, 'infinity') as until", job_id=job_id)
+
+
+def job_timeline(job_id: int, *, full_audit: bool) -> Call[list[Any]]:
+    """Return the events of a job in order."""
+    columns = "at, event, attempt, actor, detail"
+    return function_call("job_timeline", list, columns, job_id=job_id, full_audit=full_audit)
+
+
+def job_batch(job_id: int) -> Call[list[Any]]:
+    """Return the batch of a job, or no row."""
+    columns = "callback_id, jobs, pending, running, done, dlq, failed, estimated"
+    return function_call("job_batch", list, columns, job_id=job_id)
+
+
+def job_backlog() -> Call[list[Any]]:
+    """Return the job counts and the time to drain of each kind."""
+    columns = """job_kind, due, later, running, dlq, estimated, oldest_due, drain_seconds, state, paused_until,
+                 paused_reason"""
+    return function_call("job_backlog", list, columns)
+
+
+def job_stats(period: str) -> Call[list[Any]]:
+    """Return statistics by kind and time bucket; `start` is the bucket's Unix time."""
+    columns = """date_part('epoch', bucket)::bigint as start, job_kind, done, dead, errors, timed, wait_seconds,
+                 max_wait_seconds, run_seconds, max_run_seconds"""
+    return function_call("job_stats", list, columns, period=period)
+
+
+def run_job_now(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
+    """Make a delayed job due."""
+    return function_call("run_job_now", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
+
+
+def change_schedule(function: LiteralString, name: str, tenant_id: UUID | None) -> Call[Any]:
+    """Call pause_schedule, resume_schedule or run_schedule."""
+    return function_call(function, value, name=name, tenant_id=tenant_id)
+
+
+def job_tenants() -> Call[list[Any]]:
+    """Return the open and dead jobs by tenant and kind."""
+    return function_call("job_tenants", list, "tenant_id, tenant_name, job_kind, pending, running, dlq")
+
+
+def job_kinds() -> Call[list[Any]]:
+    """Return the settings of all kinds (view v_job_kind)."""
+    return Call(
+        """select job_kind, description, enabled, nullif(paused_until, 'infinity') as paused_until,
+             coalesce(paused_until > clock_timestamp(), false) as paused, paused_reason, priority, max_attempts, delays,
+             stale_ttl, handler_timeout, retention_done, retention_dlq, retention_failed, audit_level, tenant_required,
+             redact, fair, max_running, max_running_per_tenant
+           from mdm.v_job_kind
+           order by job_kind""",
+        list,
+        named=True,
+    )
+
+
+def job_schedules() -> Call[list[Any]]:
+    """Return the schedules, the next one first (view v_job_schedule)."""
+    return Call(
+        """select name, job_kind, cron, timezone, nullif(next_at, 'infinity') as next_at, last_at, last_job_id,
+             last_status, problem, tenant_id, paused
+           from mdm.v_job_schedule
+           order by next_at, name""",
+        list,
+        named=True,
+    )
+
+
+def set_tenant_limit(tenant_id: str, job_kind: str, max_running: str) -> Call[None]:
+    """Limit how many jobs of a kind run at once for a tenant: 0 = none, empty = no limit. ValueError for no number."""
+    settings = Jsonb({"max_running": int(max_running) if max_running else None})
+    return function_call("set_tenant_limit", nothing, tenant_id=UUID(tenant_id), job_kind=job_kind, settings=settings)

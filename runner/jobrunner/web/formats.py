@@ -1,0 +1,53 @@
+"""Formats numbers, times and JSON for the pages."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from typing import Final
+
+# A string (possibly cut off), an empty container, a bracket or a comma, as PostgreSQL prints jsonb.
+JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"?|\{\}|\[\]|[{}\[\]]|, ')
+INDENT_LEVELS: Final = 12
+
+
+def number(value: int, estimated: bool = False) -> str:
+    """Format a count. An estimate keeps two significant digits: ~480,000."""
+    return f"~{round(value, 2 - len(str(value))):,}" if estimated else f"{value:,}"
+
+
+def compact(value: float) -> str:
+    """Format a round number for an axis: 500, 1.5k, 2M."""
+    for size, suffix in ((1e6, "M"), (1e3, "k")):
+        if value >= size:
+            return f"{value / size:g}{suffix}"
+    return f"{value:g}"
+
+
+def plural(count: int, noun: str, estimated: bool = False) -> str:
+    """Format a count with its noun: 1 job, 2 jobs."""
+    return f"{number(count, estimated)} {noun}{'' if count == 1 else 's'}"
+
+
+def timestamp(at: datetime) -> str:
+    """Format a time in UTC."""
+    return f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def indent_json(text: str) -> str:
+    """Indent JSON without parsing it, so that truncated text and deep nesting work and numbers keep every digit."""
+    depth = 0
+
+    def lay_out(match: re.Match[str]) -> str:
+        nonlocal depth
+        token = match[0]
+        if token in ("}", "]"):
+            depth -= 1
+            return f"\n{'  ' * depth}{token}" if depth < INDENT_LEVELS else token
+        if token in ("{", "["):
+            depth += 1
+        if token in ("{", "[", ", ") and depth <= INDENT_LEVELS:
+            return f"{token[0]}\n{'  ' * depth}"
+        return token
+
+    return JSON_TOKEN.sub(lay_out, text)

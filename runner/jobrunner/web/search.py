@@ -1,0 +1,75 @@
+"""Turns the fields of a form into a job filter, and reads a page of matching jobs."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from jobrunner.db.queries.dashboard import search_jobs
+from jobrunner.errors import UsageError
+from jobrunner.web.logins import Login
+from jobrunner.words import instant
+
+PAGE_SIZE: Final = 50
+FIRST_SECONDS: Final = 0.08
+FURTHER_SECONDS: Final = 1.5
+AUTOMATIC_ROUNDS: Final = 8  # how often the browser continues a search that has found nothing
+TIME_KEYS: Final = ("completed_after", "completed_before")
+FILTER_KEYS: Final = ("job_kind", "status", "tenant", "tenant_id", "last_error", "similar_error", *TIME_KEYS)
+SEARCH_KEYS: Final = ("q", "batch", "delayed")  # these select jobs for a list, but not for a bulk action
+SCOPES: Final = {
+    "": "Keys and arguments",
+    "idempotency_key": "Idempotency key",
+    "lock_key": "Lock key",
+    "payload": "Argument (name=value)",
+}
+FIELD: Final = re.compile(r"([^=]*[^=\s])\s*=\s*([^=].*)")
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """The jobs found, and the key at which to continue if there may be more."""
+
+    jobs: list[Any]
+    next_key: str | None
+    timed_out: bool
+
+
+def filter_of(fields: Mapping[str, str]) -> dict[str, Any]:
+    """Return the filter that lists and bulk actions share. Empty fields are ignored. Raises UsageError."""
+    filter = {key: fields[key] for key in FILTER_KEYS if fields.get(key) or (key == "similar_error" and key in fields)}
+    return filter | {key: instant(filter[key], past=True).isoformat() for key in TIME_KEYS if key in filter}
+
+
+def find(login: Login, fields: Mapping[str, str]) -> Page:
+    """Read one page. The first responds quickly; a continued search takes more time."""
+    filter = filter_of(fields) | ({"batch": fields["batch"]} if fields.get("batch") else {})
+    filter |= {"delayed": True} if fields.get("delayed") else {}
+    query = fields.get("q", "").strip()
+    scope = fields.get("in", "")
+    before = json.loads(fields["before"]) if fields.get("before") else None
+    budget = FIRST_SECONDS if before is None else FURTHER_SECONDS
+    rows = login.ask(search_jobs(filter | _terms(query, scope), limit=PAGE_SIZE, before=before, budget_seconds=budget))
+    timed_out = bool(rows) and rows[-1].job_id is None
+    next_key = json.dumps(rows[-1].key) if timed_out or len(rows) == PAGE_SIZE else None
+    if query and not scope and before is None:
+        # An index finds a whole idempotency key, even in jobs that the scan did not reach.
+        rows += login.ask(search_jobs(filter | {"idempotency_key": query}, limit=PAGE_SIZE, budget_seconds=0))
+    jobs = {row.job_id: row for row in rows if row.job_id is not None}
+    return Page(list(jobs.values()), next_key, timed_out)
+
+
+def _terms(query: str, scope: str) -> dict[str, Any]:
+    if not query:
+        return {}
+    if scope in ("idempotency_key", "lock_key"):
+        return {scope: query}
+    field = FIELD.fullmatch(query)
+    if field:
+        return {"payload": {field[1]: field[2]}}
+    if scope == "payload":
+        raise UsageError("To search by argument, enter name=value, such as order_id=4711.")
+    return {"text": query}

@@ -1,0 +1,144 @@
+"""The dashboard answers an operator's questions and offers the matching actions."""
+
+from __future__ import annotations
+
+import re
+from html import unescape
+
+import pytest
+
+from browser import ADMIN, MONITOR, PAGES, Browser
+from dashboardworld import enqueue_batch
+from jobrunner.web import search
+from jobs import Connection, call, claim_one, enqueue, enqueue_many, fail, job, make_job, make_tenant, status, value
+
+pytestmark = pytest.mark.one_leg("15")
+
+
+def href(browser: Browser, path: str, label: str) -> str:
+    [target] = re.findall(rf'href="([^"]*)">{label}<', browser.get(path).text)
+    return unescape(target)
+
+
+def listed(browser: Browser, path: str) -> list[int]:
+    return [int(job_id) for job_id in re.findall(r'<tr id="job-(\d+)"', browser.get(path).text)]
+
+
+def confirm(browser: Browser, path: str) -> str:
+    """Submit the form of a confirmation page and return the text of the page that follows."""
+    hidden = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', browser.get(path).text)
+    response = browser.post(path.partition("?")[0], **{name: unescape(text) for name, text in hidden})
+    assert response.status_code == 303, response.text
+    return browser.text(response.headers["location"])
+
+
+def test_new_installation_shows_no_warnings(dashboard: str, conn: Connection) -> None:
+    call(conn, "announce_runner", runner_id="r", kinds=["reindex"], free=4)
+    make_job(conn, "done")
+    assert "No warnings" in Browser(dashboard).log_in(MONITOR).text("/")
+
+
+def test_warnings_are_sentences_with_links(dashboard: str, conn: Connection) -> None:
+    make_job(conn, "dlq")
+    enqueue(conn)
+    conn.execute("update mdm.aa_job set (created_at, available_at) = (now() - interval '3h', now() - interval '3h')")
+    browser = Browser(dashboard).log_in(ADMIN)
+    page = browser.text("/")
+    assert "1 reindex job failed permanently." in page
+    assert "The oldest reindex job has been waiting for 3 h." in page
+    assert page.count("Maintenance is overdue") == 1
+    assert "No live runner" in browser.text(href(browser, "/", "Find out why"))
+    assert "1 job replayed" in confirm(browser, href(browser, href(browser, "/", "Review and replay"), "Replay"))
+
+
+def test_overview_shows_backlog_and_statistics(dashboard: str, conn: Connection) -> None:
+    make_job(conn, "done")
+    enqueue_many(conn, "reindex", 1152)
+    conn.execute(
+        "update mdm.aa_job set created_at = now() - interval '1 day', available_at = now() - interval '20 min';"
+        "update mdm.aa_job set claimed_at = now() - interval '3s', completed_at = now() where status = 'done';"
+        "insert into mdm.aa_job_minute (minute, job_kind, done, dead)"
+        " values (now() - interval '23 hours', 'reindex', 10, 0), (now() - interval '160 hours', 'reindex', 100, 0)"
+    )
+    browser = Browser(dashboard).log_in(MONITOR)
+    for period, done in (("hour", "1 job"), ("day", "11 jobs"), ("week", "111 jobs")):
+        page = browser.text(f"/?period={period}")
+        assert f"Throughput {done} done" in page
+        assert "Due 1,152 about 12 d to drain" in page
+        assert "Waiting time avg 20 min" in page
+        assert "Run time avg 3.0 s" in page
+    assert "Throughput 0 jobs done" in browser.text("/kinds/email_send")
+
+
+@pytest.mark.slow
+def test_overview_survives_slow_statistics(dashboard: str, conn: Connection) -> None:
+    browser = Browser(dashboard).log_in(MONITOR)
+    with conn.transaction():
+        conn.execute("lock table mdm.aa_job_minute")
+        assert "are not counted yet" in browser.text("/")
+
+
+def test_search_finds_an_order(dashboard: str, conn: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+    wanted = enqueue(conn, payload={"order": {"id": 4711}}, idempotency_key="receipt-7", lock_key="customer:3")
+    enqueue(conn, payload={"order": {"id": 4712}})
+    browser = Browser(dashboard).log_in(ADMIN)
+    for query in ("4711", "order.id%3D4711", "receipt", "receipt-7&in=idempotency_key", "customer:3&in=lock_key"):
+        assert listed(browser, f"/jobs?q={query}") == [wanted], query
+    assert '{"order": {"id": 4711}}' in browser.text("/jobs")
+    assert "A job has this ID" in browser.text(f"/jobs?q={wanted}")
+    assert "Stop all matching" in browser.text("/jobs?status=pending&job_kind=reindex")
+    assert "Stop all matching" not in browser.text("/jobs?status=pending&job_kind=reindex&q=4711")
+
+    enqueue_many(conn, "reindex", 1100)
+    monkeypatch.setattr(search, "FIRST_SECONDS", 0)
+    assert listed(browser, "/jobs?q=receipt-7") == [wanted]
+    assert "No matches so far" in browser.text("/jobs?q=4711")
+    assert listed(browser, href(browser, "/jobs?q=4711", "Keep searching")) == [wanted]
+
+
+def test_job_page_shows_its_error_once_with_steps_and_batch(dashboard: str, conn: Connection) -> None:
+    job_id = enqueue_batch(conn, 1) + 1
+    claimed = claim_one(conn)
+    call(conn, "save_step", job_id=job_id, lease_no=claimed["lease_no"], name="charge", value={})
+    fail(conn, claimed, "no route", retry_after="1 hour")
+    browser = Browser(dashboard).log_in(ADMIN)
+    path = f"/jobs/{job_id}"
+    assert browser.text(path).count("no route") == 1
+    assert job_id in listed(browser, href(browser, "/jobs", "Delayed"))
+    assert "1 job made due" in confirm(browser, href(browser, path, "Run now"))
+    assert "is already due" in browser.text(f"/act/run?job_id={job_id}")
+    fail(conn, claim_one(conn), "no route", retryable=False)
+    page = browser.text(path)
+    assert page.count("no route") == 1
+    assert re.search("Enqueued.*Step completed: charge.*1 failed.*Made due.*2 failed.*dead letter.*Batch of 1", page)
+    assert listed(browser, href(browser, path, "1")) == [job_id]
+
+
+def test_deep_json_breaks_no_page(dashboard: str, conn: Connection) -> None:
+    deep = '{"a": ' * 2000 + "9" * 5000 + "}" * 2000
+    job_id = make_job(conn, "dlq")["id"]
+    enqueue(conn)
+    conn.execute("update mdm.aa_job set payload = %s, context = %s", (deep, deep))
+    conn.execute("insert into mdm.aa_job_step select %s, unnest('{result,progress}'::text[]), %s", (job_id, deep))
+    browser = Browser(dashboard).log_in(ADMIN)
+    for path in (*PAGES, "/jobs?q=x", f"/act/discard?job_id={job_id}"):
+        assert browser.get(path).status_code == 200, path
+    assert browser.text(f"/jobs/{job_id}").count("9" * 5000) == 3
+
+
+def test_selection_skips_jobs_in_another_state(dashboard: str, conn: Connection) -> None:
+    job_ids = [make_job(conn, state)["id"] for state in ("dlq", "done", "failed", "dlq")]
+    query = "&".join(f"job_id={job_id}" for job_id in job_ids[:3])
+    page = confirm(Browser(dashboard).log_in(ADMIN), f"/act/replay?selection=1&{query}")
+    assert f"2 jobs replayed. Skipped: job {job_ids[1]} " in page
+    assert [status(conn, job_id) for job_id in job_ids] == ["pending", "done", "pending", "dlq"]
+
+
+def test_schedule_is_paused_resumed_and_run(dashboard: str, conn: Connection) -> None:
+    tenant_id = make_tenant(conn)
+    call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind="reindex", tenant_id=tenant_id)
+    browser = Browser(dashboard).log_in(ADMIN)
+    for label, paused in (("Pause", True), ("Resume", False), ("Run now", False)):
+        confirm(browser, href(browser, "/schedules", label))
+        assert value(conn, "select paused from mdm.v_job_schedule") is paused
+    assert job(conn, value(conn, "select last_job_id from mdm.v_job_schedule"))["tenant_id"] == tenant_id
