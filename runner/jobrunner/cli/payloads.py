@@ -19,7 +19,7 @@ MAX_BYTES: Final = 32 << 20
 MAX_VALUES: Final = 4 << 20
 
 SPACE: Final = re.compile(r"[ \t\r\n]*")
-STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?')
+SEPARATORS: Final = ",:[{"
 OBJECT_REMEDY: Final = 'use \'{"name": "value"}\''
 MANY_REMEDY: Final = "to enqueue one job for each, use --payloads FILE"
 
@@ -93,13 +93,20 @@ def _decode(data: bytes, size_remedy: str) -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise UsageError(f"line {line} of the payload is not valid Unicode: save it as UTF-8") from None
-    if _count_values(text) > MAX_VALUES and _count_values(STRING.sub("", text)) > MAX_VALUES:
+    if _has_too_many_values(text):
         raise UsageError(f"the input has more than {MAX_VALUES:,} keys and values: {size_remedy}")
     return text
 
 
-def _count_values(text: str) -> int:
-    return sum(map(text.count, ",:[{"))
+def _has_too_many_values(text: str) -> bool:
+    """Estimate the size without parsing, from the punctuation outside strings."""
+    if sum(map(text.count, SEPARATORS)) <= MAX_VALUES:
+        return False
+    unescaped = text.replace("\\\\", "").replace('\\"', "")
+    if unescaped.count('"') // 2 > MAX_VALUES:
+        return True
+    outside_strings = "".join(unescaped.split('"')[::2])
+    return sum(map(outside_strings.count, SEPARATORS)) > MAX_VALUES
 
 
 def _decoder() -> json.JSONDecoder:
@@ -133,6 +140,8 @@ def _explained(remedy: str) -> Iterator[None]:
         here = error.doc[error.pos : error.pos + 1]
         if here == "," or (here in ("}", "]") and error.doc[: error.pos].rstrip().endswith(",")):
             remedy = "remove the extra comma"
+        elif here in ("/", "#", "`"):
+            remedy = "remove the comment or Markdown fence"
         raise UsageError(
             f"the payload is not JSON: {error.msg} (line {error.lineno}, column {error.colno}): {remedy}"
         ) from None

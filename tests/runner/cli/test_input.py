@@ -60,6 +60,7 @@ def test_a_broken_file_names_its_cause_and_enqueues_nothing(conn: Connection, ds
         ("--payload", b"{}\n{}", "use --payloads FILE"),
         ("--payload", b"[{}]", "use --payloads FILE"),
         ("--payload", b'{"a": 1,\n}', "remove the extra comma"),
+        ("--payload", b"// note\n{}", "remove the comment"),
         ("--payload", b"{} x", "line 1, column 4"),
         ("--payloads", b'{}\n{"a": "\xfc"}', "line 2 of the payload is not valid Unicode"),
         ("--payloads", b"{}\n7", "line 2 is not a JSON object"),
