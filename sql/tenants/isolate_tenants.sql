@@ -28,7 +28,7 @@ begin
         execute format('alter table %s force row level security', v_table);
         set local lock_timeout = '1ms';
       end loop;
-      return new;
+      exit;
     exception
       when lock_not_available then
         if clock_timestamp() > c_deadline then
@@ -38,6 +38,7 @@ begin
         perform pg_sleep(random());
     end;
   end loop;
+  return new;
 end
 $$;
 
