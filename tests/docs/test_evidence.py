@@ -10,7 +10,7 @@ from cluster import ROOT
 from devkit.chaos.kinds import WINDOWS
 from devkit.chaos.windows import ALL
 
-PAGES = ("delivery.md", "faults.md")
+PAGES = ("faults.md",)
 NAME = re.compile(r"`((?:tests|runner/devkit)/[\w./]+\.py)(?:::(\w+))?`")
 
 
@@ -25,7 +25,7 @@ def test_evidence_names_files_and_tests_that_exist(page: str) -> None:
 
 
 def test_evidence_has_every_window_of_the_chaos_suite() -> None:
-    page = (ROOT / "docs" / "explanation" / "delivery.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "explanation" / "faults.md").read_text(encoding="utf-8")
     named = set(re.findall(r"`(w_\w+)`", page)) - {"w_"}
     assert named == {window.kind for window in ALL}
     assert named <= WINDOWS.keys()

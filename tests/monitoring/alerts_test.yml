@@ -26,7 +26,7 @@ tests:
           - exp_labels: {severity: warning, kind: reindex}
             exp_annotations:
               summary: 'The oldest due job of kind reindex has been due for 30m 0s.'
-              runbook: 'jobrunner explain ID says why: paused, no live runner, behind others. More runners, or --concurrency.'
+              runbook: 'Run jobrunner explain ID. If all workers are busy, add runners or raise --concurrency.'
       - eval_time: 10m
         alertname: JobsWithoutRunner
         exp_alerts:
@@ -63,7 +63,7 @@ tests:
           - exp_labels: {severity: warning, kind: reindex}
             exp_annotations:
               summary: 'Jobs of kind reindex went to the dead letter queue.'
-              runbook: 'jobrunner dlq list --kind reindex; repair the cause, then jobrunner dlq replay.'
+              runbook: 'jobrunner dlq list --kind reindex; fix the cause, then jobrunner dlq replay.'
       - eval_time: 45m
         alertname: JobsDied
       - eval_time: 23h
@@ -73,7 +73,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info, kind: reindex}
             exp_annotations:
-              summary: '3 dead jobs of kind reindex wait for a decision.'
+              summary: '3 dead jobs of kind reindex need to be replayed or discarded.'
               runbook: 'jobrunner dlq list --kind reindex; replay or discard them.'
 
   - name: runs fail, leases are lost
@@ -105,7 +105,7 @@ tests:
           - exp_labels: {severity: warning, kind: reindex}
             exp_annotations:
               summary: 'Leases of kind reindex are lost: runners stall, or stale_ttl is too short.'
-              runbook: 'Look at the load of the runners, and at stale_ttl in jobrunner kinds.'
+              runbook: 'Check the load on the runners, and the stale_ttl shown by jobrunner kinds.'
 
   - name: nothing works any more
     interval: 1m
@@ -128,8 +128,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: 'The cleanup found 2 jobs within a day that break an invariant.'
-              runbook: 'mdm.v_job_health names them; "Watch the queue" says what each invariant means and what to do.'
+              summary: 'Maintenance found 2 inconsistent jobs in the last day.'
+              runbook: 'mdm.v_job_health names them; the guide "Monitor the queue" has the remedies.'
       - eval_time: 14m
         alertname: UpkeepOverdue
       - eval_time: 20m
@@ -137,8 +137,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: 'The upkeep has not run for 20m 0s: jobs of dead workers stay where they are.'
-              runbook: 'jobrunner doctor names the part; start a runner, or select mdm.schedule_cleanup().'
+              summary: 'Maintenance has not run for 20m 0s: stale or expired jobs may pile up.'
+              runbook: 'jobrunner doctor names the task; start a runner, or select mdm.schedule_cleanup().'
       - eval_time: 12m
         alertname: JobsDatabaseUnreachable
       - eval_time: 20m
@@ -147,14 +147,14 @@ tests:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
               summary: 'The runner a cannot read the gauges from its database.'
-              runbook: 'Its log says why (database_lost, gauges_lost); jobrunner doctor looks at the whole way.'
+              runbook: 'Its log says why (database_lost, gauges_lost); jobrunner doctor checks the connection.'
       - eval_time: 20m
         alertname: NoJobRunner
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: 'No runner is scraped.'
-              runbook: 'Start a runner with --metrics-port, and look at the targets of Prometheus.'
+              summary: 'Prometheus is scraping no runner.'
+              runbook: 'Start a runner with --metrics-port, and check the Prometheus targets.'
 
   - name: a handler that does not return after its job was stopped
     interval: 1m
@@ -171,5 +171,34 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, state: stuck, instance: a}
             exp_annotations:
-              summary: '1 handlers of a go on though their jobs were taken away.'
-              runbook: 'The log names the jobs (handler_timeout, lease_lost); give what they wait for a timeout, and restart the runner.'
+              summary: '1 handlers of a are still running after cancellation.'
+              runbook: 'The log names the jobs (handler_timeout, lease_lost); restart the runner, or use --processes.'
+
+  - name: a healthy database does not hide the trouble of another
+    interval: 1m
+    input_series:
+      - series: 'mdm_jobs_process_exits_total{database="north", reason="retired", instance="a"}'
+        values: '0+9x20'
+      - series: 'mdm_jobs_process_exits_total{database="south", reason="crashed", instance="a"}'
+        values: '0+2x20'
+      - series: 'mdm_jobs_live_runners{database="north", kind="reindex"}'
+        values: '1x20'
+      - series: 'mdm_jobs_live_runners{database="south", kind="reindex"}'
+        values: '0x20'
+      - series: 'mdm_jobs_oldest_due_seconds{database="south", kind="reindex"}'
+        values: '0+60x20'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RunnerProcessesDie
+        exp_alerts:
+          - exp_labels: {severity: warning, database: south, instance: a}
+            exp_annotations:
+              summary: 'Child processes of a keep crashing or being killed.'
+              runbook: 'The log gives the cause as process_died or process_killed.'
+      - eval_time: 10m
+        alertname: JobsWithoutRunner
+        exp_alerts:
+          - exp_labels: {severity: critical, database: south, kind: reindex}
+            exp_annotations:
+              summary: 'Jobs of kind reindex are due and no live runner serves the kind.'
+              runbook: 'Start a runner with --kinds reindex, or pause the kind.'

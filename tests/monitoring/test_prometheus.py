@@ -23,7 +23,7 @@ from jobrunner.metrics.exporter import gauges, make_registry
 from jobrunner.metrics.meter import PrometheusMeter
 from jobs import Connection, enqueue, make_job, make_kind
 from runnerkit import drain, eventually, jobrunner, options
-from scraped import series
+from scraped import get, series
 
 pytestmark = pytest.mark.one_leg("15")
 
@@ -67,7 +67,19 @@ def shown(conn: Connection, dsn: str) -> str:
         return prometheus_client.generate_latest(registry).decode()
 
 
-def test_promtool_accepts_the_exposition(shown: str, tmp_path: Path) -> None:
+@pytest.fixture
+def supervised(shown: str, dsn: str) -> str:
+    """The same from a supervisor with two databases."""
+    port = free_port()
+    arguments = options(["noop"], f"--database=a={dsn}", f"--database=b={dsn}", f"--metrics-port={port}")
+    with jobrunner(dsn, *arguments) as command:
+        eventually(lambda: len(command.events("runner_started")) == 2)
+        eventually(lambda: 'mdm_jobs_workers{database="a"' in get(port, "/metrics")[1])
+        return get(port, "/metrics")[1]
+
+
+def test_promtool_accepts_the_exposition(shown: str, supervised: str, tmp_path: Path) -> None:
+    promtool("check", "metrics", cwd=tmp_path, text=supervised)
     promtool("check", "metrics", cwd=tmp_path, text=shown)
 
 
@@ -81,15 +93,15 @@ def test_exposition_has_exactly_the_names_and_labels_of_s12(shown: str) -> None:
     assert labels["mdm_jobs_attempts_total"] == {"kind", "outcome"}
 
 
-def test_every_metric_is_in_the_reference(shown: str) -> None:
+def test_every_metric_is_in_the_reference(supervised: str) -> None:
     page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
-    families = re.findall(r"^# TYPE (mdm_\w+) ", shown, re.MULTILINE)
+    families = re.findall(r"^# TYPE (mdm_\w+) ", supervised, re.MULTILINE)
     assert families
     assert [name for name in families if f"`{name}`" not in page and f"`{name}{{" not in page] == []
 
 
-def test_rules_use_metrics_that_exist(shown: str) -> None:
-    names = {name for name, _ in series(shown)}
+def test_rules_use_metrics_that_exist(supervised: str) -> None:
+    names = {name for name, _ in series(supervised)}
     assert NAMES.findall(RULES.read_text())
     assert set(NAMES.findall(RULES.read_text())) - names == set()
 
@@ -108,13 +120,13 @@ def panels() -> list[dict[str, Any]]:
     return list(found)
 
 
-def test_dashboard_asks_for_what_the_exporter_has(shown: str, tmp_path: Path) -> None:
+def test_dashboard_asks_for_what_the_exporter_has(supervised: str, tmp_path: Path) -> None:
     """Each query is one that Prometheus can run, about metrics and labels that exist."""
     queries = [target["expr"].replace("$kind", ".*") for panel in panels() for target in panel["targets"]]
     rules = [{"record": f"panel:query{number}", "expr": query} for number, query in enumerate(queries)]
     (tmp_path / "panels.yml").write_text(json.dumps({"groups": [{"name": "panels", "rules": rules}]}))
     promtool("check", "rules", "panels.yml", cwd=tmp_path)
-    labels = {name: {label for label, _ in found} for name, found in series(shown)}
+    labels = {name: {label for label, _ in found} for name, found in series(supervised)}
     for query in queries:
         names = NAMES.findall(query)
         assert names

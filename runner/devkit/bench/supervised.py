@@ -82,7 +82,7 @@ def _celery(bench: Bench, python: str, jobs: int) -> float:
 
 def _drain(benches: Sequence[Bench]) -> float:
     bench = benches[0]
-    jobs = 2_000 if bench.quick else 12_000
+    jobs = 2_000 if bench.quick else 8_000
     with ExitStack() as stack:
         dsns = [stack.enter_context(each.database()) for each in benches]
         with ExitStack() as gates:

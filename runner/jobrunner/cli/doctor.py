@@ -40,7 +40,7 @@ class Finding(NamedTuple):
 
 
 def doctor(dsn: Dsn = None, pooler: Pooler = False, as_json: AsJson = False) -> None:
-    """Check the connection, schema, rights, upkeep and server. The exit code is 1 if a check fails."""
+    """Check the connection, schema, privileges, maintenance and server. The exit code is 1 if a check fails."""
     where = resolve_dsn(dsn, os.environ)
     target = Target(where, pooler)
     with suppress(psycopg.OperationalError):  # the connection check reports it
@@ -135,7 +135,7 @@ def schema_files(dsn: str) -> Finding:
         found, _, remedy = str(error).rpartition(": ")
         return Finding("migrations", OK, f"not checked: {found}", remedy)
     if report.current:
-        return Finding("migrations", OK, f"none pending, {report.files} files as in this package")
+        return Finding("migrations", OK, f"none pending, {report.files} files match this package")
     if not report.migrations and len(report.changed) == report.files:
         return Finding("migrations", OK, "none pending; functions not compared, because psql installed the schema")
     found = f"{len(report.migrations)} pending, {len(report.changed)} files differ from this package"
@@ -165,9 +165,9 @@ def grants(session: Session) -> Iterator[Finding]:
     """Check that the rights are those that the package grants, and that nobody can act as its owner."""
     wrong = [what for (what,) in session.run(inspect.wrong_grants())]
     if wrong:
-        yield Finding("grants", FAIL, "; ".join(wrong), "run `jobrunner migrate`, which restores the rights")
+        yield Finding("grants", FAIL, "; ".join(wrong), "run `jobrunner migrate`, which restores the privileges")
     else:
-        yield Finding("grants", OK, "as the package grants them")
+        yield Finding("grants", OK, "as installed by this package")
     for found, remedy in session.run(inspect.intruders()):
         yield Finding("owners", FAIL, found, remedy)
     free = [name for (name,) in session.run(inspect.free_indexers())]
@@ -189,7 +189,7 @@ def upkeep(session: Session) -> Iterator[Finding]:
             name, found = ("runners", f"{value} alive") if item == "live" else (item, value)
             yield Finding(name, WARN if warning else OK, found, warning)
         elif subject == "(tenants)":
-            remedy = "bind the principal unknown too, or a login that is renamed is bound no more"
+            remedy = "bind the principal unknown too, so that renaming a login cannot lift its restriction"
             yield Finding("tenants", WARN, f"{item} {value}", remedy)
         elif warning and subject != "(server)":
             yield Finding("jobs", WARN, f"{subject}: {item} {value}", warning)
@@ -200,7 +200,7 @@ def cron(session: Session) -> Iterator[Finding]:
     try:
         [(active, inactive, failed)] = session.run(inspect.cron())
     except errors.UndefinedTable:
-        yield Finding("pg_cron", OK, "not installed: the runners do the upkeep")
+        yield Finding("pg_cron", OK, "not installed: runners do the maintenance")
     except errors.InsufficientPrivilege:
         yield Finding("pg_cron", OK, "installed, but the login may not read its entries")
     else:
@@ -211,7 +211,9 @@ def cron(session: Session) -> Iterator[Finding]:
             remedy = "switch it on with cron.alter_job(jobid, active => true), or call mdm.unschedule_cleanup()"
             yield Finding("pg_cron", WARN, f"switched off: {', '.join(inactive)}", remedy)
         elif not active:
-            yield Finding("pg_cron", OK, "installed, without entries that the login can see: the runners do the upkeep")
+            yield Finding(
+                "pg_cron", OK, "installed, without entries that the login can see: runners do the maintenance"
+            )
         else:
             yield Finding("pg_cron", OK, f"runs {', '.join(active)}")
 
