@@ -6,6 +6,8 @@ language plpgsql
 stable
 parallel safe
 security invoker
+-- the definition is compared as text in mdm._index_ddl
+set quote_all_identifiers = off
 as $$
 declare
   v_type_id uuid;

@@ -33,7 +33,7 @@ begin
     -- as mdm._attribute_index and mdm._gin_index write it: no function but those of PostgreSQL
     if tg_tag = 'CREATE INDEX'
       and current_setting('standard_conforming_strings') = 'on'
-      and current_query() ~ ('^create index concurrently ([a-z0-9_]+|"[^"]+") ON mdm[.]ddm_entity USING '
+      and current_query() ~ ('^create index concurrently ([a-z0-9_]+|"([^"]|"")+") ON mdm[.]ddm_entity USING '
         '(btree [(]+attributes ->> ''([^'']|'''')*''::text[)]+(::numeric[)]+)?|gin [(]attributes jsonb_path_ops[)]) '
         'WHERE [(]entity_type_id = ''[0-9a-f-]+''::uuid[)]$')
     then

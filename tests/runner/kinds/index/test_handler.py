@@ -495,3 +495,20 @@ def test_steward_who_holds_the_row_costs_no_attempt(
     steward.execute("select from mdm.ddm_entity_type_attribute for update")
     with pytest.raises(Snooze, match="holds the row"):
         run(build_index, worker, claimed)
+
+
+@pytest.mark.parametrize("quote_all", ["off", "on"])
+def test_any_key_gets_its_index_and_loses_it_again(own: Connection, worker: Connection, quote_all: str) -> None:
+    keys = ["plain", 'a"b', '"' * 50, "it's \\1 \\", "A b\n;--%s $1 {}", "größe😀" * 9]
+    worker.execute("select set_config('quote_all_identifiers', %s, false)", (quote_all,))
+    for key in keys:
+        make_type(own, key, other=[key])
+    for wanted in (True, False):
+        for kind, change in (
+            ("index_sync", "update mdm.ddm_entity_type_attribute set sortable = %s"),
+            ("gin_backfill", "update mdm.ddm_entity_type set is_external_source_target = %s"),
+        ):
+            own.execute(change, (wanted,))
+            for _ in keys:
+                run(build_index, worker, claim_one(own, kind))
+        assert indexes(own) == ([True] * 2 * len(keys) if wanted else [])
