@@ -21,6 +21,9 @@ ADDRESS: Final = re.compile(r"(?:tcp://)?(\[[^\]]+\]|[^:/\s]+):(\d{1,5})")
 FOUND: Final = re.compile(r"stream: (.+) FOUND")
 # With AlertExceedsMax clamd says so when it did not scan all of the content.
 NOT_WHOLE: Final = ("Heuristics.Limits.Exceeded", "INSTREAM size limit exceeded")
+# With AlertEncrypted clamd reports content that it cannot open.
+ENCRYPTED: Final = "Heuristics.Encrypted"
+CLEAN: Final = "stream: OK"
 ANSWER_BYTES: Final = 65_536
 # Keep it within clamd's StreamMaxLength and MaxFileSize: of a larger file clamd says OK without a scan.
 MAX_BYTES: Final = 25 << 20
@@ -69,7 +72,7 @@ class Clamd:
         with sock:
             is_complete = self._send(sock, chunks)
             with _reached("answer"):
-                answer = _receive(sock, monotonic() + self._settings.answer_seconds)
+                answer = _receive(sock, monotonic() + self._settings.answer_seconds, is_complete)
         return _verdict(answer, is_complete)
 
     def _connect(self) -> socket.socket:
@@ -100,7 +103,9 @@ class Clamd:
 
 def _send_all(sock: socket.socket, data: bytes, deadline: float) -> bool:
     """Send; False when clamd has already answered, or accepts no more."""
-    if select.select([sock], [], [], 0)[0]:
+    readable = select.poll()  # select() fails on descriptors above 1023
+    readable.register(sock, select.POLLIN)
+    if readable.poll(0):
         return False
     sock.settimeout(max(deadline - monotonic(), 0.001))
     try:
@@ -110,23 +115,28 @@ def _send_all(sock: socket.socket, data: bytes, deadline: float) -> bool:
     return True
 
 
-def _receive(sock: socket.socket, deadline: float) -> str:
-    """Read the answer. It is complete with its NUL: "stream: OK" without one may be the start of another answer."""
+def _receive(sock: socket.socket, deadline: float, is_complete: bool) -> str:
+    """Read the answer, which ends with a NUL. After an OK, read on until clamd hangs up: nothing may follow it."""
     answer = b""
-    while b"\0" not in answer and len(answer) < ANSWER_BYTES:
+    clean = f"{CLEAN}\0".encode()
+    while (b"\0" not in answer or (is_complete and answer == clean)) and len(answer) < ANSWER_BYTES:
         sock.settimeout(max(deadline - monotonic(), 0.001))
         if not (data := sock.recv(4096)):
             break
         answer += data
-    text, end, _ = answer.partition(b"\0")
-    return text.decode("utf-8", "replace").strip() + ("" if end or not text else " ...")
+    first, end, rest = answer.decode("utf-8", "replace").partition("\0")
+    if first == CLEAN and rest:
+        raise ScannerUnavailable(f"clamd gave more than one answer: OK, then {rest[:200]!r}")
+    return first if end or not first else f"{first} ..."
 
 
 def _verdict(answer: str, is_complete: bool) -> str | None:
     """Interpret the answer. Only an OK after the whole content means clean."""
     if any(mark in answer for mark in NOT_WHOLE):
         raise ScanRefused(f"too large for clamd: {answer}")
-    if is_complete and answer == "stream: OK":
+    if ENCRYPTED in answer:
+        raise ScanRefused(f"encrypted content cannot be scanned: {answer}")
+    if is_complete and answer == CLEAN:
         return None
     if found := FOUND.fullmatch(answer):
         return found[1]

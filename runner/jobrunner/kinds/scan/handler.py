@@ -7,20 +7,32 @@ from typing import BinaryIO, Final
 
 import psycopg
 
-from jobrunner.errors import BAD_ARGUMENT, PermanentError
+from jobrunner.errors import BAD_ARGUMENT, PermanentError, UsageError
 from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.environ import read_settings
 from jobrunner.kinds.scan.clamd import CLAMD, Clamd, ClamdSettings
 from jobrunner.kinds.scan.db import Attachment, attachment_to_scan, fail_scan, record_scan
 from jobrunner.kinds.scan.scanner import Scanner, ScannerUnavailable, ScanRefused
-from jobrunner.kinds.scan.storage import ContentRefused, ContentUnavailable, DirectoryStorage, Storage
+from jobrunner.kinds.scan.storage import BUCKET, DIR, ContentRefused, ContentUnavailable, DirectoryStorage, Storage
 
 CHUNK_BYTES: Final = 64 << 10
 
 
 def tools(environ: Mapping[str, str]) -> tuple[Scanner, Storage]:
-    """Return the clamd and the directory that the environment names; raises UsageError."""
-    return Clamd(ClamdSettings.from_environ(environ)), DirectoryStorage.from_environ(environ)
+    """Return the scanner and the storage that the environment names; raises UsageError."""
+    return Clamd(ClamdSettings.from_environ(environ)), _storage(environ)
+
+
+def _storage(environ: Mapping[str, str]) -> Storage:
+    if not environ.get(BUCKET):
+        return DirectoryStorage.from_environ(environ)
+    if environ.get(DIR):
+        raise UsageError(f"both {BUCKET} and {DIR} are set: unset one of them")
+    try:
+        from jobrunner.kinds.scan.s3 import S3Settings, S3Storage
+    except ModuleNotFoundError as error:
+        raise UsageError(f"{BUCKET} needs the package {error.name}: run pip install '.[s3]'") from None
+    return S3Storage(S3Settings.from_environ(environ))
 
 
 @needs(*CLAMD, tools)

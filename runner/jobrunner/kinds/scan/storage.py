@@ -12,6 +12,7 @@ from jobrunner.errors import UsageError
 from jobrunner.kinds.environ import required
 
 DIR: Final = "JOBRUNNER_STORAGE_DIR"
+BUCKET: Final = "JOBRUNNER_S3_BUCKET"
 
 
 class ContentUnavailable(Exception):
@@ -38,7 +39,7 @@ class DirectoryStorage:
     @classmethod
     def from_environ(cls, environ: Mapping[str, str]) -> DirectoryStorage:
         """Read JOBRUNNER_STORAGE_DIR; raises UsageError unless it names a directory."""
-        root = Path(required(environ, DIR, "the directory of the attachments' content"))
+        root = Path(required(environ, DIR, f"the directory that holds the attachments, or set {BUCKET}"))
         if not root.is_dir():
             raise UsageError(f"{DIR} is {str(root)!r}, which is not a directory: create it, or correct the variable")
         return cls(root)

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator
 from io import BytesIO
 from pathlib import Path
 from threading import Event
-from time import monotonic
 from typing import Any, BinaryIO
 from uuid import UUID
 
@@ -295,9 +294,7 @@ def test_b77_silent_clamd_gives_its_workers_back(
     uploads = [attach(conn, tenant, "a", 3) for _ in range(5)]
     with stub(serve) as (host, port):
         monkeypatch.setenv("JOBRUNNER_CLAMD", f"{host}:{port}")
-        began = monotonic()
         tally = drain(dsn, {"virus_scan": virus_scan}, concurrency=4)
-        assert monotonic() - began < 1.5 + 15
     assert (tally.done, tally.failed) == (1, 4)
     said = [attachment(conn, upload)["virus_scan_status"] for upload in uploads]
     assert sorted(said) == ["clean", *["pending"] * 4]

@@ -1,0 +1,122 @@
+"""virus_scan from a pre-signed upload to the verdict, with a real S3 server and a real clamd."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterator
+from threading import Event
+from typing import Any
+
+import httpx
+import pytest
+
+from attachments import attach, attachment, running_clamd, stub
+from devkit.demo.clamd import MARKER
+from jobrunner.errors import PermanentError, UsageError
+from jobrunner.kinds.scan.handler import tools, virus_scan
+from jobrunner.kinds.scan.s3 import S3Settings, client_for
+from jobrunner.kinds.scan.storage import ContentUnavailable
+from jobs import Connection, claim_one, make_tenant, value
+from lent import run
+from seaweed import ACCESS_KEY, SECRET_KEY, running_s3
+
+pytestmark = [pytest.mark.slow, pytest.mark.one_leg("15")]
+
+BUCKET = "attachments"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """Configure the handler, and keep boto3 away from the machine's own credentials and proxies."""
+    folder = tmp_path_factory.mktemp("s3")
+    with running_s3(folder) as endpoint, running_clamd() as clamd, pytest.MonkeyPatch.context() as patch:
+        for name in list(os.environ):
+            if name.startswith("AWS_") or name.lower().endswith("_proxy"):
+                patch.delenv(name)
+        for name, text in {
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "AWS_CONFIG_FILE": str(folder / "none"),
+            "AWS_SHARED_CREDENTIALS_FILE": str(folder / "none"),
+            "JOBRUNNER_CLAMD": str(clamd),
+            "JOBRUNNER_S3_BUCKET": BUCKET,
+            "JOBRUNNER_S3_ENDPOINT": endpoint,
+            "JOBRUNNER_S3_ACCESS_KEY_ID": ACCESS_KEY,
+            "JOBRUNNER_S3_SECRET_ACCESS_KEY": SECRET_KEY,
+        }.items():
+            patch.setenv(name, text)
+        client = client_for(S3Settings.from_environ(os.environ))
+        client.create_bucket(Bucket=BUCKET)
+        client.put_object(Bucket=BUCKET, Key="four", Body=b"four")
+        yield client
+
+
+def scanned(conn: Connection, key: str, size: int) -> str:
+    attachment_id = attach(conn, make_tenant(conn), key, size)
+    run(virus_scan, conn, claim_one(conn, "virus_scan"))
+    return attachment(conn, attachment_id)["virus_scan_status"]
+
+
+@pytest.mark.parametrize(
+    ("key", "size", "tail", "verdict"),
+    [
+        ("empty", 0, b"", "clean"),
+        ("acme/Größe 1+1 100%?.pdf", 900_000, b"", "clean"),
+        ("x", 900_000, MARKER, "infected"),
+    ],
+)
+def test_presigned_upload_is_scanned(
+    conn: Connection, client: Any, key: str, size: int, tail: bytes, verdict: str
+) -> None:
+    content = b"x" * size + tail
+    url = client.generate_presigned_url("put_object", {"Bucket": BUCKET, "Key": key})
+    httpx.put(url, content=content, trust_env=False, timeout=60).raise_for_status()
+    assert scanned(conn, key, len(content)) == verdict
+
+
+@pytest.mark.parametrize(
+    ("key", "size", "error"), [("missing", 4, "NoSuchKey"), ("four", 3, "says 3"), ("four", 5, "says 5")]
+)
+def test_object_that_does_not_match_the_attachment_is_retried(
+    conn: Connection, key: str, size: int, error: str
+) -> None:
+    with pytest.raises(ContentUnavailable, match=error):
+        scanned(conn, key, size)
+    assert value(conn, "select virus_scan_status from mdm.ddm_attachment") == "pending"
+
+
+@pytest.mark.parametrize("key", ["", "/", "a/../four", "x" * 1025], ids=lambda key: key[:10])
+def test_key_that_names_no_single_object_fails(conn: Connection, key: str) -> None:
+    with pytest.raises(PermanentError, match="storage key"):
+        scanned(conn, key, 4)
+
+
+def test_aws_credentials_are_used_only_on_request(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS_KEY)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET_KEY)
+    monkeypatch.setenv("JOBRUNNER_S3_SECRET_ACCESS_KEY", "wrong")
+    with pytest.raises(ContentUnavailable, match="SignatureDoesNotMatch"):
+        scanned(conn, "four", 4)
+    monkeypatch.setenv("JOBRUNNER_S3_CREDENTIALS", "aws")
+    assert scanned(conn, "four", 4) == "clean"
+
+
+def test_interrupted_download_is_never_clean(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Even if what arrived is as long as the attachment says."""
+
+    def serve(peer: socket.socket, over: Event) -> None:
+        peer.recv(65_536)
+        peer.sendall(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nfour")
+
+    with stub(serve) as (host, port), pytest.raises(ContentUnavailable, match="interrupted"):
+        monkeypatch.setenv("JOBRUNNER_S3_ENDPOINT", f"http://{host}:{port}")
+        scanned(conn, "four", 4)
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("S3_ACCESS_KEY_ID", ""), ("S3_ENDPOINT", "no url"), ("S3_CREDENTIALS", "x"), ("STORAGE_DIR", ".")],
+)
+def test_settings_name_the_variable_that_is_wrong(name: str, text: str) -> None:
+    with pytest.raises(UsageError, match=f"JOBRUNNER_{name}"):
+        tools({**os.environ, f"JOBRUNNER_{name}": text})
