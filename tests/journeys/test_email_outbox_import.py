@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from time import monotonic
+from socket import SHUT_RDWR
 from uuid import UUID
 
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from devkit.demo.hooks import Hooks, answer, hooks
+from devkit.demo.hooks import Hooks, hooks
 from devkit.demo.postbox import Postbox, postbox
 from entities import make_type
 from jobs import Connection, age, call, job, make_due, make_tenant, recover, rows, status, value, violations
@@ -132,7 +132,8 @@ def test_b111_a_slow_endpoint_holds_up_neither_others_nor_other_kinds(
     own: Connection, worker_dsn: str, tenant: UUID, consumer: tuple[Hooks, dict[str, str]]
 ) -> None:
     consumed, environ = consumer
-    consumed.answers["/slow"] = lambda request: (consumed.over.wait(30), answer(204)(request))[-1]
+    consumed.answers["/slow"] = lambda request: (consumed.over.wait(120), request.connection.shutdown(SHUT_RDWR))[-1]
+    environ["JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS"] = "120"
     slow = make_endpoint(own, tenant, consumed.url("/slow"), "slow")
     make_endpoint(own, tenant, consumed.url("/quick"), "quick")
     type_id = make_type(own, "thing", searchable=["name"])
@@ -141,13 +142,13 @@ def test_b111_a_slow_endpoint_holds_up_neither_others_nor_other_kinds(
         for _ in range(100):
             make_event(own, tenant, "slow")
         eventually(lambda: consumed.ids("/slow"))
-        began = monotonic()
         for _ in range(20):
             make_event(own, tenant, "quick")
         reindex = call(own, "enqueue_job", job_kind="reindex")[0]["enqueue_job"]
         eventually(lambda: len(consumed.ids("/quick")) == 20 and status(own, reindex) == "done")
-        assert monotonic() - began < 8, "the slow endpoint is given up after 10 s"
+        assert endpoint(own, slow)["failures"] == 0, "its posts are still in flight"
         assert consumed.at_once["/slow"] <= 8
+        consumed.over.set()
         eventually(lambda: endpoint(own, slow)["failures"] >= 1, 60)
         command.signal(TERM)
         assert command.end() == 0
@@ -163,14 +164,14 @@ def test_outbox_killed_in_the_middle_repeats_nothing_that_was_recorded(
     with jobrunner(worker_dsn, "--kinds", "outbox_dispatch", **environ) as command:
         eventually(lambda: states(own).count("delivered") > 50)
         killed(command)
-    delivered = "select 'evt_' || event_id from mdm.aa_webhook_delivery where status = 'delivered'"
+    delivered = "select event_id from mdm.aa_webhook_delivery where status = 'delivered'"
     recorded = {row[0] for row in own.execute(delivered)}
     before = len(consumed.received)
     assert len(recorded) < 2000
     recover_all(own)
     drained(worker_dsn, "outbox_dispatch", environ)
     assert undispatched(own) == 0
-    assert not recorded & {one.webhook_id for one in consumed.received[before:]}
+    assert not recorded & {one.event_id for one in consumed.received[before:]}
     assert len(set(consumed.ids())) == 2000
     assert len(consumed.received) <= 2000 + 16 * 8, "what a run takes of an endpoint at a time"
     assert violations(own) == {}

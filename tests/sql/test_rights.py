@@ -105,6 +105,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
         "reindex_chunk",
         "mark_email",
         "record_email",
+        "record_email_sent",
     }
     | {"sync_index", "wants_index", "fail_index"}
     | {"attachment_to_scan", "record_scan", "fail_scan"}

@@ -41,6 +41,7 @@ class LentContext:
         self.chunks = 0
         self.finished = False
         self.cancelled = False
+        self.stopping = False
         self.logger = logging.LoggerAdapter(logging.getLogger("tests"), {})
 
     def connection(self) -> Connection:

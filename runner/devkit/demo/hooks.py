@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import ssl
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -26,6 +27,11 @@ class Received:
     body: dict[str, Any]
     headers: dict[str, str]
     at: float
+
+    @property
+    def event_id(self) -> int:
+        """The number of the event in the outbox."""
+        return int(self.webhook_id.split("_")[1])
 
 
 @dataclass(slots=True)
@@ -62,7 +68,7 @@ def answer(status: int, body: bytes = b"", **headers: str) -> Callable[[BaseHTTP
 
 
 @contextmanager
-def hooks() -> Iterator[Hooks]:
+def hooks(tls: ssl.SSLContext | None = None) -> Iterator[Hooks]:
     """A consumer; every path answers 204 unless told otherwise."""
     consumer = Hooks()
     unanswered: dict[str, set[BaseHTTPRequestHandler]] = {}
@@ -101,6 +107,8 @@ def hooks() -> Iterator[Hooks]:
         daemon_threads = True
 
     with Server(("127.0.0.1", 0), Request) as server:
+        if tls is not None:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         consumer.port = server.server_port
         thread = threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True)
         thread.start()

@@ -23,8 +23,16 @@ class Postbox:
         self.raw: list[bytes] = []
         self.recipients: list[list[str]] = []
         self.refused: list[str] = []
+        self.on_mail: Answer = lambda address: None
         self.on_rcpt: Answer = lambda address: None
         self.on_data: Answer = lambda address: None
+
+    async def handle_MAIL(self, server: Any, session: Any, envelope: Any, address: str, options: Any) -> str:
+        refusal = self.on_mail(address)
+        if refusal:
+            return refusal
+        envelope.mail_from = address
+        return "250 OK"
 
     async def handle_RCPT(self, server: Any, session: Any, envelope: Any, address: str, options: Any) -> str:
         refusal = self.on_rcpt(address)

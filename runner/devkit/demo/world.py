@@ -101,14 +101,14 @@ def calls(conn: psycopg.Connection[Any], since: datetime, hooks: Hooks) -> list[
     """Compare the calls whose signature was verified with the deliveries (S2.4)."""
     rows = _rows(
         conn,
-        """select w.url, 'evt_' || d.event_id from mdm.aa_webhook_delivery d
+        """select w.url, d.event_id from mdm.aa_webhook_delivery d
            join mdm.aa_webhook_endpoint w on w.id = d.endpoint_id
            join mdm.aa_outbox_event o on o.id = d.event_id
            where o.created_at >= %s or d.completed_at >= %s""",
         since,
         since,
     )
-    received = [(hooks.url(one.path), one.webhook_id) for one in hooks.received]
+    received = [(hooks.url(one.path), one.event_id) for one in hooks.received]
     return [_equal(received, "calls received and verified", rows, "deliveries")]
 
 

@@ -10,8 +10,9 @@ security invoker
 set standard_conforming_strings = on
 as $$
 declare
-  -- ASCII, one @, nothing that ends a header or an address
-  c_address constant text := '^[^][:cntrl:][:space:]<>()[\\,;:"@\u0080-\uffff]{1,64}@[A-Za-z0-9.-]{1,189}$';
+  -- The same rule as in the runner's email/message.py. "=?" would start an encoded word.
+  c_atom constant text := '[A-Za-z0-9!#$%&''*+/=?^_`{|}~-]+';
+  c_address constant text := format('^(?=[^@]{1,64}@[^@]{1,189}$)(?!.*=[?])%1$s([.]%1$s)*@[A-Za-z0-9-]+([.][A-Za-z0-9-]+)*$', c_atom);
   v_bad text;
 begin
   select coalesce(quote_literal(left(a.address, 100)), 'NULL')
@@ -24,8 +25,8 @@ begin
       'Give 1 to 100 recipients; each gets a message of its own.');
   elsif v_bad is not null then
     perform mdm._refuse('MJ005', 'not an email address', format('address: %s', v_bad),
-      'Write user@example.org: ASCII, without a name, spaces or line breaks.');
-  elsif p_subject is null or char_length(p_subject) > 900 or p_subject ~ '[[:cntrl:]]' then
+      'Write user@example.org: ASCII only, with no name, spaces or stray dots. Write an international domain in its xn-- (Punycode) form.');
+  elsif p_subject is null or char_length(p_subject) > 900 or p_subject ~ '[\u0001-\u001f\u007f-\u009f\u2028\u2029]' then
     perform mdm._refuse('MJ005', 'subject is missing, too long or has control characters', null,
       'Give one line of at most 900 characters.');
   elsif coalesce(p_text, p_html) is null then

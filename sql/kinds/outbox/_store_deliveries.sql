@@ -10,8 +10,8 @@ as $$
 begin
   return query
   with results as materialized (
-    select r.event_id, r.endpoint_id, r.status, mdm.cut_bytes(r.error, 2000) as error
-    from jsonb_to_recordset(p_results) as r (event_id bigint, endpoint_id uuid, status int, error text)
+    select r.event_id, r.endpoint_id, r.status, mdm.cut_bytes(r.error, 2000) as error, r.retry_after
+    from jsonb_to_recordset(p_results) as r (event_id bigint, endpoint_id uuid, status int, error text, retry_after double precision)
     where r.status is not null or r.error is not null
   )
   update mdm.aa_webhook_delivery d
@@ -25,7 +25,8 @@ begin
     last_error = r.error,
     job_id = null,
     lease_no = null,
-    available_at = clock_timestamp() + mdm.backoff(d.attempts + 1, k.base_delay, k.max_delay, k.jitter, random()),
+    available_at = clock_timestamp()
+      + greatest(mdm.backoff(d.attempts + 1, k.base_delay, k.max_delay, k.jitter, random()), mdm._retry_after(r.retry_after)),
     completed_at = case when r.error is null or d.attempts + 1 >= k.max_attempts then clock_timestamp() end
   from results r
   join mdm.aa_job_kind k on k.job_kind = 'outbox_dispatch'

@@ -18,6 +18,7 @@ as $$
 declare
   v_now timestamptz;
   v_planned int;
+  v_cutover timestamptz;
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   if coalesce(p_limit, 8) not between 1 and 1000 or coalesce(p_per_endpoint, 4) not between 1 and 1000 then
@@ -27,6 +28,11 @@ begin
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
   -- one at a time, so that the count of each endpoint holds, and whoever finds nothing knows that others have it
   perform from mdm.aa_job_kind k where k.job_kind = 'outbox_dispatch' for no key update;
+  -- Set by the first claim rather than by the migration, since runners keep posting during an upgrade.
+  select c.cutover_at into v_cutover from mdm.aa_webhook_id_cutover c;
+  if not found then
+    insert into mdm.aa_webhook_id_cutover default values returning cutover_at into v_cutover;
+  end if;
   -- a large backlog is planned bit by bit, for as long as there is something to post
   loop
     v_planned := mdm._plan_deliveries(1000);
@@ -88,13 +94,18 @@ begin
         and s.bytes_before < 8388608
       returning d.event_id, d.endpoint_id
     )
-    select t.event_id, t.endpoint_id, w.url, w.secret, 'evt_' || o.id,
+    select t.event_id, t.endpoint_id, w.url, w.secret, i.webhook_id,
       jsonb_build_object(
-        'id', 'evt_' || o.id, 'type', o.event_type, 'tenant_id', o.tenant_id, 'object_type', o.object_type, 'object_id', o.object_id,
+        'id', i.webhook_id, 'type', o.event_type, 'tenant_id', o.tenant_id, 'object_type', o.object_type, 'object_id', o.object_id,
         'timestamp', to_char(o.created_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'), 'data', o.payload)::text
     from taken t
     join mdm.aa_webhook_endpoint w on w.id = t.endpoint_id
-    join mdm.aa_outbox_event o on o.id = t.event_id;
+    join mdm.aa_outbox_event o on o.id = t.event_id
+    -- Event numbers repeat after a point-in-time restore, and consumers drop ids they have seen, so the id includes the time.
+    cross join lateral (
+      select 'evt_' || o.id
+        || case when o.planned_at >= v_cutover then to_char(o.created_at at time zone 'UTC', '_YYYYMMDDHH24MISSUS') else '' end
+    ) i (webhook_id);
     exit when found or v_planned < 1000;
   end loop;
 end

@@ -1,5 +1,4 @@
--- Records what became of posts (S2.4): commit it and no crash repeats them. An endpoint that gave no answer is left alone for a while,
--- so that a dead one cannot hold the pool; one that answers, whatever it says, is not.
+-- Once these results are committed, no crash repeats their posts.
 create or replace function mdm.record_deliveries(p_job_id bigint, p_lease_no bigint, p_results jsonb)
 returns int
 language plpgsql
@@ -16,8 +15,7 @@ set jit = off
 as $$
 declare
   v_events bigint[];
-  v_silent uuid[];
-  v_answered uuid[];
+  v_endpoints uuid[];
   v_count int;
 begin
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
@@ -25,9 +23,8 @@ begin
     perform mdm._refuse('MJ005', 'p_results is no array', null,
       'Give [{"event_id": 1, "endpoint_id": "...", "status": 200, "error": null}]; status null = no answer, error null = delivered.');
   end if;
-  select count(*), array_agg(distinct s.event_id), array_agg(distinct s.endpoint_id) filter (where s.answered),
-    array_agg(distinct s.endpoint_id) filter (where not s.answered)
-  into v_count, v_events, v_answered, v_silent
+  select count(*), array_agg(distinct s.event_id), array_agg(distinct s.endpoint_id)
+  into v_count, v_events, v_endpoints
   from mdm._store_deliveries(p_job_id, p_lease_no, p_results) s;
 
   -- what was not posted after all is free again
@@ -42,26 +39,7 @@ begin
     and d.job_id = p_job_id
     and d.lease_no = p_lease_no;
 
-  -- locked in order: several jobs may record for one endpoint
-  perform
-  from mdm.aa_webhook_endpoint w
-  where w.id = any (v_silent || v_answered)
-    and (w.failures > 0 or w.id = any (v_silent))
-  order by w.id
-  for no key update;
-  update mdm.aa_webhook_endpoint w
-  set failures = 0,
-    paused_until = null
-  where w.id = any (v_answered)
-    and w.failures > 0;
-  update mdm.aa_webhook_endpoint w
-  set failures = w.failures + 1,
-    paused_until = clock_timestamp() + mdm.backoff(w.failures + 1, k.base_delay, k.max_delay, k.jitter, random())
-  from mdm.aa_job_kind k
-  where w.id = any (v_silent)
-    and w.id <> all (coalesce(v_answered, '{}'))
-    and k.job_kind = 'outbox_dispatch';
-
+  perform mdm._update_endpoints(v_endpoints, p_results);
   perform mdm._end_events(v_events);
   return v_count;
 end

@@ -35,7 +35,7 @@ begin
       "delete": []},
     "aa_webhook_endpoint": {
       "select": ["id uuid", "tenant_id uuid", "url text", "secret text", "event_types text[]", "enabled boolean"],
-      "update": ["failures int", "paused_until timestamptz"]},
+      "update": ["enabled boolean", "failures int", "paused_until timestamptz"]},
     "aa_webhook_delivery": {
       "select": ["event_id bigint", "endpoint_id uuid", "status mdm.webhook_delivery_status", "attempts int",
         "available_at timestamptz", "job_id bigint", "lease_no bigint", "response_status int", "last_error text",

@@ -19,7 +19,9 @@
 \ir ../email/_email_suppressed.sql
 \ir ../email/send_email.sql
 \ir ../email/mark_email.sql
+\ir ../email/_record_email.sql
 \ir ../email/record_email.sql
+\ir ../email/record_email_sent.sql
 \ir ../email/settle_emails.sql
 
 -- [import]
@@ -54,6 +56,8 @@
 -- [outbox]
 \ir ../outbox/_holds_lease.sql
 \ir ../outbox/_plan_deliveries.sql
+\ir ../outbox/_retry_after.sql
+\ir ../outbox/_update_endpoints.sql
 \ir ../outbox/_store_deliveries.sql
 \ir ../outbox/_end_events.sql
 \ir ../outbox/enqueue_outbox_dispatch.sql

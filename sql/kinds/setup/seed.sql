@@ -4,13 +4,13 @@ insert into mdm.aa_job_kind as k (
   job_kind, description, base_delay, max_delay, max_attempts, priority, stale_ttl, retention_done, audit_level, tenant_required,
   redact, step_function, cleanup_function)
 values
-  ('email_send', 'Send an email through the provider', '30 s', '24 h', 10, 50, '5 min', '720 h', 'full', true,
+  ('email_send', 'Send an email through the provider', '30 s', '24 h', 16, 50, '5 min', '720 h', 'full', true,
     '{text,html}', null, 'mdm.settle_emails'),
   ('bulk_import', 'Validate and commit the rows of an import', '60 s', '6 h', 5, 150, '60 min', '720 h', 'full', true,
     '{}', null, 'mdm.settle_imports'),
   ('reindex', 'Rebuild the search vectors of a tenant and type', '30 s', '6 h', 5, 120, '30 min', '168 h', 'full', false,
     '{}', 'mdm.reindex_step', 'mdm.forget_progress'),
-  ('outbox_dispatch', 'Deliver pending events to webhook consumers', '10 s', '1 h', 10, 80, '5 min', '24 h', 'exceptions', false,
+  ('outbox_dispatch', 'Deliver pending events to webhook consumers', '10 s', '1 h', 80, 80, '5 min', '24 h', 'exceptions', false,
     '{}', null, 'mdm.settle_outbox'),
   ('virus_scan', 'Scan an attachment', '30 s', '6 h', 8, 90, '10 min', '168 h', 'full', true,
     '{}', null, 'mdm.settle_scans'),

@@ -31,3 +31,8 @@ def mark_email(
 def record_email(conn: psycopg.Connection[Any], job: Job, recipient: str, outcome: str, error: str | None) -> None:
     """Record what became of a mail: `sent`, `failed` (try again) or `refused` (for good)."""
     conn.execute("select mdm.record_email(%s, %s, %s, %s, %s)", (job.id, job.lease_no, recipient, outcome, error))
+
+
+def record_email_sent(conn: psycopg.Connection[Any], job: Job, recipient: str, reply: str) -> None:
+    """Record that the provider accepted a mail, with its reply."""
+    conn.execute("select mdm.record_email_sent(%s, %s, %s, %s)", (job.id, job.lease_no, recipient, reply))

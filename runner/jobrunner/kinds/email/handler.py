@@ -2,35 +2,43 @@
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from email.utils import format_datetime
 from typing import Final
 
-from jobrunner.errors import PermanentError
+from jobrunner.errors import PermanentError, Snooze
 from jobrunner.job import Context, Job, needs
-from jobrunner.kinds.email.db import EmailMark, mark_email, record_email
-from jobrunner.kinds.email.mail import Mail, MailRefused, MailSession, MailUnavailable
+from jobrunner.kinds.email.db import EmailMark, mark_email, record_email, record_email_sent
+from jobrunner.kinds.email.mail import Mail, MailRefused, MailSession, MailUnavailable, ProviderRefused
 from jobrunner.kinds.email.message import compose
 from jobrunner.kinds.email.smtp import HOST, SmtpSettings, smtp_session
 from jobrunner.kinds.environ import read_settings
 
 PROVIDER: Final = "smtp"
+# How often a job on its last attempt checks whether the provider works again.
+OUTAGE_SNOOZE_SECONDS: Final = 3600.0
 
 
 @dataclass(slots=True)
 class Tally:
-    """The recipients that got no mail in this run."""
+    """The outcomes of one run."""
 
+    answered: int = 0  # mails that the provider accepted or refused
+    provider_failed: bool = False
     again: list[str] = field(default_factory=list)
     given_up: list[str] = field(default_factory=list)
 
-    def end(self) -> None:
-        """Raise when a recipient got no mail: for another try, or for good when no try would help."""
+    def end(self, job: Job) -> None:
+        """Raise if a recipient got no mail. A failure of the provider never uses up the last attempt."""
+        problems = "; ".join(self.again + self.given_up)
+        if self.provider_failed and job.attempts >= job.max_attempts:
+            raise Snooze(OUTAGE_SNOOZE_SECONDS, problems)
         if self.again:
-            raise MailUnavailable("; ".join(self.again + self.given_up))
+            raise MailUnavailable(problems)
         if self.given_up:
-            raise PermanentError("; ".join(self.given_up))
+            raise PermanentError(problems)
 
 
 @needs(*HOST, SmtpSettings.from_environ)
@@ -38,16 +46,26 @@ def email_send(job: Job, ctx: Context) -> None:
     """Send the mail of the payload, once to each recipient (S10.2).
 
     The mark of a recipient is committed before the provider is called, and the record after it. A run that finds the
-    mark of a lost run sends the mail once more with the same Message-ID, and never a third time. A 5xx answer is final
-    for its recipient; a 4xx answer is tried again. The last record and the end of the job are one commit (D24).
+    mark of a lost run sends the mail once more with the same Message-ID, and never a third time. The last record
+    and the completion of the job are one commit.
     """
     settings = read_settings(SmtpSettings.from_environ)
-    mails = compose(job.payload, settings.sender)
+    mails = deque(compose(job.payload, settings.sender))
     tally = Tally()
-    with smtp_session(settings) as session:
-        for mail in mails:
-            _one(job, ctx, session, mail, settings.sender.domain, tally, is_last=mail is mails[-1])
-    tally.end()
+    while mails:
+        answered_before = tally.answered
+        try:
+            with smtp_session(settings) as session:
+                while mails:
+                    _one(job, ctx, session, mails[0], settings.sender.domain, tally, is_last=len(mails) == 1)
+                    mails.popleft()
+        except MailUnavailable as error:
+            # Servers limit the mails per connection, so reconnect as long as each connection makes progress.
+            if tally.answered == answered_before:
+                tally.again.append(str(error))
+                tally.provider_failed = True
+                break
+    tally.end(job)
 
 
 def _one(job: Job, ctx: Context, session: MailSession, mail: Mail, domain: str, tally: Tally, *, is_last: bool) -> None:
@@ -61,15 +79,20 @@ def _one(job: Job, ctx: Context, session: MailSession, mail: Mail, domain: str, 
     mail.message["Message-ID"] = mark.message_id
     mail.message["Date"] = format_datetime(datetime.now(UTC))
     try:
-        session.send(mail)
+        reply = session.send(mail)
     except MailRefused as error:
+        tally.provider_failed |= isinstance(error, ProviderRefused)
         (tally.given_up if error.permanent else tally.again).append(f"{mail.recipient}: {error}")
-        _record(job, ctx, mail, "refused" if error.permanent else "failed", error)
+        _record_failure(job, ctx, mail, "refused" if error.permanent else "failed", error)
     except MailUnavailable as error:
-        _record(job, ctx, mail, "failed", error)
+        _record_failure(job, ctx, mail, "failed", error)
         raise
     else:
-        _record(job, ctx, mail, "sent", finish=is_last and not tally.again and not tally.given_up)
+        with ctx.chunk() as chunk:
+            record_email_sent(chunk.connection, job, mail.recipient, reply)
+            if is_last and not tally.again and not tally.given_up:
+                chunk.finish()
+    tally.answered += 1
 
 
 def _mark(job: Job, ctx: Context, mail: Mail, domain: str) -> EmailMark:
@@ -85,12 +108,7 @@ def _mark(job: Job, ctx: Context, mail: Mail, domain: str) -> EmailMark:
         )
 
 
-def _record(
-    job: Job, ctx: Context, mail: Mail, outcome: str, error: Exception | None = None, *, finish: bool = False
-) -> None:
-    """Commit the provider's answer, together with the end of the job if `finish` says so (S5.1)."""
-    text = str(error).replace("\x00", "") if error else None
+def _record_failure(job: Job, ctx: Context, mail: Mail, outcome: str, error: Exception) -> None:
+    """Commit why a mail was not sent."""
     with ctx.chunk() as chunk:
-        record_email(chunk.connection, job, mail.recipient, outcome, text)
-        if finish:
-            chunk.finish()
+        record_email(chunk.connection, job, mail.recipient, outcome, str(error).replace("\x00", ""))

@@ -18,8 +18,8 @@ class Mail:
 class MailSession(Protocol):
     """A connection to the provider."""
 
-    def send(self, mail: Mail) -> None:
-        """Hand over one mail, and return when the provider has accepted it. Raises one of the errors below."""
+    def send(self, mail: Mail) -> str:
+        """Send one mail and return the provider's reply. Raises one of the errors below."""
 
 
 class MailRefused(Exception):
@@ -30,8 +30,15 @@ class MailRefused(Exception):
         self.permanent = permanent
 
 
+class ProviderRefused(MailRefused):
+    """The mail was refused because of the sender or the provider: a missing login, a quota, a policy."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, permanent=False)
+
+
 class MailUnavailable(Exception):
-    """The provider cannot be reached, or hung up before it had the mail. The mail was not sent. End the session."""
+    """The provider is unreachable, hung up, or accepts no mail from us. The mail was not sent. End the session."""
 
 
 class MailUnknown(Exception):

@@ -21,7 +21,11 @@ MAX_ADDRESS_CHARACTERS: Final = 254
 CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 # A line break that does not continue its header: another header follows, or the body.
 ADDED_LINE: Final = re.compile(r"(\r\n|\r(?!\n)|\n)(?![ \t])")
-ADDRESS: Final = re.compile(r"""[^\]\[\s<>()\\,;:"@\x00-\x1f\x7f-\U0010ffff]{1,64}@[A-Za-z0-9.-]{1,189}""")
+# The same rule as in mdm._check_email. "=?" would start an encoded word.
+ATOM: Final = r"[A-Za-z0-9!#$%&'*+/=?^_`{|}~-]+"
+ADDRESS: Final = re.compile(
+    rf"(?=[^@]{{1,64}}@[^@]{{1,189}}$)(?!.*=\?){ATOM}(\.{ATOM})*@[A-Za-z0-9-]+(\.[A-Za-z0-9-]+)*"
+)
 
 
 def compose(payload: dict[str, Any], sender: Address) -> list[Mail]:
@@ -60,7 +64,8 @@ def _checked(address: Any, name: str) -> Address:
     """Accept plain addresses only: no comments, quotes, brackets or non-ASCII characters."""
     good = isinstance(address, str) and len(address) <= MAX_ADDRESS_CHARACTERS and ADDRESS.fullmatch(address)
     if not good:
-        raise PermanentError(f"not an email address: {str(address)[:100]!r}")
+        remedy = "" if str(address).isascii() else ": use ASCII, with an international domain in its xn-- form"
+        raise PermanentError(f"not an email address: {str(address)[:100]!r}{remedy}")
     try:
         return Address(name, addr_spec=address)
     except (MessageError, ValueError, IndexError) as error:

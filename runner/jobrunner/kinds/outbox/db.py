@@ -34,6 +34,7 @@ class Posted(NamedTuple):
     endpoint_id: UUID
     status: int | None
     error: str | None
+    retry_after: float | None = None  # seconds
 
 
 def claim_deliveries(conn: psycopg.Connection[Any], job: Job, limit: int, per_endpoint: int) -> list[Delivery]:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
+
+from aiohttp.abc import AbstractResolver, ResolveResult
 
 Networks = Iterable[IPv4Network | IPv6Network]
 Resolve = Callable[[str, int], list[str]]
@@ -30,7 +31,7 @@ PUBLIC_IPV6: Final = ip_network("2000::/3")
 # IPv6 addresses whose last 32 bits are an IPv4 address that is reached through a translator.
 NAT64: Final = ip_network("64:ff9b::/96")
 # Names that are looked up at the same time: as many as there are posts, since a lookup may take longer than its post.
-RESOLVERS: Final = 256
+RESOLVERS: Final = 512
 
 
 def resolve(host: str, port: int) -> list[str]:
@@ -61,8 +62,8 @@ class ConnectError(OSError):
     """There is no connection, or it would lead to an address that is not allowed."""
 
 
-class Guard:
-    """Opens connections to checked addresses only."""
+class Guard(AbstractResolver):
+    """A resolver that returns allowed addresses only."""
 
     def __init__(self, allowed: Networks, resolve: Resolve = resolve) -> None:
         self._allowed = tuple(allowed)
@@ -70,26 +71,30 @@ class Guard:
         # of its own: a name server that does not answer must not hold up what others do in threads
         self._threads = ThreadPoolExecutor(RESOLVERS, thread_name_prefix="resolve")
 
-    async def connect(
-        self, host: str, port: int, ssl_context: ssl.SSLContext | None = None
-    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Connect to the first address that answers; raises ConnectError if any address is not allowed."""
-        loop = asyncio.get_running_loop()
-        error: Exception | None = None
-        for address in await loop.run_in_executor(self._threads, self._addresses, host, port):
-            try:
-                return await asyncio.open_connection(
-                    address, port, ssl=ssl_context, server_hostname=host if ssl_context else None
-                )
-            except OSError as failed:
-                error = failed
-        raise ConnectError(f"cannot connect to {host}: {error or 'it has no address'}")
-
-    def _addresses(self, host: str, port: int) -> list[str]:
+    async def resolve(self, host: str, port: int = 0, family: int = socket.AF_UNSPEC) -> list[ResolveResult]:
+        """Return all addresses of a name; raises ConnectError if any of them is not allowed."""
         try:
-            addresses = self._resolve(host, port)
+            addresses = await asyncio.get_running_loop().run_in_executor(self._threads, self._resolve, host, port)
         except (OSError, UnicodeError) as error:
             raise ConnectError(f"cannot resolve {host}: {error}") from error
+        self.check(host, addresses)
+        return [
+            ResolveResult(
+                hostname=host,
+                host=address,
+                port=port,
+                family=socket.AF_INET6 if ":" in address else socket.AF_INET,
+                proto=0,
+                flags=socket.AI_NUMERICHOST,
+            )
+            for address in addresses
+        ]
+
+    def check(self, host: str, addresses: Iterable[str]) -> None:
+        """Raise ConnectError unless all addresses of a host are allowed."""
         if not all(is_allowed(address, self._allowed) for address in addresses):
             raise ConnectError(f"{host} is not a public address")
-        return addresses
+
+    async def close(self) -> None:
+        """Stop the lookup threads."""
+        self._threads.shutdown(wait=False)

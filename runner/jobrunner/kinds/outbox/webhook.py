@@ -5,13 +5,18 @@ from __future__ import annotations
 import base64
 import hashlib
 import hmac
+import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import UTC
+from email.utils import parsedate_to_datetime
 from ipaddress import IPv4Network, IPv6Network, ip_network
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from jobrunner.errors import UsageError
 from jobrunner.kinds.environ import number
+
+MAX_RETRY_AFTER_SECONDS: Final = 86_400.0
 
 
 class Answer(NamedTuple):
@@ -19,6 +24,12 @@ class Answer(NamedTuple):
 
     status: int | None
     error: str | None
+    retry_after: float | None = None  # seconds
+
+    @property
+    def halts_endpoint(self) -> bool:
+        """Whether mdm.record_deliveries may pause or disable the endpoint, so that further posts must wait for it."""
+        return self.status in (None, 410, 429, 502, 504) or (self.status == 503 and self.retry_after is not None)
 
 
 class Poster(Protocol):
@@ -35,18 +46,38 @@ class WebhookSettings:
     timeout_seconds: float
     per_endpoint: int
     allowed: tuple[IPv4Network | IPv6Network, ...]
+    ca_file: str | None = None
+    proxy: str | None = field(default=None, repr=False)
 
     @classmethod
     def from_environ(cls, environ: Mapping[str, str]) -> WebhookSettings:
         """Read the settings; raises UsageError that names the wrong variable."""
         per_endpoint = number(environ, "JOBRUNNER_WEBHOOK_PER_ENDPOINT", 8)
         if not 1 <= per_endpoint <= 1000:
-            raise UsageError("JOBRUNNER_WEBHOOK_PER_ENDPOINT must lie between 1 and 1000")
+            raise UsageError("JOBRUNNER_WEBHOOK_PER_ENDPOINT must be between 1 and 1000")
+        proxy = environ.get("JOBRUNNER_WEBHOOK_PROXY", "").strip()
+        if proxy and not re.fullmatch(r"https?://([^\s/?#@]+@)?([\w.-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?/?", proxy):
+            raise UsageError("JOBRUNNER_WEBHOOK_PROXY must be a URL such as http://proxy.internal:3128")
         return cls(
-            timeout_seconds=min(number(environ, "JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS", 10.0), 3600.0),
+            timeout_seconds=min(number(environ, "JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS", 15.0), 3600.0),
             per_endpoint=int(per_endpoint),
             allowed=_networks(environ.get("JOBRUNNER_WEBHOOK_ALLOW", "")),
+            ca_file=environ.get("JOBRUNNER_WEBHOOK_CA_FILE") or None,
+            proxy=proxy or None,
         )
+
+
+def retry_after_seconds(header: str, now: float) -> float | None:
+    """Parse a Retry-After header, which holds seconds or a date. Return None if it holds neither."""
+    if re.fullmatch(r"[0-9]+(\.[0-9]+)?", header.strip()):
+        seconds = float(header)
+    else:
+        try:
+            moment = parsedate_to_datetime(header)
+        except (ValueError, OverflowError):
+            return None
+        seconds = moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() - now
+    return min(max(seconds, 0.0), MAX_RETRY_AFTER_SECONDS)
 
 
 def signed(webhook_id: str, timestamp: int, content: bytes, secret: str) -> dict[str, str]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+from contextlib import nullcontext
 from email import message_from_bytes
 from email.headerregistry import Address
 from typing import Any
@@ -10,6 +12,7 @@ import pytest
 
 from jobrunner.errors import PermanentError
 from jobrunner.kinds.email.message import compose
+from jobs import Connection, refused
 
 pytestmark = pytest.mark.one_leg("18")
 
@@ -52,3 +55,25 @@ def test_compose_refuses_a_subject_that_ends_the_headers() -> None:
 def test_compose_takes_odd_but_harmless_subjects_and_names(text: str) -> None:
     assert headers(subject=text) == HEADERS
     assert headers(to=[{"address": "a@example.org", "name": text}]) == HEADERS
+
+
+def test_send_email_and_the_runner_accept_the_same_addresses(conn: Connection) -> None:
+    draw = random.Random(1)
+    pieces = [*"ab1" * 12, *".-_+=?'\"%{ @\nü😀", "..", "x" * 62, "=?utf-8?q?a?="]
+    addresses = ["@".join("".join(draw.choices(pieces, k=3)) for _ in range(2)) for _ in range(400)]
+    accepted = set()
+    for address in [*addresses, "a..b@example.org", "info@xn--mller-kva.example"]:
+        try:
+            headers(to=[address])
+            accepted.add(address)
+        except PermanentError:
+            pass
+        with nullcontext() if address in accepted else refused("MJ005"):
+            conn.execute("select mdm._check_email(%s, 's', 't', null, null)", ([address],))
+    assert "info@xn--mller-kva.example" in accepted
+    assert "a..b@example.org" not in accepted
+
+
+def test_compose_says_how_to_write_an_international_domain() -> None:
+    with pytest.raises(PermanentError, match="xn--"):
+        headers(to=["info@müller.example"])

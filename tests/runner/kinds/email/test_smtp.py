@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import shutil
+import base64
 import ssl
-import subprocess
 from email.headerregistry import Address
 from pathlib import Path
 
 import pytest
-from aiosmtpd.smtp import AuthResult
+from aiosmtpd.smtp import SMTP, AuthResult
 
-from cluster import missing
-from devkit.demo.postbox import postbox
+from certificates import self_signed
+from devkit.demo.postbox import Postbox, postbox
 from jobrunner.errors import UsageError
 from jobrunner.kinds.email.mail import MailRefused, MailUnavailable
 from jobrunner.kinds.email.message import compose
@@ -40,7 +39,7 @@ def test_settings_know_the_usual_ports(tls: str, port: int) -> None:
     "wrong",
     [
         {"HOST": ""}, {"FROM": ""}, {"FROM": "nobody"}, {"FROM": "a@b\r\nBcc: x@y"}, {"FROM": "<>"}, {"PORT": "x"},
-        {"PORT": "0"}, {"TIMEOUT_SECONDS": "nan"}, {"TIMEOUT_SECONDS": "-1"}, {"TLS": "yes"},
+        {"PORT": "0"}, {"TIMEOUT_SECONDS": "nan"}, {"TIMEOUT_SECONDS": "-1"}, {"TLS": "yes"}, {"TOKEN_FILE": "x"},
     ],
     ids=repr,
 )  # fmt: skip
@@ -52,17 +51,7 @@ def test_settings_name_the_variable_that_is_wrong(wrong: dict[str, str]) -> None
 
 @pytest.fixture(scope="module")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    """A certificate for localhost that signs itself, and its key."""
-    if shutil.which("openssl") is None:
-        missing("openssl", "no certificate can be made")
-    folder = tmp_path_factory.mktemp("tls")
-    made = (folder / "cert.pem", folder / "key.pem")
-    subprocess.run(
-        ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes",
-         "-keyout", made[1], "-out", made[0], "-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"],
-        check=True, capture_output=True,
-    )  # fmt: skip
-    return made
+    return self_signed(tmp_path_factory.mktemp("tls"))
 
 
 def deliver(settings: SmtpSettings) -> None:
@@ -117,3 +106,26 @@ def test_session_refuses_to_go_on_without_encryption() -> None:
         with pytest.raises(MailUnavailable, match="STARTTLS"):
             deliver(settings)
         assert box.raw == []
+
+
+def test_session_logs_in_with_the_current_oauth_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def check_token(box: Postbox, server: SMTP, arguments: list[str]) -> AuthResult:
+        valid = base64.b64decode(arguments[1]) == b"user=u\x01auth=Bearer renewed\x01\x01"
+        if not valid:
+            await server.challenge_auth('{"status": "401"}')
+        return AuthResult(success=valid, handled=False)
+
+    monkeypatch.setattr(Postbox, "auth_XOAUTH2", check_token, raising=False)
+    token = tmp_path / "token"
+    with postbox(auth_require_tls=False, auth_exclude_mechanism=["LOGIN", "PLAIN"]) as (box, port):
+        given = {"HOST": "127.0.0.1", "PORT": str(port), "TLS": "none", "USER": "u"}
+        environ = GOOD | {f"JOBRUNNER_SMTP_{name}": value for name, value in given.items()}
+        with pytest.raises(MailUnavailable, match="set JOBRUNNER_SMTP_TOKEN_FILE"):
+            deliver(SmtpSettings.from_environ(environ))
+        environ["JOBRUNNER_SMTP_TOKEN_FILE"] = str(token)
+        token.write_text("expired\n")
+        with pytest.raises(MailUnavailable, match="535"):
+            deliver(SmtpSettings.from_environ(environ))
+        token.write_text("renewed\n")
+        deliver(SmtpSettings.from_environ(environ))
+    assert box.addressees == ["a@example.org"]

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import signal
+import socket
 import threading
 from collections.abc import Iterator
+from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
@@ -55,6 +58,18 @@ def consumer(monkeypatch: pytest.MonkeyPatch) -> Iterator[Hooks]:
         yield consumer
 
 
+@pytest.fixture
+def unused() -> Iterator[socket.socket]:
+    """A port of our own. It refuses connections, or after listen() accepts them and never answers."""
+    with socket.socket() as sock:
+        sock.bind(("127.0.0.1", 0))
+        yield sock
+
+
+def url_of(sock: socket.socket) -> str:
+    return f"http://127.0.0.1:{sock.getsockname()[1]}/"
+
+
 def claimed_dispatch(conn: Connection) -> Row:
     """Claim the first outbox_dispatch."""
     return claim_one(conn, "outbox_dispatch")
@@ -69,12 +84,13 @@ def test_outbox_dispatch_delivers_everything_signed_and_once(conn: Connection, t
     run(outbox_dispatch, conn, claimed)
     assert len(consumer.ids()) == len(set(consumer.ids())) == 51
     [one] = [one for one in consumer.received if one.path == "/created"]
-    assert one.webhook_id == one.body["id"] == f"evt_{event_id}"
+    assert one.webhook_id == one.body["id"]
+    assert one.event_id == event_id
     assert (one.body["type"], one.body["data"], one.body["tenant_id"]) == ("entity.created", {"name": "ä"}, str(tenant))
     assert set(states(conn)) == {"delivered"}
     assert undispatched(conn) == 0
     assert job(conn, claimed["id"])["status"] == "done"
-    assert max(consumer.at_once.values()) <= 4
+    assert max(consumer.at_once.values()) <= 8
 
 
 def test_outbox_dispatch_without_work_is_a_cheap_success(conn: Connection, tenant: UUID, consumer: Hooks) -> None:
@@ -96,7 +112,8 @@ def test_outbox_dispatch_enqueues_the_next_run_for_what_failed(conn: Connection,
     all_due(conn)
     enqueue(conn, "outbox_dispatch")
     run(outbox_dispatch, conn, claimed_dispatch(conn))
-    assert consumer.ids() == [f"evt_{row['event_id']}"] * 2
+    first, second = consumer.received
+    assert (first.event_id, first.webhook_id) == (row["event_id"], second.webhook_id)
     assert states(conn) == ["delivered"]
 
 
@@ -144,14 +161,14 @@ def test_outbox_dispatch_that_crashes_repeats_nothing_that_was_recorded(
 
     with pytest.raises(KeyboardInterrupt):
         run(outbox_dispatch, conn, first, before_commit=die)
-    recorded = {f"evt_{row['event_id']}" for row in deliveries(conn) if row["status"] == "delivered"}
+    recorded = {row["event_id"] for row in deliveries(conn) if row["status"] == "delivered"}
     before = len(consumer.received)
     assert 0 < len(recorded) < 30
     age(conn, first["id"])
     assert recover(conn) == {first["id"]: "pending"}
     make_due(conn, first["id"])
     run(outbox_dispatch, conn, claimed_dispatch(conn))
-    assert not recorded & {one.webhook_id for one in consumer.received[before:]}
+    assert not recorded & {one.event_id for one in consumer.received[before:]}
     assert len(set(consumer.ids())) == 30
     assert before + 30 - len(recorded) == len(consumer.received)
     assert (set(states(conn)), endpoint(conn, made)["failures"]) == ({"delivered"}, 0)
@@ -189,16 +206,16 @@ def test_outbox_dispatch_takes_over_from_one_that_has_lost_its_lease(
         eventually(lambda: consumer.ids("/held"))
         finish(conn, rows(conn, "select * from mdm.aa_job where status = 'running'")[0])
         event_id = make_event(conn, tenant, "quick")
-        eventually(lambda: consumer.ids() == [f"evt_{event_id}"])
+        eventually(lambda: [one.event_id for one in consumer.received if one.path == "/ok"] == [event_id])
 
 
 @pytest.mark.parametrize("path", ["/silent", "/closed"])
 def test_b111_outbox_dispatch_pauses_an_endpoint_without_an_answer(
-    conn: Connection, tenant: UUID, consumer: Hooks, path: str, monkeypatch: pytest.MonkeyPatch
+    conn: Connection, tenant: UUID, consumer: Hooks, path: str, unused: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS", "1.5")
     consumer.answers["/silent"] = lambda request: (consumer.over.wait(30), None)[-1]
-    url = consumer.url(path) if path == "/silent" else "http://127.0.0.1:1/"
+    url = consumer.url(path) if path == "/silent" else url_of(unused)
     dead = make_endpoint(conn, tenant, url)
     make_endpoint(conn, tenant, consumer.url())
     make_events(conn, tenant, 20)
@@ -209,7 +226,7 @@ def test_b111_outbox_dispatch_pauses_an_endpoint_without_an_answer(
     assert endpoint(conn, dead)["paused_until"] is not None
 
 
-@pytest.mark.parametrize("wrong", [{"ALLOW": "here"}, {"PER_ENDPOINT": "none"}])
+@pytest.mark.parametrize("wrong", [{"ALLOW": "here"}, {"PER_ENDPOINT": "none"}, {"CA_FILE": __file__}])
 def test_outbox_dispatch_with_wrong_settings_gives_the_job_back(
     conn: Connection, monkeypatch: pytest.MonkeyPatch, wrong: dict[str, Any]
 ) -> None:
@@ -218,3 +235,58 @@ def test_outbox_dispatch_with_wrong_settings_gives_the_job_back(
     enqueue(conn, "outbox_dispatch")
     with pytest.raises(Snooze, match=f"JOBRUNNER_WEBHOOK_{next(iter(wrong))}"):
         run(outbox_dispatch, conn, claimed_dispatch(conn))
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_outbox_dispatch_honours_retry_after(conn: Connection, tenant: UUID, consumer: Hooks, status: int) -> None:
+    consumer.answers["/ok"] = answer(status, **{"retry-after": "7200"})
+    made = make_endpoint(conn, tenant, consumer.url())
+    make_events(conn, tenant, 200)
+    claimed = claimed_dispatch(conn)
+    run(outbox_dispatch, conn, claimed)
+    tried = [row["available_at"] for row in deliveries(conn) if row["attempts"]]
+    assert len(tried) == len(consumer.received) == 8
+    assert min(*tried, endpoint(conn, made)["paused_until"]) >= claimed["claimed_at"] + timedelta(hours=2)
+
+
+def test_outbox_dispatch_disables_an_endpoint_that_is_gone(conn: Connection, tenant: UUID, consumer: Hooks) -> None:
+    consumer.answers["/ok"] = answer(410)
+    made = make_endpoint(conn, tenant, consumer.url())
+    make_events(conn, tenant, 20)
+    run(outbox_dispatch, conn, claimed_dispatch(conn))
+    assert (endpoint(conn, made)["enabled"], len(consumer.received), due_jobs(conn)) == (False, 8, 0)
+    assert states(conn).count("pending") == 12
+
+
+@pytest.mark.slow
+def test_silent_endpoints_with_older_backlogs_hold_up_nobody(
+    conn: Connection, tenant: UUID, consumer: Hooks, unused: socket.socket
+) -> None:
+    unused.listen(512)
+    for _ in range(100):
+        make_endpoint(conn, tenant, url_of(unused))
+    make_events(conn, tenant, 130)
+    healthy = make_tenant(conn, "healthy")
+    make_endpoint(conn, healthy, consumer.url())
+    make_events(conn, healthy, 100)
+    with jobrunner(conn.info.dsn, "--kinds", "outbox_dispatch", JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS="600"):
+        eventually(lambda: len(consumer.ids()) == 100, 90)
+        assert "failed" not in states(conn)
+        unused.close()
+
+
+@pytest.mark.slow
+def test_stopping_runner_completes_its_posts_and_starts_no_more(
+    conn: Connection, tenant: UUID, consumer: Hooks
+) -> None:
+    consumer.answers["/ok"] = lambda request: (consumer.over.wait(60), answer(204)(request))[-1]
+    make_endpoint(conn, tenant, consumer.url())
+    make_events(conn, tenant, 200)
+    with jobrunner(conn.info.dsn, "--kinds", "outbox_dispatch") as command:
+        eventually(lambda: len(consumer.received) == 8)
+        command.signal(signal.SIGTERM)
+        eventually(lambda: sum(row["job_id"] is not None for row in deliveries(conn)) == 8)
+        consumer.over.set()
+        assert command.end() == 0
+    assert len(consumer.received) == states(conn).count("delivered") == 8
+    assert claimed_dispatch(conn)["attempts"] == 1

@@ -1,25 +1,29 @@
-"""providers.webhook and providers.guard: signature, limits, addresses (faults B77, B110, B113)."""
+"""Posting a webhook: signature, limits, addresses. Every URL leads to a socket that the test has bound itself."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
 import socket
+import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_network
+from pathlib import Path
 from threading import Event, Thread
-from time import monotonic, time
+from time import time
+from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis.strategies import integers
 from standardwebhooks import Webhook, WebhookVerificationError
 
+from certificates import self_signed
 from devkit.demo.hooks import SECRET, Hooks, answer, hooks
 from jobrunner.errors import UsageError
-from jobrunner.kinds.outbox.guard import ConnectError, Guard, is_allowed
+from jobrunner.kinds.outbox.guard import Resolve, is_allowed
 from jobrunner.kinds.outbox.http import HttpPoster
-from jobrunner.kinds.outbox.webhook import Answer, WebhookSettings, signed
+from jobrunner.kinds.outbox.webhook import Answer, WebhookSettings, retry_after_seconds, signed
 
 pytestmark = pytest.mark.one_leg("18")
 
@@ -33,42 +37,36 @@ def consumer() -> Iterator[Hooks]:
         yield consumer
 
 
+def loopback(host: str, port: int) -> list[str]:
+    return ["127.0.0.1"]
+
+
 def post_all(
     urls: Sequence[str],
     *allowed: str,
     secret: str = SECRET,
     timeout_seconds: float = 30.0,
     pause: Pause = asyncio.sleep,
+    resolve: Resolve = loopback,
+    **settings: Any,
 ) -> list[Answer]:
     """Post to one address after the other, on kept connections."""
 
     async def run() -> list[Answer]:
-        sender = HttpPoster(WebhookSettings(timeout_seconds, 4, tuple(ip_network(one) for one in allowed)))
-        try:
-            answers = []
-            for number, url in enumerate(urls):
-                answers.append(await sender.post(url, secret, f"evt_{number}", '{"a": "ä"}'))
-                await pause(0)
-            return answers
-        finally:
-            sender.close()
+        networks = tuple(ip_network(one) for one in allowed)
+        sender = HttpPoster(WebhookSettings(timeout_seconds, 4, networks, **settings), resolve)
+        answers = []
+        for number, url in enumerate(urls):
+            answers.append(await sender.post(url, secret, f"evt_{number}", '{"a": "ä"}'))
+            await pause(0)
+        return answers
 
     return asyncio.run(run())
 
 
-def post(url: str, *allowed: str, secret: str = SECRET, timeout_seconds: float = 30.0) -> Answer:
-    [result] = post_all([url], *allowed, secret=secret, timeout_seconds=timeout_seconds)
+def post(url: str, *allowed: str, **options: Any) -> Answer:
+    [result] = post_all([url], *allowed, **options)
     return result
-
-
-def connect(guard: Guard, host: str, port: int) -> None:
-    """Connect, and close at once."""
-
-    async def run() -> None:
-        _, writer = await asyncio.wait_for(guard.connect(host, port), 30)
-        writer.close()
-
-    asyncio.run(run())
 
 
 def test_signed_is_what_the_package_of_the_convention_says() -> None:
@@ -191,7 +189,11 @@ def test_post_reads_little_of_an_answer_that_does_not_get_on(consumer: Hooks, pa
 
 def test_post_asks_for_the_name_that_it_writes_into_the_request() -> None:
     """Python's own encoding of names is an older one, for which this is the domain of somebody else: fass.invalid."""
-    assert "cannot resolve xn--fa-hia.invalid" in (post("https://faß.invalid/").error or "")
+
+    def unknown(host: str, port: int) -> list[str]:
+        raise socket.gaierror("unknown name")
+
+    assert "cannot resolve xn--fa-hia.invalid" in (post("https://faß.invalid/", resolve=unknown).error or "")
 
 
 @pytest.mark.parametrize("secret", ["", "whsec_", "not base64!", "whsec_ä"])
@@ -236,43 +238,52 @@ def test_b110_post_reads_little_of_an_answer(consumer: Hooks) -> None:
     assert sum(sent) < 100_000_000
 
 
-@pytest.mark.parametrize("how", ["silent", "drip head", "drip body"])
+@pytest.mark.parametrize("how", ["silent", "drip head"])
 def test_b77_post_ends_at_its_deadline(consumer: Hooks, how: str) -> None:
     def stall(request: object) -> None:
         write = request.wfile.write  # type: ignore[attr-defined]
-        if how == "drip body":
-            write(b"HTTP/1.1 200 OK\r\ncontent-length: 100000\r\n\r\n")
-        elif how == "drip head":
+        if how == "drip head":
             write(b"HTTP/1.1 200 OK\r\nx: ")
         while not consumer.over.wait(0.05):
             if how != "silent":
                 write(b"x")
 
     consumer.answers["/ok"] = stall
-    began = monotonic()
     result = post(consumer.url(), "127.0.0.0/8", timeout_seconds=0.4)
-    assert monotonic() - began < 10
-    assert result.status is None
-    assert "Timeout" in (result.error or "")
+    assert result == Answer(None, "TimeoutError: no response within 0.4 s")
+
+
+@pytest.mark.parametrize("body", ["slow", "cut", "huge"])
+def test_post_goes_by_the_status_whatever_happens_to_the_body(consumer: Hooks, body: str) -> None:
+    def respond(request: Any) -> None:
+        start = b"x" * (5_000_000 if body == "huge" else 2)
+        request.close_connection = True
+        request.wfile.write(b"HTTP/1.1 200 OK\r\ncontent-length: 9000000\r\n\r\n" + start)
+        while body == "slow" and not consumer.over.wait(0.05):
+            request.wfile.write(b"x")
+
+    consumer.answers["/ok"] = respond
+    assert post(consumer.url(), "127.0.0.1") == Answer(200, None)
+    assert len(consumer.received) == 1
 
 
 def test_post_reports_a_closed_port_and_rubbish() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    assert "ConnectError" in (post(f"http://127.0.0.1:{port}/", "127.0.0.0/8").error or "")
-    for url in (
-        "http://",
-        "https:///x",
-        "ftp://127.0.0.1/",
-        "http://[::1",
-        "http://127.0.0.1:99999/",
-        "",
-        "http://\x00/",
-    ):
-        result = post(url, "127.0.0.0/8")
-        assert result.status is None
-        assert result.error
-        assert "\x00" not in result.error
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        port = closed.getsockname()[1]
+        assert "ConnectError" in (post(f"http://127.0.0.1:{port}/", "127.0.0.1").error or "")
+        urls = [
+            "http://",
+            "https:///x",
+            f"ftp://127.0.0.1:{port}/",
+            "http://[",
+            f"http://127.0.0.1:{port + 65536}/",
+            "",
+        ]
+        for result in post_all([*urls, f"http://\x00:{port}/"], "127.0.0.1"):
+            assert result.status is None
+            assert result.error
+            assert "\x00" not in result.error
 
 
 PRIVATE = [
@@ -323,25 +334,26 @@ def test_b113_post_to_loopback_in_any_spelling_connects_to_nothing(consumer: Hoo
 
 
 def test_b113_what_was_checked_is_what_is_connected_to(consumer: Hooks) -> None:
-    """A name that is public when it is asked first, and loopback when it is asked again."""
+    """A name that has an allowed address at first, and a forbidden one at the next lookup."""
     asked: list[str] = []
 
     def rebinding(host: str, port: int) -> list[str]:
         asked.append(host)
-        return ["127.0.0.2"] if len(asked) == 1 else ["127.0.0.1"]
+        return ["127.0.0.1"] if len(asked) == 1 else ["127.0.0.2"]
 
-    guard = Guard([ip_network("127.0.0.2/32")], rebinding)
-    with socket.create_server(("127.0.0.2", consumer.port)) as public:
-        connect(guard, "rebinding.example", consumer.port)
-        public.accept()[0].close()
-        with pytest.raises(ConnectError, match="not a public address"):
-            connect(guard, "rebinding.example", consumer.port)
+    consumer.answers["/ok"] = answer(204, connection="close")
+    with socket.create_server(("127.0.0.2", consumer.port)):
+        first, second = post_all([consumer.url(host="rebinding.example")] * 2, "127.0.0.1", resolve=rebinding)
+    assert first.status == 204
+    assert "not a public address" in (second.error or "")
     assert asked == ["rebinding.example"] * 2
 
 
-def test_b113_one_private_address_among_public_ones_is_enough() -> None:
-    with pytest.raises(ConnectError, match="not a public address"):
-        connect(Guard((), lambda host, port: ["1.1.1.1", "127.0.0.1"]), "mixed.example", 80)
+def test_b113_one_private_address_among_allowed_ones_is_enough(consumer: Hooks) -> None:
+    with socket.create_server(("127.0.0.2", consumer.port)):
+        result = post(consumer.url(host="mixed.example"), "127.0.0.1", resolve=lambda *_: ["127.0.0.1", "127.0.0.2"])
+    assert "not a public address" in (result.error or "")
+    assert consumer.received == []
 
 
 def test_name_servers_that_do_not_answer_hold_up_nobody_else(consumer: Hooks) -> None:
@@ -350,25 +362,73 @@ def test_name_servers_that_do_not_answer_hold_up_nobody_else(consumer: Hooks) ->
 
     def resolve(host: str, port: int) -> list[str]:
         if host == "silent.example":
-            over.wait(30)
+            over.wait()
+            raise socket.gaierror("no answer")
         return ["127.0.0.1"]
 
     async def run() -> None:
-        guard = Guard(LOOPBACK, resolve)
-        silent = [asyncio.create_task(guard.connect("silent.example", consumer.port)) for _ in range(80)]
+        sender = HttpPoster(WebhookSettings(30.0, 4, LOOPBACK), resolve)
+        url = consumer.url(host="silent.example")
+        silent = [asyncio.create_task(sender.post(url, SECRET, "evt_1", "{}")) for _ in range(80)]
+        await asyncio.sleep(0)
         try:
-            _, writer = await asyncio.wait_for(guard.connect("here.example", consumer.port), 10)
-            writer.close()
+            assert await sender.post(consumer.url(host="here.example"), SECRET, "evt_2", "{}") == Answer(204, None)
         finally:
             over.set()
-            for _, writer in await asyncio.gather(*silent):
-                writer.close()
+            await asyncio.gather(*silent)
 
     asyncio.run(run())
 
 
-def test_connect_goes_on_to_the_next_address(consumer: Hooks) -> None:
-    connect(Guard(LOOPBACK, lambda host, port: ["127.0.0.9", "127.0.0.1"]), "two.example", consumer.port)
+@pytest.mark.parametrize("first", ["refuses", "drops packets"])
+def test_post_goes_on_to_the_next_address(consumer: Hooks, first: str) -> None:
+    with socket.socket() as broken, socket.socket() as filler:
+        broken.bind(("127.0.0.2", consumer.port))
+        if first == "drops packets":  # as Linux does once the backlog is full
+            broken.listen(0)
+            filler.connect(broken.getsockname())
+        result = post(consumer.url(host="two.example"), "127.0.0.0/8", resolve=lambda *_: ["127.0.0.2", "127.0.0.1"])
+    assert result == Answer(204, None)
+
+
+def test_post_trusts_a_private_authority_only_when_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    certificate, key = self_signed(tmp_path)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(certificate, key)
+    with hooks(tls) as consumer:
+        url = f"https://localhost:{consumer.port}/"
+        assert "certificate verify failed" in (post(url, "127.0.0.1").error or "")
+        assert post(url, "127.0.0.1", ca_file=str(certificate)).status == 204
+        monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+        assert post(url, "127.0.0.1").status == 204
+        assert "mismatch" in (post(url.replace("localhost", "other.example"), "127.0.0.1").error or "")
+
+
+def test_post_through_a_proxy_still_checks_the_endpoint(consumer: Hooks) -> None:
+    with hooks() as proxy:
+        address = proxy.url("", host="user:hidden@127.0.0.1")
+        assert "not a public address" in (post(consumer.url(), proxy=address).error or "")
+        assert post(consumer.url(), "127.0.0.1", proxy=address).status == 204
+    [request] = proxy.received
+    assert (request.path, consumer.received) == (consumer.url(), [])
+    assert request.headers["proxy-authorization"] == "Basic dXNlcjpoaWRkZW4="
+
+
+def test_post_keeps_the_escapes_of_a_url_and_no_cookies(consumer: Hooks) -> None:
+    consumer.answers["/ok"] = answer(204, **{"set-cookie": "tenant=one"})
+    post_all([consumer.url(path, "shared.example") for path in ("/ok", "/ä b?sp=%2Frun%3A&a=b+c#x")], "127.0.0.1")
+    assert consumer.received[1].path == "/%C3%A4%20b?sp=%2Frun%3A&a=b+c"
+    assert "cookie" not in consumer.received[1].headers
+
+
+@pytest.mark.parametrize(
+    ("header", "seconds"),
+    [("120", 120), ("9" * 500, 86_400), ("Thu, 01 Jan 1970 00:10:00 GMT", 500), ("Thu Jan  1 00:00:00 1970", 0),
+     ("", None), ("-1", None), ("nan", None), ("soon", None)],
+    ids=lambda value: str(value)[:30],
+)  # fmt: skip
+def test_retry_after_is_seconds_or_a_date(header: str, seconds: float | None) -> None:
+    assert retry_after_seconds(header, now=100.0) == seconds
 
 
 def test_post_uses_no_proxy_of_the_environment(consumer: Hooks, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -381,7 +441,7 @@ def test_post_uses_no_proxy_of_the_environment(consumer: Hooks, monkeypatch: pyt
 
 @pytest.mark.parametrize(
     "wrong", [{"ALLOW": "10.0.0.0/99"}, {"ALLOW": "10.0.0.1/8"}, {"TIMEOUT_SECONDS": "0"}, {"PER_ENDPOINT": "x"},
-              {"PER_ENDPOINT": "0.5"}], ids=repr
+              {"PER_ENDPOINT": "0.5"}, {"PROXY": "socks5://proxy"}], ids=repr
 )  # fmt: skip
 def test_settings_name_the_variable_that_is_wrong(wrong: dict[str, str]) -> None:
     [(name, value)] = wrong.items()
@@ -390,6 +450,6 @@ def test_settings_name_the_variable_that_is_wrong(wrong: dict[str, str]) -> None
 
 
 def test_settings_have_defaults() -> None:
-    assert WebhookSettings.from_environ({}) == WebhookSettings(10.0, 8, ())
+    assert WebhookSettings.from_environ({}) == WebhookSettings(15.0, 8, ())
     given = WebhookSettings.from_environ({"JOBRUNNER_WEBHOOK_ALLOW": "10.1.0.0/16, 127.0.0.1"})
     assert given.allowed == (ip_network("10.1.0.0/16"), ip_network("127.0.0.1/32"))

@@ -114,7 +114,8 @@ def test_claim_deliveries_gives_what_is_to_be_posted(conn: Connection, connect: 
     make_endpoint(conn, tenant, "https://consumer.example/hook")
     event_id = make_event(conn, tenant, payload={"n": 12345678901234567890, "t": "ä"})
     [one] = take(connect(role="mdm_worker"), claimed_dispatch(conn))
-    assert (one["url"], one["webhook_id"]) == ("https://consumer.example/hook", f"evt_{event_id}")
+    assert one["url"] == "https://consumer.example/hook"
+    assert one["webhook_id"].startswith(f"evt_{event_id}_")
     assert '"data": {"n": 12345678901234567890, "t": "ä"}' in one["body"]
     assert f'"tenant_id": "{tenant}"' in one["body"]
     assert '"type": "entity.updated"' in one["body"]
@@ -501,6 +502,7 @@ def test_wake_outbox_enqueues_one_for_an_overdue_delivery(conn: Connection, tena
 
 def silent_endpoint(conn: Connection, tenant: UUID, failures: int = 10) -> UUID:
     """Make an endpoint that left so many posts unanswered, and three deliveries for it, due for eleven hours."""
+    make_kind(conn, "outbox_dispatch", max_attempts=10)
     made = make_endpoint(conn, tenant)
     make_events(conn, tenant, 3)
     claimed = claimed_dispatch(conn)
@@ -575,3 +577,47 @@ def test_claimed_jobs_are_claimed(conn: Connection) -> None:
     claimed = claimed_dispatch(conn)
     assert job(conn, claimed["id"])["status"] == "running"
     assert claim(conn, "outbox_dispatch") == []
+
+
+def test_webhook_id_differs_when_a_restore_repeats_an_event_number(conn: Connection, tenant: UUID) -> None:
+    make_endpoint(conn, tenant)
+    event_id = make_event(conn, tenant)
+    claimed = claimed_dispatch(conn)
+    [lost] = take(conn, claimed)
+    conn.execute("delete from mdm.aa_outbox_event")
+    conn.execute(
+        "insert into mdm.aa_outbox_event (id, tenant_id, event_type) overriding system value values (%s, %s, 'e')",
+        (event_id, tenant),
+    )
+    [new] = take(conn, claimed)
+    assert new["webhook_id"] != lost["webhook_id"]
+
+
+def test_webhook_id_of_an_event_planned_before_the_upgrade_stays(conn: Connection, tenant: UUID) -> None:
+    conn.execute("delete from mdm.aa_webhook_id_cutover")
+    make_endpoint(conn, tenant)
+    event_id = make_event(conn, tenant)
+    conn.execute("select mdm._plan_deliveries(10)")
+    assert [one["webhook_id"] for one in take(conn, claimed_dispatch(conn))] == [f"evt_{event_id}"]
+
+
+@pytest.mark.parametrize("status", [429, 502, 504])
+def test_late_results_neither_lift_nor_lengthen_a_pause(conn: Connection, tenant: UUID, status: int) -> None:
+    made = make_endpoint(conn, tenant)
+    make_events(conn, tenant, 3)
+    conn.execute("update mdm.aa_job_kind set base_delay = '10 min' where job_kind = 'outbox_dispatch'")
+    claimed = claimed_dispatch(conn)
+    first, second, third = take(conn, claimed)
+    store(conn, claimed, [first], status, "busy")
+    paused = endpoint(conn, made)
+    store(conn, claimed, [second], status, "busy")
+    assert endpoint(conn, made) == paused
+    store(conn, claimed, [third])
+    assert endpoint(conn, made)["paused_until"] == paused["paused_until"] is not None
+
+
+@pytest.mark.parametrize(("kind", "hours"), [("email_send", 106), ("outbox_dispatch", 71)])
+def test_default_retries_span_days(conn: Connection, kind: str, hours: int) -> None:
+    query = """select sum(mdm.backoff(n, k.base_delay, k.max_delay, 0, 0))
+               from mdm.aa_job_kind k, generate_series(1, k.max_attempts - 1) n where k.job_kind = %s"""
+    assert value(conn, query, kind).total_seconds() // 3600 == hours

@@ -1,0 +1,60 @@
+-- Pauses endpoints that are silent or overloaded, resumes those that answer, and disables those that are gone.
+create or replace function mdm._update_endpoints(p_endpoint_ids uuid[], p_results jsonb)
+returns void
+language plpgsql
+volatile
+parallel unsafe
+security invoker
+as $$
+declare
+  v_now timestamptz := clock_timestamp();
+  v_endpoint record;
+begin
+  -- in order, because several jobs may record for the same endpoints
+  for v_endpoint in
+    select r.endpoint_id as id, bool_or(r.status = 410) as is_gone, bool_and(r.status is null) as is_silent,
+      bool_or(r.status in (429, 502, 504) or (r.status = 503 and r.retry_after is not null)) as is_overloaded,
+      mdm._retry_after(max(r.retry_after)) as retry_after
+    from jsonb_to_recordset(p_results) as r (endpoint_id uuid, status int, error text, retry_after double precision)
+    where r.endpoint_id = any (p_endpoint_ids)
+      and (r.status is not null or r.error is not null)
+    group by r.endpoint_id
+    order by r.endpoint_id
+  loop
+    if v_endpoint.is_gone then
+      update mdm.aa_webhook_endpoint w
+      set enabled = false
+      where w.id = v_endpoint.id;
+    elsif v_endpoint.is_silent or v_endpoint.is_overloaded then
+      -- posts that were in flight when a pause began belong to the same failure
+      update mdm.aa_webhook_endpoint w
+      set failures = case when w.paused_until > v_now then w.failures else w.failures + 1 end,
+        paused_until = case
+          when w.paused_until > v_now then greatest(w.paused_until, v_now + v_endpoint.retry_after)
+          else v_now + coalesce(v_endpoint.retry_after, mdm.backoff(w.failures + 1, k.base_delay, k.max_delay, k.jitter, random()))
+        end
+      from mdm.aa_job_kind k
+      where w.id = v_endpoint.id
+        and k.job_kind = 'outbox_dispatch';
+    else
+      -- a late success disproves silence, but does not lift a pause that the endpoint asked for
+      update mdm.aa_webhook_endpoint w
+      set failures = 0,
+        paused_until = case
+          when w.paused_until > v_now and exists (
+            select
+            from mdm.aa_webhook_delivery d
+            where d.endpoint_id = v_endpoint.id
+              and d.status = 'failed'
+              and d.available_at > v_now
+              and d.response_status in (429, 502, 503, 504))
+          then w.paused_until
+        end
+      where w.id = v_endpoint.id
+        and w.failures > 0;
+    end if;
+  end loop;
+end
+$$;
+
+comment on function mdm._update_endpoints(uuid[], jsonb) is 'Pauses, resumes or disables endpoints according to the results of their posts. Private.';
