@@ -16,6 +16,7 @@ from pickups import pickup
 from reindexing import reindex
 from retention import retention
 from scaling import scale
+from staging import import_file
 from streams import held_snapshot, steady
 from supervised import databases, processes
 from throttled import throttled
@@ -38,6 +39,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "fair": fair,
     "retention": retention,
     "import": import_rows,
+    "import-file": import_file,
     "webhooks": webhooks,
     "reindex": reindex,
     "processes": processes,

@@ -2,34 +2,56 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Mapping
+from functools import partial
+from time import sleep
 from typing import Any, Final
 
 import psycopg
-from endpoint import Endpoint, endpoint
+from endpoint import endpoint
 from kit import Bench
 from tables import settle
 
 SECRET: Final = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3"
 EVENTS_A_COMMIT: Final = 10
+SILENT_ENDPOINTS: Final = 50
+SILENT_EVENTS: Final = 130
 
 
 def webhooks(bench: Bench) -> None:
-    """Events to one endpoint, with the default cap on posts under way to it and with a wider one."""
+    """Events to one endpoint: with the defaults, with more concurrent posts, and beside endpoints that never answer."""
     events = 500 if bench.quick else 5_000
-    for settings in ({}, {"JOBRUNNER_WEBHOOK_PER_ENDPOINT": "32"}):
-        cap = settings.get("JOBRUNNER_WEBHOOK_PER_ENDPOINT", "8")
-        rate = _deliver(bench, events, settings)
-        what = f"{events:,} events, 4 slots, {cap} posts under way at most"
-        bench.report("webhooks", what, rate, "posts/s")
+    deliver = partial(_deliver, bench, events)
+    runs = bench.alternate(
+        {
+            "default": partial(deliver, {}),
+            "32 posts at a time": partial(deliver, {"JOBRUNNER_WEBHOOK_PER_ENDPOINT": "32"}),
+            f"beside {SILENT_ENDPOINTS} silent endpoints": partial(deliver, {}, SILENT_ENDPOINTS),
+        }
+    )
+    default = runs.pop("default")
+    bench.report("webhooks", f"{events:,} events, 8 posts at a time", default, "posts/s")
+    for name, rates in runs.items():
+        bench.report("webhooks", name, rates, "posts/s", default, "8 posts at a time")
 
 
-def _deliver(bench: Bench, events: int, settings: Mapping[str, str]) -> float:
+def _deliver(bench: Bench, events: int, settings: Mapping[str, str], silent_endpoints: int = 0) -> float:
     """Write the events, then let one process deliver them; deliveries a second, from the first claim to the last."""
-    with endpoint() as consumer, bench.database() as dsn, psycopg.connect(dsn, autocommit=True) as conn:
-        _fill(conn, consumer, events)
+    with (
+        endpoint() as consumer,
+        socket.create_server(("127.0.0.1", 0), backlog=1024) as silent,
+        bench.database() as dsn,
+        psycopg.connect(dsn, autocommit=True) as conn,
+    ):
+        if silent_endpoints:
+            _fill(conn, silent.getsockname()[1], silent_endpoints, SILENT_EVENTS)
+        _fill(conn, consumer.port, 1, events)
         environ = {"JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.1", **settings}
         with bench.runner(dsn, "--drain", kinds="outbox_dispatch", environ=environ) as process:
+            while consumer.posts < events and process.poll() is None:
+                sleep(0.1)
+            silent.close()
             process.wait(600)
         [(delivered, seconds)] = conn.execute(
             """select count(*) filter (where d.status = 'delivered'),
@@ -42,12 +64,12 @@ def _deliver(bench: Bench, events: int, settings: Mapping[str, str]) -> float:
     return float(events / seconds)
 
 
-def _fill(conn: psycopg.Connection[Any], consumer: Endpoint, events: int) -> None:
+def _fill(conn: psycopg.Connection[Any], port: int, endpoints: int, events: int) -> None:
     """Write the events as business transactions do, some in each commit."""
     [(tenant,)] = conn.execute("insert into mdm.aa_tenant (id) values (gen_random_uuid()) returning id").fetchall()
     conn.execute(
-        "insert into mdm.aa_webhook_endpoint (tenant_id, url, secret) values (%s, %s, %s)",
-        (tenant, f"http://127.0.0.1:{consumer.port}/hook", SECRET),
+        "insert into mdm.aa_webhook_endpoint (tenant_id, url, secret) select %s, %s, %s from generate_series(1, %s)",
+        (tenant, f"http://127.0.0.1:{port}/hook", SECRET, endpoints),
     )
     for _ in range(events // EVENTS_A_COMMIT):
         conn.execute(

@@ -11,7 +11,7 @@ import psycopg
 import typer
 
 from jobrunner import logs
-from jobrunner.cli import admin, common, dlq, doctor, environment, jobs, run, schema, search, top, web
+from jobrunner.cli import admin, common, dlq, doctor, environment, imports, jobs, run, schema, search, top, web
 from jobrunner.cli.databases import for_each_database
 from jobrunner.cli.failures import command_error
 from jobrunner.cli.signals import exit_process
@@ -35,6 +35,7 @@ for command in (
 ):
     app.command()(command)
 jobs.group.command()(search.search)
+app.command("import")(imports.import_command)
 app.add_typer(jobs.group, name="jobs")
 app.add_typer(dlq.group, name="dlq")
 

@@ -33,7 +33,7 @@ as $$
     from rows r
     where octet_length(r.entity_key) > 1000
     union all
-    select r.row_no, 'attributes is no JSON object'
+    select r.row_no, 'attributes must be a JSON object'
     from rows r
     where not r.is_object
     union all
@@ -43,8 +43,19 @@ as $$
     where r.is_object
       and coalesce(r.attributes -> a.attribute_key, 'null') = 'null'
     union all
-    select g.row_no, case when a.attribute_key is null then left(g.key, 100) || ' is no attribute of the type' else a.attribute_key || ' is no '
-      || a.data_type end
+    select g.row_no,
+      case
+        when a.attribute_key is null then left(g.key, 100) || ' is not an attribute of the type'
+        else format('%s must be %s, got %s', a.attribute_key,
+          case a.data_type
+            when 'number' then 'a number'
+            when 'boolean' then 'true or false'
+            when 'date' then 'a date (YYYY-MM-DD)'
+            when 'timestamp' then 'a timestamp (YYYY-MM-DDTHH:MM:SS)'
+            else a.data_type
+          end,
+          to_jsonb(left(g.value #>> '{}', 100)))
+      end
     from given g
     left join registered a on a.attribute_key = g.key
     where g.value_type <> 'null'

@@ -13,11 +13,12 @@ as $$
     'errors', coalesce((
       select jsonb_agg(jsonb_build_object('error', e.error, 'rows', e.rows, 'first_row', e.first_row) order by e.rows desc, e.first_row)
       from (
-        select o.error, count(*) as rows, min(o.row_no) as first_row
+        -- without the offending values, so that rows with the same problem count together
+        select regexp_replace(o.error, E', got "([^"\\\\]|\\\\.)*"', '', 'g') as error, count(*) as rows, min(o.row_no) as first_row
         from mdm.aa_import_row o
         where o.import_id = p_import_id
           and o.status = 'rejected'
-        group by o.error
+        group by 1
         order by count(*) desc, min(o.row_no)
         limit 20
       ) e), '[]'))

@@ -17,13 +17,13 @@ begin
   -- takes another index than that of the key
   with stored as materialized (
     insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes)
-    select p_import.tenant_id, p_import.entity_type_id, btrim(r.entity_key), r.attributes
+    select p_import.tenant_id, p_import.entity_type_id, mdm._staged_key(r.entity_key, r.entity_id), r.attributes
     from mdm.aa_import_row r
     where r.import_id = p_import.id
       and r.row_no > p_import.last_row_no
       and r.row_no <= p_until
       and r.status = 'pending'
-    order by btrim(r.entity_key)
+    order by mdm._staged_key(r.entity_key, r.entity_id)
     on conflict (tenant_id, entity_type_id, entity_key) do update
     set attributes = excluded.attributes,
       updated_at = clock_timestamp()
@@ -38,7 +38,7 @@ begin
     and r.row_no > p_import.last_row_no
     and r.row_no <= p_until
     and r.status = 'pending'
-    and s.entity_key = btrim(r.entity_key);
+    and s.entity_key = mdm._staged_key(r.entity_key, r.entity_id);
   get diagnostics v_rows = row_count;
   return v_rows;
 end

@@ -29,6 +29,11 @@ begin
     return query select 0, 0, true;
     return;
   elsif v_import.status = 'pending' or v_import.rows_total is null then
+    -- Imports of one tenant and type begin in turn, so that they agree on the spelling of a new key.
+    insert into mdm.aa_import_lock (slot)
+    values (hashtext(concat(v_import.tenant_id, v_import.entity_type_id)) & 1023)
+    on conflict (slot) do update
+    set slot = excluded.slot;
     perform mdm._begin_import(v_import);
     return query
     select 0, i.rows_rejected, false
@@ -47,6 +52,9 @@ begin
     order by r.row_no
     limit v_limit
   ) n;
+  if p_reject is null then
+    perform mdm._convert_rows(v_import, v_until);
+  end if;
   update mdm.aa_import_row r
   set status = 'rejected',
     error = p.error

@@ -12,6 +12,14 @@ to mdm_worker;
 
 -- bulk_import (S2.2)
 grant execute on function
+  mdm.import_attributes(text),
+  mdm.create_import(uuid, uuid, text),
+  mdm.check_import(uuid),
+  mdm.submit_import(uuid),
+  mdm.import_progress(uuid),
+  mdm.import_rejects(uuid)
+to mdm_platform;
+grant execute on function
   mdm.import_chunk(bigint, bigint, int, text),
   mdm.fail_import(bigint, bigint, text)
 to mdm_worker;

@@ -1,3 +1,4 @@
 -- The migrations of the built-in kinds, in order. They run after all of the engine's.
 \ir ../migrations/kinds_0001_platform.sql
 \ir ../migrations/kinds_0002_webhook_ids.sql
+\ir ../migrations/kinds_0003_import_lock.sql

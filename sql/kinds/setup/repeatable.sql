@@ -27,6 +27,14 @@
 -- [import]
 \ir ../import/_is_moment.sql
 \ir ../import/_lock_import.sql
+\ir ../import/_clean_text.sql
+\ir ../import/_convert_value.sql
+\ir ../import/_convert_rows.sql
+\ir ../import/_match_attributes.sql
+\ir ../import/_staged_key.sql
+\ir ../import/_match_keys.sql
+\ir ../import/_resolve_keys.sql
+\ir ../import/_resolve_references.sql
 \ir ../import/_begin_import.sql
 \ir ../import/_import_problems.sql
 \ir ../import/_store_import.sql
@@ -34,6 +42,12 @@
 \ir ../import/enqueue_bulk_import.sql
 \ir ../import/import_chunk.sql
 \ir ../import/fail_import.sql
+\ir ../import/import_attributes.sql
+\ir ../import/create_import.sql
+\ir ../import/submit_import.sql
+\ir ../import/import_progress.sql
+\ir ../import/import_rejects.sql
+\ir ../import/check_import.sql
 \ir ../import/settle_imports.sql
 
 -- [index]

@@ -1,1 +1,6 @@
-"""The kind bulk_import (S2.2)."""
+"""The kind bulk_import, and `import_file`, which stages a file for it."""
+
+from jobrunner.kinds.bulk_import.options import ImportFileError, ReadOptions
+from jobrunner.kinds.bulk_import.staging import StagedImport, import_file
+
+__all__ = ["ImportFileError", "ReadOptions", "StagedImport", "import_file"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -28,6 +29,7 @@ from jobs import (
     stored,
     value,
 )
+from runnerkit import eventually
 from uploads import add_attribute, chunk, entities, outcomes, the_import, upload, upload_many
 
 Connect = Callable[..., Connection]
@@ -104,17 +106,21 @@ def test_an_upload_in_parts_enqueues_when_it_is_complete(conn: Connection, tenan
 def test_import_chunk_stores_good_rows_and_reports(
     conn: Connection, connect: Connect, tenant: UUID, thing: UUID
 ) -> None:
-    import_id = upload(conn, tenant, thing, [(" a ", {"name": "A"}), ("b", {"name": None}), ("c", {"name": 1})])
+    import_id = upload(conn, tenant, thing, [(" a ", {"name": "A"}), ("b", {"name": None}), ("c", {"name": {}})])
     run(connect(role="mdm_worker"), claimed_import(conn))
     assert entities(conn, tenant) == {"a": {"name": "A"}, "b": {"name": None}}
-    assert outcomes(conn, import_id) == [("imported", None), ("imported", None), ("rejected", "name is no text")]
+    assert outcomes(conn, import_id) == [
+        ("imported", None),
+        ("imported", None),
+        ("rejected", 'name must be text, got "{}"'),
+    ]
     kept = the_import(conn, import_id)
     assert (kept["status"], kept["rows_total"], kept["rows_imported"], kept["rows_rejected"]) == ("done", 3, 2, 1)
     assert kept["report"] == {
         "rows": 3,
         "imported": 2,
         "rejected": 1,
-        "errors": [{"error": "name is no text", "rows": 1, "first_row": 3}],
+        "errors": [{"error": "name must be text", "rows": 1, "first_row": 3}],
     }
     found = "select r.row_no from mdm.aa_import_row r join mdm.ddm_entity e on e.id = r.entity_id order by 1"
     assert [row[0] for row in conn.execute(found)] == [1, 2]
@@ -124,11 +130,12 @@ def test_import_chunk_stores_good_rows_and_reports(
 @pytest.mark.parametrize(
     ("data_type", "good", "bad"),
     [
-        ("text", ["", "a", "ä" * 5000, [], ["a", "b"]], [1, True, {}, ["a", 1], [["a"]]]),
-        ("number", [0, -1.5, 1e300, 10**40], ["1", True, [], {}, [1]]),
-        ("boolean", [True, False], ["true", 0, 1, []]),
+        ("text", ["", "a", "ä" * 5000, [], ["a", "b"]], [{}, ["a", 1], [["a"]]]),
+        ("number", [0, -1.5, 1e300, 10**40], ["1,5", "NaN", "1e999999", "0x10", True, [], {}, [1]]),
+        ("boolean", [True, False], ["maybe", 2, []]),
         ("date", ["2024-02-29", "0001-01-01"],
-         ["2023-02-29", "2024-13-01", "today", "infinity", "01/02/2024", "2024-1-1", "0000-01-01", "", 20240101, []]),
+         ["2023-02-29", "2024-13-01", "today", "infinity", "01/02/2024", "2024-1-1", "0000-01-01",
+          "2024-01-31T12:00", 20240101, []]),
         ("timestamp", ["2024-02-29T12:00:00Z", "2024-02-29 12:00", "2024-02-29T12:00:00.5+02:00"],
          ["now", "2024-02-30T12:00Z", "2024-02-29", "2024-02-29T25:00Z", "2024-02-29T12:00:00 Europe/Berlin", "x", 5]),
     ],
@@ -139,8 +146,9 @@ def test_import_chunk_checks_the_type(
     type_id = make_type(conn, "typed")
     add_attribute(conn, type_id, "value", data_type)
     given = [(f"k{number}", {"value": one}) for number, one in enumerate([*good, None, *bad])]
-    expected = [("imported", None)] * (len(good) + 1) + [("rejected", f"value is no {data_type}")] * len(bad)
-    assert imported(conn, tenant, type_id, given) == expected
+    found = imported(conn, tenant, type_id, given)
+    assert found[: -len(bad)] == [("imported", None)] * (len(good) + 1)
+    assert {(status, error[:13]) for status, error in found[-len(bad) :]} == {("rejected", "value must be")}
 
 
 def test_import_chunk_names_everything_that_is_wrong_with_a_row(conn: Connection, tenant: UUID) -> None:
@@ -157,18 +165,18 @@ def test_import_chunk_names_everything_that_is_wrong_with_a_row(conn: Connection
             ("b", [1]),
             ("c", "text"),
             ("d", {}),
-            ("e", {"name": None, "height": "high", "wieght": 3}),
+            ("e", {"name": None, "height": "high", "w": 3}),
             ("f", {"name": "a", "height": 1}),
         ],
     ) == [
         ("rejected", "entity_key is missing"),
         ("rejected", "entity_key is missing"),
         ("rejected", "entity_key is longer than 1,000 bytes"),
-        ("rejected", "attributes is no JSON object"),
-        ("rejected", "attributes is no JSON object"),
-        ("rejected", "attributes is no JSON object"),
+        ("rejected", "attributes must be a JSON object"),
+        ("rejected", "attributes must be a JSON object"),
+        ("rejected", "attributes must be a JSON object"),
         ("rejected", "height is required; name is required"),
-        ("rejected", "height is no number; name is required; wieght is no attribute of the type"),
+        ("rejected", 'height must be a number, got "high"; name is required; w is not an attribute of the type'),
         ("imported", None),
     ]  # fmt: skip
 
@@ -201,14 +209,14 @@ def test_b118_of_rows_with_the_same_key_the_last_counts(conn: Connection, tenant
         ("a", {"name": "1"}),
         ("b", {"name": "2"}),
         (" A ", {"name": "3"}),
-        ("B", {"name": 4}),
+        ("B", {"name": {}}),
         ("c", {"name": "5"}),
     ]
     assert imported(conn, tenant, thing, given) == [
         ("rejected", "row 3 has the same entity_key"),
         ("rejected", "row 4 has the same entity_key"),
         ("imported", None),
-        ("rejected", "name is no text"),
+        ("rejected", 'name must be text, got "{}"'),
         ("imported", None),
     ]
     assert entities(conn, tenant) == {"A": {"name": "3"}, "c": {"name": "5"}}
@@ -240,6 +248,88 @@ def test_import_chunk_updates_what_is_there(conn: Connection, tenant: UUID, thin
     assert (after["id"], after["attributes"]) == (before["id"], {"name": "new"})
     assert after["updated_at"] > before["updated_at"]
     assert stale(conn) == 0
+
+
+@pytest.mark.parametrize(
+    ("data_type", "pairs"),
+    [
+        ("text", [(10115, "10115"), (True, "true"), (" 007 ", " 007 "), ("\xa0\t", None)]),
+        ("number", [("42", 42), (" -1.5\r", -1.5), ("1e3", 1000), ("9" * 30, 10**30 - 1), ("", None)]),
+        ("boolean", [("TRUE", True), (1, True), ("nein", False), ("0", False), (" ", None)]),
+        ("date", [("2024-01-31 ", "2024-01-31"), ("2024-01-31T00:00:00", "2024-01-31"), ("", None)]),
+        ("timestamp", [(" 2024-01-31 12:00Z", "2024-01-31 12:00Z"), ("", None)]),
+    ],
+)
+def test_import_chunk_converts_values(conn: Connection, tenant: UUID, data_type: str, pairs: list[Any]) -> None:
+    type_id = make_type(conn, "typed")
+    add_attribute(conn, type_id, "value", data_type)
+    imported(conn, tenant, type_id, [(repr(given), {"value": given}) for given, _ in pairs])
+    assert entities(conn, tenant) == {repr(given): {"value": converted} for given, converted in pairs}
+
+
+def test_import_chunk_matches_names_and_takes_a_blank_for_no_value(conn: Connection, tenant: UUID) -> None:
+    type_id = make_type(conn, "named")
+    add_attribute(conn, type_id, "name", required=True)
+    given = [("a", {"\ufeffName ": "A", "": ""}), ("b", {"name": "  "}), ("c", {"name": "C", "NAME": "D"})]
+    errors = [error for _, error in imported(conn, tenant, type_id, given)]
+    assert errors == [None, "name is required", "NAME is not an attribute of the type"]
+    assert entities(conn, tenant) == {"a": {"name": "A"}}
+
+
+def test_keys_follow_one_rule_within_and_across_uploads(conn: Connection, tenant: UUID, thing: UUID) -> None:
+    keys = ["Zu\u0308rich\t", "zürich", "ZüRICH\r", "Zürich\xa0", "\ufeffZürich"]
+    for key in keys:
+        imported(conn, tenant, thing, [(key, {"name": key})])
+        assert entities(conn, tenant) == {"Zürich": {"name": key}}
+    together = imported(conn, make_tenant(conn, "other"), thing, [(key, {}) for key in keys])
+    assert together == [("rejected", "row 5 has the same entity_key")] * 4 + [("imported", None)]
+
+
+def test_stored_keys_that_collide_are_neither_merged_nor_lost(conn: Connection, tenant: UUID, thing: UUID) -> None:
+    keys = ["ber", "BER", "ber\t", " ber "]
+    conn.execute(
+        "insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key) select %s, %s, unnest(%s::text[])",
+        (tenant, thing, [*keys, " par"]),
+    )
+    found = imported(conn, tenant, thing, [(key, {"name": key}) for key in [*keys, "PAR", "Ber"]])
+    assert found[-1] == ("rejected", "entity_key matches several entities: spell it exactly like one of them")
+    assert entities(conn, tenant) == {key: {"name": key} for key in keys} | {" par": {"name": "PAR"}}
+
+
+def test_concurrent_imports_agree_on_a_new_key(conn: Connection, connect: Connect, tenant: UUID, thing: UUID) -> None:
+    for key in ("ber", "BER"):
+        upload(conn, tenant, thing, [(key, {"name": key})])
+    first, second = claimed_import(conn), claimed_import(conn)
+    other = connect()
+    with ThreadPoolExecutor(1) as pool:
+        with conn.transaction():
+            chunk(conn, first)
+            running = pool.submit(run, other, second)
+            eventually(lambda: value(conn, "select pg_blocking_pids(%s)", other.info.backend_pid))
+        running.result()
+    run(conn, first)
+    assert entities(conn, tenant) == {"ber": {"name": "ber"}}
+
+
+def test_references_follow_the_rule_for_keys(conn: Connection, tenant: UUID) -> None:
+    country, unit = make_type(conn, "country"), make_type(conn, "unit")
+    add_attribute(conn, unit, "country", reference_type_id=country)
+    add_attribute(conn, unit, "parent", reference_type_id=unit)
+    imported(conn, tenant, country, [("de", {})])
+    given = [("a", {"Country": "DE ", "parent": "B"}), ("b", {"parent": ""}), ("c", {"parent": 7})]
+    assert imported(conn, tenant, unit, given)[2] == ("rejected", "parent: there is no entity 7")
+    assert entities(conn, tenant) == {"de": {}, "a": {"country": "de", "parent": "b"}, "b": {"parent": None}}
+
+
+def test_check_import_changes_nothing(conn: Connection, connect: Connect, tenant: UUID, thing: UUID) -> None:
+    import_id = upload(conn, tenant, thing, [("a", {}), ("A", {})])
+    assert value(conn, "select mdm.submit_import(%s)", import_id) is None
+    conn.execute("update mdm.aa_import set status = 'uploading'")
+    assert call(conn, "check_import", import_id=import_id) == [{"row_no": 1, "error": "row 2 has the same entity_key"}]
+    assert outcomes(conn, import_id) == [("pending", None)] * 2
+    assert the_import(conn, import_id)["status"] == "uploading"
+    with refused("MJ005"):
+        call(connect(role="mdm_platform"), "check_import", import_id=uuid4())
 
 
 # -- chunks and crashes
@@ -296,7 +386,7 @@ def test_two_jobs_of_one_upload_take_turns(conn: Connection, tenant: UUID, thing
 def test_a_pass_that_is_asked_for_again_takes_what_is_still_pending(
     conn: Connection, tenant: UUID, thing: UUID
 ) -> None:
-    import_id = upload(conn, tenant, thing, [("a", {"name": "A"}), ("b", {"name": 1})])
+    import_id = upload(conn, tenant, thing, [("a", {"name": "A"}), ("b", {"name": {}})])
     run(conn, claimed_import(conn))
     conn.execute("update mdm.aa_import_row set attributes = '{\"name\": \"B\"}', status = 'pending' where row_no = 2")
     conn.execute("update mdm.aa_import set status = 'pending', completed_at = null where id = %s", (import_id,))
@@ -346,7 +436,7 @@ def test_import_chunk_refuses_an_upload_that_is_not_complete(conn: Connection, t
 def test_import_chunk_refuses_another_kinds_job(conn: Connection, tenant: UUID) -> None:
     enqueue(conn, "reindex", tenant_id=tenant)
     claimed = claim_one(conn, "reindex")
-    with refused("MJ005", match="no bulk_import"):
+    with refused("MJ005", match="must be of kind bulk_import"):
         chunk(conn, claimed)
 
 

@@ -1,0 +1,59 @@
+"""The options and limits for reading a file."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from jobrunner.errors import UsageError
+
+MAX_FILE_BYTES: Final = 1 << 30
+MAX_LINES: Final = 10_000_000
+MAX_LINE_CHARACTERS: Final = 1 << 20
+MAX_COLUMNS: Final = 16_384  # as in Excel
+
+
+class ImportFileError(UsageError):
+    """The file cannot be imported as it is. The message gives the cause and the remedy. Nothing was stored."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadOptions:
+    """Settles what cannot be detected from a file. Each field is a flag of `jobrunner import`.
+
+    Attributes:
+        encoding: The encoding of a text file, such as "cp1250".
+        delimiter: The character between cells.
+        sheet: The worksheet to read.
+        decimal: The decimal mark: "point" or "comma".
+        dates: The order of day and month: "dmy" or "mdy".
+        years_from: The earliest year that two digits can mean. With 1950, 49 is 2049.
+        rename: Maps column headers to attribute keys.
+        ignore: Headers of columns to leave out.
+        ignore_unknown: Leave out all columns that match no attribute.
+    """
+
+    encoding: str | None = None
+    delimiter: str | None = None
+    sheet: str | None = None
+    decimal: str | None = None
+    dates: str | None = None
+    years_from: int | None = None
+    rename: Mapping[str, str] = field(default_factory=dict)
+    ignore: Collection[str] = ()
+    ignore_unknown: bool = False
+
+    def __post_init__(self) -> None:
+        if self.decimal not in (None, "point", "comma"):
+            raise ImportFileError(f"--decimal must be point or comma, got {self.decimal!r}")
+        if self.dates not in (None, "dmy", "mdy"):
+            raise ImportFileError(f"--dates must be dmy or mdy, got {self.dates!r}")
+        if self.years_from is not None and not 1000 <= self.years_from <= 9900:
+            raise ImportFileError(f"--years-from must be a year such as 1950, got {self.years_from}")
+        if self.delimiter is not None and (len(self.delimiter) != 1 or self.delimiter in '"\r\n'):
+            raise ImportFileError(f"--delimiter must be one character such as ';', got {self.delimiter!r}")
+        try:
+            "".encode(self.encoding or "utf-8")
+        except LookupError:
+            raise ImportFileError(f"--encoding must be a name such as cp1252, got {self.encoding!r}") from None

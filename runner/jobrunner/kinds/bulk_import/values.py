@@ -1,0 +1,199 @@
+"""Rewrites regional spellings of numbers and dates to the form that the database accepts.
+
+A text has a reading under each of two conventions, such as day first and month first. If the readings differ, the
+other values of the column or an option must decide. A text without any reading is left for the database to reject.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from datetime import date, time
+from functools import lru_cache, partial
+from typing import Any, Final
+
+from jobrunner.kinds.bulk_import.options import ImportFileError, ReadOptions
+
+Readings = tuple[str | None, str | None]
+
+# Any number with a decimal point, except those like 1.234, where the point may separate thousands.
+PLAIN_NUMBER: Final = re.compile(r"-?(?![1-9][0-9]{0,2}\.[0-9]{3}$)[0-9]+\.[0-9]+")
+GROUP_MARKS: Final = " '\u2019\xa0\u2009\u202f"
+NUMBERS: Final = tuple(
+    re.compile(
+        rf"(?P<sign>[+-]?)(?=[{decimal}]?\d)"
+        rf"(?P<whole>\d*|[1-9]\d{{0,2}}(?P<mark>[{group}{GROUP_MARKS}])(\d{{3}}(?P=mark))*\d{{3}}{indian})"
+        rf"([{decimal}](?P<fraction>\d+))?(?P<exponent>[eE][+-]?\d+)?",
+        re.ASCII,
+    )
+    for decimal, group, indian in ((".", ",", r"|[1-9]\d?(,\d\d)+,\d{3}"), (",", ".", ""))
+)
+ACCOUNTING_NEGATIVE: Final = re.compile(r"^\((.+)\)$|^(.+)-$")
+
+MONTH_NAMES: Final = (
+    "january januar jan", "february februar feb", "march märz mar mär mrz", "april apr", "may mai", "june juni jun",
+    "july juli jul", "august aug", "september sept sep", "october oktober oct okt", "november nov",
+    "december dezember dec dez",
+)  # fmt: skip
+MONTHS: Final = {name: number for number, names in enumerate(MONTH_NAMES, 1) for name in names.split()}
+WEEKDAY: Final = re.compile(r"^(mon|tue|wed|thu|fri|sat|sun)[a-z]*,? ")
+DATES: Final = tuple(
+    re.compile(pattern.replace("_", "[-/., ]+"), re.ASCII)
+    for pattern in (
+        r"(?P<year>\d{4})_(?P<month>\d\d?|[a-zä]+)_(?P<day>\d\d?)\.?",
+        r"(?P<year>(19|20)\d\d)(?P<month>\d\d)(?P<day>\d\d)",
+        r"(?P<day>\d\d?)(st|nd|rd|th)?_(?P<month>[a-zä]+)_(?P<year>\d{4}|\d\d)",
+        r"(?P<month>[a-zä]+)_(?P<day>\d\d?)(st|nd|rd|th)?_(?P<year>\d{4}|\d\d)",
+        r"(?P<day>\d\d?)_(?P<month>\d\d?)_(?P<year>\d{4}|\d\d)",  # or month first
+    )
+)
+TIME: Final = re.compile(
+    r"(t|,? )(?P<hour>\d\d?):(?P<minute>\d\d)(:(?P<second>\d\d)([.,](?P<fraction>\d+))?)?( ?(?P<half>[ap])\.?m\.?)?"
+    r" ?((?P<utc>z|utc|gmt)|(?P<offset>[+-]\d\d)(:?(?P<offset_minutes>\d\d))?)?$",
+    re.ASCII,
+)
+
+
+class Spelling:
+    """Learns the convention of one column from all its values, and then rewrites them."""
+
+    def __init__(
+        self, column: str, read: Callable[[str], Readings], flag: str, conventions: tuple[str, str], given: str | None
+    ) -> None:
+        self._column = column
+        self._read = read
+        self._remedy = " or ".join(f"{flag} {convention}" for convention in conventions)
+        self._chosen = conventions.index(given) if given else None
+        self._proven: set[int] = set()
+        self._ambiguous: tuple[int, str] | None = None
+        self._needs_rewriting = False
+
+    def observe(self, lines: Sequence[int], cells: Sequence[Any]) -> None:
+        """Note which conventions these cells prove, and the first cell that depends on the choice."""
+        for text in {cell: None for cell in cells if type(cell) is str and cell}:
+            try:
+                first, second = self._read(text)
+            except TwoDigitYear:
+                raise ImportFileError(
+                    f"column {self._column!r}, line {lines[cells.index(text)]}: {text!r} has a two-digit year: "
+                    "pass the earliest year it can mean, such as --years-from 1950"
+                ) from None
+            if first != text or (second and second != text):
+                self._needs_rewriting = True
+            if first == second:
+                continue
+            if first is None or second is None:
+                self._proven.add(0 if first else 1)
+            elif self._ambiguous is None:
+                self._ambiguous = (lines[cells.index(text)], text)
+
+    def decide(self) -> None:
+        """Choose the convention. Raises ImportFileError if it matters and nothing settles it."""
+        if self._chosen is not None or self._ambiguous is None:
+            return
+        if len(self._proven) != 1:
+            line, text = self._ambiguous
+            first, second = self._read(text)
+            raise ImportFileError(
+                f"column {self._column!r}, line {line}: {text!r} can mean {first} or {second}: pass {self._remedy}"
+            )
+        [self._chosen] = self._proven
+
+    def rewrite(self, cells: Sequence[Any]) -> Sequence[Any]:
+        """Return the cells in the database's spelling."""
+        if not self._needs_rewriting:
+            return cells
+        return [self._rewrite(cell) if type(cell) is str and cell else cell for cell in cells]
+
+    def _rewrite(self, text: str) -> str:
+        readings = self._read(text)
+        if self._chosen is None:
+            return readings[0] or readings[1] or text
+        return readings[self._chosen] or text
+
+
+class TwoDigitYear(Exception):
+    """A date does not say its century."""
+
+
+def spelling_for(column: str, data_type: str, options: ReadOptions) -> Spelling | None:
+    """Return the Spelling for a column, or None if its data type has no regional forms."""
+    if data_type == "number":
+        return Spelling(column, read_number, "--decimal", ("point", "comma"), options.decimal)
+    if data_type in ("date", "timestamp"):
+        read = partial(read_date, years_from=options.years_from, with_time=data_type == "timestamp")
+        return Spelling(column, read, "--dates", ("dmy", "mdy"), options.dates)
+    return None
+
+
+def read_number(text: str) -> Readings:
+    """Read a number with a decimal point, and with a decimal comma."""
+    if text.isdigit():
+        return text, text
+    if PLAIN_NUMBER.fullmatch(text):
+        return text, None
+    signed = ACCOUNTING_NEGATIVE.sub(r"-\1\2", text) if text.endswith((")", "-")) else text.replace("\u2212", "-")
+    return _number(NUMBERS[0].fullmatch(signed)), _number(NUMBERS[1].fullmatch(signed))
+
+
+def _number(match: re.Match[str] | None) -> str | None:
+    if match is None or (match["mark"] and match["exponent"]):
+        return None
+    whole = match["whole"].replace(match["mark"] or ",", "")
+    fraction = f".{match['fraction']}" if match["fraction"] else ""
+    return f"{match['sign']}{whole}{fraction}{match['exponent'] or ''}"
+
+
+def read_date(text: str, years_from: int | None, with_time: bool) -> Readings:
+    """Read a date or timestamp as ISO 8601, with the day first and with the month first. Raises TwoDigitYear."""
+    text = " ".join(text.lower().split())
+    suffix = "T00:00:00" if with_time else ""
+    match = TIME.search(text) if ":" in text else None
+    if match:
+        clock = _time(match)
+        if clock is None:
+            return None, None
+        suffix = f"T{clock}"
+        text = text[: match.start()]
+    first, second = _days(text, years_from)
+    return first and first + suffix, second and second + suffix
+
+
+@lru_cache(maxsize=32_768)
+def _days(text: str, years_from: int | None) -> Readings:
+    text = WEEKDAY.sub("", text)
+    match = next(filter(None, (pattern.fullmatch(text) for pattern in DATES)), None)
+    if match is None:
+        return None, None
+    year = int(match["year"])
+    if len(match["year"]) == 2:
+        if years_from is None:
+            raise TwoDigitYear
+        year = years_from + (year - years_from) % 100
+    month = int(match["month"]) if match["month"].isdigit() else MONTHS.get(match["month"], 0)
+    day = int(match["day"])
+    reading = _day(year, month, day)
+    return reading, _day(year, day, month) if match.re is DATES[-1] else reading
+
+
+def _day(year: int, month: int, day: int) -> str | None:
+    try:
+        return date(year, month, day).isoformat()
+    except ValueError:
+        return None
+
+
+def _time(match: re.Match[str]) -> str | None:
+    hour = int(match["hour"])
+    if match["half"]:
+        if not 1 <= hour <= 12:
+            return None
+        hour = hour % 12 + (12 if match["half"] == "p" else 0)
+    microsecond = int((match["fraction"] or "")[:6].ljust(6, "0"))
+    try:
+        clock = time(hour, int(match["minute"]), int(match["second"] or 0), microsecond).isoformat()
+    except ValueError:
+        return None
+    if match["offset"]:
+        return f"{clock}{match['offset']}:{match['offset_minutes'] or '00'}"
+    return f"{clock}Z" if match["utc"] else clock

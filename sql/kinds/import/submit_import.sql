@@ -1,0 +1,26 @@
+-- Uses the idempotency key of the trigger on aa_import, so there is one job whether or not the table has that trigger.
+create or replace function mdm.submit_import(p_import_id uuid)
+returns bigint
+language plpgsql
+volatile
+parallel unsafe
+security invoker
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_tenant_id uuid;
+begin
+  update mdm.aa_import i
+  set status = 'pending'
+  where i.id = p_import_id
+    and i.status = 'uploading'
+  returning i.tenant_id into v_tenant_id;
+  if not found then
+    return null;
+  end if;
+  return mdm.enqueue_job('bulk_import', jsonb_build_object('import_id', p_import_id), v_tenant_id, p_idempotency_key => 'import-' || p_import_id);
+end
+$$;
+
+comment on function mdm.submit_import(uuid) is
+  'Marks an upload as complete and returns the id of its bulk_import job; NULL if no such import is uploading. Uses the caller''s table privileges. Errors: MJ003 the kind is disabled.';

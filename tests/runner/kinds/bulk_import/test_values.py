@@ -1,0 +1,79 @@
+"""Regional spellings of numbers and dates."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import date
+from decimal import Decimal
+from typing import Any
+
+import pytest
+from hypothesis import given, settings, strategies
+
+from jobrunner.kinds.bulk_import import ImportFileError, ReadOptions
+from jobrunner.kinds.bulk_import.values import spelling_for
+
+pytestmark = pytest.mark.one_leg("15")
+seeded = settings(derandomize=True, deadline=None, max_examples=100)
+
+
+def rewritten(data_type: str, cells: list[str], **options: Any) -> list[str]:
+    spelling = spelling_for("value", data_type, ReadOptions(**options))
+    spelling.observe(range(2, len(cells) + 2), cells)
+    spelling.decide()
+    return list(spelling.rewrite(cells))
+
+
+@pytest.mark.parametrize(
+    ("data_type", "column"),
+    [
+        ("number", {"1,234": "1.234", "0,5": "0.5", "2.000": "2000"}),
+        ("number", {"1,234": "1234", "1,234,567": "1234567", "12,34,567": "1234567"}),
+        ("number", {"1.234": "1.234", "0.125": "0.125"}),
+        ("number", {"(5)": "-5", "7,5-": "-7.5", "−3": "-3", "1,5E+3": "1.5E+3", "1,2,3": "1,2,3", "5%": "5%"}),
+        ("date", {"03/04/2026": "2026-04-03", "13/04/2026": "2026-04-13", "31.02.2026": "31.02.2026"}),
+        ("date", {"3/4/2026": "2026-03-04", "4/13/2026": "2026-04-13"}),
+        ("date", dict.fromkeys(["3. März 2026", "Tuesday, March 3rd, 2026", "20260303", "3.3.2026"], "2026-03-03")),
+        ("timestamp", {"1/31/2026 12:05 AM": "2026-01-31T00:05:00", "2026-01-31": "2026-01-31T00:00:00"}),
+        ("timestamp", {"31.01.2026 8:00:01,5 +0530": "2026-01-31T08:00:01.500000+05:30"}),
+    ],
+)
+def test_column_decides_its_own_convention(data_type: str, column: dict[str, str]) -> None:
+    assert rewritten(data_type, list(column)) == list(column.values())
+
+
+@pytest.mark.parametrize(
+    ("data_type", "cells", "option", "setting", "expected"),
+    [
+        ("number", ["1,234", "17"], "decimal", "point", "1234"),
+        ("number", ["1.234"], "decimal", "comma", "1234"),
+        ("number", ["1,234", "1,5", "1.5"], "decimal", "comma", "1.234"),
+        ("date", ["03/04/2026", "2026-01-31"], "dates", "mdy", "2026-03-04"),
+        ("date", ["03/04/2026", "13/04/2026", "04/13/2026"], "dates", "dmy", "2026-04-03"),
+        ("date", ["31.01.49"], "years_from", 1950, "2049-01-31"),
+    ],
+)
+def test_ambiguity_needs_an_option(data_type: str, cells: list[str], option: str, setting: Any, expected: str) -> None:
+    with pytest.raises(ImportFileError, match=f"column 'value', line 2: .* --{option.replace('_', '-')} {setting}"):
+        rewritten(data_type, cells)
+    assert rewritten(data_type, cells, **{option: setting})[0] == expected
+
+
+@seeded
+@given(strategies.integers(-(10**9), 10**9), strategies.integers(0, 4))
+def test_number_is_read_correctly_or_refused(digits: int, places: int) -> None:
+    number = Decimal(digits).scaleb(-places)
+    for group, mark in ((",", "."), (".", ","), ("", ","), ("", "."), ("\xa0", ","), ("'", ".")):
+        text = f"{number:,f}".translate({ord(","): group, ord("."): mark})
+        assert rewritten("number", [text], decimal="point" if mark == "." else "comma") == [f"{number:f}"]
+        with suppress(ImportFileError):
+            assert rewritten("number", [text]) == [f"{number:f}"]
+
+
+@seeded
+@given(strategies.dates(date(1000, 1, 1)))
+def test_date_is_read_correctly_or_refused(day: date) -> None:
+    for form, order in (("%d.%m.%Y", "dmy"), ("%m/%d/%Y", "mdy"), ("%Y/%m/%d", "dmy"), ("%d-%b-%Y", "mdy")):
+        assert rewritten("date", [day.strftime(form)], dates=order) == [day.isoformat()]
+        with suppress(ImportFileError):
+            assert rewritten("date", [day.strftime(form)]) == [day.isoformat()]
