@@ -11,7 +11,7 @@ import pytest
 from devkit.demo import crash
 from devkit.demo.__main__ import main
 from devkit.demo.clamd import find_clamd
-from devkit.demo.data import Entity, tenant_id
+from devkit.demo.data import Entity, metro_airports_file, tenant_id
 from jobrunner.kinds import HANDLERS
 from jobs import Connection, age
 
@@ -49,13 +49,14 @@ def test_run_all_runs_every_kind_and_checks_the_world(
     rows = {kind: row(said, kind) for kind in kinds}
     assert rows.pop("email_send") == (9, "8 done, 1 dlq")
     assert {outcome for number, outcome in rows.values() if outcome != f"{number} done"} == set()
+    valid = 252 + len({line.split('","')[3] for line in metro_airports_file().read_text().splitlines()[1:]})
     for line in (
-        "252 entities = 252 lines without error",
-        "1 rejected: population is no number",
+        f"{valid} entities = {valid} valid rows",
+        "1 rejected: population must be a number",
         "9 mails received = 9 sent in email_log",
         "1 refused = 1 refused in email_log",
-        "1 suppressed got none",
-        "1 calls received and verified = 1 deliveries",
+        "1 suppressed and not sent",
+        "1 webhooks received and verified = 1 deliveries",
         "3 vectors rebuilt = 3 entities",
         "gone@refused.example: 550 5.1.1 no such user",
     ):
@@ -63,4 +64,4 @@ def test_run_all_runs_every_kind_and_checks_the_world(
     assert re.search(r"job \d+ ran after the \d+ imports of its batch", said)
     assert re.search(r"schedule +a cleanup each night, the next at 20", said)
     assert re.search(r"stale claim of job \d+ recovered, and done", said)
-    assert f"of {len(kinds)} kinds ran, and every mail, call and file matches the database" in said
+    assert f"of {len(kinds)} kinds ran, and every mail, webhook and file matches the database" in said

@@ -74,7 +74,7 @@ def test_run_shows_the_whole_twice_and_keeps_up_when_told(tree: Path) -> None:
     second = call(tree, "bin/run", "--keep")
     assert second.returncode == 0, second.stdout + second.stderr
     assert "installing into .venv" not in second.stderr
-    assert "all there already" in second.stdout
+    assert "already loaded" in second.stdout
     assert sums(second.stdout)[:2] == [registered, registered]
     look_around(tree, second.stdout)
 
@@ -105,7 +105,7 @@ def test_run_refuses_an_unknown_option_in_one_line(arguments: list[str]) -> None
     refused = call(ROOT, "bin/run", *arguments)
     assert refused.returncode == 2
     assert refused.stdout == ""
-    assert re.fullmatch(r"run: unknown option .*: bin/run --help lists what there is\n", refused.stderr)
+    assert re.fullmatch(r"run: unknown option .*: see bin/run --help\n", refused.stderr)
 
 
 def test_run_helps() -> None:

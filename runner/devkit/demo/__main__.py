@@ -24,7 +24,7 @@ def main(argv: Sequence[str] | None = None, source: Callable[[], Iterable[Entity
         "--directory", type=Path, required=True, help="for attachments, and the logs and pids of what is kept"
     )
     parser.add_argument("--all", action="store_true", help="all eight kinds")
-    parser.add_argument("--keep", action="store_true", help="leave a runner and the desk up")
+    parser.add_argument("--keep", action="store_true", help="keep a runner and the dashboard running")
     options = parser.parse_args(argv)
     worker_dsn = make_conninfo(options.dsn, user=load.WORKER_ROLE)
     with psycopg.connect(options.dsn, autocommit=True) as conn:
@@ -48,7 +48,7 @@ def leave_up(conn: psycopg.Connection[Any], dsn: str, worker_dsn: str, directory
     runner = keep.keep_runner(conn, reindexing.RUNNER, worker_dsn, directory)
     desk = keep.keep_desk(dsn, directory)
     if runner is None or desk is None:
-        print(f"FAILED   the {'desk' if runner else 'runner'} did not start: see its log in {directory}")
+        print(f"FAILED   the {'dashboard' if runner else 'runner'} did not start: see its log in {directory}")
         return False
     print(keep.hint(dsn, runner, *desk, directory))
     return True
@@ -58,5 +58,5 @@ if __name__ == "__main__":
     try:
         sys.exit(main())
     except KeyboardInterrupt:
-        print("run: interrupted: the next run works off what is left", file=sys.stderr)
+        print("run: interrupted: the next run finishes the remaining jobs", file=sys.stderr)
         sys.exit(130)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -11,6 +12,7 @@ from time import monotonic
 from typing import Final
 
 from devkit.demo import show
+from jobrunner.errors import JobrunnerError
 
 RUN_SECONDS: Final = 240.0
 
@@ -23,6 +25,17 @@ def command(arguments: Sequence[str]) -> list[str]:
 def environment(settings: Mapping[str, str]) -> dict[str, str]:
     """Return the environment of this process, with these settings of a runner instead of those that are in it."""
     return {name: text for name, text in os.environ.items() if not name.startswith("JOBRUNNER_")} | dict(settings)
+
+
+def import_file(dsn: str, path: Path, *options: str) -> None:
+    """Stage a file with `jobrunner import`; raises JobrunnerError if that fails."""
+    arguments = ["import", path.name, *options]
+    show.step("import", shlex.join(["jobrunner", *arguments]))
+    environ = environment({"JOBRUNNER_DSN": dsn})
+    done = subprocess.run(command(arguments), cwd=path.parent, env=environ, capture_output=True, text=True)
+    if done.returncode != 0:
+        raise JobrunnerError(done.stderr.strip())
+    show.step("", done.stderr.strip())
 
 
 def drain(settings: Mapping[str, str], *runners: Sequence[str]) -> bool:
@@ -59,7 +72,7 @@ def _ended(process: subprocess.Popen[str], deadline: float) -> bool:
     except subprocess.TimeoutExpired:
         process.kill()
         process.communicate()
-        show.step("FAILED", f"a runner has not come to its end in {RUN_SECONDS:.0f} s")
+        show.step("FAILED", f"a runner did not finish within {RUN_SECONDS:.0f} s")
         return False
     if said:
         print(said.splitlines()[-1])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 from uuid import UUID, uuid5
 
@@ -48,6 +49,7 @@ TYPES: Final[Mapping[str, Mapping[str, str]]] = {
         "population": "number",
         "area_km2": "number",
     },
+    "metro_airport": dict.fromkeys(("country", "city_code", "city_name", "airport_code", "airport_name"), "text"),
 }
 
 
@@ -88,6 +90,13 @@ def countries() -> Iterator[Entity]:
             "area_km2": row["areakm2"],
         }
         yield Entity(tenant_id(row["continentcode"]), "country", code, attributes)
+
+
+def metro_airports_file() -> Path:
+    """Return the CSV file of cities with several airports that the package airportsdata ships."""
+    import airportsdata
+
+    return Path(airportsdata.__file__).with_name("iata_macs.csv")
 
 
 def _airports(countries: Mapping[str, Any]) -> Iterator[Entity]:

@@ -14,8 +14,8 @@ from psycopg.conninfo import make_conninfo
 
 from devkit.demo import acts, crash, load, reindexing, result, show, world
 from devkit.demo.clamd import find_clamd, running_clamd
-from devkit.demo.command import drain
-from devkit.demo.data import TENANTS, Entity, countries
+from devkit.demo.command import drain, import_file
+from devkit.demo.data import TENANTS, Entity, countries, metro_airports_file
 from devkit.demo.hooks import SECRET, Hooks, hooks
 from devkit.demo.postbox import Postbox, postbox
 from jobrunner.kinds import HANDLERS
@@ -77,6 +77,9 @@ def run(conn: psycopg.Connection[Any], dsn: str, directory: Path, entities: Iter
             **servers.settings,
         }
         pid, claimed = _crash(conn, servers.box, settings)
+        import_file(
+            dsn, metro_airports_file(), "--tenant", "Europe", "--type", "metro_airport", "--key", "Airport Code"
+        )
         closing = _act(conn, servers)
         _schedule_cleanup(conn, crash.stale_at(conn, claimed))
         is_drained = drain(settings, servers.runner, BUILDER)
@@ -106,17 +109,17 @@ def _crash(conn: psycopg.Connection[Any], box: Postbox, settings: Mapping[str, s
 def _act(conn: psycopg.Connection[Any], servers: Servers) -> int:
     """Do what the platform does; its triggers enqueue the jobs. Gives the job that closes the batch of imports."""
     by = acts.make_sortable(conn)
-    show.step("steward", f"{by}: {acts.SORTED[by]} sortable from now on")
-    show.step("steward", f"{acts.make_target(conn)}: target of external sources from now on")
+    show.step("steward", f"{by}: {acts.SORTED[by]} is now sortable")
+    show.step("steward", f"{acts.make_target(conn)}: now a target of external sources")
     files, lines = acts.upload(conn, countries())
-    show.step("upload", f"{files} files with {lines} lines, one of them wrong")
+    show.step("upload", f"{lines} countries staged by SQL in {files} uploads, one of them invalid")
     closing = acts.follow_uploads(conn)
-    show.step("batch", f"when the {files} files are imported, job {closing} reindexes all countries")
+    show.step("batch", f"after the imports, job {closing} reindexes all countries")
     if servers.has_clamd:
         acts.attach(conn, servers.storage)
         show.step("attach", f"{', '.join(acts.FILES)} to an airport")
     mails = acts.send_mails(conn)
-    show.step("mail", f"{mails} mails, one of them to an address that is refused and to one that is suppressed")
+    show.step("mail", f"{mails} mails, including a refused and a suppressed address")
     acts.register_consumers(conn, servers.hooks.url, SECRET)
     show.step("events", f"{acts.publish(conn)} for the webhook consumers of {len(TENANTS)} tenants")
     show.step("schedule", f"a cleanup each night, the next at {acts.schedule(conn):%Y-%m-%d %H:%M %Z}, and one now")
@@ -138,7 +141,7 @@ def report(conn: psycopg.Connection[Any], since: datetime, checks: Mapping[str, 
     if show.wrong(jobs, checks):
         return False
     number = sum(jobs[kind].number for kind in checks)
-    print(f"OK       {number} jobs of {len(checks)} kinds ran, and every mail, call and file matches the database")
+    print(f"OK       {number} jobs of {len(checks)} kinds ran, and every mail, webhook and file matches the database")
     if "virus_scan" not in checks:
         print(f"         virus_scan was not run: {NO_CLAMD}")
     return True

@@ -1,4 +1,4 @@
-"""`bin/run --keep`: leave a runner and the desk up, and say how to look at them."""
+"""`bin/run --keep`: keep a runner and the dashboard running, and say how to look at them."""
 
 from __future__ import annotations
 
@@ -90,10 +90,10 @@ def hint(dsn: str, runner: int, desk: int, address: str, directory: Path) -> str
     own = find_bin() / "psql"
     psql = own if own.exists() else shutil.which("psql") or "psql"
     return f"""
-The server, a runner and the desk stay up (logs in {directory}).
-Look at the queue in a browser, as {OPERATOR}, without a password:
+The server, a runner and the dashboard are still running (logs in {directory}).
+Log in to the dashboard as {OPERATOR}, without a password:
   {address}
-Give the runner something to do:
+Enqueue a job:
   {psql} '{dsn}'
   select mdm.request_reindex(id, 'airport') from mdm.aa_tenant where name = 'Europe';
   select * from mdm.v_job_counts;

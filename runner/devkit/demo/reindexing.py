@@ -35,7 +35,7 @@ def prepare(conn: psycopg.Connection[Any], entities: Iterable[Entity]) -> list[i
     show.loaded(loaded, len(TENANTS), monotonic() - began)
     show.changes(load.mark_searchable(conn))
     job_ids = load.enqueue(conn)
-    show.step("enqueue", f"{len(job_ids)} reindex jobs, one a tenant and type")
+    show.step("enqueue", f"{len(job_ids)} reindex jobs, one per tenant and type")
     return job_ids
 
 
@@ -52,7 +52,7 @@ def report(conn: psycopg.Connection[Any], job_ids: Sequence[int]) -> bool:
     show.waiting(result.waiting(conn))
     print()
     if show.failures(scopes) or not all(total for total, _, _ in found):
-        print("FAILED   not every row registered was rebuilt and is found")
+        print("FAILED   some rows were not rebuilt, or a search found nothing")
         return False
-    print(f"OK       {sum(s.rebuilt for s in scopes):,} rows registered, as many rebuilt, all vectors right")
+    print(f"OK       {sum(s.rebuilt for s in scopes):,} rows registered and rebuilt; all search vectors are correct")
     return True

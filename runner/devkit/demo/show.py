@@ -19,20 +19,20 @@ def step(label: str, text: str) -> None:
 
 def loaded(found: Loaded, tenants: int, seconds: float) -> None:
     """Print what the load brought."""
-    what = "all there already" if found.written == 0 else f"{found.written:,} new or changed"
+    what = "already loaded" if found.written == 0 else f"{found.written:,} new or changed"
     step("load", f"{found.rows:,} airports and cities of {tenants} tenants, {what} ({seconds:.1f} s)")
 
 
 def changes(made: Iterable[Change]) -> None:
     """Print what the steward changed: why the vectors are out of date."""
     for change in made:
-        state = "searchable from now on" if change.searchable else "no longer searchable"
+        state = "now searchable" if change.searchable else "no longer searchable"
         step("steward", f"{change.type_key}: {', '.join(change.attribute_keys)} {state}")
 
 
 def results(scopes: Sequence[Scope], seconds: float) -> None:
     """Print the jobs, row by row, with their sums."""
-    header = ("job", "tenant", "type", "status", "registered", "rebuilt", "changed", "right", "chunks", "seconds")
+    header = ("job", "tenant", "type", "status", "registered", "rebuilt", "changed", "correct", "chunks", "seconds")
     lines = [
         (str(s.job_id), s.tenant, s.type_key, s.status, f"{s.registered:,}", f"{s.rebuilt:,}", f"{s.changed:,}",
          f"{s.right:,}", str(s.chunks), f"{s.seconds:.2f}")
@@ -43,7 +43,7 @@ def results(scopes: Sequence[Scope], seconds: float) -> None:
     table(header, [*lines, ("", "all", "", "", *sums, f"{seconds:.2f}")], numbers=(0, *range(4, 10)))
     done = sum(s.status == "done" for s in scopes)
     rows = sum(s.rebuilt for s in scopes)
-    print(f"\n{done} of {len(scopes)} jobs done in {seconds:.1f} s, {rows / max(seconds, 0.001):,.0f} rows a second")
+    print(f"\n{done} of {len(scopes)} jobs done in {seconds:.1f} s, {rows / max(seconds, 0.001):,.0f} rows per second")
 
 
 def failures(scopes: Sequence[Scope]) -> int:
@@ -52,7 +52,7 @@ def failures(scopes: Sequence[Scope]) -> int:
     for s in bad:
         why = f": {s.last_error}" if s.last_error else ""
         print(f"FAILED   job {s.job_id}, {s.type_key} of {s.tenant}: {s.status}, "
-              f"{s.registered:,} registered, {s.rebuilt:,} rebuilt, {s.right:,} right{why}")  # fmt: skip
+              f"{s.registered:,} registered, {s.rebuilt:,} rebuilt, {s.right:,} correct{why}")  # fmt: skip
     return len(bad)
 
 
@@ -74,8 +74,8 @@ def waiting(kinds: Iterable[tuple[str, int]]) -> None:
     """Print what waits for runners of other kinds, and why: the steward's changes asked for more than a reindex."""
     for job_kind, count in kinds:
         print(
-            f"\nalso     {count:,} {job_kind} jobs were enqueued by the same changes and wait: the runner above takes"
-            f"\n         reindex only (docs/reference/kinds.md says what a runner of {job_kind} needs)"
+            f"\nalso     {count:,} {job_kind} jobs from the same changes are pending, because this runner handles"
+            f"\n         only reindex; bin/run --all runs every kind"
         )
 
 
@@ -86,7 +86,7 @@ def kinds(jobs: Mapping[str, Jobs], checks: Mapping[str, Sequence[Check]]) -> No
         its = jobs.get(kind, NO_JOBS)
         cells = (kind, str(its.number), its.outcome, f"{its.seconds:.2f}")
         lines += [(*(cells if check is found[0] else ("", "", "", "")), check.text) for check in found]
-    table(("kind", "jobs", "outcome", "seconds", "in the world"), lines, numbers=(1, 3))
+    table(("kind", "jobs", "outcome", "seconds", "verified"), lines, numbers=(1, 3))
 
 
 def dead(jobs: Iterable[tuple[int, str, str]]) -> None:

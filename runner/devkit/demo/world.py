@@ -70,7 +70,7 @@ def dead(conn: psycopg.Connection[Any], since: datetime) -> list[tuple[int, str,
 def _equal(found: Sequence[Any], what: str, wanted: Sequence[Any], of_what: str) -> Check:
     """Compare what should have the same members; nothing at all is not good."""
     good = bool(found) and sorted(found) == sorted(wanted)
-    return Check(good, f"{len(found):,} {what} {'=' if good else 'are not the'} {len(wanted):,} {of_what}")
+    return Check(good, f"{len(found):,} {what} {'=' if good else 'do not match'} {len(wanted):,} {of_what}")
 
 
 def _rows(conn: psycopg.Connection[Any], query: LiteralString, *parameters: Any) -> list[Any]:
@@ -93,7 +93,7 @@ def mails(conn: psycopg.Connection[Any], since: datetime, box: Postbox) -> list[
     return [
         _equal(arrived, "mails received", sent, "sent in email_log"),
         _equal(box.refused, "refused", refused, "refused in email_log"),
-        Check(spared, f"{len(suppressed):,} suppressed {'got none' if spared else 'got one'}"),
+        Check(spared, f"{len(suppressed):,} suppressed {'and not sent' if spared else 'but sent'}"),
     ]
 
 
@@ -109,7 +109,7 @@ def calls(conn: psycopg.Connection[Any], since: datetime, hooks: Hooks) -> list[
         since,
     )
     received = [(hooks.url(one.path), one.event_id) for one in hooks.received]
-    return [_equal(received, "calls received and verified", rows, "deliveries")]
+    return [_equal(received, "webhooks received and verified", rows, "deliveries")]
 
 
 def scans(conn: psycopg.Connection[Any], since: datetime, storage: Path) -> list[Check]:
@@ -145,7 +145,7 @@ def imports(conn: psycopg.Connection[Any], since: datetime) -> list[Check]:
     )
     good = lines > 0 and lines == stored
     return [
-        Check(good, f"{stored:,} entities {'=' if good else 'are not the'} {lines:,} lines without error"),
+        Check(good, f"{stored:,} entities {'=' if good else 'do not match'} {lines:,} valid rows"),
         Check(rejected > 0 and made == 0, f"{rejected:,} rejected: {errors}"),
     ]
 
@@ -194,7 +194,7 @@ def vectors(conn: psycopg.Connection[Any], job_ids: Sequence[int]) -> list[Check
     scopes = result.scopes(conn, job_ids)
     right, registered = sum(s.right for s in scopes), sum(s.registered for s in scopes)
     good = bool(scopes) and all(scope.complete for scope in scopes)
-    return [Check(good, f"{right:,} vectors rebuilt {'=' if good else 'are not the'} {registered:,} entities")]
+    return [Check(good, f"{right:,} vectors rebuilt {'=' if good else 'do not match'} {registered:,} entities")]
 
 
 def batch(conn: psycopg.Connection[Any], job_id: int) -> list[Check]:

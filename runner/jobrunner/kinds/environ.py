@@ -42,5 +42,5 @@ def number(environ: Mapping[str, str], name: str, default: float) -> float:
     except ValueError:
         value = math.nan
     if not 0 < value < math.inf:
-        raise UsageError(f"{name} is {text!r}: set it to a number above 0, or not at all for {default:g}")
+        raise UsageError(f"{name} is {text!r}: set it to a number above 0, or unset it to use {default:g}")
     return value

@@ -25,4 +25,4 @@ end
 $$;
 
 comment on function mdm._claimed_job(bigint, bigint, text[]) is
-  'The job that runs under this lease. MJ001 lease lost, MJ005 it is of none of these kinds. Private.';
+  'Returns the job that holds this lease. Errors: MJ001 lease lost, MJ005 wrong job kind. Private.';

@@ -19,4 +19,4 @@ as $$
 $$;
 
 comment on function mdm._open_payloads(text, bigint[]) is
-  'The payload of each pending or running job of a kind that the login may see, but for the pending ones p_without. Private.';
+  'Returns the payloads of a kind''s visible pending and running jobs, except the pending jobs in p_without. Private.';

@@ -21,16 +21,16 @@ begin
   where a.address is null or a.address !~ c_address
   limit 1;
   if coalesce(cardinality(p_to), 0) not between 1 and 100 then
-    perform mdm._refuse('MJ005', format('an email to %s recipients', coalesce(cardinality(p_to), 0)), null,
-      'Give 1 to 100 recipients; each gets a message of its own.');
+    perform mdm._refuse('MJ005', format('an email needs 1 to 100 recipients, got %s', coalesce(cardinality(p_to), 0)), null,
+      'Pass at least one address, and split longer lists.');
   elsif v_bad is not null then
     perform mdm._refuse('MJ005', 'not an email address', format('address: %s', v_bad),
       'Write user@example.org: ASCII only, with no name, spaces or stray dots. Write an international domain in its xn-- (Punycode) form.');
   elsif p_subject is null or char_length(p_subject) > 900 or p_subject ~ '[\u0001-\u001f\u007f-\u009f\u2028\u2029]' then
     perform mdm._refuse('MJ005', 'subject is missing, too long or has control characters', null,
-      'Give one line of at most 900 characters.');
+      'Pass one line of at most 900 characters.');
   elsif coalesce(p_text, p_html) is null then
-    perform mdm._refuse('MJ005', 'an email without text', null, 'Give p_text, p_html or both.');
+    perform mdm._refuse('MJ005', 'an email needs a text or HTML body', null, 'Pass p_text, p_html or both.');
   end if;
 end
 $$;

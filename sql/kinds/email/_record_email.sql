@@ -11,8 +11,8 @@ declare
 begin
   perform mdm._claimed_job(p_job_id, p_lease_no, '{email_send}');
   if p_outcome is null or p_outcome not in ('sent', 'failed', 'refused') then
-    perform mdm._refuse('MJ005', format('outcome of an email is %s', coalesce(quote_literal(p_outcome), 'NULL')), null,
-      'Use sent, failed (it was certainly not sent, try again) or refused (for good).');
+    perform mdm._refuse('MJ005', format('invalid email outcome %s', coalesce(quote_literal(p_outcome), 'NULL')), null,
+      'Use sent, failed (will be retried) or refused (permanent).');
   end if;
   update mdm.aa_email_log l
   set status = case p_outcome when 'sent' then 'sent' else 'failed' end::mdm.email_status,
@@ -24,7 +24,7 @@ begin
     and l.status = 'sending'
   returning l.* into v_log;
   if not found then
-    perform mdm._refuse('MJ004', 'this recipient is not being sent to', format('job %s, recipient %s', p_job_id, p_recipient),
+    perform mdm._refuse('MJ004', 'this recipient is not marked as sending', format('job %s, recipient %s', p_job_id, p_recipient),
       'Call mdm.mark_email first, and record once.');
   end if;
   if p_outcome = 'sent' then

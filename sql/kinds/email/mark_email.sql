@@ -49,7 +49,7 @@ begin
   values (v_job.tenant_id, p_job_id, p_recipient, p_subject,
     case decision when 'send' then 'sending' when 'suppressed' then 'suppressed' else 'failed' end::mdm.email_status,
     p_provider, message_id,
-    case decision when 'unknown' then 'twice the provider''s answer was lost: it may have been sent, and is not sent again' end,
+    case decision when 'unknown' then 'the provider''s reply was lost twice: it may have been sent, and is not sent again' end,
     decision = 'unknown', v_log.unknown_sends)
   on conflict (job_id, recipient) where job_id is not null do update
   set status = excluded.status,
@@ -61,4 +61,6 @@ end
 $$;
 
 comment on function mdm.mark_email(bigint, bigint, text, text, text, text) is
-  'Marks one recipient of a claimed email_send as sending and says what to do (S2.1, S10.2): send (with this Message-ID), sent, suppressed, refused (by the provider, in this life of the job) or unknown (two runs lost the answer; not sent again). Commit before the provider is called. MJ001 lease lost, MJ005 another kind of job.';
+  'Marks a recipient of a claimed email_send as sending, and returns a decision: send (with this Message-ID), sent, suppressed, refused '
+  '(in an earlier attempt) or unknown (two replies were lost, so do not send). Commit before you call the provider. Errors: MJ001 lease '
+  'lost, MJ005 wrong job kind.';

@@ -13,4 +13,5 @@ end
 $$;
 
 comment on function mdm.record_email(bigint, bigint, text, text, text) is
-  'Records what became of a marked recipient of a claimed email_send: sent (audit email_sent), failed (certainly not sent; a retry sends it) or refused (for good). MJ001 lease lost, MJ004 not marked, MJ005 bad outcome or another kind of job.';
+  'Records the outcome for a marked recipient: sent (audited as email_sent), failed (not sent, will be retried) or refused '
+  '(permanently). Errors: MJ001 lease lost, MJ005 invalid outcome or wrong job kind, MJ004 recipient not marked.';

@@ -35,4 +35,6 @@ end
 $$;
 
 comment on function mdm.send_email(uuid, text[], text, text, text, text, text, text, timestamptz, jsonb, uuid) is
-  'Enqueues an email in the caller''s transaction and returns the job''s id (S2.1). p_to: 1 to 100 addresses, each gets a message of its own; p_text, p_html or both. The other parameters are those of enqueue_job. Suppressed addresses are left out when it is sent, not here. Errors: MJ005 bad address, subject or argument, MJ003 kind disabled.';
+  'Enqueues an email in the caller''s transaction and returns the job id. Each of the 1 to 100 addresses in p_to gets its own message. '
+  'Pass p_text, p_html or both. The remaining parameters are those of enqueue_job. Suppression is checked at send time. Errors: MJ005 '
+  'invalid argument, MJ003 kind disabled.';

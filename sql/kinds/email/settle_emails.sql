@@ -45,5 +45,5 @@ end
 $$;
 
 comment on function mdm.settle_emails(bigint[]) is
-  'Cleanup function of email_send: sets rows of the email log from sending to failed ("it may have been sent") where the job that was sending '
-  'is one of these (NULL = has died), and returns how many. Replaying the job sends once more, unless two answers were lost.';
+  'Cleanup function of email_send. Marks emails that these jobs (NULL: all dead jobs) were still sending as failed, and returns their '
+  'number. They may have been sent. A replay sends once more, unless two replies were lost.';

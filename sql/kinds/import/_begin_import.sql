@@ -43,4 +43,4 @@ end
 $$;
 
 comment on function mdm._begin_import(mdm.aa_import) is
-  'Begins the pass over an upload: rejects all but the last row of a key, and dangling references to its own type. Private.';
+  'Starts a pass over an upload: matches its attribute names, keys and references. Private.';

@@ -19,7 +19,7 @@ begin
     when v_text = '' then 'null'
     when p_data_type = 'text' then to_jsonb(p_value #>> '{}')
     when p_data_type = 'number' and length(v_text) <= 1000 and v_text ~ '^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,3})?$'
-      then to_jsonb(v_text::numeric)
+      then to_jsonb(trim_scale(v_text::numeric))
     when p_data_type = 'boolean' and lower(v_text) = any (c_true) then 'true'
     when p_data_type = 'boolean' and lower(v_text) = any (c_false) then 'false'
     when p_data_type = 'date' and v_text ~ '^[0-9-]{10}([T ]00:00(:00([.]0+)?)?Z?)?$' then to_jsonb(left(v_text, 10))

@@ -54,7 +54,8 @@ as $$
             when 'timestamp' then 'a timestamp (YYYY-MM-DDTHH:MM:SS)'
             else a.data_type
           end,
-          to_jsonb(left(g.value #>> '{}', 100)))
+          -- the file reader stages a spreadsheet's error cell as an object
+          to_jsonb(left(coalesce('error: ' || (g.value ->> 'error'), g.value #>> '{}'), 100)))
       end
     from given g
     left join registered a on a.attribute_key = g.key

@@ -21,10 +21,10 @@ begin
   if not found then
     perform mdm._refuse('MJ005', 'the payload names no upload of this tenant',
       format('import_id: %s', left(coalesce(v_job.payload ->> 'import_id', 'NULL'), 100)),
-      'Give {"import_id": "<id of mdm.aa_import>"} and its tenant; usually the trigger of mdm.aa_import does it.');
+      'Pass {"import_id": "<id of mdm.aa_import>"} and its tenant, or use mdm.submit_import.');
   elsif v_import.status = 'uploading' then
     perform mdm._refuse('MJ005', format('upload %s is not complete', v_import.id), null,
-      'Set its status to pending when all rows are in: that enqueues the job.');
+      'Set its status to pending after the last row, which enqueues the job.');
   end if;
   return v_import;
 end

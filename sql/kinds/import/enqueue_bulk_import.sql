@@ -18,4 +18,5 @@ end
 $$;
 
 comment on function mdm.enqueue_bulk_import() is
-  'Trigger function, after insert or update of status for each row of mdm.aa_import: enqueues bulk_import while the status is pending (S2.2), unless the kind is disabled. Works with the rights of mdm_owner, whoever writes.';
+  'Row trigger for aa_import, after insert or update of status. Enqueues bulk_import when the status is pending. Does nothing while the '
+  'kind is disabled. Runs as the schema owner.';

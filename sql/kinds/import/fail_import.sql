@@ -22,4 +22,4 @@ end
 $$;
 
 comment on function mdm.fail_import(bigint, bigint, text) is
-  'Marks the upload of a claimed bulk_import as failed, for the last attempt (S2.2). MJ001 lease lost, MJ005 no such upload.';
+  'Marks the import of a claimed bulk_import as failed. Call it on the last attempt. Errors: MJ001 lease lost, MJ005 unknown import.';

@@ -84,4 +84,6 @@ end
 $$;
 
 comment on function mdm.import_chunk(bigint, bigint, int, text) is
-  'Checks the next p_limit rows of a claimed bulk_import and stores the good ones in ddm_entity, in the caller''s transaction (S2.2, D24). The first call looks at the whole upload: of rows with the same key the last one counts. Bad rows are rejected and say why. is_last: the report is written, finish the job in this transaction. p_reject, with p_limit 1: reject the next row for this reason, since storing it failed. MJ001 lease lost, MJ005 no such upload, or p_limit outside 1 to 10,000.';
+  'Converts, validates and stores the next p_limit (1 to 10,000) rows of a claimed bulk_import. The first call only matches keys across '
+  'the whole upload. When is_last is true, finish the job in the same transaction. With p_limit 1, p_reject rejects the next row for '
+  'that reason. Errors: MJ001 lease lost, MJ005 unknown import or invalid limit.';

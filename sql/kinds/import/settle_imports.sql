@@ -35,7 +35,7 @@ begin
   end if;
   update mdm.aa_import i
   set status = 'failed',
-    error = coalesce(i.error, 'the job that was to import the rows has ended without a result'),
+    error = coalesce(i.error, 'the import job ended without a result'),
     -- NULL: this pass has not begun, a replay begins it
     rows_total = case when i.status = 'running' then i.rows_total end,
     completed_at = clock_timestamp()
@@ -47,5 +47,5 @@ end
 $$;
 
 comment on function mdm.settle_imports(bigint[]) is
-  'Cleanup function of bulk_import: sets uploads to failed where one of these jobs (NULL = a dead one) was to import and no other is left, and '
-  'returns how many. Replaying the job goes on where the import stood; setting the upload to pending begins a new pass.';
+  'Cleanup function of bulk_import. Marks the imports of these jobs (NULL: all dead jobs) as failed unless another job covers them, and '
+  'returns their number. A replay resumes the import.';

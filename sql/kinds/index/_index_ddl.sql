@@ -50,4 +50,5 @@ end
 $$;
 
 comment on function mdm._index_ddl(text, text, boolean) is
-  'The statements to run next so that the index of this name is as p_definition says (NULL = gone); no row = it is. One that somebody made by hand stays: MJ004 where it is in the way, 55P03 while it is being built. p_is_building: a build of ours has begun. Private.';
+  'Returns the next statements that make an index match p_definition (NULL: drop it). Errors: MJ004 a manually created index has the '
+  'name, 55P03 manual build in progress. Private.';

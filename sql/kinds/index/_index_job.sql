@@ -28,8 +28,8 @@ begin
   if coalesce(key, '') = '' or (job_kind = 'index_sync' and entity_type_id is null) then
     perform mdm._refuse('MJ005', format('the payload of %s names no %s', job_kind, v_key_name),
       format('payload: %s', left(v_job.payload::text, 200)),
-      case job_kind when 'index_sync' then 'Give {"entity_type_id": "<uuid>", "attribute_key": "<key>"}.'
-        else 'Give {"type_key": "<key>"}.' end);
+      case job_kind when 'index_sync' then 'Pass {"entity_type_id": "<uuid>", "attribute_key": "<key>"}.'
+        else 'Pass {"type_key": "<key>"}.' end);
   end if;
   if job_kind = 'index_sync' then
     select i.index_name, i.definition into index_name, definition from mdm._attribute_index(entity_type_id, key) i;

@@ -27,5 +27,5 @@ end
 $$;
 
 comment on function mdm.enqueue_gin_backfill() is
-  'Trigger function, after insert, update or delete for each row of mdm.ddm_entity_type: enqueues gin_backfill where the GIN index that '
-  'the type wants has changed (S2.8), unless the kind is disabled. Works with the rights of mdm_owner, whoever writes.';
+  'Row trigger for ddm_entity_type, after insert, update or delete. Enqueues gin_backfill when the type''s GIN index must be built or '
+  'dropped. Does nothing while the kind is disabled. Runs as the schema owner.';

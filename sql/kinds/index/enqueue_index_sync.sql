@@ -41,5 +41,5 @@ end
 $$;
 
 comment on function mdm.enqueue_index_sync() is
-  'Trigger function, after insert, update or delete for each row of mdm.ddm_entity_type_attribute: enqueues index_sync where the index '
-  'that the attribute wants may have changed (S2.7), unless the kind is disabled. Works with the rights of mdm_owner, whoever writes.';
+  'Row trigger for ddm_entity_type_attribute, after insert, update or delete. Enqueues index_sync when the attribute''s index may have '
+  'to change. Does nothing while the kind is disabled. Runs as the schema owner.';

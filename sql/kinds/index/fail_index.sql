@@ -19,5 +19,5 @@ end
 $$;
 
 comment on function mdm.fail_index(bigint, bigint, text) is
-  'Writes p_error (cut to 1,000 bytes) to index_error and, with the last of the job''s attempts, failed to index_status; true when it '
-  'was the last. fail_job comes after it. MJ001 lease lost, MJ005 bad payload, 55P03 a steward holds the row.';
+  'Stores the first 1,000 bytes of p_error in index_error. On the last attempt, sets index_status to failed and returns true. Call '
+  'fail_job afterwards. Errors: MJ001 lease lost, MJ005 invalid payload, 55P03 row locked.';

@@ -14,7 +14,7 @@ begin
   if not pg_has_role(session_user, v_owner, 'usage') then
     perform mdm._refuse('MJ007', format('%I may not build indexes on mdm.ddm_entity', session_user),
       format('The table belongs to %s.', v_owner::regrole),
-      format('Run: grant mdm_indexer to %I; and where mdm_indexer does not inherit it: grant %s to mdm_indexer;',
+      format('Run: grant mdm_indexer to %I; and, if your platform owns the table: grant %s to mdm_indexer;',
         session_user, v_owner::regrole));
   end if;
   -- "mdmi" and the table
@@ -24,5 +24,5 @@ end
 $$;
 
 comment on function mdm.lock_index_builds() is
-  'Takes the lock of index builds on mdm.ddm_entity for this session; false when another session has it. Call it on the DDL connection '
-  'and close that to let go. MJ007 when the login lacks the rights of the table''s owner (mdm_indexer).';
+  'Takes the session lock for index builds on ddm_entity, or returns false if another session holds it. Call it on the DDL connection, '
+  'and disconnect to release it. Errors: MJ007 the login lacks the table owner''s privileges.';

@@ -19,7 +19,7 @@ begin
 
   update mdm.ddm_entity_type_attribute a
   set index_status = 'failed',
-    index_error = coalesce(a.index_error, 'the job that was to build the index has ended without a result')
+    index_error = coalesce(a.index_error, 'the index job ended without a result')
   where a.index_status = 'building'
     and not exists (
       select
@@ -52,5 +52,5 @@ end
 $$;
 
 comment on function mdm.settle_index_status(bigint[]) is
-  'Cleanup function of index_sync, for gin_backfill too: sets index_status and gin_index_status from building to failed where no job is left that '
-  'builds, and returns how many. Replaying the job, or another toggle, builds the index. A login that is bound to tenants changes nothing.';
+  'Cleanup function of index_sync and gin_backfill. Marks indexes that are building without a job as failed, and returns their number. '
+  'Does nothing for a login bound to tenants.';

@@ -38,9 +38,6 @@ end
 $$;
 
 comment on function mdm.sync_index(bigint, bigint) is
-  'What a claimed index_sync or gin_backfill has to run next, in order, each alone and in autocommit: drop index concurrently of what is '
-  'invalid, other than wanted or not wanted any more; or create index concurrently (is_build), the comment that marks it as ours, and analyze. Sets '
-  'index_status building. '
-  'No row: all is as wanted, index_status is set to active or none, finish the job in this transaction (S5.1). Call it under '
-  'mdm.lock_index_builds, again after every statement. MJ001 lease lost, MJ004 an index that somebody made by hand '
-  'is in the way, MJ005 bad payload, 55P03 a steward holds the row or somebody is building the index by hand.';
+  'Returns the next DDL statements for a claimed index_sync or gin_backfill, and updates index_status. Run them in order in autocommit '
+  'while holding lock_index_builds, then call it again. When it returns no rows, finish the job in the same transaction. Errors: MJ001 '
+  'lease lost, MJ005 invalid payload, MJ004 a manually created index has the name, 55P03 row locked or manual build in progress.';

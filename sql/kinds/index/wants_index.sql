@@ -16,4 +16,5 @@ end
 $$;
 
 comment on function mdm.wants_index(bigint, bigint, text) is
-  'True while the build that mdm.sync_index gave out is still what the attribute or type wants. MJ001 lease lost, MJ005 bad payload.';
+  'Returns whether a build statement from sync_index still matches the settings of its attribute or type. Errors: MJ001 lease lost, '
+  'MJ005 invalid payload.';

@@ -24,4 +24,5 @@ begin
 end
 $$;
 
-comment on function mdm._end_events(bigint[]) is 'Sets dispatched_at of those of these events that no delivery is left of. Private.';
+comment on function mdm._end_events(bigint[]) is
+  'Sets dispatched_at on those events whose deliveries have all completed. Private.';

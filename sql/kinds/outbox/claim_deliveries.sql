@@ -112,4 +112,6 @@ end
 $$;
 
 comment on function mdm.claim_deliveries(bigint, bigint, int, int) is
-  'Makes the deliveries of new events and takes up to p_limit that are due, so that the job never has more than p_per_endpoint of an endpoint (one, when it did not answer last), and none of an endpoint that another job posts to (S2.4). They belong to the lease until mdm.record_deliveries or its end. A login that is bound to tenants gets those of their endpoints only. body is what is signed and posted. MJ001 lease lost, MJ005 limits outside 1 to 1,000, or another kind of job.';
+  'Creates deliveries for new events and claims up to p_limit due ones under the job''s lease. The job holds at most p_per_endpoint per '
+  'endpoint, or one after a pause. Skips endpoints that another job serves, and tenants that the login may not see. Sign and post body '
+  'unchanged. Errors: MJ001 lease lost, MJ005 limit outside 1 to 1,000 or wrong job kind.';

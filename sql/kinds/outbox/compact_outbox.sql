@@ -12,7 +12,7 @@ declare
   v_deleted int;
 begin
   if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._refuse('MJ005', format('p_limit is %s', p_limit), null, 'Use 1 .. 10000 (D13).');
+    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null, 'Call it repeatedly for more rows.');
   end if;
   delete from mdm.aa_outbox_event e
   -- an array: a plan that ran the subselect twice would lock and delete more than the limit
@@ -35,4 +35,5 @@ end
 $$;
 
 comment on function mdm.compact_outbox(int) is
-  'Deletes up to p_limit (1 .. 10,000) dispatched outbox events that are older than retention_done of outbox_dispatch (with a dead delivery: retention_dlq) and returns how many (S2.5). MJ005 bad limit.';
+  'Deletes up to p_limit (1 to 10,000) dispatched events older than the retention_done of outbox_dispatch, or its retention_dlq if a '
+  'delivery is dead. Returns their number. Errors: MJ005 invalid limit.';

@@ -40,4 +40,5 @@ end
 $$;
 
 comment on function mdm.enqueue_next_dispatch(bigint, bigint) is
-  'Enqueues the outbox_dispatch that takes the next delivery which is not under way, unless there is one, and returns when; NULL = nothing is left, or the kind is disabled (S2.4). For the end of a run. MJ001 lease lost, MJ005 another kind of job.';
+  'Ensures that an outbox_dispatch runs when the next unclaimed delivery is due, and returns that time. Returns NULL if none is left or '
+  'the kind is disabled. Call it at the end of a run. Errors: MJ001 lease lost, MJ005 wrong job kind.';

@@ -18,4 +18,5 @@ end
 $$;
 
 comment on function mdm.enqueue_outbox_dispatch() is
-  'Trigger function, after insert for each statement on mdm.aa_outbox_event: enqueues outbox_dispatch (S2.4), unless the kind is disabled. Works with the rights of mdm_owner, whoever writes.';
+  'Statement trigger for aa_outbox_event, after insert. Enqueues outbox_dispatch. Does nothing while the kind is disabled. Runs as the '
+  'schema owner.';

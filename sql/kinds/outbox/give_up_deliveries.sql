@@ -21,7 +21,7 @@ declare
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._refuse('MJ005', format('p_limit is %s', p_limit), null, 'Use 1 .. 10000 (D13).');
+    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null, 'Call it repeatedly for more rows.');
   end if;
   with silent as materialized (
     select w.id,
@@ -70,4 +70,5 @@ end
 $$;
 
 comment on function mdm.give_up_deliveries(int) is
-  'Moves up to p_limit (1 .. 10,000) deliveries to dlq whose endpoint left the last max_attempts posts without an answer and that were due for max_attempts x max_delay of outbox_dispatch (ten hours by default) without having their turn; returns how many (S2.4). Part of mdm.cleanup_jobs. MJ005 bad limit.';
+  'Dead-letters up to p_limit (1 to 10,000) deliveries that have waited max_attempts times max_delay for an endpoint that was paused '
+  'max_attempts times in a row. Returns their number. Maintenance calls it. Errors: MJ005 invalid limit.';

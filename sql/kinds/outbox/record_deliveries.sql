@@ -20,8 +20,8 @@ declare
 begin
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
   if jsonb_typeof(p_results) is distinct from 'array' then
-    perform mdm._refuse('MJ005', 'p_results is no array', null,
-      'Give [{"event_id": 1, "endpoint_id": "...", "status": 200, "error": null}]; status null = no answer, error null = delivered.');
+    perform mdm._refuse('MJ005', 'p_results must be a JSON array', null,
+      'Pass [{"event_id": 1, "endpoint_id": "...", "status": 200, "error": null}]; status null = no answer, error null = delivered.');
   end if;
   select count(*), array_agg(distinct s.event_id), array_agg(distinct s.endpoint_id)
   into v_count, v_events, v_endpoints
@@ -46,4 +46,7 @@ end
 $$;
 
 comment on function mdm.record_deliveries(bigint, bigint, jsonb) is
-  'Records posts of deliveries taken under this lease and returns how many were: an array of {event_id, endpoint_id, status, error}; status null = no answer, error null = delivered, both null = not posted (S2.4). Others are tried again after the backoff of outbox_dispatch, and given up (dlq) after its max_attempts. An endpoint without an answer is paused for the backoff. MJ001 lease lost, MJ005 no array, or another kind of job.';
+  'Records the results of deliveries claimed under this lease, and returns their number. p_results is an array of {event_id, '
+  'endpoint_id, status, error}, optionally with retry_after in seconds. A null status means no response, a null error delivered, and '
+  'both not posted. Failures follow the retry settings of outbox_dispatch. No response, 429, 502, 504, or 503 with retry_after pauses '
+  'the endpoint; 410 disables it. Errors: MJ001 lease lost, MJ005 not an array or wrong job kind.';

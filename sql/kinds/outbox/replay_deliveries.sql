@@ -19,7 +19,7 @@ declare
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._refuse('MJ005', format('p_limit is %s', p_limit), null, 'Use 1 .. 10000 (D13).');
+    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null, 'Call it repeatedly for more rows.');
   end if;
   select w.tenant_id
   into v_tenant_id
@@ -70,4 +70,5 @@ end
 $$;
 
 comment on function mdm.replay_deliveries(uuid, bigint, int, text, uuid) is
-  'Brings up to p_limit (1 .. 10,000) dead deliveries of an endpoint back, or that of one event, and returns how many (S2.4). Audit job_replay. MJ002 no such endpoint, MJ005 bad limit.';
+  'Requeues up to p_limit (1 to 10,000) dead deliveries of an endpoint, or only that of p_event_id, and returns their number. Audited '
+  'as job_replay. Errors: MJ002 unknown endpoint, MJ005 invalid limit.';

@@ -18,15 +18,15 @@ where d.status = 'dlq'
 order by d.completed_at desc, d.event_id desc;
 
 comment on view mdm.v_webhook_dlq is
-  'Dead deliveries (S2.4), newest first. Bring those of an endpoint back with mdm.replay_deliveries(endpoint_id).';
+  'Dead deliveries, newest first. Requeue them with mdm.replay_deliveries(endpoint_id).';
 comment on column mdm.v_webhook_dlq.event_id is 'The event.';
-comment on column mdm.v_webhook_dlq.endpoint_id is 'Where it could not be delivered.';
+comment on column mdm.v_webhook_dlq.endpoint_id is 'The endpoint.';
 comment on column mdm.v_webhook_dlq.tenant_id is 'Tenant of the event.';
-comment on column mdm.v_webhook_dlq.event_type is 'What happened.';
+comment on column mdm.v_webhook_dlq.event_type is 'The event type.';
 comment on column mdm.v_webhook_dlq.url is 'Address of the endpoint.';
-comment on column mdm.v_webhook_dlq.enabled is 'false: the endpoint gets nothing at present.';
-comment on column mdm.v_webhook_dlq.attempts is 'Posts it had.';
-comment on column mdm.v_webhook_dlq.response_status is 'HTTP status of the last answer, NULL = there was none.';
+comment on column mdm.v_webhook_dlq.enabled is 'Whether the endpoint is enabled.';
+comment on column mdm.v_webhook_dlq.attempts is 'Number of attempts.';
+comment on column mdm.v_webhook_dlq.response_status is 'HTTP status of the last response; NULL if there was none.';
 comment on column mdm.v_webhook_dlq.last_error is 'Why the last post failed.';
-comment on column mdm.v_webhook_dlq.completed_at is 'When it was given up.';
+comment on column mdm.v_webhook_dlq.completed_at is 'When it was dead-lettered.';
 comment on column mdm.v_webhook_dlq.created_at is 'When the event happened.';

@@ -58,4 +58,5 @@ end
 $$;
 
 comment on function mdm.wake_outbox() is
-  'Enqueues one outbox_dispatch where an event or a due delivery waits for more than 30 s and no such job is due; returns 1, else 0, also while the kind is disabled (S2.4).';
+  'Enqueues outbox_dispatch if an event or delivery has been due for 30 seconds and no such job is due. Returns 1 if it did, otherwise '
+  '0.';

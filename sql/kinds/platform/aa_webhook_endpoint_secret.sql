@@ -11,11 +11,12 @@ as $$
 begin
   raise exception 'the secret of webhook endpoint % is too short or malformed', new.id
     using errcode = 'MJ005',
-      hint = 'Use whsec_ and the base64 of at least 24 random bytes; while it changes, the new one, a space and the old one.';
+      hint = 'Use whsec_ and the base64 of at least 24 random bytes. To rotate, separate the new and the old secret with a space.';
 end
 $$;
 
-comment on function mdm._refuse_webhook_secret() is 'Trigger of aa_webhook_endpoint for secrets that are none. Runs with the rights of the writer.';
+comment on function mdm._refuse_webhook_secret() is
+  'Trigger for aa_webhook_endpoint. Refuses short or malformed secrets. Runs as the writer.';
 
 do $$
 begin

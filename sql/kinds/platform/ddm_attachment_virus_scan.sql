@@ -19,7 +19,7 @@ end
 $$;
 
 comment on function mdm._forget_virus_scan() is
-  'Trigger of ddm_attachment, before update: other content is pending until it is scanned (S2.6). Runs with the rights of the writer.';
+  'Trigger for ddm_attachment. Resets the scan status when the content is replaced. Runs as the writer.';
 
 do $$
 begin

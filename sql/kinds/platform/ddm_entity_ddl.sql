@@ -39,13 +39,13 @@ begin
     then
       return;
     end if;
-    raise exception '% may build the indexes of mdm jobs, and run no other DDL than that: %', session_user, tg_tag
+    raise exception '% may only build the indexes of mdm jobs, not run %', session_user, tg_tag
       using errcode = 'insufficient_privilege',
         hint = format('Use another login, or revoke mdm_indexer from %I.', session_user);
   end
   $$;
   comment on function mdm._refuse_other_ddl() is
-    'Event trigger function: a member of mdm_entity_owner who is none of mdm_owner runs the DDL of index builds only, and makes tables of its own (S2.7, S2.8). Private.';
+    'Event trigger that limits index logins to index builds and their own tables. Private.';
   revoke all on function mdm._refuse_other_ddl() from public;
   -- whoever had made one of this name before could replace it, and act as every superuser who runs DDL
   alter function mdm._refuse_other_ddl() owner to current_user;

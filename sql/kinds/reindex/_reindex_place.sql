@@ -21,4 +21,4 @@ end
 $$;
 
 comment on function mdm._reindex_place(mdm.aa_job, uuid) is
-  'The step of a reindex job that says where it stands: counts, the last row rebuilt (after: tenant, type, id), and the transactions that the pass waits for before it starts. Private.';
+  'Returns the saved position of a reindex: its counts, its last row, and the transactions it waits for. Private.';

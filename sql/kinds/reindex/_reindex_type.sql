@@ -12,17 +12,17 @@ declare
 begin
   -- batch: how the jobs before it have ended, where it closes a batch
   if p_payload - '{entity_type,batch}'::text[] <> '{}' then
-    perform mdm._refuse('MJ005', 'a reindex knows no such key in its payload',
+    perform mdm._refuse('MJ005', 'the reindex payload has an unknown key',
       format('payload: %s', left(p_payload::text, 200)),
-      'Give {"entity_type": "<type_key>"}, or {} for all types of the tenant.');
+      'Pass {"entity_type": "<type_key>"}, or {} for all types of the tenant.');
   end if;
   if not p_payload ? 'entity_type' then
     return null;
   end if;
   if jsonb_typeof(p_payload -> 'entity_type') <> 'string' then
-    perform mdm._refuse('MJ005', 'entity_type of a reindex is no string',
+    perform mdm._refuse('MJ005', 'entity_type must be a string',
       format('entity_type: %s', left((p_payload -> 'entity_type')::text, 200)),
-      'Give {"entity_type": "<type_key>"}, or {} for all types of the tenant.');
+      'Pass {"entity_type": "<type_key>"}, or {} for all types of the tenant.');
   end if;
   select t.id
   into v_type_id

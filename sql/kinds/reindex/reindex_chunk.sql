@@ -56,8 +56,7 @@ end
 $$;
 
 comment on function mdm.reindex_chunk(bigint, bigint, int) is
-  'Rebuilds search_vector of the next p_limit rows of a claimed reindex job and stores its position, in the caller''s transaction (S2.3, D24). '
-  'Payload {"entity_type": "<type_key>"} or {} for all types; a job without tenant means all tenants. rows_rebuilt = rows looked at, '
-  'rows_changed = vectors written; is_last: nothing is left, finish the job in this transaction. Never waits for a row: blocked_by says who '
-  'stands in the way, commit and call again later. When attributes become searchable or cease to be, the pass starts anew. '
-  'MJ001 lease lost, MJ005 bad payload, unknown type or p_limit outside 1 to 10,000.';
+  'Rebuilds the next p_limit (1 to 10,000) search vectors of a claimed reindex and saves its position. rows_rebuilt counts the rows '
+  'visited, rows_changed those written. When is_last is true, finish the job in the same transaction. It never waits for a lock: if '
+  'blocked_by is set, commit and call again later. Starts over if the searchable attributes change. Errors: MJ001 lease lost, MJ005 '
+  'invalid payload, type or limit.';

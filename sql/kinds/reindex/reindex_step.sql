@@ -20,4 +20,4 @@ end
 $$;
 
 comment on function mdm.reindex_step(mdm.aa_job) is
-  'Step function of reindex: rebuilds the next chunk, true when it was the last; gives the job back for 15 s where others block it.';
+  'Step function of reindex. Rebuilds one chunk and returns true after the last. Releases the job for 15 seconds if it is blocked.';

@@ -31,4 +31,5 @@ end
 $$;
 
 comment on function mdm.request_reindex(uuid, text, uuid) is
-  'Enqueues the reindex of a tenant and entity type (type_key, NULL = all types) in the caller''s transaction and returns the job''s id (S2.3). p_tenant_id NULL = all tenants. While one of the same tenant and type waits, that one''s id comes back; while one runs, the next is made. Errors: MJ005 unknown type or tenant, MJ003 kind disabled, MJ007 a login that is bound to tenants names another one or none.';
+  'Enqueues a reindex of a tenant and entity type (NULL: all) in the caller''s transaction, and returns the job id. Reuses a pending job '
+  'with the same scope. Errors: MJ005 unknown type or tenant, MJ003 kind disabled, MJ007 tenant not allowed for this login.';

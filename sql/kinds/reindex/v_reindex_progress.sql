@@ -24,14 +24,14 @@ where s.name = 'reindex'
   and j.status <> 'done'
 order by p.started_at, j.id;
 
-comment on view mdm.v_reindex_progress is 'Progress of each reindex that has begun and is not done (S2.3).';
+comment on view mdm.v_reindex_progress is 'Progress of each reindex that has begun and is not done.';
 comment on column mdm.v_reindex_progress.id is 'The job.';
-comment on column mdm.v_reindex_progress.status is 'Its state; pending = waits for its next turn and goes on where it stood.';
+comment on column mdm.v_reindex_progress.status is 'The job''s status. A pending job resumes at its saved position.';
 comment on column mdm.v_reindex_progress.tenant_id is 'Tenant whose entities it rebuilds, NULL = all.';
 comment on column mdm.v_reindex_progress.type_key is 'Type that it rebuilds, NULL = all.';
-comment on column mdm.v_reindex_progress.rows_rebuilt is 'Rows of this pass whose vector is right.';
+comment on column mdm.v_reindex_progress.rows_rebuilt is 'Rows visited in this pass.';
 comment on column mdm.v_reindex_progress.rows_registered is 'Entities of that tenant and type now.';
 comment on column mdm.v_reindex_progress.percent is 'rows_rebuilt of rows_registered, at most 100.';
-comment on column mdm.v_reindex_progress.rows_changed is 'Those whose vector had been another one and was written.';
-comment on column mdm.v_reindex_progress.started_at is 'When this pass began; it begins anew when other attributes become searchable.';
+comment on column mdm.v_reindex_progress.rows_changed is 'Rows whose vector changed.';
+comment on column mdm.v_reindex_progress.started_at is 'When this pass began; it restarts when the searchable attributes change.';
 comment on column mdm.v_reindex_progress.last_chunk_at is 'When the last chunk was written.';

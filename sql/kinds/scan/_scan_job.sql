@@ -19,7 +19,7 @@ begin
   attachment_id := mdm._uuid_of(v_job.payload ->> 'attachment_id');
   if attachment_id is null then
     perform mdm._refuse('MJ005', 'the payload of virus_scan names no attachment', format('payload: %s', left(v_job.payload::text, 200)),
-      'Give {"attachment_id": "<uuid>"}.');
+      'Pass {"attachment_id": "<uuid>"}.');
   end if;
   tenant_id := v_job.tenant_id;
   is_last := v_job.attempts >= v_job.max_attempts;

@@ -20,5 +20,5 @@ end
 $$;
 
 comment on function mdm.attachment_to_scan(bigint, bigint) is
-  'Where the content of a claimed virus_scan''s attachment lies and how many bytes it has; no row: the attachment is gone, or it is '
-  'another tenant''s. MJ001 lease lost, MJ005 bad payload.';
+  'Returns the storage key and size for a claimed virus_scan, or no row if the attachment was deleted or belongs to another tenant. '
+  'Errors: MJ001 lease lost, MJ005 invalid payload.';

@@ -22,5 +22,5 @@ end
 $$;
 
 comment on function mdm.enqueue_virus_scan() is
-  'Trigger function, after insert or update of virus_scan_status, storage_key or size_bytes for each row of mdm.ddm_attachment: enqueues '
-  'virus_scan where the status has become pending or the content another one (S2.6), unless the kind is disabled. Works with the rights of mdm_owner, whoever writes.';
+  'Row trigger for ddm_attachment, after insert or update. Enqueues virus_scan when the status becomes pending or pending content is '
+  'replaced. Does nothing while the kind is disabled. Runs as the schema owner.';

@@ -34,5 +34,5 @@ end
 $$;
 
 comment on function mdm.fail_scan(bigint, bigint, text, bigint, text, boolean) is
-  'Sets virus_scan_status failed and why, when p_retryable is false or this was the last attempt, and returns true; else writes only why '
-  'it is still pending. fail_job comes after it. MJ001 lease lost, MJ005 bad payload.';
+  'Records why a scan failed. If p_retryable is false or this is the last attempt, sets the status to failed and returns true. Call '
+  'fail_job afterwards. Errors: MJ001 lease lost, MJ005 invalid payload.';

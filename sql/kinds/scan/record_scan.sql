@@ -30,5 +30,5 @@ end
 $$;
 
 comment on function mdm.record_scan(bigint, bigint, text, bigint, text) is
-  'Sets virus_scan_status of a claimed virus_scan''s attachment: clean when p_found is NULL, else infected with p_found as result. False, '
-  'and nothing written, when the attachment is gone or its content another one. MJ001 lease lost, MJ005 bad payload.';
+  'Marks the attachment of a claimed virus_scan as clean if p_found is NULL, otherwise as infected. Returns false and writes nothing if '
+  'it was deleted or replaced. Errors: MJ001 lease lost, MJ005 invalid payload.';

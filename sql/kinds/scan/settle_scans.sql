@@ -34,7 +34,7 @@ begin
   end if;
   update mdm.ddm_attachment a
   set virus_scan_status = 'failed',
-    virus_scan_result = coalesce(a.virus_scan_result, 'the job that was to scan it has ended without a result'),
+    virus_scan_result = coalesce(a.virus_scan_result, 'the scan job ended without a result'),
     scanned_at = clock_timestamp()
   where a.id = any (v_ids)
     and a.virus_scan_status = 'pending';
@@ -44,5 +44,5 @@ end
 $$;
 
 comment on function mdm.settle_scans(bigint[]) is
-  'Cleanup function of virus_scan: sets virus_scan_status from pending to failed where one of these jobs (NULL = a dead one) was to scan and no '
-  'other is left, and returns how many. Replaying the job, or setting the status to pending, scans again.';
+  'Cleanup function of virus_scan. Marks the pending attachments of these jobs (NULL: all dead jobs) as failed unless another job '
+  'covers them, and returns their number.';

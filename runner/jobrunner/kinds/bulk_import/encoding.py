@@ -18,7 +18,7 @@ BYTE_ORDER_MARKS: Final = (
 WESTERN: Final = "cp1252"
 # Almost any bytes decode as Windows-1252. These patterns show that they were written in something else.
 NOT_WESTERN: Final = re.compile(
-    r"[À-ÿ]{4}"  # Cyrillic, Greek, Hebrew, Arabic, East Asian
+    r"(?![ÄÖÜäöüßéèàçñ]{4})[À-ÿ]{4}"  # Cyrillic, Greek, Hebrew, Arabic, East Asian
     r"|[A-Za-zÀ-ÿ][³¹¿¾¼±¶£¥¯¤¢¡„‚†‡ˆ‰ƒ][a-zà-ÿ]|[a-z][ŠŽŒŸ]|Ÿ[a-z]|£[a-zó]{2}"  # Polish, DOS, Mac
     r"|ø[íá]|ì[a-z]|[a-z]ý\b"  # Czech, Turkish
     r"|[ÂÃ][\xa0-\xbfŸœ–„]|â€"  # partly UTF-8

@@ -1,4 +1,4 @@
-"""The job kind bulk_import (S2.2): stores the rows of an upload as entities, chunk by chunk."""
+"""The job kind bulk_import: stores the rows of an upload as entities, chunk by chunk."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class BadRow(Exception):
 def bulk_import(job: Job, ctx: Context) -> None:
     """Import an upload in chunks. After a crash or an error, the next run continues behind the last chunk.
 
-    The last chunk finishes the job (D24). A bad row is rejected and does not fail the job. Raises PermanentError for a
+    The last chunk finishes the job. A bad row is rejected and does not fail the job. Raises PermanentError for a
     bad payload.
     """
     try:

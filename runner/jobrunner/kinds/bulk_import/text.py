@@ -17,6 +17,7 @@ from jobrunner.kinds.bulk_import.options import MAX_COLUMNS, ImportFileError, Re
 from jobrunner.kinds.bulk_import.table import HEADER_SEARCH_ROWS, Number, Row, Table
 
 DELIMITERS: Final = ",;\t|"
+COMMENTS: Final = ("#", "//", "```")  # they do not reveal the format
 NOT_STORABLE: Final = re.compile(r"(?<!\\)(\\\\)*\\u0000|[\ud800-\udfff]")
 JSON: Final = json.JSONDecoder(parse_int=Number, parse_float=Number, parse_constant=str)
 
@@ -34,7 +35,7 @@ def open_text(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions) -> 
         return chain([stream.readline().lstrip("\ufeff")], stream)
 
     try:
-        first = next(filter(None, map(str.strip, lines())), "")
+        first = next((line for line in map(str.strip, lines()) if line and not line.startswith(COMMENTS)), "")
         if re.match(r'\{\s*("|\}|$)|\[\s*(\{|$)', first):
             yield _json_table(lines, matcher, encoding)
         else:

@@ -1,1 +1,1 @@
-"""The kind cleanup_jobs (S2.5)."""
+"""The kind cleanup_jobs."""

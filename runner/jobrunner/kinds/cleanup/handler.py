@@ -1,4 +1,4 @@
-"""The job kind cleanup_jobs (S2.5). Runners and pg_cron do the same upkeep; this job is a third way (D17)."""
+"""The job kind cleanup_jobs. Runners and pg_cron do the same upkeep; this job is a third way."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from jobrunner.kinds.cleanup.db import cleanup_step
 
 
 def cleanup_jobs(job: Job, ctx: Context) -> None:
-    """Do the upkeep in chunks; the last one finishes the job (D24)."""
+    """Do the upkeep in chunks; the last one finishes the job."""
     more = True
     while more:
         with ctx.chunk() as chunk:

@@ -1,1 +1,1 @@
-"""The kind email_send (S2.1)."""
+"""The kind email_send."""

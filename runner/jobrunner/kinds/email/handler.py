@@ -1,4 +1,4 @@
-"""The job kind email_send (S2.1): marks, sends and records one recipient after the other."""
+"""The job kind email_send: marks, sends and records one recipient after the other."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Tally:
 
 @needs(*HOST, SmtpSettings.from_environ)
 def email_send(job: Job, ctx: Context) -> None:
-    """Send the mail of the payload, once to each recipient (S10.2).
+    """Send the mail of the payload, once to each recipient.
 
     The mark of a recipient is committed before the provider is called, and the record after it. A run that finds the
     mark of a lost run sends the mail once more with the same Message-ID, and never a third time. The last record

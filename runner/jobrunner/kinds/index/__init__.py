@@ -1,1 +1,1 @@
-"""The kinds index_sync (S2.7) and gin_backfill (S2.8)."""
+"""The kinds index_sync and gin_backfill."""

@@ -1,4 +1,4 @@
-"""The job kinds index_sync (S2.7) and gin_backfill (S2.8): build and drop indexes while the table is in use."""
+"""The job kinds index_sync and gin_backfill: build and drop indexes while the table is in use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from jobrunner.kinds.index.ddl import DSN, GRANT, Ddl, DdlSettings, check_ddl, d
 # The lock key of the jobs lets one build at a time begin. The table may be taken all the same: by a job without the
 # key, or by the build of a runner that has just died.
 TABLE_HELD_SECONDS: Final = 5.0
-ROW_HELD: Final = "a transaction holds the row whose index_status is to be set, or somebody builds the index by hand"
+ROW_HELD: Final = "another transaction holds the row of the attribute or type, or is building the index by hand"
 ROW_HELD_SECONDS: Final = 5.0
 # Drop a leftover, build, check: it takes more rounds only when a steward changes the attribute meanwhile.
 MAX_ROUNDS: Final = 20
@@ -32,7 +32,7 @@ def build_index(job: Job, ctx: Context) -> None:
     """Build or drop the index of the payload, on a DDL connection.
 
     mdm.sync_index returns the next statements until the index is as wanted. Then it writes index_status, in the same
-    transaction as the end of the job (S5.1). A run after a crash finds the valid index and only finishes the job.
+    transaction as the end of the job. A run after a crash finds the valid index and only finishes the job.
     """
     with ddl_session(read_settings(DdlSettings.from_environ)) as ddl:
         sync(job, ctx, ddl)
@@ -113,7 +113,7 @@ def _after_error(job: Job, ctx: Context, ddl: Ddl, error: psycopg.Error) -> bool
         _drop_leftover(ctx, ddl, steps[0])
     if isinstance(error, psycopg.errors.DeadlockDetected):
         # the other build is no fault of this one, so it costs no attempt
-        raise Snooze(TABLE_HELD_SECONDS, "the build met another one: deadlock") from error
+        raise Snooze(TABLE_HELD_SECONDS, "deadlock with another index build") from error
     try:
         with ctx.chunk() as chunk:
             fail_index(chunk.connection, job, str(error).splitlines()[0])

@@ -1,1 +1,1 @@
-"""The kind outbox_dispatch (S2.4)."""
+"""The kind outbox_dispatch."""

@@ -1,1 +1,1 @@
-"""The kind reindex (S2.3)."""
+"""The kind reindex."""

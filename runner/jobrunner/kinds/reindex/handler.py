@@ -1,4 +1,4 @@
-"""The job kind reindex (S2.3): rebuilds the search vectors of a tenant and type, chunk by chunk."""
+"""The job kind reindex: rebuilds the search vectors of a tenant and type, chunk by chunk."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SNOOZE_SECONDS: Final = 15.0
 def reindex(job: Job, ctx: Context) -> None:
     """Rebuild the search vectors in chunks. After a crash or an error, the next run continues behind the last chunk.
 
-    The last chunk finishes the job (D24). Raises PermanentError for a bad payload, and Snooze when another transaction
+    The last chunk finishes the job. Raises PermanentError for a bad payload, and Snooze when another transaction
     holds a row for too long.
     """
     rows = FIRST_ROWS

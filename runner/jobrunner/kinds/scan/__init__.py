@@ -1,1 +1,1 @@
-"""The kind virus_scan (S2.6)."""
+"""The kind virus_scan."""

@@ -62,7 +62,7 @@ class Clamd:
         self._settings = settings
 
     def scan(self, chunks: Iterable[bytes], size_bytes: int) -> str | None:
-        """Scan; None means that clamd received the whole content and then said OK (S2.6)."""
+        """Scan; None means that clamd received the whole content and then said OK."""
         if size_bytes > self._settings.max_bytes:
             raise ScanRefused(
                 f"too large to be scanned: {size_bytes} bytes, JOBRUNNER_CLAMD_MAX_BYTES is {self._settings.max_bytes}"

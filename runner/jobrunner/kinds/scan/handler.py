@@ -1,4 +1,4 @@
-"""The job kind virus_scan (S2.6): sends the content of an attachment to a scanner and records the verdict."""
+"""The job kind virus_scan: sends the content of an attachment to a scanner and records the verdict."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ def virus_scan(job: Job, ctx: Context) -> None:
 
 
 def scan(job: Job, ctx: Context, scanner: Scanner, storage: Storage) -> None:
-    """Scan the attachment of the payload; a second run comes to the same result (S10.2).
+    """Scan the attachment of the payload; a second run comes to the same result.
 
-    No transaction is open during the scan. The result and the end of the job are one commit (S5.1). A content that can
+    No transaction is open during the scan. The result and the end of the job are one commit. A content that can
     never be scanned raises PermanentError. An error that may pass is raised as it is, and the job is tried again.
     """
     attachment = _attachment(job, ctx)

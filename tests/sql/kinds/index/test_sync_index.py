@@ -308,7 +308,7 @@ def test_bad_payload_is_mj005(conn: Connection, payload: dict[str, Any]) -> None
 def test_job_of_another_kind_and_lost_lease_are_refused(conn: Connection) -> None:
     enqueue(conn, "reindex")
     claimed = take(conn, "reindex")
-    with refused("MJ005", match="is no index_sync or gin_backfill"):
+    with refused("MJ005", match="must be of kind index_sync or gin_backfill"):
         steps(conn, claimed)
     for function, more in (("sync_index", {}), ("wants_index", {"statement": "x"}), ("fail_index", {"error": "x"})):
         with refused("MJ001"):

@@ -200,7 +200,7 @@ def test_reindex_chunk_refuses_a_limit_out_of_range(conn: Connection, tenant: UU
 def test_reindex_chunk_refuses_a_job_of_another_kind(conn: Connection) -> None:
     enqueue(conn, "cleanup_jobs")
     claimed = claim_one(conn, "cleanup_jobs")
-    with refused("MJ005", match="no reindex"):
+    with refused("MJ005", match="must be of kind reindex"):
         chunk(conn, claimed)
 
 

@@ -130,7 +130,7 @@ def test_bad_payload_is_mj005(conn: Connection, tenant: UUID, payload: dict[str,
 def test_job_of_another_kind_and_lost_lease_are_refused(conn: Connection, tenant: UUID) -> None:
     enqueue(conn, "reindex")
     claimed = claim_one(conn, "reindex")
-    with refused("MJ005", match="is no virus_scan"):
+    with refused("MJ005", match="must be of kind virus_scan"):
         record(conn, claimed, None)
     enqueue(conn, "virus_scan", {"attachment_id": str(uuid4())}, tenant_id=tenant)
     claimed = claim_one(conn, "virus_scan")
