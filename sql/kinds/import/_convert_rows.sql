@@ -24,6 +24,8 @@ begin
       select
       from jsonb_each(case when jsonb_typeof(r.attributes) = 'object' then r.attributes end) v
       where jsonb_typeof(v.value) <> v_types ->> v.key
+        -- saves the call for nearly all texts: one that starts with a visible character is not blank
+        and not (v_types ->> v.key = 'text' and jsonb_typeof(v.value) = 'string' and ascii(v.value #>> '{}') between 33 and 126)
         and mdm._convert_value(v.value, v_types ->> v.key) <> v.value);
 end
 $$;
