@@ -63,5 +63,5 @@ def test_compact_outbox_skips_events_that_others_hold(conn: Connection, connect:
 
 @pytest.mark.parametrize("limit", [0, -1, 10001])
 def test_d13_compact_outbox_refuses_other_limits(conn: Connection, limit: int) -> None:
-    with refused("MJ005", match=f"p_limit is {limit}"):
+    with refused("MJ005", match="p_limit must be between 1 and 10000"):
         compact(conn, limit=limit)
