@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
 import pytest
 
+import browser
 import incli
 from cluster import PgServer
+from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.worker import claim_job, finish_jobs
 from jobrunner.db.session import Session
+from jobrunner.web.logins import Logins
 from jobs import Connection, enqueue, make_job, make_kind, make_tenant, status, statuses, value, violations
 from pgbouncer import pgbouncer, through
 from runnerkit import TERM, eventually, jobrunner, options, run, said, serving
@@ -165,7 +169,8 @@ def test_every_command_works_through_a_pooler(
         "pause a": "a is paused",
         "status": "paused",
         "resume a": "a is open",
-        "top": "reindex",
+        "jobs search --key none --json": "[]",
+        "top --every 1m": "reindex",
         "doctor": "pooler",
         "migrate --check": "up to date",
         "jobs list --kind a": "Acme",
@@ -185,7 +190,7 @@ def test_every_command_works_through_a_pooler(
         for command, text in expected.items():
             code, out, err = incli.run(pooled, *command.split())
             assert (code, text in out) == (0, True), (command, out, err)
-        for command in ("migrate",):
+        for command in ("migrate", "uninstall --yes"):
             code, _, err = incli.run(pooled, *command.split())
             assert (code, "direct" in err) == (2, True), (command, err)
         with psycopg.connect(pooled) as after:
@@ -197,3 +202,22 @@ def test_every_command_works_through_a_pooler(
                 == []
             )
     assert statuses(conn) == {"failed": 3}
+
+
+def test_the_dashboard_works_through_a_pooler(conn: Connection, pooled: str) -> None:
+    make_job(conn, "dlq")
+    with browser.serving(pooled, trusting=True) as address:
+        user = browser.Browser(address).log_in(browser.ADMIN)
+        pages = {path: user.text(path) for path in browser.PAGES}
+    assert "broken" in pages["/dead"]
+
+
+def test_a_pooled_dashboard_login_writes_only_in_actions(conn: Connection, pooled: str) -> None:
+    logins = Logins(pooled, trusting=True)
+    write = Call("select mdm.enqueue_job('noop')", list)
+    with closing(logins.find(logins.open(browser.ADMIN, ""))) as login:
+        assert login.ask(Call("show statement_timeout", list)) == [("3s",)]
+        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+            login.ask(write)
+        login.act(write)
+    assert statuses(conn) == {"pending": 1}

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from jobrunner.cli.common import AsJson, Dsn, open_session
-from jobrunner.cli.filters import Kind, Limit, Tenant, make_filter
+from jobrunner.cli.filters import Kind, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.jobs import Status, page_key
 from jobrunner.cli.output import show, show_json
 from jobrunner.db.queries.dashboard import search_jobs
@@ -44,6 +44,7 @@ def search(
     filter = make_filter(kind, tenant) | {name: term for name, term in terms.items() if term is not None}
     call = search_jobs(filter, limit=limit, before=page_key(next_key), budget_seconds=BUDGET_SECONDS)
     with open_session(dsn, "mdm_monitor") as session:
+        warn_of_unknown_kind(session, kind)
         rows = session.run(call)
     jobs = [row for row in rows if row.job_id is not None]
     if as_json:

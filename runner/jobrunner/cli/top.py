@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
-from jobrunner.cli.common import AsJson, Dsn, open_session
+from jobrunner.cli.common import AsJson, Dsn, open_session, seconds
 from jobrunner.cli.output import show, show_json, table
 from jobrunner.db.queries.operator import job_overview, job_runners, list_jobs
 from jobrunner.db.session import Session
@@ -29,11 +29,15 @@ class Part(NamedTuple):
 
 
 def top(
-    every: Annotated[float, typer.Option(min=0.5, help="Refresh interval in seconds.")] = 2.0,
+    every: Annotated[
+        float, typer.Option(parser=seconds, metavar="DURATION", help="Refresh interval, at least 0.5s.")
+    ] = 2.0,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
     """Show due jobs, running jobs and active runners. In a terminal, refresh until Ctrl-C."""
+    if every < 0.5:
+        raise typer.BadParameter("the interval must be at least 0.5s", param_hint="--every")
     with open_session(dsn, "mdm_monitor") as session:
         if as_json:
             show_json(

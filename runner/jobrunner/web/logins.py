@@ -12,8 +12,8 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from jobrunner import schema
 from jobrunner.db.call import Call
-from jobrunner.db.connect import Target
-from jobrunner.db.queries.dashboard import READ_ONLY, Person, act, person
+from jobrunner.db.connect import Target, detect
+from jobrunner.db.queries.dashboard import READ_ONLY, Person, act, person, read_only
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
 
@@ -41,7 +41,7 @@ class Login:
     def ask(self, call: Call[T]) -> T:
         """Read something, in a read-only transaction."""
         with self._lock:
-            return self._session.run(call)
+            return read_only(self._session, call)
 
     def ask_seldom(self, call: Call[T]) -> T:
         """Read something that may take long; the answer is used again for ten times as long as it took."""
@@ -79,7 +79,7 @@ class Logins:
         self.expire()
         if len(self._logins) >= LOGINS_MAX:
             raise UsageError(f"{LOGINS_MAX} users are already logged in. Try again in a few minutes.")
-        session = Session(Target(self._login_dsn(user, password)), "desk")
+        session = Session(self._target(user, password), "desk")
         try:
             schema.require_schema(session.connection())
             login = Login(session, session.run(person()))
@@ -116,11 +116,18 @@ class Logins:
         for secret in list(self._logins):
             self.close(secret)
 
+    def _target(self, user: str, password: str) -> Target:
+        """Return where a user connects. A direct session is read-only from its start; a pooler refuses that option."""
+        target = detect(Target(self._login_dsn(user, password)))
+        if target.pooler:
+            return target
+        options = f"{conninfo_to_dict(target.dsn).get('options', '')} {READ_ONLY}".strip()
+        return Target(make_conninfo(target.dsn, options=options))
+
     def _login_dsn(self, user: str, password: str) -> str:
         """Return the connection string of a person: the server is ours, all else is theirs."""
         given = {key: value for key, value in conninfo_to_dict(self._dsn).items() if value is not None}
-        options = f"{given.get('options', '')} {READ_ONLY}".strip()
         asked = {} if self._trusting else {"require_auth": ASKED}
         # libpq would take an empty password for a missing one, and use PGPASSWORD
-        theirs = {"user": user, "password": password or "-", "options": options}
+        theirs = {"user": user, "password": password or "-"}
         return make_conninfo("", **(given | NOTHING_OF_OURS | asked | theirs))

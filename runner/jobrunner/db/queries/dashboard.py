@@ -16,7 +16,9 @@ from jobrunner.db.session import Session
 T = TypeVar("T")
 
 # A session only reads, and for no longer than this; what changes something says so, and may take longer.
-READ_ONLY: Final = "-c default_transaction_read_only=on -c statement_timeout=3s"
+READ_SECONDS: Final = 3
+READ_ONLY: Final = f"-c default_transaction_read_only=on -c statement_timeout={READ_SECONDS}s"
+READ: Final = Call(f"set transaction read only; set local statement_timeout = '{READ_SECONDS}s'", nothing)
 ACT_SECONDS: Final = 60
 ACT: Final = Call(f"set transaction read write; set local statement_timeout = '{ACT_SECONDS}s'", nothing)
 JSON_CHARACTERS: Final = 50_000  # of a payload or result on a job's page
@@ -44,6 +46,17 @@ def person() -> Call[Person]:
            where r.rolname = current_user""",
         lambda rows: Person._make(rows[0]),
     )
+
+
+def read_only(session: Session, call: Call[T]) -> T:
+    """Run a query under READ_ONLY. Through a pooler, each transaction has to set that itself."""
+    if not session.is_pooled:
+        return session.run(call)
+    conn = session.begin(ACT_SECONDS, READ)
+    try:
+        return read(send(conn, call), call)
+    finally:
+        session.rollback()
 
 
 def act(session: Session, call: Call[T], *, keep: bool) -> T:
