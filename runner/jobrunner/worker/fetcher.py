@@ -209,7 +209,8 @@ class Fetcher(Service):
         self._heartbeat.claimed(full=full)
         found = bool(rows)
         # A claim that had to park jobs is short although others may be due behind them.
-        cut_short = self._isolation.active or (self._workers.free > 0 and any(row.limited for row in rows))
+        has_room = self._leases.count < self._plan.concurrency
+        cut_short = self._isolation.active or (has_room and any(row.limited for row in rows))
         may_be_more = found and (full or throttled or cut_short or not self._listener.hears)
         self._claim_at = 0.0 if may_be_more else monotonic() + self._poll_seconds
         longest = THROTTLED_POLL_SECONDS if self._limits.awaited else LONGEST_POLL_SECONDS
