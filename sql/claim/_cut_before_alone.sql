@@ -23,4 +23,4 @@ end
 $$;
 
 comment on function mdm._cut_before_alone(bigint[]) is
-  'The ids up to the first job that runs alone, or that one by itself when it is the first (D3). Private.';
+  'The ids up to the first job that runs alone, or that one by itself when it is the first. Private.';

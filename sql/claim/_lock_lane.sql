@@ -68,4 +68,4 @@ end
 $$;
 
 comment on function mdm._lock_lane(mdm._lane, int, bigint[], timestamptz, boolean) is
-  'Locks up to p_limit due jobs of a lane with skip locked, except p_taken: their ids, whether one runs alone (D3), whether one has an idempotency key (D6), whether one has a lock key. Private.';
+  'Locks up to p_limit due jobs of a lane with skip locked, except p_taken: their ids, whether one runs alone, whether one has an idempotency key, whether one has a lock key. Private.';

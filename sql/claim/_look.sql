@@ -67,4 +67,4 @@ end
 $$;
 
 comment on function mdm._look(mdm._lane[], int, bigint[], timestamptz) is
-  'The best priority of the lanes, for each of its next p_limit jobs, except p_taken, the place of its lane in p_lanes, and whether the first runs alone (D3): then it is the only one. Private.';
+  'The best priority of the lanes, for each of its next p_limit jobs, except p_taken, the place of its lane in p_lanes, and whether the first runs alone: then it is the only one. Private.';

@@ -91,4 +91,4 @@ end
 $$;
 
 comment on function mdm._pick_jobs(text[], uuid[], int, jsonb, timestamptz, bigint[]) is
-  'The ids, locked, of the next jobs of a claim (D16), except p_passed, and whether any has a lock key or its kind a limit. Private.';
+  'The ids, locked, of the next jobs of a claim, except p_passed, and whether any has a lock key or its kind a limit. Private.';

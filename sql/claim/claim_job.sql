@@ -35,8 +35,8 @@ declare
   v_limits jsonb;
 begin
   if coalesce(p_worker_id, '') = '' or p_kinds is null or coalesce(p_limit, 1) not between 1 and 10000 then
-    perform mdm._raise('MJ005', 'p_worker_id is empty or p_kinds is NULL, or p_limit is not within 1 .. 10000', null,
-      'Name the worker and the kinds it serves; an empty list of kinds claims nothing (D13).');
+    perform mdm._raise('MJ005', 'p_worker_id is empty, p_kinds is NULL, or p_limit is not between 1 and 10000', null,
+      'Pass a worker ID and the kinds it serves. An empty list of kinds claims nothing.');
   end if;
 
   -- release_claims waits for the claims of its worker
@@ -88,4 +88,4 @@ end
 $$;
 
 comment on function mdm.claim_job(text, text[], uuid[], int, jsonb) is
-  'Claims up to p_limit (1 .. 10,000) due jobs and returns them in the order of priority, available_at, id (S4.1, D16). p_worker_id: <host>/<pid>/<uuid> (S3.2). p_kinds: unregistered and paused kinds give nothing. p_tenant_ids: NULL = all tenants and platform jobs, a list = these tenants only (D13). p_floor: {kind: {priority: timestamptz}}: a kind in it is looked at in these priorities only, from that available_at on; NULL = the exact scan. Jobs that have to wait for their lock key or a limit are passed over. A job marked run_alone comes alone, so a short batch does not mean an empty queue, only no row does (D3). MJ005 bad argument.';
+  'Claims up to p_limit (1 to 10,000) due jobs and returns them ordered by priority, available_at and id. p_worker_id: <host>/<pid>/<uuid>. p_kinds: paused and unregistered kinds are skipped. p_tenant_ids: only these tenants; NULL = all tenants and jobs without one. p_floor: {kind: {priority: timestamptz}} restricts a kind to these priorities, from that available_at on; NULL = no restriction. Jobs that must wait for a lock key or limit are skipped, and a job marked run_alone is returned by itself, so a short batch does not mean that the queue is empty. Raises MJ005 for an invalid argument.';

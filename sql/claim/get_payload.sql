@@ -20,4 +20,4 @@ end
 $$;
 
 comment on function mdm.get_payload(bigint, bigint) is
-  'The payload of a job that is running under this lease. MJ001 when the lease is lost.';
+  'Returns the payload of a job that is running under this lease. Raises MJ001 if the lease is lost.';

@@ -12,4 +12,4 @@ as $$
   end;
 $$;
 
-comment on function mdm._clamp_delay(interval, interval) is 'p_delay within 0 .. p_max_delay, NULL when it is NULL (D8). Private.';
+comment on function mdm._clamp_delay(interval, interval) is 'p_delay within 0 .. p_max_delay, NULL when it is NULL. Private.';

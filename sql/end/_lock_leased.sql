@@ -25,4 +25,4 @@ begin
 end
 $$;
 
-comment on function mdm._lock_leased(bigint, bigint) is 'The job, locked, or MJ001 when it is not running under this lease (D2). Private.';
+comment on function mdm._lock_leased(bigint, bigint) is 'The job, locked, or MJ001 when it is not running under this lease. Private.';

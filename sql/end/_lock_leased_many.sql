@@ -49,4 +49,4 @@ end
 $$;
 
 comment on function mdm._lock_leased_many(bigint[], bigint[], interval[]) is
-  'Those of the jobs, locked, that are running under the lease given (D2), each with its delay. Private.';
+  'Those of the jobs, locked, that are running under the lease given, each with its delay. Private.';

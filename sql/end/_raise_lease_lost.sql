@@ -11,9 +11,9 @@ declare
 begin
   perform mdm._raise('MJ001', format('lease lost on job %s', coalesce(p_job_id::text, 'NULL')),
     case when v_state in ('gone', 'recovered', 'claimed again', 'stopped') then v_state else 'already ended by this lease' end,
-    'Roll back: whoever holds the job now does its work. Do not repeat the call.');
+    'Roll back and do not repeat the call: this worker no longer holds the job.');
 end
 $$;
 
 comment on function mdm._raise_lease_lost(bigint, bigint) is
-  'Raises MJ001; detail: gone, recovered, claimed again, stopped or already ended by this lease (D2). Private.';
+  'Raises MJ001; detail: gone, recovered, claimed again, stopped or already ended by this lease. Private.';

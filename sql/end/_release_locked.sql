@@ -44,4 +44,4 @@ end
 $$;
 
 comment on function mdm._release_locked(bigint[], interval[], text) is
-  'Puts locked running jobs back, attempt and place given back (D4); the ids are in ascending order, with a delay for each. Private.';
+  'Puts locked running jobs back, attempt and place given back; the ids are in ascending order, with a delay for each. Private.';

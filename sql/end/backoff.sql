@@ -21,4 +21,4 @@ end
 $$;
 
 comment on function mdm.backoff(int, interval, interval, double precision, double precision) is
-  'The time until the next try of something that has failed p_attempts times, as for jobs: min(base * 2^(attempts-1), max) plus p_random (0 to 1) of the jitter fraction of it (S6.1, D8).';
+  'Returns the retry delay after p_attempts failures: min(base * 2^(attempts - 1), max), increased by the fraction p_jitter * p_random. p_random is between 0 and 1.';

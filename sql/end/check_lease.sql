@@ -26,4 +26,4 @@ end
 $$;
 
 comment on function mdm.check_lease(bigint, bigint) is
-  'Raises MJ001 when the job is not running under this lease, so that the caller''s transaction aborts (D2, D24). First statement of every transaction of a handler that commits more than once.';
+  'Raises MJ001, which aborts the caller''s transaction, unless the job is running under this lease. A handler that commits more than once should begin each transaction with it.';

@@ -63,4 +63,4 @@ end
 $$;
 
 comment on function mdm.extend_jobs(bigint[], bigint[]) is
-  'Heartbeat of running jobs, every third of the kind''s stale_ttl (D5). Gives a row per job: alive = false means that the lease is lost and the handler must stop. Never an error for a lost lease, nor for a row that refuses the change: that is a warning. 55P03 when the table is locked for more than 5 s. MJ005 when the arrays differ in length.';
+  'Sends a heartbeat for running jobs. Call it at least three times per stale_ttl. Returns one row per job; alive = false means that the lease is lost and the handler must stop. A row that refuses the update causes only a warning. Raises 55P03 if the table is locked for more than 5 seconds, MJ005 if the arrays differ in length.';

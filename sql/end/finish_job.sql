@@ -42,4 +42,4 @@ end
 $$;
 
 comment on function mdm.finish_job(bigint, bigint, uuid) is
-  'Ends a run with success, in the transaction of the handler''s own writes (S5.1). MJ001 when the lease is gone: the transaction aborts and its writes with it (D2).';
+  'Marks a job done. Call it in the transaction of the handler''s writes: if the lease is lost, it raises MJ001 and those writes are rolled back.';

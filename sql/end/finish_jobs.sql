@@ -68,4 +68,4 @@ end
 $$;
 
 comment on function mdm.finish_jobs(bigint[], bigint[], uuid) is
-  'Ends many runs with success and returns the ids accepted; a job whose lease is gone is left out, never an error (D2). Only for jobs whose handlers wrote nothing to this database. MJ005 when the arrays differ in length.';
+  'Marks many jobs done and returns the ids accepted; a job whose lease is lost is skipped. Use it only for handlers that wrote nothing to this database. Raises MJ005 if the arrays differ in length.';

@@ -30,4 +30,4 @@ end
 $$;
 
 comment on function mdm.lease_state(bigint, bigint) is
-  'The status of a job as this lease has left it: running while it holds, then done, dlq or pending (it failed or was released). A lease that was lost is gone, recovered, claimed again or stopped (D2).';
+  'Returns running while the lease is valid, and done, dlq or pending after its holder has ended the run. For a lost lease it returns gone, recovered, claimed again or stopped.';

@@ -34,4 +34,4 @@ end
 $$;
 
 comment on function mdm.release_claims(text, bigint[]) is
-  'Gives back the running jobs that p_worker_id has claimed, all but p_known_ids, with their attempts and places, and returns their ids (D4). For a worker that lost the answer to a claim, and for what a machine that is known to be dead has left.';
+  'Releases the running jobs of p_worker_id, except p_known_ids, and returns their ids. They keep their place and use no attempt. Call it after the answer to a claim was lost, or for a worker that is known to be dead.';

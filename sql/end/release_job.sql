@@ -23,4 +23,4 @@ end
 $$;
 
 comment on function mdm.release_job(bigint, bigint, interval, text) is
-  'Gives a claimed job back: pending again, its attempt given back, releases counted (S7.4, D4). p_retry_after: not before now + this (clamped to 0 .. max_delay), NULL = it keeps its place. p_reason goes to last_error. MJ001 when the lease is gone.';
+  'Returns a claimed job to the queue without using an attempt. p_retry_after delays it, by at most the kind''s max_delay; with NULL it keeps its place. p_reason is stored in last_error. Raises MJ001 if the lease is lost.';

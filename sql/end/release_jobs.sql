@@ -28,4 +28,4 @@ end
 $$;
 
 comment on function mdm.release_jobs(bigint[], bigint[], interval[]) is
-  'release_job for many: returns the ids accepted; a job whose lease is gone is left out, never an error (D2). p_retry_afters: one per job, NULL = it keeps its place. MJ005 when the arrays differ in length.';
+  'Applies release_job to many jobs and returns the ids accepted; a job whose lease is lost is skipped. p_retry_afters has one delay per job. Raises MJ005 if the arrays differ in length.';

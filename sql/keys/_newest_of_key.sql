@@ -40,4 +40,4 @@ begin
 end
 $$;
 
-comment on function mdm._newest_of_key(uuid, text, text) is 'The newest generation of a key, NULLs when there is none (D6). Private.';
+comment on function mdm._newest_of_key(uuid, text, text) is 'The newest generation of a key, NULLs when there is none. Private.';

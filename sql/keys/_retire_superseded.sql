@@ -54,4 +54,4 @@ end
 $$;
 
 comment on function mdm._retire_superseded(bigint[], uuid) is
-  'Ends those of the locked jobs whose key has a newer generation as done and returns their ids (D6). Private.';
+  'Ends those of the locked jobs whose key has a newer generation as done and returns their ids. Private.';
