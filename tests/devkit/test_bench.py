@@ -6,7 +6,9 @@ import json
 import os
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree
 
 import pytest
 
@@ -32,12 +34,13 @@ def bench(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
-def test_bench_measures_and_reports() -> None:
+def test_bench_measures_and_reports(tmp_path: Path) -> None:
     if not (devserver.find_bin() / "pgbench").exists():
         missing("pgbench", f"{devserver.find_bin()} comes without it")
-    done = bench("--quick", "--json", "--peers", "--minutes", "0.05", "drain", "held-snapshot")
+    chart = tmp_path / "drain.svg"
+    done = bench("--quick", "--json", "--peers", f"--chart={chart}", "--minutes", "0.05", "drain", "held-snapshot")
     assert done.returncode == 0, done.stderr
-    for peer in ("pg-boss", "graphile-worker", "pgqueuer", "procrastinate"):
+    for peer in ("pg-boss", "graphile-worker", "pgqueuer", "procrastinate", "celery", "dramatiq"):
         assert f"{peer} is left out" in done.stderr
     figures: list[dict[str, Any]] = [json.loads(line) for line in done.stdout.splitlines()]
     assert {figure["scenario"] for figure in figures} == {"drain", "held-snapshot"}
@@ -51,6 +54,19 @@ def test_bench_measures_and_reports() -> None:
     for measure in ("audit full", "audit full: CPU of the machine", "audit full: memory of the process"):
         assert values[f"5,000 no-op jobs, {measure}"] > 0
     assert values["800/s for 3 s: left 5 s after the end"] == 0
+    assert f"{values['5,000 no-op jobs, audit full']:,.0f}" in ElementTree.parse(chart).getroot().itertext()
+
+
+@pytest.mark.slow
+def test_bench_reports_a_workload_as_median_and_range_beside_its_baseline() -> None:
+    if not (devserver.find_bin() / "pgbench").exists():
+        missing("pgbench", f"{devserver.find_bin()} comes without it")
+    done = bench("--quick", "--json", "--runs=2", "--workload=result", "workloads")
+    assert done.returncode == 0, done.stderr
+    plain, result = map(json.loads, done.stdout.splitlines())
+    assert (result["measure"], result["runs"], result["of"]) == ("result", 2, plain["value"])
+    assert result["value"] == pytest.approx((result["min"] + result["max"]) / 2)
+    assert "bench: PostgreSQL " in done.stderr
 
 
 def test_bench_names_the_scenarios_it_has() -> None:

@@ -120,11 +120,11 @@ class Bench:
             self.report(scenario, f"{measure}, p{percent:g}", value, "ms", beside, limit)
 
     @contextmanager
-    def empty_database(self) -> Iterator[str]:
-        """A database without anything; the handlers' records begin anew."""
+    def empty_database(self, template: str = "template1") -> Iterator[str]:
+        """A database with nothing but the template; the handlers' records begin anew."""
         name = f"bench_{next(_numbers)}"
         with psycopg.connect(self.server.dsn("postgres"), autocommit=True) as admin:
-            admin.execute(f"create database {name}".encode())
+            admin.execute(f"create database {name} template {template}".encode())
         self.forget()
         try:
             yield self.server.dsn(name)
@@ -135,8 +135,11 @@ class Bench:
     @contextmanager
     def database(self) -> Iterator[str]:
         """A fresh migrated database with the kinds noop and write; the server is quiet when it starts."""
-        with self.empty_database() as dsn:
-            schema.migrate(dsn)
+        with psycopg.connect(self.server.dsn("postgres"), autocommit=True) as admin:
+            if not admin.execute("select 1 from pg_database where datname = 'migrated'").fetchone():
+                admin.execute("create database migrated")
+                schema.migrate(self.server.dsn("migrated"))
+        with self.empty_database("migrated") as dsn:
             with psycopg.connect(dsn, autocommit=True) as conn:
                 conn.execute("create table bench_effect (job_id bigint)")
                 conn.execute("select mdm.set_job_kind('noop'), mdm.set_job_kind('write')")
