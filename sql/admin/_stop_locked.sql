@@ -9,6 +9,9 @@ set enable_seqscan = off
 set jit = off
 as $$
 begin
+  if p_job.status = 'running' then
+    perform mdm._add_holds(p_job.claimed_by, array[p_job.id]);
+  end if;
   update mdm.aa_job j
   set status = 'failed',
     completed_at = clock_timestamp(),

@@ -8,7 +8,8 @@ security invoker
 as $$
 begin
   if p_limit like 'key %' then
-    return (select count(*) from mdm._jobs_of_key(p_job.tenant_id, p_job.lock_key) j where j.claimed_at is not null);
+    return (select count(*) from mdm._jobs_of_key(p_job.tenant_id, p_job.lock_key) j where j.claimed_at is not null)
+      + (select count(*) from mdm._holds_of_key(p_job.tenant_id, p_job.lock_key));
   end if;
   return (
     select count(*)

@@ -31,6 +31,9 @@ begin
         and j.tenant_id is not distinct from p_job.tenant_id
         and j.completed_at is null
         and j.claimed_at is not null
+      union all
+      select k.id
+      from mdm._holds_of_key(p_job.tenant_id, p_job.lock_key) k
       limit 1) h on true
     where l.running >= l.max_running
       or (p_job.due_at is not null and p_job.limited_by = l.name);

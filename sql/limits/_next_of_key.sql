@@ -17,7 +17,9 @@ declare
   v_ids bigint[];
   v_kinds text[];
 begin
-  if exists (select from mdm._jobs_of_key(p_tenant_id, p_lock_key) j where j.claimed_at is not null) then
+  if exists (select from mdm._jobs_of_key(p_tenant_id, p_lock_key) j where j.claimed_at is not null)
+    or exists (select from mdm._holds_of_key(p_tenant_id, p_lock_key))
+  then
     return array[]::bigint[];
   end if;
 

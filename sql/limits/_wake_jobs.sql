@@ -8,8 +8,10 @@ parallel unsafe
 security invoker
 as $$
 declare
-  v_ids bigint[] := array(select mdm._asleep_in_vain());
+  v_ids bigint[];
 begin
+  perform mdm._drop_holds(null, null);
+  v_ids := array(select mdm._asleep_in_vain());
   if v_ids <> '{}' then
     perform mdm._wake_waiting(v_ids, false);
   end if;

@@ -66,6 +66,7 @@ grant execute on function
   mdm.release_jobs(bigint[], bigint[], interval[]),
   mdm.release_claims(text, bigint[]),
   mdm.extend_jobs(bigint[], bigint[]),
+  mdm.sync_holds(text, bigint[], bigint[]),
   mdm.announce_runner(text, text[], uuid[], boolean, int, int),
   mdm.job_kind_settings(text[]),
   mdm.rate_limits(text[]),

@@ -14,3 +14,4 @@
 \ir ../migrations/0012_declarations.sql
 \ir ../migrations/0013_schedule_controls.sql
 \ir ../migrations/0014_closed_batches.sql
+\ir ../migrations/0015_holds.sql

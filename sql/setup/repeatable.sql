@@ -57,6 +57,9 @@
 \ir ../limits/_tenant_max_running.sql
 \ir ../limits/_limits_of.sql
 \ir ../limits/_limits_among.sql
+\ir ../limits/_add_holds.sql
+\ir ../limits/_drop_holds.sql
+\ir ../limits/_holds_of_key.sql
 \ir ../limits/_running_jobs.sql
 \ir ../limits/_jobs_of_key.sql
 \ir ../limits/_waiting_jobs.sql
@@ -193,6 +196,7 @@
 
 -- [runner]
 \ir ../runner/announce_runner.sql
+\ir ../runner/sync_holds.sql
 \ir ../runner/job_kind_settings.sql
 \ir ../runner/rate_limits.sql
 \ir ../runner/check_tenants.sql

@@ -101,6 +101,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
         "count_runners",
         "oldest_due",
         "announce_runner",
+        "sync_holds",
         "check_tenants",
         "reindex_chunk",
         "mark_email",

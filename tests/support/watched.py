@@ -8,7 +8,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import LiteralString
 
-from jobs import Connection, enqueue, job, status, value
+from jobs import Connection, value
 from runnerkit import eventually
 
 SESSIONS: LiteralString = """
@@ -61,14 +61,3 @@ def looked(conn: Connection) -> datetime:
 
     eventually(pauses, every=0.005)
     return looks[-1]
-
-
-def is_notified(conn: Connection, job_kind: str) -> bool:
-    """Whether a job that is enqueued now is claimed before the runner would look for jobs by itself.
-
-    A busy machine may take its time: ask several times.
-    """
-    looked_at = looked(conn)
-    job_id = enqueue(conn, job_kind)
-    eventually(lambda: status(conn, job_id) == "done")
-    return bool((job(conn, job_id)["claimed_at"] - looked_at).total_seconds() < POLL_SECONDS / 2)

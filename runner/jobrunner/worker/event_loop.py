@@ -29,6 +29,7 @@ class EventLoop:
 
     def __init__(self, borrowed: asyncio.AbstractEventLoop | None = None) -> None:
         self._loop = borrowed
+        self._is_borrowed = borrowed is not None
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
         self._threads = JobThreads()
@@ -38,6 +39,12 @@ class EventLoop:
     def is_current(self) -> bool:
         """Whether the caller runs on this loop, and therefore must not block."""
         return self._loop is not None and asyncio._get_running_loop() is self._loop
+
+    @property
+    def is_cancelled_by_owner(self) -> bool:
+        """Whether the application has cancelled the current task, as asyncio.run does with all tasks at its end."""
+        task = asyncio.current_task()
+        return self._is_borrowed and task is not None and task.cancelling() > 0
 
     def get(self) -> asyncio.AbstractEventLoop:
         """Return the loop, starting it if necessary."""

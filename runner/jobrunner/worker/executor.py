@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from jobrunner.db.queries.process import Kinds
 from jobrunner.db.session import Session
-from jobrunner.handler.outcome import Outcome, await_outcome, failed, run_handler
+from jobrunner.handler.outcome import Outcome, await_outcome, failed, released, run_handler
 from jobrunner.integrations.spans import job_span, tracing
 from jobrunner.worker.completer import Completer
 from jobrunner.worker.context import JobContext, Runtime
@@ -58,6 +58,8 @@ class Executor:
         with job_span(lease.row) if self._tracing else NO_SPAN as record:
             outcome = await self._runtime.event_loop.run_job(lease, await_outcome(self._call(lease, context), context))
             record(outcome)
+        if isinstance(outcome.error, asyncio.CancelledError) and self._runtime.event_loop.is_cancelled_by_owner:
+            outcome = released("the application cancelled the task", after_seconds=1)
         if context.has_used_connection:
             await self._runtime.event_loop.in_thread(self._complete, lease, context, outcome)
         else:

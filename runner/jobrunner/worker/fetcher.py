@@ -144,7 +144,8 @@ class Fetcher(Service):
             size = self._claim_size(now)
             if size <= 0:
                 return False
-            was_idle = not self._leases.count  # a job that ends during the claim may become due again
+            # A job or hold that ends during the claim may make a job due.
+            was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds)
             rows = self._claim(size)
             throttled = self._dispatch(rows)
         finally:
@@ -234,12 +235,13 @@ class Fetcher(Service):
         """Sleep until a worker needs a job, a notification arrives or a timer is due."""
         plan = self._plan
         heard = self._listener.wait(self._wait_seconds(now))
-        if not heard.isdisjoint(plan.handlers) or (plan.mode is Mode.DRAIN and not self._leases.count):
+        may_be_due = plan.runner_id in heard or not heard.isdisjoint(plan.handlers)
+        if may_be_due or (plan.mode is Mode.DRAIN and not self._leases.count):
             self._claim_at = 0.0
             self._poll_seconds = FIRST_POLL_SECONDS
-        if "schedules" in heard:
+        if not heard.isdisjoint((plan.runner_id, "schedules")):
             self._schedules.reset()
-        # The bare ID is the listener's own test after connecting: it may have missed a cancellation before.
+        # The bare ID is the listener's own test after connecting: it may have missed jobs or cancellations before.
         if not heard.isdisjoint((plan.runner_id, f"stop {plan.runner_id}")):
             self._heartbeat.wake()
 

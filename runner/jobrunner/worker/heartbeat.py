@@ -1,6 +1,6 @@
-"""The heartbeat: keeps the leases of this process alive, on a connection of its own, so that nothing holds it up (D5).
+"""The heartbeat: extends the leases of this process on its own connection, and cancels handlers whose lease is lost.
 
-It also keeps the runner's row in the registry, and what the process knows of its kinds.
+Between heartbeats it announces the runner, saves progress and refreshes the settings.
 """
 
 from __future__ import annotations
@@ -8,18 +8,18 @@ from __future__ import annotations
 import logging
 import threading
 from contextlib import suppress
-from math import inf
 from time import monotonic
 from typing import Final
 
 import psycopg
 
 from jobrunner.db.backoff import Database
-from jobrunner.db.queries.process import Kinds, announce_runner, job_kind_settings, rate_limits, sign_off
+from jobrunner.db.queries.process import Kinds, job_kind_settings, rate_limits, sign_off
 from jobrunner.db.queries.worker import extend_jobs, lease_state, save_step
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
 from jobrunner.logs import event
+from jobrunner.worker.announcer import Announcer
 from jobrunner.worker.leases import Leases, keys
 from jobrunner.worker.plan import Plan
 from jobrunner.worker.rate_limits import RateLimits
@@ -28,12 +28,10 @@ from jobrunner.worker.service import Service
 from jobrunner.worker.workers import Workers
 
 TICK_SECONDS: Final = 0.25
-LONGEST_SECONDS: Final = 30.0  # between two heartbeats: without NOTIFY a handler hears of a stop by them
-REFRESH_SECONDS: Final = 30.0  # settings and limits
-ANNOUNCE_SECONDS: Final = 5.0  # the registry's row: people see there what the workers do
-PROGRESS_SECONDS: Final = 0.7  # what a handler tells more often of its progress is told once
-LOCK_SECONDS: Final = 2.0  # so long they wait for somebody's lock: the leases have to be extended
-FULL_SECONDS: Final = 1.0  # claims have to come back full for so long before the runner wants no NOTIFY
+LONGEST_SECONDS: Final = 30.0  # between heartbeats, which also discover cancellations when notifications do not arrive
+REFRESH_SECONDS: Final = 30.0
+PROGRESS_SECONDS: Final = 0.7
+LOCK_SECONDS: Final = 2.0  # the longest that another session's lock may delay a heartbeat
 
 
 class Heartbeat(Service):
@@ -53,22 +51,27 @@ class Heartbeat(Service):
         self._plan = plan
         self._kinds = kinds
         self._leases = leases
-        self._workers = workers
+        self.announcer = Announcer(plan, leases, workers)
         self._limits = limits
         self._tally = tally
         self._database = database
         self._now = threading.Event()
         self._now.set()
-        self._full_since = inf
-        self._refreshed_at = self._told_at = monotonic()
-        self._announced: bool | None = None  # as wanting notifications
-        self._announced_at = 0.0
+        self._refreshed_at = monotonic()
+        self._progress_saved_at = monotonic()
+        self._unregistered: set[str] = set()
         self._problems: dict[tuple[str, str], str] = {}
+
+    def start(self) -> None:
+        """Announce the runner before its first claim, then start the thread."""
+        with suppress(psycopg.Error):  # the first turn tries again
+            self.announcer.announce(self.session, force=True)
+        super().start()
 
     def claimed(self, *, full: bool) -> None:
         """Hear how a claim came back: while each is full, a NOTIFY would tell nothing new."""
-        self._full_since = min(self._full_since, monotonic()) if full else inf
-        if not full and self._announced is False:
+        needs_notify = self.announcer.claimed(full=full)
+        if needs_notify:
             self.wake()
 
     def wake(self) -> None:
@@ -80,29 +83,17 @@ class Heartbeat(Service):
         if woken := self._now.wait(TICK_SECONDS):
             self._now.clear()
         self._extend(every=woken)
-        now = monotonic()
-        self._announce(now)
-        if now - self._refreshed_at >= REFRESH_SECONDS:
+        self.announcer.announce(self.session, force=woken)
+        if monotonic() - self._refreshed_at >= REFRESH_SECONDS:
             self.refresh(self.session)
-        if monotonic() - self._told_at >= PROGRESS_SECONDS:
-            self._told_at = monotonic()
+        if monotonic() - self._progress_saved_at >= PROGRESS_SECONDS:
+            self._progress_saved_at = monotonic()
             self._flush_progress()
 
     def close(self) -> None:
         with suppress(psycopg.Error):  # the runner's row expires then
             self.session.run(sign_off(runner_id=self._plan.runner_id))
         super().close()
-
-    def _announce(self, now: float) -> None:
-        """Update this runner's row in the registry."""
-        plan = self._plan
-        wants_notify = now - self._full_since < FULL_SECONDS
-        if wants_notify == self._announced and now - self._announced_at < ANNOUNCE_SECONDS:
-            return
-        workers = (plan.concurrency - len(self._workers.busy), len(self._workers.stuck))
-        self.session.run(announce_runner(plan.runner_id, plan.kinds, plan.tenant_ids, wants_notify, workers))
-        self._announced = wants_notify
-        self._announced_at = now
 
     def _flush_progress(self) -> None:
         """Save new progress of running jobs, as a best effort. The final progress is stored with the outcome."""
@@ -132,6 +123,7 @@ class Heartbeat(Service):
             if state == "done":  # by its handler, which goes on
                 lease.finished = True
             elif self._leases.revoke(lease):
+                self.announcer.lost(lease)
                 self._tally.note_lost(lease.row, state, ran=lease.started_at > 0)
                 self._leases.forget([lease])
 
@@ -141,7 +133,8 @@ class Heartbeat(Service):
         self._kinds.update((each.job_kind, each) for each in session.run(job_kind_settings(kinds=kinds)))
         problems = self._limits.configure(session.run(rate_limits(kinds=kinds)))
         self._refreshed_at = monotonic()
-        for kind in [kind for kind in kinds if self._announced is None and kind not in self._kinds]:
+        for kind in sorted(set(kinds) - self._kinds.keys() - self._unregistered):
+            self._unregistered.add(kind)
             remedy = "run jobrunner kinds --register, or call mdm.set_job_kind"
             event(logging.WARNING, "kind_not_registered", job_kind=kind, remedy=remedy)
         for key in problems.keys() - self._problems.keys():

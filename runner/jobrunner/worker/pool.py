@@ -72,9 +72,10 @@ class Pool:
         self._heartbeat = Heartbeat(plan, kinds, leases, self._workers, limits, self.tally, database)
         self._fetcher = Fetcher(plan, leases, self._workers, self._completer, self._heartbeat, limits, meter, database)
         self._upkeep = Upkeep(plan, kinds, self.tally, database)
-        self._services = (self._fetcher, self._completer, self._heartbeat, self._upkeep)
+        self._services = (self._heartbeat, self._completer, self._fetcher, self._upkeep)
         self._stop_queue: SimpleQueue[None] = SimpleQueue()  # unlike an Event, safe in a signal handler
         self._stop_requests = 0
+        self._owns_process = loop is None and not plan.supervised  # so exiting is its way to end a stuck handler
         self._ticked_at = monotonic()
 
     def prepare(self) -> Sequence[Open]:
@@ -147,15 +148,19 @@ class Pool:
 
     def _serve(self, watch: Callable[[Tally], None]) -> Lease | None:
         """Tick until it is time to stop. If a stuck handler is the reason, return its job."""
-        while not self._stop_requests and not (self._fetcher.drained and not self._leases.count):
+        while not self._stop_requests and not self._is_complete():
             may_exit = self._plan.mode is not Mode.SERVE or self._fetcher.drained
             self._tick(FAST_TICK_SECONDS if may_exit else TICK_SECONDS, watch)
             for service in self._services:
                 if not service.is_alive():
                     raise JobrunnerError(f"the {service.name} died, see the log: start the runner again")
-            if blocker := self._watchdog.find_blocker():
+            blocker = self._watchdog.find_blocker() if self._owns_process else None
+            if blocker is not None:
                 return blocker
         return None
+
+    def _is_complete(self) -> bool:
+        return self._fetcher.drained and not self._leases.count
 
     def _wait_for_jobs(self, watch: Callable[[Tally], None]) -> None:
         """Stop claiming, and give the running jobs the grace period."""
@@ -179,6 +184,8 @@ class Pool:
         self._runtime.stopped.set()
         while not all(map(self._watchdog.is_stuck, self._leases.lingering)):
             sleep(FAST_TICK_SECONDS)
+        self._watchdog.report_stopped()
+        self._heartbeat.announcer.hold_stuck_jobs(HURRY_SECONDS)
         self._watchdog.report_all()
         deadline = monotonic() + RELEASE_SECONDS
         while (self._fetcher.claiming or self._leases.count) and monotonic() < deadline:
@@ -218,7 +225,7 @@ class Pool:
         watch(self.tally)
         self._cut_hanging_calls()
         self._watchdog.check()
-        self._workers.close_idle_connections()
+        self._workers.maintain()
         busy = len(self._workers.busy)
         self.tally.meter.workers(free=self._plan.concurrency - busy, busy=busy, stuck=len(self._workers.stuck))
 

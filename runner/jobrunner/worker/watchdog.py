@@ -30,9 +30,6 @@ class Watchdog:
         self._leases = leases
         self._workers = workers
         self._completer = completer
-        self._cleanup_seconds: dict[str, float] = {
-            kind: getattr(handler, "cleanup_seconds", STUCK_SECONDS) for kind, handler in plan.handlers.items()
-        }
         # These jobs stay `running`, and so keep their lock keys and limits, until their handlers have stopped.
         self.deferred: dict[Lease, Outcome] = {}
 
@@ -51,12 +48,11 @@ class Watchdog:
 
     def is_stuck(self, lease: Lease) -> bool:
         """Return whether a cancelled handler has used up its time for cleaning up."""
-        return monotonic() - lease.cancelled_at > self._cleanup_seconds[lease.row.job_kind]
+        seconds: float = getattr(self._plan.handlers[lease.row.job_kind], "cleanup_seconds", STUCK_SECONDS)
+        return monotonic() - lease.cancelled_at > seconds
 
     def find_blocker(self) -> Lease | None:
         """Find a handler that has ignored its cancellation for the grace period while holding a key or limit."""
-        if self._plan.supervised:
-            return None
         threshold = monotonic() - self._plan.grace_seconds
         stuck = self._workers.stuck.values()
         return next((lease for lease in stuck if lease.row.limited and 0 < lease.cancelled_at < threshold), None)

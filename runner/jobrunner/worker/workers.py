@@ -67,6 +67,7 @@ class Workers:
         self._busy: dict[Worker, Lease] = {}
         self._idle: list[Worker] = []  # a stack, so that a light load uses few threads and connections
         self._stuck: dict[Worker, Lease] = {}  # replaced, but still in their handlers
+        self._threadless: deque[Worker] = deque()
         self._created = 0
         self._closed = False
         self._wanted = inf
@@ -114,8 +115,10 @@ class Workers:
         event(logging.WARNING, "slot_replaced", slot=worker.name, worker_id=self._plan.runner_id)  # its former name
         return True
 
-    def close_idle_connections(self) -> None:
-        """Return connections that have not been used for a while to the server."""
+    def maintain(self) -> None:
+        """Retry threads that could not be started, and close connections that have been idle for a while."""
+        for _ in range(len(self._threadless)):
+            self._start_thread(self._threadless.popleft())
         threshold = monotonic() - IDLE_SECONDS
         with self._lock:
             for worker in self._idle:
@@ -181,9 +184,15 @@ class Workers:
             self._event_loop.call(self._start_task, worker, lease)
             return
         if worker.thread is None:
-            worker.thread = threading.Thread(target=self._serve, args=[worker], name=worker.name, daemon=True)
-            worker.thread.start()
+            self._start_thread(worker)
         worker.inbox.put(lease)
+
+    def _start_thread(self, worker: Worker) -> None:
+        worker.thread = threading.Thread(target=self._serve, args=[worker], name=worker.name, daemon=True)
+        try:
+            worker.thread.start()
+        except RuntimeError:  # another job may have used up the memory for a moment
+            self._threadless.append(worker)
 
     def _serve(self, worker: Worker) -> None:
         """Run plain handlers in a worker's thread, each with empty context variables."""

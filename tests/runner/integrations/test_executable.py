@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from jobrunner.integrations import executable
 from jobrunner.integrations.executable import program
 from jobs import Connection, call, enqueue, job, make_kind, status, value
-from runnerkit import KILL, drain, eventually, jobrunner, run, said, serving
+from runnerkit import KILL, TERM, drain, eventually, jobrunner, run, said, serving
 
 KIND = "resize"
 
 
 @pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
+def kind(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setattr(executable, "TERM_SECONDS", 1.0)
     return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
 
 
@@ -30,7 +33,7 @@ def lives(pid: str) -> bool:
     """Whether a process is there, and no zombie."""
     try:
         return Path(f"/proc/{pid.strip()}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):
         return False
 
 
@@ -129,10 +132,10 @@ def test_program_does_not_outlive_the_runner_that_ends(conn: Connection, dsn: st
 def test_program_does_not_outlive_the_runner_that_is_killed(conn: Connection, dsn: str, tmp_path: Path) -> None:
     place = tmp_path / "program"
     pid = Path(f"{place}.pid")
-    script = tmp_path / "hangs.sh"
+    script = place
     script.write_text(HANGS)
     enqueue(conn, KIND)
-    with jobrunner(dsn, "--exec", f"{KIND}=sh -c '. {script}' {place}", "--kinds", KIND) as command:
+    with jobrunner(dsn, "--exec", f"{KIND}=sh -c 'sh {script} | cat'", "--kinds", KIND) as command:
         eventually(lambda: pid.exists() and pid.read_text())
         assert lives(pid.read_text())
         command.signal(KILL)
@@ -163,3 +166,46 @@ def test_program_may_finish_its_job_itself(conn: Connection, dsn: str, tmp_path:
     finish += '; conn.execute("select mdm.finish_job(%s, %s)", (job["id"], job["lease_no"])); conn.commit()'
     tally = drain(dsn, {KIND: program([sys.executable, "-c", finish, dsn])})
     assert (tally.done, tally.lost, status(conn, job_id)) == (1, 0, "done")
+
+
+@pytest.mark.parametrize("size", [100_000, 3_000_000])
+def test_result_that_is_too_large_is_reported(
+    conn: Connection, dsn: str, lines: pytest.LogCaptureFixture, size: int
+) -> None:
+    enqueue(conn, KIND)
+    assert drain(dsn, {KIND: program([sys.executable, "-c", f"print([1] * ({size} // 3))"])}).done == 1
+    [line] = said(lines, "result_dropped")
+    assert "65536" in line["reason"]
+
+
+def test_output_is_not_written_to_disk(conn: Connection, dsn: str) -> None:
+    job_id = enqueue(conn, KIND)
+    drain(dsn, {KIND: shell("ulimit -f 1; yes | head -n 2000000 && echo 7")})
+    assert value(conn, "select result from mdm.get_job(%s)", job_id) == 7
+
+
+@pytest.mark.parametrize(("with_runner", "attempts"), [(True, 0), (False, 1)])
+def test_sigterm_costs_no_attempt_when_the_runner_gets_it_too(
+    conn: Connection, dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, with_runner: bool, attempts: int
+) -> None:
+    monkeypatch.setattr(executable, "SIGNAL_SECONDS", 30 if with_runner else 0)
+    pid = tmp_path / "pid"
+    job_id = enqueue(conn, KIND)
+    with serving(dsn, {KIND: shell('echo $$ > "$0"; exec sleep 60', pid)}) as served:
+        os.kill(int(eventually(pid.read_text)), TERM)
+        if with_runner:
+            served.stop()
+        eventually(lambda: status(conn, job_id) == "pending")
+    assert job(conn, job_id)["attempts"] == attempts
+
+
+@pytest.mark.slow
+def test_child_of_a_program_may_clean_up_after_the_grace_period(conn: Connection, dsn: str, tmp_path: Path) -> None:
+    script = tmp_path / "script"
+    script.write_text('trap "sleep 2; touch $0.clean; exit" TERM; touch $0.up; while :; do sleep 0.05; done')
+    enqueue(conn, KIND)
+    with jobrunner(dsn, "--exec", f"{KIND}=sh -c 'sh {script}; true'", "--kinds", KIND, "--grace", "0") as command:
+        eventually(script.with_suffix(".up").exists)
+        command.signal(TERM)
+        assert command.end() == 5
+    assert script.with_suffix(".clean").exists()

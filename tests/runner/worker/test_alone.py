@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from time import monotonic
 
 import pytest
 
 from held import Held
 from jobrunner.job import Context, Job
+from jobrunner.worker import isolation
 from jobs import Connection, enqueue, job, make_due, make_kind, status, statuses, value
 from runnerkit import TERM, drain, eventually, hurried, options, serving
 from testhandlers import TABLE
@@ -62,14 +64,17 @@ def test_d3_job_that_hangs_alone_does_not_keep_the_next_suspect_waiting(conn: Co
     assert status(conn, made[0]) == "pending"
 
 
-def test_d3_runner_that_stops_gives_back_a_job_that_waits_to_be_alone(conn: Connection, dsn: str) -> None:
+def test_d3_runner_that_stops_gives_back_a_job_that_waits_to_be_alone(
+    conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(isolation, "ALONE_SECONDS", 3600)
     held, first = Held(), enqueue(conn, KIND)
     with serving(dsn, {KIND: held}, concurrency=2, grace_seconds=60.0) as served:
         held.entered()
         suspect = suspected(conn, KIND, crashes=1)
         eventually(lambda: status(conn, suspect) == "running")
         served.signal()
-        eventually(lambda: status(conn, suspect) == "pending", seconds=8)  # before it would have its turn
+        eventually(lambda: status(conn, suspect) == "pending")
         held.out.set()
         served.end()
     assert (status(conn, first), job(conn, suspect)["attempts"], len(held.contexts)) == ("done", 0, 1)
@@ -101,23 +106,33 @@ def let(conn: Connection, label: str) -> None:
     conn.execute("insert into public.effect (label) values (%s)", (label,))
 
 
-def test_d3_alone_is_for_ten_seconds(db: Connection, fresh_dsn: str) -> None:
-    """What has been at work for longer is no company, and who has survived for as long gets company."""
-    with hurried(fresh_dsn, *options(["loud"], "--concurrency", "3")) as command:
-        before = enqueue(db, "loud", {"until": "end"})
-        eventually(lambda: started(db, before))
-        suspect = suspected(db, "loud", crashes=1, until="end")
-        eventually(lambda: started(db, suspect))
-        after = enqueue(db, "loud")
-        eventually(lambda: started(db, after))
-        let(db, "end")
-        command.signal(TERM)
-        assert command.end() == 0
-    query = (
-        "select extract(epoch from at - lag(at) over (order by at))::float8 from public.effect where label = 'start'"
-    )
-    _, suspect_seconds, after_seconds = [seconds for (seconds,) in db.execute(query)]
-    assert min(suspect_seconds, after_seconds) > 0.8, "a second by the test's clock, ten by the runner's"
+def test_d3_alone_is_for_ten_seconds(conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A job that has run for longer is no company, and a suspect that has survived as long gets company."""
+    now = monotonic() + 9
+    turns = []
+    advance = isolation.Isolation.advance
+    monkeypatch.setattr(isolation.Isolation, "advance", lambda self, _: turns.append(advance(self, now)))
+
+    def started_after_some_turns() -> int:
+        turns.clear()
+        eventually(lambda: len(turns) > 5)
+        return len(held.contexts)
+
+    held = Held()
+    enqueue(conn, KIND)
+    with serving(dsn, {KIND: held}, concurrency=3):
+        held.entered()
+        suspect = suspected(conn, KIND, crashes=1)
+        eventually(lambda: status(conn, suspect) == "running")
+        enqueue(conn, KIND)
+        assert started_after_some_turns() == 1
+        now = monotonic() + 10
+        held.entered()
+        now += 9.9
+        assert started_after_some_turns() == 2
+        now += 0.2
+        held.entered()
+        held.out.set()
 
 
 def test_d3_suspects_of_several_crashes_never_run_together(db: Connection, fresh_dsn: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import threading
 from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -18,7 +19,7 @@ from sqlalchemy.pool import NullPool
 
 from jobrunner.errors import PermanentError, RetryLater
 from jobrunner.job import Context, Job
-from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_tenant, name_of, status
+from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_tenant, name_of, status, value
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
 
@@ -136,9 +137,12 @@ def test_async_handler_whose_job_is_taken_away_is_cancelled(conn: Connection, ds
         make_kind(conn, KIND, handler_timeout="0.3 seconds")
     cleaned: list[bool] = []
 
+    entered = threading.Event()
+
     async def handler(job: Job, ctx: Context) -> None:
         if not job.payload:
             return
+        entered.set()
         try:
             await asyncio.Event().wait()
         except asyncio.CancelledError:
@@ -148,13 +152,13 @@ def test_async_handler_whose_job_is_taken_away_is_cancelled(conn: Connection, ds
 
     with serving(dsn, {KIND: handler}) as served:
         taken = enqueue(conn, KIND, {"hang": True})
-        eventually(lambda: status(conn, taken) == "running")
+        assert entered.wait(30)
         if stopped:
             call(conn, "stop_job", job_id=taken)
         eventually(lambda: cleaned)
         after = enqueue(conn, KIND)
         eventually(lambda: status(conn, after) == "done")
-        assert served.tally.done == 1
+        eventually(lambda: served.tally.done == 1)
     assert cleaned == [True]
     assert status(conn, taken) == ("failed" if stopped else "pending")
 
@@ -162,8 +166,10 @@ def test_async_handler_whose_job_is_taken_away_is_cancelled(conn: Connection, ds
 def test_async_handler_is_cancelled_when_the_grace_is_over(conn: Connection, dsn: str) -> None:
     job_id = enqueue(conn, KIND)
     cleaned: list[int] = []
+    entered = threading.Event()
 
     async def handler(job: Job, ctx: Context) -> None:
+        entered.set()
         try:
             await asyncio.Event().wait()
         finally:
@@ -171,7 +177,7 @@ def test_async_handler_is_cancelled_when_the_grace_is_over(conn: Connection, dsn
             cleaned.append(job.id)
 
     with serving(dsn, {KIND: handler}, grace_seconds=0.1):
-        eventually(lambda: status(conn, job_id) == "running")
+        assert entered.wait(30)
     row = job(conn, job_id)
     assert (row["status"], row["attempts"], cleaned) == ("pending", 0, [job_id])
 
@@ -235,11 +241,14 @@ async def by_psycopg(dsn: str) -> AsyncIterator[Any]:
         yield connection
 
 
+async def connect_asyncpg(dsn: str) -> Any:
+    parts = conninfo_to_dict(dsn)
+    return await asyncpg.connect(host=parts["host"], port=parts["port"], user=parts["user"], database=parts["dbname"])
+
+
 @asynccontextmanager
 async def by_asyncpg(dsn: str) -> AsyncIterator[Any]:
-    parts = conninfo_to_dict(dsn)
-    names = {"host": "host", "port": "port", "user": "user", "database": "dbname"}
-    connection = await asyncpg.connect(**{name: parts[key] for name, key in names.items()})
+    connection = await connect_asyncpg(dsn)
     try:
         async with connection.transaction():
             await connection.execute(WRITE)
@@ -255,10 +264,47 @@ def test_async_handler_finishes_its_job_in_a_transaction_of_its_own(conn: Connec
 
     async def handler(job: Job, ctx: Context) -> None:
         async with opened(dsn) as session:
-            await ctx.finish(session)
+            await ctx.finish(session, {"sent": 1})
             states.append(status(conn, job.id))
         states.append(status(conn, job.id))
 
     tally = drain(dsn, {KIND: handler})
     assert (states, tally.done, tally.lost) == (["running", "done"], 1, 0)
     assert (name_of(conn, tenant), status(conn, job_id)) == ("written", "done")
+    assert value(conn, "select result from mdm.get_job(%s)", job_id) == {"sent": 1}
+
+
+@pytest.mark.parametrize("driver", ["asyncpg", "psycopg", "sqlalchemy"])
+def test_finish_outside_a_transaction_is_refused(conn: Connection, dsn: str, driver: str) -> None:
+    job_id = enqueue(conn, KIND)
+    creator = functools.partial(connect_asyncpg, dsn)
+    engine = create_async_engine(
+        "postgresql+asyncpg://", async_creator=creator, poolclass=NullPool, isolation_level="AUTOCOMMIT"
+    )
+    connect: dict[str, Any] = {
+        "asyncpg": creator,
+        "psycopg": lambda: psycopg.AsyncConnection.connect(dsn, autocommit=True),
+        "sqlalchemy": engine.connect,
+    }
+
+    async def handler(job: Job, ctx: Context) -> None:
+        connection = await connect[driver]()
+        try:
+            await ctx.finish(connection, "too early")
+        finally:
+            await connection.close()
+
+    drain(dsn, {KIND: handler})
+    assert status(conn, job_id) == "pending"
+    assert "needs an open transaction" in job(conn, job_id)["last_error"]
+    assert value(conn, "select count(*) from mdm.aa_job_step where name = 'result'") == 0
+
+
+def test_async_handler_gets_a_large_payload(conn: Connection, dsn: str) -> None:
+    job_id = enqueue(conn, KIND, {"text": "x" * 200_000})
+
+    async def handler(job: Job, ctx: Context) -> int:
+        return len(job.payload["text"])
+
+    drain(dsn, {KIND: handler})
+    assert value(conn, "select result from mdm.get_job(%s)", job_id) == 200_000

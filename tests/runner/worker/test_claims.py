@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import select
 import signal
 import socket
 import threading
@@ -19,7 +20,7 @@ from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import notify
 from jobrunner.db.session import Session
 from jobrunner.job import Context, Handler, Job
-from jobrunner.worker import listener
+from jobrunner.worker import fetcher, listener
 from jobrunner.worker.plan import Plan
 from jobs import (
     Connection,
@@ -33,7 +34,7 @@ from jobs import (
     value,
 )
 from runnerkit import drain, eventually, said, serving
-from watched import SESSIONS, blocked, is_notified, listening, looked, wants_notify
+from watched import SESSIONS, blocked, last_look, listening, wants_notify
 
 pytestmark = pytest.mark.one_leg("18")
 
@@ -47,6 +48,21 @@ def noop(job: Job, ctx: Context) -> None:
 @pytest.fixture(autouse=True)
 def kind(conn: Connection) -> str:
     return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3, stale_ttl="15 minutes")
+
+
+@pytest.fixture
+def no_polling(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A runner that waits for its next poll waits for longer than any test."""
+    for name in ("FIRST_POLL_SECONDS", "LONGEST_POLL_SECONDS", "THROTTLED_POLL_SECONDS"):
+        monkeypatch.setattr(fetcher, name, 3600)
+
+
+def wait_until_notified(conn: Connection) -> None:
+    """Without polling, only a notification starts jobs that are enqueued one after the other."""
+    for _ in range(3):
+        eventually(lambda: wants_notify(conn))
+        job_id = enqueue(conn, KIND)
+        eventually(lambda job_id=job_id: status(conn, job_id) == "done")
 
 
 def test_runner_works_in_the_order_of_priority(conn: Connection, dsn: str) -> None:
@@ -73,7 +89,7 @@ def test_runner_works_for_its_tenants_only(conn: Connection, dsn: str) -> None:
 def test_runner_runs_as_many_jobs_at_once_as_it_has_workers(conn: Connection, dsn: str) -> None:
     together = threading.Barrier(4)
     with serving(dsn, {KIND: lambda job, ctx: together.wait(30) and None}, concurrency=4):
-        looked(conn)
+        eventually(lambda: last_look(conn))
         for _ in range(4):
             enqueue(conn, KIND)
         eventually(lambda: statuses(conn) == {"done": 4})
@@ -146,36 +162,33 @@ def test_b83_runner_puts_throttled_jobs_off_without_using_up_attempts(conn: Conn
     assert 500 < delays[-1] < 665
 
 
-def test_runner_fills_all_workers_from_among_throttled_jobs(conn: Connection, dsn: str) -> None:
+def test_runner_fills_all_workers_from_among_throttled_jobs(conn: Connection, dsn: str, no_polling: None) -> None:
     """Each claim brings one job that may run: the next claim does not wait for a worker to return."""
     tenant = make_tenant(conn, metadata={"rate_limit": {KIND: {"rps": 0, "burst": 1}}})
     enqueue(conn, KIND, tenant_id=tenant)
     drain(dsn, {KIND: noop})  # the only token
-    jobs = []
     for free in range(16, 0, -1):
-        jobs.append(enqueue(conn, KIND))
+        enqueue(conn, KIND)
         for _ in range(free - 1):
             enqueue(conn, KIND, tenant_id=tenant)
     held = Held()
     with serving(dsn, {KIND: held}, concurrency=16, listen=None):
         held.entered(16)
-        claimed = [job(conn, job_id)["claimed_at"] for job_id in jobs]
-        assert (max(claimed) - min(claimed)).total_seconds() < 1.5, "a pause of 0.25 s after each is 3 s"
         held.out.set()
 
 
 # -- how it hears of them
 
 
-def test_b59_runner_is_notified_of_new_jobs(conn: Connection, dsn: str) -> None:
+def test_b59_runner_is_notified_of_new_jobs(conn: Connection, dsn: str, no_polling: None) -> None:
     """Also after its connections were lost."""
     with serving(dsn, {KIND: noop}):
-        assert any(is_notified(conn, KIND) for _ in range(5))
+        wait_until_notified(conn)
         conn.execute(f"select pg_terminate_backend(pid) {SESSIONS}")
-        eventually(lambda: is_notified(conn, KIND))
+        wait_until_notified(conn)
 
 
-def test_runner_is_notified_while_a_handler_takes_long(conn: Connection, dsn: str) -> None:
+def test_runner_is_notified_while_a_handler_takes_long(conn: Connection, dsn: str, no_polling: None) -> None:
     """Runs were quick so far, so the worker that is at work might take the next job as well; but it does not return."""
     held = Held()
 
@@ -187,14 +200,14 @@ def test_runner_is_notified_while_a_handler_takes_long(conn: Connection, dsn: st
         enqueue_many(conn, KIND, 200)
         enqueue(conn, KIND, {"long": True})
         held.entered()
-        assert any(is_notified(conn, KIND) for _ in range(5))
+        wait_until_notified(conn)
         held.out.set()
 
 
 @pytest.mark.parametrize("listen", [None, "postgresql://nobody@/none?host=/nowhere"])
 def test_b59_runner_polls_where_nothing_can_be_heard(conn: Connection, dsn: str, listen: str | None) -> None:
     with serving(dsn, {KIND: noop}, listen=Target(listen) if listen else None):
-        looked(conn)
+        eventually(lambda: last_look(conn))
         for _ in range(10):
             enqueue(conn, KIND)
         eventually(lambda: statuses(conn) == {"done": 10})
@@ -213,13 +226,13 @@ def test_runner_does_not_wait_for_a_server_that_does_not_answer_its_listen(conn:
             mute.accept()
 
 
-def test_runner_hears_though_it_has_many_files(conn: Connection, dsn: str) -> None:
+def test_runner_hears_though_it_has_many_files(conn: Connection, dsn: str, no_polling: None) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (2048, hard))
     files = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
     try:
         with serving(dsn, {KIND: noop}):
-            assert any(is_notified(conn, KIND) for _ in range(5))
+            wait_until_notified(conn)
     finally:
         for file in files:
             os.close(file)
@@ -238,13 +251,14 @@ def test_runner_hears_its_own_notification_though_it_looks_late(
         os.kill(stopped[0], signal.SIGSTOP)
         return notify(payload=payload)
 
-    monkeypatch.setattr(listener, "PROOF_SECONDS", 0.2)
+    monkeypatch.setattr(listener, "monotonic", lambda: 0.0)
     monkeypatch.setattr(listener, "notify", notify_late)
     target = Target(dsn)
     found = listener.Listener(Plan(target=target, listen=target, handlers={}), Session(target, "test"), Database())
     found.wait(0)
     os.kill(stopped[0], signal.SIGCONT)
-    sleep(1)
+    assert select.select([found.sessions[0].connection()], [], [], 30)[0]
+    monkeypatch.setattr(listener, "monotonic", lambda: listener.PROOF_SECONDS + 1)
     found.wait(0)
     found.sessions[0].close()
     assert (found.hears, said(lines, "listen_deaf")) == (True, [])

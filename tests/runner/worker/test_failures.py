@@ -6,7 +6,7 @@ import shutil
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from time import monotonic, sleep
+from time import sleep
 
 import psycopg
 import pytest
@@ -18,9 +18,11 @@ from held import Held
 from jobrunner import schema
 from jobrunner.db.connect import Target
 from jobrunner.job import Context, Job
-from jobrunner.worker import pool, upkeep
+from jobrunner.worker import heartbeat, pool, upkeep, watchdog
 from jobs import (
     Connection,
+    age,
+    claim_one,
     enqueue,
     enqueue_many,
     job,
@@ -32,7 +34,6 @@ from jobs import (
     violations,
 )
 from runnerkit import drain, eventually, jobrunner, options, said, serving
-from testhandlers import TABLE
 from watched import looked
 
 KIND = "tried"
@@ -208,6 +209,13 @@ def test_ends_that_take_too_long_together_are_told_one_by_one(db: Connection, fr
     assert (served.tally.done, served.tally.lost) == (200, 0)
 
 
+@pytest.fixture
+def no_periodic_heartbeat(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leave the notification as the only way to hear of a cancellation."""
+    monkeypatch.setattr(heartbeat, "LONGEST_SECONDS", 3600)
+
+
+@pytest.mark.usefixtures("no_periodic_heartbeat")
 def test_stop_of_a_job_whose_handler_hangs_is_heard_at_once_and_frees_the_worker(
     db: Connection, fresh_dsn: str, lines: pytest.LogCaptureFixture
 ) -> None:
@@ -215,10 +223,8 @@ def test_stop_of_a_job_whose_handler_hangs_is_heard_at_once_and_frees_the_worker
     with serving(fresh_dsn, {KIND: held}) as served:
         hung = enqueue(db, KIND)
         held.entered()
-        asked = monotonic()
         db.execute("select mdm.stop_job(%s)", (hung,))
         eventually(lambda: held.contexts[0].cancelled, every=0.005)
-        assert monotonic() - asked < 2, "not with the next heartbeat, which is half a minute away"
         following = enqueue(db, KIND)
         held.entered()
         assert status(db, following) == "running", "another worker has taken the place of the one that hangs"
@@ -229,6 +235,7 @@ def test_stop_of_a_job_whose_handler_hangs_is_heard_at_once_and_frees_the_worker
     assert served.tally.lost == 1
 
 
+@pytest.mark.usefixtures("no_periodic_heartbeat")
 def test_stop_is_heard_though_the_heartbeat_has_just_lost_its_connection(db: Connection, fresh_dsn: str) -> None:
     held = Held()
     with serving(fresh_dsn, {KIND: held}):
@@ -236,14 +243,15 @@ def test_stop_is_heard_though_the_heartbeat_has_just_lost_its_connection(db: Con
         held.entered()
         sessions = "from pg_stat_activity where application_name = 'jobrunner heartbeat'"
         assert value(db, f"select pg_terminate_backend(pid, 10000) {sessions}")
-        asked = monotonic()
         db.execute("select mdm.stop_job(%s)", (stopped,))
         eventually(lambda: held.contexts[0].cancelled)
-        assert monotonic() - asked < 5, "not with the next heartbeat, which is half a minute away"
         held.out.set()
 
 
-def test_runner_whose_workers_are_all_stuck_is_not_ready(db: Connection, fresh_dsn: str) -> None:
+def test_runner_whose_workers_are_all_stuck_is_not_ready(
+    db: Connection, fresh_dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watchdog, "STUCK_SECONDS", 3600)
     held = Held()
     with serving(fresh_dsn, {KIND: held}, concurrency=2) as served:
         jobs = [enqueue(db, KIND) for _ in range(2)]
@@ -251,7 +259,8 @@ def test_runner_whose_workers_are_all_stuck_is_not_ready(db: Connection, fresh_d
         assert served.pool.ready, "long handlers are no fault"
         for job_id in jobs:
             db.execute("select mdm.stop_job(%s)", (job_id,))
-        eventually(lambda: not served.pool.ready, every=0.005)
+        eventually(lambda: not served.pool.ready)
+        monkeypatch.setattr(watchdog, "STUCK_SECONDS", 0)
         eventually(lambda: served.pool.ready)  # once others have taken their places
         held.out.set()
 
@@ -272,19 +281,26 @@ def test_any_free_worker_takes_the_next_job(db: Connection, fresh_dsn: str) -> N
     assert min(ran.values()) > 4000 / 8 / 4
 
 
-def test_jobs_of_a_killed_runner_are_back_soon_after_the_shortest_ttl(db: Connection, fresh_dsn: str) -> None:
-    db.execute(TABLE)
-    make_kind(db, "loud", stale_ttl="15 seconds")
-    job_id = enqueue(db, "loud", {"seconds": 60})
-    with jobrunner(fresh_dsn, *options(["loud"])) as killed:
-        eventually(lambda: status(db, job_id) == "running")
-        killed.process.kill()
-        killed.end()
-    seen_at = value(db, "select coalesce(heartbeat_at, claimed_at) from mdm.aa_job where id = %s", job_id)
-    with jobrunner(fresh_dsn, *options(["loud"])):
-        eventually(lambda: job(db, job_id)["recoveries"] == 1, seconds=60)
-        waited = (value(db, "select clock_timestamp()") - seen_at).total_seconds()
-    assert waited < 15 + 5.5 + 3, "the sweep looks every third of the shortest stale_ttl"
+def test_recovery_runs_every_third_of_the_shortest_ttl(
+    db: Connection, fresh_dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make_kind(db, "short", stale_ttl="15 seconds")
+    job_id = enqueue(db, "short")
+    claim_one(db, "short", worker_id="killed")
+    pauses = []
+    wait = threading.Event.wait
+
+    def shortened(event: threading.Event, timeout: float | None = None) -> bool:
+        if threading.current_thread().name != "upkeep":
+            return wait(event, timeout)
+        pauses.append(timeout)
+        return wait(event, 0.05)
+
+    monkeypatch.setattr(threading.Event, "wait", shortened)
+    with serving(fresh_dsn, dict.fromkeys([KIND, "short"], lambda job, ctx: None)):
+        age(db, job_id)
+        eventually(lambda: job(db, job_id)["recoveries"] == 1)
+    assert pauses[0] == pytest.approx(5, rel=0.1)
 
 
 def test_claim_leaves_large_payloads_behind(db: Connection, fresh_dsn: str) -> None:

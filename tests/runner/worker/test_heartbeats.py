@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from time import monotonic
 from typing import Any
 
 import pytest
 
 from held import Held
 from jobrunner.job import Context, Job
-from jobrunner.worker import heartbeat
+from jobrunner.worker import announcer, heartbeat
 from jobs import (
     NAME,
     Connection,
@@ -51,13 +52,25 @@ def beats(conn: Connection, job_id: int) -> None:
     eventually(lambda: job(conn, job_id)["heartbeat_at"] > first)
 
 
-def test_heartbeat_extends_the_lease_of_a_running_job(db: Connection, fresh_dsn: str) -> None:
-    shorten_ttl(db, KIND, "3 seconds")
-    held, job_id = Held(), enqueue(db, KIND)
+def test_heartbeat_extends_a_lease_after_a_third_of_its_ttl(
+    db: Connection, fresh_dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The heartbeat's clock stands still, except when the test moves it."""
+    make_kind(db, KIND, stale_ttl="60 seconds")
+    now = monotonic() + 19
+    readings = []
+    monkeypatch.setattr(heartbeat, "monotonic", lambda: readings.append(now) or now)
+    monkeypatch.setattr(heartbeat, "TICK_SECONDS", 0.01)
+    held = Held()
     with serving(fresh_dsn, {KIND: held}, listen=None):
+        eventually(lambda: len(readings) > 20)
+        job_id = enqueue(db, KIND)
         held.entered()
-        beat = eventually(lambda: job(db, job_id)["heartbeat_at"])
-        assert 0.8 <= (beat - job(db, job_id)["claimed_at"]).total_seconds() < 3, "after a third of 3 seconds"
+        readings.clear()
+        eventually(lambda: len(readings) > 20)
+        assert job(db, job_id)["heartbeat_at"] is None
+        now = monotonic() + 20
+        eventually(lambda: job(db, job_id)["heartbeat_at"])
         held.out.set()
         eventually(lambda: status(db, job_id) == "done")
     assert held.cancelled == [False]
@@ -157,7 +170,7 @@ def test_runner_is_in_the_registry_while_it_serves(db: Connection, fresh_dsn: st
 def test_runner_tells_how_many_workers_are_free_and_stuck(
     db: Connection, fresh_dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(heartbeat, "ANNOUNCE_SECONDS", 0.1)
+    monkeypatch.setattr(announcer, "ANNOUNCE_SECONDS", 0.1)
     held, first = Held(), enqueue(db, KIND)
     told = "select (free, stuck, busy_since is null)::text from mdm.aa_job_runner"
     with serving(fresh_dsn, {KIND: held}, concurrency=2):

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from cluster import crash
 from devkit.devserver import Server
 from jobrunner import schema
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import Context, Job
-from jobs import Connection, actions, age, claim_one, enqueue, make_kind, status
+from jobs import Connection, actions, age, claim_one, enqueue, job, make_kind, status, value
 from runnerkit import eventually, said, serving
 
 pytestmark = pytest.mark.one_leg("15")
@@ -59,3 +61,40 @@ def test_b74_runner_names_the_jobs_that_it_could_not_end(
     [left] = said(lines, "jobs_left_to_recovery")
     assert left == {"count": 24, "job_ids": ",".join(map(str, jobs[:20])) + ",..."}
     assert said(lines, "jobs_done") == said(lines, "job_done") == []
+
+
+@pytest.mark.slow
+def test_runner_whose_password_has_changed_releases_its_job_until_it_can_log_in(
+    own_server: Server, connect: Callable[..., Connection], lines: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    schema.migrate(own_server.dsn())
+    conn = connect(dsn=own_server.dsn())
+    conn.execute("create role rotated login password 'first' in role mdm_worker")
+    Path(value(conn, "show hba_file")).write_text("local all postgres trust\nlocal all all scram-sha-256\n")
+    conn.execute("select pg_reload_conf()")
+    passfile = tmp_path / "pgpass"
+    passfile.touch(0o600)
+    passfile.write_text("*:*:*:*:first")
+    dsn = make_conninfo(own_server.dsn(), user="rotated", passfile=str(passfile))
+
+    def handler(job: Job, ctx: Context) -> None:
+        if job.payload:
+            ctx.connection()
+
+    first = enqueue(conn, make_kind(conn, KIND, max_attempts=1))
+    with serving(dsn, {KIND: handler}, listen=None) as served:
+        eventually(lambda: status(conn, first) == "done")
+        conn.execute("alter role rotated password 'second'")
+        job_id = enqueue(conn, KIND, {"writes": True})
+        eventually(lambda: job(conn, job_id)["releases"])
+        conn.execute("alter role rotated password 'first' nologin")
+        eventually(lambda: len(said(lines, "database_lost")) == 2)
+        causes = [line["error"] for line in said(lines, "database_lost")]
+        assert "password authentication failed" in causes[0]
+        assert "not permitted to log in" in causes[1]
+        row = job(conn, job_id)
+        assert (row["status"], row["attempts"], row["releases"], served.pool.ready) == ("pending", 0, 1, False)
+        conn.execute("alter role rotated password 'third' login")
+        passfile.write_text("*:*:*:*:third")
+        eventually(lambda: status(conn, job_id) == "done" and served.pool.ready)
+    assert len(said(lines, "database_back")) == 1

@@ -92,6 +92,20 @@ def test_finish_that_was_rolled_back_leaves_a_failed_run(conn: Connection, dsn: 
     assert status(conn, silent) == "pending"
 
 
+@with_each_orm
+def test_finish_stores_the_result_and_the_last_progress(conn: Connection, dsn: str, opened: Any) -> None:
+    job_id = enqueue(conn, KIND)
+
+    def handler(job: Job, ctx: Context) -> None:
+        with opened(dsn) as (session, _):
+            ctx.progress(2, 2)
+            ctx.finish(session, {"text": "100% :done {}"})
+
+    assert drain(dsn, {KIND: handler}).done == 1
+    [row] = call(conn, "get_job", job_id=job_id)
+    assert (row["result"], row["progress"]["done"]) == ({"text": "100% :done {}"}, 2)
+
+
 def test_finish_can_be_tried_again_after_a_rollback(conn: Connection, dsn: str) -> None:
     enqueue(conn, KIND)
 

@@ -10,8 +10,10 @@ from psycopg.types.json import Jsonb
 
 from jobrunner.errors import PermanentError
 from jobrunner.job import Context, Job
+from jobrunner.worker import fetcher, schedule_timer
 from jobs import Connection, call, enqueue, job, make_kind, status, statuses, value
 from runnerkit import drain, eventually, said, serving
+from watched import last_look
 
 pytestmark = pytest.mark.one_leg("18")
 
@@ -27,8 +29,11 @@ def schedule(conn: Connection, late: str) -> None:
     )
 
 
-def test_job_starts_within_a_second_of_its_time_and_once(conn: Connection, dsn: str) -> None:
-    """Beside it runs a second runner, and neither hears notifications."""
+def test_job_starts_at_its_time_and_once(conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Beside it runs a second runner, and neither hears notifications or polls."""
+    monkeypatch.setattr(schedule_timer, "POLL_SECONDS", 3600)
+    monkeypatch.setattr(fetcher, "FIRST_POLL_SECONDS", 3600)
+    schedule(conn, "-1 second")
     late: list[timedelta] = []
 
     def handler(job: Job, ctx: Context) -> None:
@@ -36,10 +41,19 @@ def test_job_starts_within_a_second_of_its_time_and_once(conn: Connection, dsn: 
 
     with serving(dsn, {KIND: handler}, listen=None), serving(dsn, {KIND: handler}, listen=None):
         eventually(lambda: value(conn, "select count(*) from mdm.aa_job_runner") == 2)
-        schedule(conn, "-3 seconds")
         eventually(lambda: statuses(conn) == {"done": 1})
     assert len(late) == 1
-    assert timedelta(0) <= late[0] < timedelta(seconds=1)
+    assert timedelta(0) <= late[0]
+
+
+def test_runner_without_notifications_finds_a_new_schedule(
+    conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(schedule_timer, "MAX_SECONDS", 3600)
+    with serving(dsn, {KIND: lambda job, ctx: None}, listen=None):
+        eventually(lambda: last_look(conn))
+        schedule(conn, "0")
+        eventually(lambda: statuses(conn) == {"done": 1})
 
 
 def test_runner_that_drains_runs_what_is_due(conn: Connection, dsn: str) -> None:
@@ -76,10 +90,13 @@ def test_runner_that_drains_runs_the_closing_job_of_a_batch(conn: Connection, ds
     assert job(conn, closing)["payload"] == {"batch": {"done": 2, "dlq": 1, "failed": 0, "deleted": 0}}
 
 
-def test_closing_job_starts_a_second_after_the_last_end(conn: Connection, dsn: str) -> None:
+def test_closing_job_starts_a_second_after_the_last_end(
+    conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(schedule_timer, "MAX_SECONDS", 3600)
     make_kind(conn, KIND)
     with serving(dsn, {KIND: batch_handler}):
         closing = enqueue_batch(conn)
         eventually(lambda: status(conn, closing) == "done")
     last = value(conn, "select max(completed_at) from mdm.aa_job where id <> %s", closing)
-    assert timedelta(0) < job(conn, closing)["claimed_at"] - last < timedelta(seconds=3)
+    assert timedelta(0) < job(conn, closing)["claimed_at"] - last

@@ -13,6 +13,7 @@ from jobrunner.db.connect import Target
 from jobrunner.db.session import Session
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import ClaimedRow, Context, Job
+from jobrunner.worker import fetcher, schedule_timer
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.listener import Listener
 from jobs import (
@@ -76,6 +77,8 @@ def test_b74_runner_lets_running_jobs_end_within_the_grace(
 def test_runner_that_waits_for_a_handler_at_its_end_sleeps_meanwhile(
     conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(schedule_timer, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(fetcher, "LONGEST_POLL_SECONDS", 0.05)
     held, sleeps, wait = Held(), [], Listener.wait
 
     def counted(self: Listener, seconds: float) -> Set[str]:
@@ -88,10 +91,10 @@ def test_runner_that_waits_for_a_handler_at_its_end_sleeps_meanwhile(
         served.signal()
         eventually(lambda: not served.pool.ready)
         monkeypatch.setattr(Listener, "wait", counted)
-        sleep(2)  # by then it would have looked at the schedules
+        eventually(lambda: len(sleeps) >= 5)
         held.out.set()
         served.end()
-    assert 0 < len(sleeps) < 50
+    assert sleeps.count(0) < 2, "a timer that is due must not keep it spinning"
 
 
 def test_runner_that_stops_amid_quick_jobs_runs_each_or_gives_it_back(conn: Connection, dsn: str) -> None:
@@ -122,7 +125,7 @@ def test_runner_that_stops_lets_a_commit_take_its_time(
 ) -> None:
     db = connect(dsn=fresh_dsn)
     db.execute("""
-        create function mdm.slow() returns trigger language plpgsql as 'begin perform pg_sleep(3); return null; end';
+        create function mdm.slow() returns trigger language plpgsql as 'begin perform pg_sleep(1.5); return null; end';
         create constraint trigger slow after update on mdm.aa_tenant deferrable initially deferred
           for each row execute function mdm.slow();
     """)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -46,6 +47,41 @@ def test_step_runs_once_whatever_happens_to_the_attempts(conn: Connection, dsn: 
     row = shown(conn, job_id)
     assert row["result"] == [1, 2]
     assert [error["error"] for error in row["errors"]] == ["ValueError: attempt 1", "ValueError: attempt 2"]
+
+
+def test_async_steps_run_once_and_may_run_together(conn: Connection, dsn: str, lines: pytest.LogCaptureFixture) -> None:
+    calls = []
+
+    async def upload() -> str:
+        calls.append(1)
+        return "url"
+
+    async def handler(job: Job, ctx: Context) -> Any:
+        values = await asyncio.gather(ctx.step("a", upload), ctx.step("b", lambda: upload()), ctx.step("c", lambda: 3))
+        if job.attempts == 1:
+            raise ValueError
+        return values
+
+    job_id = enqueue(conn, KIND)
+    drain(dsn, {KIND: handler}, mode=Mode.DRAIN_ALL)
+    assert (len(calls), shown(conn, job_id)["result"], said(lines, "step_repeated")) == (2, ["url", "url", 3], [])
+
+
+def test_step_that_is_never_awaited_fails_the_attempt(conn: Connection, dsn: str) -> None:
+    async def handler(job: Job, ctx: Context) -> None:
+        with pytest.warns(RuntimeWarning, match="never awaited"):
+            ctx.step("charge", lambda: 1)
+
+    job_id = enqueue(conn, KIND, max_attempts=1)
+    assert drain(dsn, {KIND: handler}).dead == 1
+    assert "await ctx.step" in job(conn, job_id)["last_error"]
+
+
+def test_repeated_step_name_is_logged_once(conn: Connection, dsn: str, lines: pytest.LogCaptureFixture) -> None:
+    job_id = enqueue(conn, KIND)
+    drain(dsn, {KIND: lambda job, ctx: [ctx.step("charge", each.upper) for each in "abc"]})
+    assert shown(conn, job_id)["result"] == ["A"] * 3
+    assert [line["step"] for line in said(lines, "step_repeated")] == ["charge"]
 
 
 def test_step_that_fails_runs_again(conn: Connection, dsn: str) -> None:

@@ -12,6 +12,7 @@ import pytest
 from held import Held, InFront
 from jobrunner.errors import Cancelled, StuckError
 from jobrunner.job import Context, Job
+from jobrunner.worker import watchdog
 from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, shorten_ttl, status, statuses, violations
 from runnerkit import eventually, serving
 from watched import wants_notify
@@ -22,7 +23,8 @@ KIND = "limited"
 
 
 @pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
+def kind(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setattr(watchdog, "STUCK_SECONDS", 0.4)
     return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
 
 

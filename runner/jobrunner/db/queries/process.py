@@ -47,25 +47,34 @@ def announce_runner(
     runner_id: str,
     kinds: Sequence[str],
     tenant_ids: Sequence[UUID] | None,
+    *,
     wants_notify: bool,
-    workers: tuple[int | None, int | None] = (None, None),
-) -> Call[None]:
-    """Write this process into the registry of runners; `workers` are the numbers of its free and its stuck ones."""
-    return function_call(
-        "announce_runner",
-        nothing,
-        runner_id=runner_id,
-        kinds=list(kinds),
-        tenant_ids=list(tenant_ids) if tenant_ids is not None else None,
-        hungry=wants_notify,
-        free=workers[0],
-        stuck=workers[1],
+    free: int,
+    stuck: int,
+    lease_nos: Sequence[int],
+    stuck_job_ids: Sequence[int],
+) -> Call[set[int]]:
+    """Update this process in the registry and sync its holds. Returns the lease numbers of those that remain."""
+    return Call(
+        """select mdm.sync_holds(%(runner_id)s, %(lease_nos)s::bigint[], %(stuck_job_ids)s::bigint[])
+           from mdm.announce_runner(%(runner_id)s, %(kinds)s, %(tenant_ids)s, %(hungry)s, %(free)s, %(stuck)s)""",
+        lambda rows: set(rows[0][0]),
+        {
+            "runner_id": runner_id,
+            "kinds": list(kinds),
+            "tenant_ids": list(tenant_ids) if tenant_ids is not None else None,
+            "hungry": wants_notify,
+            "free": free,
+            "stuck": stuck,
+            "lease_nos": list(lease_nos),
+            "stuck_job_ids": list(stuck_job_ids),
+        },
     )
 
 
 def sign_off(*, runner_id: str) -> Call[None]:
-    """Take this process out of the registry of runners, if it is there."""
-    return announce_runner(runner_id, kinds=(), tenant_ids=None, wants_notify=False)
+    """Remove this process from the registry, if it is there."""
+    return function_call("announce_runner", nothing, runner_id=runner_id, kinds=[])
 
 
 def listen() -> Call[None]:

@@ -1,0 +1,81 @@
+"""A job keeps its lock key and limits until its handler has really stopped, however it was cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from held import Held
+from jobrunner.errors import StuckError, UnfinishedError
+from jobrunner.job import Context, Job
+from jobrunner.worker import watchdog
+from jobs import Connection, call, claim, enqueue, job, make_kind, status, violations
+from runnerkit import Mode, drain, eventually, said, serving
+
+pytestmark = pytest.mark.one_leg("15")
+
+KIND = "held"
+
+
+@pytest.fixture(autouse=True)
+def kind(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setattr(watchdog, "STUCK_SECONDS", 0.05)
+    return make_kind(conn, KIND, base_delay="1 hour")
+
+
+@pytest.mark.parametrize("cause", ["timeout", "cancel"])
+@pytest.mark.parametrize(("limit", "is_async"), [("lock_key", False), ("lock_key", True), ("max_running", False)])
+def test_next_job_waits_until_the_cancelled_handler_has_stopped(
+    conn: Connection, dsn: str, lines: pytest.LogCaptureFixture, cause: str, limit: str, is_async: bool
+) -> None:
+    make_kind(conn, KIND, handler_timeout="0.3 seconds" if cause == "timeout" else None)
+    make_kind(conn, KIND, max_running=1 if limit == "max_running" else None)
+    first, second = (enqueue(conn, KIND, lock_key="k" if limit == "lock_key" else None) for _ in range(2))
+    held = Held()
+
+    async def in_thread(job: Job, ctx: Context) -> None:
+        await asyncio.to_thread(held, job, ctx)
+
+    handler: Any = in_thread if is_async else held
+    with serving(dsn, {KIND: handler}, concurrency=2, grace_seconds=600, mode=Mode.DRAIN) as served:
+        held.entered()
+        if cause == "cancel":
+            call(conn, "stop_job", job_id=first)
+        eventually(lambda: said(lines, "worker_replaced"))
+        assert (claim(conn, KIND), len(held.contexts)) == ([], 1)
+        assert violations(conn) == {}
+        held.out.set()
+        served.end()
+    assert (status(conn, first), status(conn, second)) == ("pending" if cause == "timeout" else "failed", "done")
+
+
+@pytest.mark.parametrize(
+    ("cause", "error", "state", "attempts"),
+    [
+        ("timeout", StuckError, "pending", 1),
+        ("cancel", StuckError, "failed", 1),
+        ("shutdown", UnfinishedError, "pending", 0),
+    ],
+)
+def test_key_of_a_handler_that_never_stops_is_held_until_the_runner_is_gone(
+    conn: Connection, dsn: str, cause: str, error: type[Exception], state: str, attempts: int
+) -> None:
+    make_kind(conn, KIND, handler_timeout="0.1 seconds" if cause == "timeout" else None)
+    first, second = (enqueue(conn, KIND, lock_key="k") for _ in range(2))
+    held = Held()
+    with serving(dsn, {KIND: held}, grace_seconds=0.1) as served:
+        held.entered()
+        if cause == "cancel":
+            call(conn, "stop_job", job_id=first)
+        elif cause == "shutdown":
+            served.signal()
+        served.end()
+    assert isinstance(served.error, error)
+    assert (status(conn, first), job(conn, first)["attempts"]) == (state, attempts)
+    assert claim(conn, KIND) == [], "the process is only about to exit"
+    held.out.set()
+    make_kind(conn, KIND, handler_timeout=None)
+    drain(dsn, {KIND: held})
+    assert status(conn, second) == "done"
