@@ -28,7 +28,7 @@ PATIENCE_SECONDS: Final = 120
 
 def processes(bench: Bench) -> None:
     """Compare one process, two processes and Celery's prefork pool of two, each with its default settings."""
-    jobs = 60 if bench.quick else 300
+    jobs = 40 if bench.quick else 120
     memory: list[float] = []
 
     def ours(*arguments: str) -> float:
@@ -82,7 +82,7 @@ def _celery(bench: Bench, python: str, jobs: int) -> float:
 
 def _drain(benches: Sequence[Bench]) -> float:
     bench = benches[0]
-    jobs = 2_000 if bench.quick else 8_000
+    jobs = 2_000 if bench.quick else 4_000
     with ExitStack() as stack:
         dsns = [stack.enter_context(each.database()) for each in benches]
         with ExitStack() as gates:

@@ -156,8 +156,8 @@ def test_cancellation_kills_the_process_and_frees_the_key(stage: Stage, conn: Co
     stage.start("--processes 1 --grace 1")
     pid = stage.pid_of(cancelled)
     call(conn, "stop_job", job_id=cancelled)
-    eventually(lambda: is_gone(pid))
-    eventually(lambda: status(conn, following) == "done")
+    assert stage.pid_of(following) != pid
+    assert is_gone(pid)
     assert status(conn, cancelled) == "failed"
 
 
