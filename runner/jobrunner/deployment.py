@@ -30,7 +30,7 @@ from jobrunner.errors import SchemaError, UsageError
 from jobrunner.handler.environment import able
 from jobrunner.integrations.django import with_fresh_connections
 from jobrunner.job import Handler
-from jobrunner.logs import event
+from jobrunner.logs import event, fields_in_messages
 from jobrunner.registration import Registered, register, register_at_start
 from jobrunner.worker import embedded
 
@@ -66,9 +66,10 @@ def install(dsn: str, handlers: Mapping[str, Handler], *, no_roles: bool | None)
         registered = register(dsn, handlers)
     except psycopg.Error as error:
         raise (UsageError(explain(error)) if error.sqlstate else connect_error(error)) from error
-    for kind, outcome in registered:
-        if outcome != "unchanged":
-            event(logging.INFO, "kind_settings", job_kind=kind, outcome=outcome)
+    with fields_in_messages():
+        for kind, outcome in registered:
+            if outcome != "unchanged":
+                event(logging.INFO, "kind_settings", job_kind=kind, outcome=outcome)
     return registered
 
 
@@ -88,9 +89,10 @@ async def running(
     dsn: str, handlers: Mapping[str, Handler], *, known: Iterable[str], concurrency: int, grace_seconds: float
 ) -> AsyncIterator[None]:
     """Prepare the handlers as the command does, and run them on the caller's event loop."""
-    handlers = await asyncio.to_thread(_prepare, dsn, handlers, known)
-    async with embedded.running(dsn, handlers, concurrency=concurrency, grace=grace_seconds):
-        yield
+    with fields_in_messages():
+        handlers = await asyncio.to_thread(_prepare, dsn, handlers, known)
+        async with embedded.running(dsn, handlers, concurrency=concurrency, grace=grace_seconds):
+            yield
 
 
 def _prepare(dsn: str, handlers: Mapping[str, Handler], known: Iterable[str]) -> dict[str, Handler]:

@@ -92,20 +92,35 @@ class _Forwarder(logging.Handler):
         for handler in root.handlers:
             on_stderr = getattr(handler, "stream", None) in (sys.stderr, sys.__stderr__)
             if not on_stderr and not logger.propagate and record.levelno >= max(root.level, handler.level):
-                handler.handle(_with_fields_in_message(record))
+                handler.handle(_with_fields_in_message(copy.copy(record)))
         return True
 
 
 def _with_fields_in_message(record: logging.LogRecord) -> logging.LogRecord:
-    """Copy an event for a formatter that knows nothing of fields, and would show only "job_dead"."""
-    if record.name != logger.name:
-        return record
-    name, fields = _parts(record)
-    fields.pop("traceback", None)
-    readable = copy.copy(record)
-    readable.msg = " ".join([name, *_pairs(fields)])
-    readable.args = None
-    return readable
+    """Rewrite an event for a formatter that knows nothing of fields, and would show only "job_dead"."""
+    if record.name == logger.name and hasattr(record, "fields"):
+        name, fields = _parts(record)
+        if record.exc_info:
+            fields.pop("traceback", None)
+        record.event = name
+        record.msg = f"{name} %s"  # error trackers group by this template
+        record.args = (" ".join(_pairs(fields)),)
+    return record
+
+
+@contextmanager
+def fields_in_messages() -> Iterator[None]:
+    """Make events readable while the runner is a guest in an application that has its own logging."""
+
+    def rewrite(record: logging.LogRecord) -> bool:
+        _with_fields_in_message(record)
+        return True
+
+    logger.addFilter(rewrite)
+    try:
+        yield
+    finally:
+        logger.removeFilter(rewrite)
 
 
 class TextFormatter(logging.Formatter):
@@ -204,7 +219,7 @@ def _parts(record: logging.LogRecord) -> tuple[str, dict[str, Any]]:
     """Part a record into its event name and its fields; free text becomes a field."""
     fields: Mapping[str, Any] = getattr(record, "fields", {})
     said = record.name != logger.name  # not by `event`
-    name = ("job_said" if fields else "said") if said else record.getMessage()
+    name = ("job_said" if fields else "said") if said else getattr(record, "event", None) or record.getMessage()
     extra = {"message": record.getMessage()} if said else {}
     if said and record.exc_info:  # an event has its own field, cut down to the frames of the handler
         extra["traceback"] = logging.Formatter().formatException(record.exc_info)

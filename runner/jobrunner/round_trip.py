@@ -32,13 +32,13 @@ def check(hint: Any, value: Any, field: str) -> Checked:
     if obvious and (hint is Any or hint is type(value)):
         return Checked(value)
     try:
-        warning = _try(hint, value, value, field)
+        tried = _try(hint, value, value, field)
     except Mismatch as mismatch:
         refusal: Exception = TypeError(str(mismatch))
     except (TypeError, ValueError) as error:
         refusal = (TypeError if isinstance(error, TypeError) else ValueError)(f"{field}: {error}")
     else:
-        return Checked(value) if warning is None else _by_pydantic(hint, value, field) or Checked(value, warning)
+        return Checked(value) if tried.warning is None else _by_pydantic(hint, value, field) or tried
     if checked := _by_pydantic(hint, value, field):
         return checked
     raise refusal
@@ -51,13 +51,13 @@ def _by_pydantic(hint: Any, value: Any, field: str) -> Checked | None:
             with suppress(Exception):
                 adapter = pydantic_adapter(hint)
                 stored = adapter.dump_python(value, mode="json", by_alias=by_alias, round_trip=True, warnings="error")
-                if _try(hint, value, stored, field) is None:
+                if _try(hint, value, stored, field).warning is None:
                     return Checked(stored)
     return None
 
 
-def _try(hint: Any, sent: Any, stored: Any, field: str) -> str | None:
-    """Make the round trip, and return a warning if there is one."""
+def _try(hint: Any, sent: Any, stored: Any, field: str) -> Checked:
+    """Make the round trip. The value comes back as JSON, because encoding may have used up an iterator in it."""
     encoder = Encoder()
     text = encoder.dump(stored)
     plain = json.loads(text)
@@ -65,26 +65,31 @@ def _try(hint: Any, sent: Any, stored: Any, field: str) -> str | None:
         raise ValueError("PostgreSQL cannot store NUL or a lone surrogate in JSON: remove it, or use base64")
     if _MASK in text and any(hasattr(part, "get_secret_value") for part in _parts(sent)):
         raise Mismatch(f"{field} holds a secret, which would arrive as asterisks: pass a reference to it")
+    if hint in (Any, type(plain)) and _is_json(sent) and not _unequal(sent, plain):
+        return Checked(plain)
     decoder = Decoder()
-    difference = next(_differences(sent, decoder.load(hint, plain, field), field), None)
+    arrived = decoder.load(hint, json.loads(text), field)  # a copy, since a constructor may change its arguments
+    difference = next(_differences(sent, arrived, field), None)
     if difference is None:
-        return next(iter(decoder.mismatches), None)
+        return Checked(plain, next(iter(decoder.mismatches), None))
     if decoder.ambiguous:
         raise Mismatch(f"{difference}: members of its union look alike in JSON: give each a Literal field")
     problem = f"{difference} after its trip through JSON: annotate it with its exact type, or convert it"
     if encoder.needs_annotation:
         raise Mismatch(problem)
-    return problem
+    return Checked(plain, problem)
 
 
 def _differences(sent: Any, arrived: Any, field: str) -> Iterator[str]:
+    if type(sent) is type(arrived) and type(sent) in SCALARS and sent == arrived:
+        return
     if isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
         for (key, each), (arrived_key, arrived_each) in zip(sent.items(), arrived.items(), strict=True):
             yield from _differences(key, arrived_key, f"a key of {field}")
             yield from _differences(each, arrived_each, f"{field}[]")
     elif type(sent) is not type(arrived):
         converted_on_request = _is_json(sent) and not _is_json(arrived)  # such as a string for a UUID
-        if not converted_on_request and (isinstance(arrived, Enum) or sent != arrived):
+        if not converted_on_request and (isinstance(arrived, Enum) or _unequal(sent, arrived)):
             yield f"{field} would arrive as {type(arrived).__name__} instead of {type(sent).__name__}"
     elif isinstance(sent, list | tuple) and len(sent) == len(arrived):
         for each, arrived_each in zip(sent, arrived, strict=True):
@@ -95,8 +100,14 @@ def _differences(sent: Any, arrived: Any, field: str) -> Iterator[str]:
             yield from _differences(each, arrived_attributes.get(name), f"{field}.{name}")
     elif isinstance(sent, date | time | Decimal) and str(sent) == str(arrived):
         return  # NaN, and a time in the hour that daylight saving repeats, never compare equal
-    elif sent != arrived:
+    elif _unequal(sent, arrived):
         yield f"{field} would arrive with another value"
+
+
+def _unequal(sent: Any, arrived: Any) -> bool:
+    with suppress(Exception):  # comparing arrays gives no single answer, which is no reason to refuse them
+        return bool(sent != arrived)
+    return False
 
 
 def _is_json(value: Any) -> bool:

@@ -37,6 +37,10 @@ class Settings(TypedDict, total=False):
         fair: Whether jobs of equal priority are scheduled round-robin across tenants. Default: False.
         max_running: Concurrency limit across all runners. Default: none.
         max_running_per_tenant: Concurrency limit for each tenant. Default: none.
+
+    Example:
+        @jobs.handler(max_attempts=5, base_delay="10s", timeout="5m")
+        def ship_order(order_id: int): ...
     """
 
     description: str
@@ -71,6 +75,9 @@ class Options(TypedDict, total=False):
         max_attempts: Attempts before the job is dead-lettered. Default: the kind's.
         tenant_id: The job's tenant. Default: none.
         context: Metadata of up to 64 KiB, which the handler gets as `job.context`.
+
+    Example:
+        ship_order.options(key="order-7", at="5m").enqueue(session, order_id=7)
     """
 
     key: str  # idempotency_key

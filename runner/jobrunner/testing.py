@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from inspect import CO_COROUTINE, isasyncgen, isawaitable, iscoroutinefunction, isgenerator
-from types import SimpleNamespace
+from types import FrameType, SimpleNamespace
 from typing import Any, Final, get_type_hints, overload
 
 from jobrunner.db.default import awaited, is_django
@@ -75,8 +75,7 @@ class FakeContext:
             return json.loads(earlier) if earlier else saved(await awaited(function()))
 
         earlier = self._saved(name)
-        # A running loop proves nothing here: an async test may call a plain handler.
-        if iscoroutinefunction(function) or sys._getframe(1).f_code.co_flags & CO_COROUTINE:
+        if iscoroutinefunction(function) or _is_in_coroutine(sys._getframe(1)):
             return run_async()
         return json.loads(earlier) if earlier else saved(function())
 
@@ -279,6 +278,13 @@ def run_due(transaction: Any, handlers: Mapping[str, Handler], *, raise_errors: 
         ran.append(attempt.job)
         rows = claim()
     return ran
+
+
+def _is_in_coroutine(frame: FrameType) -> bool:
+    """A running loop would prove nothing here, because an async test may call a plain handler."""
+    while frame.f_back and frame.f_code.co_name in ("<listcomp>", "<dictcomp>", "<genexpr>"):
+        frame = frame.f_back
+    return bool(frame.f_code.co_flags & CO_COROUTINE)
 
 
 def _wait_for(result: Awaitable[Any], transaction: Any) -> Any:

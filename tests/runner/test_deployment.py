@@ -65,7 +65,7 @@ def test_install_applies_changed_code_beside_the_built_in_kinds(conn, dsn):
         release().install(make_conninfo(dsn, dbname="absent"))
 
 
-def test_running_shares_the_applications_loop_and_engine(conn, dsn):
+def test_running_shares_the_applications_loop_and_engine(conn, dsn, lines):
     jobs = Jobs()
     engine = create_async_engine(url_of(dsn, "asyncpg"), pool_size=1, max_overflow=0)
 
@@ -84,6 +84,7 @@ def test_running_shares_the_applications_loop_and_engine(conn, dsn):
         await engine.dispose()
 
     asyncio.run(application())
+    assert "kind_settings job_kind=add outcome=registered" in lines.messages
 
 
 def test_running_refuses_a_database_without_the_schema(empty_dsn):

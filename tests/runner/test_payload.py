@@ -2,7 +2,7 @@
 
 import sys
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
@@ -191,6 +191,23 @@ def test_any_annotated_value_survives_jsonb(conn, case, data):
 )
 def test_value_arrives_unchanged(hint, sent):
     assert repr(arrived(hint, sent)) == repr(sent)
+
+
+def test_check_does_not_use_up_an_iterator():
+    class Stream(BaseModel):
+        numbers: Iterable[int]
+
+    with pytest.warns(PayloadWarning):
+        assert list(arrived(Stream, Stream(numbers=[1, 2])).numbers) == [1, 2]
+
+
+def test_value_that_cannot_be_compared_is_accepted():
+    class Array:
+        def __eq__(self, other):
+            raise ValueError("the truth value of an array is ambiguous")
+
+    hint = Annotated[Any, pydantic.AfterValidator(lambda _: Array()), pydantic.PlainSerializer(lambda _: [])]
+    assert isinstance(arrived(hint, Array()), Array)
 
 
 def test_repeated_hour_keeps_its_instant():
