@@ -10,7 +10,7 @@ set enable_bitmapscan = off
 set jit = off
 as $$
 declare
-  c_jobs constant int := 2000;
+  c_jobs constant int := 1000;
 begin
   return (
     select count(*) / greatest(0.001, date_part('epoch',
@@ -25,4 +25,4 @@ end
 $$;
 
 comment on function mdm._completion_rate(text, timestamptz) is
-  'Returns done jobs per second since p_since, or over the latest 2,000 if there are more. Private.';
+  'Returns done jobs per second since p_since, or over the latest 1,000 if there are more. Private.';

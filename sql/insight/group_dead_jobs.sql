@@ -9,22 +9,32 @@ set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
 set enable_hashjoin = off
 set enable_mergejoin = off
+set enable_sort = off
 set jit = off
 as $$
 declare
   c_rows constant int := 10000;
+  c_compared_characters constant int := 300;  -- where _blank_error truncates
   v_filter jsonb := mdm._read_filter(coalesce(p_filter, '{}'),
     array['job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
 begin
   return query
-    select count(*), g.job_kind, g.error, count(distinct g.tenant_id), min(g.completed_at), max(g.completed_at), max(g.id)
+    select sum(g.jobs)::bigint, g.job_kind, g.error, count(distinct g.tenant_id), min(g.first_at), max(g.last_at), max(g.id)
     from (
-      select j.id, j.job_kind, j.tenant_id, j.completed_at, mdm._blank_error(j.last_error) as error
-      from mdm._walk_jobs('dlq', v_filter ->> 'job_kind', null, null, c_rows) w (job_id)
-      join mdm.aa_job j on j.id = w.job_id
-      where mdm._fits_filter(j, v_filter)) g
+      select d.job_kind, d.tenant_id, mdm._blank_error(d.error) as error, count(*) as jobs,
+        min(d.completed_at) as first_at, max(d.completed_at) as last_at, max(d.id) as id
+      from (
+        select j.id, j.job_kind, j.tenant_id, j.completed_at,
+          -- _blank_error is slow, so first merge errors that differ only in long numbers, which it masks anyway.
+          case when length(j.last_error) > c_compared_characters then j.last_error
+            else regexp_replace(j.last_error, '[0-9][0-9a-f.-]{3,}', '0000', 'g')
+          end as error
+        from mdm.aa_job j
+        where j.id = any (array(select mdm._walk_jobs('dlq', v_filter ->> 'job_kind', null, null, c_rows)))
+          and (v_filter = '{}' or mdm._fits_filter(j, v_filter))) d
+      group by d.job_kind, d.tenant_id, d.error) g
     group by g.job_kind, g.error
-    order by count(*) desc, max(g.id) desc;
+    order by sum(g.jobs) desc, max(g.id) desc;
 end
 $$;
 

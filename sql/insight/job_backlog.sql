@@ -17,6 +17,7 @@ stable
 parallel safe
 security definer
 set search_path = pg_catalog, pg_temp
+set enable_sort = off
 set jit = off
 set max_parallel_workers_per_gather = 0
 as $$
@@ -24,10 +25,10 @@ as $$
 declare
   c_counted constant int := 1000;
   c_counted_dead constant int := 10000;  -- fixed by job_overview
-  c_sample_pages constant int := 1000;
+  c_sample_pages constant int := 600;
   -- Jobs that were enqueued together share pages. An estimate from fewer pages is too rough, so those jobs are counted.
-  c_reliable_pages constant int := 40;
-  c_recounted constant int := 50000;
+  c_reliable_pages constant int := 20;
+  c_recounted constant int := 30000;
   v_now timestamptz := clock_timestamp();
   v_share float8 := least(1,
     c_sample_pages * current_setting('block_size')::float8 / greatest(pg_relation_size('mdm.aa_job'), 1));
@@ -42,7 +43,9 @@ begin
     sample as materialized (
       select j.job_kind,
         case
-          when j.status <> 'pending' then j.status::text
+          when j.status = 'dlq' then 'dlq'
+          when j.status = 'running' then 'running'
+          when j.status <> 'pending' then 'other'
           when j.available_at <= v_now or j.due_at is not null then 'due'
           else 'later'
         end as place,

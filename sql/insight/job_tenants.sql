@@ -17,10 +17,10 @@ declare
   c_first constant uuid := uuid '00000000-0000-0000-0000-000000000000';
   c_last constant uuid := uuid 'ffffffff-ffff-ffff-ffff-ffffffffffff';
   c_most constant int := 10000;
-  c_pages constant int := 2000;
+  c_pages constant int := 1000;
   v_share float8 := least(1, c_pages * current_setting('block_size')::float8 / greatest(pg_relation_size('mdm.aa_job'), 1));
-  -- as many as leave 2,000 in the sample: they may stand side by side in 25 pages
-  v_counted bigint := 2000 / v_share;
+  -- as many as leave 1,000 in the sample: they may stand side by side in a dozen pages
+  v_counted bigint := 1000 / v_share;
   -- a bound login sees no other jobs, but would read through them
   v_bound uuid[] := mdm.bound_tenants();
 begin

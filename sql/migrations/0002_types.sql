@@ -48,7 +48,7 @@ exception
 end
 $$;
 
-comment on type mdm._lane is 'A lane of the claim index, to be read from available_at on; tenant_id is NULL for a claim over all tenants, floored: given by p_floor. A priority below every int stands before the first lane. Private.';
+comment on type mdm._lane is 'The pending jobs of one kind and priority, read from available_at onward. tenant_id is NULL when claiming for all tenants. floored means that the start came from p_floor. A priority below the int range sorts before every lane. Private.';
 
 reset role;
 
@@ -63,7 +63,7 @@ begin
   end if;
   if (select pg_get_userbyid(t.typowner) from pg_catalog.pg_type t where t.oid = 'mdm.audit_action'::regtype) = pg_temp.role_for('mdm_platform') then
     comment on type mdm.audit_action is
-      'What an audit row reports: the platform''s actions, job_* of the job system, and those of job kinds.';
+      'Type of an audit event. The job system adds the job_* values; the platform and job kinds add their own.';
   end if;
 end
 $$;

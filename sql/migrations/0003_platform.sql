@@ -20,7 +20,7 @@ $$;
 
 call pg_temp.if_stand_in('mdm.aa_tenant', $$
   comment on table mdm.aa_tenant is 'Tenants. A stand-in, created only if the platform has no such table.';
-  comment on column mdm.aa_tenant.id is 'The tenant.';
+  comment on column mdm.aa_tenant.id is 'Tenant ID.';
   comment on column mdm.aa_tenant.name is 'Display name.';
   comment on column mdm.aa_tenant.metadata is 'Settings; rate_limit.<job_kind> = {"rps": jobs per second, "burst": jobs} limits a kind for this tenant.';
 $$);
@@ -43,8 +43,8 @@ $$;
 
 call pg_temp.if_stand_in('mdm.aa_principal', $$
   comment on table mdm.aa_principal is 'Users and service accounts. A stand-in, created only if the platform has no such table.';
-  comment on column mdm.aa_principal.id is 'The principal; audit rows carry it as actor_principal_id.';
-  comment on column mdm.aa_principal.name is 'Unique name. The principal "unknown" stands for a session that no principal is mapped to.';
+  comment on column mdm.aa_principal.id is 'Principal ID, recorded in audit rows as actor_principal_id.';
+  comment on column mdm.aa_principal.name is 'Unique name. Logins without a principal act as the one named "unknown".';
   comment on column mdm.aa_principal.kind is 'user, service or system.';
   comment on column mdm.aa_principal.role_name is 'Database login (session_user) that acts as this principal, NULL = none.';
 $$);
@@ -103,14 +103,14 @@ $$;
 
 call pg_temp.if_stand_in('mdm.aa_audit_log', $$
   comment on table mdm.aa_audit_log is 'The audit log, written in the transaction of each action. A stand-in, created only if the platform has no such table.';
-  comment on column mdm.aa_audit_log.id is 'Row number, in the order of writing.';
+  comment on column mdm.aa_audit_log.id is 'Sequential ID.';
   comment on column mdm.aa_audit_log.occurred_at is 'Clock time of the action.';
   comment on column mdm.aa_audit_log.action is 'What happened.';
   comment on column mdm.aa_audit_log.actor_principal_id is 'The principal that the caller named, or that of the login.';
   comment on column mdm.aa_audit_log.session_role is 'The database login (session_user).';
-  comment on column mdm.aa_audit_log.tenant_id is 'Tenant of the object, NULL = the platform.';
-  comment on column mdm.aa_audit_log.object_type is 'job for the life cycle of jobs, job_kind for settings.';
-  comment on column mdm.aa_audit_log.object_id is 'The job''s id, or the kind.';
+  comment on column mdm.aa_audit_log.tenant_id is 'Tenant of the object, or NULL if it has none.';
+  comment on column mdm.aa_audit_log.object_type is 'Type of the object, such as job, job_kind or job_schedule.';
+  comment on column mdm.aa_audit_log.object_id is 'ID or name of the object.';
   comment on column mdm.aa_audit_log.payload is 'Details such as job_kind, last_error, reason, or a snapshot of a deleted job.';
 $$);
 

@@ -52,11 +52,11 @@ comment on column mdm.aa_job_kind.jitter is 'Fraction of the delay that is added
 comment on column mdm.aa_job_kind.max_attempts is 'Default number of attempts before a job is dead.';
 comment on column mdm.aa_job_kind.priority is 'Default priority. Lower numbers run first.';
 comment on column mdm.aa_job_kind.stale_ttl is 'A running job is recovered after this long without a heartbeat; at least 15 seconds.';
-comment on column mdm.aa_job_kind.handler_timeout is 'Longest run of a handler, NULL = no limit; independent of stale_ttl.';
+comment on column mdm.aa_job_kind.handler_timeout is 'Maximum run time of a handler, independent of stale_ttl; NULL = no limit.';
 comment on column mdm.aa_job_kind.retention_done is 'How long done jobs are kept, NULL or negative = forever.';
 comment on column mdm.aa_job_kind.retention_dlq is 'How long dead jobs are kept, NULL or negative = forever.';
 comment on column mdm.aa_job_kind.retention_failed is 'How long cancelled jobs are kept, NULL or negative = forever.';
-comment on column mdm.aa_job_kind.audit_level is 'full, or exceptions: no job_enqueued and no job_done rows.';
+comment on column mdm.aa_job_kind.audit_level is '"full", or "exceptions" to omit the job_enqueued and job_done rows.';
 comment on column mdm.aa_job_kind.tenant_required is 'Whether a job of this kind must name a tenant.';
 comment on column mdm.aa_job_kind.redact is 'Payload keys whose values are hidden in views and audit snapshots, at any depth and in upper or lower case.';
 comment on column mdm.aa_job_kind.paused_until is 'Not claimed before this time; infinity = until resumed, NULL = not paused.';
@@ -192,7 +192,7 @@ comment on column mdm.aa_job_runner.kinds is 'Kinds it serves.';
 comment on column mdm.aa_job_runner.tenant_ids is 'Tenants it is restricted to, NULL = all.';
 comment on column mdm.aa_job_runner.hungry is 'Whether it is waiting for work. Enqueue notifies only then.';
 comment on column mdm.aa_job_runner.seen_at is 'Last announcement.';
-comment on column mdm.aa_job_runner.expires_at is 'Counts as gone after this time.';
+comment on column mdm.aa_job_runner.expires_at is 'The runner is presumed dead after this time.';
 
 -- When each part of the upkeep last ran to its end (D17): who heals must be watched.
 create table if not exists mdm.aa_job_upkeep (
@@ -221,8 +221,8 @@ create table if not exists mdm.aa_job_violation (
 comment on table mdm.aa_job_violation is 'The latest violation that maintenance found of each invariant. v_job_health shows it for a day; mdm.check_job_invariants() checks the current state.';
 comment on column mdm.aa_job_violation.name is 'The invariant.';
 comment on column mdm.aa_job_violation.found_at is 'When it was last found to be broken.';
-comment on column mdm.aa_job_violation.violations is 'How many jobs of that slice broke it.';
-comment on column mdm.aa_job_violation.sample is 'Ids of the first ten of them.';
+comment on column mdm.aa_job_violation.violations is 'Number of violations among the jobs that were checked.';
+comment on column mdm.aa_job_violation.sample is 'IDs of up to ten affected jobs.';
 
 -- What the migrator loaded last, so that it can say what an upgrade changes. Nobody else reads it.
 create table if not exists mdm.aa_schema_object (
@@ -232,7 +232,7 @@ create table if not exists mdm.aa_schema_object (
 );
 
 comment on table mdm.aa_schema_object is 'Checksums of the repeatable files that `jobrunner migrate` last loaded.';
-comment on column mdm.aa_schema_object.path is 'The file below sql/.';
+comment on column mdm.aa_schema_object.path is 'File path, relative to sql/.';
 comment on column mdm.aa_schema_object.sha256 is 'Hash of its text, in hex.';
 comment on column mdm.aa_schema_object.loaded_at is 'When this text was loaded for the first time.';
 

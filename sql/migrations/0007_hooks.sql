@@ -45,7 +45,7 @@ comment on column mdm.aa_job_kind.max_running is 'Concurrency limit across all r
 comment on column mdm.aa_job_kind.max_running_per_tenant is 'Concurrency limit for each tenant; NULL = no limit.';
 comment on column mdm.aa_job_kind.tenant_max_running is 'Limits for individual tenants, {tenant_id: number}; 0 pauses the tenant. Set by mdm.set_tenant_limit.';
 comment on column mdm.aa_job_kind.limits_set_at is 'When a limit last changed. Jobs that were already running may exceed it.';
-comment on column mdm.aa_job_kind.limited is 'Whether the kind has such a limit.';
+comment on column mdm.aa_job_kind.limited is 'Whether the kind has any concurrency limit.';
 
 do $$
 begin

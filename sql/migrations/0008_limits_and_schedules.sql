@@ -53,8 +53,8 @@ begin
 end
 $$;
 
-comment on index mdm.ix_aa_job_lock_key is 'Serves claims and ends of jobs with a lock key.';
-comment on index mdm.ix_aa_job_waiting is 'Serves claims and ends of jobs with limits.';
+comment on index mdm.ix_aa_job_lock_key is 'Finds the running and the next job of a lock key.';
+comment on index mdm.ix_aa_job_waiting is 'Finds the jobs that are waiting for a lock key or concurrency limit.';
 comment on index mdm.ix_aa_job_turn is 'Serves claim_job of fair kinds.';
 
 -- How many jobs ended in each minute of the last week: what happened last night, without another system. Written by the upkeep.
@@ -66,11 +66,11 @@ create table if not exists mdm.aa_job_minute (
   primary key (minute, job_kind)
 );
 
-comment on table mdm.aa_job_minute is 'Jobs that ended, by minute and kind, for a week; a minute in which none ended has no row. Read it with mdm.job_minutes.';
-comment on column mdm.aa_job_minute.minute is 'Beginning of the minute.';
+comment on table mdm.aa_job_minute is 'Statistics per minute and kind, kept for a week. Idle minutes have no row. Read them with mdm.job_stats.';
+comment on column mdm.aa_job_minute.minute is 'Start of the minute.';
 comment on column mdm.aa_job_minute.job_kind is 'The kind.';
-comment on column mdm.aa_job_minute.done is 'Jobs that were done in this minute.';
-comment on column mdm.aa_job_minute.dead is 'Jobs that died in this minute.';
+comment on column mdm.aa_job_minute.done is 'Jobs that succeeded.';
+comment on column mdm.aa_job_minute.dead is 'Jobs that entered the dead letter queue.';
 
 -- Rows that are only ever locked, one for each lock key or limit of jobs, by its hash: see mdm._lock_limit.
 create table if not exists mdm.aa_job_lock (
@@ -124,8 +124,8 @@ end
 $$;
 
 comment on table mdm.aa_job_schedule is 'Recurring jobs. Change them with mdm.set_schedule and read them in mdm.v_job_schedule.';
-comment on column mdm.aa_job_schedule.id is 'The schedule.';
-comment on column mdm.aa_job_schedule.tenant_id is 'Tenant of its jobs, NULL = the platform''s own.';
+comment on column mdm.aa_job_schedule.id is 'Schedule ID.';
+comment on column mdm.aa_job_schedule.tenant_id is 'Tenant of its jobs, or NULL if they have none.';
 comment on column mdm.aa_job_schedule.name is 'Its name, unique for the tenant.';
 comment on column mdm.aa_job_schedule.job_kind is 'Kind of its jobs.';
 comment on column mdm.aa_job_schedule.payload is 'Payload of its jobs.';
@@ -133,7 +133,7 @@ comment on column mdm.aa_job_schedule.cron is 'Minute, hour, day of the month, m
 comment on column mdm.aa_job_schedule.timezone is 'Time zone of the cron expression.';
 comment on column mdm.aa_job_schedule.missed is 'Which runs missed during downtime are enqueued: once = the latest, all, skip = none.';
 comment on column mdm.aa_job_schedule.next_at is 'Next scheduled time.';
-comment on column mdm.aa_job_schedule.due_at is 'When its job is enqueued: at next_at, or at the next try after a problem.';
+comment on column mdm.aa_job_schedule.due_at is 'When the next job will be enqueued: next_at, or the retry time after an error.';
 comment on column mdm.aa_job_schedule.last_at is 'Scheduled time of the last job.';
 comment on column mdm.aa_job_schedule.last_job_id is 'ID of the last job.';
 comment on column mdm.aa_job_schedule.problem is 'Why the next job could not be enqueued, or NULL.';
@@ -148,7 +148,7 @@ create table if not exists mdm.aa_job_step (
 );
 
 comment on table mdm.aa_job_step is 'Saved steps, progress, results and failed attempts of jobs. Read them with mdm.get_job.';
-comment on column mdm.aa_job_step.job_id is 'The job.';
+comment on column mdm.aa_job_step.job_id is 'Job ID.';
 comment on column mdm.aa_job_step.name is 'Name of the step; or progress, result, traceback, or attempt with the lease number of a failed attempt.';
 comment on column mdm.aa_job_step.value is 'The saved value.';
 comment on column mdm.aa_job_step.saved_at is 'When it was saved.';

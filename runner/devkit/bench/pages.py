@@ -59,10 +59,12 @@ def dashboard(bench: Bench) -> None:
     jobs = 5000 if bench.quick else 1_000_000
     small = _measure(bench, 1000)
     for page, times in _measure(bench, jobs).items():
-        bench.report("dashboard", f"{page}, {jobs:,} jobs", times, "ms", small[page], "1,000 jobs")
+        for index, label in enumerate((f"{page}, first after login", page)):
+            baseline = [pair[index] for pair in small[page]]
+            bench.report("dashboard", label, [pair[index] for pair in times], "ms", baseline, "beside 1,000 jobs")
 
 
-def _measure(bench: Bench, jobs: int) -> dict[str, list[float]]:
+def _measure(bench: Bench, jobs: int) -> dict[str, list[list[float]]]:
     with bench.database() as dsn:
         with psycopg.connect(dsn, autocommit=True) as conn:
             conn.execute("grant mdm_admin to bench_operator")
@@ -88,8 +90,8 @@ def _serve(bench: Bench, dsn: str) -> Iterator[int]:
         yield port
 
 
-def _time_ms(port: int, path: str) -> float:
-    """Time the first request of a new login, so that neither results nor query plans are cached."""
+def _time_ms(port: int, path: str) -> list[float]:
+    """Time a page twice: on a new database connection, and again on the same one. No result is cached."""
     headers = {"origin": f"http://127.0.0.1:{port}"}
 
     def request(method: str, target: str, body: str | None = None) -> str:
@@ -102,8 +104,11 @@ def _time_ms(port: int, path: str) -> float:
         return response.getheader("set-cookie", "").partition(";")[0]
 
     headers["cookie"] = request("POST", "/login", "user=bench_operator")
-    began = monotonic()
-    request("GET", path)
-    seconds = monotonic() - began
+    times = []
+    for _ in range(2):
+        began = monotonic()
+        request("GET", path)
+        times.append((monotonic() - began) * 1000)
+        request("GET", "/act/discard?job_id=60")  # a preview clears the login's cached results
     request("POST", "/logout")
-    return seconds * 1000
+    return times

@@ -114,7 +114,7 @@ def change_jobs(login: Login, calls: JobCalls, fields: Mapping[str, str], *, kee
 def _change_each(login: Login, calls: list[Call[str]], *, keep: bool) -> Result:
     """Use one transaction per job, so that a job that has finished meanwhile does not block the others."""
     if len(calls) > SELECTION_LIMIT:
-        raise UsageError(f"Select at most {SELECTION_LIMIT} jobs, or use a filter.")
+        raise UsageError(f"You can select at most {SELECTION_LIMIT} jobs, or use a filter.")
     notes = []
     for call in calls:
         try:

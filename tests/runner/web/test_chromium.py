@@ -23,8 +23,7 @@ pytestmark = [pytest.mark.one_leg("15"), pytest.mark.slow]
 ELSEWHERE = "elsewhere.example.org"  # leads here, too
 LOOKS: list[dict[str, Any]] = [
     {"color_scheme": scheme, "viewport": {"width": width, "height": 400}}
-    for scheme in ("light", "dark")
-    for width in (1280, 390)
+    for scheme, width in (("light", 1280), ("dark", 390))  # colours and layout are independent
 ]
 SHOWN = (
     *PAGES,
@@ -202,8 +201,8 @@ def test_other_sites_get_nothing_done(browser: Browser, dashboard: str, conn: Co
     """Neither by a form, nor under a name that leads here; a link of theirs is followed."""
     job_id = make_job(conn, "dlq")["id"]
     page = Person(browser, dashboard).log_in(ADMIN).page
-    form = f'<form action="{dashboard}/act/discard" method="post"><input name="job_id" value="{job_id}"><button>Win</button>'
-    link = f'</form><a href="{dashboard}/jobs/{job_id}">job</a>'
+    form = f'<form action="{dashboard}/act/discard" method="post"><input name="job_id" value="{job_id}">'
+    link = f'<button>Win</button></form><a href="{dashboard}/jobs/{job_id}">job</a>'
     page.route("http://evil.example.org/", lambda route: route.fulfill(body=form + link, content_type="text/html"))
     page.goto("http://evil.example.org/")
     page.click("button")

@@ -41,3 +41,17 @@ def test_group_dead_jobs_makes_decisions_of_jobs(conn: Connection) -> None:
         job_filter = {"job_kind": group["job_kind"], "similar_error": group["similar_error"]}
         assert len(call(conn, "replay_jobs", filter=job_filter, dry_run=False)) == group["jobs"]
     assert {status(conn, job_id) for job_id in (*dead, other)} == {"pending"}
+
+
+def test_group_dead_jobs_agrees_with_masking_each_error(conn: Connection) -> None:
+    conn.execute(
+        """select setseed(0);
+           insert into mdm.aa_job (job_kind, priority, max_attempts, status, completed_at, last_error)
+           select 'reindex', 1, 1, 'dlq', now(), (
+             select string_agg((array['HTTP ', '503', '451', '12345', ' ', ': ', '.', '-', 'fe', 'x', '@'])
+               [1 + floor(11 * random())], '')
+             from generate_series(0, case when g % 50 = 0 then 200 else g % 7 end))
+           from generate_series(1, 1000) g"""
+    )
+    expected = conn.execute("select mdm._blank_error(last_error), count(*) from mdm.aa_job group by 1").fetchall()
+    assert {row["similar_error"]: row["jobs"] for row in call(conn, "group_dead_jobs")} == dict(expected)
