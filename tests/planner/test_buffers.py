@@ -295,3 +295,14 @@ def cost_of_finish(conn: Connection) -> int:
 def claim_one_new(conn: Connection) -> dict[str, Any]:
     enqueue(conn, KIND)
     return claim_one(conn, KIND)
+
+
+def test_claim_scans_instead_of_probing_beyond_a_thousand_priorities(make_database: Callable[[], Open]) -> None:
+    conn = make_database()()
+    conn.execute(
+        "insert into mdm.aa_job (job_kind, tenant_id, priority, max_attempts, available_at)"
+        " select %s, %s, n, 1, '2100-01-01' from generate_series(1, 50000) n",
+        (KIND, TENANTS[0]),
+    )
+    assert cost(conn, [KIND]) <= 6000
+    assert cost(conn, [KIND], TENANTS[:1]) <= 6000

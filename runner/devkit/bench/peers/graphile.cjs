@@ -5,8 +5,9 @@ const { Logger, makeWorkerUtils, run, runMigrations } = require("graphile-worker
 const connectionString = process.env.BENCH_DSN;
 const logger = new Logger(() => () => {});
 const CONCURRENT_JOBS = WORK.handler === "wait" ? WORK.concurrency : 24;
-// Jobs that share a named queue are fetched one at a time, so that a batch cannot hold two of them.
-const LOCAL_QUEUE = WORK.jobs_per_lock_key > 1 ? -1 : 500;
+// Jobs that share a named queue are fetched and completed one at a time, so that each frees the queue at once.
+const SERIAL = WORK.jobs_per_lock_key > 1;
+const LOCAL_QUEUE = SERIAL ? -1 : 500;
 
 async function bulk(jobs) {
   const utils = await makeWorkerUtils({ connectionString, logger });
@@ -24,9 +25,9 @@ async function work() {
     logger,
     concurrentJobs: CONCURRENT_JOBS,
     maxPoolSize: CONCURRENT_JOBS + 1,
-    pollInterval: 2000,
+    pollInterval: SERIAL ? 20 : 2000,
     localQueue: { size: LOCAL_QUEUE, refetchDelay: { durationMs: 10 } },
-    completeJobBatchDelay: 0,
+    completeJobBatchDelay: SERIAL ? -1 : 0,
     failJobBatchDelay: 0,
   };
   const runner = await run({ preset: { worker }, taskList: { noop: handle } });

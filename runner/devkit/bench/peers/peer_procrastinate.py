@@ -45,7 +45,7 @@ async def main(command: str, count: str = "0") -> None:
                 concurrency=CONCURRENCY,
                 wait=True,
                 delete_jobs="never",
-                fetch_job_polling_interval=5,
+                fetch_job_polling_interval=0.02 if WORK["jobs_per_lock_key"] else 5,  # it polls for free locks
             )
 
 
