@@ -19,7 +19,7 @@ import psycopg
 import typer
 
 from devkit import devserver
-from devkit.manual import site
+from devkit.manual import python_api, site
 from jobrunner import errors, schema
 from jobrunner.cli import main as cli
 
@@ -452,6 +452,7 @@ def render(conn: Connection) -> dict[Path, str]:
         REFERENCE / "sqlstates.md": sqlstates_page(conn),
         REFERENCE / "exit-codes.md": exit_codes_page(),
         REFERENCE / "cli.md": cli_page(),
+        REFERENCE / "python.md": f"{HEAD}\n{python_api.render()}",
     }
 
 

@@ -1,0 +1,88 @@
+"""Render the Python reference from docstrings. Griffe reads the source, so optional packages are not imported."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import griffe
+
+MODULES: Final = ("jobrunner", "jobrunner.testing")
+MAX_SIGNATURE_WIDTH: Final = 100
+Member = griffe.Object | griffe.Alias
+
+
+def render() -> str:
+    """Return Markdown for every name in the `__all__` of the public modules."""
+    package = griffe.load("jobrunner", search_paths=[Path(__file__).resolve().parents[2]])
+    parts = ["# Python API", "For an introduction, see [defining and enqueuing jobs](../how-to/define-jobs.md)."]
+    for path in MODULES:
+        module = package.modules_collection[path]
+        parts.append(f"## {path}")
+        for name in sorted(map(str, module.exports)):
+            parts.extend(_member(module[name], f"### {name}"))
+    return "\n\n".join(parts) + "\n"
+
+
+def _member(member: Member, heading: str) -> Iterator[str]:
+    yield heading
+    if member.is_function:
+        yield _signature(member.name, member)
+    elif member.is_class and "__init__" in member.members and member["__init__"].lineno:
+        yield _signature(member.name, member["__init__"])
+    if member.docstring is None:
+        raise ValueError(f"{member.path} is public: give it a docstring")
+    yield from _docstring(member.docstring)
+    if member.is_class:
+        for name, child in member.members.items():
+            if not name.startswith("_") and child.docstring and "classmethod" not in child.labels:
+                yield from _member(child, f"#### {member.name}.{name}")
+
+
+def _signature(name: str, member: Member) -> str:
+    function = member.final_target if isinstance(member, griffe.Alias) else member
+    assert isinstance(function, griffe.Function)
+    stars = {griffe.ParameterKind.var_positional: "*", griffe.ParameterKind.var_keyword: "**"}
+    words: list[str] = []
+    for parameter in function.parameters:
+        if parameter.name == "self":
+            continue
+        if parameter.kind is griffe.ParameterKind.keyword_only and not any(word.startswith("*") for word in words):
+            words.append("*")
+        if parameter.kind in stars:
+            words.append(stars[parameter.kind] + parameter.name)
+        else:
+            default = "" if parameter.default is None else f" = {parameter.default}"
+            words.append(f"{parameter.name}: {parameter.annotation}{default}")
+    result = "" if str(function.returns) in ("None", "Any") else f" -> {function.returns}"
+    text = f"{name}({', '.join(words)}){result}"
+    if len(text) > MAX_SIGNATURE_WIDTH:
+        text = "\n".join([f"{name}(", *(f"    {word}," for word in words), f"){result}"])
+    return _code(text)
+
+
+def _docstring(docstring: griffe.Docstring) -> Iterator[str]:
+    for section in docstring.parse("google", warnings=False, returns_multiple_items=False, returns_named_value=False):
+        match section:
+            case griffe.DocstringSectionText():
+                yield section.value
+            case griffe.DocstringSectionParameters() | griffe.DocstringSectionAttributes():
+                yield "\n".join(_bullet(item.name, item.description) for item in section.value)
+            case griffe.DocstringSectionRaises():
+                yield "Raises:\n\n" + "\n".join(_bullet(item.annotation, item.description) for item in section.value)
+            case griffe.DocstringSectionReturns():
+                yield f"Returns: {section.value[0].description}"
+            case griffe.DocstringSectionAdmonition(title="Example"):
+                yield _code(section.value.description)
+            case _:
+                raise ValueError(f"{docstring.parent}: use only Args, Attributes, Returns, Raises and Example sections")
+
+
+def _bullet(name: object, description: str) -> str:
+    return f"- `{name}`: {' '.join(description.split())}"
+
+
+def _code(text: str) -> str:
+    # These are fragments. The docs tests would run a block marked `python` as a program.
+    return f"```py\n{text}\n```"
