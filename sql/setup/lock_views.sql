@@ -10,7 +10,9 @@ declare
       and c.relname !~ '^_'
       and pg_get_userbyid(c.relowner) = current_user);
 begin
-  call pg_temp.run_with_retries(coalesce(c_statements, ''));
+  if c_statements is not null then
+    call pg_temp.run_with_retries(c_statements);
+  end if;
 end
 $$;
 
