@@ -82,7 +82,8 @@ def test_every_kind_and_every_variable_of_the_runner_is_documented(conn: Connect
     page = (ROOT / "docs" / "reference" / "kinds.md").read_text()
     kinds = conn.execute("select job_kind from mdm.aa_job_kind order by 1").fetchall()
     assert [kind for (kind,) in kinds if f"| `{kind}` |" not in page] == []
-    sources = [*(ROOT / "runner" / "jobrunner" / "providers").glob("*.py")]
+    sources = [*(ROOT / "runner" / "jobrunner" / "kinds").rglob("*.py")]
+    assert sources
     variables = {name for path in sources for name in re.findall(r'"(JOBRUNNER_[A-Z_]+)"', path.read_text())}
     assert sorted(name for name in variables if f"`{name}`" not in page) == []
 
@@ -92,7 +93,7 @@ def test_every_dependency_has_its_reason() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     wanted = [
         *project["dependencies"],
-        *(name for group in project["optional-dependencies"].values() for name in group),
+        *(name for group in project["optional-dependencies"].values() for name in group if "mdm-jobs" not in name),
     ]
     names = [re.match(r"[\w-]+(\[\w+\])?", text).group() for text in wanted]  # type: ignore[union-attr]
     assert [name for name in names if f"`{name}`" not in page] == []

@@ -108,7 +108,7 @@ def test_plans_do_not_depend_on_the_settings_of_the_session(make_database: Calla
 
 
 def test_a_claim_of_one_job_with_a_floor_runs_five_statements(make_database: Callable[[], Open]) -> None:
-    """The call itself, tenants, floor, lock, update; empty-handed without the last (decision 0012)."""
+    """The call itself, tenants, floor, lock, update; empty-handed without the last."""
     conn = make_database()()
     floor = Jsonb({KIND: {"100": (datetime.now(UTC) - timedelta(minutes=1)).isoformat()}})
     enqueue(conn, KIND)

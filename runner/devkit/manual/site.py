@@ -47,6 +47,10 @@ def _navigation(root: Path) -> list[dict[str, object]]:
     for section in (root / "docs/README.md").read_text(encoding="utf-8").split("\n## ")[1:]:
         heading, _, entries = section.partition("\n")
         menu.append(
-            {heading: [{title: f"docs/{path}".removeprefix("docs/../")} for title, path in INDEX_ENTRY.findall(entries)]}
+            {
+                heading: [
+                    {title: f"docs/{path}".removeprefix("docs/../")} for title, path in INDEX_ENTRY.findall(entries)
+                ]
+            }
         )
     return menu

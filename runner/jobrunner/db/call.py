@@ -67,7 +67,7 @@ def _function_sql(function: LiteralString, columns: LiteralString, names: tuple[
 def run(conn: psycopg.Connection[Any], call: Call[T_co], prepared: dict[bytes, bytes]) -> T_co:
     """Run a call in a transaction of its own; `prepared` has the statements that the connection knows, and their names.
 
-    Without a cursor: after a pause that takes half of the time (decision 0014).
+    Without a cursor: after a pause that takes half of the time.
     """
     statement, names = _numbered(call.sql)
     transformer = Transformer(conn)
