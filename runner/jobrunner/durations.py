@@ -112,13 +112,13 @@ def _as_terms(text: str) -> str:
 
 def _absolute(text: str) -> datetime | None:
     found = re.fullmatch(ISO_TIME, text.lower())
-    if not found:
-        return None
-    date, hour, minute, second, fraction, _ = found.groups("00")
-    offset = re.sub("[a-z]+", "Z", found[6] or "")
+    if found:
+        date, hour, minute, second, fraction, _ = found.groups("00")
+        offset = re.sub("[a-z]+", "Z", found[6] or "")
+        text = f"{date}T{hour}:{minute}:{second}.{fraction}{offset}"
     try:
-        return datetime.fromisoformat(f"{date}T{hour}:{minute}:{second}.{fraction}{offset}")
-    except ValueError:  # no such day
+        return datetime.fromisoformat(text)  # also reads the rarer ISO forms, such as week dates
+    except ValueError:
         return None
 
 

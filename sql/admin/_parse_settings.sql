@@ -32,9 +32,10 @@ begin
     continue when v_settings ->> v_key is null;
     -- a number without a unit is seconds
     v_duration := mdm._parse_duration(regexp_replace(v_settings ->> v_key, '^ *([+-]?[0-9.]+) *$', E'\\1s'));
+    v_duration := coalesce(v_duration, mdm._cast_interval(v_settings ->> v_key));
     if v_duration is null then
       perform mdm._raise('MJ005', format('bad setting for kind %s: %s is not a duration: %L', p_job_kind, v_key,
-        left(v_settings ->> v_key, 100)), null, 'Use "30s", "1h30m", "1.5 hours" or "7 days", up to 1000 years.');
+        left(v_settings ->> v_key, 100)), null, 'Use "30s", "1h30m", "1.5 hours" or "7 days".');
     end if;
     v_settings := v_settings || jsonb_build_object(v_key, trim_scale(extract(epoch from v_duration)) || ' seconds');
   end loop;

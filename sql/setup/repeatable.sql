@@ -16,6 +16,7 @@
 
 -- [times]
 \ir ../times/_parse_duration.sql
+\ir ../times/_cast_interval.sql
 \ir ../times/_parse_time.sql
 
 -- [hooks]

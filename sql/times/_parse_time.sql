@@ -35,6 +35,9 @@ begin
 
   if v_text ~* '(:[0-9.]+|[ap]m| [0-9]+) ?(?![ap]m)[a-z/]+ ?[+-] ?[0-9:]*[1-9]|(utc|gmt) ?[+-] ?[0-9:]*[1-9]' or not (
     v_text ~* '^([0-9]{4,}[-/.][0-9]{1,2}[-/.]|now$|today|tomorrow|yesterday|epoch$|[+-]?infinity$)'
+    -- with the year last, the day must be above 12, unless the session was set up to read the day first
+    or (v_text ~ '^[0-9]{1,2}[-/.][0-9]{1,2}[-/.][0-9]{4}'
+      and (v_text ~ '^([0-9]+[-/.])?(1[3-9]|[23][0-9])[-/.]' or current_setting('datestyle') ~ 'DMY'))
     or v_text ~* '(^|[ -])(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*[ ,-](.* )?[0-9]{4}')
   then
     perform mdm._raise('MJ005', format('%s is not a valid time: %L', p_name, left(p_text, 100)), null,

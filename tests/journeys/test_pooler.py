@@ -13,6 +13,7 @@ import pytest
 import browser
 import incli
 from cluster import PgServer
+from entities import make_type
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.worker import claim_job, finish_jobs
@@ -159,6 +160,8 @@ def test_every_command_works_through_a_pooler(
     monkeypatch.syspath_prepend(tmp_path)
     Path("two.jsonl").write_text("{}\n{}")
     Path("pooled_jobs.py").write_text("import jobrunner\njobs = jobrunner.Jobs()\n@jobs.every('@yearly')\ndef a(): ...")
+    Path("one.csv").write_text("code,name\nber,Berlin\n")
+    make_type(conn, other=["name"])
     make_tenant(conn, "Acme")
     dead = make_job(conn, "dlq")["id"]
     expected = {
@@ -166,6 +169,7 @@ def test_every_command_works_through_a_pooler(
         "kinds": "reindex",
         "enqueue a --tenant Acme --json": "job_id",
         "enqueue a --payloads two.jsonl --json": "job_ids",
+        "import one.csv --tenant Acme --type thing --key code --json": "import_id",
         "pause a": "a is paused",
         "status": "paused",
         "resume a": "a is open",
@@ -201,7 +205,7 @@ def test_every_command_works_through_a_pooler(
                 ).fetchall()
                 == []
             )
-    assert statuses(conn) == {"failed": 3}
+    assert statuses(conn) == {"failed": 3, "pending": 1}
 
 
 def test_the_dashboard_works_through_a_pooler(conn: Connection, pooled: str) -> None:

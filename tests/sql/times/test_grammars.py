@@ -21,7 +21,7 @@ DURATIONS = {
     2592000: ["1 month", "P1M"],
     31557600: ["1y", "12 months"],
 }
-NOT_DURATIONS = ["", "1,5 hours", "1h,5m", "1 000 s", "1h30", "1M", "1e3s", "1h -5m", "P", "٣s", "1001y", "1:75", "h"]
+NOT_DURATIONS = ["", "1,5 hours", "1 000 s", "1h30", "1M", "1e3s", "P", "٣s", "1:75", "h"]
 NOT_TIMES = [
     *("05.01.2026", "03/04/2030", "03-04-30 12:00Z", "01-Feb-03", "03-Apr-30 12:00 +0100", "2030-02-30T12:00:00Z"),
     *("2030-01-31 12:00 UTC+1", "2030-01-31T12:00:00 CET+1", "Thu Jan 31 2030 12:00:00 GMT+0100", "2030-01-31 UTC-3"),
@@ -132,6 +132,29 @@ def test_a_filter_counts_a_duration_backward(conn: Connection) -> None:
 
 def test_sql_takes_its_own_unambiguous_literals(conn: Connection) -> None:
     conn.execute("set timezone = 'Asia/Tokyo'")
-    for text in ("2030-01-31", "2030-01-31 12:00 Europe/Berlin", "Thu, 31 Jan 2030 12:00:00 GMT", "January 5, 2030"):
+    for text in (
+        "2030-01-31",
+        "2030-01-31 12:00 Europe/Berlin",
+        "Thu, 31 Jan 2030 12:00:00 GMT",
+        "January 5, 2030",
+        "01/31/2030",
+    ):
         [row] = call(conn, "enqueue_jobs", jobs=Jsonb([{"job_kind": "reindex", "available_at": text}]))
         assert job(conn, row["job_id"])["available_at"] == value(conn, "select %s::timestamptz", text)
+
+
+def test_settings_take_the_other_interval_literals_of_postgresql(conn: Connection) -> None:
+    query = """select extract(epoch from retention_done) - extract(epoch from %s::interval)
+               from mdm.aa_job_kind where job_kind = 'k'"""
+    for text in ("1 decade", "1h -5m", "1 day ago", "-1 days +02:00:00", "3 4:05:06", "1-2", "P0000-00-01T02:00:00"):
+        make_kind(conn, "k", retention_done=text)
+        assert value(conn, query, text) == 0, text
+
+
+def test_a_session_that_puts_the_day_first_may_do_so(conn: Connection) -> None:
+    conn.execute("set datestyle = 'ISO, DMY'")
+    assert value(conn, "select mdm._parse_time('05.01.2026', 'at', false) = '2026-01-05'")
+
+
+def test_python_takes_iso_week_dates() -> None:
+    assert parse_time("2030-W05-4T12:00Z") == datetime(2030, 1, 31, 12, tzinfo=UTC)
