@@ -10,6 +10,7 @@ from cluster import crash, missing
 from devkit import devserver
 from devkit.chaos.failover import PRIMARY, kill_all, pair
 from incli import run
+from jobrunner.db.queries.worker import claim_job
 from jobs import Connection, Row, age, claim_one, enqueue, fail, job, recover, violations
 from runnerkit import eventually
 
@@ -67,3 +68,14 @@ def test_doctor_warns_when_a_failover_could_lose_jobs(connect: Callable[..., Con
         conn.execute("alter system reset synchronous_standby_names")
         conn.execute("select pg_reload_conf()")
         eventually(lambda: state(dsn) == "warn")
+
+
+def test_claim_waits_for_a_synchronous_standby(connect: Callable[..., Connection]) -> None:
+    with pair() as (primary, _):
+        conn = connect(dsn=primary.dsn())
+        conn.execute("set synchronous_commit = on")
+        enqueue(conn)
+        call = claim_job(worker_id="w", kinds=["reindex"], tenant_ids=None, limit=1, floor=None, durable=False)
+        with conn.transaction():
+            assert len(conn.execute(call.sql, call.params).fetchall()) == 1
+            assert conn.execute("show synchronous_commit").fetchone() == ("on",)
