@@ -115,9 +115,13 @@ def look(db: Connection, kind: str, bad: Mapping[str, int], good: Sequence[int])
     ],
 )
 def test_poison_that_leaves_the_process_alive(db: Connection, fresh_dsn: str, kind: str, harms: list[str]) -> None:
-    bad, good = spread(db, kind, harms)
-    [log] = run_out(db, fresh_dsn, concurrency=2)
-    assert faults(log) == ""
+    """Only the job that hangs has a timeout, through the other kind: the rest may be slow on a busy machine."""
+    make_kind(db, kind, handler_timeout=None)
+    hangs = enqueue(db, "quick" if kind == "poison" else "poison", {"harm": "hangs"})
+    bad, good = spread(db, kind, [harm for harm in harms if harm != "hangs"])
+    bad["hangs"] = hangs
+    log, *restarts = run_out(db, fresh_dsn, concurrency=2)
+    assert (faults(log), restarts) == ("", []), log[-2000:]
     look(db, kind, bad, good)
 
 

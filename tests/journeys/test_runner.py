@@ -115,9 +115,9 @@ def test_journey_kill_9_in_a_handler_then_recovery_then_done_once(db: Connection
 def test_journey_handlers_of_three_ttls_run_once_though_they_keep_the_interpreter_busy(
     db: Connection, fresh_dsn: str
 ) -> None:
-    """All workers compute for 9 s, three times a stale_ttl that is shorter than allowed (`bin/chaos beats`: 15 s)."""
-    shorten_ttl(db, "busy", "3 seconds")
-    jobs = [enqueue(db, "busy", {"seconds": 9}) for _ in range(3)]
+    """All workers compute for 18 s, three times a stale_ttl that is shorter than allowed (`bin/chaos beats`: 15 s)."""
+    shorten_ttl(db, "busy", "6 seconds")
+    jobs = [enqueue(db, "busy", {"seconds": 18}) for _ in range(3)]
     with jobrunner(fresh_dsn, *options(["busy"], "--concurrency", "3")) as command:
         eventually(lambda: statuses(db) == {"running": 3})
         with jobrunner(fresh_dsn, *options(["busy"])) as idle:

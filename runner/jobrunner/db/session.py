@@ -160,7 +160,7 @@ class Session:
             return found
 
     def begin(self, idle_seconds: float, *calls: Call[Any]) -> psycopg.Connection[Any]:
-        """Open a transaction and run the calls in it. The server ends it when it is idle for `idle_seconds` (D19)."""
+        """Open a transaction and run the calls in it. The server ends it when it is idle for `idle_seconds`."""
         idle_ms = max(1, min(int(idle_seconds * 1000), 2_147_483_647))  # 0 would switch the timeout off
         idle_limit = f"set local idle_in_transaction_session_timeout = {idle_ms}"
         try:

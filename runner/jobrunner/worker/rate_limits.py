@@ -1,4 +1,4 @@
-"""Rate limits: a token bucket per tenant and kind, in the process (S7.1, D23). Pure: clock and random are arguments.
+"""Rate limits: a token bucket per tenant and kind, in the process. Pure: clock and random are arguments.
 
 A job that finds no token is due again after k / rps seconds, if it is the k-th. The first few form a short queue that
 is looked at often, so that no token is wasted; the rest wait behind them, and are not claimed in vain.
@@ -27,7 +27,7 @@ Key = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class Cap:
-    """The limit of a provider, over all tenants, for this process (S7.3)."""
+    """The limit of a provider, over all tenants, for this process."""
 
     rps: float
     burst: int
@@ -102,7 +102,7 @@ class RateLimits:
         return self._clock() < self._awaited_until
 
     def sort(self, rows: Sequence[ClaimedRow]) -> tuple[Sequence[ClaimedRow], list[tuple[ClaimedRow, float]]]:
-        """Part claimed rows into those that may run, and those that may not with the seconds to put them off (S7.4)."""
+        """Part claimed rows into those that may run, and those that may not with the seconds to put them off."""
         if not self._buckets and not self._caps:
             return rows, []
         delays = [self.take(row.tenant_id, row.job_kind) for row in rows]

@@ -1,4 +1,4 @@
-"""Recovery and cleanup (D17), on a connection that is open only meanwhile.
+"""Recovery and cleanup, on a connection that is open only meanwhile.
 
 A thread of its own: a cleanup may take its whole budget of 60 s, and no heartbeat may wait for it.
 """
@@ -46,7 +46,7 @@ class Upkeep(Service):
                 self.session.run_alone(cleanup_jobs())
 
     def recover(self) -> None:
-        """Take the jobs of silent runners back, until none is left (S8)."""
+        """Take the jobs of silent runners back, until none is left."""
         found = RECOVER_LIMIT
         while found >= RECOVER_LIMIT and not self.over.is_set():
             counts = Counter(outcome for _, outcome in self.session.run(recover_stale_jobs(limit=RECOVER_LIMIT)))

@@ -44,7 +44,7 @@ class Worker:
         self.name = name
         self.session = Session(plan.target, name)
         self.inbox: SimpleQueue[Lease | None] = SimpleQueue()  # jobs for its thread; None ends the thread
-        self.thread: threading.Thread | None = None
+        self.has_thread = False
         self.task: asyncio.Task[None] | None = None  # the loop itself keeps only a weak reference
         self.idle_since = 0.0
 
@@ -183,14 +183,15 @@ class Workers:
         if lease.row.job_kind in self._executor.async_kinds:
             self._event_loop.call(self._start_task, worker, lease)
             return
-        if worker.thread is None:
+        if not worker.has_thread:
+            worker.has_thread = True
             self._start_thread(worker)
         worker.inbox.put(lease)
 
     def _start_thread(self, worker: Worker) -> None:
-        worker.thread = threading.Thread(target=self._serve, args=[worker], name=worker.name, daemon=True)
+        thread = threading.Thread(target=self._serve, args=[worker], name=worker.name, daemon=True)
         try:
-            worker.thread.start()
+            thread.start()
         except RuntimeError:  # another job may have used up the memory for a moment
             self._threadless.append(worker)
 

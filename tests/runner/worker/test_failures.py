@@ -168,6 +168,7 @@ def test_lost_claim_that_cannot_be_given_back_stops_no_other(db: Connection, fre
         eventually(lambda: status(db, job_id) == "done")
 
 
+@pytest.mark.slow
 def test_listen_that_gets_no_answer_is_cut_and_stops_no_claims(
     db: Connection, fresh_dsn: str, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -200,6 +201,7 @@ def test_runner_is_ready_while_only_its_cleanup_fails(
         assert served.pool.ready
 
 
+@pytest.mark.slow
 def test_ends_that_take_too_long_together_are_told_one_by_one(db: Connection, fresh_dsn: str) -> None:
     db.execute(SLOW_ENDS)
     enqueue_many(db, KIND, 200)
@@ -265,6 +267,7 @@ def test_runner_whose_workers_are_all_stuck_is_not_ready(
         held.out.set()
 
 
+@pytest.mark.slow
 def test_any_free_worker_takes_the_next_job(db: Connection, fresh_dsn: str) -> None:
     """Handlers that wait for 2 ms, at a rate that one worker cannot do: all take part."""
     ran: dict[str, int] = {}
@@ -303,6 +306,7 @@ def test_recovery_runs_every_third_of_the_shortest_ttl(
     assert pauses[0] == pytest.approx(5, rel=0.1)
 
 
+@pytest.mark.slow
 def test_claim_leaves_large_payloads_behind(db: Connection, fresh_dsn: str) -> None:
     """A hundred payloads of 8 MB are no 800 MB in the runner: each is read when its job starts."""
     text = "select mdm.enqueue_job(%s, jsonb_build_object('text', string_agg(md5(random()::text), '')))"
@@ -356,6 +360,7 @@ def test_limits_of_the_role_charge_no_job_whose_end_waits_for_a_lock(
     assert (served.tally.done, served.tally.failed, job(db, job_id)["attempts"]) == (1, 0, 1)
 
 
+@pytest.mark.slow
 def test_runner_that_starts_beside_a_lock_waits_for_it_and_names_it(
     db: Connection, fresh_dsn: str, connect: Callable[..., Connection]
 ) -> None:
@@ -385,6 +390,7 @@ def test_command_that_meets_a_lock_does_not_say_that_it_cannot_connect(
 
 
 @pytest.mark.one_leg("18")  # with the coverage of the SQL the server has the library loaded already
+@pytest.mark.slow
 def test_replaced_library_of_the_server_charges_no_job(own_server: Server, lines: pytest.LogCaptureFixture) -> None:
     """After an upgrade of its package a server that was not restarted cannot run functions in new sessions."""
 

@@ -31,6 +31,7 @@ def test_b12_runner_recovers_the_jobs_of_a_dead_one_at_its_start(conn: Connectio
     assert actions(conn, job_id) == ["job_enqueued", "job_done"]
 
 
+@pytest.mark.slow
 def test_b74_runner_names_the_jobs_that_it_could_not_end(
     own_server: Server, connect: Callable[..., Connection], lines: pytest.LogCaptureFixture
 ) -> None:

@@ -97,6 +97,7 @@ def test_runner_that_waits_for_a_handler_at_its_end_sleeps_meanwhile(
     assert sleeps.count(0) < 2, "a timer that is due must not keep it spinning"
 
 
+@pytest.mark.slow
 def test_runner_that_stops_amid_quick_jobs_runs_each_or_gives_it_back(conn: Connection, dsn: str) -> None:
     """Several stops, each with many jobs claimed: none runs twice, none is left running."""
     enqueue_many(conn, KIND, 6000)

@@ -29,7 +29,7 @@ class Kinds(dict[str, KindSettings]):
 
 
 class RateLimit(NamedTuple):
-    """The rate limit of a tenant and kind (S7.2); `problem` says why it is invalid."""
+    """The rate limit of a tenant and kind; `problem` says why it is invalid."""
 
     tenant_id: str
     job_kind: str
@@ -39,7 +39,7 @@ class RateLimit(NamedTuple):
 
 
 def make_id() -> str:
-    """Make the id of this process, which its jobs carry: <host>/<pid>/<uuid> (S3.2)."""
+    """Make the id of this process, which its jobs carry: <host>/<pid>/<uuid>."""
     return f"{socket.gethostname()}/{os.getpid()}/{uuid.uuid4()}"
 
 
@@ -88,7 +88,7 @@ def notify(*, payload: str) -> Call[None]:
 
 
 def job_kind_settings(*, kinds: Sequence[str]) -> Call[list[KindSettings]]:
-    """Read the settings of the runner's kinds; an unregistered kind has no row (D14)."""
+    """Read the settings of the runner's kinds; an unregistered kind has no row."""
     return function_call(
         "job_kind_settings",
         lambda rows: [KindSettings._make(row) for row in rows],
@@ -98,7 +98,7 @@ def job_kind_settings(*, kinds: Sequence[str]) -> Call[list[KindSettings]]:
 
 
 def rate_limits(*, kinds: Sequence[str]) -> Call[list[RateLimit]]:
-    """Read the rate limits of all tenants that have one (S7.2)."""
+    """Read the rate limits of all tenants that have one."""
     return function_call(
         "rate_limits",
         lambda rows: [RateLimit._make(row) for row in rows],
@@ -108,5 +108,5 @@ def rate_limits(*, kinds: Sequence[str]) -> Call[list[RateLimit]]:
 
 
 def check_tenants(*, tenant_ids: Sequence[UUID]) -> Call[list[Any]]:
-    """Find the tenants whose jobs this login does not get: unknown tenants, and those it is not bound to (S3.3)."""
+    """Find the tenants whose jobs this login does not get: unknown tenants, and those it is not bound to."""
     return function_call("check_tenants", list, "tenant_id::text, problem", tenant_ids=list(tenant_ids))

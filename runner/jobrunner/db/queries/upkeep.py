@@ -1,4 +1,4 @@
-"""The functions of upkeep: recovery, and the procedure that does everything (D17)."""
+"""The functions of upkeep: recovery, and the procedure that does everything."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def run_schedules() -> Call[Scheduled]:
 
 
 def recover_stale_jobs(*, limit: int = 500) -> Call[list[tuple[int, str]]]:
-    """Recover the jobs of silent runners (S8, D3); returns ids and outcomes."""
+    """Recover the jobs of silent runners; returns ids and outcomes."""
     return function_call("recover_stale_jobs", outcomes, "job_id, outcome", limit=limit)
 
 
