@@ -41,12 +41,15 @@ class Encoder:
         if value is None or isinstance(value, (str, int, float)):
             return value
         if isinstance(value, dict):
-            plain = {self._key(key): self._plain(each) for key, each in value.items()}
+            plain = {
+                key if type(key) is str else self._key(key): each if type(each) in SCALARS else self._plain(each)
+                for key, each in value.items()
+            }
             if len(plain) < len(value):
                 raise ValueError("two keys of a dict are the same in JSON: use keys of one type")
             return plain
         if isinstance(value, list | tuple):
-            return [self._plain(each) for each in value]
+            return [each if type(each) in SCALARS else self._plain(each) for each in value]
         if hasattr(value, "model_dump"):
             return value.model_dump(mode="json", by_alias=True, round_trip=True)
         if is_dataclass(value) and not isinstance(value, type):

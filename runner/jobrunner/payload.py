@@ -14,7 +14,7 @@ from jobrunner.decoding import Mismatch, load
 from jobrunner.encoding import dump
 from jobrunner.errors import PayloadError, PayloadWarning, Snooze, UsageError
 from jobrunner.job import Job
-from jobrunner.round_trip import check
+from jobrunner.round_trip import check, needs_no_check
 from jobrunner.settings import Options
 
 __all__ = ["Parameters", "dump", "load", "signature_of", "wait_for_newer_runner"]
@@ -123,6 +123,8 @@ class Parameters:
         try:
             hint = self._hint(name)
         except Exception:  # the runner reports a broken annotation when it starts
+            return value
+        if needs_no_check(hint, value):
             return value
         try:
             checked = check(hint, value, name)

@@ -26,11 +26,15 @@ class Checked(NamedTuple):
     warning: str | None = None
 
 
+def needs_no_check(hint: Any, value: Any) -> bool:
+    """Recognize the most common arguments, IDs and text, without a round trip."""
+    if hint is not Any and hint is not type(value):
+        return False
+    return type(value) in (int, bool) or (type(value) is str and not _UNSTORABLE.search(value))
+
+
 def check(hint: Any, value: Any, field: str) -> Checked:
     """Check one argument. Raises TypeError or ValueError if it cannot be sent, or would arrive corrupted."""
-    obvious = type(value) in (int, bool) or (type(value) is str and not _UNSTORABLE.search(value))
-    if obvious and (hint is Any or hint is type(value)):
-        return Checked(value)
     try:
         tried = _try(hint, value, value, field)
     except Mismatch as mismatch:
@@ -65,11 +69,12 @@ def _try(hint: Any, sent: Any, stored: Any, field: str) -> Checked:
         raise ValueError("PostgreSQL cannot store NUL or a lone surrogate in JSON: remove it, or use base64")
     if _MASK in text and any(hasattr(part, "get_secret_value") for part in _parts(sent)):
         raise Mismatch(f"{field} holds a secret, which would arrive as asterisks: pass a reference to it")
-    if hint in (Any, type(plain)) and _is_json(sent) and not _unequal(sent, plain):
-        return Checked(plain)
     decoder = Decoder()
     arrived = decoder.load(hint, json.loads(text), field)  # a copy, since a constructor may change its arguments
-    difference = next(_differences(sent, arrived, field), None)
+    is_plain_json = _is_json(sent) and not _unequal(sent, plain) and not decoder.ambiguous
+    difference = (
+        None if is_plain_json and not _unequal(sent, arrived) else next(_differences(sent, arrived, field), None)
+    )
     if difference is None:
         return Checked(plain, next(iter(decoder.mismatches), None))
     if decoder.ambiguous:
