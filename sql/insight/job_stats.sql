@@ -41,9 +41,11 @@ begin
     perform mdm._raise('MJ005', format('invalid p_period %L', p_period), null, 'Use hour, day or week.');
   end if;
 
-  if v_bound then
-    -- The recorded statistics cover all tenants.
-    v_jobs_from := greatest(v_since, v_now - interval '1 hour');
+  -- The recorded statistics cover all tenants, so a bound login's jobs have to be counted.
+  if v_bound and p_period <> 'hour' then
+    perform mdm._raise('MJ007', 'a tenant-bound login has statistics for the last hour only', null, 'Use the period hour.');
+  elsif v_bound then
+    v_jobs_from := v_since;
   else
     v_minutes_from := greatest(v_since,
       (select max(q.minute) + interval '15 minutes' from mdm.aa_job_quarter_hour q where p_period <> 'hour'));
@@ -77,4 +79,4 @@ end
 $$;
 
 comment on function mdm.job_stats(text) is
-  'Returns statistics by time bucket and kind, unordered, for the last "hour" (1-minute buckets), "day" (15 minutes) or "week" (2 hours). errors counts failed attempts. wait_seconds (due to claimed) and run_seconds (claimed to done) are sums over "timed" successful attempts. Empty buckets are omitted. If more than 20,000 attempts ended since maintenance last ran, they are not counted yet, and a row without job_kind gives the time at which the statistics end. A tenant-bound login gets its own jobs of the last hour. Raises MJ005 for another period.';
+  'Returns statistics by time bucket and kind, unordered, for the last "hour" (1-minute buckets), "day" (15 minutes) or "week" (2 hours). errors counts failed attempts. wait_seconds (due to claimed) and run_seconds (claimed to done) are sums over "timed" successful attempts. Empty buckets are omitted. If more than 20,000 attempts ended since maintenance last ran, they are not counted yet, and a row without job_kind gives the time at which the statistics end. A tenant-bound login sees only its own jobs, and gets MJ007 for a day or a week. Raises MJ005 for an unknown period.';

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from psycopg.errors import QueryCanceled
+from psycopg.errors import DatabaseError, QueryCanceled
 
 from jobrunner.db.queries import dashboard, operator
 from jobrunner.errors import JobrunnerError
@@ -173,6 +173,11 @@ def _stats(login: Login, fields: Fields, backlog: list[Any]) -> Stats:
         stats = Stats(period, [], names, datetime.now(UTC))
         stats.counted_until = stats.starts[0]
         return stats
+    except DatabaseError as error:
+        if error.sqlstate != "MJ007" or period.name == "hour":
+            raise
+        login.said = "A tenant-bound login has statistics for the last hour only."
+        return _stats(login, {}, backlog)
 
 
 def _live_runners(login: Login) -> list[Any]:

@@ -174,6 +174,7 @@ def test_dashboard_shows_a_bound_login_its_tenant_only(dashboard: str, conn: Con
     browser = Browser(dashboard).log_in(ADMIN)
     for page in PAGES:
         assert "Theirs" not in browser.text(page)
+    assert "last hour only" in browser.text("/?period=week")
     assert f"/jobs/{other}" not in browser.get("/jobs").text
     assert browser.get(f"/jobs/{other}").status_code == 404
     browser.post("/act/discard", job_kind="reindex")

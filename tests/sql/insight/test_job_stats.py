@@ -60,8 +60,10 @@ def test_job_stats_hide_other_tenants(conn: Connection, connect: Callable[..., C
     make_job(conn, "done", tenant_id=ours)
     conn.execute("select mdm.cleanup_step()")
     bind(conn, "test_mdm_monitor", ours)
-    for period in ("hour", "week"):
-        assert totals(connect(role="mdm_monitor"), period)[:3] == (1, 0, 0)
+    monitor = connect(role="mdm_monitor")
+    assert totals(monitor, "hour")[:3] == (1, 0, 0)
+    with refused("MJ007"):
+        totals(monitor, "week")
 
 
 def test_job_stats_reject_an_unknown_period(conn: Connection) -> None:
