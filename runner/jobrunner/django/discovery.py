@@ -19,6 +19,7 @@ from jobrunner.job import Handler
 from jobrunner.kind import Kind
 
 jobs: Final = Jobs(dotted_names=True)
+"""A `Jobs` for the whole project. It names kinds "module.function", and its middleware also wraps django.tasks."""
 
 
 def handlers() -> dict[str, Handler]:
