@@ -1,11 +1,14 @@
 """Hosted databases: no CREATEROLE, shared servers, poolers."""
 
+import os
 import re
+import subprocess
+import sys
 
 import psycopg
 import pytest
 
-from cluster import database
+from cluster import ROOT, database
 from incli import run
 from installed import bind_to_tenant, dump, hand_to_plain_owner, install, try_install
 from jobrunner import schema
@@ -38,6 +41,10 @@ def test_plain_owner_is_told_about_no_roles_and_then_runs_jobs(own_server, conne
     job_id = enqueue(conn, make_kind(conn, "greet"))
     drain(dsn, {"greet": lambda job, ctx: None})
     assert status(conn, job_id) == "done"
+    conn.execute("create function public.step(mdm.aa_job) returns boolean return true")
+    job_id = enqueue(conn, make_kind(conn, "in_sql", step_function="public.step"))
+    conn.execute("call mdm.run_sql_jobs()")
+    assert status(conn, job_id) == "done"
     for command in ("migrate --check", "status", "doctor"):
         code, output, error = run(dsn, *command.split())
         assert code == 0, output + error
@@ -57,6 +64,18 @@ def test_both_installers_give_the_same_schema_and_remember_the_mode(pg_server, o
         install(server, dsn)
         schema.migrate(other)  # as a superuser
         assert dump(server, dsn) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.one_leg("15")
+def test_engine_passes_its_tests_without_roles():
+    paths = ["tests/sql", "--ignore=tests/sql/kinds", "--ignore=tests/sql/test_rights.py", "--ignore=tests/sql/views"]
+    paths += ["tests/races/test_claims.py", "tests/runner/worker/test_steps.py"]
+    environ = {name: text for name, text in os.environ.items() if not name.startswith(("JOBRUNNER_TEST_C", "PYTEST_"))}
+    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "noroles", "--part=quick", *paths]
+    done = subprocess.run(command, cwd=ROOT, env=environ, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-20_000:]
+    assert int(re.search(r"(\d+) passed", done.stdout)[1]) > 1500
 
 
 def test_installation_with_roles_keeps_them(empty_dsn):

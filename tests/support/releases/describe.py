@@ -1,6 +1,13 @@
-"""Print the Python API and the command line of the installed package, one fact per line. Runs in any release."""
+"""Print facts about the installed package, one per line: its Python API, its flags and the keys of its JSON.
+
+Runs in the environment of any release. The argument is the DSN of a database whose job 1 is dead.
+"""
 
 import inspect
+import io
+import json
+import sys
+from contextlib import redirect_stdout
 from importlib import import_module
 
 import typer
@@ -10,14 +17,21 @@ MODULES = """
     jobrunner.handlers.virus_scan jobrunner.providers.clamd jobrunner.providers.scanner jobrunner.providers.storage
     jobrunner.kinds.scan.handler jobrunner.kinds.scan.clamd jobrunner.kinds.scan.scanner jobrunner.kinds.scan.storage
 """
+JSON_COMMANDS = (
+    *("status", "kinds", "migrate", "doctor", "dlq list", "jobs list", "enqueue stored", "pause stored"),
+    *("resume stored", "explain 1", "dlq show 1", "jobs show 1"),
+    *("dlq replay 1 --yes", "stop 1 --yes", "dlq discard 1 --yes"),
+)
 # What only the runner constructs or calls.
 INTERNAL = {"ClaimedRow", "Decorator"}
 
 
 def parameters(path, function):
     for position, parameter in enumerate(inspect.signature(function).parameters.values()):
-        if parameter.kind <= parameter.VAR_POSITIONAL:
+        if parameter.kind < parameter.VAR_POSITIONAL:
             yield f"{path} takes {position}"
+        elif parameter.kind is parameter.VAR_POSITIONAL:
+            yield f"also {path.removeprefix('also ')} takes {position}"
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             yield f"{path} takes {parameter.kind.description}"
             continue
@@ -51,8 +65,7 @@ def python_api():
             if name.startswith("_") or name in INTERNAL or not callable(thing) or not home.startswith("jobrunner"):
                 continue
             is_own = home == module.__name__ or name in getattr(module, "__all__", ())
-            # An imported name keeps an earlier promise, but makes no new one.
-            yield from definition(f"{'python' if is_own else 'imported'} {module_name}.{name}", thing)
+            yield from definition(f"{'python' if is_own else 'also python'} {module_name}.{name}", thing)
 
 
 def command_line(path, command, has_variables):
@@ -69,6 +82,24 @@ def command_line(path, command, has_variables):
         yield from command_line(f"{path} {name}", subcommand, has_variables)
 
 
+def json_keys(path, value):
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield f"{path}.{key}"
+            yield from json_keys(f"{path}.{key}", item)
+    elif isinstance(value, list):
+        for item in value:
+            yield from json_keys(f"{path}[]", item)
+
+
+def json_output(root, dsn):
+    for command in JSON_COMMANDS:
+        if command.split()[0] in root.commands:
+            with redirect_stdout(io.StringIO()) as output:
+                root([*command.split(), "--json", "--dsn", dsn], standalone_mode=False)
+            yield from json_keys(f"json {command} ", json.loads(output.getvalue()))
+
+
 if __name__ == "__main__":
     cli = import_module("jobrunner.cli")
     app = getattr(cli, "app", None) or import_module("jobrunner.cli.main").app
@@ -76,3 +107,4 @@ if __name__ == "__main__":
     print(
         *python_api(), *command_line("command jobrunner", root, "auto_envvar_prefix" in root.context_settings), sep="\n"
     )
+    print(*json_output(root, sys.argv[1]), sep="\n")

@@ -11,7 +11,6 @@ from sessions import background, result
 
 RUNNER = ("--handlers", "releases.handlers", "--kinds", "write,plain", "--log-format", "json")
 STATES = ("dlq", "done", "failed", "running", "pending")
-DEAD_JOB = "1"
 # The installer's own records, what every runner rewrites, and a table whose rows become steps.
 NOT_COMPARED = "yoyo|^aa_schema_|^aa_job_(runner|upkeep|minute)$|^aa_reindex_progress$"
 

@@ -9,7 +9,8 @@ import psycopg
 
 from devkit.demo.ports import free_port
 from jobs import enqueue
-from releases.stored import DEAD_JOB, RUNNER, fill
+from releases.describe import json_keys
+from releases.stored import RUNNER, fill
 from releases.versions import FIRST, execute
 from runnerkit import eventually
 from scraped import get, series
@@ -40,11 +41,6 @@ SQL_FACTS = """
     from (select proname, proacl from routines union all select relname, relacl from relations) o (name, acl),
       aclexplode(o.acl) a
 """
-JSON_COMMANDS = (
-    *("status", "kinds", "migrate", "doctor", "dlq list", "jobs list", "enqueue stored", "pause stored"),
-    *("resume stored", f"explain {DEAD_JOB}", f"dlq show {DEAD_JOB}", f"jobs show {DEAD_JOB}"),
-    *(f"dlq replay {DEAD_JOB} --yes", f"stop {DEAD_JOB} --yes", f"dlq discard {DEAD_JOB} --yes"),
-)
 EVENT = re.compile(r'\b(?:job_)?event\(\s*[\w.]+,\s*"(\w+)"')
 ROUTE = re.compile(r'(?:Route\(|Mount\(|^ +)"(/[^"]*)"', re.MULTILINE)
 
@@ -52,22 +48,22 @@ ROUTE = re.compile(r'(?:Route\(|Mount\(|^ +)"(/[^"]*)"', re.MULTILINE)
 def surface(version, dsn):
     """Install the version in an empty database, use it, and return what a program could rely on."""
     version.run(dsn, "migrate")
-    facts = set(execute(version.bin / "python", "-I", Path(__file__).with_name("describe.py")).splitlines())
-    facts.update(_declared(version))
+    facts = set(_declared(version))
     with psycopg.connect(dsn, autocommit=True) as conn:
         fill(conn)
         facts.update(fact for (fact,) in conn.execute(SQL_FACTS))
         facts.update(_metrics_and_log(version, dsn, conn))
-    for command in JSON_COMMANDS:
-        if f"command jobrunner {command.split()[0]}" in facts:
-            facts.update(_keys(f"json {command} ", json.loads(version.run(dsn, *command.split(), "--json"))))
+    facts.update(execute(version.bin / "python", "-I", Path(__file__).with_name("describe.py"), dsn).splitlines())
     return {fact for fact in facts if not (version.name == FIRST and fact.startswith("signature "))}
 
 
 def breaks(old, new):
-    """Return the facts that no longer hold, and the new required arguments of existing callables."""
-    promised = {fact for fact in old if not fact.startswith("imported ")}
-    kept = {re.sub("^imported ", "python ", fact) for fact in new}
+    """Return the facts that no longer hold, and the new required arguments of existing callables.
+
+    A fact that starts with "also", such as an imported name, keeps an earlier promise but makes no new one.
+    """
+    promised = {fact for fact in old if not fact.startswith("also ")}
+    kept = {fact.removeprefix("also ") for fact in new}
     lost = [fact for fact in promised - kept if " requires " not in fact]
     demanded = [fact for fact in kept - promised if fact.partition(" requires ")[0] in promised]
     return sorted(lost + demanded)
@@ -77,6 +73,8 @@ def _declared(version):
     """Read routes and event names from the source, because most events need a failure to appear."""
     for path in (version.source / "runner" / "jobrunner").rglob("*.py"):
         yield from (f"event {name}" for name in EVENT.findall(path.read_text()))
+        for name in re.findall(r'"JOBRUNNER_(\w+)"', path.read_text()):
+            yield f"also command jobrunner reads variable {name.lower()}"
         if path.parent.name == "web":
             yield from (f"route {route}" for route in ROUTE.findall(path.read_text()))
 
@@ -97,14 +95,4 @@ def _metrics_and_log(version, dsn, conn):
     yield from (f"metric {name} by {label}" for name, labels in series(text) for label, _ in labels)
     for line in lines:
         if re.fullmatch("job_.*|started|stopping|stopped", line["event"]):  # the others depend on timing
-            yield from _keys(f"event {line['event']} ", line)
-
-
-def _keys(path, value):
-    if isinstance(value, dict):
-        for key, item in value.items():
-            yield f"{path}.{key}"
-            yield from _keys(f"{path}.{key}", item)
-    elif isinstance(value, list):
-        for item in value:
-            yield from _keys(f"{path}[]", item)
+            yield from json_keys(f"event {line['event']} ", line)

@@ -1,0 +1,70 @@
+"""A pytest plugin (`-p noroles`) that runs the engine's tests on an installation without roles.
+
+A plain database owner installs the engine, and the server has none of our roles. The test logins are members of that
+owner. The names of the built-in kinds, which the tests use as examples, are registered as ordinary kinds.
+"""
+
+import re
+
+import psycopg
+import pytest
+
+import cluster
+from installed import hand_to_plain_owner
+from jobrunner import schema
+from jobrunner.schema.files import text_of
+
+OWNER = "owner_of_all"
+# These tests expect separate privileges, or the results of a built-in kind.
+NOT_APPLICABLE = {
+    "test_set_default_rate_limits_is_the_administrators",
+    "test_cancel_job_can_be_granted_alone_and_respects_tenants",
+    "test_limit_of_a_kind_counts_jobs_that_a_bound_worker_does_not_see",
+    "test_bound_login_that_may_read_all_tables_sees_its_tenants_jobs_only",
+    "test_b72_job_metrics_tells_how_old_the_upkeep_is",
+    "test_enum_has_the_words_of_the_specification",
+    "test_invariant_5_each_part_is_guarded",
+    "test_run_sql_jobs_fails_a_job_the_usual_way_and_goes_on",
+}
+ABSENT = re.compile(
+    r'(role "mdm_|mdm\.(ddm_|aa_(email|outbox|webhook)|v_(reindex|webhook)|request_reindex)).* does not exist'
+)
+migrate = schema.migrate
+
+
+def migrate_as_owner(dsn):
+    migrate(hand_to_plain_owner(dsn, OWNER), no_roles=True)
+    with psycopg.connect(dsn, autocommit=True) as conn:
+        seed(conn)
+        for role in cluster.ROLES:
+            if conn.execute("select to_regrole(%s)", (f"test_{role}",)).fetchone() == (None,):
+                conn.execute(f"create role test_{role} login in role {OWNER}")
+
+
+def seed(conn):
+    conn.execute("insert into mdm.aa_principal (name, kind) values ('unknown', 'system') on conflict do nothing")
+    conn.execute(text_of("setup/seed.sql"))
+    conn.execute(re.sub(r"'mdm\.\w+'", "null", text_of("kinds/setup/seed.sql")))
+
+
+def pytest_configure(config):
+    schema.migrate = migrate_as_owner
+    cluster.seed = seed
+
+
+def pytest_collection_modifyitems(items):
+    items[:] = [item for item in items if item.originalname not in NOT_APPLICABLE]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call():
+    """Skip a test whose own SQL names a role or an object of the kinds. An error in our functions has a context."""
+    try:
+        return (yield)
+    except psycopg.Error as error:
+        if error.diag.context is None and ABSENT.search(str(error)):
+            pytest.skip("needs the roles or the built-in kinds")
+        raise
+
+
+pytest_runtest_setup = pytest_runtest_call
