@@ -12,6 +12,12 @@ from jobrunner.schema import files
 from jobs import value
 
 
+def test_migrations_match_their_recorded_checksums():
+    """A new migration gets a line in checksums.txt. The line of a released one never changes."""
+    recorded = (ROOT / "migrations" / "checksums.txt").read_text().splitlines()
+    assert recorded == [f"{files.migration_checksum(path)} {name}" for name, path in files.migration_files().items()]
+
+
 def test_both_installers_refuse_an_edited_migration(pg_server, fresh_dsn, tmp_path, monkeypatch):
     copy = shutil.copytree(ROOT / "sql", tmp_path / "sql")
     path = copy / "migrations" / "0007_hooks.sql"
