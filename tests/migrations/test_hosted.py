@@ -69,7 +69,7 @@ def test_both_installers_give_the_same_schema_and_remember_the_mode(pg_server, o
 @pytest.mark.slow
 @pytest.mark.one_leg("15")
 def test_engine_passes_its_tests_without_roles():
-    paths = ["tests/sql", "--ignore=tests/sql/kinds", "--ignore=tests/sql/test_rights.py", "--ignore=tests/sql/views"]
+    paths = ["tests/sql", "--ignore=tests/sql/kinds", "--ignore=tests/sql/test_rights.py"]
     paths += ["tests/races/test_claims.py", "tests/runner/worker/test_steps.py"]
     environ = {name: text for name, text in os.environ.items() if not name.startswith(("JOBRUNNER_TEST_C", "PYTEST_"))}
     command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "noroles", "--part=quick", *paths]

@@ -25,6 +25,8 @@ NOT_APPLICABLE = {
     "test_enum_has_the_words_of_the_specification",
     "test_invariant_5_each_part_is_guarded",
     "test_run_sql_jobs_fails_a_job_the_usual_way_and_goes_on",
+    "test_v_job_health_knows_of_upkeep[compact]",
+    "test_result_is_stored_with_the_end_of_the_job[writes-written]",
 }
 ABSENT = re.compile(
     r'(role "mdm_|mdm\.(ddm_|aa_(email|outbox|webhook)|v_(reindex|webhook)|request_reindex)).* does not exist'
@@ -53,7 +55,7 @@ def pytest_configure(config):
 
 
 def pytest_collection_modifyitems(items):
-    items[:] = [item for item in items if item.originalname not in NOT_APPLICABLE]
+    items[:] = [item for item in items if not {item.name, item.originalname} & NOT_APPLICABLE]
 
 
 @pytest.hookimpl(wrapper=True)
