@@ -86,7 +86,7 @@ def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> li
         declared = {"job_kind": kind, **settings, **(schedule or {})}
         rows = session.run(declare_job_kind(job_kind=kind, settings=settings, schedule=schedule, mode=mode))
         messages = [
-            MESSAGES.get(outcome, outcome).format(setting=setting, value=value, declared=declared.get(setting))
+            MESSAGES.get(outcome, str(outcome)).format(setting=setting, value=value, declared=declared.get(setting))
             for outcome, setting, value in rows
         ]
         found.append(Registered(kind, "; ".join(messages) or "unchanged"))

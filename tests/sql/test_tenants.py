@@ -463,7 +463,7 @@ def test_bound_worker_leaves_what_a_run_that_it_does_not_see_is_posting(world: W
     assert call(worker, "enqueue_next_dispatch", **lease) == [{"enqueue_next_dispatch": None}]
     make_event(world.conn, world.ours)
     assert take(worker, claimed, per_endpoint=1) == [], "the endpoint has one post under way"
-    world.conn.execute("update mdm.aa_webhook_endpoint set failures = 10")
+    world.conn.execute("update mdm.aa_webhook_endpoint set failures = %s", [claimed["max_attempts"]])
     world.conn.execute("update mdm.aa_webhook_delivery set available_at = '2020-01-01' where job_id is not null")
     assert value(worker, "select mdm.give_up_deliveries()") == 0
     assert store(world.conn, unseen, taken) == 1
@@ -481,7 +481,7 @@ def test_bound_upkeep_looks_after_its_tenants_webhooks_only(world: World) -> Non
     world.conn.execute("update mdm.aa_webhook_delivery set available_at = '2020-01-01'")
     assert value(worker, "select mdm.wake_outbox()") == 1
     assert rows(world.conn, "select tenant_id from mdm.aa_job where status = 'pending'") == [{"tenant_id": world.ours}]
-    world.conn.execute("update mdm.aa_webhook_endpoint set failures = 10")
+    world.conn.execute("update mdm.aa_webhook_endpoint set failures = %s", [claimed["max_attempts"]])
     assert value(worker, "select mdm.give_up_deliveries()") == 1
     assert value(world.conn, "select mdm.give_up_deliveries()") == 1
     assert [row["endpoint_id"] for row in rows(monitor, "select * from mdm.v_webhook_dlq")] == endpoints[:1]

@@ -168,11 +168,11 @@ def test_cli_help_documents_the_exit_codes(dsn: str) -> None:
     text = " ".join(out.split())
     assert code == 0
     for expected in (
-        "2 a wrong option",
-        "3 the schema",
-        "4 the database",
-        "5 stopped before",
-        "70 more handlers",
+        "2 invalid option",
+        "3 schema missing",
+        "4 database unreachable",
+        "5 shut down with jobs",
+        "70 stuck handlers",
         "130 interr",
     ):
         assert expected in text
@@ -194,7 +194,7 @@ def test_cli_help_documents_the_exit_codes(dsn: str) -> None:
         (("--log-format", "xml"), "--log-format"),
         (("--handlers", "no_such_module"), "is it installed, or on PYTHONPATH?"),
         (("--handlers", ""), "--handlers is empty"),
-        (("--handlers", "runnerkit,no_such_module"), "needs a dict HANDLERS"),
+        (("--handlers", "runnerkit,testhandlers"), "needs a dict HANDLERS"),
         (("--handlers", "testhandlers,no_such_module"), "--handlers no_such_module cannot be imported"),
         (("--listen-dsn", "nonsense"), "--listen-dsn is not a connection string"),
         (("--handlers", "runnerkit"), "needs a dict HANDLERS"),
@@ -478,7 +478,7 @@ def test_cli_login_is_told_which_role_a_command_takes(
 
 def test_cli_migrate_without_rights_says_who_may(refused: Refused, dsn: str) -> None:
     line = refused(dsn.replace("postgres@", "test_mdm_worker@"), 3, "migrate", "--check")
-    assert line.endswith("log in as a superuser, or as the owner of the database with CREATEROLE")
+    assert line.endswith("log in as the owner of the database, or as a superuser")
 
 
 def test_cli_interrupted_command_says_so(conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -31,7 +31,7 @@ def test_lease_of_another_kind_is_refused(conn: Connection, connect: Callable[..
     claimed = claim_one(worker, "cleanup_jobs")
     [wants] = rows(conn, "select proargnames, pronargs, pronargdefaults from pg_proc where proname = %s", function)
     more = wants["proargnames"][2 : wants["pronargs"] - wants["pronargdefaults"]]
-    with refused("MJ005", match=f"job {claimed['id']} is no "):
+    with refused("MJ005", match=f"job {claimed['id']} must be of kind "):
         call(
             worker,
             function,
