@@ -15,7 +15,7 @@ import pytest
 from cluster import ROOT, missing
 from devkit import devserver
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 RUN = ROOT / "runner" / "devkit" / "bench" / "run.py"
 NOWHERE = dict.fromkeys(("BENCH_NODE", "BENCH_NODE22", "BENCH_PYTHON"), "/nowhere/program")

@@ -19,7 +19,7 @@ from devkit.devserver import DevServerError, Server
 from jobrunner.db.dsn import resolve_dsn
 
 # What does not depend on which server it is: the other leg starts servers enough.
-any_server = pytest.mark.one_leg("18")
+any_server = pytest.mark.any_version
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root: it is about dropping root's rights")
 
 

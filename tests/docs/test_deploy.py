@@ -14,7 +14,7 @@ from jobs import Connection, make_kind
 from runnerkit import TERM, eventually, jobrunner
 from scraped import get
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 PAGE = ROOT / "docs" / "how-to" / "deploy.md"
 

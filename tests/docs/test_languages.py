@@ -15,7 +15,7 @@ from docpages import blocks
 from jobs import Connection, make_kind, rows
 from pgbouncer import pgbouncer
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 PAGE = ROOT / "docs" / "how-to" / "enqueue-from-any-language.md"
 JDBC = "/usr/share/java/postgresql.jar"

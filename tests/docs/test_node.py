@@ -15,7 +15,7 @@ from cluster import ROOT, missing
 from docpages import blocks
 from jobs import Connection, enqueue, make_kind, rows
 
-pytestmark = [pytest.mark.slow, pytest.mark.one_leg("15")]
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 Node = Callable[[str], str]
 HOW_TO = ROOT / "docs" / "how-to"

@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict
 from cluster import ROOT, PgServer, missing
 from docpages import Session, blocks, commands, environment, matches, normalised, pages
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 WORDS = (

@@ -14,7 +14,7 @@ import pytest
 
 from cluster import ROOT
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 Connection = psycopg.Connection[Any]
 

@@ -7,7 +7,7 @@ import pytest
 from cluster import ROOT
 from devkit.manual import site
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 def test_site_has_every_page_and_a_search_index(tmp_path):

@@ -8,7 +8,7 @@ import pytest
 
 from cluster import ROOT
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 @pytest.mark.parametrize("option", ["--help", "-h"])

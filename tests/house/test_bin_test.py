@@ -15,7 +15,7 @@ import pytest
 from cluster import ROOT
 from runnerkit import eventually
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 VENV = """root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
 py=$root/python

@@ -15,7 +15,7 @@ from devkit.devserver import Server
 from leftovers import identity, prefix, sweep
 from runnerkit import PATH, eventually
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 RUN = """
 import subprocess, sys

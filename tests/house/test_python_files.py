@@ -12,7 +12,7 @@ import pytest
 from cluster import ROOT
 from filerules import for_each_file
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 PACKAGE = ROOT / "runner" / "jobrunner"
 FILES = sorted({*PACKAGE.rglob("*.py"), *(ROOT / "migrations").glob("*.py")})

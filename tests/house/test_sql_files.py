@@ -13,7 +13,7 @@ from filerules import for_each_file
 from jobrunner import schema
 from jobrunner.schema.files import PHASES
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 SQL = ROOT / "sql"
 LISTS = ("setup/session.sql", *(f"{layer}setup/{phase}.sql" for phase in PHASES for layer in ("", "kinds/")))

@@ -15,7 +15,7 @@ from devkit.demo.data import Entity, metro_airports_file, tenant_id
 from jobrunner.kinds import HANDLERS
 from jobs import Connection, age
 
-pytestmark = [pytest.mark.slow, pytest.mark.one_leg("18")]
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 FEW = [
     Entity(tenant_id("AS"), "airport", "RJTT", {"name": "Tokyo International Airport", "elevation_ft": 35}),

@@ -17,7 +17,7 @@ import pytest
 
 from cluster import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.one_leg("15")]
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 FIRST_SECONDS = 300
 NOT_COPIED = (".git", ".venv*", ".dev", ".*_cache", ".hypothesis", "__pycache__", "dist", "build", "*.egg-info")
 

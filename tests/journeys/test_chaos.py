@@ -25,16 +25,17 @@ def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.any_version
 @pytest.mark.parametrize(
     "chapters",
     [
-        pytest.param(("windows", "zombies"), marks=pytest.mark.one_leg("18")),
-        pytest.param(("silent", "returns", "failover"), marks=pytest.mark.one_leg("15")),
-        pytest.param(("disk", "storm"), marks=pytest.mark.one_leg("18")),
-        pytest.param(("supervisor",), marks=pytest.mark.one_leg("18")),
-        pytest.param(("patroni",), marks=pytest.mark.one_leg("15")),
+        ("windows", "zombies"),
+        ("silent", "returns", "failover"),
+        ("disk", "storm"),
+        ("supervisor",),
+        ("patroni",),
     ],
+    ids="-".join,
 )
 def test_chaos_loses_nothing(chapters: tuple[str, ...]) -> None:
     done = chaos("--quick", *chapters)
@@ -43,7 +44,7 @@ def test_chaos_loses_nothing(chapters: tuple[str, ...]) -> None:
     assert "BROKEN" not in done.stdout
 
 
-@pytest.mark.one_leg("15")
+@pytest.mark.any_version
 def test_chaos_names_the_chapters_it_has() -> None:
     done = chaos("nosuch")
     assert done.returncode == 2

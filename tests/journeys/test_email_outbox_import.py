@@ -17,7 +17,7 @@ from outbox import endpoint, make_endpoint, make_event, make_events, states, und
 from runnerkit import KILL, TERM, Command, eventually, jobrunner
 from uploads import entities, the_import, upload_many
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 Connect = Callable[..., Connection]
 

@@ -11,7 +11,7 @@ import pytest
 from jobs import Connection, age, enqueue, job, make_kind, recover, status, value, violations
 from runnerkit import TERM, Command, eventually, faults, jobrunner
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 Connect = Callable[..., Connection]
 TABLE = "create table public.effect (job_id bigint)"

@@ -25,7 +25,7 @@ from runnerkit import TERM, eventually, jobrunner, options, run, said, serving
 from testhandlers import TABLE, noop
 from watched import listening
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 Connect = Callable[..., Connection]
 KINDS = ("noop", "effect", "loud", "raises")

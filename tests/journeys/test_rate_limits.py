@@ -13,7 +13,7 @@ import incli
 from jobs import Connection, enqueue, job, make_kind, make_tenant, value, violations
 from runnerkit import TERM, eventually, jobrunner, options, run
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 KIND = "noop"
 

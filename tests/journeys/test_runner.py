@@ -37,7 +37,7 @@ from runnerkit import COMMAND, INT, KILL, PATH, TERM, cpu_seconds, eventually, j
 from testhandlers import TABLE
 from watched import SESSIONS, last_look, sessions
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 Connect = Callable[..., Connection]
 

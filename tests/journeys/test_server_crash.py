@@ -19,7 +19,7 @@ from jobs import Connection, enqueue, job, make_kind, status, value, violations
 from runnerkit import TERM, eventually, hurried
 from watched import SESSIONS
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 Connect = Callable[..., Connection]
 

@@ -67,7 +67,7 @@ def test_both_installers_give_the_same_schema_and_remember_the_mode(pg_server, o
 
 
 @pytest.mark.slow
-@pytest.mark.one_leg("15")
+@pytest.mark.any_version
 def test_engine_passes_its_tests_without_roles():
     paths = ["tests/sql", "--ignore=tests/sql/kinds", "--ignore=tests/sql/test_rights.py"]
     paths += ["tests/races/test_claims.py", "tests/runner/worker/test_steps.py"]
@@ -111,7 +111,7 @@ def test_following_the_hint_keeps_the_owners_of_two_databases_apart(own_server, 
     assert "two owns another database and can read the jobs in mdm" in try_install(own_server, second, "engine.sql")[1]
 
 
-@pytest.mark.one_leg("15")
+@pytest.mark.any_version
 def test_through_a_pooler_check_works_and_changes_ask_for_a_direct_connection(pg_server, fresh_dsn):
     with pgbouncer(pg_server.server) as port:
         pooled = through(fresh_dsn, port)

@@ -25,7 +25,7 @@ from jobs import Connection, enqueue, make_job, make_kind
 from runnerkit import drain, eventually, jobrunner, options
 from scraped import get, series
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 RULES = ROOT / "docs" / "reference" / "alerts.yml"
 DASHBOARD = ROOT / "docs" / "reference" / "grafana.json"

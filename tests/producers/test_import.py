@@ -9,7 +9,7 @@ import pytest
 
 from cluster import ROOT
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 # -I -S: neither site-packages nor the environment
 BARE = f"import sys, time; sys.path.insert(0, {str(ROOT / 'runner')!r}); "

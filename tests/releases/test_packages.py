@@ -14,7 +14,7 @@ from releases.versions import UV, Version, execute, make_environment, require_co
 from runnerkit import eventually
 from scraped import get
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 DEVELOPMENT_EXTRAS = {"dev", "demo", "embedded"}

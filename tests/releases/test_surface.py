@@ -9,7 +9,7 @@ from cluster import ROOT, running_server
 from releases.surface import breaks, surface
 from releases.versions import CHECKOUT, RELEASED, Version, make_environment
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 @cache

@@ -13,7 +13,7 @@ from jobrunner.testing import call
 from jobs import enqueue, make_kind
 from runnerkit import drain, run
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 current = ContextVar("current")
 

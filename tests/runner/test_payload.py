@@ -25,7 +25,7 @@ from jobrunner.testing import call
 from jobs import job, make_due, make_kind, value
 from runnerkit import drain
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 T = TypeVar("T")
 DAY = date(2030, 1, 31)

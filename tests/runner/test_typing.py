@@ -12,7 +12,7 @@ import pytest
 
 from cluster import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.one_leg("18")]
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 FILE = ROOT / "tests" / "support" / "typedjobs.py"
 TOOLS = Path(sys.executable).parent

@@ -9,6 +9,9 @@ SLOW_PATHS = (
     "devkit",
     "docs",
     "journeys",
+    "migrations/test_engine_alone.py",
+    "migrations/test_live.py",
+    "migrations/test_migrate.py",
     "monitoring",
     "planner",
     "properties",
@@ -25,5 +28,5 @@ def is_slow(item):
 
 def is_in_part(item, part):
     if part == "version-dependent":
-        return not item.get_closest_marker("one_leg")
+        return not item.get_closest_marker("any_version")
     return is_slow(item) == (part == "slow")

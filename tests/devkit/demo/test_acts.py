@@ -10,7 +10,7 @@ from devkit.demo import acts, every, load
 from devkit.demo.hooks import SECRET
 from jobs import Connection, value
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 
 def wanted(conn: Connection) -> tuple[list[str], list[str]]:

@@ -18,7 +18,7 @@ from jobs import Connection, claim, enqueue, finish, make_tenant
 from outbox import make_endpoint, make_event
 from uploads import upload
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 EVER = datetime(2000, 1, 1, tzinfo=UTC)
 

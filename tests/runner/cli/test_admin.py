@@ -20,7 +20,7 @@ from jobrunner.schema import SCHEMA_VERSION
 from jobs import Connection, actions, audit, call, enqueue, fail, make_job, make_kind, status, value
 from runnerkit import COMMAND, PATH
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 def as_json(dsn: str, *arguments: str) -> Any:
@@ -259,7 +259,7 @@ def test_actor_that_does_not_exist_is_kept_as_named(conn: Connection, dsn: str) 
 COMPLETIONS = [("jobrunner dl", "dlq"), ("jobrunner dlq re", "replay"), ("jobrunner --conc", "--concurrency")]
 
 
-@pytest.mark.one_leg("18")
+@pytest.mark.any_version
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 @pytest.mark.parametrize(("words", "completed"), COMPLETIONS)
 def test_completion(shell: str, words: str, completed: str) -> None:

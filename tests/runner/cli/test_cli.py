@@ -21,7 +21,7 @@ from jobrunner.schema import SCHEMA_VERSION
 from jobs import Connection, claim_one, enqueue, finish, job, make_kind, make_tenant, status, statuses, value
 from runnerkit import options, run
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 Refused = Callable[..., str]
 

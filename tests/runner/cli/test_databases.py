@@ -9,7 +9,7 @@ import pytest
 
 from incli import run
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 @pytest.mark.parametrize(("command", "exit_code"), [("migrate", 4), ("status", 4), ("doctor", 1)])

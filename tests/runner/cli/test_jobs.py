@@ -29,7 +29,7 @@ from jobs import (
 from runnerkit import COMMAND, PATH, options
 from runnerkit import run as run_runner
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 def listed(dsn: str, *arguments: str) -> list[int]:

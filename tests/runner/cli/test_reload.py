@@ -10,7 +10,7 @@ import pytest
 from jobs import Connection, enqueue, make_kind, statuses
 from runnerkit import eventually, jobrunner
 
-pytestmark = [pytest.mark.slow, pytest.mark.one_leg("18")]
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 
 def save(path: Path, text: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 from incli import run
 from jobs import Connection, enqueue
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 def found(dsn: str, *arguments: str) -> list[int]:

@@ -11,7 +11,7 @@ import pytest
 from jobrunner.db import backoff as module
 from jobrunner.db.backoff import TRUSTED_SECONDS, Backoff, Database, passes
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 
 def backoff(drawn: float = 0.0, database: Database | None = None) -> Backoff:

@@ -15,7 +15,7 @@ from jobrunner.db.connect import Target, detect
 from jobs import Connection
 from pgbouncer import through
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 REFUSAL = b"SFATAL\0C0A000\0MThis proxy does not support command-line options\0\0"
 

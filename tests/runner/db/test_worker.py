@@ -10,7 +10,7 @@ from jobrunner.db.queries.worker import claim_job
 from jobrunner.db.session import BEGIN, COMMIT, Session
 from jobs import Connection, enqueue
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 CLAIM = claim_job(worker_id="h/1/w", kinds=["reindex"], tenant_ids=None, limit=3, floor=None)
 

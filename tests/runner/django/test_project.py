@@ -12,7 +12,7 @@ from psycopg.conninfo import make_conninfo
 from cluster import ROOT, missing
 from jobs import value
 
-pytestmark = [pytest.mark.slow, pytest.mark.one_leg("15")]
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 MANAGE = ROOT / "tests" / "support" / "djangosite" / "manage.py"
 

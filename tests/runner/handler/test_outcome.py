@@ -19,7 +19,7 @@ from jobrunner.job import ClaimedRow, Context, Handler, Job
 from jobrunner.logs import job_logger
 from runnerkit import said
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 
 class Nothing(Context):

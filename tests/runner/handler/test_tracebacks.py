@@ -11,7 +11,7 @@ import pytest
 from jobrunner.handler import tracebacks
 from jobrunner.handler.tracebacks import place
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 PYTHON = os.path.dirname(os.__file__)
 RUNNER = os.path.dirname(os.path.dirname(tracebacks.__file__))

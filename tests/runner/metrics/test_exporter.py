@@ -18,7 +18,7 @@ from jobs import Connection, enqueue, make_kind
 from runnerkit import TERM, Command, eventually, jobrunner, options, run
 from scraped import get, value
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 def port_of(command: Command) -> int:

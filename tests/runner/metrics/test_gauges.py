@@ -24,7 +24,7 @@ from jobs import Connection, claim_one, enqueue, finish, make_job, make_tenant
 from runnerkit import eventually
 from scraped import series, value
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 PENDING = "mdm_jobs_pending"
 

@@ -19,7 +19,7 @@ from runnerkit import INT, KILL, TERM, Command, eventually, faults, jobrunner
 from scraped import get
 from scraped import value as metric
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 slow = pytest.mark.slow
 
 

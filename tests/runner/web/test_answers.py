@@ -12,7 +12,7 @@ from dashboardworld import enqueue_batch
 from jobrunner.web import search
 from jobs import Connection, call, claim_one, enqueue, enqueue_many, fail, job, make_job, make_tenant, status, value
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 def href(browser: Browser, path: str, label: str) -> str:

@@ -18,7 +18,7 @@ from devkit import devserver
 from devkit.devserver import Server
 from jobs import Connection, audit, call, enqueue, enqueue_many, make_job, make_kind, make_tenant, status, statuses
 
-pytestmark = [pytest.mark.one_leg("15"), pytest.mark.slow]
+pytestmark = [pytest.mark.any_version, pytest.mark.slow]
 
 ELSEWHERE = "elsewhere.example.org"  # leads here, too
 LOOKS: list[dict[str, Any]] = [

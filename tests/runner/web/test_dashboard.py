@@ -18,7 +18,7 @@ from jobrunner.web import app
 from jobs import STATES, Connection, audit, call, claim_one, enqueue, fail, make_job, make_tenant, status, value
 from runnerkit import eventually
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 
 def dead(conn: Connection, error: str, **parameters: Any) -> int:

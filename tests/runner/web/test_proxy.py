@@ -16,7 +16,7 @@ from incli import run
 from jobs import Connection, make_job, make_tenant
 from runnerkit import eventually
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 
 def test_every_link_stays_under_the_prefix(guarded: Server, conn: Connection) -> None:

@@ -15,7 +15,7 @@ from jobs import Connection, enqueue, job, make_due, make_kind, status, statuses
 from runnerkit import TERM, drain, eventually, hurried, options, serving
 from testhandlers import TABLE
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 KIND = "suspected"
 SUSPECT = "update mdm.aa_job set run_alone = true, recoveries = %s where id = %s"

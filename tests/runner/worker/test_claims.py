@@ -36,7 +36,7 @@ from jobs import (
 from runnerkit import drain, eventually, said, serving
 from watched import SESSIONS, blocked, last_look, listening, wants_notify
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 KIND = "wanted"
 

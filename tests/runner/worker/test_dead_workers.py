@@ -16,7 +16,7 @@ from jobs import Connection, enqueue, enqueue_many, job, make_kind, shorten_ttl,
 from runnerkit import eventually, said, serving
 from testhandlers import saboteur
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 KIND = "fatal"
 

@@ -22,7 +22,7 @@ from jobs import (
 from runnerkit import Mode, drain, eventually, serving
 from watched import blocked
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 KIND = "tried"
 

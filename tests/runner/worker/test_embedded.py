@@ -15,7 +15,7 @@ from jobrunner.worker.embedded import running
 from jobs import Connection, enqueue, enqueue_many, job, make_kind, statuses
 from runnerkit import eventually, said
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 KIND = "embedded"
 

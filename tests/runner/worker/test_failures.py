@@ -389,7 +389,7 @@ def test_command_that_meets_a_lock_does_not_say_that_it_cannot_connect(
         )
 
 
-@pytest.mark.one_leg("18")  # with the coverage of the SQL the server has the library loaded already
+@pytest.mark.slow  # the quick tests may run with SQL coverage, which preloads the library
 @pytest.mark.slow
 def test_replaced_library_of_the_server_charges_no_job(own_server: Server, lines: pytest.LogCaptureFixture) -> None:
     """After an upgrade of its package a server that was not restarted cannot run functions in new sessions."""

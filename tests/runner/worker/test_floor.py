@@ -10,7 +10,7 @@ import pytest
 from jobrunner.job import ClaimedRow
 from jobrunner.worker.floor import Floor
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 T0 = 1_700_000_000.0
 

@@ -33,7 +33,7 @@ from runnerkit import TERM, eventually, hurried, options, serving
 from testhandlers import TABLE
 from watched import blocked, wants_notify
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 KIND = "kept"
 

@@ -14,7 +14,7 @@ from jobrunner.worker import watchdog
 from jobs import Connection, call, claim, enqueue, job, make_kind, status, violations
 from runnerkit import Mode, drain, eventually, said, serving
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 KIND = "held"
 

@@ -19,7 +19,7 @@ from jobs import Connection, enqueue, enqueue_many, job, make_kind, status, stat
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 KIND = "tried"
 language: ContextVar[str] = ContextVar("language", default="en")

@@ -11,7 +11,7 @@ from jobrunner.job import Context, Job
 from jobs import Connection, enqueue, make_kind, statuses, violations
 from runnerkit import drain, eventually, serving
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 KIND = "shared"
 

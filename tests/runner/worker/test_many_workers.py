@@ -8,7 +8,7 @@ from jobrunner.job import Context, Job
 from jobs import Connection, enqueue_many, make_kind, statuses
 from runnerkit import eventually, serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.one_leg("18")]
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 KIND = "tried"
 

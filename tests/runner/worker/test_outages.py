@@ -17,7 +17,7 @@ from jobrunner.job import Context, Job
 from jobs import Connection, actions, age, claim_one, enqueue, job, make_kind, status, value
 from runnerkit import eventually, said, serving
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 KIND = "left"
 

@@ -10,7 +10,7 @@ from jobrunner.db.queries.process import RateLimit
 from jobrunner.job import ClaimedRow
 from jobrunner.worker.rate_limits import HORIZON_SECONDS, Cap, RateLimits
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 TENANT = "00000000-0000-0000-0000-000000000001"
 

@@ -15,7 +15,7 @@ from jobs import Connection, call, enqueue, job, make_kind, status, statuses, va
 from runnerkit import drain, eventually, said, serving
 from watched import last_look
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 KIND = "tried"
 

@@ -33,7 +33,7 @@ from jobs import (
 from runnerkit import TERM, Mode, eventually, jobrunner, options, said, serving
 from watched import blocked
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 KIND = "stopped"
 

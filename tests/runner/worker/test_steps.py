@@ -13,7 +13,7 @@ from jobrunner.job import Context, Handler, Job
 from jobs import NAME, Connection, Row, call, enqueue, job, make_kind, make_tenant, name_of, status, value
 from runnerkit import Mode, drain, eventually, said, serving
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 KIND = "tried"
 

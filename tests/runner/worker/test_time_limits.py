@@ -17,7 +17,7 @@ from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, shorte
 from runnerkit import eventually, serving
 from watched import wants_notify
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 KIND = "limited"
 

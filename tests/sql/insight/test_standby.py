@@ -39,7 +39,7 @@ def standby(own_server: Server) -> Iterator[Connection]:
         yield conn
 
 
-@pytest.mark.one_leg("18")  # the coverage of the SQL cannot be written down on a standby
+@pytest.mark.slow  # the quick tests may run with SQL coverage, which cannot be read from a standby
 def test_what_operators_read_works_on_a_standby(standby: Connection) -> None:
     assert standby.execute("select pg_is_in_recovery()").fetchone() == (True,)
     found = {view: len(rows(standby, sql.SQL("select * from mdm.{}").format(sql.Identifier(view)))) for view in VIEWS}

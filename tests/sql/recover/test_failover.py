@@ -14,7 +14,7 @@ from jobrunner.db.queries.worker import claim_job
 from jobs import Connection, Row, age, claim_one, enqueue, fail, job, recover, violations
 from runnerkit import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.one_leg("15")]
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 
 @pytest.fixture(autouse=True)

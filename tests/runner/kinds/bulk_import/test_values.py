@@ -13,7 +13,7 @@ from hypothesis import given, settings, strategies
 from jobrunner.kinds.bulk_import import ImportFileError, ReadOptions
 from jobrunner.kinds.bulk_import.values import spelling_for
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 seeded = settings(derandomize=True, deadline=None, max_examples=100)
 
 

@@ -19,7 +19,7 @@ from jobs import Connection, Row, age, audit, claim_one, enqueue, fail, job, mak
 from lent import LeaseLost, run
 from staller import staller
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 TIMEOUT_SECONDS = 0.5
 STAGES_OF_A_SESSION = 2

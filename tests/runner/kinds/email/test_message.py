@@ -14,7 +14,7 @@ from jobrunner.errors import PermanentError
 from jobrunner.kinds.email.message import compose
 from jobs import Connection, refused
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 SENDER = Address("MDM", "mdm", "example.org")
 HEADERS = ["From", "To", "Subject", "Content-Type", "Content-Transfer-Encoding", "MIME-Version"]

@@ -17,7 +17,7 @@ from jobrunner.kinds.email.mail import MailRefused, MailUnavailable
 from jobrunner.kinds.email.message import compose
 from jobrunner.kinds.email.smtp import SmtpSettings, smtp_session
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 SENDER = Address("MDM", "mdm", "example.org")
 GOOD = {"JOBRUNNER_SMTP_HOST": "mail.example.org", "JOBRUNNER_SMTP_FROM": "M D <m@example.org>"}

@@ -25,7 +25,7 @@ from jobrunner.kinds.outbox.guard import Resolve, is_allowed
 from jobrunner.kinds.outbox.http import HttpPoster
 from jobrunner.kinds.outbox.webhook import Answer, WebhookSettings, retry_after_seconds, signed
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 LOOPBACK = (ip_network("127.0.0.0/8"),)
 Pause = Callable[[float], Awaitable[None]]

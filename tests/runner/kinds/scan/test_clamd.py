@@ -23,7 +23,7 @@ from jobrunner.kinds.scan.clamd import Clamd, ClamdSettings
 from jobrunner.kinds.scan.scanner import ScannerUnavailable, ScanRefused
 from runnerkit import eventually
 
-pytestmark = pytest.mark.one_leg("15")
+pytestmark = pytest.mark.any_version
 
 SECONDS = 0.3
 

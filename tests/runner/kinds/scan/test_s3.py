@@ -21,7 +21,7 @@ from jobs import Connection, claim_one, make_tenant, value
 from lent import run
 from seaweed import ACCESS_KEY, SECRET_KEY, running_s3
 
-pytestmark = [pytest.mark.slow, pytest.mark.one_leg("15")]
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 BUCKET = "attachments"
 

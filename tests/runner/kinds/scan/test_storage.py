@@ -10,7 +10,7 @@ import pytest
 from jobrunner.errors import UsageError
 from jobrunner.kinds.scan.storage import ContentRefused, ContentUnavailable, DirectoryStorage
 
-pytestmark = pytest.mark.one_leg("18")
+pytestmark = pytest.mark.any_version
 
 
 @pytest.fixture
