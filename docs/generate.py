@@ -31,6 +31,8 @@ SQLSTATE: Final = re.compile(r"'(MJ00[1-9])'")
 CALL: Final = re.compile(r"\bmdm\.(\w+)\s*\(")
 MENTIONED: Final = re.compile(r"\bMJ00[1-9]\b")
 NOT_CODE: Final = re.compile(r"--[^\n]*|'[^']*'")
+# The comments on ddm_entity cite the specification. An upgrade cannot reword them without waiting for index builds.
+CLAUSE: Final = re.compile(r" \(S\d+\.\d+\)|, D\d+(?=\))")
 # Heading, roles that make a function belong to it (the first that fits), what it is about.
 AUDIENCES: Final = (
     ("For producers", {"mdm_producer"}, "Enqueue jobs and look them up."),
@@ -319,8 +321,8 @@ def _code(text: str) -> str:
 
 
 def _prose(text: str) -> str:
-    """Keep markdown from reading <host> as a tag and two stars as emphasis."""
-    return text.replace("<", "&lt;").replace("*", "\\*")
+    """Drop clause numbers, and keep markdown from reading <host> as a tag and two stars as emphasis."""
+    return CLAUSE.sub("", text).replace("<", "&lt;").replace("*", "\\*")
 
 
 def _cell(text: str) -> str:

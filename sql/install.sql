@@ -36,7 +36,7 @@ select not :{?engine_alone} and current_setting('mdm.no_roles') = 'off' and pg_t
   do $$
   begin
     if to_regclass('mdm.v_reindex_progress') is not null then
-      raise exception 'this database has the kinds too' using hint = 'Run install.sql without options, which upgrades both.';
+      raise exception 'the built-in kinds are installed' using hint = 'Run install.sql without options, which upgrades them with the engine.';
     end if;
   end
   $$;

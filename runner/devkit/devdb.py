@@ -18,15 +18,15 @@ from typing import Final
 from devkit.devbinaries import embedded_bin, find_bin, own, reachable, server_user, usable_bin, version
 from devkit.devserver import DATABASE, SOCKET_PATH_BYTES, DevServerError, Server, running_pid, start, stop
 
-HELP: Final = """The throw-away server of this checkout; never for production.
+HELP: Final = """Manage this checkout's development server. Not for production.
 
-  start         start it, and print its URL in the last line; makes an empty database mdm the first time
+  start         start it and print its URL; the first start creates the database mdm
   stop          stop it; its files stay
-  reset         stop it and throw its files away
+  reset         stop it and delete its files
   url           print its URL
-  env           print it as the variables that every client reads: eval "$(bin/dev-db env)"
-  status        say what runs, and where
-  embedded-bin  print where the PostgreSQL programs of .venv are, psql among them"""
+  env           print its PG* variables: eval "$(bin/dev-db env)"
+  status        show whether it is running
+  embedded-bin  print the directory of the embedded PostgreSQL programs, including psql"""
 
 
 def _state_file(root: Path) -> Path:

@@ -242,7 +242,7 @@ class Jobs(Mapping[str, Handler]):
         """
         transaction, jobs = self._shared.connection.pair(transaction, jobs)
         if not isinstance(then, Mapping):
-            raise TypeError("then must be a job that `new` has made: then=report.new()")
+            raise TypeError("then must be a job created with `new`: then=report.new()")
         if "batch" in (then.get("payload") or {}):
             raise TypeError("the callback's `batch` argument would be replaced by the counts: leave it out")
         members = _dump_jobs(jobs)
@@ -304,7 +304,7 @@ class Jobs(Mapping[str, Handler]):
     def install(self, dsn: Any = None, *, no_roles: bool | None = None) -> None:
         """Install or upgrade the schema, and apply these kinds' settings and schedules. Call it at each deployment.
 
-        It uses its own connections and commits. It is safe to repeat, and needs the `runner` extra.
+        It uses its own connections and commits. It is safe to repeat.
 
         Args:
             dsn: A connection string or SQLAlchemy URL. The default is JOBRUNNER_DSN, then the PG* variables.
@@ -332,7 +332,7 @@ class Jobs(Mapping[str, Handler]):
         kinds: Iterable[str] = (),
         queues: Iterable[str] = (),
     ) -> AbstractAsyncContextManager[None]:
-        """Run jobs in this process during an `async with` block. It needs the `runner` extra.
+        """Run jobs in this process during an `async with` block.
 
         Async handlers run on the caller's event loop, so they can share its pools. Plain ones run in threads.
 
@@ -410,7 +410,7 @@ def _dump_jobs(jobs: Iterable[object]) -> str:
     size_bytes = 0
     for job in jobs:
         if not isinstance(job, Mapping):
-            raise TypeError("expected jobs that `new` has made: [ship_order.new(order_id=7), ...]")
+            raise TypeError("expected jobs created with `new`: [ship_order.new(order_id=7), ...]")
         if isinstance(job, BatchCallback):
             raise TypeError(f"{job['job_kind']}: batch is missing: pass it, or use this job as then= of enqueue_batch")
         texts.append(dump(job))

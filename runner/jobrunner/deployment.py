@@ -1,4 +1,4 @@
-"""What `jobs.install` and `jobs.running` do. Unlike enqueuing, it needs the `runner` extra."""
+"""What `jobs.install` and `jobs.running` do. Unlike enqueuing, it needs the package's dependencies."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ try:
     import psycopg
     import yoyo  # noqa: F401
 except ModuleNotFoundError as missing:
-    missing.add_note("Installing the schema and running jobs need mdm-jobs with its extra `runner`.")
+    missing.add_note("To install the schema or run jobs, install mdm-jobs again without --no-deps.")
     raise
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import Conninfo

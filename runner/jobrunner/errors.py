@@ -51,7 +51,7 @@ class InterruptedCommand(JobrunnerError):
 
 
 class StuckError(JobrunnerError):
-    """More handlers hang than the runner has workers. The process ends, and its jobs are recovered."""
+    """More handlers are stuck than there are workers, or one holds a lock key or limit beyond `--grace`."""
 
     exit_code = 70
 

@@ -91,7 +91,7 @@ class FakeContext:
     def raise_if_cancelled(self) -> None:
         """Raise `Cancelled` if `cancelled` is true."""
         if self.cancelled:
-            raise Cancelled("the test says so")
+            raise Cancelled("the test cancelled the job")
 
     def _save_result(self, result: object = None) -> None:
         if (text := encode_result(result, self.logger)) is not None:
@@ -156,7 +156,7 @@ class _Attempt(FakeContext):
 
     def _returned(self, result: object) -> None:
         if isgenerator(result) or isasyncgen(result):
-            raise TypeError("the handler returned a generator, and nothing in it has run: use return instead of yield")
+            raise TypeError("the handler returned a generator, so its code never ran: use return instead of yield")
         if "result" not in self._steps:
             self._save_result(result)
 

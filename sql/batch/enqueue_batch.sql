@@ -24,11 +24,11 @@ begin
   v_problem := case
     when v_member_ids = '{}' then 'the batch has no jobs'
     when p_then ?| '{available_at,on_conflict}' then 'p_then has available_at or on_conflict'
-    when v_closing.job_id = any (v_member_ids) then 'the job of p_then is one of p_jobs, by its key'
+    when v_closing.job_id = any (v_member_ids) then 'p_then has the idempotency key of a member'
     -- whoever closes the batch has to see all of it
     when (p_then ->> 'tenant_id')::uuid <> any (
       select coalesce((e.job ->> 'tenant_id')::uuid, '00000000-0000-0000-0000-000000000000') from jsonb_array_elements(p_jobs) e (job))
-    then 'the jobs of the batch are not all of the tenant of p_then'
+    then 'all members must have the tenant of p_then'
   end;
   if v_problem is not null then
     perform mdm._raise('MJ005', v_problem, 'p_then is the callback, which runs when all of p_jobs have finished.',

@@ -31,4 +31,4 @@ as $$
   where j.id = p_job_id;
 $$;
 
-comment on function mdm.get_job(bigint) is 'State of a job without its payload; no row when it does not exist or has been purged. progress ({"done", "total", "note"}) is what its handler last told, result what it returned; errors has the attempts that failed, each with its number, time and error.';
+comment on function mdm.get_job(bigint) is 'Returns the state of a job without its payload, or no row if it does not exist or has been purged. progress ({"done", "total", "note"}) is the last reported progress, and result the handler''s return value. errors lists the failed attempts, each with its number, time and error.';

@@ -77,4 +77,4 @@ end
 $$;
 
 comment on function mdm._recover_locked(bigint[], bigint[]) is
-  'Recovers locked stale jobs; p_together: those of them that were not alone, though claimed alone; outcome pending, dlq or done (S8, D3, D6). Private.';
+  'Recovers locked stale jobs; p_together: those of them that were not alone, though claimed alone; outcome pending, dlq or done. Private.';

@@ -20,4 +20,4 @@ end
 $$;
 
 comment on function mdm._recovery_note(text) is
-  'The error text with " [stale-claim recovered]" at its end, " x2", " x3" from the second on, at most 8,192 bytes (S8.1, D9). Private.';
+  'The error text with " [stale-claim recovered]" at its end, " x2", " x3" from the second on, at most 8,192 bytes. Private.';

@@ -37,4 +37,4 @@ end
 $$;
 
 comment on function mdm._silent_together(bigint[]) is
-  'Running jobs, these and others, that were claimed alone and went silent in the same process at the same time as one of these (D3). Private.';
+  'Running jobs, these and others, that were claimed alone and went silent in the same process at the same time as one of these. Private.';

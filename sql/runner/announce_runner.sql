@@ -20,7 +20,7 @@ declare
   v_tenant_ids uuid[] := p_tenant_ids;
 begin
   if p_runner_id is null or p_kinds is null then
-    perform mdm._raise('MJ005', 'p_runner_id or p_kinds is NULL', null, 'Name the process and its kinds; an empty list of kinds takes it off.');
+    perform mdm._raise('MJ005', 'p_runner_id or p_kinds is NULL', null, 'Pass the runner ID and its kinds. An empty list unregisters it.');
   end if;
 
   -- what claim_job gives it

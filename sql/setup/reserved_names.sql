@@ -11,7 +11,7 @@ begin
     and c.relkind in ('r', 'p', 'v', 'm', 'f')
     and pg_get_userbyid(c.relowner) <> pg_temp.role_for('mdm_owner');
   if v_taken is not null then
-    raise exception 'schema mdm has tables that are not those of mdm jobs: %', v_taken
+    raise exception 'schema mdm has tables with names reserved for mdm jobs: %', v_taken
       using errcode = 'duplicate_table',
         hint = 'Rename them. If they come from a dump of mdm jobs, restore it again without --no-owner.';
   end if;

@@ -2,7 +2,7 @@
 insert into mdm.aa_job_kind as k (
   job_kind, description, base_delay, max_delay, max_attempts, priority, stale_ttl, retention_done, audit_level, step_function)
 values
-  ('cleanup_jobs', 'Recovery, retention, and what the kinds tidy up', '30 s', '5 min', 3, 10, '10 min', '24 h', 'exceptions',
+  ('cleanup_jobs', 'Run recovery, retention and cleanup functions', '30 s', '5 min', 3, 10, '10 min', '24 h', 'exceptions',
     'mdm._cleanup_job_step')
 on conflict (job_kind) do update
 set step_function = excluded.step_function

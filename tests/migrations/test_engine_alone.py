@@ -137,4 +137,4 @@ def test_engine_is_not_upgraded_alone_under_its_kinds(pg_server: PgServer, fresh
             attempt(fresh_dsn, engine_only=True)
     command = [program(pg_server.server, "psql"), "-X", "-q", "-d", fresh_dsn, "-f", ROOT / "sql" / "engine.sql"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (done.returncode, "this database has the kinds too" in done.stderr) == (3, True)
+    assert (done.returncode, "the built-in kinds are installed" in done.stderr) == (3, True)

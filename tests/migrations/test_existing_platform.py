@@ -77,7 +77,7 @@ UNFIT: dict[str, tuple[LiteralString, str]] = {
         "alter table mdm.ddm_entity_type alter gin_index_status drop default, alter gin_index_status type text",
         r"mdm\.ddm_entity_type\.gin_index_status \(text instead of mdm\.index_status\)",
     ),
-    "a name of ours": ("create table mdm.aa_job (title text)", r"not those of mdm jobs: mdm\.aa_job of postgres"),
+    "a name of ours": ("create table mdm.aa_job (title text)", r"reserved for mdm jobs: mdm\.aa_job of postgres"),
 }
 
 

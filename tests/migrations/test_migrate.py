@@ -169,7 +169,7 @@ def test_migrate_that_meets_a_locked_table_gives_up_and_leaves_all_as_it_was(
     before = dump(pg_server.server, fresh_dsn)
     with psycopg.connect(fresh_dsn) as other:
         other.execute("lock mdm.v_job_dlq in access share mode")
-        with pytest.raises(SchemaError, match="try again, nothing is half done"):
+        with pytest.raises(SchemaError, match="it is safe to try again"):
             schema.migrate(fresh_dsn)
     assert dump(pg_server.server, fresh_dsn) == before
     assert schema.migrate(fresh_dsn).current

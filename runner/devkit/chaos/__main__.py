@@ -1,4 +1,4 @@
-"""Kills, freezes and cuts off what can die, and checks that nothing is lost; exit code 1 when a promise broke."""
+"""Kill, freeze and disconnect runners and servers. Exit with code 1 if a delivery guarantee is violated."""
 
 from __future__ import annotations
 

@@ -112,7 +112,7 @@ def stop_them(
     call = partial(stop_jobs, filter, limit=limit, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
         warn_of_unknown_kind(session, kind)
-        in_bulk(session, "stop", call, limit, none="no open job matches", yes=yes, as_json=as_json)
+        in_bulk(session, "stop", call, limit, none="no unfinished job matches", yes=yes, as_json=as_json)
 
 
 def page_key(text: str | None) -> Any:

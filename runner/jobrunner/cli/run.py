@@ -170,7 +170,7 @@ def _tenants_of_environment() -> list[str]:
 
 def _mode(*, drain: bool, drain_all: bool, once: bool) -> Mode:
     if drain + drain_all + once > 1:
-        raise UsageError("--drain, --drain-all and --once exclude each other: choose one")
+        raise UsageError("--drain, --drain-all and --once cannot be combined: choose one")
     return Mode.ONCE if once else Mode.DRAIN_ALL if drain_all else Mode.DRAIN if drain else Mode.SERVE
 
 

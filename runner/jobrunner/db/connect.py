@@ -36,7 +36,7 @@ SESSION_FACTS: Final = (
 )
 PROBE_SECONDS: Final = 1.0
 NOT_YOURS: Final = (
-    "{} on the connection of the job: the runner {}. An ORM needs a session of its own, which ctx.finish(session) takes"
+    "{} on the job's connection: the runner {}. With an ORM, open your own session and call ctx.finish(session)"
 )
 
 

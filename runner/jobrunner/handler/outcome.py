@@ -82,7 +82,7 @@ async def await_outcome(handler: Awaitable[object], context: Context) -> Outcome
 def _unless_forked(pid: int, outcome: Outcome) -> Outcome:
     """Exit in a child that the handler forked: it would complete its parent's job on its parent's connection."""
     if os.getpid() != pid:
-        os.write(2, f"a child that the handler forked came back from it: {outcome.text or 'returned'}\n".encode())
+        os.write(2, f"a forked child left the handler without exiting: {outcome.text or 'returned'}\n".encode())
         os._exit(1)
     return outcome
 
@@ -91,7 +91,7 @@ def _returned(result: object, context: Context) -> Outcome:
     if result is None:
         return DONE
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError("the handler returned a generator, and nothing in it has run: use return instead of yield")
+        raise TypeError("the handler returned a generator, so its code never ran: use return instead of yield")
     try:
         return Outcome(Verdict.DONE, result=to_json(result, "the result"))
     except PermanentError as error:

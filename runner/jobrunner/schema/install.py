@@ -132,7 +132,7 @@ def refuse_newer(conn: Connection) -> None:
 def _is_engine_only(conn: Connection, requested: bool) -> bool:
     """Decide whether to leave out the built-in kinds. Once installed, they must be upgraded with the engine."""
     if requested and bookkeeping.has_kinds(conn):
-        raise SchemaError("this database has the kinds too: run `jobrunner migrate` without --engine and --no-roles")
+        raise SchemaError("the built-in kinds are installed: run `jobrunner migrate` without --engine and --no-roles")
     return requested or not bookkeeping.uses_roles(conn)
 
 

@@ -28,7 +28,7 @@ SETTINGS: Final = {
 # Ends the statement of a killed installer, so that the next one need not wait. Servers on Windows refuse it.
 OPTIONAL_SETTINGS: Final = {"client_connection_check_interval": "1s"}
 REMEDIES: Final = {
-    "55P03": "a long transaction holds a lock: try again, nothing is half done",
+    "55P03": "a long transaction holds a lock: it is safe to try again",
     "42501": "log in as the owner of the database, or as a superuser",
     "25006": "connect to the primary, as a login that may write",
 }

@@ -35,9 +35,7 @@ def apply_steps(dsn: str, ids: Sequence[str]) -> None:
                     # A step that 0.1.0 applied runs once more, to record its checksum.
                     backend.apply_one(steps[name], mark=steps[name].hash not in marked)
         except LockTimeout as error:
-            raise SchemaError(
-                "yoyo migrates this database at this moment: wait, and use `jobrunner migrate` only"
-            ) from error
+            raise SchemaError("yoyo is migrating this database: wait, and use `jobrunner migrate` only") from error
 
 
 def _package_migrations() -> MigrationList:

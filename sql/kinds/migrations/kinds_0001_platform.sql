@@ -18,7 +18,7 @@ end
 $$;
 
 call pg_temp.if_stand_in('mdm.index_status', $$
-  comment on type mdm.index_status is 'State of the index behind an attribute or a type: none is wanted, building, active, failed.';
+  comment on type mdm.index_status is 'State of the index of an attribute or type: none, building, active or failed.';
 $$);
 
 -- Stand-in for the platform's type (D20): what the scan of an attachment said.
@@ -44,7 +44,7 @@ end
 $$;
 
 call pg_temp.if_stand_in('mdm.email_status', $$
-  comment on type mdm.email_status is 'State of one email: sending is marked before the provider is called, sent, failed, suppressed.';
+  comment on type mdm.email_status is 'State of an email: sending (set before the provider is called), sent, failed or suppressed.';
 $$);
 
 -- Stand-in for the platform's type (D20): how far an upload came.
@@ -57,7 +57,7 @@ end
 $$;
 
 call pg_temp.if_stand_in('mdm.import_status', $$
-  comment on type mdm.import_status is 'State of an upload: uploading is not complete yet, pending waits for its job, running, done (with or without rejected rows), failed.';
+  comment on type mdm.import_status is 'State of an import: uploading, pending (waiting for its job), running, done (even with rejected rows) or failed.';
 $$);
 
 -- Stand-in for the platform's type (D20): what became of one row of an upload.
@@ -83,7 +83,7 @@ end
 $$;
 
 call pg_temp.if_stand_in('mdm.webhook_delivery_status', $$
-  comment on type mdm.webhook_delivery_status is 'State of one event on its way to one endpoint: pending, delivered, failed (tried again later), dlq (given up).';
+  comment on type mdm.webhook_delivery_status is 'State of a delivery: pending, delivered, failed (will be retried) or dlq (dead).';
 $$);
 
 -- Stand-in for the platform's registry of entity types (D20), for instance airport. Types belong to the platform, not to a tenant.
@@ -109,10 +109,10 @@ call pg_temp.if_stand_in('mdm.ddm_entity_type', $$
   comment on table mdm.ddm_entity_type is 'Registry of entity types (a stand-in if the platform has none).';
   comment on column mdm.ddm_entity_type.id is 'The type.';
   comment on column mdm.ddm_entity_type.type_key is 'Its name in payloads, index names and code, for instance airport.';
-  comment on column mdm.ddm_entity_type.name is 'Its name for people.';
+  comment on column mdm.ddm_entity_type.name is 'Display name.';
   comment on column mdm.ddm_entity_type.is_external_source_target is
-    'true: external sources match against its attributes, which wants a GIN index.';
-  comment on column mdm.ddm_entity_type.gin_index_status is 'Where that index stands.';
+    'Whether external sources match against its attributes, which needs a GIN index.';
+  comment on column mdm.ddm_entity_type.gin_index_status is 'Status of the GIN index.';
   comment on column mdm.ddm_entity_type.created_at is 'When the type was registered.';
 $$);
 
@@ -151,19 +151,19 @@ $$;
 call pg_temp.if_stand_in('mdm.ddm_entity_type_attribute', $$
   comment on table mdm.ddm_entity_type_attribute is 'Attributes of the entity types (a stand-in if the platform has none).';
   comment on column mdm.ddm_entity_type_attribute.id is 'The attribute.';
-  comment on column mdm.ddm_entity_type_attribute.entity_type_id is 'The type that has it.';
-  comment on column mdm.ddm_entity_type_attribute.attribute_key is 'Top-level key in ddm_entity.attributes; below it any JSON value may stand.';
-  comment on column mdm.ddm_entity_type_attribute.name is 'Its name for people.';
+  comment on column mdm.ddm_entity_type_attribute.entity_type_id is 'The entity type.';
+  comment on column mdm.ddm_entity_type_attribute.attribute_key is 'Top-level key in ddm_entity.attributes. Its value can be any JSON.';
+  comment on column mdm.ddm_entity_type_attribute.name is 'Display name.';
   comment on column mdm.ddm_entity_type_attribute.data_type is
-    'text, number, boolean, date or timestamp: what the value is cast to in an index.';
-  comment on column mdm.ddm_entity_type_attribute.required is 'true: an import rejects rows without it.';
+    'text, number, boolean, date or timestamp. Imports convert values to this type.';
+  comment on column mdm.ddm_entity_type_attribute.required is 'Whether imports reject rows without it.';
   comment on column mdm.ddm_entity_type_attribute.reference_type_id is
     'The value is the entity_key of an entity of this type and the same tenant; an import rejects others. NULL = no reference.';
   comment on column mdm.ddm_entity_type_attribute.searchable is
-    'true: its words are in ddm_entity.search_vector. After a change a reindex of the type is due.';
-  comment on column mdm.ddm_entity_type_attribute.sortable is 'true: an expression index for sorting is wanted.';
-  comment on column mdm.ddm_entity_type_attribute.index_status is 'Where the attribute''s index stands.';
-  comment on column mdm.ddm_entity_type_attribute.index_error is 'Why the last build failed, NULL = it did not.';
+    'Whether its words are in ddm_entity.search_vector. Request a reindex after changing this.';
+  comment on column mdm.ddm_entity_type_attribute.sortable is 'Whether it gets an expression index for sorting.';
+  comment on column mdm.ddm_entity_type_attribute.index_status is 'Status of its index.';
+  comment on column mdm.ddm_entity_type_attribute.index_error is 'Why the last build failed, or NULL.';
 $$);
 
 -- Stand-in for the platform's master data (D20). The id is a uuid: records are made in several systems and keep their id when they
@@ -243,14 +243,14 @@ call pg_temp.if_stand_in('mdm.ddm_attachment', $$
   comment on table mdm.ddm_attachment is 'Attachments of entities (a stand-in if the platform has none).';
   comment on column mdm.ddm_attachment.id is 'The attachment.';
   comment on column mdm.ddm_attachment.tenant_id is 'The tenant that it belongs to.';
-  comment on column mdm.ddm_attachment.entity_id is 'The entity that it hangs on, NULL = none yet.';
+  comment on column mdm.ddm_attachment.entity_id is 'The entity that it is attached to, or NULL.';
   comment on column mdm.ddm_attachment.file_name is 'Name that the client gave.';
   comment on column mdm.ddm_attachment.content_type is 'Media type that the client gave.';
   comment on column mdm.ddm_attachment.size_bytes is 'Size of the content in bytes.';
-  comment on column mdm.ddm_attachment.storage_key is 'Where the content lies in the object store.';
-  comment on column mdm.ddm_attachment.virus_scan_status is 'What the scan said; served to nobody unless clean.';
-  comment on column mdm.ddm_attachment.virus_scan_result is 'Name of what was found, or why there is no result.';
-  comment on column mdm.ddm_attachment.scanned_at is 'When the result came.';
+  comment on column mdm.ddm_attachment.storage_key is 'The object key or path of the content.';
+  comment on column mdm.ddm_attachment.virus_scan_status is 'Scan status. Serve the attachment only if it is clean.';
+  comment on column mdm.ddm_attachment.virus_scan_result is 'The name of the malware, or why the scan failed.';
+  comment on column mdm.ddm_attachment.scanned_at is 'When it was scanned.';
   comment on column mdm.ddm_attachment.created_at is 'When the upload was committed.';
 $$);
 
@@ -292,19 +292,19 @@ $$;
 call pg_temp.if_stand_in('mdm.aa_email_log', $$
   comment on table mdm.aa_email_log is 'Emails sent or tried (a stand-in if the platform has none).';
   comment on column mdm.aa_email_log.id is 'Row number.';
-  comment on column mdm.aa_email_log.tenant_id is 'The tenant in whose name it was sent, NULL = the platform.';
+  comment on column mdm.aa_email_log.tenant_id is 'The sending tenant; NULL for the platform.';
   comment on column mdm.aa_email_log.job_id is 'The job that sends it; no foreign key, jobs are deleted before their log.';
   comment on column mdm.aa_email_log.recipient is 'Address of one recipient.';
   comment on column mdm.aa_email_log.subject is 'Subject line.';
-  comment on column mdm.aa_email_log.status is 'How far it came.';
-  comment on column mdm.aa_email_log.provider is 'Who carried it.';
-  comment on column mdm.aa_email_log.provider_message_id is 'The provider''s id, unique for a provider: the key of deduplication.';
-  comment on column mdm.aa_email_log.error is 'What the provider said when it refused.';
-  comment on column mdm.aa_email_log.refused is 'true: the provider refused it for good; a retry leaves it alone, a replay tries again.';
+  comment on column mdm.aa_email_log.status is 'Delivery status.';
+  comment on column mdm.aa_email_log.provider is 'The mail provider.';
+  comment on column mdm.aa_email_log.provider_message_id is 'Message ID, unique per provider and used for deduplication.';
+  comment on column mdm.aa_email_log.error is 'Why sending failed.';
+  comment on column mdm.aa_email_log.refused is 'Whether the provider refused it permanently. A retry skips it, and a replay tries again.';
   comment on column mdm.aa_email_log.unknown_sends is
-    'Runs that ended between the mark and the provider''s answer: each may have sent it. After the second it is not sent again.';
-  comment on column mdm.aa_email_log.created_at is 'When the first try began.';
-  comment on column mdm.aa_email_log.sent_at is 'When the provider took it; set exactly in status sent.';
+    'Attempts whose reply was lost, each of which may have sent it. After two, it is not sent again.';
+  comment on column mdm.aa_email_log.created_at is 'When the first attempt began.';
+  comment on column mdm.aa_email_log.sent_at is 'When the provider accepted it; NULL unless the status is sent.';
 $$);
 
 -- Stand-in for the platform's list of addresses that get no email (D20, S2.1).
@@ -333,10 +333,10 @@ $$;
 call pg_temp.if_stand_in('mdm.aa_email_suppression', $$
   comment on table mdm.aa_email_suppression is 'Addresses that get no email (a stand-in if the platform has none).';
   comment on column mdm.aa_email_suppression.id is 'Row number.';
-  comment on column mdm.aa_email_suppression.tenant_id is 'For whose email it holds, NULL = foreverybody''s.';
+  comment on column mdm.aa_email_suppression.tenant_id is 'The tenant that it applies to; NULL for all tenants.';
   comment on column mdm.aa_email_suppression.address is 'The address in lower case.';
   comment on column mdm.aa_email_suppression.reason is 'bounce, complaint, unsubscribe ...';
-  comment on column mdm.aa_email_suppression.created_at is 'Since when.';
+  comment on column mdm.aa_email_suppression.created_at is 'When the address was suppressed.';
 $$);
 
 -- Stand-in for the platform's uploads (D20): one row a file that bulk_import brings into ddm_entity (S2.2).
@@ -375,15 +375,15 @@ call pg_temp.if_stand_in('mdm.aa_import', $$
   comment on column mdm.aa_import.tenant_id is 'The tenant that gets the entities.';
   comment on column mdm.aa_import.entity_type_id is 'Their type.';
   comment on column mdm.aa_import.file_name is 'Name of the file that was uploaded.';
-  comment on column mdm.aa_import.status is 'How far it came.';
+  comment on column mdm.aa_import.status is 'Import status.';
   comment on column mdm.aa_import.error is 'Why it failed as a whole; a bad row has its own error.';
-  comment on column mdm.aa_import.rows_total is 'Rows that this pass began with, NULL = it has not begun.';
+  comment on column mdm.aa_import.rows_total is 'Rows at the start of this pass; NULL until it starts.';
   comment on column mdm.aa_import.rows_imported is 'Rows of this pass that are in ddm_entity.';
-  comment on column mdm.aa_import.rows_rejected is 'Rows of this pass that were rejected; each says why.';
-  comment on column mdm.aa_import.last_row_no is 'The last row that was decided: the next chunk begins behind it.';
-  comment on column mdm.aa_import.report is 'What people want to know at the end: rows, imported, rejected, and errors (error, rows, first_row), the most frequent 20.';
+  comment on column mdm.aa_import.rows_rejected is 'Rows rejected in this pass.';
+  comment on column mdm.aa_import.last_row_no is 'The last row processed. The next chunk starts after it.';
+  comment on column mdm.aa_import.report is 'Final summary: rows, imported, rejected, and the 20 most frequent errors (error, rows, first_row).';
   comment on column mdm.aa_import.created_at is 'When it was uploaded.';
-  comment on column mdm.aa_import.completed_at is 'When it ended; set exactly in done and failed.';
+  comment on column mdm.aa_import.completed_at is 'When it became done or failed; otherwise NULL.';
 $$);
 
 -- Stand-in for the platform's staging rows (D20): the rows of an upload, before and after bulk_import has taken them (S2.2).
@@ -413,12 +413,12 @@ $$;
 call pg_temp.if_stand_in('mdm.aa_import_row', $$
   comment on table mdm.aa_import_row is 'Rows of the uploads (a stand-in if the platform has none).';
   comment on column mdm.aa_import_row.import_id is 'The upload.';
-  comment on column mdm.aa_import_row.row_no is 'Place in the file, from 1.';
-  comment on column mdm.aa_import_row.entity_key is 'Key of the entity as the file has it; nothing is checked before the job runs.';
-  comment on column mdm.aa_import_row.attributes is 'Data of the entity as the file has it.';
-  comment on column mdm.aa_import_row.status is 'What became of the row.';
+  comment on column mdm.aa_import_row.row_no is 'Position in the file, from 1.';
+  comment on column mdm.aa_import_row.entity_key is 'The entity key from the file. The job validates it.';
+  comment on column mdm.aa_import_row.attributes is 'The attributes from the file.';
+  comment on column mdm.aa_import_row.status is 'Row status.';
   comment on column mdm.aa_import_row.error is 'Why it was rejected.';
-  comment on column mdm.aa_import_row.entity_id is 'The entity that it made or changed.';
+  comment on column mdm.aa_import_row.entity_id is 'The entity that it created or updated.';
 $$);
 
 -- Stand-in for the platform's outbox (D20): events for external consumers, dispatched by outbox_dispatch (S1.2, S2.4). A row has a
@@ -455,13 +455,13 @@ call pg_temp.if_stand_in('mdm.aa_outbox_event', $$
   comment on column mdm.aa_outbox_event.id is 'The event.';
   comment on column mdm.aa_outbox_event.tenant_id is 'The tenant that it concerns, NULL = the platform.';
   comment on column mdm.aa_outbox_event.event_type is 'What happened, for instance entity.updated.';
-  comment on column mdm.aa_outbox_event.object_type is 'Kind of object that it happened to.';
+  comment on column mdm.aa_outbox_event.object_type is 'Type of the affected object.';
   comment on column mdm.aa_outbox_event.object_id is 'Id of that object.';
-  comment on column mdm.aa_outbox_event.payload is 'What consumers get.';
+  comment on column mdm.aa_outbox_event.payload is 'The data sent to consumers.';
   comment on column mdm.aa_outbox_event.created_at is 'When it happened.';
-  comment on column mdm.aa_outbox_event.planned_at is 'When its deliveries were made, one an endpoint that wants it; NULL = not yet.';
+  comment on column mdm.aa_outbox_event.planned_at is 'When its deliveries were created, one per subscribed endpoint; NULL until then.';
   comment on column mdm.aa_outbox_event.dispatched_at is
-    'When its last delivery came to an end, NULL = not yet; deleted some time later by compact_outbox.';
+    'When its last delivery ended; NULL until then. compact_outbox deletes the event after its retention.';
 $$);
 
 -- Stand-in for the platform's webhook consumers (D20, S2.4).
@@ -494,11 +494,11 @@ call pg_temp.if_stand_in('mdm.aa_webhook_endpoint', $$
   comment on column mdm.aa_webhook_endpoint.id is 'The endpoint.';
   comment on column mdm.aa_webhook_endpoint.tenant_id is 'The tenant whose events it gets.';
   comment on column mdm.aa_webhook_endpoint.url is 'Where events are posted to.';
-  comment on column mdm.aa_webhook_endpoint.secret is 'Key of the signature: whsec_ and base64 (Standard Webhooks).';
-  comment on column mdm.aa_webhook_endpoint.event_types is 'Event types that it wants, empty = all.';
-  comment on column mdm.aa_webhook_endpoint.enabled is 'false: gets nothing.';
-  comment on column mdm.aa_webhook_endpoint.failures is 'Posts without any answer since the last answer; after one, a single post at a time tries again.';
-  comment on column mdm.aa_webhook_endpoint.paused_until is 'It did not answer: nothing is posted to it before this time, NULL = it is not paused.';
+  comment on column mdm.aa_webhook_endpoint.secret is 'Signing secret: whsec_ followed by base64 (Standard Webhooks).';
+  comment on column mdm.aa_webhook_endpoint.event_types is 'Subscribed event types; empty for all.';
+  comment on column mdm.aa_webhook_endpoint.enabled is 'Whether it receives requests. A 410 response disables it.';
+  comment on column mdm.aa_webhook_endpoint.failures is 'Consecutive failures that paused it. While above 0, it gets one request at a time.';
+  comment on column mdm.aa_webhook_endpoint.paused_until is 'No request is sent before this time; NULL if it is not paused.';
   comment on column mdm.aa_webhook_endpoint.created_at is 'When it was registered.';
 $$);
 
@@ -541,16 +541,16 @@ $$;
 call pg_temp.if_stand_in('mdm.aa_webhook_delivery', $$
   comment on table mdm.aa_webhook_delivery is 'Events on their way to endpoints (a stand-in if the platform has none).';
   comment on column mdm.aa_webhook_delivery.event_id is 'The event.';
-  comment on column mdm.aa_webhook_delivery.endpoint_id is 'Where it goes.';
-  comment on column mdm.aa_webhook_delivery.status is 'How far it came.';
-  comment on column mdm.aa_webhook_delivery.attempts is 'Posts so far.';
-  comment on column mdm.aa_webhook_delivery.available_at is 'Not posted before.';
-  comment on column mdm.aa_webhook_delivery.job_id is 'The job that is posting it, NULL = none; counts for as long as that job runs under lease_no.';
+  comment on column mdm.aa_webhook_delivery.endpoint_id is 'The endpoint.';
+  comment on column mdm.aa_webhook_delivery.status is 'Delivery status.';
+  comment on column mdm.aa_webhook_delivery.attempts is 'Attempts so far.';
+  comment on column mdm.aa_webhook_delivery.available_at is 'Earliest time of the next attempt.';
+  comment on column mdm.aa_webhook_delivery.job_id is 'The job that has claimed it, or NULL. The claim is valid while that job runs under lease_no.';
   comment on column mdm.aa_webhook_delivery.lease_no is 'The lease of that job.';
-  comment on column mdm.aa_webhook_delivery.response_status is 'HTTP status of the last answer, NULL = there was none.';
+  comment on column mdm.aa_webhook_delivery.response_status is 'HTTP status of the last response; NULL if there was none.';
   comment on column mdm.aa_webhook_delivery.last_error is 'Why the last post failed.';
   comment on column mdm.aa_webhook_delivery.created_at is 'When the delivery was planned.';
-  comment on column mdm.aa_webhook_delivery.completed_at is 'When it ended; set exactly in delivered and dlq.';
+  comment on column mdm.aa_webhook_delivery.completed_at is 'When it became delivered or dlq; otherwise NULL.';
 $$);
 
 -- Whoever indexes ddm_entity has its owner's privileges, so our stand-in belongs to a role that owns nothing else.

@@ -21,7 +21,7 @@ begin
         if clock_timestamp() > c_deadline then
           raise exception 'other transactions kept a table or view locked for more than %', c_patience
             using errcode = 'lock_not_available',
-              hint = 'Look for long transactions in pg_stat_activity and try again, nothing is half done.';
+              hint = 'Look for long transactions in pg_stat_activity; it is safe to try again.';
         end if;
     end;
     -- Clients get at least as much time as this attempt may have blocked them.

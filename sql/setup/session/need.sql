@@ -37,7 +37,7 @@ begin
       -- texts, numbers and times go for each other; an enum, a uuid or a jsonb for nothing else
       and not coalesce(b.oid = w.oid or (b.typcategory = w.typcategory and b.typcategory not in ('E', 'U')), false)) w (problem);
   if v_wrong is not null then
-    raise exception 'the platform''s tables miss columns that mdm jobs needs, or have them with another type: %', v_wrong
+    raise exception 'the platform''s tables lack columns that mdm jobs needs, or have them with another type: %', v_wrong
       using errcode = 'undefined_column', hint = 'Change the platform''s tables, then install again.';
   end if;
 
@@ -64,7 +64,7 @@ begin
     end if;
   end loop;
   if v_refused is not null then
-    raise exception 'mdm jobs needs rights on the platform''s tables that % may not grant', current_user
+    raise exception 'mdm jobs needs privileges on the platform''s tables that % may not grant', current_user
       using errcode = 'insufficient_privilege', hint = 'Have the owner of the tables run: ' || v_refused;
   end if;
 end

@@ -185,7 +185,7 @@ def test_child_that_a_handler_forked_does_not_come_back(
     assert ran(handler) is DONE
     assert codes == [1]
     came_back = "returned" if error is None else "ValueError: no such program"
-    assert capfd.readouterr().err == f"a child that the handler forked came back from it: {came_back}\n"
+    assert capfd.readouterr().err == f"a forked child left the handler without exiting: {came_back}\n"
 
 
 def test_outcome_of_permanent_error_is_not_tried_again() -> None:

@@ -71,11 +71,11 @@ def commits_a_chunk(job: Job, ctx: Context) -> None:
 @pytest.mark.parametrize(
     ("handler", "advice"),
     [
-        (sqlalchemy_session, "An ORM needs a session of its own, which ctx.finish(session) takes"),
+        (sqlalchemy_session, "With an ORM, open your own session and call ctx.finish(session)"),
         (commits_in_a_savepoint, "commit() forbidden"),
         (rolls_back, "use `with connection.transaction()`"),
         (leaves_its_block, "the runner commits when your handler returns"),
-        (commits_a_chunk, "commit() on the connection of the job: "),
+        (commits_a_chunk, "commit() on the job's connection: "),
     ],
 )
 def test_lent_connection_keeps_nothing_of_three_failed_attempts(

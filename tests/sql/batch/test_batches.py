@@ -169,7 +169,7 @@ def test_jobs_that_exist_become_part_of_the_batch_and_the_same_batch_is_enqueued
             2 * [{"job_kind": "last", "idempotency_key": "a"}],
             {"job_kind": "last", "idempotency_key": "a"},
             "MJ005",
-            "the job of p_then is one of p_jobs",
+            "p_then has the idempotency key of a member",
         ),
     ],
 )
@@ -194,7 +194,7 @@ def test_bound_logins_close_the_batches_of_their_tenant(conn: Connection, connec
         " insert into mdm.aa_principal_tenant select p.id, %s from p",
         (ours,),
     )
-    with refused("MJ005", match="not all of the tenant of p_then"):
+    with refused("MJ005", match="must have the tenant of p_then"):
         enqueue_batch(conn, {"tenant_id": ours}, {"tenant_id": theirs}, then={**THEN, "tenant_id": ours})
     mixed = enqueue_batch(conn, {"tenant_id": ours}, {"tenant_id": theirs})
     own = enqueue_batch(conn, {"tenant_id": ours}, then={**THEN, "tenant_id": ours})

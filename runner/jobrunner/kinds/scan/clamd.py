@@ -150,7 +150,7 @@ def _reached(stage: str) -> Iterator[None]:
     try:
         yield
     except TimeoutError as error:
-        raise ScannerUnavailable(f"clamd: no progress in time ({stage})") from error
+        raise ScannerUnavailable(f"clamd: timed out ({stage})") from error
     except OSError as error:
         raise ScannerUnavailable(f"clamd: {error} ({stage})") from error
 

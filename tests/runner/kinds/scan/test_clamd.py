@@ -195,7 +195,7 @@ def test_b77_stalled_server_ends_within_its_limit(stage: str) -> None:
             client.sendall(b"s")
         over.wait()
 
-    with stub(serve) as address, pytest.raises(ScannerUnavailable, match="no progress in time"):
+    with stub(serve) as address, pytest.raises(ScannerUnavailable, match="clamd: timed out"):
         scan(address, b"x" * (50_000_000 if stage == "takes nothing" else 50_000), stage_seconds=2 * SECONDS)
 
 
@@ -206,7 +206,7 @@ def test_b77_connect_without_an_answer_ends_within_its_limit() -> None:
         for filler in fillers:
             filler.setblocking(False)
             filler.connect_ex(listener.getsockname())
-        with pytest.raises(ScannerUnavailable, match=r"no progress in time \(connect"):
+        with pytest.raises(ScannerUnavailable, match=r"clamd: timed out \(connect"):
             scan(listener.getsockname(), b"x")
     finally:
         for one in (*fillers, listener):
