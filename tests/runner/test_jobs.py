@@ -172,7 +172,7 @@ def test_many_that_new_has_not_made_are_refused(conn: Connection, jobs: Jobs) ->
     @jobs.handler
     def ship(order_id: int) -> None: ...
 
-    with pytest.raises(TypeError, match=r"made: \[ship_order.new\(order_id=7\), ...\]"):
+    with pytest.raises(TypeError, match=r"`new`: \[ship_order.new\(order_id=7\), ...\]"):
         jobs.enqueue_many(conn, [ship])  # type: ignore[list-item]
 
 
