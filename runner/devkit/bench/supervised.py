@@ -23,6 +23,7 @@ from devkit.processes import signal_all, signal_server
 
 PERIOD_SECONDS: Final = 0.05
 SERVER_SHARE: Final = 0.1  # of each period; the server is suspended for the rest
+INSTANT_SECONDS: Final = 1e-6  # a no-op job records only one time
 PATIENCE_SECONDS: Final = 120
 
 
@@ -103,8 +104,13 @@ def _steady_rate(bench: Bench, jobs: int) -> float:
         return bench.started() >= jobs
 
     wait_until(all_ran, PATIENCE_SECONDS, "the end of the jobs")
-    times = sorted(at for _, at in bench.starts())[jobs // 10 : -(jobs // 10)]
-    return (len(times) - 1) / (times[-1] - times[0])
+    runs = [(start or end - INSTANT_SECONDS, end) for start, end in bench.starts()]
+    ends = sorted(end for _, end in runs)
+    first = ends[jobs // 10]
+    last = ends[-(jobs // 10)]
+    # Threads finish their jobs in bunches, so a job counts by the share of its run that falls into the window.
+    done = sum(max(0.0, min(end, last) - max(start, first)) / (end - start) for start, end in runs)
+    return done / (last - first)
 
 
 @contextmanager
