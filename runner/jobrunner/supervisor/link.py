@@ -96,7 +96,7 @@ class SupervisedRunner(Meter):
         return sum(kind.due for kind in self._pool.prepare())
 
     def run(self, due_jobs: int) -> None:
-        self._link.send(Started(self._plan.runner_id, self._plan.kinds, due_jobs))
+        self._link.send(Started(self._plan.runner_id, self._plan.target, self._plan.kinds, due_jobs))
         if self._link.scoreboard.stop_requests:  # the application may have swallowed the signal during its import
             return
         with self._reporting():

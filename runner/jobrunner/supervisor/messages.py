@@ -6,6 +6,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Any
 
+from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import RateLimit
 from jobrunner.errors import JobrunnerError
 
@@ -15,6 +16,7 @@ class Started:
     """The child has loaded its handlers and checked the database. It claims nothing before this message."""
 
     runner_id: str
+    target: Target
     kinds: tuple[str, ...]
     due_jobs: int
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -16,6 +17,7 @@ from jobrunner.metrics.exporter import Export, Health, gauges, make_registry, se
 from jobrunner.supervisor.config import Config
 from jobrunner.supervisor.group import Group
 from jobrunner.supervisor.limits import SharedLimits
+from jobrunner.supervisor.maintenance import maintain
 from jobrunner.supervisor.shutdown import Shutdown
 from jobrunner.supervisor.slot import EXIT_SECONDS, UNFINISHED
 from jobrunner.worker.plan import Mode
@@ -61,6 +63,8 @@ class Supervisor:
         event(logging.INFO, "supervisor_started", processes=len(self._slots))
         for slot in self._slots:
             slot.start()
+        for group in self._groups:
+            threading.Thread(target=maintain, args=(group,), name="maintenance", daemon=True).start()
         while not self._shutdown.requests and not all(group.started or group.startup_error for group in self._groups):
             self._tick()
         errors = [self._fatal_error(group) for group in self._groups]

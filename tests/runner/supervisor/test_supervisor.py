@@ -289,3 +289,16 @@ def test_drain_does_the_other_databases_and_names_the_one_that_failed(
     assert command.end() == 3
     assert statuses(conn) == {"done": 1}
     assert command.log.splitlines()[-1].startswith("jobrunner: database south: ")
+
+
+@slow
+def test_cleanup_does_not_depend_on_the_age_of_a_child(conn: Connection, dsn: str, tmp_path: Path) -> None:
+    hurry = "from jobrunner.supervisor import maintenance; maintenance.CLEANUP_SECONDS = 0.1"
+    (tmp_path / "sitecustomize.py").write_text(hurry)
+    purged = "select count(*) from mdm.job_metrics() where metric = 'mdm_jobs_purge_age_seconds'"
+    assert value(conn, purged) == 0
+    with jobrunner(dsn, "--kinds", "reindex", "--max-jobs", "1", PYTHONPATH=str(tmp_path)) as command:
+        eventually(lambda: value(conn, purged) == 1)
+        command.signal(TERM)
+        assert command.end() == 0
+        assert not command.events("cleanup_failed")
