@@ -28,7 +28,7 @@ PATIENCE_SECONDS: Final = 120
 
 
 def processes(bench: Bench) -> None:
-    """Compare one process, two processes and Celery's prefork pool of two, each with its default settings."""
+    """Compare one process, two processes and Celery's prefork pool of two, which runs one job in each process."""
     jobs = 40 if bench.quick else 120
     memory: list[float] = []
 
@@ -45,6 +45,7 @@ def processes(bench: Bench) -> None:
                 return rate
 
     systems: dict[str, Callable[[], float]] = {"one process": ours, "two": partial(ours, "--processes", "2")}
+    systems["two processes, --concurrency 1"] = partial(ours, "--processes", "2", "--concurrency", "1")
     python = os.environ.get("BENCH_PYTHON", sys.executable)
     if bench.options.peers and _has_celery(bench, python):
         systems["Celery prefork"] = partial(_celery, bench, python, jobs)
