@@ -39,7 +39,9 @@ def resident_mb(pid: int) -> float:
 def family_mb(pid: int) -> float:
     """Resident memory of a process and its children in MB. Pages that they share count for each."""
     try:
-        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        children = [
+            child for file in Path(f"/proc/{pid}/task").glob("*/children") for child in file.read_text().split()
+        ]
     except OSError:
         children = []
     return resident_mb(pid) + sum(family_mb(int(child)) for child in children)
