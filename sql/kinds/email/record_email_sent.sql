@@ -13,4 +13,5 @@ end
 $$;
 
 comment on function mdm.record_email_sent(bigint, bigint, text, text) is
-  'Like mdm.record_email with the outcome sent. Also stores the first 1,000 bytes of p_reply as provider_reply in the email_sent audit entry.';
+  'Like mdm.record_email with the outcome sent. Also stores the first 1,000 bytes of p_reply as provider_reply in the email_sent audit entry. '
+  'Errors: MJ001 lease lost, MJ004 recipient not marked, MJ005 wrong job kind.';
