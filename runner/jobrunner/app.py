@@ -37,7 +37,7 @@ class HandlerSettings(Settings, total=False):
     Attributes:
         queue: A label for `jobrunner --queues`. The default is "default". Changing it also moves waiting jobs.
         retry_on: Retry only these exceptions; any other sends the job to the dead letter queue. `RetryLater`,
-            timeouts and crashes are still retried. The default, None, retries every exception.
+            timeouts, crashes and lost PostgreSQL connections are still retried. By default every exception is.
 
     Example:
         @jobs.handler(queue="mail", retry_on=(OSError,), max_attempts=5)

@@ -16,6 +16,7 @@ Errors = type[BaseException] | tuple[type[BaseException], ...]
 Call = Callable[[Job, Context], Any]
 
 INSTRUCTIONS: Final = (Cancelled, LeaseLost, RetryLater, Snooze)  # these decide a job's fate themselves
+CONNECTION_LOST: Final = ("08000", "08001", "08003", "08006", "57P01", "57P02", "57P03")  # SQLSTATEs
 
 
 class Hook(NamedTuple):
@@ -61,7 +62,18 @@ def is_retried(error: BaseException, retry_on: Errors | None) -> bool:
     """Return whether a job that raised this error runs again, if it has attempts left."""
     if isinstance(error, PermanentError):
         return isinstance(error, PayloadError)
-    return retry_on is None or not isinstance(error, Exception) or isinstance(error, (INSTRUCTIONS, retry_on))
+    if retry_on is None or not isinstance(error, Exception) or isinstance(error, (INSTRUCTIONS, retry_on)):
+        return True
+    return _is_lost_connection(error) or _is_lost_connection(error.__cause__)  # Django wraps the driver's error
+
+
+def _is_lost_connection(error: BaseException | None) -> bool:
+    """Recognize a restart or failover of PostgreSQL without importing a driver. Like a crash, it is retried."""
+    if getattr(error, "connection_invalidated", False):  # SQLAlchemy
+        return True
+    if sqlstate := getattr(error, "sqlstate", None) or getattr(error, "pgcode", None):
+        return sqlstate in CONNECTION_LOST
+    return type(error).__name__ == "OperationalError" and type(error).__module__.startswith("psycopg")
 
 
 def surround(kind: str, call: Call, hooks: Sequence[Hook], *, is_async: bool) -> Call:

@@ -110,6 +110,25 @@ def test_retry_on_sends_other_errors_to_the_dead_letter_queue(conn, dsn):
     assert found[3].last_error == "PermanentError: KeyError: 'colour'"
 
 
+def test_retry_on_retries_a_lost_connection_but_no_other_database_error(conn, dsn):
+    jobs = Jobs(retry_on=(KeyError,))
+
+    @jobs.handler
+    def execute(ctx, statement: str, wrapped: bool):
+        try:
+            ctx.connection().execute(statement)
+        except Exception as error:
+            if wrapped:
+                raise RuntimeError("as in an ORM") from error
+            raise
+
+    register(dsn, jobs)
+    statements = ("select pg_terminate_backend(pg_backend_pid())", "select 1 / 0")
+    ids = jobs.enqueue_many(conn, [execute.new(each, wrapped) for each in statements for wrapped in (False, True)])
+    drain(dsn, jobs)
+    assert [jobs.status(conn, job_id).status for job_id in ids] == ["pending", "pending", "dlq", "dlq"]
+
+
 SENTRY_APP = """
 import json, logging, logging.config, pathlib
 import sentry_sdk
