@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import re
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, closing
 from typing import Any
@@ -46,7 +47,19 @@ def dsn_of(given: Any) -> str:
         raise UsageError(f"jobs need PostgreSQL, but the URL is for {url.get_backend_name()}")
     query = {key: ",".join(values) for key, values in url.normalized_query.items()}
     address = url.translate_connect_args(username="user", database="dbname")
+    query |= _hosts_and_ports(url.normalized_query.get("host", ()))
     return libpq_dsn({"sslmode": query.get("ssl"), **address, **query})  # asyncpg calls it ssl
+
+
+def _hosts_and_ports(addresses: Iterable[str]) -> dict[str, str]:
+    """Turn SQLAlchemy's ?host=a:5432&host=b:5433 into the two lists that libpq takes. Empty if none has a port."""
+    hosts = []
+    ports = []
+    for address in addresses:
+        found = re.fullmatch(r"([^:/,]*):([0-9]+)", address)
+        hosts.append(found[1] if found else address)
+        ports.append(found[2] if found else "")
+    return {"host": ",".join(hosts), "port": ",".join(ports)} if any(ports) else {}
 
 
 def libpq_dsn(parameters: Mapping[str, Any]) -> str:

@@ -25,6 +25,19 @@ def test_sqlalchemy_url_keeps_its_password_and_loses_its_drivers_options():
         dsn_of(URL.create("sqlite"))
 
 
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ({"host": ["a:5432", "b", "c:5434"]}, "host=a,b,c port=5432,,5434"),
+        ({"host": "a,b", "port": "5432,5433"}, "host=a,b port=5432,5433"),
+        ({"host": "::1"}, "host=::1"),
+        ({"host": "/sockets/shop:1"}, "host=/sockets/shop:1"),
+    ],
+)
+def test_sqlalchemy_url_may_list_its_hosts_in_the_query(query, expected):
+    assert conninfo_to_dict(dsn_of(URL.create("postgresql+psycopg", query=query))) == conninfo_to_dict(expected)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("owner_only", [False, True])
 def test_install_serves_an_empty_database_and_grants_survive_a_migration(empty_dsn, connect, owner_only):
