@@ -13,6 +13,8 @@ begin
     join pg_catalog.pg_proc o on o.pronamespace = n.pronamespace and o.proname = n.proname and o.proowner = n.proowner and o.oid <> n.oid
     where n.pronamespace = 'mdm'::regnamespace
       and n.proowner = mdm._owner()
+      -- Without roles the application has our owner too, and an overload of a public function is its own.
+      and (pg_temp.uses_roles() or n.proname ~ '^_')
       and n.xmin = pg_current_xact_id()::xid
       and obj_description(n.oid, 'pg_proc') not like 'Superseded by mdm.%'
       -- the engine's grants.sql has already touched the old functions of the kinds

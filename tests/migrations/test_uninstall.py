@@ -92,3 +92,24 @@ def test_without_roles_the_owners_other_objects_stay(owner_dsn, connect, table):
     assert exists(conn, f"mdm.{table}")
     assert exists(conn, "mdm.aa_principal") == (table == "aa_tenant")
     assert value(conn, "select array_agg(proname) from pg_proc where pronamespace = 'mdm'::regnamespace") == ["mine"]
+
+
+@pytest.mark.slow
+def test_without_roles_the_owners_overload_survives_install_and_uninstall(owner_dsn, connect):
+    conn = connect(dsn=owner_dsn)
+    conn.execute("create schema mdm; create function mdm.get_job(p_order uuid) returns int return 1")
+    schema.migrate(owner_dsn, no_roles=True)
+    with pytest.raises(JobrunnerError, match="get_job has an overload"):
+        schema.uninstall(owner_dsn)
+    assert value(conn, "select mdm.get_job(gen_random_uuid())") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("provide", ["grant all on schema mdm to", "alter schema mdm owner to"])
+def test_a_schema_that_an_administrator_provided_stays(empty_dsn, owner_dsn, connect, provide):
+    admin = connect(dsn=empty_dsn)
+    admin.execute(f"alter database {admin.info.dbname} owner to current_user")
+    admin.execute(f'create schema mdm; {provide} "{connect(dsn=owner_dsn).info.user}"')
+    schema.migrate(owner_dsn, no_roles=True)
+    schema.uninstall(owner_dsn)
+    assert value(admin, "select count(*) from pg_class where relnamespace = 'mdm'::regnamespace") == 0

@@ -6,6 +6,7 @@ An object is ours if our SQL files create it and one of our roles owns it. Nothi
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -69,6 +70,7 @@ def _plan(conn: Connection) -> Removal:
         for item in removal.schema_objects(conn)
         if (item.kind, item.name) in names or item.comment.startswith("Forwards to mdm.")
     ]
+    _refuse_overloads(found)
     platform = [item for item in found if (item.kind, item.name) in platform_names]
     kept = [] if all(_is_unused_stand_in(conn, item) for item in platform) else platform
     return Removal([item for item in found if item.has_our_owner and item not in kept], kept, jobs)
@@ -83,6 +85,14 @@ def _refuse_while_in_use(conn: Connection, jobs: Mapping[str, int]) -> None:
     logins = ", ".join(removal.cron_logins(conn))
     if logins:
         raise JobrunnerError(f"pg_cron still runs the maintenance: call mdm.unschedule_cleanup() as {logins}")
+
+
+def _refuse_overloads(objects: Iterable[SchemaObject]) -> None:
+    """Each public function of ours has one signature. A second one with our owner cannot be told from it by name."""
+    counts = Counter(item.name for item in objects if item.kind == "routine" and item.has_our_owner)
+    for name, count in counts.items():
+        if count > 1 and not name.startswith("_"):
+            raise JobrunnerError(f"mdm.{name} has an overload that is not part of mdm jobs: rename or drop that first")
 
 
 def _created_by(paths: Iterable[str]) -> set[tuple[str, str]]:

@@ -85,10 +85,14 @@ def drop(conn: Connection, objects: Sequence[SchemaObject]) -> None:
 
 
 def drop_schema_if_empty(conn: Connection) -> None:
-    """Drop schema mdm unless something is left in it."""
-    query = """select exists (
-        select from pg_depend where refclassid = 'pg_namespace'::regclass and refobjid = 'mdm'::regnamespace)"""
-    if not scalar(conn, query):
+    """Drop schema mdm unless something is left in it, or an administrator provided it for this login."""
+    query = """
+        select pg_has_role(n.nspowner, 'usage')
+          and has_database_privilege(current_database(), 'create')
+          and not exists (select from pg_depend d where d.refclassid = n.tableoid and d.refobjid = n.oid)
+        from pg_namespace n
+        where n.nspname = 'mdm'"""
+    if scalar(conn, query):
         conn.execute("drop schema mdm")
 
 
