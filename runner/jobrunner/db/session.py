@@ -9,7 +9,7 @@ import contextlib
 import os
 import socket
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from time import monotonic
 from typing import Any, Final, TypeVar
 
@@ -17,6 +17,7 @@ import psycopg
 from psycopg import errors
 from psycopg.pq import PGnotify, PipelineStatus, TransactionStatus
 
+from jobrunner.db.backoff import passes
 from jobrunner.db.call import Call, check, lease_lost, nothing, read, run, send
 from jobrunner.db.connect import JobConnection, Target, connect
 from jobrunner.db.cut import Cut
@@ -27,6 +28,7 @@ T = TypeVar("T")
 BEGIN: Final = Call("begin isolation level read committed", nothing)
 COMMIT: Final = Call("commit", nothing)
 ROLLBACK: Final = Call("rollback", nothing)
+SAVEPOINT: Final = "savepoint mdm_completion"
 READ_ONLY: Final = "25006"  # after a failover the session may be on what is a standby now: the next one looks again
 # What was prepared is gone: psycopg deallocates all after a rollback, and so may a handler. Or an upgrade has replaced
 # the function by one with other types.
@@ -161,11 +163,9 @@ class Session:
 
     def begin(self, idle_seconds: float, *calls: Call[Any]) -> psycopg.Connection[Any]:
         """Open a transaction and run the calls in it. The server ends it when it is idle for `idle_seconds`."""
-        idle_ms = max(1, min(int(idle_seconds * 1000), 2_147_483_647))  # 0 would switch the timeout off
-        idle_limit = f"set local idle_in_transaction_session_timeout = {idle_ms}"
         try:
             with self._own_call() as conn:
-                _script(conn, BEGIN.sql, idle_limit, *self._client_check, *calls)
+                _script(conn, BEGIN.sql, _idle_limit(idle_seconds), *self._client_check, *calls)
                 return conn
         except errors.InvalidParameterValue:  # a server on Windows cannot check
             if not self._client_check:
@@ -210,6 +210,33 @@ class Session:
         with self._own_call(self._conn) as conn:
             _script(conn, *([CLEAN] if calls else []), *calls, COMMIT.sql)
 
+    def commit_with_retries(
+        self, calls: Sequence[Call[Any]], last: Call[Any], idle_seconds: float, retry: Callable[[psycopg.Error], bool]
+    ) -> None:
+        """Like `add` for each call and then `commit(last)`, but a refusal repeats them while `retry` returns True.
+
+        A savepoint keeps the earlier writes. All calls run under it: locking a row outside a savepoint and updating it
+        inside would create a multixact for every job.
+        """
+        with self._own_call(self._conn) as conn:
+            opening = [CLEAN, SAVEPOINT]
+            if calls:
+                _script(conn, *opening)
+                opening = []
+            while True:
+                try:
+                    for call in calls:
+                        send(conn, call)
+                    _script(conn, *opening, last, COMMIT.sql)
+                    return
+                except psycopg.Error as error:
+                    if self.status is not TransactionStatus.INERROR or not _is_refusal(error):
+                        raise
+                    _script(conn, f"rollback to {SAVEPOINT}", _idle_limit(idle_seconds))
+                    opening = []
+                    if not retry(error):
+                        raise
+
     def rollback(self) -> None:
         """Roll back and clean the session, or close it if that fails; never raises."""
         status = self.status
@@ -250,6 +277,16 @@ class Session:
             conn.execute("rollback")
         except psycopg.Error:
             self.close()
+
+
+def _idle_limit(seconds: float) -> str:
+    milliseconds = max(1, min(int(seconds * 1000), 2_147_483_647))  # 0 would switch the timeout off
+    return f"set local idle_in_transaction_session_timeout = {milliseconds}"
+
+
+def _is_refusal(error: psycopg.Error) -> bool:
+    """Return whether a function met an obstacle such as a trigger, rather than an outage, conflict or lost lease."""
+    return "PL/pgSQL" in (error.diag.context or "") and error.sqlstate != LEASE_LOST and not passes(error)
 
 
 def _in_transaction(conn: psycopg.Connection[Any], call: Call[T], lock_seconds: float) -> T:

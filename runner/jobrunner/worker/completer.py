@@ -26,7 +26,7 @@ from jobrunner.handler.outcome import DONE, Outcome, Verdict, failed, released
 from jobrunner.logs import job_event
 from jobrunner.worker.leases import Lease, Leases, keys
 from jobrunner.worker.plan import Plan
-from jobrunner.worker.reporter import Tally, note_left
+from jobrunner.worker.reporter import Tally, note_left, note_refused
 from jobrunner.worker.service import Service
 
 GATHER_SECONDS: Final = 0.005  # outcomes that arrive within this time share a commit
@@ -158,7 +158,7 @@ class Completer(Service):
             return
         if retry.refused_at is None:
             retry.refused_at = now
-            job_event(logging.ERROR, "end_refused", lease.row, error=first_line(error), sqlstate=error.sqlstate)
+            note_refused(lease, error)
         if retry.is_last:
             del self._retries[lease]
             note_left([lease.row])

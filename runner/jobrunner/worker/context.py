@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from inspect import isawaitable, iscoroutinefunction
+from time import monotonic
 from typing import Any, Final, TypeVar
 
 import psycopg
@@ -26,11 +27,13 @@ from jobrunner.job import Job
 from jobrunner.logs import job_event, job_logger
 from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.leases import Lease
-from jobrunner.worker.reporter import note_late_error
+from jobrunner.worker.reporter import note_late_error, note_refused
 
 T = TypeVar("T")
 
 RESERVED_STEPS: Final = ("progress", "result", "traceback")
+RETRY_SECONDS: Final = 0.5
+REFUSED_SECONDS: Final = 15.0  # shorter than the completer's limit, because the job keeps its worker and row locks
 
 ABORTED: Final = "the handler left its transaction aborted: it swallowed the error of an SQL statement"
 UNUSABLE: Final = "the connection of the job's transaction is closed or busy: its writes are lost"
@@ -87,6 +90,7 @@ class JobContext:
         self._login_error: str | None = None
         self._steps: dict[str, int] = {}  # how often each has returned in this run
         self._unawaited_steps = 0
+        self._refused_at: float | None = None
 
     # -- for the handler
 
@@ -114,7 +118,7 @@ class JobContext:
                 self._in_chunk = False
         self._require_running("the end of a chunk")
         if chunk.finishes:
-            self._finish(chunk.result)
+            self._finish_chunk(chunk.result)
         else:
             self._session.commit()
 
@@ -160,6 +164,8 @@ class JobContext:
 
     def load(self, session: Session | None = None) -> Job:
         """Build the handler's `Job`. A large payload does not come with the claim, and is read only now."""
+        if self._lease.cancelled_at:  # while it waited for a thread or a blocked event loop
+            raise Cancelled("the job was cancelled before its handler started")
         row = self._lease.row
         if row.payload is None:
             try:
@@ -222,7 +228,9 @@ class JobContext:
         if status is not TransactionStatus.INTRANS:
             return failed(ABORTED if status is TransactionStatus.INERROR else UNUSABLE)
         try:
-            self._finish(result)
+            self._session.commit_with_retries(
+                self._final_calls(result), finish_job(*lease.key), self._ttl_seconds, self._wait_after_refusal
+            )
         except (LeaseLost, CommitLost) as error:
             lease.finish_sent = False
             return failed(str(error))
@@ -233,17 +241,32 @@ class JobContext:
             if passes(error) and not lease.finish_sent:  # nothing was committed, through no fault of the job
                 return released(text, self._runtime.commit_backoff.seconds_after(error))
             return failed(text)
+        lease.finished = True
         self._runtime.commit_backoff.reset()
         return None
 
-    def _finish(self, result: str | None) -> None:
+    def _wait_after_refusal(self, error: psycopg.Error) -> bool:
+        """Pause before the completion is tried again. False if the time is up or the runner is shutting down."""
+        if self._refused_at is None:
+            self._refused_at = monotonic()
+            note_refused(self._lease, error)
+        if self.stopping or monotonic() - self._refused_at >= REFUSED_SECONDS:
+            return False
+        self._runtime.stopping.wait(RETRY_SECONDS)
+        return True
+
+    def _finish_chunk(self, result: str | None) -> None:
         """Commit the open transaction with the last progress, the result and the job's completion."""
         lease = self._lease
-        for name, value in self._final_steps(result).items():
-            self._session.add(save_step(*lease.key, name=name, value=value))
+        for call in self._final_calls(result):
+            self._session.add(call)
         lease.finish_sent = True
         self._session.commit(finish_job(*lease.key))
         lease.finished = True
+
+    def _final_calls(self, result: str | None) -> list[Call[str | None]]:
+        steps = self._final_steps(result)
+        return [save_step(*self._lease.key, name=name, value=value) for name, value in steps.items()]
 
     def _final_steps(self, result: str | None) -> dict[str, str]:
         steps = {"progress": self._lease.progress, "result": result}

@@ -20,7 +20,7 @@ from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
 from jobrunner.logs import event
 from jobrunner.worker.announcer import Announcer
-from jobrunner.worker.leases import Leases, keys
+from jobrunner.worker.leases import Lease, Leases, keys
 from jobrunner.worker.plan import Plan
 from jobrunner.worker.rate_limits import RateLimits
 from jobrunner.worker.reporter import Tally
@@ -59,6 +59,7 @@ class Heartbeat(Service):
         self._now.set()
         self._refreshed_at = monotonic()
         self._progress_saved_at = monotonic()
+        self._unflushed: list[Lease] = []  # the jobs that the last flush had no time for
         self._unregistered: set[str] = set()
         self._problems: dict[tuple[str, str], str] = {}
 
@@ -97,7 +98,10 @@ class Heartbeat(Service):
 
     def _flush_progress(self) -> None:
         """Save new progress of running jobs, as a best effort. The final progress is stored with the outcome."""
-        for lease in self._leases.held:
+        self._unflushed = self._unflushed or list(self._leases.held)
+        deadline = monotonic() + PROGRESS_SECONDS  # thousands of jobs must not delay heartbeats and cancellations
+        while self._unflushed and monotonic() < deadline:
+            lease = self._unflushed.pop()
             progress = lease.progress
             if progress is not None and progress is not lease.progress_told and not lease.ending:
                 lease.progress_told = progress

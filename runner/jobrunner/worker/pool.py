@@ -183,6 +183,7 @@ class Pool:
             self._watchdog.cancel(lease, released("the runner ends"))
         self._runtime.stopped.set()
         while not all(map(self._watchdog.is_stuck, self._leases.lingering)):
+            self._watchdog.report_stopped()
             sleep(FAST_TICK_SECONDS)
         self._watchdog.report_stopped()
         self._heartbeat.announcer.hold_stuck_jobs(HURRY_SECONDS)

@@ -8,10 +8,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+import psycopg
+
+from jobrunner.db.call import first_line
 from jobrunner.handler.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import event, job_event, logger
 from jobrunner.metrics.meter import Meter
+from jobrunner.worker.leases import Lease
 
 NAMED_JOBS: Final = 20  # of those that are left to recovery; the others are counted
 
@@ -108,6 +112,13 @@ def note_late_error(row: ClaimedRow, outcome: Outcome) -> None:
     """A handler raised after its job was finished."""
     fields = _error_fields(outcome)
     job_event(logging.ERROR, "error_after_finish", row, **fields)
+
+
+def note_refused(lease: Lease, error: psycopg.Error) -> None:
+    """Log, once for each run, that the database refused its outcome."""
+    if not lease.refusal_logged:
+        lease.refusal_logged = True
+        job_event(logging.ERROR, "end_refused", lease.row, error=first_line(error), sqlstate=error.sqlstate)
 
 
 def note_left(rows: Iterable[ClaimedRow]) -> None:

@@ -30,7 +30,7 @@ class Watchdog:
         self._leases = leases
         self._workers = workers
         self._completer = completer
-        # These jobs stay `running`, and so keep their lock keys and limits, until their handlers have stopped.
+        # These jobs stay `running`, so that no retry or other job of their key starts beside their handlers.
         self.deferred: dict[Lease, Outcome] = {}
 
     def check(self) -> None:
@@ -58,19 +58,19 @@ class Watchdog:
         return next((lease for lease in stuck if lease.row.limited and 0 < lease.cancelled_at < threshold), None)
 
     def cancel(self, lease: Lease, outcome: Outcome) -> bool:
-        """Revoke a job and end it with this outcome. False if it is ending already."""
+        """Revoke a job and end it with this outcome once its handler stops. False if it is ending already."""
         if not self._leases.revoke(lease):
             return False
-        if lease.row.limited or self._plan.supervised:
-            self.deferred[lease] = outcome
-        else:
-            self._completer.end(lease, outcome)
+        self.deferred[lease] = outcome
         return True
 
     def report_stopped(self) -> None:
-        """End the deferred jobs whose handlers have stopped."""
-        for lease in self.deferred.keys() - self._leases.lingering:
-            self._completer.end(lease, self.deferred.pop(lease))
+        """End the deferred jobs whose handlers have stopped, or are stuck with nothing to stop them."""
+        lingering = self._leases.lingering
+        for lease in list(self.deferred):
+            must_wait = lease.row.limited or self._plan.supervised or not self.is_stuck(lease)
+            if lease not in lingering or not must_wait:
+                self._completer.end(lease, self.deferred.pop(lease))
 
     def report_all(self) -> None:
         """End all deferred jobs, because the process is about to exit."""

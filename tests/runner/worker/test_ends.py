@@ -40,7 +40,11 @@ def kind(conn: Connection) -> str:
     return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3, stale_ttl="15 minutes")
 
 
-def test_worker_commits_the_writes_of_a_handler_with_its_status(conn: Connection, dsn: str) -> None:
+def test_worker_commits_the_writes_of_a_handler_with_its_status(fresh_dsn: str, connect: Any) -> None:
+    conn = connect(dsn=fresh_dsn)
+    make_kind(conn, KIND)
+    # The job's xmin names the savepoint of its completion, so the audit row records the enclosing transaction.
+    conn.execute("alter table mdm.aa_audit_log add column xact xid8 default pg_current_xact_id()")
     tenant, job_id = make_tenant(conn), enqueue(conn, KIND)
     states: list[str] = []
 
@@ -48,12 +52,12 @@ def test_worker_commits_the_writes_of_a_handler_with_its_status(conn: Connection
         ctx.connection().execute(NAME, ("written", tenant))
         states.append(name_of(conn, tenant) + status(conn, job.id))
 
-    drain(dsn, {KIND: handler})
+    drain(fresh_dsn, {KIND: handler})
     assert states == ["running"], "nothing is visible before the commit"
     assert (name_of(conn, tenant), status(conn, job_id)) == ("written", "done")
     assert actions(conn, job_id) == ["job_enqueued", "job_done"]
     written = value(conn, "select xmin::text from mdm.aa_tenant where id = %s", tenant)
-    assert written == value(conn, "select xmin::text from mdm.aa_job where id = %s", job_id)
+    assert written == value(conn, "select xact::xid::text from mdm.aa_audit_log where action = 'job_done'")
 
 
 def test_b53_worker_records_the_failure_after_an_sql_error(conn: Connection, dsn: str) -> None:
@@ -378,9 +382,10 @@ REFUSAL = """
 
 @pytest.mark.parametrize("writes", [True, False])
 def test_worker_leaves_to_recovery_what_the_database_refuses_to_end(
-    fresh_dsn: str, connect: Any, lines: pytest.LogCaptureFixture, writes: bool
+    fresh_dsn: str, connect: Any, lines: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, writes: bool
 ) -> None:
     """It names that job, takes it for no outage, and ends what stands beside it."""
+    monkeypatch.setattr("jobrunner.worker.context.REFUSED_SECONDS", 0.1)
     db = connect(dsn=fresh_dsn)
     make_kind(db, KIND)
     db.execute(REFUSAL)

@@ -206,3 +206,27 @@ def test_runner_reads_settings_and_limits_again(db: Connection, fresh_dsn: str) 
         command.signal(TERM)
         assert command.end() == 0
     assert sorted(status(db, each) for each in jobs) == ["done", "pending", "pending"]
+
+
+@pytest.mark.slow
+def test_progress_of_many_jobs_does_not_hold_up_the_heartbeat(db: Connection, fresh_dsn: str) -> None:
+    db.execute("""
+        create function public.slow() returns trigger language plpgsql
+          as 'begin perform pg_sleep(0.2); return new; end';
+        create trigger slow before insert on mdm.aa_job_step for each row execute function public.slow()
+    """)
+    job_ids = [enqueue(db, KIND) for _ in range(50)]
+    held = Held()
+    saved = "select count(*) from mdm.aa_job_step"
+    with serving(fresh_dsn, {KIND: held}, concurrency=50) as served:
+        held.entered(50)
+        for context in held.contexts:
+            context.progress(1)
+        eventually(lambda: value(db, saved))
+        db.execute("select mdm.stop_job(%s)", (job_ids[0],))
+        eventually(lambda: served.tally.lost)
+        saved_by_then = value(db, saved)
+        db.execute("drop trigger slow on mdm.aa_job_step")
+        eventually(lambda: value(db, saved) >= 49)
+        held.out.set()
+    assert saved_by_then < 49

@@ -123,7 +123,7 @@ def test_runner_whose_only_handler_hangs_is_notified_again(conn: Connection, dsn
         eventually(lambda: wants_notify(conn) is False)
         assert status(conn, job_id) == "running"
         eventually(lambda: wants_notify(conn))
-        assert status(conn, job_id) == "pending"
+        eventually(lambda: status(conn, job_id) == "pending")
         held.out.set()
 
 
