@@ -1,4 +1,4 @@
--- Forces row-level security unless nobody is bound to a tenant and the trigger is ready to force it when somebody is.
+-- Forces row-level security unless nobody is bound to a tenant and the constraint is there to force it when somebody is.
 -- One transaction per table. A table that is already right is not locked.
 do $$
 declare
@@ -8,10 +8,9 @@ begin
   foreach v_table in array array(select mdm._tenant_tables()) loop
     v_force := exists (select from mdm.aa_principal_tenant) or not exists (
       select
-      from pg_catalog.pg_trigger t
-      where t.tgrelid = 'mdm.aa_principal_tenant'::regclass
-        and t.tgfoid = 'mdm.isolate_tenants'::regproc
-        and t.tgenabled = 'A');
+      from pg_catalog.pg_constraint k
+      where k.conrelid = 'mdm.aa_principal_tenant'::regclass
+        and k.conname = 'tenants_are_isolated');
     continue when v_force = (select c.relforcerowsecurity from pg_catalog.pg_class c where c.oid = v_table);
     call pg_temp.run_with_retries(format('call pg_temp.lock_table(%L);', v_table)
       || case when v_force then '' else 'lock table mdm.aa_principal_tenant in share mode;' end);

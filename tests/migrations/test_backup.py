@@ -4,10 +4,11 @@ import subprocess
 
 import pytest
 
+from cluster import database
 from incli import run
 from installed import bind_to_tenant, hand_to_plain_owner, program
 from jobrunner import schema
-from jobs import call, enqueue, finish, make_job, make_kind, make_tenant, rows, status, value, violations
+from jobs import call, enqueue, finish, make_job, make_kind, make_tenant, refused, rows, status, value, violations
 from runnerkit import drain, eventually
 from sessions import background, result
 
@@ -90,10 +91,43 @@ def test_first_binding_gives_way_to_a_transaction_that_locks_in_another_order(fr
     assert value(conn, UNFORCED) == 0
 
 
-def test_without_the_trigger_row_security_is_always_forced(fresh_dsn, connect):
-    conn = connect(dsn=fresh_dsn)
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "--data-only --disable-triggers", "--data-only --disable-triggers -1"])
+def test_restored_binding_isolates_at_once(pg_server, fresh_dsn, connect, tmp_path, options):
+    server, conn = pg_server.server, connect(dsn=fresh_dsn)
+    unbound, bound = tmp_path / "unbound", tmp_path / "bound"
+    tenant = make_tenant(conn)
+    own_job, other_job = enqueue(conn, tenant_id=tenant), enqueue(conn)
+    assert client(server, "pg_dump", "-Fc", "-f", unbound, fresh_dsn) == (0, "")
+    bind_to_tenant(conn, WORKER, tenant)
+    assert client(server, "pg_dump", "-Fc", "-f", bound, fresh_dsn) == (0, "")
+    with database(pg_server) as restored:
+        if options:
+            assert client(server, "pg_restore", "--schema-only", "-d", restored, unbound) == (0, "")
+            assert value(connect(dsn=restored), UNFORCED) > 0
+        assert client(server, "pg_restore", *options.split(), "-d", restored, bound) == (0, "")
+        worker = connect(dsn=restored, user=WORKER)
+        assert (sees(worker, own_job), sees(worker, other_job), value(worker, UNFORCED)) == (True, False, 0)
+
+
+def test_login_with_only_table_privileges_binds_unless_the_trigger_is_disabled(fresh_dsn, connect):
+    conn, application = connect(dsn=fresh_dsn), connect(dsn=fresh_dsn, user="test_mdm_admin")
+    conn.execute("grant select, insert, update on mdm.aa_principal, mdm.aa_principal_tenant to test_mdm_admin")
     conn.execute("alter table mdm.aa_principal_tenant disable trigger isolate_tenants")
+    with refused("42501", match="_force_row_security"):
+        bind_to_tenant(application, WORKER, make_tenant(conn))
+    conn.execute("alter table mdm.aa_principal_tenant enable trigger isolate_tenants")
+    bind_to_tenant(application, WORKER, make_tenant(conn))
+    assert application.execute("update mdm.aa_principal_tenant set tenant_id = %s", (make_tenant(conn),)).rowcount == 1
+    assert value(conn, UNFORCED) == 0
+
+
+def test_doctor_reports_a_dropped_constraint_and_migrate_restores_it(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute("alter table mdm.aa_principal_tenant drop constraint tenants_are_isolated")
     code, output, _ = run(fresh_dsn, "doctor")
     assert (code, "tenants are not isolated" in output) == (1, True)
     schema.migrate(fresh_dsn)
+    conn.execute("alter table mdm.aa_principal_tenant disable trigger all")
+    bind_to_tenant(conn, WORKER, make_tenant(conn))
     assert value(conn, UNFORCED) == 0

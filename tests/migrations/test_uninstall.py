@@ -77,6 +77,8 @@ def test_master_data_stays_and_a_new_installation_uses_it(pg_server, fresh_dsn, 
     schema.uninstall(fresh_dsn)
     assert not exists(conn, "mdm.aa_job")
     assert value(conn, "update mdm.ddm_entity set attributes = attributes returning attributes") == {"name": "Oslo"}
+    with conn.transaction(force_rollback=True):
+        bind_to_tenant(conn, "anybody", make_tenant(conn))
     schema.migrate(fresh_dsn)
     assert dump(pg_server.server, fresh_dsn) == before
 

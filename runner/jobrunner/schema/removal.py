@@ -55,6 +55,7 @@ def uninstall(dsn: str, *, dry_run: bool = False) -> Removal:
         if bookkeeping.uses_roles(conn):
             removal.reset_default_privileges(conn)
         _drop(conn, plan.removed)
+        removal.drop_isolation_constraint(conn)
         removal.drop_schema_if_empty(conn)
         return plan
 

@@ -67,8 +67,8 @@ def wrong_grants() -> Call[Rows]:
            where c.oid = to_regclass('mdm.aa_job')
              and not c.relforcerowsecurity
              and not exists (
-               select from pg_catalog.pg_trigger t
-               where t.tgfoid = to_regproc('mdm.isolate_tenants') and t.tgenabled = 'A')
+               select from pg_catalog.pg_constraint k
+               where k.conrelid = to_regclass('mdm.aa_principal_tenant') and k.conname = 'tenants_are_isolated')
            union all
            select w.role || ' may not use schema mdm'
            from unnest(array['mdm_producer', 'mdm_worker', 'mdm_admin', 'mdm_monitor']) as w (role)

@@ -84,6 +84,14 @@ def drop(conn: Connection, objects: Sequence[SchemaObject]) -> None:
     conn.execute(f"drop {objects[0].kind} {', '.join(item.identity for item in objects)} restrict".encode())
 
 
+def drop_isolation_constraint(conn: Connection) -> None:
+    """Drop our constraint on the tenant bindings, if their table stays."""
+    query = """select exists (select from pg_constraint
+        where conrelid = to_regclass('mdm.aa_principal_tenant') and conname = 'tenants_are_isolated')"""
+    if scalar(conn, query):
+        conn.execute("alter table mdm.aa_principal_tenant drop constraint tenants_are_isolated")
+
+
 def drop_schema_if_empty(conn: Connection) -> None:
     """Drop schema mdm unless something is left in it, or an administrator provided it for this login."""
     query = """

@@ -1,0 +1,70 @@
+"""A call that waits for a migration's lock starts on the old tables and ends on the new ones."""
+
+import pytest
+
+from jobrunner.schema.files import migration_files, phase_files
+from jobrunner.schema.session import exclusive_session, run_files
+from jobs import claim_one, enqueue, make_kind, value, violations
+from releases.versions import FIRST
+from runnerkit import eventually
+from sessions import background, is_blocked, sqlstate
+
+pytestmark = pytest.mark.any_version
+
+CLAIM = "select id from mdm.claim_job('worker', '{waiting}')"
+CALLS = [
+    CLAIM,
+    "select mdm.enqueue_job('other')",
+    "select mdm.enqueue_job('other', p_idempotency_key => 'key', p_on_conflict => 'update')",
+    """select mdm.enqueue_jobs('[{"job_kind": "other"}]')""",
+    "select mdm.check_lease(%(id)s, %(lease_no)s)",
+    "select mdm.finish_job(%(id)s, %(lease_no)s)",
+    "select mdm.fail_job(%(id)s, %(lease_no)s, 'error')",
+    "select mdm.release_job(%(id)s, %(lease_no)s)",
+    "select mdm.finish_jobs(array[%(id)s], array[%(lease_no)s])",
+    "select mdm.extend_jobs(array[%(id)s], array[%(lease_no)s])",
+    "select mdm.announce_runner('runner', '{waiting}')",
+    "select mdm.job_metrics()",
+    "select * from mdm.v_job_health",
+]
+SINCE_VERSION_2 = ["select mdm.run_schedules()", "select mdm.save_step(%(id)s, %(lease_no)s, 'step', '1')"]
+
+
+def test_released_calls_survive_each_migration(own_server, release, connect):
+    dsn = own_server.dsn()
+    release.install_schema(own_server, dsn, "psql")
+    conn = connect(dsn=dsn)
+    for kind in ("waiting", "running", "other"):
+        make_kind(conn, kind)
+    clients = {query: connect(dsn=dsn) for query in CALLS + ([] if release.name == FIRST else SINCE_VERSION_2)}
+    if release.name != FIRST:
+        conn.execute("select mdm.set_schedule('often', p_job_kind => 'other', p_cron => '* * * * *')")
+
+    def running_job():
+        enqueue(conn, "running", priority=0)
+        return claim_one(conn, "running")
+
+    def start(query, job):
+        call = background(clients[query].execute, query, job)
+        eventually(lambda: call.done() or is_blocked(conn, clients[query].info.backend_pid))
+        return call
+
+    failed = []
+    with exclusive_session(dsn) as installer:
+        with installer.transaction():
+            run_files(installer, phase_files("preflight"))
+        for name, path in migration_files().items():
+            enqueue(conn, "waiting")
+            if release.name != FIRST:
+                conn.execute("update mdm.aa_job_schedule set next_at = now(), due_at = now()")
+            jobs = {query: running_job() for query in clients}
+            with installer.transaction():
+                run_files(installer, [path])
+                calls = {query: start(query, job) for query, job in jobs.items()}
+            failed += [(name, query, sqlstate(call)) for query, call in calls.items() if sqlstate(call)]
+
+    # claim_job returns the row type that this migration extends. The claim is rolled back, and runners try again.
+    assert failed == ([("0008_limits_and_schedules", CLAIM, "42804")] if release.name == FIRST else [])
+    unclaimed = "select count(*) from mdm.aa_job where job_kind = 'waiting' and status = 'pending' and attempts = 0"
+    assert value(conn, unclaimed) == len(failed)
+    assert violations(conn) == {}
