@@ -17,7 +17,8 @@ begin
     and j.claimed_by = p_runner_id
     and j.completed_at is null
     and (j.lock_key is not null or j.limited_by is not null)
-    and exists (select from mdm._live_runners() r where r.runner_id = p_runner_id and r.syncs_holds)
+    and exists (select from mdm._live_runners() r where r.runner_id = p_runner_id)
+    and exists (select from mdm.aa_job_hold_runner h where h.runner_id = p_runner_id)
   on conflict (lease_no) do nothing;
 end
 $$;

@@ -1,9 +1,12 @@
 -- Lock keys and limits that cancelled jobs keep while their handlers are still running.
 call pg_temp.migrate('0015_holds', $migration$
-call pg_temp.lock_table('mdm.aa_job_runner');
-alter table mdm.aa_job_runner add column syncs_holds boolean not null default false;
+-- Not a column of aa_job_runner: a function returns its row type, so adding one would fail the calls in flight.
+call pg_temp.lock_table('mdm.aa_job_runner', 'share row exclusive');
+create unlogged table mdm.aa_job_hold_runner (
+  runner_id text primary key references mdm.aa_job_runner on delete cascade);
 
-comment on column mdm.aa_job_runner.syncs_holds is 'Whether it calls mdm.sync_holds. Only the jobs of such runners get holds.';
+comment on table mdm.aa_job_hold_runner is 'Runners that call mdm.sync_holds. Only their jobs get holds.';
+comment on column mdm.aa_job_hold_runner.runner_id is 'The runner.';
 
 -- No policy: like running jobs, the holds of all tenants count against a kind's limit.
 create table mdm.aa_job_hold (

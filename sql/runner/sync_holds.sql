@@ -16,11 +16,14 @@ begin
     perform mdm._raise('MJ005', 'p_runner_id and p_lease_nos must not be NULL', null, 'Pass an empty array if no job is running.');
   end if;
 
-  update mdm.aa_job_runner r
-  set syncs_holds = true
+  insert into mdm.aa_job_hold_runner (runner_id)
+  select r.runner_id
+  from mdm.aa_job_runner r
   where r.runner_id = p_runner_id
-    and not r.syncs_holds
-    and (v_bound is null or r.tenant_ids <@ v_bound);
+    and not exists (select from mdm.aa_job_hold_runner h where h.runner_id = p_runner_id)
+    and (v_bound is null or r.tenant_ids <@ v_bound)
+  for key share
+  on conflict do nothing;
 
   if p_stuck_job_ids <> '{}' then
     perform mdm._add_holds(p_runner_id, p_stuck_job_ids);

@@ -1,8 +1,10 @@
 """A call that waits for a migration's lock starts on the old tables and ends on the new ones."""
 
+import re
+
 import pytest
 
-from jobrunner.schema.files import migration_files, phase_files
+from jobrunner.schema.files import migration_files, phase_files, text_of
 from jobrunner.schema.session import exclusive_session, run_files
 from jobs import claim_one, enqueue, make_kind, value, violations
 from releases.versions import FIRST
@@ -59,8 +61,10 @@ def test_released_calls_survive_each_migration(own_server, release, connect):
                 conn.execute("update mdm.aa_job_schedule set next_at = now(), due_at = now()")
             jobs = {query: running_job() for query in clients}
             with installer.transaction():
-                run_files(installer, [path])
+                for lock in re.findall(r"call pg_temp\.lock_table\(.*\)", text_of(path)):
+                    installer.execute(lock)
                 calls = {query: start(query, job) for query, job in jobs.items()}
+                run_files(installer, [path])
             failed += [(name, query, sqlstate(call)) for query, call in calls.items() if sqlstate(call)]
 
     # claim_job returns the row type that this migration extends. The claim is rolled back, and runners try again.
