@@ -15,3 +15,4 @@
 \ir ../migrations/0013_schedule_controls.sql
 \ir ../migrations/0014_closed_batches.sql
 \ir ../migrations/0015_holds.sql
+\ir ../migrations/0016_isolation.sql

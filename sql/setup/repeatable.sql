@@ -25,7 +25,7 @@
 
 -- [tenants]
 \ir ../tenants/_tenant_tables.sql
-\ir ../tenants/_force_row_security.sql
+\ir ../tenants/force_row_security.sql
 \ir ../tenants/isolate_tenants.sql
 \ir ../tenants/bound_tenants.sql
 \ir ../tenants/find_tenant.sql

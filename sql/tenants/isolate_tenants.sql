@@ -8,7 +8,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 begin
-  perform mdm._force_row_security();
+  perform mdm.force_row_security();
   -- Tells the constraint tenants_are_isolated that the trigger has fired.
   perform set_config('mdm.tenants_isolated', 'on', true);
   return new;

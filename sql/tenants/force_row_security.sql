@@ -1,6 +1,6 @@
 -- The functions run as the tables' owner, so the tenant policies bind them only while row-level security is forced.
 -- Forcing it breaks the owner's plain pg_dump, so it starts with the transaction that binds the first login.
-create or replace function mdm._force_row_security()
+create or replace function mdm.force_row_security()
 returns void
 language plpgsql
 volatile
@@ -41,5 +41,5 @@ begin
 end
 $$;
 
-comment on function mdm._force_row_security() is
-  'Forces row-level security on the tables that have a tenant policy. Private.';
+comment on function mdm.force_row_security() is
+  'Forces row-level security on the tables that have a tenant policy. Binding a login calls it.';
