@@ -6,7 +6,20 @@ from mdm.aa_job_schedule s
 left join mdm.aa_job j on j.id = s.last_job_id
 order by s.paused, s.next_at, s.name;
 
-comment on view mdm.v_job_schedule is
-  'All schedules, soonest first. next_at is NULL while a schedule is paused. last_at, last_job_id and last_status '
-  'describe the latest job. problem is the reason why the next job cannot be enqueued, or else the latest job''s '
-  'error.';
+comment on view mdm.v_job_schedule is 'All schedules, soonest first.';
+comment on column mdm.v_job_schedule.name is 'Name of the schedule, unique for the tenant.';
+comment on column mdm.v_job_schedule.tenant_id is 'Tenant of its jobs, or NULL if they have none.';
+comment on column mdm.v_job_schedule.job_kind is 'Kind of its jobs.';
+comment on column mdm.v_job_schedule.cron is 'Cron expression or interval.';
+comment on column mdm.v_job_schedule.timezone is 'Time zone of the cron expression.';
+comment on column mdm.v_job_schedule.missed is
+  'Which runs missed during downtime are enqueued: once (the latest), all or skip (none).';
+comment on column mdm.v_job_schedule.next_at is 'Next scheduled time, or NULL while paused.';
+comment on column mdm.v_job_schedule.last_at is 'Scheduled time of the latest job.';
+comment on column mdm.v_job_schedule.last_job_id is 'ID of the latest job.';
+comment on column mdm.v_job_schedule.last_status is
+  'Status of the latest job, or NULL if there is none or it was deleted.';
+comment on column mdm.v_job_schedule.problem is
+  'Why the next job cannot be enqueued, or else the latest job''s error.';
+comment on column mdm.v_job_schedule.overlap is 'Whether a job is enqueued while the previous one is unfinished.';
+comment on column mdm.v_job_schedule.paused is 'Whether the schedule is paused.';

@@ -117,3 +117,11 @@ def test_cleanup_jobs_catches_up_with_a_schedule(conn: Connection) -> None:
     fall_behind(conn)
     conn.execute("call mdm.cleanup_jobs()")
     assert statuses(conn) == {"pending": datetime.now(UTC).year - 2019}
+
+
+def test_schedule_view_describes_every_column(conn: Connection) -> None:
+    assert value(
+        conn,
+        "select bool_and(col_description(attrelid, attnum) is not null) from pg_attribute "
+        "where attrelid = 'mdm.v_job_schedule'::regclass",
+    )
