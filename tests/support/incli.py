@@ -5,17 +5,18 @@ from __future__ import annotations
 import io
 import sys
 from contextlib import redirect_stderr, redirect_stdout
+from typing import IO
 from unittest.mock import patch
 
 from jobrunner.cli import main as cli
 from jobrunner.logs import logger
 
 
-def run(dsn: str, *arguments: str) -> tuple[int, str, str]:
+def run(dsn: str, *arguments: str, stdin: IO[str] | None = None) -> tuple[int, str, str]:
     """Run a subcommand to its end: exit code, stdout, stderr. It finds no terminal."""
     out, err = io.StringIO(), io.StringIO()
     with (
-        patch.object(sys, "stdin", io.StringIO()),
+        patch.object(sys, "stdin", stdin or io.StringIO()),
         patch.dict("os.environ", {"JOBRUNNER_DSN": dsn}),
         redirect_stdout(out),
         redirect_stderr(err),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import warnings
 from collections.abc import Generator
@@ -36,7 +37,7 @@ def import_command(
     wait: Annotated[bool, typer.Option("--wait", help="Wait for a runner, and show progress and a summary.")] = False,
     rejects: Annotated[Path | None, typer.Option(help="Write rejected rows to this CSV file. Implies --wait.")] = None,
     decimal: Annotated[str | None, typer.Option(metavar="point|comma", help="The decimal mark.")] = None,
-    dates: Annotated[str | None, typer.Option(metavar="dmy|mdy", help="The order of day and month.")] = None,
+    dates: Annotated[str | None, typer.Option(metavar="dmy|mdy|ymd", help="The order of day, month and year.")] = None,
     years_from: Annotated[
         int | None, typer.Option(metavar="YEAR", help="The earliest year that two digits mean.")
     ] = None,
@@ -73,7 +74,7 @@ def import_command(
             upload = stack.enter_context(open_upload(connection, source, tenant, entity_type, key, options))
         except psycopg.errors.UndefinedFunction:
             raise UsageError("the built-in kinds are not installed: run `jobrunner migrate` without --engine") from None
-        out = stack.enter_context(_create(rejects, file)) if rejects else None
+        out = stack.enter_context(_create(rejects, source)) if rejects else None
         typer.echo(f"read {upload.reader.rows:,} rows ({upload.reader.table.format})", err=True)
         if dry_run:
             with upload.dry_run() as rejected:
@@ -96,9 +97,16 @@ def _renaming(text: str) -> tuple[str, str]:
     return column, attribute
 
 
-def _create(rejects: Path, source: Path) -> IO[str]:
+def _is_same_file(path: Path, source: Path | IO[bytes]) -> bool:
+    try:
+        return os.path.samestat(path.stat(), source.stat() if isinstance(source, Path) else os.fstat(source.fileno()))
+    except OSError:  # a new file, or a stream without a descriptor
+        return False
+
+
+def _create(rejects: Path, source: Path | IO[bytes]) -> IO[str]:
     """Open the rejects file before anything is stored. The byte order mark makes Excel read it as UTF-8."""
-    if rejects.exists() and source.exists() and rejects.samefile(source):
+    if _is_same_file(rejects, source):
         raise UsageError("--rejects would overwrite the file being imported: choose another name")
     if rejects.suffix.lower() in (".xlsx", ".xls"):
         raise UsageError("--rejects writes CSV: choose a name that ends in .csv")

@@ -27,7 +27,7 @@ class ReadOptions:
         delimiter: The character between cells.
         sheet: The worksheet to read.
         decimal: The decimal mark: "point" or "comma".
-        dates: The order of day and month: "dmy" or "mdy".
+        dates: The order of day, month and year: "dmy", "mdy" or "ymd".
         years_from: The earliest year that two digits can mean. With 1950, 49 is 2049.
         rename: Maps column headers to attribute keys.
         ignore: Headers of columns to leave out.
@@ -47,8 +47,8 @@ class ReadOptions:
     def __post_init__(self) -> None:
         if self.decimal not in (None, "point", "comma"):
             raise ImportFileError(f"--decimal must be point or comma, got {self.decimal!r}")
-        if self.dates not in (None, "dmy", "mdy"):
-            raise ImportFileError(f"--dates must be dmy or mdy, got {self.dates!r}")
+        if self.dates not in (None, "dmy", "mdy", "ymd"):
+            raise ImportFileError(f"--dates must be dmy, mdy or ymd, got {self.dates!r}")
         if self.years_from is not None and not 1000 <= self.years_from <= 9900:
             raise ImportFileError(f"--years-from must be a year such as 1950, got {self.years_from}")
         if self.delimiter is not None and (len(self.delimiter) != 1 or self.delimiter in '"\r\n'):

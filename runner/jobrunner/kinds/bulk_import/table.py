@@ -25,3 +25,4 @@ class Table:
     format: str  # for people
     header: list[str]
     rows: Callable[[], Iterator[Row]]
+    typed: bool = False  # whether a cell can be a Number, list or dict

@@ -98,7 +98,7 @@ def _json_table(lines: Lines, matcher: ColumnMatcher, encoding: str) -> Table:
         for line, record in _records(lines):
             yield line, [_json_cell(record.get(name)) for name in header]
 
-    return Table(f"JSON Lines, {encoding}", header, rows)
+    return Table(f"JSON Lines, {encoding}", header, rows, typed=True)
 
 
 def _records(lines: Lines) -> Iterator[tuple[int, dict[str, Any]]]:

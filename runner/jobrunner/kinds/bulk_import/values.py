@@ -47,6 +47,11 @@ DATES: Final = tuple(
         r"(?P<day>\d\d?)_(?P<month>\d\d?)_(?P<year>\d{4}|\d\d)",  # or month first
     )
 )
+SHORT_YEAR_FIRST: Final = re.compile(
+    r"(?P<year>\d\d)[-/., ]+(?P<month>\d\d?|[a-zä]+)[-/., ]+(?P<day>\d\d?)\.?", re.ASCII
+)
+# 31.01.26 and 31-Jan-26 customarily end with the year, but 26-01-31 and 26/01/31 may start with it.
+YEAR_AT_EITHER_END: Final = re.compile(r"\D*\d\d?[-/ ]+\d\d?[-/ ]+\d\d(?!\d)", re.ASCII)
 TIME: Final = re.compile(
     r"(t|,? )(?P<hour>\d\d?):(?P<minute>\d\d)(:(?P<second>\d\d)([.,](?P<fraction>\d+))?)?( ?(?P<half>[ap])\.?m\.?)?"
     r" ?((?P<utc>z|utc|gmt)|(?P<offset>[+-]\d\d)(:?(?P<offset_minutes>\d\d))?)?$",
@@ -112,6 +117,35 @@ class Spelling:
         return readings[self._chosen] or text
 
 
+class ShortDateSpelling(Spelling):
+    """Also requires the column to prove that its two-digit years come last."""
+
+    def __init__(self, column: str, read: partial[Readings]) -> None:
+        super().__init__(column, read, "--dates", ("dmy", "mdy"), None)
+        self._read_year_first = partial(read, year_first=True)
+        self._year_positions: set[str] = set()
+        self._doubt: str | None = None
+
+    def observe(self, lines: Sequence[int], cells: Sequence[Any]) -> None:
+        """Also note where these cells can have their year."""
+        super().observe(lines, cells)
+        for line, text in zip(lines, cells, strict=True):
+            if type(text) is not str or not YEAR_AT_EITHER_END.match(text):
+                continue
+            first, _ = self._read_year_first(text)
+            last = set(filter(None, self._read(text)))
+            if bool(first) != bool(last):
+                self._year_positions.add("first" if first else "last")
+            if first and last != {first} and self._doubt is None:
+                self._doubt = f"line {line}: {text!r} may start with the year ({first})"
+
+    def decide(self) -> None:
+        """Also raise ImportFileError if the year may come first."""
+        if self._doubt and self._year_positions != {"last"}:
+            raise ImportFileError(f"column {self._column!r}, {self._doubt}: pass --dates ymd or {self._remedy}")
+        super().decide()
+
+
 class TwoDigitYear(Exception):
     """A date does not say its century."""
 
@@ -122,6 +156,10 @@ def spelling_for(column: str, data_type: str, options: ReadOptions) -> Spelling 
         return Spelling(column, read_number, "--decimal", ("point", "comma"), options.decimal)
     if data_type in ("date", "timestamp"):
         read = partial(read_date, years_from=options.years_from, with_time=data_type == "timestamp")
+        if options.dates == "ymd":
+            return Spelling(column, partial(read, year_first=True), "--dates", ("dmy", "mdy"), None)
+        if options.dates is None and options.years_from is not None:
+            return ShortDateSpelling(column, read)
         return Spelling(column, read, "--dates", ("dmy", "mdy"), options.dates)
     return None
 
@@ -144,7 +182,7 @@ def _number(match: re.Match[str] | None) -> str | None:
     return f"{match['sign']}{whole}{fraction}{match['exponent'] or ''}"
 
 
-def read_date(text: str, years_from: int | None, with_time: bool) -> Readings:
+def read_date(text: str, years_from: int | None, with_time: bool, year_first: bool = False) -> Readings:
     """Read a date or timestamp as ISO 8601, with the day first and with the month first. Raises TwoDigitYear."""
     text = " ".join(text.lower().split())
     suffix = "T00:00:00" if with_time else ""
@@ -155,14 +193,15 @@ def read_date(text: str, years_from: int | None, with_time: bool) -> Readings:
             return None, None
         suffix = f"T{clock}"
         text = text[: match.start()]
-    first, second = _days(text, years_from)
+    first, second = _days(text, years_from, year_first)
     return first and first + suffix, second and second + suffix
 
 
 @lru_cache(maxsize=32_768)
-def _days(text: str, years_from: int | None) -> Readings:
+def _days(text: str, years_from: int | None, year_first: bool) -> Readings:
     text = WEEKDAY.sub("", text)
-    match = next(filter(None, (pattern.fullmatch(text) for pattern in DATES)), None)
+    patterns = (SHORT_YEAR_FIRST, *DATES[:2]) if year_first else DATES
+    match = next(filter(None, (pattern.fullmatch(text) for pattern in patterns)), None)
     if match is None:
         return None, None
     year = int(match["year"])

@@ -51,6 +51,7 @@ def read_workbook(file: IO[bytes], matcher: ColumnMatcher, sheet_name: str | Non
         f"xlsx, sheet {title!r}, header in line {line}",
         [str(cell) for cell in header],
         lambda: islice(_rows(file, sheets[title]), line, None),
+        typed=True,
     )
 
 

@@ -250,3 +250,30 @@ def test_wrong_options_store_and_overwrite_nothing(conn: Connection, command: An
         assert (code, name in err) == (2, True), err
     assert (tmp_path / "in.csv").read_text() == CLEAN
     assert nothing_is_stored(conn)
+
+
+@pytest.mark.parametrize("decimal", [None, "comma"])
+def test_rejects_keep_the_types_of_cells(
+    conn: Connection, tenant: UUID, command: Any, tmp_path: Path, decimal: str | None
+) -> None:
+    cells = {"a": ('["a"]', 1.234), "b": (["a"], "2,5"), "c": (1.234, "1,234")}
+    text = "\n".join(
+        json.dumps({"code": code, "name": name, "area_km2": area, "capital": "maybe"})
+        for code, (name, area) in cells.items()
+    )
+    for _ in range(2):  # the rejects of a rejects file keep them too
+        command(text, "--dry-run", "--rejects", str(tmp_path / "out.csv"))
+        text = (tmp_path / "out.csv").read_text("utf-8-sig")
+    imported(conn, text.replace("maybe", "yes").encode(), decimal=decimal)
+    stored = {key: (one["name"], one["area_km2"]) for key, one in entities(conn, tenant).items()}
+    assert stored == {"a": ('["a"]', 1.234), "b": (["a"], 2.5), "c": ("1.234", 1.234)}
+
+
+def test_rejects_do_not_overwrite_stdin(dsn: str, tmp_path: Path) -> None:
+    path = tmp_path / "in.csv"
+    path.write_text(FAULTY)
+    arguments = ["import", "-", "--tenant", "Acme", "--type", "city", "--key", "code", "--dry-run"]
+    with path.open() as stdin:
+        code, _, err = incli.run(dsn, *arguments, "--rejects", str(path), stdin=stdin)
+    assert (code, path.read_text()) == (2, FAULTY)
+    assert "would overwrite" in err

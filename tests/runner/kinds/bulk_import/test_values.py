@@ -77,3 +77,18 @@ def test_date_is_read_correctly_or_refused(day: date) -> None:
         assert rewritten("date", [day.strftime(form)], dates=order) == [day.isoformat()]
         with suppress(ImportFileError):
             assert rewritten("date", [day.strftime(form)]) == [day.isoformat()]
+
+
+@pytest.mark.parametrize("text", ["26-01-31", "26/01/31", "26-01-31T00:00"])
+def test_two_digit_year_may_come_first(text: str) -> None:
+    for others in ([], ["99-01-31"], ["99-01-31", "31-01-99"]):
+        with pytest.raises(ImportFileError, match=r"line 2: .* --dates ymd"):
+            rewritten("timestamp", [text, *others], years_from=1950)
+    assert rewritten("timestamp", [text], years_from=1950, dates="ymd") == ["2026-01-31T00:00:00"]
+    assert rewritten("timestamp", [text], years_from=1950, dates="dmy") == ["2031-01-26T00:00:00"]
+    assert rewritten("timestamp", [text, "31-01-99"], years_from=1950)[0] == "2031-01-26T00:00:00"
+
+
+@pytest.mark.parametrize("text", ["31.01.26", "31-Jan-26", "1/31/26"])
+def test_customary_short_dates_end_with_the_year(text: str) -> None:
+    assert rewritten("date", [text], years_from=1950) == ["2026-01-31"]
