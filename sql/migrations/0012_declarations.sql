@@ -1,8 +1,11 @@
 -- Longer kind names, and the settings that application code has declared.
 call pg_temp.migrate('0012_declarations', $migration$
 call pg_temp.lock_table('mdm.aa_job_kind');
+-- The new check only allows more names, and the table is small.
 alter table mdm.aa_job_kind
+  -- squawk-ignore ban-drop-constraint
   drop constraint aa_job_kind_name_check,
+  -- squawk-ignore constraint-missing-not-valid
   add constraint aa_job_kind_name_check check (job_kind ~ '^[A-Za-z_][A-Za-z0-9_.:-]*$' and length(job_kind) <= 200);
 
 create table mdm.aa_job_declaration (

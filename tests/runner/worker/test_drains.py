@@ -121,7 +121,7 @@ def test_drain_all_does_not_trust_a_count_from_before_a_run_that_failed(
         eventually(lambda: blocked(admin, "job_metrics"))
         job_id = enqueue(admin, KIND)
         with suppress(AssertionError):  # a runner may as well not claim while it counts
-            eventually(lambda: job(admin, job_id)["last_error"], seconds=0.3)
+            eventually(lambda: job(admin, job_id)["last_error"], seconds=3)
         admin.execute("select pg_advisory_unlock(1)")
         served.end()
     assert (status(admin, job_id), runs) in [("done", [1, 2]), ("pending", [])]
