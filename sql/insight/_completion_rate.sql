@@ -7,6 +7,7 @@ parallel safe
 security invoker
 set enable_seqscan = off
 set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
