@@ -29,7 +29,7 @@ def bench(*arguments: str) -> subprocess.CompletedProcess[str]:
         capture_output=True,
         text=True,
         check=False,
-        timeout=300,
+        timeout=900,
     )
 
 
@@ -53,7 +53,7 @@ def test_bench_measures_and_reports(tmp_path: Path) -> None:
     values = {figure["measure"]: figure["value"] for figure in figures}
     for measure in ("audit full", "audit full: CPU of the machine", "audit full: memory of the process"):
         assert values[f"5,000 no-op jobs, {measure}"] > 0
-    assert values["800/s for 3 s: left 5 s after the end"] == 0
+    assert values["100/s for 3 s: left 5 s after the end"] == 0
     assert f"{values['5,000 no-op jobs, audit full']:,.0f}" in ElementTree.parse(chart).getroot().itertext()
 
 

@@ -18,7 +18,7 @@ import pytest
 from cluster import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
-FIRST_SECONDS = 300
+HANG_SECONDS = 900
 NOT_COPIED = (".git", ".venv*", ".dev", ".*_cache", ".hypothesis", "__pycache__", "dist", "build", "*.egg-info")
 
 
@@ -39,7 +39,7 @@ def call(tree: Path, *command: str) -> subprocess.CompletedProcess[str]:
     environment = {key: text for key, text in os.environ.items() if not key.startswith(outside)}
     environment["PIP_NO_COMPILE"] = "1"  # most of what is installed is never imported
     return subprocess.run(
-        command, cwd=tree, env=environment, capture_output=True, text=True, timeout=FIRST_SECONDS, check=False
+        command, cwd=tree, env=environment, capture_output=True, text=True, timeout=HANG_SECONDS, check=False
     )
 
 

@@ -11,7 +11,7 @@ from psycopg.types.json import Jsonb
 
 from jobs import age, call, claim, claim_one, enqueue, fail, finish, value
 from planner.life import KIND, TENANTS, TWIN
-from planner.loads import FOREIGN, fill
+from planner.loads import FOREIGN, fill, isolate_tenants
 from planner.plans import Connection, Open, buffers, watching
 
 ROWS = 200_000
@@ -116,8 +116,12 @@ def test_counts_fetch_no_row_that_they_do_not_count(huge: Connection) -> None:
         return pages("select mdm.count_jobs(%s, %s)", kind, place)
 
     kinds = (KIND, TWIN, FOREIGN)
-    assert counting(FOREIGN, "later") < counting(FOREIGN, "due") / 2, "an index scan finds that there is none"
-    assert counting(KIND, "due") < counting(KIND, "later") / 2
+    index_only = counting(FOREIGN, "due")
+    with huge.transaction(force_rollback=True):
+        isolate_tenants(huge)  # the policy has to fetch every row that is counted
+        assert index_only < counting(FOREIGN, "due") / 2
+        assert counting(FOREIGN, "later") < counting(FOREIGN, "due") / 2, "an index scan finds that there is none"
+        assert counting(KIND, "due") < counting(KIND, "later") / 2
     counted = sum(counting(kind, place) for kind in kinds for place in ("due", "restless"))
     assert pages("select * from mdm.v_job_health") < counted + 1000, "it shows neither the later nor the done ones"
 

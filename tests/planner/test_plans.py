@@ -18,12 +18,12 @@ from psycopg.types.json import Jsonb
 
 from jobs import claim, enqueue
 from planner.life import KIND, PKEY, whole_life
-from planner.loads import LOADS, fill, make_statistics
+from planner.loads import LOADS, fill, isolate_tenants, make_statistics
 from planner.plans import Connection, Open, watching
 
 ROWS = 50_000
 FEW = 100  # rows that a step may throw away: other jobs that run, never those that fill the table
-PLANNED_ANEW = {"get_job", "v_job_dlq", "v_job_running", "v_job_stale"}  # at each call
+PLANNED_ANEW = {"get_job", "get_django_task", "v_job_dlq", "v_job_running", "v_job_stale"}  # at each call
 NOT_RUN: LiteralString = """
     select p.proname::text
     from pg_proc p
@@ -35,14 +35,15 @@ NOT_RUN: LiteralString = """
 ELSEWHERE = {
     *("_claimed_job", "_holds_lease", "_index_job", "_lock_import", "_open_payloads", "_scan_job", "claim_deliveries"),
     *("mark_email", "reindex_chunk", "wake_outbox"),
-    *("count_jobs", "find_entries", "job_metrics"),
+    *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind"),
+    "_owner",  # reads only the catalog
     # test_pages.py looks at these
     *("_walk_jobs", "group_dead_jobs", "job_overview", "job_runners"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
     *("_measure_minutes", "_note_minutes", "job_stats", "search_jobs"),
     *("job_tenants", "list_jobs", "show_job", "stop_jobs"),
     *("_jobs_of_key", "_waiting_jobs"),  # inlined, so their calls are not counted
-    *("_cut_before_alone", "lease_state", "run_sql_job_step", "run_sql_jobs"),
+    *("_cut_before_alone", "lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
 STATISTICS = ("never", "when-empty", "of-one-tenant", "true")
 
@@ -77,12 +78,17 @@ def test_b46_plans_use_their_indexes(make_database: Callable[[], Open], load: st
         conn.execute("vacuum analyze mdm.aa_job")
     assert departures(cached) == {}, "with plans cached while the table was empty"
     assert departures(connect()) == {}, "with fresh plans"
+    isolate_tenants(conn)
+    assert departures(cached) == {}, "with tenant isolation"
 
 
-def test_plans_hold_in_sessions_that_do_one_thing_only(make_database: Callable[[], Open]) -> None:
+@pytest.mark.parametrize("isolated", [False, True])
+def test_plans_hold_in_sessions_that_do_one_thing_only(make_database: Callable[[], Open], isolated: bool) -> None:
     """Each step in a session of its own: no claim has left it the plans of what both call."""
     connect = make_database()
     conn, sessions = connect(), defaultdict[str, Connection](connect)
+    if isolated:
+        isolate_tenants(conn)
     departures(conn, sessions)
     conn.execute("truncate mdm.aa_job, mdm.aa_job_upkeep")
     fill(conn, "tenants", ROWS)
@@ -94,7 +100,8 @@ def test_life_runs_every_function_that_reads_jobs(make_database: Callable[[], Op
     conn.execute("set track_functions = 'all'")
     departures(conn)
     conn.execute("select pg_stat_force_next_flush()")
-    assert {name for (name,) in conn.execute(NOT_RUN)} == ELSEWHERE
+    not_run = {name for (name,) in conn.execute(NOT_RUN)}
+    assert not_run == ELSEWHERE, " ".join(not_run ^ ELSEWHERE)
 
 
 @pytest.mark.parametrize("mode", ["force_generic_plan", "force_custom_plan"])

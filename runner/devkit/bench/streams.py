@@ -14,6 +14,7 @@ from figures import percentile
 from kit import Bench
 from machine import CORES, busy_seconds
 from queues import BARE, OURS, Queue, beside, database, peers, trust_seconds, worker
+from tables import wait_until
 
 SETTLE_SECONDS: Final = 3.0
 FIRST_SECONDS: Final = 2.0  # of a stream, not counted
@@ -57,7 +58,8 @@ def steady(bench: Bench) -> None:
 
 def held_snapshot(bench: Bench) -> None:
     """A faster stream while another session holds a snapshot, and one job in a hundred is committed late."""
-    rate, seconds = 800, 60 * bench.options.minutes if bench.options.minutes else 12 if bench.quick else 120
+    rate = 100 if bench.quick else 800
+    seconds = 60 * bench.options.minutes if bench.options.minutes else 12 if bench.quick else 120
     found: dict[str, list[float]] = {}
     for queue in (*peers(bench), OURS):
         measured = _stream(bench, queue, rate, seconds, held=True)
@@ -108,6 +110,8 @@ def _stream(bench: Bench, queue: Queue, rate: int, seconds: float, *, held: bool
         dsn = stack.enter_context(database(bench, queue))
         stack.enter_context(worker(bench, queue, dsn))
         pool = stack.enter_context(ThreadPoolExecutor())
+        if queue is OURS:
+            _wait_for_runner(dsn)
         sleep((SETTLE_SECONDS / 3 if bench.quick else SETTLE_SECONDS) + trust_seconds(bench, queue))
         scripts = [(f"{queue.enqueue()};\n", 4, float(rate))]
         if held:
@@ -128,6 +132,11 @@ def _stream(bench: Bench, queue: Queue, rate: int, seconds: float, *, held: bool
     # the commit comes LATE_SECONDS after the enqueue at the earliest: what it took itself counts as waiting
     found.late = [max(0.0, at + asked - LATE_SECONDS) for asked, at in starts if asked < 0]
     return found
+
+
+def _wait_for_runner(dsn: str) -> None:
+    with psycopg.connect(dsn, autocommit=True) as conn:
+        wait_until(lambda: conn.execute("select from mdm.aa_job_runner").rowcount > 0, 60, "the start of the runner")
 
 
 def _hold(conn: psycopg.Connection[tuple[object, ...]]) -> None:

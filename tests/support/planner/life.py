@@ -187,9 +187,25 @@ def limited(conn: Connection) -> Iterator[Step]:
     make_kind(conn, TWIN, fair=False)
 
 
+def interventions(conn: Connection) -> Iterator[Step]:
+    """What applications and the supervisor do to single jobs."""
+    job_id = enqueue(conn, TWIN, available_at=datetime.now(UTC) + timedelta(hours=1))
+    yield "get_django_task", {PKEY}, lambda by: call(by, "get_django_task", job_id=job_id)
+    yield "run_job_now", {PKEY}, lambda by: call(by, "run_job_now", job_id=job_id)
+    claim_one(conn, TWIN, worker_id="w3")
+    yield (
+        "recover_runner",
+        {RUNNING, PKEY, WAITING},
+        lambda by: call(by, "recover_runner", worker_id="w3", crashed=False),
+    )
+    claim_one(conn, TWIN)
+    yield "cancel_job", {PKEY}, lambda by: call(by, "cancel_job", job_id=job_id)
+
+
 def whole_life(conn: Connection) -> Iterator[Step]:
     yield from claims(conn)
     yield from ends(conn)
     yield from others(conn)
     yield from windows(conn)
     yield from limited(conn)
+    yield from interventions(conn)

@@ -45,3 +45,8 @@ def make_statistics(conn: Connection, statistics: str) -> None:
         conn.execute("vacuum analyze mdm.aa_job")
     if statistics == "of-one-tenant":
         conn.execute("truncate mdm.aa_job")
+
+
+def isolate_tenants(conn: Connection) -> None:
+    """Apply the tenant policy to our functions, as binding the first login does. That changes their plans."""
+    conn.execute("alter table mdm.aa_job force row level security")
