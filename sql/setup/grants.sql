@@ -2,6 +2,8 @@
 
 -- Reset the privileges of PUBLIC and of our roles. Grants to other roles stay. A function restored without privileges
 -- has the default ones, which let everybody call it.
+-- Without roles the application's objects may have our owner. Ours are then the functions that this transaction has
+-- loaded, and the relations with our names.
 do $$
 declare
   v_right record;
@@ -13,6 +15,7 @@ begin
       from pg_catalog.pg_proc p
       where p.pronamespace = 'mdm'::regnamespace
         and p.proowner = mdm._owner()
+        and (pg_temp.uses_roles() or p.xmin = pg_current_xact_id()::xid or p.proname = '_no_roles')
       union all
       select case c.relkind when 'S' then 'sequence ' else 'table ' end || c.oid::regclass, r.acl
       from pg_catalog.pg_class c
@@ -25,6 +28,9 @@ begin
         where t.attrelid = c.oid) r (acl)
       where c.relnamespace = 'mdm'::regnamespace
         and c.relowner = mdm._owner()
+        and (pg_temp.uses_roles()
+          or c.relname ~ '^(aa_job|aa_schema|v_job|_all_jobs|_?yoyo)(_|$)'
+          or obj_description(c.oid, 'pg_class') like '%stand-in%')
         and c.relkind in ('r', 'v', 'S')) o (name, acl)
     cross join lateral aclexplode(o.acl) a
     where a.grantee = 0

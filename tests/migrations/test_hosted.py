@@ -78,6 +78,21 @@ def test_engine_passes_its_tests_without_roles():
     assert int(re.search(r"(\d+) passed", done.stdout)[1]) > 1500
 
 
+@pytest.mark.slow
+def test_without_roles_public_keeps_its_privileges_on_the_applications_objects_only(owner_dsn, connect):
+    conn = connect(dsn=owner_dsn)
+    conn.execute("alter default privileges grant select on tables to public")
+    conn.execute("create schema mdm; create table mdm.orders (); create function mdm.mine() returns int return 1")
+    schema.migrate(owner_dsn, no_roles=True)
+    public = """
+        select proname from pg_proc
+        where pronamespace = 'mdm'::regnamespace and has_function_privilege('public', oid, 'execute')
+        union all
+        select relname from pg_class
+        where relnamespace = 'mdm'::regnamespace and has_table_privilege('public', oid, 'select')"""
+    assert {name for (name,) in conn.execute(public)} == {"job_schema_version", "mine", "orders"}
+
+
 def test_installation_with_roles_keeps_them(empty_dsn):
     schema.migrate(empty_dsn, engine_only=True)
     with pytest.raises(SchemaError, match="was installed with roles"):
