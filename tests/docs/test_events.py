@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from cluster import ROOT
+
+pytestmark = pytest.mark.any_version
 
 PAGE = ROOT / "docs" / "reference" / "metrics.md"
 SOURCES = sorted((ROOT / "runner" / "jobrunner").rglob("*.py"))

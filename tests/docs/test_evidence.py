@@ -10,6 +10,8 @@ from cluster import ROOT
 from devkit.chaos.kinds import WINDOWS
 from devkit.chaos.windows import ALL
 
+pytestmark = pytest.mark.any_version
+
 PAGES = ("faults.md",)
 NAME = re.compile(r"`((?:tests|runner/devkit)/[\w./]+\.py)(?:::(\w+))?`")
 

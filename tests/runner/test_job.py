@@ -10,6 +10,8 @@ import pytest
 
 from jobrunner.job import ClaimedRow, Job
 
+pytestmark = pytest.mark.any_version
+
 TENANT = "00000000-0000-0000-0000-000000000001"
 
 

@@ -13,6 +13,8 @@ from jobrunner.cli.main import app
 from jobs import Connection, enqueue, make_kind, statuses
 from runnerkit import run, said
 
+pytestmark = pytest.mark.any_version
+
 
 def test_options_come_from_the_environment(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop")

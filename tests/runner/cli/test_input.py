@@ -21,6 +21,8 @@ from jobrunner.errors import UsageError
 from jobrunner.kinds.environ import number
 from jobs import Connection, enqueue, job, make_job, make_tenant, statuses, value
 
+pytestmark = pytest.mark.any_version
+
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:

@@ -15,6 +15,8 @@ from jobrunner.registration import register
 from jobs import Connection, enqueue, make_kind, make_tenant, rows, statuses, value
 from runnerkit import eventually, jobrunner, run, said
 
+pytestmark = pytest.mark.any_version
+
 MODULE = """
 from jobrunner import Jobs
 

@@ -10,6 +10,8 @@ from psycopg.conninfo import conninfo_to_dict
 from jobs import Connection, enqueue, make_kind, value
 from runnerkit import run
 
+pytestmark = pytest.mark.any_version
+
 SETTINGS = """
 DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "CONN_MAX_AGE": None, "NAME": "%(dbname)s",
                          "HOST": "%(host)s", "PORT": "%(port)s", "USER": "%(user)s"}}

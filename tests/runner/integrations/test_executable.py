@@ -15,6 +15,8 @@ from jobrunner.integrations.executable import program
 from jobs import Connection, call, enqueue, job, make_kind, status, value
 from runnerkit import KILL, TERM, drain, eventually, jobrunner, run, said, serving
 
+pytestmark = pytest.mark.any_version
+
 KIND = "resize"
 
 

@@ -17,6 +17,8 @@ from jobrunner.job import Context, Job
 from jobs import Connection, enqueue, make_kind
 from runnerkit import drain
 
+pytestmark = pytest.mark.any_version
+
 KIND = "tried"
 TRACE, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 

@@ -23,6 +23,8 @@ from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_t
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
 
+pytestmark = pytest.mark.any_version
+
 KIND = "tried"
 WRITE = "update mdm.aa_tenant set name = 'written'"
 
