@@ -125,8 +125,8 @@ def test_d13_enqueue_job_needs_nothing_but_a_kind(conn: Connection, key: str | N
 @pytest.mark.parametrize(
     ("parameters", "column", "stored"),
     [
-        ({"priority": 2**31 - 1}, "priority", 21 * 10**8),
-        ({"priority": -(2**31)}, "priority", -21 * 10**8),
+        ({"priority": 2**31 - 1}, "priority", 2**31 - 1),
+        ({"priority": -(2**31)}, "priority", -(2**31)),
         ({"max_attempts": 1}, "max_attempts", 1),
         ({"max_attempts": 2**31 - 1}, "max_attempts", 2**31 - 1),
         ({"available_at": "1970-01-01 00:00+00"}, "available_at", datetime(1970, 1, 1, tzinfo=UTC)),
