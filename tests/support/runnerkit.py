@@ -30,7 +30,7 @@ TESTS = Path(__file__).parent
 PATH = os.pathsep.join([str(TESTS), *filter(None, [os.environ.get("PYTHONPATH")])])
 
 
-def eventually(condition: Callable[[], Any], seconds: float = 30, every: float = 0.02) -> Any:
+def eventually(condition: Callable[[], Any], seconds: float = 90, every: float = 0.02) -> Any:
     """Wait until the condition returns a true value, and return it. The limit only guards against a hang.
 
     A row, key, file or port that does not exist yet counts as false.

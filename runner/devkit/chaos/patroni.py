@@ -62,6 +62,8 @@ def _run_under_load(world: World, nodes: Cluster) -> None:
         closing(world.runner(KINDS, dsn=nodes.dsn)) as plain,
         closing(world.runner(KINDS, "--processes", "2", dsn=nodes.dsn)) as supervised,
     ):
+        with _connect(nodes) as conn:  # a runner that finds no primary at startup exits
+            eventually(lambda: value(conn, "select mdm.count_runners()") == 3, WAIT_SECONDS, 0.2)
         producer.start()
         _interrupt(world, nodes, "switchover", _switch_over)
         _interrupt(world, nodes, "killed leader", lambda leader, standby: leader.kill())
