@@ -144,7 +144,10 @@ def test_limit_of_a_kind_holds_over_logins_that_see_one_tenant_each(conn: Connec
                 enqueue(conn, OTHER, tenant_id=tenant)
             workers.append(background(take, session(user=login), over))
         looks, most = 0, 0
-        while {"pending", "running"} & set(statuses(conn)):
+        while looks <= 100 or {"pending", "running"} & set(statuses(conn)):
+            if looks <= 100:  # however fast the workers are, every sample is taken under load
+                backlog = "select mdm.enqueue_job(%s, p_tenant_id => t) from generate_series(1, 20), unnest(%s) t"
+                conn.execute(backlog, (OTHER, tenants))
             for _ in range(50):
                 most = max(most, value(conn, "select count(*) from mdm.aa_job where status = 'running'"))
                 looks += 1

@@ -9,13 +9,17 @@ SLOW_PATHS = (
     "devkit",
     "docs",
     "journeys",
-    "migrations/test_engine_alone.py",
-    "migrations/test_live.py",
-    "migrations/test_migrate.py",
+    "migrations",
     "monitoring",
     "planner",
     "properties",
     "releases",
+    # These start several processes per test.
+    "runner/cli/test_admin.py",
+    "runner/cli/test_jobs.py",
+    "runner/cli/test_registry.py",
+    "runner/metrics/test_exporter.py",
+    "runner/supervisor/test_supervisor.py",
     "runner/web/test_chromium.py",
 )
 

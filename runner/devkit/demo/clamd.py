@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -54,8 +55,14 @@ def running_clamd(program: str, **settings: str) -> Iterator[Path]:
 
 def _wait_until_up(process: subprocess.Popen[bytes], base: Path) -> None:
     deadline = monotonic() + START_SECONDS
-    while not (base / "socket").exists():
+    while not _accepts(base / "socket"):
         if process.poll() is not None or monotonic() > deadline:
             said = (base / "out").read_text(errors="replace").strip().splitlines()
             raise JobrunnerError(f"clamd does not start: {said[-1] if said else 'it says nothing'}")
         sleep(0.05)
+
+
+def _accepts(path: Path) -> bool:
+    """The socket file exists a moment before clamd listens on it."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(str(path)) == 0
