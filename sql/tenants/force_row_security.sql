@@ -42,4 +42,5 @@ end
 $$;
 
 comment on function mdm.force_row_security() is
-  'Forces row-level security on the tables that have a tenant policy. Binding a login calls it.';
+  'Forces row-level security on the tables that have a tenant policy. Binding a login calls it. '
+  'Raises MJ007 if the owner of the functions bypasses row-level security.';

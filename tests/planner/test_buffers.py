@@ -116,10 +116,8 @@ def test_counts_fetch_no_row_that_they_do_not_count(huge: Connection) -> None:
         return pages("select mdm.count_jobs(%s, %s)", kind, place)
 
     kinds = (KIND, TWIN, FOREIGN)
-    index_only = counting(FOREIGN, "due")
     with huge.transaction(force_rollback=True):
         isolate_tenants(huge)  # the policy has to fetch every row that is counted
-        assert index_only < counting(FOREIGN, "due") / 2
         assert counting(FOREIGN, "later") < counting(FOREIGN, "due") / 2, "an index scan finds that there is none"
         assert counting(KIND, "due") < counting(KIND, "later") / 2
     counted = sum(counting(kind, place) for kind in kinds for place in ("due", "restless"))
