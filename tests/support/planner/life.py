@@ -195,7 +195,7 @@ def interventions(conn: Connection) -> Iterator[Step]:
     claim_one(conn, TWIN, worker_id="w3")
     yield (
         "recover_runner",
-        {RUNNING, PKEY, WAITING},
+        {RUNNING, PKEY},
         lambda by: call(by, "recover_runner", worker_id="w3", crashed=False),
     )
     claim_one(conn, TWIN)
