@@ -26,6 +26,10 @@ begin
       and j.id <> all (coalesce(p_known_ids, '{}'))
     order by j.id
     for no key update skip locked);
+  -- With an empty array, the planner may pick any partial index and scan all of it.
+  if v_ids = '{}' then
+    return;
+  end if;
   perform mdm._release_locked(v_ids, array_fill(null::interval, array[cardinality(v_ids)]), null);
   return query
     select l.id

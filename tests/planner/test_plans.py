@@ -17,14 +17,13 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from jobs import claim, enqueue
-from planner.life import KIND, PKEY, WAITING, whole_life
+from planner.life import KIND, PKEY, whole_life
 from planner.loads import LOADS, fill, isolate_tenants, make_statistics
 from planner.plans import Connection, Open, watching
 
 ROWS = 50_000
 FEW = 100  # rows that a step may throw away: other jobs that run, never those that fill the table
 PLANNED_ANEW = {"get_job", "get_django_task", "v_job_dlq", "v_job_running", "v_job_stale"}  # at each call
-OPTIONAL = {"recover_runner": {WAITING}}  # indexes that only some plans of a step read
 NOT_RUN: LiteralString = """
     select p.proname::text
     from pg_proc p
@@ -62,8 +61,7 @@ def departures(conn: Connection, sessions: Mapping[str, Connection] | None = Non
                 act(session)
             used = {index.removeprefix("bitmap ") for index in watch.indexes}
             # whatever is found is also written, by its primary key
-            allowed = wanted | {PKEY} | OPTIONAL.get(name, set())
-            if not wanted <= used <= allowed or watch.removed > FEW or watch.jit:
+            if not wanted <= used <= wanted | {PKEY} or watch.removed > FEW or watch.jit:
                 found[name] = f"used {sorted(used)}, not {sorted(wanted)}; {watch.removed} thrown away; jit {watch.jit}"
     return found
 

@@ -1,5 +1,6 @@
 """The parts of the suite that bin/test runs."""
 
+from functools import cache
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[1]
@@ -24,10 +25,15 @@ SLOW_PATHS = (
 )
 
 
+@cache
+def is_slow_file(file):
+    return any(file.is_relative_to(TESTS / path) for path in SLOW_PATHS)
+
+
 def is_slow(item):
     if item.get_closest_marker("smoke"):
         return False
-    return bool(item.get_closest_marker("slow")) or any(item.path.is_relative_to(TESTS / path) for path in SLOW_PATHS)
+    return bool(item.get_closest_marker("slow")) or is_slow_file(item.path)
 
 
 def is_in_part(item, part):
