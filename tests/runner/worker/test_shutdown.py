@@ -191,6 +191,7 @@ def test_runner_finishes_what_is_done_when_a_lock_on_the_table_is_gone(
         held.out.set()
         eventually(lambda: blocked(db, "mdm.finish_job"))
         served.signal()
+        eventually(lambda: not served.pool.ready)
         eventually(lambda: not blocked(db, "mdm.claim_job"))
         holder.rollback()
         served.end()
