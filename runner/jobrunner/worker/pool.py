@@ -77,6 +77,7 @@ class Pool:
         self._stop_requests = 0
         self._owns_process = loop is None and not plan.supervised  # so exiting is its way to end a stuck handler
         self._ticked_at = monotonic()
+        meter.workers(free=plan.concurrency, busy=0, stuck=0)
 
     def prepare(self) -> Sequence[Open]:
         """Check the schema, read the settings and recover the jobs of dead runners. Returns the open jobs by kind.
