@@ -18,7 +18,7 @@ begin
       from mdm.aa_job_hold h
       where (v_bound is null or h.tenant_id = any (v_bound))
         and case
-          when h.runner_id = p_runner_id then h.lease_no <> all (p_lease_nos)
+          when h.runner_id = p_runner_id then h.lease_no = any (p_lease_nos)
           else h.runner_id not in (select r.runner_id from mdm._live_runners() r)
         end
       for update skip locked))
@@ -31,4 +31,4 @@ end
 $$;
 
 comment on function mdm._drop_holds(text, bigint[]) is
-  'Deletes this runner''s holds, except p_lease_nos, and those of runners that are gone. Returns their job ids, NULL = none. Private.';
+  'Deletes this runner''s holds for p_lease_nos, and those of runners that are gone. Returns their job ids, NULL = none. Private.';

@@ -64,7 +64,7 @@ begin
       from mdm.aa_job j
       where j.id = any (v_locked);
   end if;
-  perform mdm.sync_holds(p_worker_id, '{}');
+  perform mdm.sync_holds(p_worker_id, array(select h.lease_no from mdm.aa_job_hold h where h.runner_id = p_worker_id));
   perform mdm.announce_runner(p_worker_id, '{}');
 end
 $$;

@@ -30,7 +30,7 @@ class Announcer:
         self._full_since = inf
         self._announced_notify = True
         self._due_at = 0.0
-        self._holds: set[int] = set()  # lease numbers
+        self._holds: dict[int, float] = {}  # lease number -> since when the hold is known
         self._exiting = threading.Event()
         self._exit_announced = threading.Event()
 
@@ -46,21 +46,20 @@ class Announcer:
     def lost(self, lease: Lease) -> None:
         """Note a lost lease, which may have become a hold."""
         if lease.row.limited:
-            self._holds.add(lease.row.lease_no)
+            self._holds[lease.row.lease_no] = -inf
 
     def hold_stuck_jobs(self, timeout_seconds: float) -> None:
         """Wait until stuck handlers have holds, so that their jobs can be ended just before the process exits."""
-        if any(lease.row.limited for lease in self._leases.lingering):
+        if self._leases.has_blocker:
             self._exiting.set()
             self._exit_announced.wait(timeout_seconds)
 
     def announce(self, session: Session, *, force: bool) -> None:
         """Update the registry if something has changed, or it is time."""
         wants_notify = monotonic() - self._full_since < FULL_SECONDS
-        exiting = self._exiting.is_set()
-        # In this order, because a revoked lease becomes lingering before it is forgotten.
-        active = {lease.row.lease_no for lease in (*self._leases.held, *self._leases.lingering)}
-        changed = wants_notify != self._announced_notify or not self._holds <= active
+        exiting = self._exiting.is_set() and not self._exit_announced.is_set()
+        stopped = self._stopped_holds()
+        changed = wants_notify != self._announced_notify or bool(stopped)
         if not (force or exiting or changed or monotonic() >= self._due_at):
             return
         announcement = announce_runner(
@@ -70,11 +69,21 @@ class Announcer:
             wants_notify=wants_notify,
             free=self._plan.concurrency - len(self._workers.busy),
             stuck=len(self._workers.stuck),
-            lease_nos=list(active),
+            stopped_lease_nos=stopped,
             stuck_job_ids=[lease.row.id for lease in self._leases.lingering] if exiting else [],
         )
-        self._holds = session.run(announcement)
+        remaining = session.run(announcement)
+        self._holds = {lease_no: self._holds.get(lease_no, monotonic()) for lease_no in remaining}
         self._announced_notify = wants_notify
         self._due_at = monotonic() + ANNOUNCE_SECONDS
         if exiting:
             self._exit_announced.set()
+
+    def _stopped_holds(self) -> list[int]:
+        """Return the holds for which no handler is running or about to run."""
+        if not self._holds:
+            return []
+        # Read in the order in which a lease moves: from a claim in flight, to held, to lingering.
+        claiming_since = self._leases.claiming_since
+        active = {lease.row.lease_no for lease in (*self._leases.held, *self._leases.lingering)}
+        return [lease_no for lease_no, since in self._holds.items() if lease_no not in active and since < claiming_since]

@@ -38,7 +38,7 @@ async def running(
         raise ValueError(f"grace must be 0 or more seconds, got {grace}")
     target = await _in_thread(partial(detect, Target(dsn)))
     listen = None if target.pooler else target
-    plan = Plan(target, dict(handlers), concurrency=concurrency, grace_seconds=grace, listen=listen)
+    plan = Plan(target, dict(handlers), concurrency=concurrency, grace_seconds=grace, listen=listen, embedded=True)
     pool = Pool(plan, loop=asyncio.get_running_loop())
     try:
         await _in_thread(pool.prepare)

@@ -69,7 +69,6 @@ class Fetcher(Service):
         self._isolation = Isolation(leases, workers, completer)
         self._schedules = ScheduleTimer(self.session)
         self._stopping = threading.Event()
-        self._in_flight = False
         self._answer_lost = False
         self._jobs_left = 1 if plan.mode is Mode.ONCE else plan.max_jobs or inf
         self._claim_at = 0.0
@@ -80,7 +79,7 @@ class Fetcher(Service):
     @property
     def claiming(self) -> bool:
         """Whether the database may have assigned this runner jobs that are not among its leases yet."""
-        return self._in_flight or self._answer_lost
+        return self._leases.claiming_since < inf or self._answer_lost
 
     def wake(self) -> None:
         self._listener.wake()
@@ -139,8 +138,7 @@ class Fetcher(Service):
 
     def _claim_and_dispatch(self, now: float) -> bool:
         """Claim what the workers need. False if this is not the time for a claim."""
-        self._in_flight = True  # set before the stop is checked, so that a shutdown cannot miss this claim
-        try:
+        with self._leases.claiming():  # before the stop is checked, so that a shutdown cannot miss this claim
             size = self._claim_size(now)
             if size <= 0:
                 return False
@@ -148,8 +146,6 @@ class Fetcher(Service):
             was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds)
             rows = self._claim(size)
             throttled = self._dispatch(rows)
-        finally:
-            self._in_flight = False
         self._plan_next_claim(rows, full=len(rows) >= size, throttled=throttled)
         if self._plan.mode is Mode.ONCE or self._jobs_left <= 0:
             self.drained = True

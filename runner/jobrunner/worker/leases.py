@@ -9,8 +9,10 @@ handler returns, or to whoever revokes the job before that.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
+from math import inf
 from time import monotonic
 
 from jobrunner.db.session import Session
@@ -53,9 +55,19 @@ class Leases:
 
     def __init__(self, observer: Observer | None = None) -> None:
         self.observer = observer or Observer()
+        self.claiming_since = inf  # when the claim in flight began; its jobs are not held yet
         self._lock = threading.RLock()
         self._held: set[Lease] = set()
         self._revoked: set[Lease] = set()
+
+    @contextmanager
+    def claiming(self) -> Iterator[None]:
+        """Mark a claim as in flight until its jobs have been added. Only the fetcher claims."""
+        self.claiming_since = monotonic()
+        try:
+            yield
+        finally:
+            self.claiming_since = inf
 
     def add(self, leases: Iterable[Lease]) -> None:
         """Hold newly claimed jobs; the heartbeat extends them from now on."""
@@ -122,6 +134,11 @@ class Leases:
         """The revoked jobs whose handlers are still running, forgotten or not."""
         with self._lock:
             return set(self._revoked)
+
+    @property
+    def has_blocker(self) -> bool:
+        """Whether a lingering job has a lock key or limit."""
+        return any(lease.row.limited for lease in self.lingering)
 
     @property
     def count(self) -> int:

@@ -40,6 +40,7 @@ class Plan:
     runner_id: str = field(default_factory=make_id)
     max_jobs: int | None = None  # exit after this many
     supervised: bool = False  # a supervisor kills this process if a cancelled handler does not stop
+    embedded: bool = False  # the process belongs to an application
 
     @property
     def kinds(self) -> tuple[str, ...]:

@@ -75,7 +75,7 @@ class Pool:
         self._services = (self._heartbeat, self._completer, self._fetcher, self._upkeep)
         self._stop_queue: SimpleQueue[None] = SimpleQueue()  # unlike an Event, safe in a signal handler
         self._stop_requests = 0
-        self._owns_process = loop is None and not plan.supervised  # so exiting is its way to end a stuck handler
+        self._owns_process = not (plan.embedded or plan.supervised)  # so it can exit to end a stuck handler
         self._ticked_at = monotonic()
         meter.workers(free=plan.concurrency, busy=0, stuck=0)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from typing import Any
 
 import pytest
@@ -10,8 +11,10 @@ import pytest
 from held import Held
 from jobrunner.errors import StuckError, UnfinishedError
 from jobrunner.job import Context, Job
-from jobrunner.worker import watchdog
-from jobs import Connection, call, claim, enqueue, job, make_kind, status, violations
+from jobrunner.worker import announcer, watchdog
+from jobrunner.worker.embedded import running
+from jobrunner.worker.leases import Leases
+from jobs import Connection, call, claim, enqueue, job, make_kind, status, value, violations
 from runnerkit import Mode, drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version
@@ -79,3 +82,40 @@ def test_key_of_a_handler_that_never_stops_is_held_until_the_runner_is_gone(
     make_kind(conn, KIND, handler_timeout=None)
     drain(dsn, {KIND: held})
     assert status(conn, second) == "done"
+
+
+def wait_for_announcements(conn, count):
+    seen = set()
+    eventually(lambda: seen.add(value(conn, "select max(expires_at) from mdm.aa_job_runner")) or len(seen) > count)
+
+
+def test_job_cancelled_before_its_claim_is_answered_keeps_its_key(conn, dsn, monkeypatch):
+    answered = threading.Event()
+    add = Leases.add
+    monkeypatch.setattr(Leases, "add", lambda self, leases: answered.wait(90) and add(self, leases))
+    monkeypatch.setattr(announcer, "ANNOUNCE_SECONDS", 0)
+    first, second = (enqueue(conn, KIND, lock_key="k") for _ in range(2))
+    with serving(dsn, {KIND: lambda job, ctx: None}):
+        eventually(lambda: status(conn, first) == "running")
+        call(conn, "stop_job", job_id=first)
+        wait_for_announcements(conn, 3)
+        overtaking = claim(conn, KIND)
+        answered.set()
+        assert overtaking == []
+        eventually(lambda: status(conn, second) == "done")
+
+
+def test_stuck_handler_keeps_its_key_after_an_embedded_runner_has_stopped(conn, dsn):
+    job_id = enqueue(conn, KIND, lock_key="k")
+    held = Held()
+
+    async def application():
+        async with running(dsn, {KIND: held}, grace=0):
+            await asyncio.to_thread(held.entered)
+
+    asyncio.run(application())
+    ran_beside = drain(dsn, {KIND: lambda job, ctx: None}).done
+    held.out.set()
+    assert ran_beside == 0
+    eventually(lambda: value(conn, "select count(*) from mdm.aa_job_runner") == 0)
+    assert [row["id"] for row in claim(conn, KIND)] == [job_id]

@@ -51,12 +51,12 @@ def announce_runner(
     wants_notify: bool,
     free: int,
     stuck: int,
-    lease_nos: Sequence[int],
+    stopped_lease_nos: Sequence[int],
     stuck_job_ids: Sequence[int],
 ) -> Call[set[int]]:
     """Update this process in the registry and sync its holds. Returns the lease numbers of those that remain."""
     return Call(
-        """select mdm.sync_holds(%(runner_id)s, %(lease_nos)s::bigint[], %(stuck_job_ids)s::bigint[])
+        """select mdm.sync_holds(%(runner_id)s, %(stopped_lease_nos)s::bigint[], %(stuck_job_ids)s::bigint[])
            from mdm.announce_runner(%(runner_id)s, %(kinds)s, %(tenant_ids)s, %(hungry)s, %(free)s, %(stuck)s)""",
         lambda rows: set(rows[0][0]),
         {
@@ -66,7 +66,7 @@ def announce_runner(
             "hungry": wants_notify,
             "free": free,
             "stuck": stuck,
-            "lease_nos": list(lease_nos),
+            "stopped_lease_nos": list(stopped_lease_nos),
             "stuck_job_ids": list(stuck_job_ids),
         },
     )
