@@ -180,8 +180,7 @@ class Session:
 
     def commit_and_continue(self, idle_seconds: float, fence: Call[Any]) -> None:
         """Commit unless the fence raises, and begin the next transaction. A failed commit closes the connection."""
-        if self.status is not TransactionStatus.INTRANS:
-            raise CommitLost(f"the transaction cannot be committed: it is {self.status.name}")
+        self._require_transaction()
         try:
             with self._own_call(self._conn) as conn:
                 _script(conn, fence)
@@ -193,31 +192,25 @@ class Session:
             self.close()  # or a handler that catches the error would go on in autocommit mode
             raise
 
-    def add(self, call: Call[T]) -> T:
-        """Clean the session and run a call in the open transaction."""
-        with self._own_call(self._conn) as conn:
-            _script(conn, CLEAN)
-            return read(send(conn, call), call)
-
     def commit(self, *calls: Call[Any]) -> None:
         """Clean the session, run the calls and commit, in one round trip.
 
         The cleaning comes first: after a handler's SET ROLE the calls might lack their rights, and the role's timeouts
         are not for them. Raises CommitLost when there is no valid transaction, and the same errors as `run`.
         """
-        if self.status is not TransactionStatus.INTRANS:
-            raise CommitLost(f"the transaction cannot be committed: it is {self.status.name}")
+        self._require_transaction()
         with self._own_call(self._conn) as conn:
             _script(conn, *([CLEAN] if calls else []), *calls, COMMIT.sql)
 
     def commit_with_retries(
         self, calls: Sequence[Call[Any]], last: Call[Any], idle_seconds: float, retry: Callable[[psycopg.Error], bool]
     ) -> None:
-        """Like `add` for each call and then `commit(last)`, but a refusal repeats them while `retry` returns True.
+        """Run the calls and then `commit(last)`. A refusal repeats them while `retry` returns True.
 
         A savepoint keeps the earlier writes. All calls run under it: locking a row outside a savepoint and updating it
         inside would create a multixact for every job.
         """
+        self._require_transaction()
         with self._own_call(self._conn) as conn:
             opening = [CLEAN, SAVEPOINT]
             if calls:
@@ -267,6 +260,10 @@ class Session:
             raise
         finally:
             self._busy_since = None
+
+    def _require_transaction(self) -> None:
+        if self.status is not TransactionStatus.INTRANS:
+            raise CommitLost(f"the transaction cannot be committed: it is {self.status.name}")
 
     def _after_error(self) -> None:
         """Roll back after an error; close the connection if that fails."""

@@ -228,9 +228,7 @@ class JobContext:
         if status is not TransactionStatus.INTRANS:
             return failed(ABORTED if status is TransactionStatus.INERROR else UNUSABLE)
         try:
-            self._session.commit_with_retries(
-                self._final_calls(result), finish_job(*lease.key), self._ttl_seconds, self._wait_after_refusal
-            )
+            self._commit_and_finish(result)
         except (LeaseLost, CommitLost) as error:
             lease.finish_sent = False
             return failed(str(error))
@@ -257,16 +255,14 @@ class JobContext:
 
     def _finish_chunk(self, result: str | None) -> None:
         """Commit the open transaction with the last progress, the result and the job's completion."""
-        lease = self._lease
-        for call in self._final_calls(result):
-            self._session.add(call)
-        lease.finish_sent = True
-        self._session.commit(finish_job(*lease.key))
-        lease.finished = True
+        self._lease.finish_sent = True
+        self._commit_and_finish(result)
+        self._lease.finished = True
 
-    def _final_calls(self, result: str | None) -> list[Call[str | None]]:
-        steps = self._final_steps(result)
-        return [save_step(*self._lease.key, name=name, value=value) for name, value in steps.items()]
+    def _commit_and_finish(self, result: str | None) -> None:
+        key = self._lease.key
+        saves = [save_step(*key, name=name, value=value) for name, value in self._final_steps(result).items()]
+        self._session.commit_with_retries(saves, finish_job(*key), self._ttl_seconds, self._wait_after_refusal)
 
     def _final_steps(self, result: str | None) -> dict[str, str]:
         steps = {"progress": self._lease.progress, "result": result}

@@ -36,6 +36,7 @@ REFUSE = """
         ("cancelled", 7, "failed"),
     ],
 )
+@pytest.mark.parametrize("in_chunk", [False, True])
 def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
     fresh_dsn: str,
     connect: Callable[..., Connection],
@@ -43,6 +44,7 @@ def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
     then: str,
     result: int | None,
     end: str,
+    in_chunk: bool,
 ) -> None:
     monkeypatch.setattr(context, "RETRY_SECONDS", 0.02)
     monkeypatch.setattr(context, "REFUSED_SECONDS", 3600)
@@ -55,7 +57,12 @@ def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
         ctx.connection().execute("insert into public.written values (%s)", (job.attempts,))
         return result
 
-    with serving(fresh_dsn, {KIND: handler}) as served:
+    def chunked(job: Job, ctx: Context) -> None:
+        with ctx.chunk() as chunk:
+            chunk.connection.execute("insert into public.written values (%s)", (job.attempts,))
+            chunk.finish(result)
+
+    with serving(fresh_dsn, {KIND: chunked if in_chunk else handler}) as served:
         eventually(lambda: value(db, "select last_value from public.refusals") > 2)
         if then == "accepted":
             db.execute("drop trigger refuse on mdm.aa_audit_log")
