@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from typing import NoReturn
 
 
 def main() -> NoReturn:
     """Run the command line, or say how to install it."""
+    # Modules live until the exit, so collections during and after the import would scan them in vain.
+    gc.disable()
     try:
         from jobrunner.cli.main import main as run
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("jobrunner"):
             raise
         sys.exit(f"jobrunner: {error.name} is not installed: install mdm-jobs again without --no-deps")
+    gc.freeze()
+    gc.enable()
     run()
 
 

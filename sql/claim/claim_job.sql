@@ -72,7 +72,7 @@ begin
         claimed_by = p_worker_id,
         claimed_at = v_now,
         heartbeat_at = null,
-        lease_no = uuid_hash_extended(gen_random_uuid(), 0) & c_lease_mask,
+        lease_no = uuid_hash_extended((select gen_random_uuid()), j.id) & c_lease_mask,
         attempts = least(j.attempts, c_max_int - 1) + 1,
         claimed_together = cardinality(v_ids),
         limited_by = case

@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, LiteralString, TypeVar
 import psycopg
 from psycopg import errors, generators
 from psycopg.adapt import PyFormat, Transformer
-from psycopg.pq import ExecStatus
+from psycopg.pq import ExecStatus, Format
 from psycopg.pq.abc import PGresult
 from psycopg.rows import namedtuple_row, tuple_row
 
@@ -45,6 +45,7 @@ class Call(Generic[T_co]):
     read: Callable[[Rows], T_co]
     params: Mapping[str, Any] = field(default_factory=dict)
     named: bool = False  # its rows have the names of the columns
+    result_format: Format = Format.TEXT  # binary saves formatting and parsing numbers
 
 
 def function_call(
@@ -77,7 +78,7 @@ def run(conn: psycopg.Connection[Any], call: Call[T_co], prepared: dict[bytes, b
             conn.pgconn.send_prepare(name := b"call_%d" % next(NUMBERS), statement)
             _result(conn)
             prepared[statement] = name
-        conn.pgconn.send_query_prepared(prepared[statement], values)
+        conn.pgconn.send_query_prepared(prepared[statement], values, result_format=call.result_format)
         result = _result(conn)
     transformer.set_pgresult(result)
     make = _named(tuple(result.fname(i) for i in range(result.nfields))) if call.named else tuple

@@ -31,6 +31,7 @@ from jobrunner.worker.service import Service
 
 GATHER_SECONDS: Final = 0.005  # outcomes that arrive within this time share a commit
 LIMITED_GATHER_SECONDS: Final = 0.001  # shorter, because another job may be waiting for the slot or lock key
+GATHERED_ENOUGH: Final = 100  # waiting for more outcomes than this saves little
 MAX_BATCH: Final = 1000  # keeps a batch of the largest results well below the size limit of jsonb
 LOCK_SECONDS: Final = 0.2  # how long a report waits for a locked row, and so holds up the others
 RETRY_SECONDS: Final = 1.0
@@ -91,7 +92,7 @@ class Completer(Service):
         due_at = 0.0 if self._fresh else min(map(self._due_at, self._retries.values()), default=inf)
         with suppress(Empty):
             arrived = self._inbox.get(timeout=None if due_at == inf else max(0.0, due_at - monotonic()))
-            if arrived is not None:
+            if arrived is not None and self._inbox.qsize() < GATHERED_ENOUGH:
                 sleep(LIMITED_GATHER_SECONDS if arrived[0].row.limited else GATHER_SECONDS)
             while arrived is not None:
                 self._fresh[arrived[0]] = arrived[1]

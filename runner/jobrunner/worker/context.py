@@ -187,6 +187,8 @@ class JobContext:
         """Commit or roll back the handler's writes. Returns what is still to be reported, or None if it is done."""
         lease = self._lease
         outcome = self._review(outcome)
+        if not (self.has_used_connection or lease.finish_sent or lease.finished):
+            return outcome
         if self._connection is not None and self._session.status is TransactionStatus.IDLE:
             job_event(logging.ERROR, "handler_committed", lease.row)
         elif self._connection is not None and outcome.verdict is Verdict.DONE:

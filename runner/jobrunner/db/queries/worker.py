@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Final
 from uuid import UUID
 
+from psycopg.pq import Format
 from psycopg.types.json import Jsonb
 
 from jobrunner.db.call import Call, function_call, ids, nothing, value
@@ -70,6 +71,7 @@ def claim_job(
             "limit": limit,
             "floor": Jsonb(floor) if floor is not None else None,
         },
+        result_format=Format.BINARY,
     )
 
 
