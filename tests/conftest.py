@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import os
 from collections.abc import Callable, Generator, Iterator
@@ -28,7 +29,7 @@ from devkit import devserver
 from devkit.devserver import Server
 from jobrunner import schema
 from leftovers import begin_run
-from parts import PARTS, is_in_part
+from parts import PARTS, has_only_slow_tests, is_in_part
 from sqlcoverage import GATE, sql_coverage
 
 Connection = psycopg.Connection[Any]
@@ -42,6 +43,21 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     begin_run()
     sql_coverage.wanted = config.getoption("--sql-coverage")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector from scanning the modules and thousands of test items again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    return True if config.getoption("--part") == "quick" and has_only_slow_tests(collection_path) else None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

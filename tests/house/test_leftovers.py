@@ -45,6 +45,7 @@ def stranger() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
+@pytest.mark.slow
 def test_sweep_ends_what_a_killed_run_has_started_and_removes_its_files() -> None:
     environ = {**os.environ, "PYTHONPATH": PATH}
     with subprocess.Popen(

@@ -381,6 +381,7 @@ def test_enqueue_jobs_is_claimed_whole_or_not_at_all(conn: Connection, session: 
     assert ids(claim(worker, limit=5)) == [row["job_id"] for row in made]
 
 
+@pytest.mark.slow
 def test_fair_claims_of_four_runners_let_no_tenant_wait_for_more_than_a_round(
     conn: Connection, session: Session
 ) -> None:
@@ -412,6 +413,7 @@ LIVE: LiteralString = """
 
 
 @pytest.mark.parametrize("floored", [False, True], ids=["exact", "floor"])
+@pytest.mark.slow
 def test_d3_claim_is_empty_only_when_nothing_is_free(conn: Connection, session: Session, floored: bool) -> None:
     """Whatever runs alone, is superseded, or is held by another session: no row tells a runner that it may end."""
     random = Random(0)

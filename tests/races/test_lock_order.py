@@ -58,6 +58,7 @@ def recover_undone(conn: Connection) -> dict[int, str]:
 
 
 @pytest.mark.parametrize("other", ["extend_jobs", "release_jobs", "finish_jobs"])
+@pytest.mark.slow
 def test_b41_plural_calls_in_opposite_order_do_not_deadlock(conn: Connection, session: Session, other: str) -> None:
     job_ids, lease_nos = claimed_batch(conn)
     first, second, healer = session(), session(), session()
@@ -91,6 +92,7 @@ def test_b41_rows_are_locked_in_the_order_of_id_whatever_the_arguments(
     assert len(result(down)) == len(result(up)) == 3
 
 
+@pytest.mark.slow
 def test_stops_and_ends_of_limited_jobs_do_not_deadlock(conn: Connection, session: Session) -> None:
     """Each waits for the locks of many limits."""
     make_kind(conn, KIND, max_running_per_tenant=2)

@@ -144,6 +144,7 @@ def test_recovered_jobs_run_alone_also_after_a_failure(conn: Connection) -> None
     assert [len(claim(conn, limit=10)) for _ in range(4)] == [1, 1, 1, 0]
 
 
+@pytest.mark.slow
 def test_b13_a_sweep_that_a_crash_interrupts_is_done_whole_by_the_next(own_server: Server) -> None:
     dsn = own_server.dsn()
     schema.migrate(dsn)

@@ -245,6 +245,7 @@ def test_needs_marks_a_handler_above_and_below(jobs: Jobs) -> None:
     assert [vars(handler)["needs"].variable for handler in jobs.values()] == ["SCALES_URL"] * 2
 
 
+@pytest.mark.slow
 def test_runner_takes_jobs_of_a_module(conn: Connection, dsn: str, tmp_path: Path) -> None:
     (tmp_path / "shop_jobs.py").write_text(
         "from jobrunner import Jobs\n\njobs = Jobs()\n\n\n@jobs.handler\ndef ship_order(ctx, order_id: int):\n"

@@ -87,6 +87,7 @@ def test_terminal_line_is_short_and_coloured_by_its_level(written: io.StringIO) 
 
 
 @pytest.mark.parametrize(("environ", "coloured"), [({}, True), ({"NO_COLOR": "1"}, False)])
+@pytest.mark.slow
 def test_runner_on_a_terminal_logs_for_people(
     conn: Connection, dsn: str, environ: dict[str, str], coloured: bool
 ) -> None:
@@ -118,6 +119,7 @@ def test_json_line_is_an_object(written: io.StringIO) -> None:
     assert "absent" not in found
 
 
+@pytest.mark.slow
 def test_runner_logs_json_with_job_and_trace_and_never_the_payload(conn: Connection, dsn: str) -> None:
     make_kind(conn, "raises", max_attempts=1)
     payload = {"error": "error", "secret": "swordfish"}

@@ -159,6 +159,7 @@ def containers(draw, inner):
 
 @settings(max_examples=150, derandomize=True, deadline=None, database=None, suppress_health_check=list(HealthCheck))
 @given(case=st.recursive(HASHABLE | MODELS, containers, max_leaves=4), data=st.data())
+@pytest.mark.slow
 def test_any_annotated_value_survives_jsonb(conn, case, data):
     hint, values = case
     sent = data.draw(values)

@@ -124,6 +124,7 @@ def test_error_of_a_handler_goes_to_the_test(conn: Connection, dsn: str) -> None
         connection.rollback()
 
 
+@pytest.mark.slow
 def test_fixture_rolls_back(conn: Connection, dsn: str, tmp_path: Path) -> None:
     make_kind(conn, "greet")
     test = tmp_path / "test_greeting.py"

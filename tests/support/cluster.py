@@ -36,6 +36,7 @@ OPTIONS = {
     "deadlock_timeout": "200ms",
     "shared_buffers": "128MB",
 }
+BLOATED_BYTES = 256 * 1024
 _numbers = count(1)
 
 
@@ -153,9 +154,9 @@ SESSIONS: LiteralString = """
     where datname = current_database() and pid <> pg_backend_pid()
 """
 TABLES: LiteralString = """
-    select quote_ident(c.relname)
+    select quote_ident(c.relname), pg_relation_size(c.oid)
     from pg_class c
-    where c.relnamespace = 'mdm'::regnamespace and c.relkind in ('r', 'p') and not c.relispartition
+    where c.relnamespace = 'mdm'::regnamespace and c.relkind = 'r'
       and c.relname not like '%yoyo%' and c.relname not like 'aa_schema_%' and c.relname <> 'aa_job_lock'
 """
 
@@ -179,13 +180,18 @@ def end_sessions(conn: psycopg.Connection[Any], name: str | None = None, seconds
 def clean(conn: psycopg.Connection[Any]) -> None:
     """Bring the shared database back to what migrate leaves: no sessions, no rows but the seed."""
     end_sessions(conn)
-    deletes = "".join(f"delete from mdm.{name};" for (name,) in conn.execute(TABLES))
+    tables = conn.execute(TABLES).fetchall()
+    deletes = "".join(f"delete from mdm.{name};" for name, size in tables if size)
     with conn.transaction():
         conn.execute("set local session_replication_role = replica")  # foreign keys ask for no order
         conn.execute("set local lock_timeout = '10s'")
         conn.execute(deletes.encode())
         conn.execute("set local session_replication_role = origin")
         seed(conn)
+    # Otherwise plans and sampled counts would depend on the tests that ran before.
+    for name, size in tables:
+        if size > BLOATED_BYTES:
+            conn.execute(f"vacuum full mdm.{name}".encode())
 
 
 def seed(conn: psycopg.Connection[Any]) -> None:

@@ -30,6 +30,10 @@ def is_slow_file(file):
     return any(file.is_relative_to(TESTS / path) for path in SLOW_PATHS)
 
 
+def has_only_slow_tests(path):
+    return path.match("test_*.py") and is_slow_file(path) and "mark.smoke" not in path.read_text(encoding="utf-8")
+
+
 def is_slow(item):
     if item.get_closest_marker("smoke"):
         return False

@@ -64,18 +64,18 @@ def test_cli_enqueue_prints_the_id_and_passes_everything_on(conn: Connection, ds
 
 
 def test_cli_enqueue_of_an_existing_key_gives_its_id_or_updates_it(conn: Connection, dsn: str) -> None:
-    first = run(dsn, "enqueue", "reindex", "--key", "k")[1]
-    assert run(dsn, "enqueue", "reindex", "--key", "k", "--payload", '{"a": 1}')[1] == first
+    first = incli.run(dsn, "enqueue", "reindex", "--key", "k")[1]
+    assert incli.run(dsn, "enqueue", "reindex", "--key", "k", "--payload", '{"a": 1}')[1] == first
     assert job(conn, int(first))["payload"] == {}
     update = ("--on-conflict", "update", "--payload", '{"a": 1}')
-    assert run(dsn, "enqueue", "reindex", "--key", "k", *update)[1] == first
+    assert incli.run(dsn, "enqueue", "reindex", "--key", "k", *update)[1] == first
     assert job(conn, int(first))["payload"] == {"a": 1}
 
 
 def test_cli_enqueue_reads_the_payload_from_a_file(conn: Connection, dsn: str, tmp_path: Path) -> None:
     path = tmp_path / "payload.json"
     path.write_text(json.dumps({"text": "\u00e4" * 100_000}))
-    out = run(dsn, "enqueue", "reindex", "--payload", f"@{path}")[1]
+    out = incli.run(dsn, "enqueue", "reindex", "--payload", f"@{path}")[1]
     assert len(job(conn, int(out))["payload"]["text"]) == 100_000
 
 
@@ -142,7 +142,7 @@ def test_cli_status_counts_what_stands_where(conn: Connection, dsn: str) -> None
     finish(conn, claim_one(conn))
     claim_one(conn)
     enqueue(conn, available_at="2100-01-01")
-    code, out, _ = run(dsn, "status")
+    code, out, _ = incli.run(dsn, "status")
     found = {line.split()[0]: line.split()[1:] for line in out.splitlines()}
     assert code == 0
     assert dict(zip(found["kind"], found["reindex"], strict=True)) == {
@@ -220,6 +220,7 @@ def test_cli_warns_of_a_kind_that_is_not_registered_and_works_on(conn: Connectio
     assert out.startswith("done 1, failed 0, released 0, dead 0 in ")
 
 
+@pytest.mark.slow
 def test_cli_warns_of_a_tenant_that_does_not_exist_and_works_on(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop")
     tenant, unknown = make_tenant(conn), "00000000-0000-4000-8000-000000000000"
@@ -236,6 +237,7 @@ def test_cli_warns_of_a_cap_of_a_kind_without_a_handler(conn: Connection, dsn: s
     assert log.strip().endswith('warning cap_of_no_handler job_kind=reindx remedy="correct the kind in --cap"')
 
 
+@pytest.mark.slow
 def test_b57_cli_works_through_a_pooler(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop")
     for _ in range(20):
@@ -245,6 +247,7 @@ def test_b57_cli_works_through_a_pooler(conn: Connection, dsn: str) -> None:
     assert out.startswith("done 20, ")
 
 
+@pytest.mark.slow
 def test_cli_handlers_option_wins_over_the_package(conn: Connection, dsn: str, tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text("HANDLERS = {'reindex': lambda job, ctx: None}\n")
     enqueue(conn, payload={"nonsense": True})
@@ -322,6 +325,7 @@ def test_cli_refuses_options_before_a_subcommand(
     assert value(conn, "select count(*) from mdm.aa_job") == 0
 
 
+@pytest.mark.slow
 def test_cli_finds_handlers_of_other_packages(conn: Connection, dsn: str, tmp_path: Path) -> None:
     (tmp_path / "other_package.py").write_text("def work(job, ctx): pass\n")
     info = tmp_path / "other_package-1.0.dist-info"
@@ -334,6 +338,7 @@ def test_cli_finds_handlers_of_other_packages(conn: Connection, dsn: str, tmp_pa
     assert statuses(conn) == {"done": 1}
 
 
+@pytest.mark.slow
 def test_cli_logs_json_with_the_fields_of_the_job(conn: Connection, dsn: str) -> None:
     make_kind(conn, "raises")
     job_id = enqueue(conn, "raises", {"error": "permanent", "secret": "hidden"})
@@ -356,6 +361,7 @@ def test_cli_logs_what_ended_a_thread(conn: Connection, dsn: str) -> None:
     assert (status(conn, fatal), status(conn, good)) == ("pending", "done")
 
 
+@pytest.mark.slow
 def test_cli_drain_tells_its_progress_in_plain_lines(conn: Connection, dsn: str) -> None:
     make_kind(conn, "effect")
     conn.execute("create table if not exists public.effect (job_id bigint, label text, pid int)")
@@ -421,6 +427,7 @@ def test_cli_wrong_password(refused: Refused, own_server: Any) -> None:
     assert "wrong" not in line
 
 
+@pytest.mark.slow
 def test_cli_migrate_and_check(refused: Refused, empty_dsn: str) -> None:
     assert "run `jobrunner migrate`" in refused(empty_dsn, 3, "migrate", "--check")
     code, out, err = run(empty_dsn, "migrate")

@@ -35,6 +35,7 @@ def outcomes(out: str) -> dict[int, str]:
     return {each["job_id"]: each["outcome"] for each in json.loads(out)}
 
 
+@pytest.mark.slow
 def test_dlq_list_filters(conn: Connection, dsn: str) -> None:
     tenant = make_tenant(conn)
     first = dead(conn, "printer: out of paper")

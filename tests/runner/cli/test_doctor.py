@@ -118,6 +118,7 @@ def test_doctor_finds_wrong_grants(fresh_dsn: str, connect: Callable[..., Connec
     assert (code, found["grants"]["state"], found["grants"]["found"]) == (1, "fail", said)
 
 
+@pytest.mark.slow
 def test_doctor_finds_who_could_act_as_the_owner(own_server: Server) -> None:
     """The rights that earlier versions gave to the indexer, and a function that can be taken for one of ours."""
     dsn = own_server.dsn()
@@ -134,6 +135,7 @@ def test_doctor_finds_who_could_act_as_the_owner(own_server: Server) -> None:
 
 
 @pytest.mark.parametrize("trigger", ["mdm_refuse_other_ddl", "mdm_refuse_other_tables"])
+@pytest.mark.slow
 def test_doctor_warns_of_index_builders_without_limits(
     fresh_dsn: str, connect: Callable[..., Connection], trigger: str
 ) -> None:

@@ -16,6 +16,7 @@ from runnerkit import run, said
 pytestmark = pytest.mark.any_version
 
 
+@pytest.mark.slow
 def test_options_come_from_the_environment(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop")
     enqueue(conn, "noop")

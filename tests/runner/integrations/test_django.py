@@ -42,6 +42,7 @@ def project(dsn: str, tmp_path: Path) -> dict[str, str]:
     return {"PYTHONPATH": str(tmp_path), "DJANGO_SETTINGS_MODULE": "mysettings"}
 
 
+@pytest.mark.slow
 def test_connection_is_kept_for_the_next_job_and_replaced_when_it_is_broken(
     conn: Connection, dsn: str, project: dict[str, str]
 ) -> None:

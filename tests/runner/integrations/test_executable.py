@@ -144,6 +144,7 @@ def test_program_does_not_outlive_the_runner_that_is_killed(conn: Connection, ds
         eventually(lambda: not lives(pid.read_text()))
 
 
+@pytest.mark.slow
 def test_program_can_be_named_in_the_environment(conn: Connection, dsn: str) -> None:
     """One a line: a command has spaces."""
     other = make_kind(conn, "shrink")

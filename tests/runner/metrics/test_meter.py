@@ -122,6 +122,7 @@ def test_b96_commit_that_is_refused_is_no_success(fresh_dsn: str) -> None:
 
 @pytest.mark.any_version
 @pytest.mark.parametrize(("writes", "outcome"), [(False, {"done": 1}), (True, {"failed": 1})])
+@pytest.mark.slow
 def test_b96_server_that_dies_before_the_end_of_a_run_is_no_success(
     own_server: Server, writes: bool, outcome: dict[str, float]
 ) -> None:

@@ -100,6 +100,7 @@ def test_migrate_by_a_stranger_says_what_is_not_allowed(connect: Any, fresh_dsn:
         schema.migrate(stranger)
 
 
+@pytest.mark.slow
 def test_migrate_error_names_the_file_and_leaves_nothing(
     empty_dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

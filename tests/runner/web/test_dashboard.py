@@ -345,6 +345,7 @@ def test_dashboard_stands_still_when_asked(dashboard: str) -> None:
 # -- when the database goes away
 
 
+@pytest.mark.slow
 def test_dashboard_survives_its_database(own_server: Server) -> None:
     schema.migrate(own_server.dsn())
     with psycopg.connect(own_server.dsn(), autocommit=True) as conn:

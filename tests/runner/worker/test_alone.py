@@ -48,6 +48,7 @@ def test_d3_job_that_runs_alone_has_the_process_to_itself(conn: Connection, dsn:
     assert max(map(len, company)) > 1, "nothing ran beside anything: this tests nothing"
 
 
+@pytest.mark.slow
 def test_d3_job_that_hangs_alone_does_not_keep_the_next_suspect_waiting(conn: Connection, dsn: str) -> None:
     make_kind(conn, KIND, handler_timeout="1 second")
     made = [enqueue(conn, KIND, {"hangs": number == 0}) for number in range(3)]
@@ -135,6 +136,7 @@ def test_d3_alone_is_for_ten_seconds(conn: Connection, dsn: str, monkeypatch: py
         held.out.set()
 
 
+@pytest.mark.slow
 def test_d3_suspects_of_several_crashes_never_run_together(db: Connection, fresh_dsn: str) -> None:
     with hurried(fresh_dsn, *options(["loud"], "--concurrency", "3")) as command:
         first = suspected(db, "loud", crashes=2, until="first")

@@ -129,6 +129,7 @@ def test_runner_gives_back_what_stands_behind_a_long_handler(conn: Connection, d
     assert len(handler.ran) == 1000
 
 
+@pytest.mark.slow
 def test_runner_goes_on_while_somebody_holds_the_row_of_a_job_that_it_gives_back(
     conn: Connection, dsn: str, connect: Callable[..., Connection]
 ) -> None:
@@ -213,6 +214,7 @@ def test_b59_runner_polls_where_nothing_can_be_heard(conn: Connection, dsn: str,
         eventually(lambda: statuses(conn) == {"done": 10})
 
 
+@pytest.mark.slow
 def test_runner_does_not_wait_for_a_server_that_does_not_answer_its_listen(conn: Connection, dsn: str) -> None:
     enqueue_many(conn, KIND, 50)
     with socket.create_server(("127.0.0.1", 0), backlog=50) as mute:

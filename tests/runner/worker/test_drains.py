@@ -100,6 +100,7 @@ SLOW_COUNT = """
 """
 
 
+@pytest.mark.slow
 def test_drain_all_does_not_trust_a_count_from_before_a_run_that_failed(
     fresh_dsn: str, connect: Callable[..., Connection]
 ) -> None:

@@ -180,6 +180,7 @@ def test_listen_that_gets_no_answer_is_cut_and_stops_no_claims(
         eventually(lambda: status(db, job_id) == "done")
 
 
+@pytest.mark.slow
 def test_stop_waits_for_what_a_lost_claim_has_taken(db: Connection, fresh_dsn: str, proxy: Proxy) -> None:
     with serving(through(proxy, fresh_dsn), {KIND: Held()}, listen=None) as served:
         looked(db)  # the next claim comes after the job

@@ -185,6 +185,7 @@ def test_runner_tells_how_many_workers_are_free_and_stuck(
     assert status(db, first) == "done"
 
 
+@pytest.mark.slow
 def test_runner_reads_settings_and_limits_again(db: Connection, fresh_dsn: str) -> None:
     """Each 30 seconds; a limit that cannot be used tells when."""
     db.execute(TABLE)

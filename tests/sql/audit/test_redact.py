@@ -44,6 +44,7 @@ def test_redact_hides_what_lies_too_deep_for_the_stack(conn: Connection) -> None
     assert HIDDEN in shown
 
 
+@pytest.mark.slow
 def test_payload_that_is_too_much_text_takes_no_view_away(conn: Connection) -> None:
     """It is stored in 2 kB, and would be 1.2 GB in the answer."""
     conn.execute(

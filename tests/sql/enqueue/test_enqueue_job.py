@@ -203,6 +203,7 @@ def test_context_of_64_kib_is_the_limit(conn: Connection, key: str | None) -> No
 
 
 @pytest.mark.parametrize("function", ["job", "jobs"])
+@pytest.mark.slow
 def test_limits_are_those_of_the_value_and_not_of_its_compressed_form(conn: Connection, function: str) -> None:
     conn.execute("create temp table stored as select jsonb_build_object('a', repeat('x', 1 << 25)) as large")
     assert value(conn, "select pg_column_size(large) from stored") < 1 << 20
@@ -224,6 +225,7 @@ def test_context_is_limited_by_its_text(conn: Connection) -> None:
     assert unchanged(conn)
 
 
+@pytest.mark.slow
 def test_payload_of_300_mb_is_refused(conn: Connection) -> None:
     with pytest.raises(psycopg.Error) as raised:
         conn.execute("select mdm.enqueue_job('reindex', jsonb_build_object('a', repeat('x', 300000000)))")

@@ -73,6 +73,7 @@ def test_b72_job_metrics_tells_how_old_the_upkeep_is(conn: Connection) -> None:
     assert all(1000 <= seconds < 1060 for seconds in ages.values())
 
 
+@pytest.mark.slow
 def test_b97_job_metrics_reads_partial_indexes_only(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     conn = connect(dsn=fresh_dsn)
     conn.execute(

@@ -54,6 +54,7 @@ def next_time(conn: Connection, text: str, after: datetime, zone: str = "UTC") -
     return found
 
 
+@pytest.mark.slow
 def test_next_time_is_what_cronsim_says(conn: Connection) -> None:
     random = Random(15)
     times = 0

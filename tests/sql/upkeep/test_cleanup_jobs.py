@@ -62,6 +62,7 @@ def test_cleanup_ends_after_its_budget(conn: Connection) -> None:
     assert statuses(conn) == {"pending": 500, "running": 200}  # one batch
 
 
+@pytest.mark.slow
 def test_cleanup_works_off_more_than_one_batch(conn: Connection) -> None:
     conn.execute("select mdm.enqueue_job('reindex') from generate_series(1, 2500)")
     conn.execute("update mdm.aa_job set status = 'done', completed_at = '2020-01-01'")

@@ -206,6 +206,7 @@ def test_second_job_of_the_same_attribute_finds_nothing_to_do(own: Connection, w
 # -- failures
 
 
+@pytest.mark.slow
 def test_b99_cancelled_build_leaves_no_invalid_index_and_the_third_failure_is_final(
     own: Connection, worker: Connection, connect: Connect, fresh_dsn: str, thing: UUID, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -194,6 +194,7 @@ def test_outbox_dispatch_of_a_zombie_records_nothing(conn: Connection, tenant: U
     assert states(conn) == ["pending"]
 
 
+@pytest.mark.slow
 def test_outbox_dispatch_takes_over_from_one_that_has_lost_its_lease(
     conn: Connection, tenant: UUID, consumer: Hooks
 ) -> None:

@@ -471,6 +471,7 @@ def test_fail_import_says_why_and_a_replay_goes_on(conn: Connection, tenant: UUI
 
 
 @pytest.mark.parametrize("references", ["other", "own"])
+@pytest.mark.slow
 def test_import_chunk_reads_each_entity_a_few_times_however_many_there_are(
     conn: Connection, tenant: UUID, references: str
 ) -> None:

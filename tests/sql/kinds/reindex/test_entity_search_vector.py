@@ -54,6 +54,7 @@ def test_entity_search_vector_takes_the_words_of_its_keys(
 
 @given(attributes=st.dictionaries(st.sampled_from("abcd"), JSON, max_size=4), keys=st.lists(st.sampled_from("abcde")))
 @settings(max_examples=200, deadline=None)
+@pytest.mark.slow
 def test_entity_search_vector_is_that_of_the_selected_object(
     shared_admin: Connection, attributes: dict[str, Any], keys: list[str]
 ) -> None:
