@@ -29,9 +29,19 @@ begin
           case when length(j.last_error) > c_compared_characters then j.last_error
             else regexp_replace(j.last_error, '[0-9][0-9a-f.-]{3,}', '0000', 'g')
           end as error
-        from mdm.aa_job j
-        where j.id = any (array(select mdm._walk_jobs('dlq', v_filter ->> 'job_kind', null, null, c_rows)))
-          and (v_filter = '{}' or mdm._fits_filter(j, v_filter))) d
+        from (
+          select w.*
+          from mdm.aa_job_kind k
+          cross join lateral (
+            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error
+            from mdm.aa_job j
+            where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = k.job_kind
+            order by j.completed_at desc, j.id desc
+            limit c_rows) w
+          where k.job_kind = coalesce(v_filter ->> 'job_kind', k.job_kind)
+          order by w.completed_at desc, w.id desc
+          limit c_rows) j
+        where v_filter = '{}' or (select mdm._fits_filter(f, v_filter) from mdm.aa_job f where f.id = j.id)) d
       group by d.job_kind, d.tenant_id, d.error) g
     group by g.job_kind, g.error
     order by sum(g.jobs) desc, max(g.id) desc;

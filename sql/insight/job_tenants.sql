@@ -35,7 +35,8 @@ begin
         order by j.tenant_id
         limit v_counted) p
       group by p.tenant_id, p.job_kind)
-    select c.tenant_id, t.name, c.job_kind, sum(c.pending)::bigint, sum(c.running)::bigint, sum(c.dlq)::bigint
+    select c.tenant_id, (select t.name from mdm.aa_tenant t where t.id = c.tenant_id), c.job_kind,
+      sum(c.pending)::bigint, sum(c.running)::bigint, sum(c.dlq)::bigint
     from (
       select p.tenant_id, p.job_kind, p.jobs as pending, 0 as running, 0 as dlq
       from pending p
@@ -58,9 +59,8 @@ begin
           order by j.completed_at desc
           limit c_most)) j
       where j.tenant_id is not null) c
-    join mdm.aa_tenant t on t.id = c.tenant_id
-    group by c.tenant_id, t.name, c.job_kind
-    order by 4 desc, 6 desc, t.name, c.job_kind
+    group by c.tenant_id, c.job_kind
+    order by 4 desc, 6 desc, 2, c.job_kind
     limit p_limit;
 end
 $$;
