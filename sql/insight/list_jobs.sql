@@ -54,10 +54,10 @@ begin
       select w.job_id, w.place
       from mdm._walk_jobs(v_status, v_filter ->> 'job_kind', (v_filter ->> 'tenant_id')::uuid, v_before, v_rows) with ordinality w (job_id, place)),
     found as materialized (
-      select w.place, j.id
+      select w.place, w.job_id as id
       from walk w
-      join mdm.aa_job j on j.id = w.job_id
-      where mdm._fits_filter(j, v_filter)
+      -- Not a join: with the statistics of an emptied table, that compares every candidate with every job.
+      where (select mdm._fits_filter(j, v_filter) from mdm.aa_job j where j.id = w.job_id)
       order by w.place
       limit v_limit),
     shown as (
@@ -79,7 +79,7 @@ begin
       case when s.fits then j.last_error else format('%s jobs looked at: pass this key as p_before to continue', v_rows) end,
       jsonb_build_array(j.priority, a.at, j.id)
     from shown s
-    join mdm.aa_job j on j.id = s.id
+    cross join lateral (select j.* from mdm.aa_job j where j.id = s.id offset 0) j
     cross join lateral (select coalesce(j.completed_at, j.claimed_at, j.available_at) as at) a
     where s.fits or a.at >= coalesce((v_filter ->> 'completed_after')::timestamptz, '-infinity')
     order by s.place;

@@ -67,7 +67,7 @@ begin
       select j.id, j.job_kind, j.tenant_id, j.status, j.priority, j.due_at, j.claimed_at, j.completed_at, j.attempts,
         j.max_attempts, j.idempotency_key, j.lock_key, j.payload, j.last_error, k.redact,
         coalesce(j.completed_at, j.claimed_at, j.available_at) as at,
-        mdm._fits_filter(j, v_filter)
+        j.fits_filter
           and (not v_filter ? 'idempotency_key' or j.idempotency_key is not distinct from v_filter ->> 'idempotency_key')
           and (not v_filter ? 'delayed'
             or (j.status = 'pending' and j.available_at > statement_timestamp() and j.available_at < 'infinity'))
@@ -82,7 +82,11 @@ begin
             or mdm._payload_has_value(j.payload, v_values, k.redact)) as matches
       from unnest(v_ids) with ordinality c (id, place)
       -- Outer joins keep the candidates' order without a sort, so the loop can stop early.
-      left join mdm.aa_job j on j.id = c.id
+      left join lateral (
+        select j.*, mdm._fits_filter(j, v_filter) as fits_filter
+        from mdm.aa_job j
+        where j.id = c.id
+        offset 0) j on true  -- one probe each, whatever the statistics say
       left join mdm.aa_job_kind k on k.job_kind = j.job_kind
       order by c.place
     loop

@@ -95,3 +95,20 @@ def test_what_no_index_knows_is_looked_for_in_a_limited_number_of_jobs(desk: Con
     job_filter = Jsonb({"status": "done", "last_error": "nothing has this"})
     buffers(desk, LIST, job_filter, None)
     assert buffers(desk, LIST, job_filter, None) <= 20_000 * 5
+
+
+@pytest.mark.parametrize("function", ["list_jobs", "search_jobs"])
+def test_jobs_are_read_by_id_when_the_statistics_say_that_there_are_none(make_database, function):
+    """A join would compare every candidate with every job."""
+    conn = make_database()()
+    insert = ENDED.format(kind=KIND, status="done", rows=500).encode()
+    conn.execute(insert)
+    conn.execute("delete from mdm.aa_job")
+    conn.execute("vacuum (truncate false) mdm.aa_job")
+    conn.execute(insert)
+    probes = "select pg_stat_get_xact_numscans('mdm.aa_job_pkey'::regclass)"
+    with conn.transaction():
+        [before] = conn.execute(probes).fetchone()
+        conn.execute(f"select from mdm.{function}(%s)".encode(), (Jsonb({"last_error": "absent"}),))
+        [after] = conn.execute(probes).fetchone()
+    assert after - before >= 500

@@ -46,7 +46,7 @@ begin
         select case when bool_or(p.job_id <> p_job_id) then 0 when w.failures > 0 then 1 else coalesce(p_per_endpoint, 4) end
           - count(*) as posts
         from mdm.aa_webhook_delivery p
-        left join mdm.aa_job j on j.id = p.job_id
+        left join lateral (select j.id, j.lease_no, j.claimed_at, j.completed_at from mdm.aa_job j where j.id = p.job_id offset 0) j on true
         where p.endpoint_id = w.id
           and p.job_id is not null
           -- as mdm._holds_lease, which would be called for each row
