@@ -95,7 +95,7 @@ def one_by_one(
     """Show the jobs, ask, then act on each of them. Raises JobrunnerError if any is refused, or would be."""
     jobs = list(dict.fromkeys(jobs))
     if not yes:
-        rehearsed = [_outcome(session.rehearse, job_id, act(job_id)) for job_id in jobs]
+        rehearsed = [_outcome(session.dry_run, job_id, act(job_id)) for job_id in jobs]
         if any(found.remedy for found in rehearsed):
             show(Outcome._fields, [found for found in rehearsed if found.remedy], as_json=as_json)
             raise JobrunnerError(f"nothing was changed: {_refused(rehearsed)}")

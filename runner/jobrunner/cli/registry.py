@@ -38,6 +38,6 @@ def look_up_kinds(
         return dict(handlers) if named else handlers_here(handlers, here)
 
     try:
-        return Backoff(Database()).sit_out(look, threading.Event(), lambda: False)  # somebody's lock, for instance
+        return Backoff(Database()).retry_transient(look, threading.Event(), lambda: False)
     finally:
         session.close()

@@ -22,7 +22,7 @@ LONGEST_PAUSE_SECONDS: Final = 1.0
 TRUSTED_SECONDS: Final = 30.0  # the first claims after a return: those of what crashed the server, if a job did
 # Classes and codes that pass by themselves: connection, resources, shutdown, conflict, read-only after a failover,
 # lock and statement timeouts. No code at all: the connection broke, or psycopg refused to send a value.
-PASSING: Final = ("08", "40", "53", "57", "58", "25006", "25P03", "55P03")
+TRANSIENT: Final = ("08", "40", "53", "57", "58", "25006", "25P03", "55P03")
 # Where the server raises what has no code of its own: an upgrade replaced its libraries, and it was not restarted.
 LOADING: Final = ("internal_load_library", "incompatible_module_error")
 # libpq reports no SQLSTATE for a failed login.
@@ -34,11 +34,11 @@ SERVER_FULL: Final = re.compile("too many|connection slots|no more connections")
 MAX_CAUSES: Final = 100  # logged for one outage
 
 
-def passes(error: psycopg.Error) -> bool:
+def is_transient(error: psycopg.Error) -> bool:
     """Say whether the same call can succeed later without anybody changing anything."""
     if error.sqlstate is None:
         return not isinstance(error, psycopg.DataError | psycopg.ProgrammingError)
-    return error.sqlstate.startswith(PASSING) or error.diag.source_function in LOADING
+    return error.sqlstate.startswith(TRANSIENT) or error.diag.source_function in LOADING
 
 
 def is_login_refused(error: psycopg.Error) -> bool:
@@ -76,7 +76,7 @@ class Database:
             if is_new:
                 self._causes.add(cause)
         if is_new:
-            level = logging.WARNING if passes(error) and not is_login_refused(error) else logging.ERROR
+            level = logging.WARNING if is_transient(error) and not is_login_refused(error) else logging.ERROR
             event(level, "database_lost", error=first_line(error), sqlstate=error.sqlstate)
 
     def logged_in(self) -> None:
@@ -125,7 +125,7 @@ class Backoff:
             self._failures = 0
             self._database.answered()
 
-    def sit_out(self, call: Callable[[], T], until: threading.Event, given_up: Callable[[], bool]) -> T:
+    def retry_transient(self, call: Callable[[], T], until: threading.Event, given_up: Callable[[], bool]) -> T:
         """Retry a call on transient errors, but not on a refused login. The call must be safe to repeat."""
         while True:
             try:
@@ -134,7 +134,7 @@ class Backoff:
                 if is_login_refused(error):
                     self._database.failed(error)
                     raise
-                if given_up() or until.is_set() or not passes(error):
+                if given_up() or until.is_set() or not is_transient(error):
                     raise
                 self.wait(error, until)
             else:

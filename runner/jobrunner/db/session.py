@@ -17,7 +17,7 @@ import psycopg
 from psycopg import errors
 from psycopg.pq import PGnotify, PipelineStatus, TransactionStatus
 
-from jobrunner.db.backoff import passes
+from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import Call, check, lease_lost, nothing, read, run, send
 from jobrunner.db.connect import JobConnection, Target, connect
 from jobrunner.db.cut import Cut
@@ -153,7 +153,7 @@ class Session:
         with self._own_call() as conn:
             return read(send(conn, call), call)
 
-    def rehearse(self, call: Call[T]) -> T:
+    def dry_run(self, call: Call[T]) -> T:
         """Run a call and roll it back; raises the same errors as `run`."""
         with self._own_call() as conn:
             send(conn, BEGIN)
@@ -283,7 +283,7 @@ def _idle_limit(seconds: float) -> str:
 
 def _is_refusal(error: psycopg.Error) -> bool:
     """Return whether a function met an obstacle such as a trigger, rather than an outage, conflict or lost lease."""
-    return "PL/pgSQL" in (error.diag.context or "") and error.sqlstate != LEASE_LOST and not passes(error)
+    return "PL/pgSQL" in (error.diag.context or "") and error.sqlstate != LEASE_LOST and not is_transient(error)
 
 
 def _in_transaction(conn: psycopg.Connection[Any], call: Call[T], lock_seconds: float) -> T:

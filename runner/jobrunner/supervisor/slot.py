@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import psycopg
 
-from jobrunner.db.backoff import passes
+from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import first_line
 from jobrunner.db.connect import connect
 from jobrunner.db.queries.supervisor import revoked_leases
@@ -197,7 +197,7 @@ class Slot(threading.Thread):
                     recovery.recover_rest(crashed=kill is None or kill.culprits is None)
                     break
                 except psycopg.Error as error:
-                    if self._shutdown.requests or not passes(error):
+                    if self._shutdown.requests or not is_transient(error):
                         event(logging.ERROR, "recovery_failed", database=name, error=first_line(error))
                         break
                     self._sleep(RECONNECT_SECONDS)

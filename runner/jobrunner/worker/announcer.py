@@ -86,4 +86,6 @@ class Announcer:
         # Read in the order in which a lease moves: from a claim in flight, to held, to lingering.
         claiming_since = self._leases.claiming_since
         active = {lease.row.lease_no for lease in (*self._leases.held, *self._leases.lingering)}
-        return [lease_no for lease_no, since in self._holds.items() if lease_no not in active and since < claiming_since]
+        return [
+            lease_no for lease_no, since in self._holds.items() if lease_no not in active and since < claiming_since
+        ]

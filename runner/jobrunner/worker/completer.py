@@ -19,7 +19,7 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import Database, passes
+from jobrunner.db.backoff import Database, is_transient
 from jobrunner.db.call import first_line
 from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, release_job, release_jobs
 from jobrunner.handler.outcome import DONE, Outcome, Verdict, failed, released
@@ -68,7 +68,7 @@ class Completer(Service):
         """Take over the outcome of a job."""
         self._inbox.put((lease, outcome))
 
-    def give_back(self, leases: Iterable[Lease], reason: str, after_seconds: float | None = None) -> None:
+    def release_unstarted(self, leases: Iterable[Lease], reason: str, after_seconds: float | None = None) -> None:
         """Release those of the jobs that no worker has started."""
         for lease in leases:
             if self._leases.end(lease, unless_started=True):
@@ -141,7 +141,7 @@ class Completer(Service):
         try:
             send(batch)
         except psycopg.Error as error:
-            if passes(error) and error.sqlstate not in SLOW:
+            if is_transient(error) and error.sqlstate not in SLOW:
                 raise
             return error
         self._leases.forget(batch)
@@ -178,7 +178,7 @@ class Completer(Service):
             return self._finish
         if outcome.verdict is Verdict.FAILED:
             return self._fail
-        return self._release_started if lease.started_at else self._release_unstarted
+        return self._release_started if lease.started_at else self._release_batch
 
     def _finish(self, batch: Batch) -> None:
         accepted = self.session.run(finish_jobs(*keys(batch), steps=_steps_of(batch)))
@@ -200,7 +200,7 @@ class Completer(Service):
             if lease.row.id in accepted:
                 self._tally.note_failed(lease.row, *accepted[lease.row.id], outcome)
 
-    def _release_unstarted(self, batch: Batch) -> None:
+    def _release_batch(self, batch: Batch) -> None:
         delays = [outcome.after_seconds for outcome in batch.values()]
         self.session.run(release_jobs(*keys(batch), retry_after_seconds=delays))
         for reason in {outcome.text for outcome in batch.values()}:

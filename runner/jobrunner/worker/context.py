@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from jobrunner.db.backoff import Backoff, Database, is_login_refused, passes
+from jobrunner.db.backoff import Backoff, Database, is_login_refused, is_transient
 from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries.finish import finish_in
 from jobrunner.db.queries.worker import check_lease, finish_job, get_payload, get_step, save_step
@@ -238,7 +238,7 @@ class JobContext:
             # If the answer was lost, the completer finds out whether the commit went through.
             lease.finish_sent = error.sqlstate is None or error.sqlstate.startswith(("08", "57", "58"))
             text = f"{type(error).__name__} at commit: {error}"
-            if passes(error) and not lease.finish_sent:  # nothing was committed, through no fault of the job
+            if is_transient(error) and not lease.finish_sent:  # nothing was committed, through no fault of the job
                 return released(text, self._runtime.commit_backoff.seconds_after(error))
             return failed(text)
         lease.finished = True
@@ -311,7 +311,7 @@ class JobContext:
     def _retry(self, call: Callable[[], T]) -> T:
         """Wait out an outage. Only for calls that are safe to repeat."""
         try:
-            return Backoff(self._runtime.database).sit_out(call, self._runtime.stopped, lambda: self.cancelled)
+            return Backoff(self._runtime.database).retry_transient(call, self._runtime.stopped, lambda: self.cancelled)
         except psycopg.Error as error:
             if is_login_refused(error):
                 self._login_error = f"the runner cannot log in: {first_line(error)}"

@@ -11,7 +11,7 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import Database, passes
+from jobrunner.db.backoff import Database, is_transient
 from jobrunner.db.connect import connect
 from jobrunner.db.queries.producer import count_open, count_waiting
 from jobrunner.db.queries.worker import claim_job, release_claims
@@ -112,7 +112,7 @@ class Fetcher(Service):
         try:
             found = self.session.run(release_claims(worker_id=self._plan.runner_id, known_ids=known))
         except psycopg.Error as error:
-            self._answer_lost = passes(error)  # after a permanent error they are left to recovery
+            self._answer_lost = is_transient(error)  # after a permanent error they are left to recovery
             raise
         self._answer_lost = False
         if found:
@@ -122,7 +122,7 @@ class Fetcher(Service):
         if now >= self._release_at:
             self._release_at = inf
             dispatched = [lease for lease in self._leases.held if lease.dispatched]
-            self._completer.give_back(dispatched, "behind a long handler")
+            self._completer.release_unstarted(dispatched, "behind a long handler")
 
     def _check_login(self) -> None:
         """Raise while the server refuses new connections: ours may still work, but a handler would get none."""
@@ -194,7 +194,7 @@ class Fetcher(Service):
         for row, seconds in throttled:
             postponed = [Lease(row, now)]
             self._leases.add(postponed)
-            self._completer.give_back(postponed, "rate limit", seconds)
+            self._completer.release_unstarted(postponed, "rate limit", seconds)
         self._jobs_left -= len(allowed)
         self._prefetch.claimed(allowed=len(allowed), throttled=len(throttled), limited=all(row.limited for row in rows))
         self._meter.claimed(allowed)

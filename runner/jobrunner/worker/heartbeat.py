@@ -111,8 +111,8 @@ class Heartbeat(Service):
         while self._unflushed and monotonic() < deadline:
             lease = self._unflushed.pop()
             progress = lease.progress
-            if progress is not None and progress is not lease.progress_told and not lease.ending:
-                lease.progress_told = progress
+            if progress is not None and progress is not lease.saved_progress and not lease.ending:
+                lease.saved_progress = progress
                 with suppress(LeaseLost, psycopg.Error):
                     self.session.run(save_step(*lease.key, name="progress", value=progress))
 

@@ -41,7 +41,7 @@ class Isolation:
             return
         others = [lease for lease in self._leases.held if lease is not suspect]
         if _crashed_repeatedly(suspect) and any(map(_crashed_repeatedly, others)):
-            self._completer.give_back([suspect], "another job runs alone", ALONE_SECONDS)
+            self._completer.release_unstarted([suspect], "another job runs alone", ALONE_SECONDS)
         elif all(lease.started_at and now - lease.started_at > ALONE_SECONDS for lease in others):
             self._ends_at = now + ALONE_SECONDS
             self._workers.dispatch([suspect])

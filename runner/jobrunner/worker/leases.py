@@ -35,8 +35,8 @@ class Lease:
     finish_sent: bool = False  # finish_job was sent with the handler's writes; whether that was committed is not known
     finished: bool = False  # it was, though the handler may go on
     refusal_logged: bool = False
-    progress: str | None = None  # what the handler told last, as JSON
-    progress_told: str | None = None  # and what the database knows of it
+    progress: str | None = None  # the latest that the handler reported, as JSON
+    saved_progress: str | None = None
 
     @property
     def key(self) -> tuple[int, int]:

@@ -173,7 +173,7 @@ class Pool:
             expects_jobs = self._fetcher.claiming and not self._fetcher.backoff.failing
             if not expects_jobs and not self._unfinished():
                 return
-            self._completer.give_back(self._leases.held, "stop")
+            self._completer.release_unstarted(self._leases.held, "stop")
             self._tick(FAST_TICK_SECONDS, watch)
 
     def _shut_down(self) -> bool:

@@ -8,7 +8,7 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import passes
+from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import first_line
 from jobrunner.db.queries.upkeep import run_schedules
 from jobrunner.db.session import Session
@@ -36,7 +36,7 @@ class ScheduleTimer:
         try:
             jobs, has_batches, next_seconds = self._session.run(run_schedules())
         except psycopg.Error as error:
-            if passes(error):
+            if is_transient(error):
                 raise
             event(logging.ERROR, "schedules_refused", error=first_line(error), sqlstate=error.sqlstate)
             self.due_at = monotonic() + ERROR_SECONDS

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from jobrunner.db import backoff as module
-from jobrunner.db.backoff import TRUSTED_SECONDS, Backoff, Database, passes
+from jobrunner.db.backoff import TRUSTED_SECONDS, Backoff, Database, is_transient
 
 pytestmark = pytest.mark.any_version
 
@@ -93,7 +93,7 @@ def test_backoff_trusts_a_database_that_has_been_there_for_a_minute(monkeypatch:
     ],
 )
 def test_backoff_passes_by_itself(error: psycopg.Error) -> None:
-    assert passes(error)
+    assert is_transient(error)
 
 
 @pytest.mark.parametrize(
@@ -106,4 +106,4 @@ def test_backoff_passes_by_itself(error: psycopg.Error) -> None:
     ],
 )
 def test_backoff_that_somebody_has_to_mend(error: psycopg.Error) -> None:
-    assert not passes(error)
+    assert not is_transient(error)

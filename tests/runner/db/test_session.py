@@ -128,10 +128,10 @@ def test_session_takes_another_connection_than_one_that_was_left_in_a_pipeline(o
 @pytest.mark.parametrize("pooler", [False, True])
 def test_session_rehearsal_leaves_nothing(conn: Connection, opened: Open, pooler: bool) -> None:
     session, job_id = opened(pooler=pooler), enqueue(conn)
-    assert session.rehearse(stop_job(job_id=job_id, reason=None, actor_principal_id=None)) == "stopped"
+    assert session.dry_run(stop_job(job_id=job_id, reason=None, actor_principal_id=None)) == "stopped"
     assert (status(conn, job_id), session.status) == ("pending", TransactionStatus.IDLE)
     with pytest.raises(psycopg.Error, match="no job 99"):
-        session.rehearse(stop_job(job_id=99, reason=None, actor_principal_id=None))
+        session.dry_run(stop_job(job_id=99, reason=None, actor_principal_id=None))
     assert session.status is TransactionStatus.IDLE
 
 

@@ -13,7 +13,9 @@ KIND = "held"
 def sync(conn: Connection, *stopped: Row, runner: str = "w1", stuck: tuple[int, ...] = ()) -> list[int]:
     call(conn, "announce_runner", runner_id=runner, kinds=[KIND])
     leases = [row["lease_no"] for row in stopped]
-    return call(conn, "sync_holds", runner_id=runner, stopped_lease_nos=leases, stuck_job_ids=list(stuck))[0]["sync_holds"]
+    return call(conn, "sync_holds", runner_id=runner, stopped_lease_nos=leases, stuck_job_ids=list(stuck))[0][
+        "sync_holds"
+    ]
 
 
 @pytest.fixture(params=["lock_key", "max_running", "max_running_per_tenant"])
