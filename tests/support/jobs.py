@@ -136,8 +136,7 @@ def job(conn: Connection, job_id: int) -> Row:
 
 def status(conn: Connection, job_id: int) -> str:
     """Return the status of a job, `gone` when there is none."""
-    row = stored(conn, job_id)
-    return "gone" if row is None else str(row["status"])
+    return str(value(conn, "select coalesce((select status::text from mdm.aa_job where id = %s), 'gone')", job_id))
 
 
 def statuses(conn: Connection) -> dict[str, int]:

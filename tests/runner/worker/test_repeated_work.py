@@ -27,16 +27,19 @@ REFUSE = """
 
 
 @pytest.mark.parametrize(
-    ("then", "result", "end"),
+    ("then", "result", "end", "in_chunk"),
     [
-        ("accepted", None, "done"),
-        ("accepted", 7, "done"),
-        ("time is up", 7, "pending"),
-        ("shutdown", None, "pending"),
-        ("cancelled", 7, "failed"),
+        ("accepted", None, "done", False),
+        ("accepted", 7, "done", False),
+        ("time is up", 7, "pending", False),
+        ("shutdown", None, "pending", False),
+        ("cancelled", 7, "failed", False),  # a cancellation would wait for an open chunk
+        ("accepted", None, "done", True),
+        ("accepted", 7, "done", True),
+        ("time is up", 7, "pending", True),
+        ("shutdown", None, "pending", True),
     ],
 )
-@pytest.mark.parametrize("in_chunk", [False, True])
 def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
     fresh_dsn: str,
     connect: Callable[..., Connection],
