@@ -17,6 +17,7 @@ declare
   c_compared_characters constant int := 300;  -- where _blank_error truncates
   v_filter jsonb := mdm._read_filter(coalesce(p_filter, '{}'),
     array['job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
+  v_kinds text[] := array(select distinct coalesce(v_filter ->> 'job_kind', k.job_kind) from mdm.aa_job_kind k);
 begin
   return query
     select sum(g.jobs)::bigint, g.job_kind, g.error, count(distinct g.tenant_id), min(g.first_at), max(g.last_at), max(g.id)
@@ -31,14 +32,13 @@ begin
           end as error
         from (
           select w.*
-          from mdm.aa_job_kind k
+          from unnest(v_kinds) k (job_kind)
           cross join lateral (
             select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error
             from mdm.aa_job j
             where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = k.job_kind
             order by j.completed_at desc, j.id desc
             limit c_rows) w
-          where k.job_kind = coalesce(v_filter ->> 'job_kind', k.job_kind)
           order by w.completed_at desc, w.id desc
           limit c_rows) j
         where v_filter = '{}' or (select mdm._fits_filter(f, v_filter) from mdm.aa_job f where f.id = j.id)) d
