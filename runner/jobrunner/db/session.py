@@ -208,7 +208,7 @@ class Session:
         """Run the calls and then `commit(last)`. A refusal repeats them while `retry` returns True.
 
         A savepoint keeps the earlier writes. All calls run under it: locking a row outside a savepoint and updating it
-        inside would create a multixact for every job.
+        inside would create a multixact for every job. A finishing chunk, which has locked the row, pays that cost.
         """
         self._require_transaction()
         with self._own_call(self._conn) as conn:

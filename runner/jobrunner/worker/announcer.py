@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import threading
 from math import inf
-from time import monotonic
+from time import monotonic, sleep
 from typing import Final
+
+import psycopg
 
 from jobrunner.db.queries.process import announce_runner
 from jobrunner.db.session import Session
@@ -18,6 +20,8 @@ from jobrunner.worker.workers import Workers
 
 ANNOUNCE_SECONDS: Final = 5.0
 FULL_SECONDS: Final = 1.0  # once claims have come back full for this long, notifications are of no use
+HOLD_POLL_SECONDS: Final = 0.25
+NO_KINDS: Final = ("(stopped)",)  # an empty list would unregister the runner
 
 
 class Announcer:
@@ -30,6 +34,7 @@ class Announcer:
         self._full_since = inf
         self._announced_notify = True
         self._due_at = 0.0
+        self._has_stopped = False
         self._holds: dict[int, float] = {}  # lease number -> since when the hold is known
         self._exiting = threading.Event()
         self._exit_announced = threading.Event()
@@ -64,10 +69,10 @@ class Announcer:
             return
         announcement = announce_runner(
             self._plan.runner_id,
-            self._plan.kinds,
+            NO_KINDS if self._has_stopped else self._plan.kinds,
             self._plan.tenant_ids,
             wants_notify=wants_notify,
-            free=self._plan.concurrency - len(self._workers.busy),
+            free=0 if self._has_stopped else self._plan.concurrency - len(self._workers.busy),
             stuck=len(self._workers.stuck),
             stopped_lease_nos=stopped,
             stuck_job_ids=[lease.row.id for lease in self._leases.lingering] if exiting else [],
@@ -78,6 +83,18 @@ class Announcer:
         self._due_at = monotonic() + ANNOUNCE_SECONDS
         if exiting:
             self._exit_announced.set()
+
+    def outlast_holds(self, session: Session) -> None:
+        """Stay registered, without serving any kind, until the stuck handlers have stopped and their holds are gone."""
+        self._has_stopped = True
+        self._due_at = 0.0
+        while self._leases.has_blocker or self._holds:
+            try:
+                self.announce(session, force=False)
+            except psycopg.Error:
+                if not self._leases.has_blocker:
+                    return
+            sleep(HOLD_POLL_SECONDS)
 
     def _stopped_holds(self) -> list[int]:
         """Return the holds for which no handler is running or about to run."""

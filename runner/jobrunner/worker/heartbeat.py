@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import threading
 from contextlib import suppress
-from time import monotonic, sleep
+from time import monotonic
 from typing import Final
 
 import psycopg
@@ -92,14 +92,8 @@ class Heartbeat(Service):
             self._flush_progress()
 
     def close(self) -> None:
-        # An application lives on after its embedded runner, and so does a stuck handler. Its hold needs a live runner.
-        while self._plan.embedded and (self._leases.has_blocker or self.announcer.has_holds):
-            try:
-                self.announcer.announce(self.session, force=False)
-            except psycopg.Error:
-                if not self._leases.has_blocker:
-                    break
-            sleep(TICK_SECONDS)
+        if self._plan.embedded:  # the application lives on, and so does a stuck handler
+            self.announcer.outlast_holds(self.session)
         with suppress(psycopg.Error):  # the runner's row expires then
             self.session.run(sign_off(runner_id=self._plan.runner_id))
         super().close()

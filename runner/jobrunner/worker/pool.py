@@ -193,8 +193,9 @@ class Pool:
         while (self._fetcher.claiming or self._leases.count) and monotonic() < deadline:
             sleep(FAST_TICK_SECONDS)
         self._stop_threads()
-        unreported = [lease.row for lease in self._leases.held]
-        note_left(unreported)
+        unreported = self._leases.held
+        self._leases.forget(unreported)
+        note_left(lease.row for lease in unreported)
         event(logging.INFO, "runner_stopped", runner_id=self._plan.runner_id)
         return bool(unfinished or unreported)
 

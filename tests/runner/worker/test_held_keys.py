@@ -114,8 +114,25 @@ def test_stuck_handler_keeps_its_key_after_an_embedded_runner_has_stopped(conn, 
             await asyncio.to_thread(held.entered)
 
     asyncio.run(application())
+    eventually(lambda: value(conn, "select mdm.count_runners(%s)", KIND) == 0)
     ran_beside = drain(dsn, {KIND: lambda job, ctx: None}).done
     held.out.set()
     assert ran_beside == 0
     eventually(lambda: value(conn, "select count(*) from mdm.aa_job_runner") == 0)
     assert [row["id"] for row in claim(conn, KIND)] == [job_id]
+
+
+def test_embedded_runner_ends_the_hold_of_a_job_that_it_could_not_release(conn, dsn, connect):
+    enqueue(conn, KIND, lock_key="k")
+    held = Held()
+    locker = connect(autocommit=False)
+
+    async def application():
+        async with running(dsn, {KIND: held}, grace=0):
+            await asyncio.to_thread(held.entered)
+            locker.execute("select from mdm.aa_job for no key update")
+
+    asyncio.run(application())
+    held.out.set()
+    eventually(lambda: value(conn, "select count(*) from mdm.aa_job_runner") == 0)
+    assert value(conn, "select count(*) from mdm.aa_job_hold") == 0
