@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import count
-from typing import Any, Final, Generic, LiteralString, TypeVar
+from typing import Any, Final, Generic, LiteralString, NamedTuple, TypeVar
 
 import psycopg
-from psycopg import errors, generators
+from psycopg import abc, errors, generators
 from psycopg.adapt import PyFormat, Transformer
 from psycopg.pq import ExecStatus, Format
 from psycopg.pq.abc import PGresult
@@ -65,24 +65,35 @@ def _function_sql(function: LiteralString, columns: LiteralString, names: tuple[
     return f"select {columns} from {called}" if columns else f"select {called}"
 
 
-def run(conn: psycopg.Connection[Any], call: Call[T_co], prepared: dict[bytes, bytes]) -> T_co:
-    """Run a call in a transaction of its own; `prepared` has the statements that the connection knows, and their names.
+class Prepared(NamedTuple):
+    """A prepared statement, with the transformer that caches its dumpers and loaders."""
+
+    name: bytes
+    transformer: abc.Transformer
+
+
+def run(conn: psycopg.Connection[Any], call: Call[T_co], prepared: dict[bytes, Prepared]) -> T_co:
+    """Run a call in a transaction of its own; `prepared` has the statements that the connection knows.
 
     Without a cursor: after a pause that takes half of the time.
     """
     statement, names = _numbered(call.sql)
-    transformer = Transformer(conn)
-    values = transformer.dump_sequence([call.params[name] for name in names], [PyFormat.TEXT] * len(names))
     with conn.lock:
         if statement not in prepared:
-            conn.pgconn.send_prepare(name := b"call_%d" % next(NUMBERS), statement)
+            name = b"call_%d" % next(NUMBERS)
+            conn.pgconn.send_prepare(name, statement)
             _result(conn)
-            prepared[statement] = name
-        conn.pgconn.send_query_prepared(prepared[statement], values, result_format=call.result_format)
+            prepared[statement] = Prepared(name, Transformer(conn))
+        name, transformer = prepared[statement]
+        values = transformer.dump_sequence([call.params[each] for each in names], [PyFormat.TEXT] * len(names))
+        conn.pgconn.send_query_prepared(name, values, result_format=call.result_format)
         result = _result(conn)
     transformer.set_pgresult(result)
     make = _named(tuple(result.fname(i) for i in range(result.nfields))) if call.named else tuple
-    return call.read(transformer.load_rows(0, result.ntuples, make))
+    try:
+        return call.read(transformer.load_rows(0, result.ntuples, make))
+    finally:
+        transformer.set_pgresult(None)  # the result may be large
 
 
 @cache

@@ -18,7 +18,7 @@ from psycopg import errors
 from psycopg.pq import PGnotify, PipelineStatus, TransactionStatus
 
 from jobrunner.db.backoff import is_transient
-from jobrunner.db.call import Call, check, lease_lost, nothing, read, run, send
+from jobrunner.db.call import Call, Prepared, check, lease_lost, nothing, read, run, send
 from jobrunner.db.connect import JobConnection, Target, connect
 from jobrunner.db.cut import Cut
 from jobrunner.errors import LEASE_LOST
@@ -56,7 +56,7 @@ class Session:
         self._lock_seconds = lock_seconds  # lock_timeout of a call; 0 = none
         self._lock = threading.Lock()  # another thread may sever while the owner opens or closes
         self._conn: JobConnection | None = None
-        self._prepared: dict[bytes, bytes] = {}  # what the connection has prepared
+        self._prepared: dict[bytes, Prepared] = {}  # what the connection has prepared
         self._notified: list[PGnotify] = []
         self._severed = False
         self._client_check = [CLIENT_CHECK]

@@ -144,8 +144,11 @@ class Fetcher(Service):
                 return False
             # A job or hold that ends during the claim may make a job due.
             was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds)
-            rows = self._claim(size)
+            began = monotonic()
+            rows = self._claim(size, began)
+            ended = monotonic()
             throttled = self._dispatch(rows)
+        self._floor.claimed(rows, began, ended)
         self._plan_next_claim(rows, full=len(rows) >= size, throttled=throttled)
         if self._plan.mode is Mode.ONCE or self._jobs_left <= 0:
             self.drained = True
@@ -162,23 +165,20 @@ class Fetcher(Service):
             return 0
         return int(min(self._prefetch.claim_size(free=self._workers.free, held=self._leases.count), self._jobs_left))
 
-    def _claim(self, size: int) -> Sequence[ClaimedRow]:
-        began = monotonic()
+    def _claim(self, size: int, now: float) -> Sequence[ClaimedRow]:
         claim = claim_job(
             worker_id=self._plan.runner_id,
             kinds=self._plan.kinds,
             tenant_ids=self._plan.tenant_ids,
             limit=size,
-            floor=self._floor.next(began),
+            floor=self._floor.next(now),
             durable=not self._database.trusted,
         )
         try:
-            rows = self.session.run(claim)
+            return self.session.run(claim)
         except psycopg.Error:
             self._answer_lost = True
             raise
-        self._floor.claimed(rows, began, monotonic())
-        return rows
 
     def _dispatch(self, rows: Sequence[ClaimedRow]) -> bool:
         """Pass jobs to the workers and postpone those over a rate limit. Returns whether any was postponed."""
