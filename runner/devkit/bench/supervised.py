@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from time import monotonic, sleep
@@ -29,16 +29,21 @@ PATIENCE_SECONDS: Final = 120
 
 def processes(bench: Bench) -> None:
     """Compare one process, two processes and Celery's prefork pool of two, which runs one job in each process."""
-    jobs = 40 if bench.quick else 120
+    _compare(bench, "CPU-bound jobs", cpu_seconds=0)
+    # The speed of a shared machine varies more than the systems differ. A fixed CPU time cancels that out.
+    _compare(bench, "jobs of 50 ms CPU time", cpu_seconds=0.05)
+
+
+def _compare(bench: Bench, what: str, *, cpu_seconds: float) -> None:
+    jobs = 20 if bench.quick else 120
+    environ = {"PYTHONPATH": str(HERE / "peers"), "BENCH_CPU_SECONDS": str(cpu_seconds)}
     memory: list[float] = []
 
     def ours(*arguments: str) -> float:
         with bench.database() as dsn:
             with psycopg.connect(dsn) as conn:
                 conn.execute("select mdm.enqueue_job('noop') from generate_series(1, %s)", (jobs,))
-            with bench.runner(
-                dsn, *arguments, handlers="cpu_job", environ={"PYTHONPATH": str(HERE / "peers")}
-            ) as process:
+            with bench.runner(dsn, *arguments, handlers="cpu_job", environ=environ) as process:
                 rate = _steady_rate(bench, jobs)
                 if arguments:
                     memory.append(resident_mb(process.pid))
@@ -48,12 +53,12 @@ def processes(bench: Bench) -> None:
     systems["two processes, --concurrency 1"] = partial(ours, "--processes", "2", "--concurrency", "1")
     python = os.environ.get("BENCH_PYTHON", sys.executable)
     if bench.options.peers and _has_celery(bench, python):
-        systems["Celery prefork"] = partial(_celery, bench, python, jobs)
+        systems["Celery prefork"] = partial(_celery, bench, python, jobs, environ)
     rates = bench.alternate(systems)
     two = rates.pop("two")
     for name, baseline in rates.items():
-        bench.report("processes", f"CPU-bound jobs, {name}", baseline, "jobs/s")
-        bench.report("processes", "CPU-bound jobs, --processes 2", two, "jobs/s", baseline, name)
+        bench.report("processes", f"{what}, {name}", baseline, "jobs/s")
+        bench.report("processes", f"{what}, --processes 2", two, "jobs/s", baseline, name)
     bench.report("processes", "memory of the supervisor", memory, "MB")
 
 
@@ -76,9 +81,10 @@ def _has_celery(bench: Bench, python: str) -> bool:
     return True
 
 
-def _celery(bench: Bench, python: str, jobs: int) -> float:
+def _celery(bench: Bench, python: str, jobs: int, environ: Mapping[str, str]) -> float:
     bench.forget()
-    with bench.redis() as url, bench.process([python, str(HERE / "peers" / "cpu_celery.py"), url, str(jobs)], {}):
+    driver = str(HERE / "peers" / "cpu_celery.py")
+    with bench.redis() as url, bench.process([python, driver, url, str(jobs)], environ):
         return _steady_rate(bench, jobs)
 
 
