@@ -1,4 +1,4 @@
-"""Hypothesis: short and the same every time under CI, longer by HYPOTHESIS_PROFILE=long."""
+"""Hypothesis: seeded by default. HYPOTHESIS_PROFILE=short or long draws new examples."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ COMMON: dict[str, Any] = {
 settings.register_profile("ci", derandomize=True, database=None, **COMMON)
 settings.register_profile("short", **COMMON)
 settings.register_profile("long", max_examples=2000, **COMMON)
-settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") else "short"))
+settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE") or "ci")
 
 
 @pytest.fixture

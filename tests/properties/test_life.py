@@ -399,8 +399,7 @@ def ids_of(jobs: list[Job]) -> list[int]:
     return [job.id for job in jobs]
 
 
-@pytest.mark.slow
-def test_life_of_jobs_is_as_the_model_says(conn: Connection, connect: Any) -> None:
+def set_up_kinds(conn: Connection) -> None:
     conn.execute("insert into mdm.aa_tenant (id) select unnest(%s::uuid[])", (list(TENANTS),))
     for name, kind in KINDS.items():
         make_kind(
@@ -414,6 +413,23 @@ def test_life_of_jobs_is_as_the_model_says(conn: Connection, connect: Any) -> No
             jitter=kind.jitter,
             **{f"retention_{state}": "1 hour" if state in kind.purges else None for state in ENDED},
         )
+
+
+def test_purge_keeps_a_job_until_the_older_one_of_its_key_is_gone(conn: Connection, connect: Any) -> None:
+    set_up_kinds(conn)
+    life = Life(conn, connect())
+    for index in range(2):
+        life.enqueue(request=Request("model_full", index, key="k", update=True))
+        life.administrate(pick=(False, index), act="stop_job")
+    for left in (1, 0):
+        life.purge(drawn=[(True, 0), (True, 1)])
+        life.stored_is_as_the_model_says()
+        assert len(life.model.jobs) == left
+
+
+@pytest.mark.slow
+def test_life_of_jobs_is_as_the_model_says(conn: Connection, connect: Any) -> None:
+    set_up_kinds(conn)
     producer = connect()
     long = os.environ.get("HYPOTHESIS_PROFILE") == "long"
     run_state_machine_as_test(

@@ -99,6 +99,11 @@ class Model:
         newest = self.newest(job.scope)
         return newest is not None and newest.key_no > job.key_no
 
+    def has_older(self, job: Job) -> bool:
+        """Whether an older job of its key could still run."""
+        older = (each for each in self.jobs.values() if each.scope == job.scope and each.key_no < job.key_no)
+        return any(each.status != "done" for each in older)
+
     def owns(self, lease: Lease) -> bool:
         job = self.jobs.get(lease[0])
         return job is not None and job.status == "running" and job.lease_no == lease[1]
@@ -279,6 +284,7 @@ class Model:
     def purge(self, old: Iterable[int]) -> int:
         """Delete ended jobs whose retention has passed; what was not done leaves a trace (D22)."""
         gone = [job for job in map(self.jobs.__getitem__, old) if job.status in self.kinds[job.job_kind].purges]
+        gone = [job for job in gone if not self.has_older(job)]
         for job in gone:
             if job.status != "done":
                 self.audit[job.id, "job_discard"] += 1
