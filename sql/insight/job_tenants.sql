@@ -60,6 +60,7 @@ begin
           limit c_most)) j
       where j.tenant_id is not null) c
     group by c.tenant_id, c.job_kind
+    having exists (select from mdm.aa_tenant t where t.id = c.tenant_id)
     order by 4 desc, 6 desc, 2, c.job_kind
     limit p_limit;
 end

@@ -107,3 +107,10 @@ def test_job_minutes_written_by_two_at_once_are_written_once(
     other.commit()
     conn.execute("select mdm.cleanup_step()")
     assert minutes(conn) == [("reindex", 2, 1)]
+
+
+def test_job_tenants_omits_a_deleted_tenant(conn: Connection) -> None:
+    enqueue(conn, tenant_id=make_tenant(conn))
+    conn.execute("set session_replication_role = replica")  # leaves the job behind
+    conn.execute("delete from mdm.aa_tenant")
+    assert call(conn, "job_tenants") == []
