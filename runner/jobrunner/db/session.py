@@ -192,20 +192,19 @@ class Session:
             self.close()  # or a handler that catches the error would go on in autocommit mode
             raise
 
-    def commit(self, *calls: Call[Any]) -> None:
-        """Clean the session, run the calls and commit, in one round trip.
-
-        The cleaning comes first: after a handler's SET ROLE the calls might lack their rights, and the role's timeouts
-        are not for them. Raises CommitLost when there is no valid transaction, and the same errors as `run`.
-        """
+    def commit(self) -> None:
+        """Commit. Raises CommitLost when there is no valid transaction, and the same errors as `run`."""
         self._require_transaction()
         with self._own_call(self._conn) as conn:
-            _script(conn, *([CLEAN] if calls else []), *calls, COMMIT.sql)
+            _script(conn, COMMIT.sql)
 
     def commit_with_retries(
         self, calls: Sequence[Call[Any]], last: Call[Any], idle_seconds: float, retry: Callable[[psycopg.Error], bool]
     ) -> None:
-        """Run the calls and then `commit(last)`. A refusal repeats them while `retry` returns True.
+        """Clean the session, run the calls and `last`, and commit. A refusal repeats them while `retry` returns True.
+
+        The cleaning comes first: after a handler's SET ROLE the calls might lack their privileges, and the role's
+        timeouts are not for them.
 
         A savepoint keeps the earlier writes. All calls run under it: locking a row outside a savepoint and updating it
         inside would create a multixact for every job. A finishing chunk, which has locked the row, pays that cost.

@@ -198,7 +198,7 @@ def test_session_commit_runs_its_calls_in_the_open_transaction(conn: Connection,
     row = claim_one(conn)
     session = opened()
     session.begin(10).execute("update mdm.aa_tenant set name = name")
-    session.commit(finish_job(job_id=job_id, lease_no=row["lease_no"]))
+    session.commit_with_retries([], finish_job(job_id=job_id, lease_no=row["lease_no"]), 10, lambda error: False)
     assert job(conn, job_id)["status"] == "done"
 
 
@@ -229,7 +229,7 @@ def test_b55_session_forgets_what_a_handler_left(conn: Connection, opened: Open,
     if way == "handler commits":
         given.execute("commit")
     if way == "commit":
-        session.commit(ask("select 1"))
+        session.commit_with_retries([], ask("select 1"), 10, lambda error: False)
     else:
         session.rollback()
     after = session.connection()
@@ -320,7 +320,7 @@ def test_session_logs_what_the_server_warns_of_and_not_what_it_mentions(
 
     session.run(Call(SAY.format("warning"), nothing))
     session.begin(10).execute(SAY.format("warning").encode())
-    session.commit(Call(SAY.format("warning"), nothing))
+    session.commit_with_retries([], Call(SAY.format("warning"), nothing), 10, lambda error: False)
     line = {"session": "test", "sqlstate": "MJ999", "message": "no ink left", "detail": "two", "hint": "buy some"}
     assert said(lines, "server_warning") == [line] * 3
     assert {record.levelname for record in lines.records} == {"WARNING"}
