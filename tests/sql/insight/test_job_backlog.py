@@ -18,8 +18,7 @@ def backlog(conn: Connection, kind: str = "reindex") -> dict[str, Any]:
     return next(row for row in call(conn, "job_backlog") if row["job_kind"] == kind)
 
 
-def test_job_backlog_divides_due_jobs_by_recent_throughput(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
-    conn = connect(dsn=fresh_dsn)  # earlier tests may have made the shared table large enough to be sampled
+def test_job_backlog_divides_due_jobs_by_recent_throughput(conn: Connection) -> None:
     conn.execute(INSERT, ("reindex", "-1 hour", 1290))
     found = backlog(conn)
     assert (found["due"], found["estimated"], found["drain_seconds"]) == (1290, [], None)
