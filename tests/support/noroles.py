@@ -18,6 +18,8 @@ OWNER = "owner_of_all"
 # These tests expect separate privileges, or the results of a built-in kind.
 NOT_APPLICABLE = {
     "test_set_default_rate_limits_is_the_administrators",
+    "test_schedule_cleanup_is_idempotent_and_ticks",
+    "test_schedule_cleanup_refuses_roles_that_could_not_do_it",
     "test_cancel_job_can_be_granted_alone_and_respects_tenants",
     "test_limit_of_a_kind_counts_jobs_that_a_bound_worker_does_not_see",
     "test_bound_login_that_may_read_all_tables_sees_its_tenants_jobs_only",
