@@ -40,6 +40,7 @@ MAX_BACKOFF_SECONDS: Final = 30.0
 STABLE_SECONDS: Final = 10.0  # a child that has worked this long resets the backoff
 MAX_FAILED_STARTS: Final = 5  # a drain gives up when this many children in a row die without starting a job
 RECONNECT_SECONDS: Final = 1.0
+REFUSED_SECONDS: Final = 15.0  # how long a refused recovery is retried; the next child waits for it
 LOCK_SECONDS: Final = 3.0
 EXIT_SECONDS: Final = 12.0  # after the grace period, for a child to stop its programs and release its jobs
 UNHEALTHY_SECONDS: Final = 30.0
@@ -187,17 +188,19 @@ class Slot(threading.Thread):
         return self._failed_starts >= MAX_FAILED_STARTS or (self.error is not None and not self._group.started)
 
     def _recover(self, started: Started, kill: Kill | None, timed_out: Sequence[Running]) -> None:
-        """Settle a dead child's jobs, waiting out an outage. Whatever remains is recovered after its stale_ttl."""
+        """Settle a dead child's jobs, waiting out an outage or brief refusal. The rest wait for their stale_ttl."""
         name = self._database.name
         with closing(Session(self._group.target, "supervisor", lock_seconds=LOCK_SECONDS)) as session:
             recovery = Recovery(session, name, started.runner_id, self._group.meter)
+            give_up_at = inf
             while True:
                 try:
                     recovery.fail_timed_out(timed_out)
                     recovery.recover_rest(crashed=kill is None or kill.culprits is None)
                     break
                 except psycopg.Error as error:
-                    if self._shutdown.requests or not is_transient(error):
+                    give_up_at = inf if is_transient(error) else min(give_up_at, monotonic() + REFUSED_SECONDS)
+                    if self._shutdown.requests or monotonic() >= give_up_at:
                         event(logging.ERROR, "recovery_failed", database=name, error=first_line(error))
                         break
                     self._sleep(RECONNECT_SECONDS)

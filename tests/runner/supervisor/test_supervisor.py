@@ -175,6 +175,29 @@ def test_poison_job_is_found_without_waiting_for_the_stale_ttl(stage: Stage, con
 
 
 @slow
+@pytest.mark.parametrize(("kind", "misbehaviour"), [("act", "crash"), ("timed", "hang")])
+@pytest.mark.parametrize("then", ["accepted", "time is up"])
+def test_refused_recovery_is_retried_for_a_while(stage, fresh_dsn, connect, kind, misbehaviour, then):
+    db = connect(dsn=fresh_dsn)
+    make_kind(db, "act", max_attempts=1)
+    make_kind(db, "timed", max_attempts=1, handler_timeout="1 second")
+    db.execute("""
+        create sequence public.refusals;
+        create function public.refuse() returns trigger language plpgsql security definer
+          as $$ begin perform nextval('public.refusals'); raise 'the audit is full'; end $$;
+        create trigger refuse before insert on mdm.aa_audit_log for each row
+          when (new.action = 'job_dlq') execute function public.refuse()""")
+    guilty = enqueue(db, kind, {"then": misbehaviour})
+    command = stage.start("--processes 1 --grace 0", own=fresh_dsn)
+    eventually(lambda: value(db, "select last_value from public.refusals") > 1)
+    if then == "accepted":
+        db.execute("drop trigger refuse on mdm.aa_audit_log")
+    assert stage.pid_of(enqueue(db, "act")) != stage.pid_of(guilty)
+    expected = ("dlq", 0) if then == "accepted" else ("running", 1)
+    assert (status(db, guilty), len(command.events("recovery_failed"))) == expected
+
+
+@slow
 def test_crashing_child_is_restarted_with_backoff(stage: Stage, conn: Connection) -> None:
     command = stage.start("--processes 1 --metrics-port 0")
     first = enqueue(conn, "act")
