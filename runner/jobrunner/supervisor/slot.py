@@ -199,7 +199,8 @@ class Slot(threading.Thread):
                     recovery.recover_rest(crashed=kill is None or kill.culprits is None)
                     break
                 except psycopg.Error as error:
-                    give_up_at = inf if is_transient(error) else min(give_up_at, monotonic() + REFUSED_SECONDS)
+                    if not is_transient(error):
+                        give_up_at = min(give_up_at, monotonic() + REFUSED_SECONDS)
                     if self._shutdown.requests or monotonic() >= give_up_at:
                         event(logging.ERROR, "recovery_failed", database=name, error=first_line(error))
                         break
