@@ -72,7 +72,8 @@ class Context(Protocol):
     def finish(self, session: Any, result: object = None) -> Any:
         """Complete the job in your own transaction, so that one commit stores your writes and completes the job.
 
-        If the lease is lost, your driver raises an error with SQLSTATE MJ001, which aborts the transaction.
+        If the lease is lost, your driver raises an error with SQLSTATE MJ001, which aborts the transaction. If a
+        trigger refuses the completion, the call keeps your writes and retries for 15 seconds before it raises.
 
         Args:
             session: A session or connection, as for `Kind.enqueue`. Await the call if it is asynchronous.

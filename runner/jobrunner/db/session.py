@@ -21,6 +21,7 @@ from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import Call, Prepared, check, lease_lost, nothing, read, run, send
 from jobrunner.db.connect import JobConnection, Target, connect
 from jobrunner.db.cut import Cut
+from jobrunner.db.server_error import server_error
 from jobrunner.errors import LEASE_LOST
 
 T = TypeVar("T")
@@ -222,7 +223,8 @@ class Session:
                     _script(conn, *opening, last, COMMIT.sql)
                     return
                 except psycopg.Error as error:
-                    if self.status is not TransactionStatus.INERROR or not _is_refusal(error):
+                    is_refusal = server_error(error).is_refusal and not is_transient(error)
+                    if self.status is not TransactionStatus.INERROR or not is_refusal:
                         raise
                     _script(conn, f"rollback to {SAVEPOINT}", _idle_limit(idle_seconds))
                     opening = []
@@ -278,11 +280,6 @@ class Session:
 def _idle_limit(seconds: float) -> str:
     milliseconds = max(1, min(int(seconds * 1000), 2_147_483_647))  # 0 would switch the timeout off
     return f"set local idle_in_transaction_session_timeout = {milliseconds}"
-
-
-def _is_refusal(error: psycopg.Error) -> bool:
-    """Return whether a function met an obstacle such as a trigger, rather than an outage, conflict or lost lease."""
-    return "PL/pgSQL" in (error.diag.context or "") and error.sqlstate != LEASE_LOST and not is_transient(error)
 
 
 def _in_transaction(conn: psycopg.Connection[Any], call: Call[T], lock_seconds: float) -> T:

@@ -17,7 +17,7 @@ from psycopg.pq import TransactionStatus
 
 from jobrunner.db.backoff import Backoff, Database, is_login_refused, is_transient
 from jobrunner.db.call import Call, first_line
-from jobrunner.db.queries.finish import finish_in
+from jobrunner.db.queries.finish import Completion
 from jobrunner.db.queries.worker import check_lease, finish_job, get_payload, get_step, save_step
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.db.shared import SharedSessions
@@ -86,6 +86,7 @@ class JobContext:
         self._ttl_seconds = ttl_seconds
         self._connection: psycopg.Connection[Any] | None = None  # set once connection() has begun a transaction
         self._in_chunk = False
+        self._finish_attempted = False  # with finish(): returning no longer suffices to complete the job
         self._closed = False
         self._login_error: str | None = None
         self._steps: dict[str, int] = {}  # how often each has returned in this run
@@ -127,7 +128,8 @@ class JobContext:
         lease.finish_sent = False  # the application may have rolled back in order to try again
         self._require_no_transaction("finish()")
         steps = self._final_steps(encode_result(result, self.logger))
-        return finish_in(session, *lease.key, steps, sent=lambda: setattr(lease, "finish_sent", True))
+        completion = Completion(session, lease.key, steps, self._retry_seconds)
+        return completion.run(self._note_finish, may_block=not self._runtime.event_loop.is_current)
 
     def step(self, name: str, function: Callable[[], object]) -> Any:
         if name in RESERVED_STEPS:
@@ -187,7 +189,7 @@ class JobContext:
         """Commit or roll back the handler's writes. Returns what is still to be reported, or None if it is done."""
         lease = self._lease
         outcome = self._review(outcome)
-        if not (self.has_used_connection or lease.finish_sent or lease.finished):
+        if not (self.has_used_connection or self._finish_attempted or lease.finished):
             return outcome
         if self._connection is not None and self._session.status is TransactionStatus.IDLE:
             job_event(logging.ERROR, "handler_committed", lease.row)
@@ -201,7 +203,7 @@ class JobContext:
             if outcome is not DONE:
                 note_late_error(lease.row, outcome)
             return None
-        if outcome.verdict is Verdict.DONE and (self._in_chunk or lease.finish_sent):
+        if outcome.verdict is Verdict.DONE and (self._in_chunk or self._finish_attempted or lease.finish_sent):
             return failed(UNCOMMITTED)  # unless the completer finds that the application has committed
         return outcome
 
@@ -245,15 +247,25 @@ class JobContext:
         self._runtime.commit_backoff.reset()
         return None
 
-    def _wait_after_refusal(self, error: psycopg.Error) -> bool:
-        """Pause before the completion is tried again. False if the time is up or the runner is shutting down."""
+    def _note_finish(self, accepted: bool) -> None:
+        self._finish_attempted = True
+        self._lease.finish_sent = accepted
+
+    def _retry_seconds(self, error: Exception) -> float | None:
+        """Return the pause before a refused completion is tried again, or None to give up."""
         if self._refused_at is None:
             self._refused_at = monotonic()
             note_refused(self._lease, error)
-        if self.stopping or monotonic() - self._refused_at >= REFUSED_SECONDS:
-            return False
-        self._runtime.stopping.wait(RETRY_SECONDS)
-        return True
+        if self.stopping or self.cancelled or monotonic() - self._refused_at >= REFUSED_SECONDS:
+            return None
+        return RETRY_SECONDS
+
+    def _wait_after_refusal(self, error: psycopg.Error) -> bool:
+        """Pause before the completion is tried again. False if it is given up."""
+        seconds = self._retry_seconds(error)
+        if seconds is not None:
+            self._runtime.stopping.wait(seconds)
+        return seconds is not None
 
     def _finish_chunk(self, result: str | None) -> None:
         """Commit the open transaction with the last progress, the result and the job's completion."""

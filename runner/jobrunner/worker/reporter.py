@@ -8,9 +8,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-import psycopg
-
 from jobrunner.db.call import first_line
+from jobrunner.db.server_error import server_error
 from jobrunner.handler.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import event, job_event, logger
@@ -114,11 +113,13 @@ def note_late_error(row: ClaimedRow, outcome: Outcome) -> None:
     job_event(logging.ERROR, "error_after_finish", row, **fields)
 
 
-def note_refused(lease: Lease, error: psycopg.Error) -> None:
+def note_refused(lease: Lease, error: Exception) -> None:
     """Log, once for each run, that the database refused its outcome."""
     if not lease.refusal_logged:
         lease.refusal_logged = True
-        job_event(logging.ERROR, "end_refused", lease.row, error=first_line(error), sqlstate=error.sqlstate)
+        cause = server_error(error)
+        message = cause.message.partition("\n")[0] if cause.sqlstate else first_line(error)
+        job_event(logging.ERROR, "end_refused", lease.row, error=message, sqlstate=cause.sqlstate or None)
 
 
 def note_left(rows: Iterable[ClaimedRow]) -> None:

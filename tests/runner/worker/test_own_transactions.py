@@ -16,6 +16,9 @@ from runnerkit import Mode, drain, eventually, said, serving
 
 KIND = "tried"
 INSERT = "insert into public.points (customer) values ('ada')"
+RECORD_STATUS = """
+    insert into public.points (customer)
+    select concat_ws(' ', id, status, cast(pg_current_xact_id() as xid)) from mdm.aa_job"""
 POINTS = "select count(*) from public.points"
 
 with_each_orm = pytest.mark.parametrize("opened", ORMS, ids=lambda opened: opened.__name__)
@@ -41,13 +44,15 @@ def test_finish_commits_the_writes_of_an_orm_with_its_status(
         with opened(dsn) as (session, execute):
             execute(INSERT)
             ctx.finish(session)
+            execute(RECORD_STATUS)
             states.append(status(conn, job.id))
         states.append(status(conn, job.id))
 
     tally = drain(dsn, {KIND: handler})
     assert (states, tally.done, tally.lost, tally.failed) == (["running", "done"], 1, 0, 0)
-    written = value(conn, "select xmin::text from public.points")
-    assert written == value(conn, "select xmin::text from mdm.aa_job where id = %s", job_id)
+    # The job's xmin names a savepoint, so a second row records which transaction saw the uncommitted status.
+    written = value(conn, "select xmin::text from public.points where customer = 'ada'")
+    assert value(conn, "select customer from public.points where customer <> 'ada'") == f"{job_id} done {written}"
     assert said(lines, "lease_lost") == said(lines, "error_after_finish") == []
 
 

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
+import psycopg
 import pytest
 
+from drivers import ASYNC, SYNC, by_asyncpg, by_psycopg
 from held import Held
+from jobrunner.db.transaction import ask
 from jobrunner.job import Context, Job
 from jobrunner.worker import context, watchdog
 from jobs import Connection, call, enqueue, job, make_kind, status, value
-from runnerkit import eventually, said, serving
+from runnerkit import drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version
 
 KIND = "once"
+WRITE = "insert into public.written values (cast(cast({} as text) as int)) returning attempt"
 REFUSE = """
     create table public.written (attempt int);
     create sequence public.refusals;
@@ -82,6 +87,106 @@ def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
     assert (written, stored) == (([1], result) if end == "done" else (None, None))
     if end == "pending":
         assert "the audit is full" in job(db, job_id)["last_error"]
+
+
+@pytest.fixture
+def refusing(fresh_dsn, connect, monkeypatch):
+    """A database that refuses to complete its one job. The application's login has only direct grants."""
+    monkeypatch.setattr(context, "RETRY_SECONDS", 0.02)
+    monkeypatch.setattr(context, "REFUSED_SECONDS", 3600)
+    db = connect(dsn=fresh_dsn)
+    make_kind(db, KIND, base_delay="1 hour")
+    enqueue(db, KIND)
+    db.execute(REFUSE)
+    db.execute("grant execute on function mdm.finish_job, mdm.save_step to test_mdm_producer")
+    db.execute("grant select, insert on public.written to test_mdm_producer")
+    return db
+
+
+def finishing(opened, dsn):
+    def plain(job, ctx):
+        with opened(dsn) as session:
+            ask(session, WRITE, str(job.attempts), list)
+            ctx.finish(session, 7)
+
+    async def awaited(job, ctx):
+        async with opened(dsn) as session:
+            await ask(session, WRITE, str(job.attempts), list)
+            await ctx.finish(session, 7)
+
+    return plain if opened in SYNC else awaited
+
+
+def status_and_writes(db):
+    return value(db, "select status from mdm.aa_job"), value(db, "select array(select attempt from public.written)")
+
+
+@pytest.mark.parametrize("opened", SYNC + ASYNC)
+def test_refused_finish_is_retried_through_every_driver(refusing, fresh_dsn, lines, opened):
+    with serving(fresh_dsn, {KIND: finishing(opened, fresh_dsn)}) as served:
+        eventually(lambda: value(refusing, "select last_value from public.refusals") > 2)
+        refusing.execute("drop trigger refuse on mdm.aa_audit_log")
+        eventually(lambda: served.tally.done)
+    assert status_and_writes(refusing) == ("done", [1])
+    assert value(refusing, "select value from mdm.aa_job_step where name = 'result'") == 7
+    [line] = said(lines, "end_refused")
+    assert (line["error"], line["sqlstate"]) == ("the audit is full", "P0001")
+
+
+@pytest.mark.parametrize("opened", [by_psycopg, by_asyncpg])
+@pytest.mark.parametrize("then", ["time is up", "shutdown", "cancelled"])
+def test_refused_finish_is_given_up(refusing, fresh_dsn, monkeypatch, opened, then):
+    job_id = value(refusing, "select id from mdm.aa_job")
+    with serving(fresh_dsn, {KIND: finishing(opened, fresh_dsn)}) as served:
+        eventually(lambda: value(refusing, "select last_value from public.refusals") > 2)
+        if then == "time is up":
+            monkeypatch.setattr(context, "REFUSED_SECONDS", 0)
+        elif then == "shutdown":
+            served.signal()
+        else:
+            call(refusing, "stop_job", job_id=job_id)
+        eventually(lambda: served.tally.ran)
+    assert status_and_writes(refusing) == ("failed" if then == "cancelled" else "pending", [])
+    assert then == "cancelled" or "the audit is full" in job(refusing, job_id)["last_error"]
+
+
+def test_refused_finish_does_not_block_the_event_loop(refusing, fresh_dsn):
+    async def handler(job, ctx):
+        finishing(by_psycopg, fresh_dsn)(job, ctx)
+
+    assert drain(fresh_dsn, {KIND: handler}).failed == 1
+    assert value(refusing, "select last_value from public.refusals") == 1
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_finish_in_a_pipeline_raises_the_real_error_and_otherwise_works(refusing, fresh_dsn, autocommit):
+    def handler(job, ctx):
+        with psycopg.connect(fresh_dsn, autocommit=autocommit) as session, session.pipeline():
+            session.execute("insert into public.written values (%s)", [job.attempts])
+            ctx.finish(session)
+
+    drain(fresh_dsn, {KIND: handler})
+    assert "the audit is full" in value(refusing, "select last_error from mdm.aa_job")
+    refusing.execute("drop trigger refuse on mdm.aa_audit_log; select mdm.run_job_now(id) from mdm.aa_job")
+    drain(fresh_dsn, {KIND: handler})
+    assert status_and_writes(refusing) == ("done", [2])
+
+
+@pytest.mark.parametrize("written", ["1", "aborts the transaction"])
+def test_swallowed_error_of_finish_does_not_complete_the_job_without_its_writes(
+    refusing, fresh_dsn, monkeypatch, written
+):
+    monkeypatch.setattr(context, "REFUSED_SECONDS", 0)
+
+    def handler(job, ctx):
+        with by_psycopg(fresh_dsn) as session, suppress(psycopg.Error):
+            with suppress(psycopg.DataError):
+                ask(session, WRITE, written, list)
+            ctx.finish(session)
+        refusing.execute("drop trigger refuse on mdm.aa_audit_log")
+
+    drain(fresh_dsn, {KIND: handler})
+    assert status_and_writes(refusing) == ("pending", [])
 
 
 @pytest.mark.parametrize("cause", ["timeout", "shutdown"])

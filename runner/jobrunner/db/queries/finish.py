@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from inspect import isawaitable
+from time import sleep
 from typing import Any, Final
 
-from jobrunner.db.transaction import ask
+from jobrunner.db.server_error import server_error
+from jobrunner.db.session import SAVEPOINT
+from jobrunner.db.transaction import ask, execute, is_pipelined
 
-# The mark lasts until the end of the transaction. In autocommit mode it is gone when the second statement runs, which
-# then does nothing. Asking the server works for every driver.
-MARK: Final = "select set_config('mdm.finishing', cast({} as text), true)"
-MARKED_JOB: Final = """
-    from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (id bigint, lease_no bigint, steps jsonb)
-    where current_setting('mdm.finishing', true) = cast(j.lease_no as text)"""
-FINISH: Final = "select cast(mdm.finish_job(j.id, j.lease_no) as text)" + MARKED_JOB
+NO_ACTIVE_TRANSACTION: Final = "25P01"
+JOB: Final = " from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (id bigint, lease_no bigint, steps jsonb)"
+FINISH: Final = "select cast(mdm.finish_job(j.id, j.lease_no) as text)" + JOB
 # The steps are saved while the argument is computed, and so before the lease ends.
 SAVE_AND_FINISH: Final = (
     """
@@ -23,7 +24,7 @@ SAVE_AND_FINISH: Final = (
       select j.lease_no
       from jsonb_each_text(j.steps) s
       having count(mdm.save_step(j.id, j.lease_no, s.key, cast(s.value as jsonb))) >= 0)) as text)"""
-    + MARKED_JOB
+    + JOB
 )
 NO_TRANSACTION: Final = (
     "ctx.finish() needs an open transaction: call it inside `with Session.begin()`, "
@@ -31,24 +32,76 @@ NO_TRANSACTION: Final = (
 )
 
 
-def finish_in(transaction: Any, job_id: int, lease_no: int, steps: Mapping[str, str], sent: Callable[[], None]) -> Any:
-    """Save the steps (JSON texts), finish the job, and call `sent`. Returns an awaitable for an asynchronous driver.
+class Completion:
+    """Saves the steps (JSON texts) and finishes the job, under a savepoint that keeps the application's writes.
 
-    Raises RuntimeError, and changes nothing, if no transaction is open.
+    After a refusal, `retry_seconds` gives the pause before the next try, or None to raise the error. The transaction
+    stays aborted until that try, so every error that reaches the handler leaves it aborted.
     """
-    document = json.dumps({"id": job_id, "lease_no": lease_no, "steps": steps})
 
-    def check(rows: list[Any]) -> None:
-        if not rows:
-            raise RuntimeError(NO_TRANSACTION)
-        sent()
+    def __init__(
+        self,
+        transaction: Any,
+        key: tuple[int, int],
+        steps: Mapping[str, str],
+        retry_seconds: Callable[[Exception], float | None],
+    ) -> None:
+        self._transaction = transaction
+        self._sql: Final = SAVE_AND_FINISH if steps else FINISH
+        self._document = json.dumps({"id": key[0], "lease_no": key[1], "steps": steps})
+        self._retry_seconds = retry_seconds
 
-    def finish() -> Any:
-        return ask(transaction, SAVE_AND_FINISH if steps else FINISH, document, check)
+    def run(self, report: Callable[[bool], None], *, may_block: bool) -> Any:
+        """Finish the job. Returns an awaitable for an asynchronous driver.
 
-    async def finish_later() -> None:
-        await marked
-        await finish()
+        `report` receives True once the server has accepted the completion, and False while it has not.
+        Raises RuntimeError, and changes nothing, if no transaction is open.
+        """
+        if is_pipelined(self._transaction):  # always in a transaction, and an error aborts the rollback too
+            return self._finish(report)
+        with _requiring_transaction(report):
+            savepoint = execute(self._transaction, SAVEPOINT)
+        if isawaitable(savepoint):
+            return self._run_async(savepoint, report)
+        while True:
+            try:
+                self._finish(report)
+                return None
+            except Exception as error:
+                if not may_block:
+                    raise
+                sleep(self._pause_or_raise(error))
+                execute(self._transaction, f"rollback to {SAVEPOINT}")
 
-    marked = ask(transaction, MARK, str(lease_no), list)
-    return finish_later() if isawaitable(marked) else finish()
+    async def _run_async(self, savepoint: Awaitable[object], report: Callable[[bool], None]) -> None:
+        with _requiring_transaction(report):
+            await savepoint
+        while True:
+            try:
+                await self._finish(report)
+                return
+            except Exception as error:
+                await asyncio.sleep(self._pause_or_raise(error))
+                await execute(self._transaction, f"rollback to {SAVEPOINT}")
+
+    def _finish(self, report: Callable[[bool], None]) -> Any:
+        report(False)
+        return ask(self._transaction, self._sql, self._document, lambda rows: report(True))
+
+    def _pause_or_raise(self, error: Exception) -> float:
+        seconds = self._retry_seconds(error) if server_error(error).is_refusal else None
+        if seconds is None:
+            raise error
+        return seconds
+
+
+@contextmanager
+def _requiring_transaction(report: Callable[[bool], None]) -> Iterator[None]:
+    """Explain a savepoint that fails in autocommit mode. Only the server can detect that mode for every driver."""
+    try:
+        yield
+    except Exception as error:
+        if server_error(error).sqlstate == NO_ACTIVE_TRANSACTION:
+            raise RuntimeError(NO_TRANSACTION) from None
+        report(False)  # an ORM flushes its writes here
+        raise
