@@ -185,7 +185,7 @@ class _RemoteLimits(RateLimits):
         return super().configure(limits)
 
     def sort(self, rows: Sequence[ClaimedRow]) -> tuple[Sequence[ClaimedRow], list[tuple[ClaimedRow, float]]]:
-        if not any(row.job_kind in self._caps or (row.tenant_id, row.job_kind) in self._buckets for row in rows):
+        if not self.apply_to(rows):
             return rows, []
         delays, awaited = self._link.ask(TakeTokens([(row.tenant_id, row.job_kind) for row in rows]))
         allowed = [row for row, delay in zip(rows, delays, strict=True) if delay is None]

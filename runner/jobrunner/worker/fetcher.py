@@ -149,7 +149,10 @@ class Fetcher(Service):
             ended = monotonic()
             throttled = self._dispatch(rows)
         self._floor.claimed(rows, began, ended)
-        self._plan_next_claim(rows, full=len(rows) >= size, throttled=throttled)
+        full = len(rows) >= size
+        has_limits = self._limits.apply_to(rows) or any(row.limited for row in rows)
+        self._prefetch.plan_top_up(full=full, has_limits=has_limits, now=ended)
+        self._plan_next_claim(rows, full=full, throttled=throttled)
         if self._plan.mode is Mode.ONCE or self._jobs_left <= 0:
             self.drained = True
         elif was_idle and not rows:

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 AHEAD_SECONDS: Final = 0.1  # about this much work is claimed in advance
+# A claim of one job costs nearly as much as a claim of several, so a backlog is not claimed job by job.
+TOP_UP_SECONDS: Final = 0.25  # the most work that is added to a small claim
+MAX_TOP_UP: Final = 8
+LIMITS_SEEN_SECONDS: Final = 60.0  # after a job with a limit, more of them are expected for this long
 MAX_CLAIM: Final = 500
 MAX_AHEAD: Final = 3 * MAX_CLAIM
 MAX_UNREPORTED: Final = 5000  # jobs that the process may hold beyond its concurrency
@@ -12,17 +17,39 @@ LIMITED_GROWTH: Final = 3  # a claim of limited jobs asks for this many times wh
 THROTTLE_GROWTH: Final = 4  # if rate limits refuse a whole claim, the next is this many times larger
 
 
+class Throughput:
+    """The recent rate of completed runs, measured over windows of at least `window_seconds`."""
+
+    def __init__(self, concurrency: int, window_seconds: float, now: float) -> None:
+        self.per_second = 0.0
+        self._concurrency = concurrency
+        self._window_seconds = window_seconds
+        self._measured_at = now
+        self._completed = 0
+
+    def measure(self, completed: int, now: float) -> None:
+        seconds = now - self._measured_at
+        if seconds <= self._window_seconds:
+            return
+        runs = completed - self._completed
+        # One run per worker proves nothing: slow jobs that began together also end together.
+        self.per_second = runs / seconds if runs > self._concurrency else 0.0
+        self._measured_at = now
+        self._completed = completed
+
+
 class Prefetch:
     """Sizes claims by the recent speed of the workers. Belongs to the fetcher's thread."""
 
     def __init__(self, concurrency: int, now: float) -> None:
         self.max_held = concurrency + MAX_UNREPORTED
-        self._concurrency = concurrency
         self._ahead = 0  # jobs that may wait for a worker
         self._min_claim = 0
         self._max_claim = MAX_CLAIM
-        self._measured_at = now
-        self._completed = 0
+        self._may_top_up = False
+        self._limits_seen_at = -inf
+        self._current = Throughput(concurrency, AHEAD_SECONDS / 2, now)
+        self._sustained = Throughput(concurrency, 2 * TOP_UP_SECONDS, now)
 
     @property
     def threshold(self) -> int:
@@ -31,21 +58,23 @@ class Prefetch:
 
     def measure(self, completed: int, now: float) -> None:
         """Update the speed from the total number of completed runs."""
-        seconds = now - self._measured_at
-        if seconds <= AHEAD_SECONDS / 2:
-            return
-        runs = completed - self._completed
-        self._ahead = min(MAX_AHEAD, int(runs * AHEAD_SECONDS / seconds)) if runs > self._concurrency else 0
-        self._measured_at = now
-        self._completed = completed
+        self._current.measure(completed, now)
+        self._sustained.measure(completed, now)
+        self._ahead = min(MAX_AHEAD, int(self._current.per_second * AHEAD_SECONDS))
 
     def claim_size(self, *, free: int, held: int) -> int:
         """Return how many jobs to claim now, which may be none."""
         if free < self.threshold:
             return 0
-        return min(
-            max(free, min(free + self._ahead, self._max_claim), self._min_claim), MAX_CLAIM, self.max_held - held
-        )
+        top_up = min(MAX_TOP_UP, int(self._sustained.per_second * TOP_UP_SECONDS)) if self._may_top_up else 0
+        wanted = min(free + max(self._ahead, top_up), self._max_claim)
+        return min(max(free, wanted, self._min_claim), MAX_CLAIM, self.max_held - held)
+
+    def plan_top_up(self, *, full: bool, has_limits: bool, now: float) -> None:
+        """Top up the next claim only in a backlog without limits: a waiting job would tie up its key, slot or token."""
+        if has_limits:
+            self._limits_seen_at = now
+        self._may_top_up = full and now - self._limits_seen_at > LIMITS_SEEN_SECONDS
 
     def claimed(self, *, allowed: int, throttled: int, limited: bool) -> None:
         """Size the next claim by this one. `limited`: all its jobs have a lock key or a concurrency limit."""

@@ -101,6 +101,12 @@ class RateLimits:
         """Whether jobs that were put off are still to come, so many that it pays to look more often."""
         return self._clock() < self._awaited_until
 
+    def apply_to(self, rows: Sequence[ClaimedRow]) -> bool:
+        """Return whether any of these jobs has a rate limit."""
+        if not self._buckets and not self._caps:
+            return False
+        return any(row.job_kind in self._caps or (row.tenant_id, row.job_kind) in self._buckets for row in rows)
+
     def sort(self, rows: Sequence[ClaimedRow]) -> tuple[Sequence[ClaimedRow], list[tuple[ClaimedRow, float]]]:
         """Part claimed rows into those that may run, and those that may not with the seconds to put them off."""
         if not self._buckets and not self._caps:
