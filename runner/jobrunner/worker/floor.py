@@ -7,6 +7,7 @@ it has, less a margin; and now and then it looks at everything. Pure: the clock 
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Sequence
 from datetime import UTC, datetime
@@ -33,25 +34,19 @@ class Floor:
         self._lanes: dict[tuple[str, int], float] = {}
         self._used: dict[tuple[str, int], float] = {}  # when a lane last gave something
         self._lane_counts = Counter[str]()
+        self._narrow = "{}"  # encoded in advance, so that a new job does not wait for it
         self._exact = True
         self._exact_at = self._wide_at = 0.0
 
-    def next(self, now_seconds: float) -> dict[str, dict[str, str]] | None:
-        """Give the floor for a claim that starts now (seconds of a monotonic clock); None = an exact scan."""
+    def next(self, now_seconds: float) -> str | None:
+        """Return the floor, as JSON, for a claim that starts at this monotonic time, or None for an exact scan."""
         self._exact = self._exact_only or not self._lanes or now_seconds >= self._exact_at
         if self._exact:
             return None
-        margin = MARGIN_SECONDS
-        if now_seconds >= self._wide_at:
-            self._wide_at = now_seconds + WIDE_EVERY_SECONDS
-            margin = WIDE_MARGIN_SECONDS
-        floor: dict[str, dict[str, str]] = {}
-        for (kind, priority), epoch in self._lanes.items():
-            if self._lane_counts[kind] > MAX_LANES:
-                continue
-            since = datetime.fromtimestamp(min(max(0.0, epoch - margin), EPOCH_MAX), UTC)
-            floor.setdefault(kind, {})[str(priority)] = since.isoformat()
-        return floor
+        if now_seconds < self._wide_at:
+            return self._narrow
+        self._wide_at = now_seconds + WIDE_EVERY_SECONDS
+        return self._encode(WIDE_MARGIN_SECONDS)
 
     def claimed(self, rows: Sequence[ClaimedRow], began: float, ended: float) -> None:
         """Learn from the claim: raise the floor of a lane to what it gave; what lay below the floor pulls it down."""
@@ -75,3 +70,14 @@ class Floor:
             for lane in [lane for lane, used in self._used.items() if ended - used > FORGET_SECONDS]:
                 del self._used[lane], self._lanes[lane]
                 self._lane_counts[lane[0]] -= 1
+        if rows or self._exact:
+            self._narrow = self._encode(MARGIN_SECONDS)
+
+    def _encode(self, margin_seconds: float) -> str:
+        floor: dict[str, dict[str, str]] = {}
+        for (kind, priority), epoch in self._lanes.items():
+            if self._lane_counts[kind] > MAX_LANES:
+                continue
+            since = datetime.fromtimestamp(min(max(0.0, epoch - margin_seconds), EPOCH_MAX), UTC)
+            floor.setdefault(kind, {})[str(priority)] = since.isoformat()
+        return json.dumps(floor)

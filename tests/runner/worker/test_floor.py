@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import UTC, datetime
 from typing import Any
 
@@ -21,9 +22,9 @@ def row(available_epoch: float, kind: str = "a", priority: int = 100) -> Claimed
     )
 
 
-def epoch_of(floor: dict[str, dict[str, str]] | None, kind: str = "a", priority: int = 100) -> float:
+def epoch_of(floor: str | None, kind: str = "a", priority: int = 100) -> float:
     assert floor is not None
-    return datetime.fromisoformat(floor[kind][str(priority)]).timestamp() - T0
+    return datetime.fromisoformat(json.loads(floor)[kind][str(priority)]).timestamp() - T0
 
 
 def primed(*rows: ClaimedRow, now: float = 0.0) -> Floor:
@@ -85,7 +86,7 @@ def test_floor_forget_a_lane_that_gave_nothing_for_a_minute() -> None:
     floors.claimed([], 61.0, 61.0)
     floor = floors.next(61.5)
     assert floor is not None
-    assert list(floor["a"]) == ["2"]
+    assert list(json.loads(floor)["a"]) == ["2"]
 
 
 def test_floor_without_lanes_are_exact() -> None:
@@ -105,11 +106,12 @@ def test_floor_write_any_instant_that_a_row_can_have(epoch: float) -> None:
     floors = primed(row(epoch))
     floor = floors.next(0.1)
     assert floor is not None
-    assert 1970 <= datetime.fromisoformat(floor["a"]["100"]).astimezone(UTC).year <= 9999
+    assert 1970 <= datetime.fromisoformat(json.loads(floor)["a"]["100"]).astimezone(UTC).year <= 9999
 
 
 def test_floor_are_what_the_database_takes(conn: Any) -> None:
-    floor = {"reindex": {"-5": "2020-01-01T00:00:00+00:00"}}
+    floor = primed(row(T0, "reindex", -5)).next(0.1)
+    assert floor is not None
     from jobrunner.db.call import read, send
     from jobrunner.db.queries.worker import claim_job
 
@@ -128,4 +130,4 @@ def test_floor_stays_exact_while_scans_find_new_priorities() -> None:
 
 def test_floor_leaves_out_a_kind_with_many_priorities() -> None:
     floors = primed(*(row(T0, "a", priority) for priority in range(1000)), row(T0, "b"))
-    assert list(floors.next(0.1) or {}) == ["b"]
+    assert list(json.loads(floors.next(0.1))) == ["b"]

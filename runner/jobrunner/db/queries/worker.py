@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import timedelta
 from functools import lru_cache
 from typing import Final
 from uuid import UUID
 
 from psycopg.pq import Format
-from psycopg.types.json import Jsonb
 
 from jobrunner.db.call import Call, function_call, ids, nothing, value
 from jobrunner.job import ClaimedRow
 
 # Longer delays are cut before they are sent; the database limits them to the kind's max_delay (D8).
 MAX_DELAY_SECONDS: Final = 3650 * 86400.0
-
-Floor = Mapping[str, Mapping[str, str]]
 
 # A claim brings small payloads only: a hundred large ones are too much for the memory of a process, and one that cannot
 # be read would fail the whole claim. The stored size is known without reading the value, but may be the compressed one:
@@ -51,10 +48,10 @@ def claim_job(
     kinds: Sequence[str],
     tenant_ids: Sequence[UUID] | None,
     limit: int,
-    floor: Floor | None,
+    floor: str | None,
     durable: bool = True,
 ) -> Call[list[ClaimedRow]]:
-    """Claim up to `limit` jobs, in order (S4.1).
+    """Claim up to `limit` jobs, in order (S4.1). `floor` is JSON text.
 
     Not `durable`: its commit does not wait for the disk. A server that crashes in the next half second forgets the
     claim then, as though it had not been made; whatever is committed later by the job waits, and makes it last too.
@@ -69,7 +66,7 @@ def claim_job(
             "kinds": _texts(tuple(kinds)),
             "tenant_ids": list(tenant_ids) if tenant_ids is not None else None,
             "limit": limit,
-            "floor": Jsonb(floor) if floor is not None else None,
+            "floor": floor,
         },
         result_format=Format.BINARY,
     )
