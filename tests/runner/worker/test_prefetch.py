@@ -1,6 +1,5 @@
 """How many jobs a claim asks for."""
 
-
 import pytest
 
 from jobrunner.worker import prefetch
