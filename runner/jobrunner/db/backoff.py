@@ -69,6 +69,8 @@ class Database:
     def failed(self, error: psycopg.Error) -> None:
         """Note that a call failed."""
         cause = re.sub(r"\d+", "", first_line(error))
+        if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):  # its message differs for each statement
+            cause = "read-only"
         with self._lock:
             self._away_since = self._away_since or monotonic()
             self.login_refused = self.login_refused or is_login_refused(error)

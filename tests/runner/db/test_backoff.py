@@ -10,6 +10,7 @@ import pytest
 
 from jobrunner.db import backoff as module
 from jobrunner.db.backoff import TRUSTED_SECONDS, Backoff, Database, is_transient
+from runnerkit import said
 
 pytestmark = pytest.mark.any_version
 
@@ -54,6 +55,17 @@ def test_b75_outage_is_reported_once_by_all_threads(lines: pytest.LogCaptureFixt
     for each in threads:
         each.reset()
     assert [record.getMessage() for record in lines.records] == ["database_lost", "database_back"]
+
+
+def test_read_only_server_is_one_cause_whatever_the_statement(connect, lines):
+    conn = connect()
+    conn.execute("set default_transaction_read_only = on")
+    database = Database()
+    for statement in ("delete from mdm.aa_job", "select from mdm.aa_job for update", "select 1 / 0"):
+        with pytest.raises(psycopg.Error) as raised:
+            conn.execute(statement)
+        database.failed(raised.value)
+    assert [line["sqlstate"] for line in said(lines, "database_lost")] == ["25006", "22012"]
 
 
 def test_backoff_trusts_a_database_that_has_been_there_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
