@@ -218,6 +218,8 @@ class Bench:
             command += ["-T", str(int(seconds))] if seconds else ["-t", str(transactions)]
             command += ["-R", str(rate)] if rate else []
             done = subprocess.run([*command, dsn], capture_output=True, text=True, check=False)
+        if rate and not done.returncode and "actually processed: 0\n" in done.stdout:
+            return Turns(0.0, 0)  # the schedule is random, so a low rate may start nothing
         found = re.search(r"actually processed: (\d+).*?tps = ([\d.]+)", done.stdout, re.DOTALL)
         if found is None or done.returncode:
             raise SystemExit(f"pgbench failed: {done.stderr.strip() or done.stdout}")
