@@ -32,9 +32,8 @@ begin
   noted as (
     update mdm.aa_outbox_event o
     set planned_at = clock_timestamp(),
-      dispatched_at = case when not exists (select from planned p where p.event_id = o.id) then clock_timestamp() end
-    from events e
-    where o.id = e.id
+      dispatched_at = case when o.id not in (select p.event_id from planned p) then clock_timestamp() end
+    where o.id = any (array(select e.id from events e))
     returning o.id
   )
   select count(*)

@@ -37,6 +37,7 @@ begin
   loop
     v_planned := mdm._plan_deliveries(1000);
     v_now := clock_timestamp();
+    -- The lookups are not plain joins: with the statistics of an emptied table, those would scan it once for each row.
     return query
     with due as materialized (
       select d.event_id, d.endpoint_id, d.available_at
@@ -78,29 +79,32 @@ begin
       limit coalesce(p_limit, 8)
     ),
     -- large bodies a few at a time: the runner holds them all
-    sized as (
+    sized as materialized (
       select d.event_id, d.endpoint_id,
         sum(pg_column_size(o.payload)) over (order by d.available_at, d.event_id, d.endpoint_id) - pg_column_size(o.payload) as bytes_before
       from due d
-      join mdm.aa_outbox_event o on o.id = d.event_id
+      cross join lateral (select e.payload from mdm.aa_outbox_event e where e.id = d.event_id offset 0) o
     ),
     taken as (
       update mdm.aa_webhook_delivery d
       set job_id = p_job_id,
         lease_no = p_lease_no
-      from sized s
-      where d.event_id = s.event_id
-        and d.endpoint_id = s.endpoint_id
-        and s.bytes_before < 8388608
-      returning d.event_id, d.endpoint_id
+      where d.event_id = any (array(select s.event_id from sized s))
+        -- "is true" makes this a hash lookup
+        and ((d.event_id, d.endpoint_id) in (select s.event_id, s.endpoint_id from sized s where s.bytes_before < 8388608)) is true
+      returning d.event_id, d.endpoint_id, d.available_at
     )
     select t.event_id, t.endpoint_id, w.url, w.secret, i.webhook_id,
       jsonb_build_object(
         'id', i.webhook_id, 'type', o.event_type, 'tenant_id', o.tenant_id, 'object_type', o.object_type, 'object_id', o.object_id,
         'timestamp', to_char(o.created_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'), 'data', o.payload)::text
-    from taken t
-    join mdm.aa_webhook_endpoint w on w.id = t.endpoint_id
-    join mdm.aa_outbox_event o on o.id = t.event_id
+    from (select event_id, endpoint_id from taken order by available_at, event_id, endpoint_id) t
+    cross join lateral (select e.url, e.secret from mdm.aa_webhook_endpoint e where e.id = t.endpoint_id offset 0) w
+    cross join lateral (
+      select e.id, e.event_type, e.tenant_id, e.object_type, e.object_id, e.created_at, e.planned_at, e.payload
+      from mdm.aa_outbox_event e
+      where e.id = t.event_id
+      offset 0) o
     -- Event numbers repeat after a point-in-time restore, and consumers drop ids they have seen, so the id includes the time.
     cross join lateral (
       select 'evt_' || o.id
