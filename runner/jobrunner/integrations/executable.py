@@ -33,7 +33,20 @@ ERROR_BYTES: Final = 2000  # kept from the end of stderr
 OUTPUT_BYTES: Final = 1 << 20  # and of stdout
 PIPE_BYTES: Final = 1 << 20  # the most that a pipe holds
 # Reads a process group's ID, and kills the group when its input ends, as it does when the runner dies.
-GUARD: Final = 'trap "" HUP INT TERM; read group || exit; read _; kill -s KILL -- "-$group"'
+# If the runner dies before it sends the ID, Linux shows the group: the program's stderr is the guard's stdout.
+GUARD: Final = """
+    trap "" HUP INT TERM
+    if read group; then
+      read _
+      kill -s KILL -- "-$group"
+      exit
+    fi
+    for process in /proc/[0-9]*; do
+      if [ "$process/fd/2" -ef "/proc/$$/fd/1" ] && read -r status <"$process/stat"; then
+        set -- ${status##*) }
+        kill -s KILL -- "-$3"
+      fi
+    done"""
 # Lets the kernel kill the program itself, even before the guard knows its ID. Not every system has setpriv.
 TIED: Final = ("setpriv", "--pdeathsig", "KILL", "--")
 
@@ -100,7 +113,7 @@ def program(argv: Sequence[str]) -> Handler:
 
 async def _run(argv: Sequence[str], stdin: IO[bytes], stdout: Tail, stderr: Tail) -> int:
     """Run a program in its own process group and return its exit code. Cancellation stops the whole group."""
-    with _guard() as guard:
+    with _guard(stderr.writer) as guard:
         process = await asyncio.create_subprocess_exec(
             *_tied(), *argv, stdin=stdin, stdout=stdout.writer, stderr=stderr.writer, start_new_session=True
         )
@@ -115,12 +128,14 @@ async def _run(argv: Sequence[str], stdin: IO[bytes], stdout: Tail, stderr: Tail
 
 
 @contextmanager
-def _guard() -> Iterator[IO[bytes] | None]:
+def _guard(program_stderr: int) -> Iterator[IO[bytes] | None]:
     """Run GUARD for the duration of the block and yield its input; None on a system without a shell."""
     if not os.path.exists("/bin/sh"):
         yield None
         return
-    with subprocess.Popen(["/bin/sh", "-c", GUARD], stdin=subprocess.PIPE, bufsize=0, start_new_session=True) as guard:
+    with subprocess.Popen(
+        ["/bin/sh", "-c", GUARD], stdin=subprocess.PIPE, stdout=program_stderr, bufsize=0, start_new_session=True
+    ) as guard:
         try:
             yield guard.stdin
         finally:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -145,6 +146,18 @@ def test_program_does_not_outlive_the_runner_that_is_killed(conn: Connection, ds
 
 
 @pytest.mark.slow
+def test_guard_finds_the_program_if_the_runner_dies_before_naming_it():
+    reader, writer = os.pipe()
+    argv = ["sh", "-c", "sleep 120 2>/dev/null & echo $! >&2; wait"]
+    with open(reader) as stderr, open(writer, "w"), executable._guard(writer) as guard:
+        with subprocess.Popen(argv, stderr=writer, start_new_session=True) as process:
+            child = stderr.readline()
+            assert lives(child)
+            guard.close()
+            eventually(lambda: not lives(child))
+        assert process.returncode == -KILL
+
+
 def test_program_can_be_named_in_the_environment(conn: Connection, dsn: str) -> None:
     """One a line: a command has spaces."""
     other = make_kind(conn, "shrink")
