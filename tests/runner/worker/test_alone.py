@@ -49,11 +49,14 @@ def test_d3_job_that_runs_alone_has_the_process_to_itself(conn: Connection, dsn:
 
 
 @pytest.mark.slow
-def test_d3_job_that_hangs_alone_does_not_keep_the_next_suspect_waiting(conn: Connection, dsn: str) -> None:
+def test_d3_job_that_hangs_alone_does_not_keep_the_next_suspect_waiting(
+    conn: Connection, dsn: str, time_out_only: Callable[..., None]
+) -> None:
     make_kind(conn, KIND, handler_timeout="1 second")
     made = [enqueue(conn, KIND, {"hangs": number == 0}) for number in range(3)]
     conn.execute("update mdm.aa_job set run_alone = true, recoveries = 2")
     over = threading.Event()
+    time_out_only(lambda job_id: job_id == made[0])
 
     def handler(job: Job, ctx: Context) -> None:
         if job.payload["hangs"]:

@@ -19,6 +19,7 @@ from sqlalchemy.pool import NullPool
 
 from jobrunner.errors import PermanentError, RetryLater
 from jobrunner.job import Context, Job
+from jobrunner.worker import watchdog
 from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_tenant, name_of, status, value
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
@@ -133,13 +134,16 @@ def test_async_handlers_wait_together_on_one_loop(conn: Connection, dsn: str) ->
 
 
 @pytest.mark.parametrize("stopped", [True, False], ids=["stop", "time limit"])
-def test_async_handler_whose_job_is_taken_away_is_cancelled(conn: Connection, dsn: str, stopped: bool) -> None:
+def test_async_handler_whose_job_is_taken_away_is_cancelled(
+    conn: Connection, dsn: str, stopped: bool, time_out_only: Callable[..., None]
+) -> None:
     """It can clean up, once and undisturbed, and its worker takes the next job."""
     if not stopped:
         make_kind(conn, KIND, handler_timeout="0.3 seconds")
     cleaned: list[bool] = []
 
     entered = threading.Event()
+    time_out_only(lambda job_id: entered.is_set() and not cleaned)
 
     async def handler(job: Job, ctx: Context) -> None:
         if not job.payload:
@@ -165,7 +169,11 @@ def test_async_handler_whose_job_is_taken_away_is_cancelled(conn: Connection, ds
     assert status(conn, taken) == ("failed" if stopped else "pending")
 
 
-def test_async_handler_is_cancelled_when_the_grace_is_over(conn: Connection, dsn: str) -> None:
+@pytest.mark.usefixtures("patient_shutdown")
+def test_async_handler_is_cancelled_when_the_grace_is_over(
+    conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watchdog, "STUCK_SECONDS", 20)
     job_id = enqueue(conn, KIND)
     cleaned: list[int] = []
     entered = threading.Event()

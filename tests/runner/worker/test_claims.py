@@ -96,12 +96,19 @@ def test_runner_runs_as_many_jobs_at_once_as_it_has_workers(conn: Connection, ds
     assert not together.broken
 
 
-def test_runners_share_jobs_that_take_long(conn: Connection, dsn: str) -> None:
+def test_runners_share_jobs_that_take_long(conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody claims more of them than it can run soon."""
+    monkeypatch.setattr(fetcher, "UNSTARTED_SECONDS", 3600)  # or a release would hide a claim that is too large
     ran: list[list[int]] = [[], []]
 
     def handler_of(runner: int) -> Handler:
-        return lambda job, ctx: ran[runner].append(job.id) or sleep(0.1)
+        def handler(job: Job, ctx: Context) -> None:
+            ran[runner].append(job.id)
+            if len(ran[runner]) > 5:  # the other runner may be late
+                eventually(lambda: min(map(len, ran)) > 5)
+            sleep(0.1)
+
+        return handler
 
     with serving(dsn, {KIND: handler_of(0)}, concurrency=2), serving(dsn, {KIND: handler_of(1)}, concurrency=2):
         enqueue_many(conn, KIND, 40)

@@ -12,9 +12,10 @@ from held import Held, InFront
 from jobrunner import logs
 from jobrunner.db.session import Session
 from jobrunner.job import Context, Job
-from jobs import Connection, enqueue, enqueue_many, job, make_kind, shorten_ttl, status, statuses, value, violations
+from jobs import Connection, enqueue, enqueue_many, job, make_kind, status, statuses, value, violations
 from runnerkit import eventually, said, serving
 from testhandlers import saboteur
+from watched import SESSIONS
 
 pytestmark = pytest.mark.any_version
 
@@ -51,6 +52,7 @@ def test_dead_worker_leaves_nothing_behind(conn: Connection, dsn: str, logged: p
     assert violations(conn) == {}
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_worker_that_dies_while_it_ends_a_job_does_not_keep_it_alive(
     fresh_dsn: str,
     connect: Callable[..., Connection],
@@ -64,7 +66,6 @@ def test_worker_that_dies_while_it_ends_a_job_does_not_keep_it_alive(
 
     db = connect(dsn=fresh_dsn)
     make_kind(db, KIND, base_delay="1 hour")
-    shorten_ttl(db, KIND, "0.9 seconds")
     monkeypatch.setattr(Session, "commit_with_retries", dies)
     held, job_id = Held(), enqueue(db, KIND, {"writes": True})
 
@@ -77,18 +78,19 @@ def test_worker_that_dies_while_it_ends_a_job_does_not_keep_it_alive(
     with serving(fresh_dsn, {KIND: handler}):
         eventually(lambda: said(logged, "thread_died"))
         eventually(lambda: said(logged, "jobs_left_to_recovery") or status(db, job_id) != "running")
-        before = job(db, job_id)
         other = enqueue(db, KIND)
         held.entered()
-        first = eventually(lambda: job(db, other)["heartbeat_at"])
+        eventually(lambda: job(db, other)["heartbeat_at"])
+        before = job(db, job_id)  # only now: a heartbeat may have been in flight when the worker died
+        first = job(db, other)["heartbeat_at"]
         eventually(lambda: job(db, other)["heartbeat_at"] > first)
         assert job(db, job_id)["heartbeat_at"] in (before["heartbeat_at"], None), "no heartbeat any more"
         held.out.set()
         eventually(lambda: status(db, other) == "done")
     if before["status"] == "running":
         assert {line["job_ids"] for line in said(logged, "jobs_left_to_recovery")} == {str(job_id)}
-    open_transactions = "select count(*) from pg_stat_activity where state = 'idle in transaction'"
-    assert value(db, open_transactions) == 0, "the transaction of the dead worker holds the job's row"
+    open_transactions = f"select count(*) {SESSIONS} and state = 'idle in transaction'"
+    eventually(lambda: value(db, open_transactions) == 0)  # or the dead worker's transaction holds the job's row
 
 
 def test_runner_whose_worker_dies_while_it_stops_ends_at_once(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -12,7 +13,7 @@ from jobrunner.errors import StuckError
 from jobrunner.job import Context, Job
 from jobrunner.worker import watchdog
 from jobrunner.worker.embedded import running
-from jobs import Connection, enqueue, enqueue_many, job, make_kind, statuses
+from jobs import Connection, enqueue, job, make_kind, statuses
 from runnerkit import eventually, said
 
 pytestmark = pytest.mark.any_version
@@ -45,6 +46,7 @@ def test_handlers_run_on_the_callers_loop_and_finish_before_the_block_ends(conn:
 
 
 @pytest.mark.parametrize("end", ["grace", "cancelled", "all tasks cancelled"])
+@pytest.mark.usefixtures("patient_shutdown")
 def test_unfinished_job_is_cancelled_and_loses_no_attempt(conn: Connection, dsn: str, end: str) -> None:
     job_id = enqueue(conn, KIND)
     entered = asyncio.Event()
@@ -77,12 +79,17 @@ def test_unfinished_job_is_cancelled_and_loses_no_attempt(conn: Connection, dsn:
 
 
 def test_error_that_stops_the_runner_is_logged_and_raised(
-    conn: Connection, dsn: str, lines: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    conn: Connection,
+    dsn: str,
+    lines: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    time_out_only: Callable[..., None],
 ) -> None:
     monkeypatch.setattr(watchdog, "STUCK_SECONDS", 0)
     make_kind(conn, KIND, handler_timeout="0.01 seconds")
-    enqueue_many(conn, KIND, 2)
+    jobs = [enqueue(conn, KIND) for _ in range(2)]
     held = Held()
+    time_out_only(lambda job_id: job_id in jobs[: len(held.contexts)])
 
     async def application() -> None:
         async with running(dsn, {KIND: held}, concurrency=1):

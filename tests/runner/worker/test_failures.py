@@ -34,7 +34,7 @@ from jobs import (
     violations,
 )
 from runnerkit import drain, eventually, jobrunner, options, said, serving
-from watched import looked
+from watched import SESSIONS, blocked, looked
 
 KIND = "tried"
 
@@ -74,7 +74,8 @@ REFUSE = """
 
 
 SLOW_CLAIMS = """
-    create function mdm.slow() returns trigger language plpgsql as 'begin perform pg_sleep(1); return null; end';
+    create function mdm.slow() returns trigger language plpgsql
+      as 'begin perform pg_advisory_xact_lock(1); return null; end';
     create constraint trigger slow after update on mdm.aa_job deferrable initially deferred for each row
       when (new.status = 'running') execute function mdm.slow();
 """
@@ -149,11 +150,14 @@ def test_claim_that_the_server_commits_after_the_loss_is_given_back_too(
     db: Connection, fresh_dsn: str, proxy: Proxy
 ) -> None:
     db.execute(SLOW_CLAIMS)
+    db.execute("select pg_advisory_lock(1)")
+    job_id = enqueue(db, KIND)  # before the runner starts, or the gate might catch an empty claim
+    proxy.arm(Gate("mdm.claim_job(", answer=True))
     with serving(through(proxy, fresh_dsn), {KIND: lambda job, ctx: None}, listen=None):
-        proxy.arm(Gate("mdm.claim_job(", answer=True))
-        job_id = enqueue(db, KIND)
-        eventually(lambda: value(db, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'"))
+        eventually(lambda: blocked(db, "mdm.claim_job("))
         proxy.cut()
+        eventually(lambda: value(db, f"select count(*) {SESSIONS} and strpos(query, 'mdm.release_claims(') > 0"))
+        db.execute("select pg_advisory_unlock(1)")
         eventually(lambda: status(db, job_id) == "done")
     assert job(db, job_id)["releases"] == 1
 
@@ -181,11 +185,11 @@ def test_listen_that_gets_no_answer_is_cut_and_stops_no_claims(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("patient_shutdown")
 def test_stop_waits_for_what_a_lost_claim_has_taken(db: Connection, fresh_dsn: str, proxy: Proxy) -> None:
+    job_id = enqueue(db, KIND)  # before the runner starts, or the gate might catch an empty claim
+    proxy.arm(Gate("mdm.claim_job(", answer=True))
     with serving(through(proxy, fresh_dsn), {KIND: Held()}, listen=None) as served:
-        looked(db)  # the next claim comes after the job
-        proxy.arm(Gate("mdm.claim_job(", answer=True))
-        job_id = enqueue(db, KIND)
         eventually(lambda: status(db, job_id) == "running")
         served.stop()
     assert status(db, job_id) == "pending"
@@ -231,7 +235,7 @@ def test_stop_of_a_job_whose_handler_hangs_is_heard_at_once_and_frees_the_worker
         following = enqueue(db, KIND)
         held.entered()
         assert status(db, following) == "running", "another worker has taken the place of the one that hangs"
-        assert said(lines, "worker_replaced")
+        eventually(lambda: said(lines, "worker_replaced"))
         held.out.set()
         eventually(lambda: status(db, following) == "done")
     assert status(db, hung) == "failed"

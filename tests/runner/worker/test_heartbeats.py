@@ -1,6 +1,6 @@
 """Heartbeats keep the leases of a runner that lives, and tell it which it has lost (D5).
 
-They come each third of the stale_ttl; here that is shorter than allowed, so that nobody has to wait for them.
+They come each third of the stale_ttl; most tests here make them more frequent, so that nobody has to wait for them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from jobs import (
     make_kind,
     make_tenant,
     name_of,
-    shorten_ttl,
     status,
     statuses,
     value,
@@ -76,8 +75,8 @@ def test_heartbeat_extends_a_lease_after_a_third_of_its_ttl(
     assert held.cancelled == [False]
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_heartbeat_cancels_a_handler_whose_lease_is_lost(db: Connection, fresh_dsn: str) -> None:
-    shorten_ttl(db, KIND, "0.9 seconds")
     tenant, job_id = make_tenant(db), enqueue(db, KIND)
     entered, ended = threading.Event(), threading.Event()
 
@@ -105,18 +104,20 @@ def test_heartbeat_cancels_a_handler_whose_lease_is_lost(db: Connection, fresh_d
     eventually(lambda: value(db, "select count(*) from pg_stat_activity where query like 'select pg_sleep%%'") == 0)
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_heartbeats_go_on_while_the_end_of_a_job_waits_for_a_lock(
-    db: Connection, fresh_dsn: str, connect: Callable[..., Connection]
+    db: Connection, fresh_dsn: str, connect: Callable[..., Connection], time_out_only: Callable[..., None]
 ) -> None:
     """Somebody has the row of a job open whose time is up: the leases of the others go on."""
     make_kind(db, "limited", handler_timeout="0.3 seconds", base_delay="1 hour")
-    shorten_ttl(db, KIND, "1.5 seconds")
     held, limited, other = Held(), enqueue(db, "limited"), enqueue(db, KIND)
-    holder = connect(dsn=fresh_dsn)
+    holder, locked = connect(dsn=fresh_dsn), threading.Event()
+    time_out_only(lambda job_id: locked.is_set())
     with serving(fresh_dsn, {KIND: held, "limited": held}, concurrency=2):
         with holder.transaction():
             eventually(lambda: statuses(db) == {"running": 2})
             holder.execute("select 1 from mdm.aa_job where id = %s for update", (limited,))
+            locked.set()
             eventually(lambda: blocked(db))
             beats(db, other)
         eventually(lambda: status(db, limited) == "pending")
@@ -124,11 +125,11 @@ def test_heartbeats_go_on_while_the_end_of_a_job_waits_for_a_lock(
         eventually(lambda: status(db, other) == "done")
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_heartbeats_go_on_while_somebody_has_locked_the_settings(
     db: Connection, fresh_dsn: str, connect: Callable[..., Connection], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(heartbeat, "REFRESH_SECONDS", 0.5)
-    shorten_ttl(db, KIND, "3 seconds")
     held, holder, job_id = Held(), connect(dsn=fresh_dsn, autocommit=False), enqueue(db, KIND)
     with serving(fresh_dsn, {KIND: held}):
         held.entered()
@@ -140,8 +141,8 @@ def test_heartbeats_go_on_while_somebody_has_locked_the_settings(
         held.out.set()
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_heartbeat_does_not_miss_the_lease_of_a_job_that_its_handler_finished(db: Connection, fresh_dsn: str) -> None:
-    shorten_ttl(db, KIND, "0.3 seconds")
     held, job_id = Held(), enqueue(db, KIND)
 
     def handler(job: Job, ctx: Context) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from held import Held
 from jobrunner.errors import StuckError, UnfinishedError
 from jobrunner.job import Context, Job
-from jobrunner.worker import announcer, watchdog
+from jobrunner.worker import announcer, pool, watchdog
 from jobrunner.worker.embedded import running
 from jobrunner.worker.leases import Leases
 from jobs import Connection, call, claim, enqueue, job, make_kind, status, value, violations
@@ -31,12 +32,19 @@ def kind(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> str:
 @pytest.mark.parametrize("cause", ["timeout", "cancel"])
 @pytest.mark.parametrize(("limit", "is_async"), [("lock_key", False), ("lock_key", True), ("max_running", False)])
 def test_next_job_waits_until_the_cancelled_handler_has_stopped(
-    conn: Connection, dsn: str, lines: pytest.LogCaptureFixture, cause: str, limit: str, is_async: bool
+    conn: Connection,
+    dsn: str,
+    lines: pytest.LogCaptureFixture,
+    cause: str,
+    limit: str,
+    is_async: bool,
+    time_out_only: Callable[..., None],
 ) -> None:
     make_kind(conn, KIND, handler_timeout="0.3 seconds" if cause == "timeout" else None)
     make_kind(conn, KIND, max_running=1 if limit == "max_running" else None)
     first, second = (enqueue(conn, KIND, lock_key="k" if limit == "lock_key" else None) for _ in range(2))
     held = Held()
+    time_out_only(lambda job_id: job_id == first and held.contexts)
 
     async def in_thread(job: Job, ctx: Context) -> None:
         await asyncio.to_thread(held, job, ctx)
@@ -62,12 +70,22 @@ def test_next_job_waits_until_the_cancelled_handler_has_stopped(
         ("shutdown", UnfinishedError, "pending", 0),
     ],
 )
+@pytest.mark.usefixtures("patient_shutdown")
 def test_key_of_a_handler_that_never_stops_is_held_until_the_runner_is_gone(
-    conn: Connection, dsn: str, cause: str, error: type[Exception], state: str, attempts: int
+    conn: Connection,
+    dsn: str,
+    cause: str,
+    error: type[Exception],
+    state: str,
+    attempts: int,
+    monkeypatch: pytest.MonkeyPatch,
+    time_out_only: Callable[..., None],
 ) -> None:
+    monkeypatch.setattr(pool, "HURRY_SECONDS", 20)  # the runner has to sign off before the next one starts
     make_kind(conn, KIND, handler_timeout="0.1 seconds" if cause == "timeout" else None)
     first, second = (enqueue(conn, KIND, lock_key="k") for _ in range(2))
     held = Held()
+    time_out_only(lambda job_id: held.contexts)
     with serving(dsn, {KIND: held}, grace_seconds=0.1) as served:
         held.entered()
         if cause == "cancel":
@@ -105,6 +123,7 @@ def test_job_cancelled_before_its_claim_is_answered_keeps_its_key(conn, dsn, mon
         eventually(lambda: status(conn, second) == "done")
 
 
+@pytest.mark.usefixtures("patient_shutdown")
 def test_stuck_handler_keeps_its_key_after_an_embedded_runner_has_stopped(conn, dsn):
     job_id = enqueue(conn, KIND, lock_key="k")
     held = Held()

@@ -7,7 +7,7 @@ import gc
 import sys
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
 
@@ -147,12 +147,17 @@ def test_job_cannot_end_the_event_loop(conn: Connection, dsn: str, harm: str) ->
 
 
 def test_abandoned_threads_count_as_stuck_and_starve_no_other_job(
-    conn: Connection, dsn: str, lines: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    conn: Connection,
+    dsn: str,
+    lines: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    time_out_only: Callable[..., None],
 ) -> None:
     monkeypatch.setattr(job_threads, "THREADS_PER_JOB", 2)
     make_kind(conn, "hangs", handler_timeout="0.1 seconds", base_delay="1 hour")
     out = threading.Event()
     calls = []
+    time_out_only(lambda job_id: len(calls) >= 4)
 
     def hang() -> None:
         calls.append(1)

@@ -33,7 +33,10 @@ def test_b12_runner_recovers_the_jobs_of_a_dead_one_at_its_start(conn: Connectio
 
 @pytest.mark.slow
 def test_b74_runner_names_the_jobs_that_it_could_not_end(
-    own_server: Server, connect: Callable[..., Connection], lines: pytest.LogCaptureFixture
+    own_server: Server,
+    connect: Callable[..., Connection],
+    lines: pytest.LogCaptureFixture,
+    time_out_only: Callable[..., None],
 ) -> None:
     """One whose commit fails, one that is only to be finished, one whose time is up, and many that still run."""
     schema.migrate(own_server.dsn())
@@ -43,6 +46,7 @@ def test_b74_runner_names_the_jobs_that_it_could_not_end(
         make_kind(conn, kind, handler_timeout="3 seconds" if kind == "hangs" else None)
     jobs = [enqueue(conn, kind) for kind in (*kinds, *["runs"] * 20)]
     inside, gone, out = threading.Semaphore(0), threading.Event(), threading.Event()
+    time_out_only(lambda job_id: gone.is_set())
 
     def handler(job: Job, ctx: Context) -> None:
         if job.job_kind == "writes":

@@ -10,7 +10,7 @@ import psycopg
 import pytest
 
 from jobrunner.job import Context, Job
-from jobs import Connection, age, call, claim_one, enqueue, job, make_kind, recover, shorten_ttl, status, value
+from jobs import Connection, age, call, claim_one, enqueue, job, make_kind, recover, status, value
 from orms import ORMS, configured_django, engine_of, sqlalchemy_session
 from runnerkit import Mode, drain, eventually, said, serving
 
@@ -163,13 +163,13 @@ def test_job_that_its_handler_ended_with_sql_is_done_and_not_lost(
     assert said(lines, "lease_lost") == []
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_handler_that_goes_on_after_it_has_ended_its_job_is_left_alone(
     fresh_dsn: str, connect: Callable[..., Connection]
 ) -> None:
     """The heartbeat sees that the lease is over, and by whom."""
     db = connect(dsn=fresh_dsn)
     make_kind(db, KIND)
-    shorten_ttl(db, KIND, "0.9 seconds")
     ends, beside = enqueue(db, KIND, {"ends": True}), enqueue(db, KIND)
     cancelled: list[bool] = []
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jobrunner.worker import prefetch
+from jobrunner.worker import fetcher, prefetch
 from jobrunner.worker.prefetch import Prefetch
 from jobrunner.worker.rate_limits import Cap
 from jobs import enqueue_many, make_kind, value
@@ -54,6 +54,7 @@ def test_runner_tops_up_only_jobs_without_limits(conn, dsn, monkeypatch, limit, 
     # A fixed speed keeps the result independent of the machine.
     monkeypatch.setattr(prefetch.Throughput, "measure", lambda self, *_: setattr(self, "per_second", 50))
     monkeypatch.setattr(prefetch, "AHEAD_SECONDS", 0)
+    monkeypatch.setattr(fetcher, "UNSTARTED_SECONDS", 3600)  # a released job could be overtaken
     make_kind(conn, "steady", max_running=50 if limit == "max_running" else None)
     enqueue_many(conn, "steady", 12)
     caps = {"steady": Cap(1000, 1000)} if limit == "cap" else {}

@@ -190,14 +190,16 @@ def test_swallowed_error_of_finish_does_not_complete_the_job_without_its_writes(
 
 
 @pytest.mark.parametrize("cause", ["timeout", "shutdown"])
+@pytest.mark.usefixtures("patient_shutdown")
 def test_job_is_not_retried_while_its_handler_cleans_up(
-    conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch, cause: str
+    conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch, cause: str, time_out_only: Callable[..., None]
 ) -> None:
     monkeypatch.setattr(watchdog, "STUCK_SECONDS", 3600)
     make_kind(conn, KIND, base_delay="1 hour", handler_timeout="0.5 seconds" if cause == "timeout" else None)
     slow = enqueue(conn, KIND)
     quick = enqueue(conn, KIND)
     held = Held()
+    time_out_only(lambda job_id: held.contexts)
 
     async def handler(job: Job, ctx: Context) -> None:
         await (asyncio.to_thread(held, job, ctx) if job.id == slow else asyncio.Event().wait())

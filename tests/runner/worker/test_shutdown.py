@@ -44,6 +44,7 @@ def kind(conn: Connection) -> str:
 
 
 @pytest.mark.parametrize("signals", [1, 2])
+@pytest.mark.usefixtures("patient_shutdown")
 def test_b74_runner_gives_unfinished_jobs_back(conn: Connection, dsn: str, signals: int) -> None:
     held, jobs = Held(), [enqueue(conn, KIND) for _ in range(3)]
     with serving(dsn, {KIND: held}, concurrency=2, grace_seconds=0.3 if signals == 1 else 60.0) as served:

@@ -13,7 +13,7 @@ from held import Held, InFront
 from jobrunner.errors import Cancelled, StuckError
 from jobrunner.job import Context, Job
 from jobrunner.worker import watchdog
-from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, shorten_ttl, status, statuses, violations
+from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, status, statuses, violations
 from runnerkit import eventually, serving
 from watched import wants_notify
 
@@ -28,11 +28,14 @@ def kind(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> str:
     return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
 
 
-def test_b77_handler_that_hangs_has_failed_and_another_worker_opens(conn: Connection, dsn: str) -> None:
+def test_b77_handler_that_hangs_has_failed_and_another_worker_opens(
+    conn: Connection, dsn: str, time_out_only: Callable[..., None]
+) -> None:
     make_kind(conn, KIND, handler_timeout="1 second")
     held = Held()
     hung = [enqueue(conn, KIND, {"hang": True}) for _ in range(2)]
     good = enqueue(conn, KIND)
+    time_out_only(lambda job_id: job_id in hung and len(held.contexts) == 2)
 
     def handler(job: Job, ctx: Context) -> None:
         if job.payload:
@@ -57,11 +60,13 @@ def test_b77_handler_that_hangs_has_failed_and_another_worker_opens(conn: Connec
         eventually(lambda: (served.tally.failed, served.tally.done) == (2, 2))
 
 
-def test_time_limit_replaces_a_worker_by_one(conn: Connection, dsn: str) -> None:
+def test_time_limit_replaces_a_worker_by_one(conn: Connection, dsn: str, time_out_only: Callable[..., None]) -> None:
     """Beside those that hang there are never more handlers at work than --concurrency says."""
     make_kind(conn, KIND, handler_timeout="0.3 seconds")
     held, lock = Held(), threading.Lock()
     at_work, most = 0, 0
+    hung = [enqueue(conn, KIND, {"hang": True}) for _ in range(2)]
+    time_out_only(lambda job_id: job_id in hung and len(held.contexts) == 2)
 
     def handler(job: Job, ctx: Context) -> None:
         nonlocal at_work, most
@@ -75,8 +80,6 @@ def test_time_limit_replaces_a_worker_by_one(conn: Connection, dsn: str) -> None
             at_work -= 1
 
     with serving(dsn, {KIND: handler}, concurrency=2):
-        for _ in range(2):
-            enqueue(conn, KIND, {"hang": True})
         held.entered(2)
         enqueue_many(conn, KIND, 60)
         eventually(lambda: statuses(conn) == {"pending": 2, "done": 60})
@@ -84,21 +87,25 @@ def test_time_limit_replaces_a_worker_by_one(conn: Connection, dsn: str) -> None
     assert most == 2
 
 
-def test_time_limit_below_a_second_holds_for_what_stands_behind(conn: Connection, dsn: str) -> None:
+def test_time_limit_below_a_second_holds_for_what_stands_behind(
+    conn: Connection, dsn: str, time_out_only: Callable[..., None]
+) -> None:
     make_kind(conn, KIND, handler_timeout="0.3 seconds")
     held = Held()
     enqueue_many(conn, KIND, 1000)
-    with serving(dsn, {KIND: InFront(conn, held)}):
+    handler = InFront(conn, held)
+    time_out_only(lambda job_id: job_id == handler.job_id)
+    with serving(dsn, {KIND: handler}):
         held.entered()
         eventually(lambda: statuses(conn) == {"pending": 1, "done": 999})
         held.out.set()
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_time_limit_holds_for_a_handler_whose_lease_is_lost(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     """A job that hangs is stopped by hand, and its handler does not look at ctx.cancelled."""
     db = connect(dsn=fresh_dsn)
     make_kind(db, KIND, handler_timeout="2 seconds")
-    shorten_ttl(db, KIND, "0.9 seconds")
     held, hung = Held(), enqueue(db, KIND, {"hang": True})
 
     def handler(job: Job, ctx: Context) -> None:
@@ -115,13 +122,18 @@ def test_time_limit_holds_for_a_handler_whose_lease_is_lost(fresh_dsn: str, conn
     assert status(db, hung) == "failed"
 
 
-def test_runner_whose_only_handler_hangs_is_notified_again(conn: Connection, dsn: str) -> None:
+def test_runner_whose_only_handler_hangs_is_notified_again(
+    conn: Connection, dsn: str, time_out_only: Callable[..., None]
+) -> None:
     """While it has as many jobs as it can take it asks for no notification; another worker can take one."""
     make_kind(conn, KIND, handler_timeout="2 seconds")
     held, job_id = Held(), enqueue(conn, KIND)
+    seen_busy = threading.Event()
+    time_out_only(lambda job_id: seen_busy.is_set())
     with serving(dsn, {KIND: held}):
         eventually(lambda: wants_notify(conn) is False)
         assert status(conn, job_id) == "running"
+        seen_busy.set()
         eventually(lambda: wants_notify(conn))
         eventually(lambda: status(conn, job_id) == "pending")
         held.out.set()
@@ -147,11 +159,13 @@ def test_handler_that_returns_when_its_time_is_up_ends_once(conn: Connection, ds
     assert violations(conn) == {}
 
 
-def test_more_stuck_handlers_than_workers_end_the_process(conn: Connection, dsn: str) -> None:
+def test_more_stuck_handlers_than_workers_end_the_process(
+    conn: Connection, dsn: str, time_out_only: Callable[..., None]
+) -> None:
     make_kind(conn, KIND, handler_timeout="0.3 seconds")
     held = Held()
-    for _ in range(2):
-        enqueue(conn, KIND)
+    jobs = [enqueue(conn, KIND) for _ in range(2)]
+    time_out_only(lambda job_id: job_id in jobs[: len(held.contexts)])
     with serving(dsn, {KIND: held}) as served:
         eventually(lambda: served.error is not None)
         held.out.set()
