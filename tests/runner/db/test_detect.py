@@ -59,7 +59,11 @@ def proxy(conn: Connection, behaviour: str) -> Iterator[int]:
 @pytest.mark.parametrize(
     ("behaviour", "is_pooler"), [("relays", False), ("refuses options", True), ("drops notifications", True)]
 )
-def test_a_proxy_is_judged_by_what_it_does(conn: Connection, dsn: str, behaviour: str, is_pooler: bool) -> None:
+def test_a_proxy_is_judged_by_what_it_does(
+    conn: Connection, dsn: str, behaviour: str, is_pooler: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not is_pooler:  # a late notification would count as a dropped one
+        monkeypatch.setattr("jobrunner.db.connect.PROBE_SECONDS", 60)
     with proxy(conn, behaviour) as port:
         assert detect(Target(through(dsn, port))).pooler is is_pooler
 

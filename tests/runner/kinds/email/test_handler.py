@@ -229,8 +229,10 @@ def test_b107_email_send_ends_within_its_limit(
 ) -> None:
     monkeypatch.setattr(smtp, "STAGES", STAGES_OF_A_SESSION)
     claimed = claimed_email(conn, tenant, text=("x" * 70 + "\n") * (100_000 if stage == "in DATA" else 10))
+    # Only the limit that has to fire is short.
+    seconds = 30 if how == "hang up" or stage == "dot" else TIMEOUT_SECONDS
     with staller(stage, how) as (_, port):
-        use(port, TIMEOUT_SECONDS=TIMEOUT_SECONDS, DATA_TIMEOUT_SECONDS=TIMEOUT_SECONDS)
+        use(port, TIMEOUT_SECONDS=seconds, DATA_TIMEOUT_SECONDS=TIMEOUT_SECONDS)
         with pytest.raises(MailUnknown if stage == "dot" else MailUnavailable):
             run(email_send, conn, claimed)
     before_mark = stage in ("connect", "banner", "EHLO")

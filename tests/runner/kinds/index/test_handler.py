@@ -223,6 +223,7 @@ def test_b99_cancelled_build_leaves_no_invalid_index_and_the_third_failure_is_fi
             claimed = again(own, claimed) if attempt < 3 else claimed
     fail(own, claimed)
     assert status(own, claimed["id"]) == "dlq"
+    monkeypatch.delenv("JOBRUNNER_DDL_STATEMENT_TIMEOUT_SECONDS")
     # its own drop had to wait for the writer as well; the writer is gone, and a toggle brings all of it in order
     toggle(own, False)
     run(build_index, worker, claimed_sync(own))
@@ -306,6 +307,7 @@ def test_b104_lock_timeout_of_our_own_fails_as_transient(
     claimed = claimed_sync(own)
     with writer(connect, fresh_dsn, thing), pytest.raises(psycopg.errors.LockNotAvailable):
         run(build_index, worker, claimed)
+    monkeypatch.delenv("JOBRUNNER_DDL_LOCK_TIMEOUT_SECONDS")  # a build also waits for the handler's own checks
     run(build_index, worker, again(own, claimed))
     assert (indexes(own), attribute(own)) == ([True], ("active", None))
 

@@ -153,8 +153,9 @@ def test_outbox_dispatch_that_crashes_repeats_nothing_that_was_recorded(
 
     def die(chunk: int) -> None:
         if recorded_once.is_set():
+            eventually(lambda: len(consumer.received) == 30)  # a post in flight would count for the next run
             raise KeyboardInterrupt
-        if chunk == 2:
+        if "delivered" in states(conn):
             recorded_once.set()
 
     consumer.answers["/ok"] = hold

@@ -14,7 +14,8 @@ from time import time
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given
+from hypothesis import settings as hypothesis_settings
 from hypothesis.strategies import integers
 from standardwebhooks import Webhook, WebhookVerificationError
 
@@ -306,6 +307,7 @@ def test_b113_public_addresses_are_allowed(address: str) -> None:
     assert is_allowed(address, ())
 
 
+@hypothesis_settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(integers(0, 2**32 - 1).map(IPv4Address) | integers(0, 2**128 - 1).map(IPv6Address))
 def test_b113_what_python_calls_private_is_never_allowed(address: IPv4Address | IPv6Address) -> None:
     """Our list is one of our own, and leaves out nothing that others know."""

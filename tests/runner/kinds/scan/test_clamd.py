@@ -160,13 +160,21 @@ def test_only_the_word_of_clamd_is_clean(answer: bytes) -> None:
 
 
 def test_b116_size_limit_said_in_mid_stream_is_refused() -> None:
+    answered = Event()
+
     def serve(client: socket.socket, over: Event) -> None:
         client.recv(100)
         client.sendall(b"INSTREAM size limit exceeded. ERROR\0")
+        answered.set()
         over.wait()  # takes no more
 
+    def pieces() -> Iterator[bytes]:
+        yield b"x"
+        assert answered.wait(30)  # or the client might fill the socket's buffers first, and block
+        yield b"x" * 50_000_000
+
     with stub(serve) as address, pytest.raises(ScanRefused, match="size limit exceeded"):
-        scan(address, b"x" * 50_000_000)
+        Clamd(ClamdSettings(address, max_bytes=1 << 30)).scan(pieces(), 50_000_001)
 
 
 @pytest.mark.parametrize("how", ["reset", "close", "reset before the answer", "OK in mid-stream"])
