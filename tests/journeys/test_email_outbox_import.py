@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler
 from socket import SHUT_RDWR
 from uuid import UUID
 
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from devkit.demo.hooks import Hooks, hooks
+from devkit.demo.hooks import Hooks, answer, hooks
 from devkit.demo.postbox import Postbox, postbox
 from entities import make_type
 from jobs import Connection, age, call, job, make_due, make_tenant, recover, rows, status, value, violations
 from outbox import endpoint, make_endpoint, make_event, make_events, states, undispatched
 from runnerkit import KILL, TERM, Command, eventually, jobrunner
 from uploads import entities, the_import, upload_many
+from watched import sessions
 
 pytestmark = pytest.mark.any_version
 
@@ -67,11 +69,10 @@ def send_email(conn: Connection, tenant: UUID, *to: str) -> int:
 
 def recover_all(conn: Connection) -> None:
     """Let the claims of a killed runner be stale, take them back, and make them due."""
+    eventually(lambda: sessions(conn) == 0)  # its last claim or completion may still commit
     running = [row["id"] for row in rows(conn, "select id from mdm.aa_job where status = 'running'")]
     age(conn, *running)
-    recovered: set[int] = set()
-    # the session of the killed process may still hold the row for a moment
-    eventually(lambda: recovered.update(recover(conn)) or recovered == set(running))
+    assert recover(conn).keys() == set(running)
     make_due(conn, *running)
 
 
@@ -113,11 +114,11 @@ def test_b105_kill_after_the_server_took_the_mail(
     own: Connection, worker_dsn: str, tenant: UUID, box: tuple[Postbox, dict[str, str]]
 ) -> None:
     postbox, environ = box
-    job_id = send_email(own, tenant, "a@example.org")
     with jobrunner(worker_dsn, "--kinds", "email_send", **environ) as command:
         postbox.on_data = lambda address: command.signal(KILL)  # it is taken all the same
+        job_id = send_email(own, tenant, "a@example.org")
         command.end()
-    assert len(postbox.raw) == 1
+    assert len(eventually(lambda: postbox.raw)) == 1
     assert value(own, "select status from mdm.aa_email_log") == "sending"
     recover_all(own)
     postbox.on_data = lambda address: None
@@ -159,11 +160,19 @@ def test_outbox_killed_in_the_middle_repeats_nothing_that_was_recorded(
     own: Connection, worker_dsn: str, tenant: UUID, consumer: tuple[Hooks, dict[str, str]]
 ) -> None:
     consumed, environ = consumer
+
+    def hang_half_way(request: BaseHTTPRequestHandler) -> None:
+        if len(consumed.received) > 1000:
+            consumed.over.wait(120)
+        answer(204)(request)
+
+    consumed.answers["/ok"] = hang_half_way
     make_endpoint(own, tenant, consumed.url())
     make_events(own, tenant, 2000)
     with jobrunner(worker_dsn, "--kinds", "outbox_dispatch", **environ) as command:
         eventually(lambda: states(own).count("delivered") > 50)
         killed(command)
+    consumed.over.set()
     delivered = "select event_id from mdm.aa_webhook_delivery where status = 'delivered'"
     recorded = {row[0] for row in own.execute(delivered)}
     before = len(consumed.received)
@@ -177,12 +186,23 @@ def test_outbox_killed_in_the_middle_repeats_nothing_that_was_recorded(
     assert violations(own) == {}
 
 
+HOLD_HALF_WAY = """
+    select pg_advisory_lock(4711);
+    create function public.hold() returns trigger language plpgsql
+      as $$ begin perform pg_advisory_xact_lock(4711); return new; end $$;
+    create trigger hold before insert on mdm.ddm_entity for each row
+      when (new.entity_key = '10000') execute function public.hold()
+"""
+
+
 def test_import_killed_in_the_middle_goes_on(own: Connection, worker_dsn: str, tenant: UUID) -> None:
     type_id = make_type(own, "thing", searchable=["name"])
     import_id = upload_many(own, tenant, type_id, 20_000)
+    own.execute(HOLD_HALF_WAY)
     with jobrunner(worker_dsn, "--kinds", "bulk_import") as command:
         eventually(lambda: the_import(own, import_id)["rows_imported"] > 0)
         killed(command)
+    own.execute("select pg_advisory_unlock(4711)")
     assert the_import(own, import_id)["status"] == "running"
     recover_all(own)
     drained(worker_dsn, "bulk_import", {})

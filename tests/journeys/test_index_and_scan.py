@@ -110,11 +110,17 @@ def test_b101_kill_in_the_middle_of_a_build_ends_in_one_valid_index(
 
 
 def test_stop_in_the_middle_of_a_build_gives_the_job_back(
-    own: Connection, connect: Connect, fresh_dsn: str, worker_dsn: str, ddl: dict[str, str], thing: UUID
+    own: Connection,
+    connect: Connect,
+    fresh_dsn: str,
+    worker_dsn: str,
+    ddl: dict[str, str],
+    thing: UUID,
+    patient: Callable[..., dict[str, str]],
 ) -> None:
     writer = connect(dsn=fresh_dsn, autocommit=False)
     writer.execute("update mdm.ddm_entity set attributes = attributes || '{}'")
-    with jobrunner(worker_dsn, "--kinds", "index_sync", "--grace", "0.5", **ddl) as command:
+    with jobrunner(worker_dsn, "--kinds", "index_sync", "--grace", "0.5", **ddl, **patient()) as command:
         eventually(lambda: rows(own, "select from pg_stat_activity where query ~ '^create index concurrently'"))
         command.signal(TERM)
         command.end()

@@ -6,10 +6,12 @@ import re
 import resource
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
+import psycopg
 import pytest
 
 from jobs import Connection, age, enqueue, job, make_kind, recover, status, value, violations
 from runnerkit import TERM, Command, eventually, faults, jobrunner
+from watched import sessions
 
 pytestmark = pytest.mark.any_version
 
@@ -64,18 +66,25 @@ def bound(command: Command) -> None:
     resource.prlimit(command.pid, resource.RLIMIT_AS, (limit, limit))
 
 
+def is_up(db: Connection) -> bool:
+    """Whether the runner has started its own threads, whose memory is not to come out of MEMORY_BYTES."""
+    return bool(value(db, "select count(*) from mdm.aa_job_runner")) and sessions(db) >= 3
+
+
 def run_out(db: Connection, dsn: str, concurrency: int) -> list[str]:
     """Run runners until nothing is left, each in the place of one that died; gives their logs."""
     logs: list[str] = []
     while len(logs) < 8:
-        with jobrunner(dsn, *arguments("--drain-all", "--concurrency", str(concurrency))) as command:
-            eventually(
-                lambda: value(db, "select count(*) from mdm.aa_job_runner") or command.process.poll() is not None
-            )
-            if command.process.poll() is None:
-                bound(command)
-            code = command.end(60)
-            logs.append(command.log)
+        with psycopg.connect(dsn) as holder:
+            holder.execute("select from mdm.aa_job for update")  # no job may start before the memory is bounded
+            with jobrunner(dsn, *arguments("--drain-all", "--concurrency", str(concurrency))) as command:
+                eventually(lambda: is_up(db) or command.process.poll() is not None)
+                if command.process.poll() is None:
+                    bound(command)
+                holder.rollback()
+                code = command.end(60)
+                logs.append(command.log)
+        eventually(lambda: sessions(db) == 0)  # the last claim or completion of a dead runner may still commit
         db.execute("delete from mdm.aa_job_runner")
         running = [row for (row,) in db.execute("select id from mdm.aa_job where status = 'running'")]
         age(db, *running)
@@ -135,10 +144,12 @@ def test_poison_that_ends_the_process(db: Connection, fresh_dsn: str, harm: str)
     look(db, kind, bad, good)
 
 
-def test_poison_that_blocks_signals_does_not_keep_the_runner_from_ending(db: Connection, fresh_dsn: str) -> None:
+def test_poison_that_blocks_signals_does_not_keep_the_runner_from_ending(
+    db: Connection, fresh_dsn: str, patient: Callable[..., dict[str, str]]
+) -> None:
     make_kind(db, "poison", handler_timeout=None)
     job_id = enqueue(db, "poison", {"harm": "blocks"})
-    with jobrunner(fresh_dsn, *arguments("--concurrency", "2", "--grace", "1")) as command:
+    with jobrunner(fresh_dsn, *arguments("--concurrency", "2", "--grace", "1"), **patient()) as command:
         eventually(lambda: "message=deaf" in command.log)  # running in the database is earlier than the handler's start
         command.signal(TERM)
         assert command.end() == 5

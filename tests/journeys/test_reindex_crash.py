@@ -8,10 +8,12 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
 from threading import Event, Thread
 from time import monotonic
 from typing import LiteralString
+from uuid import UUID
 
 import pytest
 from psycopg.conninfo import make_conninfo
@@ -33,25 +35,26 @@ def runner(dsn: str, *arguments: str) -> subprocess.Popen[bytes]:
 
 
 @contextmanager
-def restless_writer(session: Connection) -> Iterator[list[str]]:
-    """Rename random entities, insert and delete some, until the block ends; gives the names written."""
-    dice, over, written = random.Random(7), Event(), list[str]()
+def restless_writer(session: Connection) -> Iterator[list[UUID]]:
+    """Rename and delete random entities until the block ends; gives those deleted, which are at most half."""
+    dice, over, deleted, numbers = random.Random(7), Event(), list[UUID](), count()
     ids = [row[0] for row in session.execute("select id from mdm.ddm_entity").fetchall()]
 
     def write() -> None:
         while not over.is_set():
-            name = f"renamed{len(written)}"
+            name = f"renamed{next(numbers)}"
             session.execute(
                 "update mdm.ddm_entity set attributes = attributes || %s where id = %s",
                 (Jsonb({"name": name}), dice.choice(ids)),
             )
-            session.execute("delete from mdm.ddm_entity where id = %s", (ids.pop(dice.randrange(len(ids))),))
-            written.append(name)
+            if len(deleted) < len(ids):  # or a slow runner would find nothing left
+                deleted.append(ids.pop(dice.randrange(len(ids))))
+                session.execute("delete from mdm.ddm_entity where id = %s", (deleted[-1],))
 
     thread = Thread(target=write)
     thread.start()
     try:
-        yield written
+        yield deleted
     finally:
         over.set()
         thread.join(60)
@@ -64,7 +67,7 @@ def test_reindex_survives_a_kill_beside_a_writer(dsn: str, conn: Connection, con
     load.load(conn, (entity for entity in entities() if entity.type_key == "airport"))
     load.mark_searchable(conn)
     job_ids = load.enqueue(conn)
-    with restless_writer(connect()) as written:
+    with restless_writer(connect()) as deleted:
         first = runner(dsn)
         deadline = monotonic() + 120
         while not rows(conn, HALF_DONE):
@@ -78,14 +81,14 @@ def test_reindex_survives_a_kill_beside_a_writer(dsn: str, conn: Connection, con
         free(conn)
         second = runner(dsn, "--drain-all")
         assert second.wait(240) == 0
-    assert len(written) > 10
+    assert len(deleted) > 10
     assert statuses(conn)["done"] == len(job_ids)
     assert stale(conn) == 0
     assert violations(conn) == {}
     after = rebuilt(conn)
     registered = value(conn, "select count(*) from mdm.ddm_entity")
     # what was deleted meanwhile may have been rebuilt before; nothing was rebuilt twice
-    assert registered <= sum(after.values()) <= registered + len(written)
+    assert registered <= sum(after.values()) <= registered + len(deleted)
     for job_id in cut:
         assert after[job_id] >= before.get(job_id, 0)
         assert actions(conn, job_id) == ["job_enqueued", "job_done"]

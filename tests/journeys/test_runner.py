@@ -7,7 +7,7 @@ import re
 import signal
 import subprocess
 from collections.abc import Callable
-from time import sleep
+from time import monotonic, sleep
 from typing import Any
 
 import psycopg
@@ -35,11 +35,12 @@ from jobs import (
 )
 from runnerkit import COMMAND, INT, KILL, PATH, TERM, cpu_seconds, eventually, jobrunner, options, rss_mib, run
 from testhandlers import TABLE
-from watched import SESSIONS, last_look, sessions
+from watched import SESSIONS, looked, sessions
 
 pytestmark = pytest.mark.any_version
 
 Connect = Callable[..., Connection]
+Patient = Callable[..., dict[str, str]]
 
 
 @pytest.fixture
@@ -73,9 +74,9 @@ def ready(conn: Connection) -> None:
     eventually(lambda: value(conn, "select count(*) from mdm.aa_job_runner") == 1)
 
 
-def test_journey_drain_does_every_job_once(db: Connection, fresh_dsn: str) -> None:
+def test_journey_drain_does_every_job_once(db: Connection, fresh_dsn: str, patient: Patient) -> None:
     jobs = [enqueue(db, "effect") for _ in range(150)] + [enqueue(db, "noop") for _ in range(50)]
-    code, out, err = run(fresh_dsn, *options(["effect", "noop"], "--drain"))
+    code, out, err = run(fresh_dsn, *options(["effect", "noop"], "--drain"), **patient())
     assert (code, err) == (0, "")
     assert out.splitlines()[-1].startswith("done 200, failed 0, released 0, dead 0 in ")
     assert statuses(db) == {"done": 200}
@@ -85,9 +86,12 @@ def test_journey_drain_does_every_job_once(db: Connection, fresh_dsn: str) -> No
 
 
 def test_journey_drain_all_waits_for_retries_and_drain_does_not(db: Connection, fresh_dsn: str) -> None:
+    make_kind(db, "raises", base_delay="1 hour", max_delay="1 hour")
     job_id = enqueue(db, "raises", {"error": "error"})
     run(fresh_dsn, *options(["raises"], "--drain"))
     assert (status(db, job_id), job(db, job_id)["attempts"]) == ("pending", 1)
+    make_kind(db, "raises", base_delay="1 second", max_delay="2 seconds")
+    make_due(db, job_id)
     code, out, _ = run(fresh_dsn, *options(["raises"], "--drain-all"))
     assert code == 0
     assert re.match(r"done 0, failed 1, released 0, dead 1 in [1-9]", out.splitlines()[-1])
@@ -149,13 +153,16 @@ def test_b14_journey_job_that_kills_its_worker_is_dead_after_its_attempts(db: Co
     assert run(fresh_dsn, *options(["killer"], "--drain"))[1].startswith("done 0")
 
 
-def test_b14_journey_killer_in_a_batch_of_50_takes_nobody_along(db: Connection, fresh_dsn: str) -> None:
+def test_b14_journey_killer_in_a_batch_of_50_takes_nobody_along(
+    db: Connection, fresh_dsn: str, patient: Patient
+) -> None:
     """D3: the killer alone is dead, its 49 neighbours are done, whatever was claimed together with it."""
-    warm = [enqueue(db, "killer") for _ in range(200)]
+    # The size of a claim follows the measured speed, which depends on the machine.
+    fast = patient("prefetch.Throughput.measure = lambda self, *_: setattr(self, 'per_second', 1000.0)")
     jobs = [enqueue(db, "killer", {"kill": number == 25}) for number in range(50)]
     together = 0
     for _ in range(6):
-        run(fresh_dsn, *options(["killer"], "--drain", "--concurrency", "1"))
+        run(fresh_dsn, *options(["killer"], "--drain", "--concurrency", "1"), **fast)
         running = [row for (row,) in db.execute("select id from mdm.aa_job where status = 'running'")]
         together = max(together, len(running))
         if not running:
@@ -163,7 +170,7 @@ def test_b14_journey_killer_in_a_batch_of_50_takes_nobody_along(db: Connection, 
         age(db, *running)
     assert together > 10, "the killer was never claimed with others: the test proves nothing"
     assert status(db, jobs[25]) == "dlq"
-    assert {status(db, job_id) for job_id in [*warm, *jobs[:25], *jobs[26:]]} == {"done"}
+    assert {status(db, job_id) for job_id in [*jobs[:25], *jobs[26:]]} == {"done"}
     assert job(db, jobs[25])["attempts"] == 3
     assert len([row for row in audit(db, jobs[25]) if row["action"] == "job_dlq"]) == 1
     assert violations(db) == {}
@@ -171,10 +178,10 @@ def test_b14_journey_killer_in_a_batch_of_50_takes_nobody_along(db: Connection, 
 
 @pytest.mark.parametrize("number", [TERM, INT])
 def test_b74_journey_signal_lets_running_jobs_end_within_the_grace(
-    db: Connection, fresh_dsn: str, number: signal.Signals
+    db: Connection, fresh_dsn: str, patient: Patient, number: signal.Signals
 ) -> None:
     jobs = [enqueue(db, "loud", {"until": "go"}) for _ in range(6)]
-    with jobrunner(fresh_dsn, *options(["loud"], "--grace", "60")) as command:
+    with jobrunner(fresh_dsn, *options(["loud"], "--grace", "60"), **patient()) as command:
         started(db, 4)
         command.signal(number)
         eventually(lambda: command.events("runner_stopping"))
@@ -186,9 +193,11 @@ def test_b74_journey_signal_lets_running_jobs_end_within_the_grace(
 
 
 @pytest.mark.parametrize(("signals", "grace"), [(1, "1"), (2, "600")])
-def test_b74_journey_unfinished_jobs_are_given_back(db: Connection, fresh_dsn: str, signals: int, grace: str) -> None:
+def test_b74_journey_unfinished_jobs_are_given_back(
+    db: Connection, fresh_dsn: str, patient: Patient, signals: int, grace: str
+) -> None:
     jobs = [enqueue(db, "loud", {"until": "never"}) for _ in range(4)]
-    with jobrunner(fresh_dsn, *options(["loud"], "--grace", grace)) as command:
+    with jobrunner(fresh_dsn, *options(["loud"], "--grace", grace), **patient()) as command:
         started(db, 4)
         command.signal(TERM)
         if signals == 2:
@@ -242,6 +251,7 @@ def test_b80_journey_ended_sessions_cost_no_worker_and_no_job(db: Connection, fr
         # Claims whose answer was lost with the session are recovered when their time has come (design 4).
         unheard = (
             "select id from mdm.aa_job where status = 'running' and claimed_at < clock_timestamp() - interval '6 s'"
+            " and id not in (select job_id from public.effect)"  # those that have run only wait for a connection
         )
         age(db, *[job_id for (job_id,) in db.execute(unheard)])
         recover(db)
@@ -270,15 +280,17 @@ def test_journey_idle_runner_asks_at_most_one_and_a_half_queries_a_second(own_se
         return len(re.findall(r"jobrunner [^|]*\|LOG:  (?:statement|execute)", log.read_text(errors="replace")))
 
     with jobrunner(own_server.dsn(), *options(["noop"])) as command:
-        ready(db)
+        looked(db)
         wait(3)
+        began = monotonic()
         before, cpu = statements(), cpu_seconds(command.pid)
         wait(10)
         asked, burnt = statements() - before, cpu_seconds(command.pid) - cpu
+        seconds = monotonic() - began
         opened = sessions(db)
         command.signal(TERM)
         assert command.end() == 0
-    assert 5 <= asked <= 15, f"{asked} statements in 10 s"
+    assert 5 <= asked <= 1.5 * seconds, f"{asked} statements in {seconds:.1f} s"
     assert burnt < 0.5, f"{burnt} s of CPU in 10 s"
     assert opened <= 4 + 2
 
@@ -297,7 +309,7 @@ def test_b79_journey_memory_and_threads_stay_as_they_are(db: Connection, fresh_d
         eventually(lambda: statuses(db) == {"done": 20_000, "dlq": 1200}, seconds=300)
         assert rss_mib(command.pid) - before < 10
         assert os.listdir(f"/proc/{command.pid}/task") == threads
-        assert len(os.listdir(f"/proc/{command.pid}/fd")) <= files
+        eventually(lambda: len(os.listdir(f"/proc/{command.pid}/fd")) <= files)  # maintenance connects for a moment
         command.signal(TERM)
         assert command.end() == 0
 
@@ -339,17 +351,20 @@ def test_b49_journey_server_restart_while_handlers_run(restartable: tuple[Server
     jobs = [enqueue(db, "loud", {"seconds": 2}) for _ in range(4)]
     with jobrunner(server.dsn(), *options(["loud"])) as command:
         started(db, 4)
+        # A handler whose insert is committed but not yet answered would fail, and run again.
+        clients = "from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()"
+        eventually(lambda: value(db, f"select bool_and(starts_with(application_name, 'jobrunner ')) {clients}"))
         stop_server(server, mode)
         with again(server) as db:
             eventually(lambda: statuses(db) == {"done": 4}, seconds=60)
             assert effects(db, "start") == dict.fromkeys(jobs, 1)
             assert {row["attempts"] for row in (job(db, job_id) for job_id in jobs)} == {1}
             next_id = enqueue(db, "noop")
+            eventually(lambda: command.events("database_back"))
             command.signal(TERM)
             assert command.end() == 0
             assert status(db, next_id) == "pending"
         assert command.events("database_lost")
-        assert command.events("database_back")
         assert "Traceback" not in command.log
 
 
@@ -365,6 +380,7 @@ def test_b75_journey_outage_is_sat_out_quietly(restartable: tuple[Server, Connec
         with again(server) as db:
             job_id = enqueue(db, "noop")
             eventually(lambda: status(db, job_id) == "done")
+        eventually(lambda: command.events("job_done"))  # or the runner would keep its outcome for the whole grace
         eventually(lambda: command.events("database_back"))
         causes = len(command.events("database_lost"))
         stop_server(server, "fast")
@@ -397,7 +413,7 @@ def test_b51_journey_frozen_backends_do_not_keep_it_from_ending(restartable: tup
     server, db = restartable
     with jobrunner(server.dsn(), *options(["noop"], "--grace", "1")) as command:
         ready(db)
-        eventually(lambda: last_look(db))
+        looked(db)  # by now the short-lived sessions of its start are gone
         frozen = [pid for (pid,) in db.execute(f"select pid {SESSIONS}")]
         for pid in frozen:
             os.kill(pid, signal.SIGSTOP)
@@ -430,15 +446,15 @@ def test_b52_journey_read_only_server_is_waited_out(restartable: tuple[Server, C
         assert command.end() == 0
 
 
-def test_journey_bar_is_shown_on_a_terminal(db: Connection, fresh_dsn: str) -> None:
+def test_journey_bar_is_shown_on_a_terminal(db: Connection, fresh_dsn: str, patient: Patient) -> None:
     for _ in range(20):
         enqueue(db, "loud", {"seconds": 0.05})
-    found = on_a_terminal(fresh_dsn, *options(["loud"], "--drain"))
+    found = on_a_terminal(fresh_dsn, *options(["loud"], "--drain"), **patient())
     assert "20/20" in found
     assert re.search(r"done 20, failed 0, released 0, dead 0 in \d", found)
 
 
-def on_a_terminal(dsn: str, *arguments: str) -> str:
+def on_a_terminal(dsn: str, *arguments: str, **more: str) -> str:
     """Run a command whose stdout is a terminal; give what it showed."""
     import pty
 
@@ -448,6 +464,7 @@ def on_a_terminal(dsn: str, *arguments: str) -> str:
         "JOBRUNNER_DSN": dsn,
         "PYTHONPATH": PATH,
         "TERM": "xterm",
+        **more,
     }
     process = subprocess.Popen([str(COMMAND), *arguments], stdout=theirs, stderr=theirs, env=environ)
     os.close(theirs)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -44,11 +46,18 @@ def restart(server: Server) -> None:
     devserver.start(server.base, server.bin)
 
 
+def idle_wal_writer(conn: Connection) -> int:
+    """Wait until the WAL writer sleeps, which it does for ten seconds at a time, and return its process."""
+    query = "select pid from pg_stat_activity where backend_type = 'walwriter' and wait_event ilike 'WalWriterMain'"
+    return int(eventually(lambda: value(conn, query)))
+
+
 @pytest.mark.parametrize(("durable", "left"), [(True, "running"), (False, "pending")])
 def test_journey_crash_forgets_a_claim_that_did_not_wait(
     server: Server, connect: Connect, durable: bool, left: str
 ) -> None:
     db = connect(dsn=server.dsn())
+    idle_wal_writer(db)
     job_id = enqueue(db, "poison")
     session = Session(Target(server.dsn()), "test")
     call = claim_job(worker_id="h/1/w", kinds=["poison"], tenant_ids=None, limit=1, floor=None, durable=durable)
@@ -78,6 +87,7 @@ def test_journey_job_that_crashes_the_server_ends_in_the_dlq(server: Server, con
     with hurried(server.dsn(), "--kinds", "poison", "--handlers", "poisonhandlers") as command:
         db = connect(dsn=server.dsn())
         eventually(lambda: is_trusting(db))
+        os.kill(idle_wal_writer(db), signal.SIGSTOP)  # its next round could save the claim; the crash replaces it
         job_id = enqueue(db, "poison", {"harm": "crashes"})
         eventually(is_dead, 120)
         command.signal(TERM)
