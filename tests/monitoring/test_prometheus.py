@@ -210,5 +210,5 @@ def test_a_real_prometheus_scrapes_a_real_runner(conn: Connection, dsn: str, tmp
         [count] = eventually(lambda: asked(server, 'mdm_jobs_claim_latency_seconds_count{kind="noop"}'))
         assert count["value"][1] == "5"
         assert eventually(lambda: asked(server, "scrape_duration_seconds{job='jobs'} < 5"))
-        samples = eventually(lambda: asked(server, "scrape_samples_scraped{job='jobs'}"))
+        samples = eventually(lambda: asked(server, "scrape_samples_scraped{job='jobs'} > 0"))  # 0 after a timeout
         assert 0 < int(samples[0]["value"][1]) < 1000

@@ -153,12 +153,13 @@ def test_stop_of_a_job_that_has_ended_is_refused_before_it_asks(conn: Connection
 
 def test_stop_acts_on_each_and_says_what_was_refused(conn: Connection, dsn: str) -> None:
     running, done = make_job(conn, "running")["id"], make_job(conn, "done")["id"]
-    code, out, log = run(dsn, "stop", str(running), str(done), "99", "--yes", "--json", "--reason", "broken")
+    unknown = done + 1
+    code, out, log = run(dsn, "stop", str(running), str(done), str(unknown), "--yes", "--json", "--reason", "broken")
     outcomes = {each["job_id"]: each for each in json.loads(out)}
     assert outcomes[running]["outcome"] == "stopped"
     assert "MJ004" in outcomes[done]["outcome"]
-    assert "MJ002" in outcomes[99]["outcome"]
-    assert outcomes[99]["remedy"]
+    assert "MJ002" in outcomes[unknown]["outcome"]
+    assert outcomes[unknown]["remedy"]
     assert code == 1
     assert "2 of 3 jobs refused" in log
     assert (status(conn, running), status(conn, done)) == ("failed", "done")

@@ -19,7 +19,8 @@ from jobrunner.cli import common
 from jobrunner.cli.main import execute
 from jobrunner.schema import SCHEMA_VERSION
 from jobs import Connection, claim_one, enqueue, finish, job, make_kind, make_tenant, status, statuses, value
-from runnerkit import options, run
+from runnerkit import eventually, jobrunner, options, run
+from testhandlers import TABLE
 
 pytestmark = pytest.mark.any_version
 
@@ -362,17 +363,18 @@ def test_cli_logs_what_ended_a_thread(conn: Connection, dsn: str) -> None:
 
 
 @pytest.mark.slow
-def test_cli_drain_tells_its_progress_in_plain_lines(conn: Connection, dsn: str) -> None:
-    make_kind(conn, "effect")
-    conn.execute("create table if not exists public.effect (job_id bigint, label text, pid int)")
-    for _ in range(4):
-        enqueue(conn, "effect", {"seconds": 0.9})
-    _, out, _ = run(dsn, *options(["effect"], "--drain", "--concurrency", "1"))
-    *lines, last = out.splitlines()
-    assert lines
-    assert all(re.fullmatch(r"[1-4] of 4 jobs", line) for line in lines)
-    assert re.fullmatch(r"done 4, failed 0, released 0, dead 0 in \d+\.\d s", last)
-    conn.execute("drop table public.effect")
+def test_cli_drain_tells_its_progress_in_plain_lines(fresh_dsn: str, connect: Any) -> None:
+    conn = connect(dsn=fresh_dsn)
+    conn.execute(TABLE)
+    enqueue(conn, make_kind(conn, "loud"))
+    enqueue(conn, "loud", {"until": "go"})
+    with jobrunner(fresh_dsn, *options(["loud"], "--drain")) as command:
+        eventually(lambda: "1 of 2 jobs\n" in command.out)
+        conn.execute("insert into public.effect (label) values ('go')")
+        assert command.end() == 0
+        *lines, last = command.out.splitlines()
+    assert all(re.fullmatch(r"[0-2] of 2 jobs", line) for line in lines)
+    assert re.fullmatch(r"done 2, failed 0, released 0, dead 0 in \d+\.\d s", last)
 
 
 # -- where the database is

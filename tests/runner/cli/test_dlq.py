@@ -99,8 +99,9 @@ def test_dlq_by_id(conn: Connection, dsn: str, verb: str, outcome: str, becomes:
     first, second = dead(conn), dead(conn)
     assert run(dsn, "dlq", verb, str(first))[0] == 0
     assert status(conn, first) == "dlq"
-    code, out, log = run(dsn, "dlq", verb, str(first), "99", str(first), "--yes", "--json")
-    assert outcomes(out) == {first: outcome, 99: "no job 99 [MJ002]"}
+    unknown = second + 1
+    code, out, log = run(dsn, "dlq", verb, str(first), str(unknown), str(first), "--yes", "--json")
+    assert outcomes(out) == {first: outcome, unknown: f"no job {unknown} [MJ002]"}
     assert code == 1
     assert "1 of 2 jobs refused" in log
     assert (status(conn, first), status(conn, second)) == (becomes, "dlq")

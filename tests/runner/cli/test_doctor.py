@@ -16,6 +16,7 @@ from jobrunner import schema
 from jobrunner.cli.doctor import clock_skew, connection_path, server_version
 from jobrunner.db.queries.inspect import Login
 from jobs import Connection, make_tenant
+from runnerkit import eventually
 
 Finding = dict[str, str | None]
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -194,8 +195,8 @@ def test_doctor_names_who_holds_the_oldest_snapshot(
     reader = connect(autocommit=False, application_name="report")
     reader.execute("set transaction isolation level repeatable read")
     reader.execute("select 1")
-    found = examined(dsn)[1]["oldest snapshot"]
-    assert f"pid {reader.info.backend_pid} (report)" in str(found["found"])
+    holder = f"pid {reader.info.backend_pid} (report)"
+    eventually(lambda: holder in str(examined(dsn)[1]["oldest snapshot"]["found"]))  # autovacuum may have an older one
 
 
 # -- pg_cron
@@ -203,9 +204,11 @@ def test_doctor_names_who_holds_the_oldest_snapshot(
 
 @pytest.fixture
 def cron(cron_dsn: str, connect: Callable[..., Connection]) -> Connection:
-    """A session of the database that pg_cron runs in, where the upkeep is scheduled."""
+    """A session of the database that pg_cron runs in, where the upkeep is scheduled but never really runs."""
     owner = connect(dsn=cron_dsn)
-    owner.execute("select mdm.schedule_cleanup()")
+    with owner.transaction():
+        owner.execute("select mdm.schedule_cleanup()")
+        owner.execute("select cron.alter_job(jobid, schedule => '0 0 30 2 *') from cron.job")
     return owner
 
 

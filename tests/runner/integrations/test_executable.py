@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from time import monotonic
 from typing import Any
 
 import pytest
@@ -22,8 +23,7 @@ KIND = "resize"
 
 
 @pytest.fixture(autouse=True)
-def kind(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> str:
-    monkeypatch.setattr(executable, "TERM_SECONDS", 1.0)
+def kind(conn: Connection) -> str:
     return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
 
 
@@ -108,9 +108,22 @@ def test_program_returns_its_last_line_when_that_is_json(conn: Connection, dsn: 
 HANGS = 'trap "echo stopped >> $0" TERM; echo $$ > "$0.pid"; while :; do sleep 0.05; done'
 
 
-def test_program_is_stopped_with_its_job(conn: Connection, dsn: str, tmp_path: Path) -> None:
+@pytest.fixture
+def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The file of HANGS. The time from SIGTERM to SIGKILL is over as soon as the program has noted the signal there."""
+    path = tmp_path / "program"
+
+    def clock() -> float:
+        has_heard = path.exists() and "stopped" in path.read_text()
+        return monotonic() + (executable.TERM_SECONDS if has_heard else 0)
+
+    monkeypatch.setattr(executable, "TERM_SECONDS", 20.0)
+    monkeypatch.setattr(executable, "monotonic", clock)
+    return path
+
+
+def test_program_is_stopped_with_its_job(conn: Connection, dsn: str, place: Path) -> None:
     """It hears a SIGTERM; what does not care is killed."""
-    place = tmp_path / "program"
     pid = Path(f"{place}.pid")
     job_id = enqueue(conn, KIND)
     with serving(dsn, {KIND: shell(HANGS, place)}):
@@ -121,8 +134,7 @@ def test_program_is_stopped_with_its_job(conn: Connection, dsn: str, tmp_path: P
     assert status(conn, job_id) == "failed"
 
 
-def test_program_does_not_outlive_the_runner_that_ends(conn: Connection, dsn: str, tmp_path: Path) -> None:
-    place = tmp_path / "program"
+def test_program_does_not_outlive_the_runner_that_ends(conn: Connection, dsn: str, place: Path) -> None:
     pid = Path(f"{place}.pid")
     job_id = enqueue(conn, KIND)
     with serving(dsn, {KIND: shell(HANGS, place)}, grace_seconds=0.1):

@@ -17,7 +17,7 @@ from jobrunner.errors import PermanentError, Snooze
 from jobrunner.job import Context, Handler, Job
 from jobrunner.metrics.exporter import make_registry
 from jobrunner.metrics.meter import OTHER, OUTCOMES, RUN_BUCKETS, WAIT_BUCKETS, PrometheusMeter
-from jobs import Connection, enqueue, make_due, make_kind, make_tenant, recover, status
+from jobs import Connection, age, enqueue, make_due, make_kind, make_tenant, recover, status
 from runnerkit import drain, eventually
 from scraped import series, value
 
@@ -95,8 +95,9 @@ def test_b96_lost_lease_is_no_success(conn: Connection, dsn: str, writes: bool) 
             ctx.connection()
         runs.append(job.id)
         if len(runs) == 1:
-            conn.execute("update mdm.aa_job set claimed_at = claimed_at - interval '1 day' where id = %s", (job.id,))
-            assert recover(conn) == {job.id: "pending"}
+            with conn.transaction():  # so that no heartbeat comes in between
+                age(conn, job.id)
+                assert recover(conn) == {job.id: "pending"}
 
     job_id = enqueue(conn)
     text = counted(dsn, handler)
