@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import namedtuple
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import count
@@ -85,9 +85,45 @@ def run(conn: psycopg.Connection[Any], call: Call[T_co], prepared: dict[bytes, P
             _result(conn)
             prepared[statement] = Prepared(name, Transformer(conn))
         name, transformer = prepared[statement]
-        values = transformer.dump_sequence([call.params[each] for each in names], [PyFormat.TEXT] * len(names))
-        conn.pgconn.send_query_prepared(name, values, result_format=call.result_format)
+        conn.pgconn.send_query_prepared(name, _dump(transformer, call, names), result_format=call.result_format)
         result = _result(conn)
+    return load(transformer, call, result)
+
+
+def run_pipeline(conn: psycopg.Connection[Any], calls: Sequence[Call[Any]]) -> list[PGresult]:
+    """Run calls in one round trip without preparing them. Returns their results, or raises the first error.
+
+    It avoids conn.pipeline(), which sends a Flush after its final Sync. If that reaches PgBouncer after the server's
+    answer, the idle client is given a server connection and keeps it until its next statement.
+    """
+    transformer = Transformer(conn)
+    queries = []
+    for call in calls:
+        statement, names = _numbered(call.sql)
+        queries.append((statement, _dump(transformer, call, names), call.result_format))
+    results: list[PGresult] = []
+    with conn.lock:
+        conn.pgconn.enter_pipeline_mode()
+        for statement, values, result_format in queries:
+            conn.pgconn.send_query_params(statement, values, result_format=result_format)
+        conn.pgconn.pipeline_sync()
+        try:
+            for _ in calls:
+                results += conn.wait(generators.execute(conn.pgconn))
+            conn.wait(generators.fetch_many(conn.pgconn))  # the answer to the Sync
+            conn.pgconn.exit_pipeline_mode()
+        finally:  # if the server closed the connection, its error says why
+            for result in results:
+                check(result)
+    return results
+
+
+def _dump(transformer: abc.Transformer, call: Call[Any], names: Sequence[str]) -> Sequence[abc.Buffer | None]:
+    return transformer.dump_sequence([call.params[name] for name in names], [PyFormat.TEXT] * len(names))
+
+
+def load(transformer: abc.Transformer, call: Call[T_co], result: PGresult) -> T_co:
+    """Read the result of a call that ran without a cursor."""
     transformer.set_pgresult(result)
     make = _named(tuple(result.fname(i) for i in range(result.nfields))) if call.named else tuple
     try:

@@ -15,10 +15,11 @@ from typing import Any, Final, TypeVar
 
 import psycopg
 from psycopg import errors
+from psycopg.adapt import Transformer
 from psycopg.pq import PGnotify, PipelineStatus, TransactionStatus
 
 from jobrunner.db.backoff import is_transient
-from jobrunner.db.call import Call, Prepared, check, lease_lost, nothing, read, run, send
+from jobrunner.db.call import Call, Prepared, check, lease_lost, load, nothing, read, run, run_pipeline, send
 from jobrunner.db.connect import JobConnection, Target, connect
 from jobrunner.db.cut import Cut
 from jobrunner.db.server_error import server_error
@@ -284,12 +285,11 @@ def _idle_limit(seconds: float) -> str:
 
 def _in_transaction(conn: psycopg.Connection[Any], call: Call[T], lock_seconds: float) -> T:
     """Run the call in a transaction that sets its isolation and lock_timeout itself, in one round trip."""
-    with conn.pipeline():
-        limit = [Call(LOCK_TIMEOUT, nothing, {"ms": f"{lock_seconds * 1000:.0f}"})] if lock_seconds else []
-        *_, cursor, end = [send(conn, each) for each in (BEGIN, *limit, call, COMMIT)]
-    if end.statusmessage != "COMMIT":
+    limit = [Call(LOCK_TIMEOUT, nothing, {"ms": f"{lock_seconds * 1000:.0f}"})] if lock_seconds else []
+    *_, result, end = run_pipeline(conn, [BEGIN, *limit, call, COMMIT])
+    if end.command_status != b"COMMIT":
         raise CommitLost("the transaction was rolled back instead of committed")
-    return read(cursor, call)
+    return load(Transformer(conn), call, result)
 
 
 def _script(conn: psycopg.Connection[Any], *parts: str | Call[Any]) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import psycopg
 import pytest
-from psycopg.pq import TransactionStatus
+from psycopg.pq import Trace, TransactionStatus
 
 from invariants import plant
 from jobrunner.db.call import Call, nothing
@@ -75,6 +75,34 @@ def test_b57_session_behind_a_pooler_prepares_nothing(opened: Open) -> None:
     for _ in range(8):
         session.run(ask("select count(*) from pg_prepared_statements"))
     assert session.run(ask("select count(*) from pg_prepared_statements")) == 0
+
+
+def test_pooled_call_sends_nothing_after_its_sync(opened, tmp_path):
+    """PgBouncer would reserve a server connection for a late message, and wait for an answer that never comes."""
+    session = opened(pooler=True, lock_seconds=5)
+    pgconn = session.connection().pgconn
+    with (tmp_path / "trace").open("w+") as trace:
+        pgconn.trace(trace.fileno())
+        pgconn.set_trace_flags(Trace.SUPPRESS_TIMESTAMPS)
+        assert [session.run(ask("select 1 from pg_sleep(0.01)")) for _ in range(5)] == [1] * 5
+        pgconn.untrace()
+        trace.seek(0)
+        sent = [line.split()[2] for line in trace if line.startswith("F")]
+    assert (sent.count("Sync"), sent.count("Flush"), sent[-1]) == (5, 0, "Sync")
+
+
+@pytest.mark.parametrize("pooler", [False, True])
+def test_session_reports_why_the_server_closed_it_and_reconnects(opened, pooler):
+    session = opened(pooler=pooler)
+    with pytest.raises(psycopg.errors.AdminShutdown):
+        session.run(ask("select pg_terminate_backend(pg_backend_pid()), pg_sleep(60)"))
+    assert session.run(ask("select 1")) == 1
+
+
+@pytest.mark.parametrize("pooler", [False, True])
+def test_session_sends_and_reads_values_larger_than_the_socket_buffers(opened, pooler):
+    text = "é%s" * 3_000_000
+    assert opened(pooler=pooler).run(Call("select %(text)s::text", list, {"text": text})) == [(text,)]
 
 
 @pytest.mark.parametrize("text", ["deallocate all", "rollback"])
