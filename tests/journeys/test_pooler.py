@@ -14,11 +14,15 @@ import browser
 import incli
 from cluster import PgServer
 from entities import make_type
+from jobrunner.db.backoff import Database
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
+from jobrunner.db.queries.process import notify
 from jobrunner.db.queries.worker import claim_job, finish_jobs
 from jobrunner.db.session import Session
 from jobrunner.web.logins import Logins
+from jobrunner.worker.listener import Listener
+from jobrunner.worker.plan import Plan
 from jobs import Connection, enqueue, make_job, make_kind, make_tenant, status, statuses, value, violations
 from pgbouncer import pgbouncer, through
 from runnerkit import TERM, eventually, jobrunner, options, run, said, serving
@@ -138,6 +142,21 @@ def test_b59_pooler_listen_is_tested_and_polling_takes_over(
             jobs = [enqueue(conn, "noop") for _ in range(10)]
             eventually(lambda: {status(conn, job_id) for job_id in jobs} == {"done"})
     assert len(said(lines, "listen_deaf")) == 1
+
+
+def test_notification_that_arrives_with_a_pooled_claim_proves_nothing(dsn, pg_server, lines):
+    """A claim may borrow the server connection that ran LISTEN just as a notification gets there."""
+    with pgbouncer(pg_server.server, servers=1) as port:
+        target = Target(through(dsn, port), pooler=True)
+        plan = Plan(target=target, listen=target, handlers={})
+        claims = Session(target, "claims")
+        listener = Listener(plan, claims, Database())
+        listener.wait(0)
+        claims.run(notify(payload=plan.runner_id))
+        eventually(lambda: listener.wait(0) or said(lines, "listen_deaf"))
+        for session in (claims, *listener.sessions):
+            session.close()
+    assert (listener.hears, len(said(lines, "listen_deaf"))) == (False, 1)
 
 
 def test_b59_runner_hears_nothing_from_another_database(

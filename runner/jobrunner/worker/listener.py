@@ -30,8 +30,9 @@ class Listener:
     def __init__(self, plan: Plan, claims: Session, database: Database) -> None:
         self.hears = False  # notifications are known to come through
         self._plan = plan
-        is_separate = plan.listen != plan.target  # then its outages say nothing about the server with the jobs
-        self._outages = Database() if is_separate else database
+        # A pooled claim can pick up a notification by chance, which would pass for proof that LISTEN works.
+        is_separate = plan.listen != plan.target or plan.target.pooler
+        self._outages = Database() if is_separate else database  # its own say nothing about the server with the jobs
         self._backoff = Backoff(self._outages)
         self._session = Session(plan.listen or plan.target, "listener") if is_separate else claims
         self._test = Session(plan.target, "listener test")
