@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import signal
@@ -38,8 +39,12 @@ def act(job: Job, ctx: Context) -> None:
             ctx.connection().execute("""select mdm.enqueue_job('act', '{"wait": "go"}') from generate_series(1, 2)""")
 
 
-async def block_the_loop(job: Job, ctx: Context) -> None:
-    act(job, ctx)
+async def act_on_the_loop(job: Job, ctx: Context) -> None:
+    """Act in a way that blocks the event loop, unless the payload says `yield`."""
+    if job.payload.get("yield"):
+        await asyncio.to_thread(act, job, ctx)
+    else:
+        act(job, ctx)
 
 
-HANDLERS = {"act": act, "timed": block_the_loop if (MARKS / "async").exists() else act}
+HANDLERS = dict.fromkeys(("act", "timed"), act_on_the_loop if (MARKS / "async").exists() else act)

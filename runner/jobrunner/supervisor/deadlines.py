@@ -39,8 +39,10 @@ class Deadlines:
     def check(self) -> Kill | None:
         heard_at = self._child.heard_at
         running = self._child.scoreboard.running()
-        if any(job.deadline + max(self._grace_seconds, job.cleanup_seconds) < heard_at for job in running):
-            return Kill("stuck", [job for job in running if job.deadline < heard_at])
+        stuck = {job for job in running if job.deadline + max(self._grace_seconds, job.cleanup_seconds) < heard_at}
+        if stuck:
+            late = [job for job in running if job in stuck or job.cancelled_at < heard_at]
+            return Kill("stuck", [job for job in late if not job.excused] or None)
         if not running or monotonic() - heard_at < SILENT_SECONDS:
             self._judge_at = None
             self._revoked_at.clear()

@@ -66,7 +66,7 @@ class _Observer(Observer):
             self.cancelled(lease)
 
     def cancelled(self, lease: Lease) -> None:
-        self._scoreboard.cancel(lease)
+        self._scoreboard.cancel(lease, excused=lease.excused)
 
     def stopped(self, lease: Lease) -> None:
         self._scoreboard.remove(lease)

@@ -15,7 +15,8 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 CAPACITY: Final = 65_536  # well above the highest concurrency plus stuck handlers; unused pages take no memory
-ENTRY: Final = struct.Struct("qqqddd")  # the fields of Running, without cancelled_at
+ENTRY: Final = struct.Struct("qqqdddq")  # the fields of Running, without cancelled_at
+EXCUSED: Final = struct.Struct("q")  # the last of them
 # The memory starts with an array of doubles, each of which is written atomically: three counters, then one state for
 # each entry. The state is FREE, infinity while the handler may run, or the time of its cancellation.
 STOP_REQUESTS: Final = 0
@@ -36,6 +37,7 @@ class Running(NamedTuple):
     started_at: float
     timeout_seconds: float
     cleanup_seconds: float  # what the handler needs after its deadline, however short the grace period is
+    excused: int  # 1 if it is late because another job has blocked the event loop
     cancelled_at: float
 
     @property
@@ -76,7 +78,7 @@ class Scoreboard:
         self, key: Hashable, job_id: int, lease_no: int, timeout_seconds: float | None, cleanup_seconds: float
     ) -> None:
         """List a handler that the calling thread is about to run."""
-        fields = (job_id, lease_no, _thread_id(), monotonic(), timeout_seconds or inf, cleanup_seconds)
+        fields = (job_id, lease_no, _thread_id(), monotonic(), timeout_seconds or inf, cleanup_seconds, 0)
         with self._lock:
             index = self._free.pop() if self._free else len(self._indexes)
             self._indexes[key] = index
@@ -85,10 +87,12 @@ class Scoreboard:
             self._numbers[USED_ENTRIES] = len(self._indexes) + len(self._free)
             self._numbers[STARTS] += 1
 
-    def cancel(self, key: Hashable) -> None:
+    def cancel(self, key: Hashable, *, excused: bool) -> None:
         with self._lock:
             if key in self._indexes:
-                self._numbers[STATES + self._indexes[key]] = monotonic()
+                index = self._indexes[key]
+                EXCUSED.pack_into(self._memory, ENTRIES_OFFSET + (index + 1) * ENTRY.size - EXCUSED.size, excused)
+                self._numbers[STATES + index] = monotonic()
 
     def remove(self, key: Hashable) -> None:
         with self._lock:

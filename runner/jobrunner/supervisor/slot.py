@@ -237,8 +237,13 @@ class Slot(threading.Thread):
 def _timed_out(child: Child, kill: Kill | None) -> list[Running]:
     """Return the jobs of a dead child that have timed out through their own fault."""
     culprits = {job.lease_no for job in kill.culprits or ()} if kill else set()
-    running = child.scoreboard.running()
-    return [job for job in running if job.timeout_at < (monotonic() if job.lease_no in culprits else child.heard_at)]
+
+    def is_at_fault(job: Running) -> bool:
+        if job.lease_no in culprits:
+            return job.timeout_at < monotonic()
+        return job.cancelled_at < inf and job.timeout_at < child.heard_at  # the child itself has found it late
+
+    return [job for job in child.scoreboard.running() if not job.excused and is_at_fault(job)]
 
 
 def _crash_error(child: Child) -> JobrunnerError:

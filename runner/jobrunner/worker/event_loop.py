@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-import sys
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from traceback import walk_stack
 from typing import Any, Final, TypeVar
 
-from jobrunner.handler.tracebacks import place
-from jobrunner.logs import event
 from jobrunner.worker.job_threads import JobThreads, current_job
 from jobrunner.worker.leases import Lease
+from jobrunner.worker.loop_monitor import Delay, LoopMonitor
 
 T = TypeVar("T")
 
 NAME: Final = "event-loop"
-BLOCKED_SECONDS: Final = 1.0  # a handler that blocks the loop for this long is named in the log
 CLOSE_SECONDS: Final = 1.0  # for background tasks that handlers have left behind
 THREAD_POLL_SECONDS: Final = 0.05
 
@@ -33,6 +28,7 @@ class EventLoop:
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
         self._threads = JobThreads()
+        self._monitor = LoopMonitor()
         self._closing = False
 
     @property
@@ -57,6 +53,10 @@ class EventLoop:
         else:
             self.get().call_soon_threadsafe(function, *args)
 
+    def check_delay(self, now: float) -> Delay | None:
+        """Return the delay if the loop has not answered since an earlier call. For one thread only."""
+        return None if self._loop is None else self._monitor.check(self._loop, self._thread, now)
+
     async def run_job(self, lease: Lease, handler: Awaitable[T]) -> T:
         """Await a handler in the current task, which is cancelled if the job is revoked.
 
@@ -75,6 +75,7 @@ class EventLoop:
                 self.get().call_soon_threadsafe(interrupt)
 
         current_job.set(lease)
+        self._monitor.track(task)
         lease.cancel = cancel
         if lease.cancelled_at:
             cancel()
@@ -102,10 +103,9 @@ class EventLoop:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
                 self._loop.set_default_executor(self._threads)
+                self._loop.set_task_factory(self._monitor.create_task)
                 self._thread = threading.Thread(target=self._serve, args=[self._loop], name=NAME, daemon=True)
                 self._thread.start()
-                watched = (self._loop, self._thread)
-                threading.Thread(target=_watch, args=watched, name=f"{NAME}-watch", daemon=True).start()
             return self._loop
 
     def _stop(self) -> None:
@@ -120,17 +120,3 @@ class EventLoop:
                     loop.run_forever()
             if remaining := asyncio.all_tasks(loop):
                 loop.run_until_complete(asyncio.wait(remaining, timeout=CLOSE_SECONDS / 2))
-
-
-def _watch(loop: asyncio.AbstractEventLoop, serving: threading.Thread) -> None:
-    """Log the line at which a handler blocks the loop, and with it every other async job."""
-    with suppress(RuntimeError):  # the loop is closed
-        while serving.is_alive():
-            answered = threading.Event()
-            loop.call_soon_threadsafe(answered.set)
-            if not answered.wait(BLOCKED_SECONDS):
-                where = place(reversed([*walk_stack(sys._current_frames().get(serving.ident or 0))]))
-                if where:
-                    event(logging.WARNING, "event_loop_blocked", where=where, remedy="use asyncio.to_thread")
-                answered.wait()
-            serving.join(BLOCKED_SECONDS)

@@ -87,6 +87,7 @@ class Executor:
     def _wait_for(self, lease: Lease, outcome: Awaitable[Outcome]) -> Outcome:
         """Block until the event loop has run the awaitable that a plain handler returned."""
         event_loop = self._runtime.event_loop
+        lease.on_loop = True
         return asyncio.run_coroutine_threadsafe(event_loop.run_job(lease, outcome), event_loop.get()).result()
 
     def _complete(self, lease: Lease, context: JobContext, outcome: Outcome) -> None:

@@ -30,6 +30,8 @@ class Lease:
     started_at: float = 0.0  # when a worker took it
     cancelled_at: float = 0.0  # when its handler was told to stop
     session: Session | None = None  # its worker's
+    on_loop: bool = False  # its handler runs on the event loop, or waits to start there
+    excused: bool = False  # another job has blocked the loop, so a timeout is not its fault
     cancel: Callable[[], object] | None = None  # cancels the task of an async handler
     ending: bool = False  # somebody has the right to end it
     finish_sent: bool = False  # finish_job was sent with the handler's writes; whether that was committed is not known

@@ -68,7 +68,7 @@ class Pool:
         self._completer = Completer(plan, leases, self.tally, database)
         executor = Executor(plan, kinds, leases, self._completer, self.tally, self._runtime)
         self._workers = Workers(plan, leases, executor, self._runtime.event_loop)
-        self._watchdog = Watchdog(plan, kinds, leases, self._workers, self._completer)
+        self._watchdog = Watchdog(plan, kinds, leases, self._workers, self._completer, self._runtime.event_loop)
         self._heartbeat = Heartbeat(plan, kinds, leases, self._workers, limits, self.tally, database)
         self._fetcher = Fetcher(plan, leases, self._workers, self._completer, self._heartbeat, limits, meter, database)
         self._upkeep = Upkeep(plan, kinds, self.tally, database)

@@ -11,10 +11,12 @@ from typing import Final
 
 from jobrunner.db.queries.process import Kinds
 from jobrunner.errors import StuckError
-from jobrunner.handler.outcome import Outcome, failed
+from jobrunner.handler.outcome import Outcome, failed, released
 from jobrunner.logs import job_event
 from jobrunner.worker.completer import Completer
+from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.leases import Lease, Leases
+from jobrunner.worker.loop_monitor import BLOCKED_SECONDS, Delay
 from jobrunner.worker.plan import Plan
 from jobrunner.worker.workers import Workers
 
@@ -24,18 +26,23 @@ STUCK_SECONDS: Final = 1.0  # for a cancelled handler to stop, unless it declare
 class Watchdog:
     """Belongs to the thread that runs the pool."""
 
-    def __init__(self, plan: Plan, kinds: Kinds, leases: Leases, workers: Workers, completer: Completer) -> None:
+    def __init__(
+        self, plan: Plan, kinds: Kinds, leases: Leases, workers: Workers, completer: Completer, event_loop: EventLoop
+    ) -> None:
         self._plan = plan
         self._kinds = kinds
         self._leases = leases
         self._workers = workers
         self._completer = completer
+        self._event_loop = event_loop
+        self._loop_delay: Delay | None = None
         # These jobs stay `running`, so that no retry or other job of their key starts beside their handlers.
         self.deferred: dict[Lease, Outcome] = {}
 
     def check(self) -> None:
         """Time out jobs and replace stuck workers. Raises StuckError if too many are stuck."""
         now = monotonic()
+        self._loop_delay = self._event_loop.check_delay(now)
         for worker, lease in self._workers.busy.items():
             if not lease.cancelled_at:
                 self._check_timeout(lease, now)
@@ -44,7 +51,10 @@ class Watchdog:
         self.report_stopped()
         stuck = len(self._workers.stuck)
         if stuck > self._plan.concurrency:
-            raise StuckError(f"{stuck} handlers are stuck, so the runner exits: --processes kills such handlers")
+            remedy = (
+                "a shorter --grace kills them sooner" if self._plan.supervised else "--processes kills such handlers"
+            )
+            raise StuckError(f"{stuck} handlers are stuck, so the runner exits: {remedy}")
 
     def is_stuck(self, lease: Lease) -> bool:
         """Return whether a cancelled handler has used up its time for cleaning up."""
@@ -79,7 +89,21 @@ class Watchdog:
 
     def _check_timeout(self, lease: Lease, now: float) -> None:
         limit = self._kinds[lease.row.job_kind].handler_timeout_seconds
-        if limit is None or now - lease.started_at <= limit:
+        if limit is None:
+            return
+        seconds = now - lease.started_at
+        delay = self._loop_delay
+        if delay is not None and delay.affects(lease):
+            if delay.seconds < BLOCKED_SECONDS:
+                return  # too early to tell whose fault it is
+            if seconds > limit or min(seconds, delay.seconds) > limit / 2:
+                lease.excused = True
+        if seconds > limit:
+            self._time_out(lease, limit)
+
+    def _time_out(self, lease: Lease, limit: float) -> None:
+        if lease.excused:
+            self.cancel(lease, released("it timed out because other code blocked the event loop"))
             return
         cancelled = self.cancel(lease, failed(f"HandlerTimeout: ran longer than {limit:g} s"))
         if cancelled:

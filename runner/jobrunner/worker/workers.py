@@ -181,6 +181,7 @@ class Workers:
 
     def _start(self, worker: Worker, lease: Lease) -> None:
         if lease.row.job_kind in self._executor.async_kinds:
+            lease.on_loop = True
             self._event_loop.call(self._start_task, worker, lease)
             return
         if not worker.has_thread:

@@ -123,6 +123,26 @@ def test_async_handler_that_never_yields_is_killed(stage: Stage, conn: Connectio
 
 
 @slow
+@pytest.mark.parametrize("blocker", ["timed", "act"])
+def test_job_that_is_late_because_another_blocks_the_event_loop_keeps_its_attempt(stage, conn, blocker):
+    """A blocker without a timeout is left to the poison-job rules."""
+    stage.open("async")
+    make_kind(conn, "timed", handler_timeout="5 seconds")
+    command = stage.start("--processes 1 --grace 5")
+    innocent = enqueue(conn, "timed", {"wait": "go", "yield": True})
+    stage.pid_of(innocent)
+    guilty = enqueue(conn, blocker, {"wait": "go"})
+    stage.pid_of(guilty)
+    unstarted = enqueue(conn, "timed")
+    eventually(lambda: command.events("process_killed"))
+    stage.open()
+    eventually(lambda: statuses(conn).keys() <= {"done", "dlq"})
+    assert [state(conn, innocent), state(conn, unstarted)] == [("done", 1)] * 2
+    expected = (("dlq", 1), 0) if blocker == "timed" else (("done", 1), 1)
+    assert (state(conn, guilty), len(command.events("jobs_recovered"))) == expected
+
+
+@slow
 def test_program_does_not_outlive_a_killed_supervisor(stage: Stage, conn: Connection) -> None:
     script = stage.marks / "program"
     script.write_text('#!/bin/sh\nsleep 300 &\necho $! > "$MARKS/spawning"\nwait\n')

@@ -15,6 +15,7 @@ import pytest
 
 from jobrunner.job import Context, Job
 from jobrunner.worker import job_threads
+from jobrunner.worker.watchdog import Watchdog
 from jobs import Connection, enqueue, enqueue_many, job, make_kind, status, statuses
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
@@ -176,6 +177,63 @@ def test_abandoned_threads_count_as_stuck_and_starve_no_other_job(
         eventually(lambda: status(conn, job_id) == "done")
         out.set()
     assert len(calls) == 4, "two for each job; the calls that were waiting are cancelled"
+
+
+@pytest.mark.parametrize("style", ["async", "wrapped", "group"])
+def test_only_the_job_that_blocks_the_event_loop_pays_for_timeouts(conn, dsn, lines, style, time_out_only):
+    for kind in (KIND, "blocks"):
+        make_kind(conn, kind, handler_timeout="0.2 seconds", max_attempts=1)
+    started, blocking, unblock = threading.Event(), threading.Event(), threading.Event()
+    time_out_only(lambda job_id: said(lines, "event_loop_blocked") and not unblock.is_set())
+
+    def block():
+        blocking.set()
+        unblock.wait(60)
+
+    async def waits(job, ctx):
+        started.set()
+        while not unblock.is_set():
+            await asyncio.sleep(0.01)
+
+    running = enqueue(conn, KIND)
+    with serving(dsn, {KIND: waits, "blocks": in_style(style, block)}, concurrency=200):
+        assert started.wait(60)
+        guilty = enqueue(conn, "blocks")
+        assert blocking.wait(60)
+        innocent = [running, enqueue(conn, KIND)]
+        eventually(lambda: status(conn, guilty) == "dlq")
+        eventually(lambda: all(job(conn, each)["releases"] or status(conn, each) == "dlq" for each in innocent))
+        unblock.set()
+        eventually(lambda: statuses(conn).keys() <= {"done", "dlq"})
+    assert job(conn, guilty)["last_error"].startswith("HandlerTimeout")
+    assert [(status(conn, each), job(conn, each)["attempts"]) for each in innocent] == [("done", 1)] * 2
+
+
+def test_job_that_lost_most_of_its_time_to_a_blocked_event_loop_is_released_once(conn, dsn, lines, monkeypatch):
+    make_kind(conn, KIND, handler_timeout="1.5 seconds", max_attempts=1)
+    make_kind(conn, "blocks")
+    started = threading.Event()
+    elapsed_seconds = 1.0
+    check = Watchdog._check_timeout
+    monkeypatch.setattr(
+        Watchdog, "_check_timeout", lambda self, lease, _: check(self, lease, lease.started_at + elapsed_seconds)
+    )
+
+    async def hangs(job, ctx):
+        started.set()
+        await asyncio.Event().wait()
+
+    async def blocks(job, ctx):
+        eventually(lambda: said(lines, "event_loop_blocked"))
+
+    job_id = enqueue(conn, KIND)
+    with serving(dsn, {KIND: hangs, "blocks": blocks}, concurrency=2):
+        assert started.wait(60)
+        blocker = enqueue(conn, "blocks")
+        eventually(lambda: status(conn, blocker) == "done")
+        elapsed_seconds = 2.0
+        eventually(lambda: status(conn, job_id) == "dlq")
+    assert (job(conn, job_id)["releases"], job(conn, job_id)["attempts"]) == (1, 1)
 
 
 def test_waiting_async_jobs_hold_no_thread_and_no_connection(conn: Connection, dsn: str) -> None:
