@@ -71,7 +71,10 @@ class Ddl(Protocol):
     """Runs DDL, one statement at a time, in autocommit."""
 
     def lock(self) -> bool:
-        """Take the lock of index builds until the session ends; False when another session has it."""
+        """Take the lock of index builds until `unlock`; False when another session has it."""
+
+    def unlock(self) -> None:
+        """Release the lock, if this session has it."""
 
     def run(self, statement: str, watch: Callable[[], None]) -> None:
         """Run a statement, and call `watch` while it runs. An error of `watch` cancels the statement."""
@@ -95,6 +98,11 @@ class DdlSession:
                 raise
             raise UsageError(f"{DSN}: {error.diag.message_primary}: {error.diag.message_hint}") from error
 
+    def unlock(self) -> None:
+        """Release the lock. Errors are ignored, because the lock also ends with the connection."""
+        with suppress(psycopg.Error):
+            unlock_index_builds(self._conn)
+
     def run(self, statement: str, watch: Callable[[], None]) -> None:
         """Run a statement; raises psycopg.Error, or the error of `watch`."""
         run_watched(self._conn, statement, watch, self._watch_seconds)
@@ -110,11 +118,11 @@ def ddl_session(settings: DdlSettings) -> Iterator[DdlSession]:
             lock_timeout_seconds=settings.lock_timeout_seconds,
             statement_timeout_seconds=settings.statement_timeout_seconds,
         )
+        session = DdlSession(conn, settings.watch_seconds)
         try:
-            yield DdlSession(conn, settings.watch_seconds)
+            yield session
         finally:
-            with suppress(psycopg.Error):
-                unlock_index_builds(conn)
+            session.unlock()
 
 
 def check_ddl(environ: Mapping[str, str]) -> None:

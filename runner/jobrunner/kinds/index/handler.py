@@ -47,18 +47,19 @@ def sync(job: Job, ctx: Context, ddl: Ddl) -> None:
     if not ddl.lock():
         raise Snooze(TABLE_HELD_SECONDS, "another index of the table is being built")
     for _ in range(MAX_ROUNDS):
-        steps = _next_steps(job, ctx)
+        steps = _next_steps(job, ctx, ddl)
         if not steps or _run(job, ctx, ddl, steps):
             return
     raise RetryLater(MAX_ROUNDS_SECONDS, f"toggled {MAX_ROUNDS} times while the index was being built")
 
 
-def _next_steps(job: Job, ctx: Context) -> list[IndexStep]:
+def _next_steps(job: Job, ctx: Context, ddl: Ddl) -> list[IndexStep]:
     """Return the next statements; if there are none, finish the job in the same transaction."""
     try:
         with ctx.chunk() as chunk:
             steps = sync_index(chunk.connection, job)
             if not steps:
+                ddl.unlock()  # the commit frees the lock key, and the next job must find the table free
                 chunk.finish()
             return steps
     except psycopg.errors.LockNotAvailable as error:
@@ -106,7 +107,7 @@ def _after_error(job: Job, ctx: Context, ddl: Ddl, error: psycopg.Error) -> bool
 
     Returns True when the index is as wanted all the same; the job is finished then.
     """
-    steps = _next_steps(job, ctx)
+    steps = _next_steps(job, ctx, ddl)
     if not steps:
         return True
     if not steps[0].is_build:

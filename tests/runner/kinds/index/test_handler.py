@@ -14,6 +14,7 @@ from psycopg.conninfo import make_conninfo
 
 from entities import add_entities, make_type
 from jobrunner.errors import Cancelled, PermanentError, RetryLater, Snooze, UsageError
+from jobrunner.kinds.index.ddl import DdlSettings, ddl_session
 from jobrunner.kinds.index.handler import MAX_ROUNDS, build_index, sync
 from jobs import (
     Connection,
@@ -382,6 +383,21 @@ def test_b100_four_at_once_are_all_valid_and_cost_no_attempt(own: Connection, fr
     assert rows(own, "select distinct status::text, attempts, releases from mdm.aa_job") == [expected], "one waited"
 
 
+def test_b100_table_is_free_before_the_job_is_done(
+    own: Connection, worker: Connection, thing: UUID, ddl_dsn: str
+) -> None:
+    """The next job can be claimed as soon as the last chunk commits, while this DDL session is still open."""
+    is_free: list[bool] = []
+
+    def try_lock(number: int) -> None:
+        with ddl_session(DdlSettings(ddl_dsn)) as following:
+            is_free.append(following.lock())
+
+    assert run(build_index, worker, claimed_sync(own), before_commit=try_lock).finished
+    *earlier, last = is_free
+    assert (set(earlier), last) == ({False}, True)
+
+
 # -- a DDL session that fails as told
 
 
@@ -396,6 +412,9 @@ class Failing:
 
     def lock(self) -> bool:
         return True
+
+    def unlock(self) -> None:
+        pass
 
     def run(self, statement: str, watch: Callable[[], None]) -> None:
         self.ran.append(statement.split()[0])
