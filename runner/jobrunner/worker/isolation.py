@@ -22,6 +22,7 @@ class Isolation:
         self._completer = completer
         self._suspect: Lease | None = None
         self._ends_at = inf
+        self._waits_until = inf  # for the outcome of another suspect to be stored
 
     @property
     def active(self) -> bool:
@@ -30,6 +31,7 @@ class Isolation:
     def begin(self, suspect: Lease) -> None:
         self._suspect = suspect
         self._ends_at = inf
+        self._waits_until = suspect.extended_at + ALONE_SECONDS
 
     def advance(self, now: float) -> None:
         """Start the suspect once no other job has started recently, and end the isolation when it is due."""
@@ -40,11 +42,17 @@ class Isolation:
         if suspect.dispatched:
             return
         others = [lease for lease in self._leases.held if lease is not suspect]
-        if _crashed_repeatedly(suspect) and any(map(_crashed_repeatedly, others)):
-            self._completer.release_unstarted([suspect], "another job runs alone", ALONE_SECONDS)
+        rivals = [lease for lease in others if _crashed_repeatedly(lease) and _crashed_repeatedly(suspect)]
+        if rivals:
+            if now > self._waits_until or not all(map(self._is_only_reported, rivals)):
+                self._completer.release_unstarted([suspect], "another job runs alone", ALONE_SECONDS)
         elif all(lease.started_at and now - lease.started_at > ALONE_SECONDS for lease in others):
             self._ends_at = now + ALONE_SECONDS
             self._workers.dispatch([suspect])
+
+    def _is_only_reported(self, lease: Lease) -> bool:
+        """Return whether a job's handler has stopped, so that only its outcome remains to be stored."""
+        return lease.ending and lease not in self._leases.lingering
 
 
 def _crashed_repeatedly(lease: Lease) -> bool:

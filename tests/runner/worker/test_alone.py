@@ -5,12 +5,14 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from time import monotonic
+from typing import Any
 
 import pytest
 
 from held import Held
 from jobrunner.job import Context, Job
 from jobrunner.worker import isolation
+from jobrunner.worker.completer import Completer
 from jobs import Connection, enqueue, job, make_due, make_kind, status, statuses, value
 from runnerkit import TERM, drain, eventually, hurried, options, serving
 from testhandlers import TABLE
@@ -157,3 +159,61 @@ def test_d3_suspects_of_several_crashes_never_run_together(db: Connection, fresh
         eventually(lambda: status(db, second) == "done")
         command.signal(TERM)
         assert command.end() == 0
+
+
+class Clock:
+    """The time that the isolation sees. It stands still unless the test moves it."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.now = monotonic()
+        self._turns: list[None] = []
+        advance = isolation.Isolation.advance
+        monkeypatch.setattr(isolation.Isolation, "advance", lambda it, _: self._turns.append(advance(it, self.now)))
+
+    def wait_for_turns(self) -> None:
+        self._turns.clear()
+        eventually(lambda: len(self._turns) > 5)
+
+
+@pytest.mark.parametrize("report", ["arrives", "hangs"])
+def test_d3_suspect_waits_a_while_for_the_report_of_the_previous_one(
+    conn: Connection, dsn: str, report: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Clock(monkeypatch)
+    reports: list[Any] = []
+    end = Completer.end
+    first, second = (suspected(conn, KIND, crashes=2) for _ in range(2))
+    monkeypatch.setattr(Completer, "end", lambda *call: reports.append(call) if call[1].row.id == first else end(*call))
+    ran: list[int] = []
+    with serving(dsn, {KIND: lambda job, ctx: ran.append(job.id)}, concurrency=2):
+        eventually(lambda: reports and job(conn, second)["lease_no"])
+        clock.wait_for_turns()
+        assert (status(conn, second), job(conn, second)["releases"], ran) == ("running", 0, [first])
+        if report == "hangs":
+            clock.now = monotonic() + isolation.ALONE_SECONDS
+            good = enqueue(conn, KIND)
+            eventually(lambda: status(conn, good) == "done")
+            assert job(conn, second)["releases"]
+            assert ran == [first, good]
+        end(*reports.pop())
+        if report == "arrives":
+            eventually(lambda: statuses(conn) == {"done": 2})
+            assert job(conn, second)["releases"] == 0
+
+
+def test_d3_cancelled_suspect_that_still_runs_keeps_out_only_the_next_suspect(
+    conn: Connection, dsn: str, time_out_only: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Clock(monkeypatch)
+    make_kind(conn, KIND, handler_timeout="1 second")
+    held, first = Held(), suspected(conn, KIND, crashes=2)
+    monkeypatch.setattr(held, "cleanup_seconds", 3600, raising=False)
+    time_out_only(lambda job_id: held.contexts)
+    with serving(dsn, {KIND: held, make_kind(conn, "good"): lambda job, ctx: None}, concurrency=3):
+        eventually(lambda: held.contexts[0].cancelled)
+        second = suspected(conn, KIND, crashes=2)
+        eventually(lambda: job(conn, second)["releases"])
+        good = enqueue(conn, "good")
+        eventually(lambda: status(conn, good) == "done")
+        assert (status(conn, first), len(held.contexts)) == ("running", 1)
+        held.out.set()
