@@ -102,16 +102,21 @@ class Clamd:
 
 
 def _send_all(sock: socket.socket, data: bytes, deadline: float) -> bool:
-    """Send; False when clamd has already answered, or accepts no more."""
-    readable = select.poll()  # select() fails on descriptors above 1023
-    readable.register(sock, select.POLLIN)
-    if readable.poll(0):
-        return False
-    sock.settimeout(max(deadline - monotonic(), 0.001))
-    try:
-        sock.sendall(data)
-    except (BrokenPipeError, ConnectionResetError):
-        return False
+    """Send; False as soon as clamd answers or hangs up. It may answer and stop reading, so sendall() would block."""
+    poller = select.poll()  # select() fails on descriptors above 1023
+    poller.register(sock, select.POLLIN | select.POLLOUT)
+    unsent = memoryview(data)
+    while unsent:
+        ready = poller.poll(max(deadline - monotonic(), 0.001) * 1000)
+        if not ready:
+            raise TimeoutError
+        [(_, events)] = ready
+        if events != select.POLLOUT:
+            return False
+        try:
+            unsent = unsent[sock.send(unsent) :]
+        except (BrokenPipeError, ConnectionResetError):
+            return False
     return True
 
 

@@ -177,6 +177,17 @@ def test_b116_size_limit_said_in_mid_stream_is_refused() -> None:
         Clamd(ClamdSettings(address, max_bytes=1 << 30)).scan(pieces(), 50_000_001)
 
 
+def test_b116_size_limit_said_while_the_client_waits_to_send_is_refused() -> None:
+    def serve(client: socket.socket, over: Event) -> None:
+        with client.makefile("rb") as stream:
+            stream.read(1000)  # the client has begun its only piece, which no buffer can hold
+        client.sendall(b"INSTREAM size limit exceeded. ERROR\0")
+        over.wait()
+
+    with stub(serve) as address, pytest.raises(ScanRefused, match="size limit exceeded"):
+        scan(address, b"x" * 50_000_000, piece=50_000_000)
+
+
 @pytest.mark.parametrize("how", ["reset", "close", "reset before the answer", "OK in mid-stream"])
 def test_b116_broken_off_is_never_clean(how: str) -> None:
     def serve(client: socket.socket, over: Event) -> None:
