@@ -9,14 +9,16 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
+from time import sleep
 from typing import Any, Final, NoReturn
 from uuid import uuid4
 
 import psycopg
 from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
-from psycopg.errors import Diagnostic
+from psycopg.errors import Diagnostic, QueryCanceled
 
+from jobrunner.db.backoff import Backoff, Database
 from jobrunner.logs import event
 
 # A DSN may override these. A dead server is noticed after about 30 s, a connection that does not open after 5 s.
@@ -35,6 +37,7 @@ SESSION_FACTS: Final = (
     "select pg_backend_pid(), source = 'client' from pg_settings where name = 'default_transaction_isolation'"
 )
 PROBE_SECONDS: Final = 1.0
+DETECT_RETRIES: Final = 10  # limited, because commands and the dashboard's login wait for the answer too
 NOT_YOURS: Final = (
     "{} on the job's connection: the runner {}. With an ORM, open your own session and call ctx.finish(session)"
 )
@@ -78,10 +81,20 @@ def detect(target: Target) -> Target:
     """Return the target with `pooler` set if it leads to a connection pooler. Raises psycopg.OperationalError.
 
     A pooler refuses or drops start-up options, or does not keep a client on one server session. A proxy that only
-    reports a process id of its own counts as a direct connection.
+    reports a process id of its own counts as a direct connection. Statement timeouts are retried for a few seconds.
     """
     if target.pooler:
         return target
+    backoff = Backoff(Database())
+    for _ in range(DETECT_RETRIES):
+        try:
+            return _probe(target)
+        except QueryCanceled as error:
+            sleep(backoff.seconds_after(error))
+    return _probe(target)
+
+
+def _probe(target: Target) -> Target:
     pooled = replace(target, pooler=True)
     try:
         conn = connect(target, "start")
@@ -105,6 +118,8 @@ def _receives_notifications(conn: JobConnection, target: Target) -> bool:
             other.execute(sql.SQL("notify {}").format(channel))
         received = list(conn.notifies(timeout=PROBE_SECONDS, stop_after=1))
         conn.execute(sql.SQL("unlisten {}").format(channel))
+    except QueryCanceled:  # says nothing about a pooler
+        raise
     except psycopg.Error:  # a standby, or a pooler that forbids LISTEN
         return False
     return bool(received)
