@@ -103,9 +103,10 @@ def test_d24_worker_zombie_in_the_middle_of_its_chunks_commits_nothing_more(
     heirs: list[Any] = []
 
     def lose(current: Job) -> None:
-        age(conn, current.id)
-        recover(conn)
-        heirs.extend(claim(conn, KIND, worker_id="heir"))
+        with conn.transaction():  # so that no heartbeat, and no claim of the runner, comes in between
+            age(conn, current.id)
+            recover(conn)
+            heirs.extend(claim(conn, KIND, worker_id="heir"))
 
     def handler(current: Job, ctx: Context) -> None:
         with ctx.chunk() as chunk:

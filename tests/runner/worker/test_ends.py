@@ -15,6 +15,7 @@ from jobs import (
     NAME,
     Connection,
     actions,
+    age,
     call,
     claim_one,
     enqueue,
@@ -300,9 +301,10 @@ def test_b01_worker_that_lost_its_lease_changes_nothing(conn: Connection, dsn: s
     def handler(job: Job, ctx: Context) -> None:
         if used:
             ctx.connection().execute(NAME, ("zombie", tenant))
-        conn.execute("update mdm.aa_job set claimed_at = claimed_at - interval '1 hour' where id = %s", (job.id,))
-        assert call(conn, "recover_stale_jobs")
-        other.append(claim_one(conn, KIND, worker_id="other"))
+        with conn.transaction():  # so that no heartbeat comes in between
+            age(conn, job.id)
+            assert call(conn, "recover_stale_jobs")
+            other.append(claim_one(conn, KIND, worker_id="other"))
 
     tally = drain(dsn, {KIND: handler}, mode=Mode.ONCE)
     row = job(conn, job_id)
