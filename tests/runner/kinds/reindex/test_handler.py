@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -144,7 +145,7 @@ def test_reindex_snoozes_when_somebody_holds_a_row_for_long(
     conn: Connection, connect: Connect, worker: Connection, tenant: UUID, many: list[UUID],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
-    monkeypatch.setitem(reindex.__globals__, "PATIENCE_SECONDS", 0.2)
+    monkeypatch.setattr(sys.modules[reindex.__module__], "MAX_WAIT_SECONDS", 0.2)
     running = enqueued(conn, tenant)
     ctx = LentContext(worker, running)
     holder = connect(autocommit=False)
