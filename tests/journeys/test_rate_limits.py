@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from math import ceil
-from time import monotonic
 from typing import Any
 
 import pytest
 
 import incli
+from jobrunner.worker.rate_limits import LATE_SECONDS, SOON_JOBS
 from jobs import Connection, enqueue, job, make_kind, make_tenant, value, violations
 from runnerkit import TERM, eventually, jobrunner, options, run
 
@@ -28,27 +26,6 @@ def limit(rps: float, burst: Any, kind: str = KIND) -> dict[str, Any]:
     return {"rate_limit": {kind: {"rps": rps, "burst": burst}}}
 
 
-def p95_ms(conn: Connection, jobs: Sequence[int]) -> float:
-    """The wait from enqueue to claim that 95 of 100 of these jobs did not exceed."""
-    query = "select extract(epoch from claimed_at - created_at)::float8 * 1000 from mdm.aa_job where id = any(%s)"
-    waits = sorted(row for (row,) in conn.execute(query, (jobs,)))
-    assert len(waits) == len(jobs)
-    return float(waits[ceil(0.95 * len(waits)) - 1])
-
-
-def paced(conn: Connection, tenant: Any, count: int) -> list[int]:
-    """Enqueue one job every 20 ms, and wait until all are done."""
-    jobs: list[int] = []
-    for number in range(count):
-        began = monotonic()
-        jobs.append(enqueue(conn, KIND, tenant_id=tenant))
-        eventually(lambda began=began: monotonic() - began > 0.02, every=0.005)
-        assert number == len(jobs) - 1
-    left = "select count(*) from mdm.aa_job where id = any(%s) and status <> 'done'"
-    eventually(lambda: value(conn, left, jobs) == 0, seconds=60)
-    return jobs
-
-
 def test_b83_throttled_jobs_keep_their_attempts_and_fail_as_others_do(conn: Connection, dsn: str) -> None:
     """rps 0.01, burst 1, 10 jobs with 3 attempts: waiting costs none, and the first real failure is a retry."""
     tenant = make_tenant(conn, metadata=limit(0.01, 1, "raises"))
@@ -65,31 +42,49 @@ def test_b83_throttled_jobs_keep_their_attempts_and_fail_as_others_do(conn: Conn
     assert violations(conn) == {}
 
 
-def test_throttled_backlog_slows_no_other_tenant_and_gets_its_rate(conn: Connection, dsn: str) -> None:
-    rate, burst = 20, 1
+def test_throttled_backlog_holds_up_no_other_tenant_and_keeps_to_its_rate(conn: Connection, dsn: str) -> None:
+    """Holds on a machine of any speed. `bin/bench throttled` measures the latency, and the rate that is reached."""
+    rate, burst = 10, 1
     quiet, busy = make_tenant(conn), make_tenant(conn, metadata=limit(rate, burst))
     fill = "select count(mdm.enqueue_job(%s, '{}', %s)) from generate_series(1, 5000)"
+    now = "select extract(epoch from clock_timestamp())::float8"
+
+    def count(tenant: Any, condition: str) -> int:
+        return int(value(conn, f"select count(*) from mdm.aa_job where tenant_id = %s and {condition}", tenant))
+
     with jobrunner(dsn, *options([KIND], "--log-level", "warning")) as command:
-        eventually(lambda: value(conn, "select count(*) from mdm.aa_job_runner") == 1)
-        paced(conn, quiet, 20)
-        alone = p95_ms(conn, paced(conn, quiet, 100))
+        began = value(conn, now)
         conn.execute(fill, (KIND, busy))
-        put_off = "select count(*) from mdm.aa_job where tenant_id = %s and releases > 0"
-        eventually(lambda: value(conn, put_off, busy) > 4500, seconds=180)
-        done = "select count(*) from mdm.aa_job where tenant_id = %s and status = 'done'"
-        for _ in range(6):  # a pause of the machine spoils one measurement, a fault of the runner all of them
-            began = monotonic()
-            before = value(conn, done, busy)
-            beside = p95_ms(conn, paced(conn, quiet, 100))
-            eventually(lambda began=began: monotonic() - began > 5, seconds=10)
-            got = (value(conn, done, busy) - before) / (monotonic() - began)
-            if beside < 1.5 * alone + 500 and got > 0.75 * rate:
-                break
+        eventually(lambda: count(busy, "releases > 0") > 4500, seconds=180)
+        served = count(busy, "status = 'done'")
+        with conn.transaction():  # so that no claim comes before the reading
+            jobs = [enqueue(conn, KIND, tenant_id=quiet) for _ in range(100)]
+            due_at = [job(conn, each)["available_at"] for each in jobs]
+        eventually(lambda: count(quiet, "status = 'done'") == 100)
+        eventually(lambda: count(busy, "status = 'done'") > served + 2 * SOON_JOBS)  # more than the short queue
         command.signal(TERM)
         assert command.end() == 0
-    print(f"p95 {alone:.1f} ms alone, {beside:.1f} ms beside the backlog; the backlog got {got:.1f} jobs/s of {rate}")
-    assert beside < 1.5 * alone + 500, f"{beside} ms beside the backlog, {alone} ms alone"
-    assert 0.75 * rate < got < 1.3 * rate
+    ended = value(conn, now)
+    assert [job(conn, each)["available_at"] for each in jobs] == due_at, "the quiet tenant was postponed"
+
+    # A job takes its token between its claim and its completion.
+    runs = conn.execute(
+        """select extract(epoch from claimed_at)::float8, extract(epoch from completed_at)::float8
+           from mdm.aa_job where tenant_id = %s and status = 'done' order by completed_at""",
+        (busy,),
+    ).fetchall()
+    for since, _ in runs:
+        ends = [completed for claimed, completed in runs if claimed >= since]
+        assert all(n <= burst + rate * (until - since + LATE_SECONDS) for n, until in enumerate(ends, 1))
+
+    # The k-th job is due k / rate after it was postponed, give or take the short queue.
+    waits = conn.execute(
+        """select extract(epoch from available_at)::float8 - %(ended)s from mdm.aa_job
+           where status = 'pending' and available_at > to_timestamp(%(ended)s) order by available_at""",
+        {"ended": ended},
+    ).fetchall()
+    assert waits, "no backlog remains"
+    assert max(abs(wait - k / rate) for k, (wait,) in enumerate(waits, 1)) < ended - began + 2 * SOON_JOBS / rate
     assert value(conn, "select max(attempts) from mdm.aa_job where status = 'pending'") == 0
     assert violations(conn) == {}
 
