@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import psycopg
 import pytest
@@ -161,7 +161,11 @@ def test_refused_finish_does_not_block_the_event_loop(refusing, fresh_dsn):
 @pytest.mark.parametrize("autocommit", [False, True])
 def test_finish_in_a_pipeline_raises_the_real_error_and_otherwise_works(refusing, fresh_dsn, autocommit):
     def handler(job, ctx):
-        with psycopg.connect(fresh_dsn, autocommit=autocommit) as session, session.pipeline():
+        with (
+            psycopg.connect(fresh_dsn, autocommit=autocommit) as session,
+            session.pipeline(),
+            session.transaction() if autocommit else nullcontext(),
+        ):
             session.execute("insert into public.written values (%s)", [job.attempts])
             ctx.finish(session)
 
@@ -170,6 +174,27 @@ def test_finish_in_a_pipeline_raises_the_real_error_and_otherwise_works(refusing
     refusing.execute("drop trigger refuse on mdm.aa_audit_log; select mdm.run_job_now(id) from mdm.aa_job")
     drain(fresh_dsn, {KIND: handler})
     assert status_and_writes(refusing) == ("done", [2])
+
+
+@pytest.mark.parametrize("style", ["plain", "async"])
+def test_finish_in_a_pipeline_needs_a_transaction(conn, dsn, style):
+    """Leaving an autocommit pipeline commits, even with an exception."""
+
+    def plain(job, ctx):
+        with psycopg.connect(dsn, autocommit=True) as session, session.pipeline():
+            ctx.finish(session)
+            raise ValueError("the work failed")
+
+    async def awaiting(job, ctx):
+        async with await psycopg.AsyncConnection.connect(dsn, autocommit=True) as session, session.pipeline():
+            await ctx.finish(session)
+            raise ValueError("the work failed")
+
+    make_kind(conn, KIND, base_delay="1 hour")
+    job_id = enqueue(conn, KIND)
+    drain(dsn, {KIND: plain if style == "plain" else awaiting})
+    assert status(conn, job_id) == "pending"
+    assert "needs an open transaction" in job(conn, job_id)["last_error"]
 
 
 @pytest.mark.parametrize("written", ["1", "aborts the transaction"])

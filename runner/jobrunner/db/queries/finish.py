@@ -57,39 +57,39 @@ class Completion:
         `report` receives True once the server has accepted the completion, and False while it has not.
         Raises RuntimeError, and changes nothing, if no transaction is open.
         """
-        if is_pipelined(self._transaction):  # always in a transaction, and an error aborts the rollback too
-            return self._finish(report)
         with _requiring_transaction(report):
             savepoint = execute(self._transaction, SAVEPOINT)
-        if isawaitable(savepoint):
-            return self._run_async(savepoint, report)
-        while True:
-            try:
-                self._finish(report)
-                return None
-            except Exception as error:
-                if not may_block:
-                    raise
-                sleep(self._pause_or_raise(error))
-                execute(self._transaction, f"rollback to {SAVEPOINT}")
+            if isawaitable(savepoint):
+                return self._run_async(savepoint, report)
+            while True:
+                try:
+                    self._finish(report)
+                    return None
+                except Exception as error:
+                    if not may_block:
+                        raise
+                    sleep(self._pause_or_raise(error))
+                    execute(self._transaction, f"rollback to {SAVEPOINT}")
 
     async def _run_async(self, savepoint: Awaitable[object], report: Callable[[bool], None]) -> None:
         with _requiring_transaction(report):
             await savepoint
-        while True:
-            try:
-                await self._finish(report)
-                return
-            except Exception as error:
-                await asyncio.sleep(self._pause_or_raise(error))
-                await execute(self._transaction, f"rollback to {SAVEPOINT}")
+            while True:
+                try:
+                    await self._finish(report)
+                    return
+                except Exception as error:
+                    await asyncio.sleep(self._pause_or_raise(error))
+                    await execute(self._transaction, f"rollback to {SAVEPOINT}")
 
     def _finish(self, report: Callable[[bool], None]) -> Any:
         report(False)
         return ask(self._transaction, self._sql, self._document, lambda rows: report(True))
 
     def _pause_or_raise(self, error: Exception) -> float:
-        seconds = self._retry_seconds(error) if server_error(error).is_refusal else None
+        # In a pipeline, the error aborts the rollback too.
+        may_retry = server_error(error).is_refusal and not is_pipelined(self._transaction)
+        seconds = self._retry_seconds(error) if may_retry else None
         if seconds is None:
             raise error
         return seconds
@@ -97,7 +97,10 @@ class Completion:
 
 @contextmanager
 def _requiring_transaction(report: Callable[[bool], None]) -> Iterator[None]:
-    """Explain a savepoint that fails in autocommit mode. Only the server can detect that mode for every driver."""
+    """Explain a savepoint that fails in autocommit mode. Only the server can detect that mode for every driver.
+
+    In a pipeline, the error arrives with the next statement.
+    """
     try:
         yield
     except Exception as error:
