@@ -179,6 +179,7 @@ class Pool:
     def _shut_down(self) -> bool:
         """Cancel and release the remaining jobs, and stop all threads. Returns whether any job was unfinished."""
         self._stop_claiming()
+        self._workers.close()  # so that no job of a claim in flight starts
         unfinished = self._unfinished()
         for lease in unfinished:
             self._watchdog.cancel(lease, released("the runner ends"))
@@ -191,6 +192,7 @@ class Pool:
         self._watchdog.report_all()
         deadline = monotonic() + RELEASE_SECONDS
         while (self._fetcher.claiming or self._leases.count) and monotonic() < deadline:
+            self._completer.release_unstarted(self._leases.held, "stop")
             sleep(FAST_TICK_SECONDS)
         self._stop_threads()
         unreported = self._leases.held
@@ -211,7 +213,6 @@ class Pool:
     def _stop_threads(self) -> None:
         for service in self._services:
             service.stop()
-        self._workers.close()
         self._runtime.event_loop.close(wait=not self._leases.lingering)
         self._runtime.shared_sessions.close()
         deadline = monotonic() + HURRY_SECONDS

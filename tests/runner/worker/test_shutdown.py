@@ -16,6 +16,7 @@ from jobrunner.job import ClaimedRow, Context, Job
 from jobrunner.worker import fetcher, schedule_timer
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.listener import Listener
+from jobrunner.worker.watchdog import Watchdog
 from jobs import (
     NAME,
     Connection,
@@ -141,6 +142,27 @@ def test_runner_that_stops_lets_a_commit_take_its_time(
         served.stop()
     assert served.error is None
     assert (status(db, job_id), name_of(db, tenant)) == ("done", "written")
+
+
+@pytest.mark.usefixtures("patient_shutdown")
+def test_claim_that_returns_after_the_grace_period_is_released(conn, dsn, monkeypatch):
+    claimed, late = threading.Event(), threading.Event()
+    dispatch = fetcher.Fetcher._dispatch
+
+    def dispatch_late(self, rows):
+        claimed.set()
+        late.wait(60)
+        return dispatch(self, rows)
+
+    monkeypatch.setattr(fetcher.Fetcher, "_dispatch", dispatch_late)
+    monkeypatch.setattr(Watchdog, "report_all", lambda self: late.set())
+    held = Held()
+    job_id = enqueue(conn, KIND)
+    with serving(dsn, {KIND: held}, grace_seconds=0) as served:
+        assert claimed.wait(60)
+    held.out.set()
+    assert (status(conn, job_id), job(conn, job_id)["attempts"]) == ("pending", 0)
+    assert (held.contexts, served.error) == ([], None)
 
 
 def test_job_that_a_worker_has_taken_is_not_given_back_as_unstarted() -> None:
