@@ -11,11 +11,23 @@ from pathlib import Path
 from time import sleep
 
 from jobrunner import Context, Job
+from jobrunner.supervisor.link import REPORT_SECONDS
+from jobrunner.worker.pool import Pool
 
 MARKS = Path(os.environ["MARKS"])
 
 if (MARKS / "crash on import").exists():
     os._exit(9)
+
+
+def connect_slowly(pool: Pool) -> None:
+    sleep(5 * REPORT_SECONDS)
+    (MARKS / "connecting").touch()
+    sleep(300)
+
+
+if (MARKS / "connect slowly").exists():
+    Pool._start = connect_slowly
 
 
 def act(job: Job, ctx: Context) -> None:

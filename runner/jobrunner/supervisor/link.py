@@ -88,6 +88,7 @@ class SupervisedRunner(Meter):
         self._measurements: deque[tuple[str, tuple[Any, ...]]] = deque(maxlen=None if metered else 0)
         self._workers: Counter[str] = Counter()
         self._report_lock = threading.Lock()
+        self._serving = threading.Event()
         self._stop_requests = 0
         self._pool = Pool(plan, self, observer=_Observer(link, plan), limits=_RemoteLimits(link, plan.caps))
 
@@ -100,7 +101,7 @@ class SupervisedRunner(Meter):
         if self._link.scoreboard.stop_requests:  # the application may have swallowed the signal during its import
             return
         with self._reporting():
-            self._pool.run(lambda tally: None)
+            self._pool.run(lambda tally: self._serving.set())
 
     def stop(self) -> None:
         """Handle a signal. The supervisor's count decides, because a service manager may signal both processes."""
@@ -156,11 +157,12 @@ class SupervisedRunner(Meter):
 
     def _report(self) -> None:
         pool = self._pool
-        retiring = self._link.scoreboard.starts == self._plan.max_jobs  # a planned replacement is no outage
+        # A planned replacement is no outage, neither while the old process retires nor while the new one connects.
+        replacing = self._link.scoreboard.starts == self._plan.max_jobs or not self._serving.is_set()
         with self._report_lock:
             outcomes = Counter({name: getattr(pool.tally, name) for name in OUTCOMES})
             measurements = [self._measurements.popleft() for _ in range(len(self._measurements))]
-            self._link.send(Report(pool.alive, pool.ready or retiring, self._workers, outcomes, measurements))
+            self._link.send(Report(pool.alive, pool.ready or replacing, self._workers, outcomes, measurements))
 
 
 class _Times(NamedTuple):

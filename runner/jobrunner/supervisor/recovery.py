@@ -10,6 +10,7 @@ from typing import Final
 import psycopg
 
 from jobrunner.db.queries.supervisor import describe_job, fail_job, recover_runner
+from jobrunner.db.queries.worker import release_claims
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
 from jobrunner.logs import event
@@ -40,13 +41,16 @@ class Recovery:
             for status, retry_in_seconds in failed:
                 self._report_failure(job.job_id, status, retry_in_seconds)
 
+    def release_others(self, jobs: Sequence[Running]) -> None:
+        """Release all of the child's jobs except these."""
+        call = release_claims(worker_id=self._runner_id, known_ids=[job.job_id for job in jobs])
+        self._report_release(len(self._session.run(call)))
+
     def recover_rest(self, *, crashed: bool) -> None:
         """Apply the poison-job rules after a crash. Otherwise the remaining jobs are innocent, and are released."""
         jobs = self._session.run(recover_runner(self._runner_id, crashed=crashed))
-        if jobs and not crashed:
-            self.outcomes["released"] += len(jobs)
-            reason = "their process was killed"
-            event(logging.INFO, "jobs_released", database=self._database, count=len(jobs), reason=reason)
+        if not crashed:
+            self._report_release(len(jobs))
         elif jobs:
             counts = Counter(job.outcome for job in jobs)
             self._meter.recovered(counts)
@@ -55,6 +59,13 @@ class Recovery:
             for job in jobs:
                 if job.outcome == "dlq":
                     self._report_failure(job.job_id, job.outcome, None)
+
+    def _report_release(self, count: int) -> None:
+        if count:
+            self.outcomes["released"] += count
+            event(
+                logging.INFO, "jobs_released", database=self._database, count=count, reason="their process was killed"
+            )
 
     def _report_failure(self, job_id: int, status: str, retry_in_seconds: float | None) -> None:
         self.outcomes[TALLY_FIELDS[status]] += 1

@@ -190,13 +190,16 @@ class Slot(threading.Thread):
     def _recover(self, started: Started, kill: Kill | None, timed_out: Sequence[Running]) -> None:
         """Settle a dead child's jobs, waiting out an outage or brief refusal. The rest wait for their stale_ttl."""
         name = self._database.name
+        crashed = kill is None or kill.culprits is None
         with closing(Session(self._group.target, "supervisor", lock_seconds=LOCK_SECONDS)) as session:
             recovery = Recovery(session, name, started.runner_id, self._group.meter)
             give_up_at = inf
             while True:
                 try:
+                    if timed_out and not crashed:  # first, because the failure of a culprit may be refused
+                        recovery.release_others(timed_out)
                     recovery.fail_timed_out(timed_out)
-                    recovery.recover_rest(crashed=kill is None or kill.culprits is None)
+                    recovery.recover_rest(crashed=crashed)
                     break
                 except psycopg.Error as error:
                     if not is_transient(error):

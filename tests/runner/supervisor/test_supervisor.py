@@ -194,10 +194,9 @@ def test_poison_job_is_found_without_waiting_for_the_stale_ttl(stage: Stage, con
     assert re.search(r"done 1, .*dead 1", command.out)
 
 
-@slow
-@pytest.mark.parametrize(("kind", "misbehaviour"), [("act", "crash"), ("timed", "hang")])
-@pytest.mark.parametrize("then", ["accepted", "time is up"])
-def test_refused_recovery_is_retried_for_a_while(stage, fresh_dsn, connect, kind, misbehaviour, then):
+@pytest.fixture
+def db(fresh_dsn, connect):
+    """A database that refuses to dead-letter jobs, and counts its refusals."""
     db = connect(dsn=fresh_dsn)
     make_kind(db, "act", max_attempts=1)
     make_kind(db, "timed", max_attempts=1, handler_timeout="1 second")
@@ -207,6 +206,13 @@ def test_refused_recovery_is_retried_for_a_while(stage, fresh_dsn, connect, kind
           as $$ begin perform nextval('public.refusals'); raise 'the audit is full'; end $$;
         create trigger refuse before insert on mdm.aa_audit_log for each row
           when (new.action = 'job_dlq') execute function public.refuse()""")
+    return db
+
+
+@slow
+@pytest.mark.parametrize(("kind", "misbehaviour"), [("act", "crash"), ("timed", "hang")])
+@pytest.mark.parametrize("then", ["accepted", "time is up"])
+def test_refused_recovery_is_retried_for_a_while(db, stage, fresh_dsn, kind, misbehaviour, then):
     guilty = enqueue(db, kind, {"then": misbehaviour})
     command = stage.start("--processes 1 --grace 0", own=fresh_dsn)
     eventually(lambda: value(db, "select last_value from public.refusals") > 1)
@@ -215,6 +221,19 @@ def test_refused_recovery_is_retried_for_a_while(stage, fresh_dsn, connect, kind
     assert stage.pid_of(enqueue(db, "act")) != stage.pid_of(guilty)
     expected = ("dlq", 0) if then == "accepted" else ("running", 1)
     assert (status(db, guilty), len(command.events("recovery_failed"))) == expected
+
+
+@slow
+def test_refused_failure_of_the_culprit_holds_up_no_other_job(db, stage, fresh_dsn):
+    innocent = enqueue(db, "act", {"wait": "go"})
+    stage.start("--processes 1 --grace 0", own=fresh_dsn)
+    stage.pid_of(innocent)
+    guilty = enqueue(db, "timed", {"then": "hang"})
+    eventually(lambda: value(db, "select last_value from public.refusals") > 1)
+    assert job(db, innocent)["releases"] == 1
+    stage.open()
+    eventually(lambda: status(db, innocent) == "done")
+    assert [state(db, innocent), state(db, guilty)] == [("done", 1), ("running", 1)]
 
 
 @slow
@@ -245,6 +264,17 @@ def test_each_job_can_have_a_fresh_process_and_metrics_add_up(stage: Stage, conn
     assert metric(text, "mdm_jobs_wait_seconds_count", kind="act") == 4
     assert metric(text, "mdm_jobs_database_up") == 1
     assert len({pid for _, pid, _ in stage.runs()}) == 4
+
+
+@slow
+def test_planned_replacement_stays_ready_while_the_new_process_connects(stage, conn):
+    command = stage.start("--processes 1 --max-jobs 1 --metrics-port 0")
+    port = port_of(command)
+    eventually(lambda: get(port, "/readyz")[0] == 200)
+    stage.open("connect slowly")
+    enqueue(conn, "act")
+    eventually((stage.marks / "connecting").exists)
+    assert get(port, "/readyz")[0] == 200
 
 
 @slow
