@@ -62,8 +62,9 @@ def test_finish_of_a_zombie_takes_its_writes_with_it(conn: Connection, dsn: str,
     heirs: list[Any] = []
 
     def handler(job: Job, ctx: Context) -> None:
-        age(conn, job.id)
-        recover(conn)
+        with conn.transaction():  # or a heartbeat could renew the lease in between
+            age(conn, job.id)
+            recover(conn)
         heirs.append(claim_one(conn, KIND, worker_id="heir"))
         with opened(dsn) as (session, execute):
             execute(INSERT)
