@@ -49,6 +49,14 @@ def test_later_revision_serves_runners_and_is_not_downgraded(pg_server, fresh_ds
     assert f"newer than this one, which is {revision}" in try_install(pg_server.server, fresh_dsn)[1]
 
 
+def test_login_that_may_not_read_the_revision_is_not_refused(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    with conn.transaction(force_rollback=True):
+        conn.execute("create role test_direct; grant usage on schema mdm to test_direct; set local role test_direct")
+        assert not value(conn, "select has_function_privilege('mdm.job_schema_revision()', 'execute')")
+        schema.require_schema(conn)
+
+
 def test_earlier_revision_is_refused(fresh_dsn, connect):
     conn = connect(dsn=fresh_dsn)
     conn.execute("drop function mdm.job_schema_revision")

@@ -105,7 +105,7 @@ def require_schema(conn: Connection) -> None:
         raise SchemaError(f"schema mdm is version {version}, older than {SCHEMA_VERSION}: run `jobrunner migrate`")
     if version > SCHEMA_VERSION:
         raise SchemaError(_newer(version))
-    revision = bookkeeping.job_schema_revision(conn) or version
+    revision = bookkeeping.job_schema_revision(conn, assumed=SCHEMA_REVISION) or version
     if revision < SCHEMA_REVISION:
         raise SchemaError(f"schema mdm is revision {revision}, older than {SCHEMA_REVISION}: run `jobrunner migrate`")
 
@@ -119,7 +119,7 @@ def refuse_newer(conn: Connection) -> None:
     version = bookkeeping.job_schema_version(conn)
     if version is not None and version > SCHEMA_VERSION:
         raise SchemaError(_newer(version))
-    revision = bookkeeping.job_schema_revision(conn)
+    revision = bookkeeping.job_schema_revision(conn, assumed=SCHEMA_REVISION)
     if revision is not None and revision > SCHEMA_REVISION:
         raise SchemaError(f"schema mdm is revision {revision}, newer than {SCHEMA_REVISION}: upgrade mdm-jobs")
     unknown = bookkeeping.applied_migrations(conn) - set(migration_files())

@@ -10,7 +10,6 @@ import psycopg
 Connection = psycopg.Connection[Any]
 
 LOCK_KEY: Final = 0x6D646D6A6F6273  # "mdmjobs"
-FIRST_REVISION: Final = 3  # the one that introduced mdm.job_schema_revision()
 
 
 def take_lock(conn: Connection, timeout_seconds: int) -> bool:
@@ -46,13 +45,13 @@ def has_kinds(conn: Connection) -> bool:
     return bool(scalar(conn, "select to_regclass('mdm.v_reindex_progress') is not null"))
 
 
-def job_schema_revision(conn: Connection) -> int | None:
-    """Return the revision of the installed schema, or None before 0.2.0."""
+def job_schema_revision(conn: Connection, *, assumed: int) -> int | None:
+    """Return the revision of the installed schema: None before 0.2.0, and `assumed` if the login may not ask."""
     may_call = scalar(conn, "select has_function_privilege(to_regprocedure('mdm.job_schema_revision()'), 'execute')")
     if may_call is None:
         return None
     # A login with direct grants instead of one of our roles can only see that the function exists.
-    return int(scalar(conn, "select mdm.job_schema_revision()")) if may_call else FIRST_REVISION
+    return int(scalar(conn, "select mdm.job_schema_revision()")) if may_call else assumed
 
 
 def migration_checksums(conn: Connection) -> dict[str, str]:
