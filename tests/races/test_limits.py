@@ -33,6 +33,7 @@ from jobs import (
     violations,
 )
 from limits import ENDS, asleep
+from runnerkit import eventually
 from sessions import Connection, background, result, sqlstate, wait_until_blocked
 
 Session = Callable[..., Connection]
@@ -52,15 +53,18 @@ LOOK: LiteralString = """
 """
 
 
-def work(conn: Connection, over: Event, seed: int) -> None:
-    """Claim and end jobs in every way, also in transactions that are rolled back."""
+def work(conn: Connection, over: Event, seed: int, disrupt: bool) -> None:
+    """Claim and end jobs in every way, also in transactions that are rolled back.
+
+    With `disrupt`, also cancel and recover jobs. That can leave the next job of a key to maintenance.
+    """
     random = Random(seed)
     while not over.is_set():
         with conn.transaction(force_rollback=random.random() < 0.05):
             batch = claim(conn, KIND, OTHER, limit=random.choice((1, 1, 2, 20)))
         for claimed in batch:
             try:
-                dice = random.random()
+                dice = random.uniform(0, 1 if disrupt else 0.87)
                 if dice < 0.4:
                     finish(conn, claimed)
                 elif dice < 0.6:  # with what has ended already
@@ -72,11 +76,11 @@ def work(conn: Connection, over: Event, seed: int) -> None:
                     fail(conn, claimed, retry_after="0 s")
                 elif dice < 0.85:
                     release(conn, claimed)
-                elif dice < 0.9:
+                elif dice < 0.87:  # also what the others have claimed, who find that their lease is lost
+                    call(conn, "release_claims", worker_id=claimed["claimed_by"])
+                elif dice < 0.92:
                     call(conn, "stop_job", job_id=claimed["id"])
                     call(conn, "replay_job", job_id=claimed["id"])
-                elif dice < 0.92:  # also what the others have claimed, who find that their lease is lost
-                    call(conn, "release_claims", worker_id=claimed["claimed_by"])
                 elif dice < 0.95:
                     call(conn, "stop_jobs", filter={"job_kind": KIND}, limit=2, dry_run=False)
                     finish(conn, claimed)
@@ -89,7 +93,8 @@ def work(conn: Connection, over: Event, seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_limits_hold_at_every_moment_and_everybody_runs(conn: Connection, session: Session) -> None:
+@pytest.mark.parametrize("disrupt", [False, True])
+def test_limits_hold_at_every_moment_and_everybody_runs(conn: Connection, session: Session, disrupt: bool) -> None:
     make_kind(conn, KIND, max_running_per_tenant=2, max_attempts=1000)
     make_kind(conn, OTHER, max_running=3, max_attempts=1000)
     tenants = [make_tenant(conn) for _ in range(3)]
@@ -97,16 +102,24 @@ def test_limits_hold_at_every_moment_and_everybody_runs(conn: Connection, sessio
         kind = (KIND, OTHER)[n % 2]
         enqueue(conn, kind, tenant_id=tenants[n % 3], lock_key=f"k{n % 7}" if n % 5 else None, priority=n % 2)
     over = Event()
-    workers = [background(work, session(), over, seed) for seed in range(CLAIMERS)]
+    workers = [background(work, session(), over, seed, disrupt) for seed in range(CLAIMERS)]
     looks, most = 0, [0, 0, 0]
-    try:
-        while {"pending", "running"} & set(statuses(conn)):
-            for _ in range(50):
-                [found] = conn.execute(LOOK).fetchall()
-                most = [max(a, b or 0) for a, b in zip(most, found, strict=True)]
-                looks += 1
+
+    def all_ended() -> bool:
+        nonlocal looks, most
+        for _ in range(50):
+            [found] = conn.execute(LOOK).fetchall()
+            most = [max(a, b or 0) for a, b in zip(most, found, strict=True)]
+            looks += 1
+        assert not any(worker.done() for worker in workers), [worker.exception() for worker in workers]
+        if disrupt:
             recover(conn)  # a recovery passes over what somebody else holds at that moment
-            assert not any(worker.done() for worker in workers), [worker.exception() for worker in workers]
+            if "running" not in statuses(conn):
+                conn.execute("select mdm._wake_jobs()")
+        return not {"pending", "running"} & set(statuses(conn))
+
+    try:
+        eventually(all_ended, seconds=300, every=0)
     finally:
         over.set()
     for worker in workers:
@@ -252,6 +265,19 @@ def test_end_in_repeatable_read_leaves_the_next_to_the_cleanup(conn: Connection,
     assert asleep(conn) == [second]
     conn.execute("call mdm.cleanup_jobs()")
     assert ids(claim(conn)) == [second]
+
+
+def test_cancellation_of_a_waiting_job_blocks_no_end_and_leaves_the_next_to_the_cleanup(conn, session):
+    _, second, third = (enqueue(conn, lock_key="a") for _ in range(3))
+    running = claim_one(conn)
+    assert claim(conn, limit=10) == []
+    operator, worker = session(), session(patient=False)
+    with operator.transaction():
+        call(operator, "stop_job", job_id=second)
+        finish(worker, running)
+    assert asleep(conn) == [third]
+    conn.execute("call mdm.cleanup_jobs()")
+    assert ids(claim(conn)) == [third]
 
 
 def test_end_does_not_wait_for_a_producer_that_changes_the_next_job(conn: Connection, session: Session) -> None:
