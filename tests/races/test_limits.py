@@ -51,20 +51,20 @@ LOOK: LiteralString = """
       union all
       select 'tenant', count(*) from mdm.aa_job where status = 'running' and job_kind = 'reindex' group by tenant_id) r
 """
+ALL_PARKED: LiteralString = """
+    select bool_and(status = 'pending' and available_at = 'infinity') from mdm.aa_job where completed_at is null
+"""
 
 
-def work(conn: Connection, over: Event, seed: int, disrupt: bool) -> None:
-    """Claim and end jobs in every way, also in transactions that are rolled back.
-
-    With `disrupt`, also cancel and recover jobs. That can leave the next job of a key to maintenance.
-    """
+def work(conn: Connection, over: Event, seed: int) -> None:
+    """Claim and end jobs in every way, also in transactions that are rolled back."""
     random = Random(seed)
     while not over.is_set():
         with conn.transaction(force_rollback=random.random() < 0.05):
             batch = claim(conn, KIND, OTHER, limit=random.choice((1, 1, 2, 20)))
         for claimed in batch:
             try:
-                dice = random.uniform(0, 1 if disrupt else 0.87)
+                dice = random.random()
                 if dice < 0.4:
                     finish(conn, claimed)
                 elif dice < 0.6:  # with what has ended already
@@ -76,11 +76,11 @@ def work(conn: Connection, over: Event, seed: int, disrupt: bool) -> None:
                     fail(conn, claimed, retry_after="0 s")
                 elif dice < 0.85:
                     release(conn, claimed)
-                elif dice < 0.87:  # also what the others have claimed, who find that their lease is lost
-                    call(conn, "release_claims", worker_id=claimed["claimed_by"])
-                elif dice < 0.92:
+                elif dice < 0.9:
                     call(conn, "stop_job", job_id=claimed["id"])
                     call(conn, "replay_job", job_id=claimed["id"])
+                elif dice < 0.92:  # also what the others have claimed, who find that their lease is lost
+                    call(conn, "release_claims", worker_id=claimed["claimed_by"])
                 elif dice < 0.95:
                     call(conn, "stop_jobs", filter={"job_kind": KIND}, limit=2, dry_run=False)
                     finish(conn, claimed)
@@ -93,8 +93,7 @@ def work(conn: Connection, over: Event, seed: int, disrupt: bool) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("disrupt", [False, True])
-def test_limits_hold_at_every_moment_and_everybody_runs(conn: Connection, session: Session, disrupt: bool) -> None:
+def test_limits_hold_at_every_moment_and_everybody_runs(conn: Connection, session: Session) -> None:
     make_kind(conn, KIND, max_running_per_tenant=2, max_attempts=1000)
     make_kind(conn, OTHER, max_running=3, max_attempts=1000)
     tenants = [make_tenant(conn) for _ in range(3)]
@@ -102,20 +101,20 @@ def test_limits_hold_at_every_moment_and_everybody_runs(conn: Connection, sessio
         kind = (KIND, OTHER)[n % 2]
         enqueue(conn, kind, tenant_id=tenants[n % 3], lock_key=f"k{n % 7}" if n % 5 else None, priority=n % 2)
     over = Event()
-    workers = [background(work, session(), over, seed, disrupt) for seed in range(CLAIMERS)]
-    looks, most = 0, [0, 0, 0]
+    workers = [background(work, session(), over, seed) for seed in range(CLAIMERS)]
+    looks, most, rescues = 0, [0, 0, 0], 0
 
     def all_ended() -> bool:
-        nonlocal looks, most
+        nonlocal looks, most, rescues
         for _ in range(50):
             [found] = conn.execute(LOOK).fetchall()
             most = [max(a, b or 0) for a, b in zip(most, found, strict=True)]
             looks += 1
         assert not any(worker.done() for worker in workers), [worker.exception() for worker in workers]
-        if disrupt:
-            recover(conn)  # a recovery passes over what somebody else holds at that moment
-            if "running" not in statuses(conn):
-                conn.execute("select mdm._wake_jobs()")
+        recover(conn)  # a recovery passes over what somebody else holds at that moment
+        if value(conn, ALL_PARKED):
+            rescues += 1
+            conn.execute("select mdm._wake_jobs()")
         return not {"pending", "running"} & set(statuses(conn))
 
     try:
@@ -124,6 +123,7 @@ def test_limits_hold_at_every_moment_and_everybody_runs(conn: Connection, sessio
         over.set()
     for worker in workers:
         result(worker)
+    assert rescues <= 2, "only a rare coincidence may leave a job to maintenance"
     assert most[0] == 1
     assert most[1] <= 3
     assert most[2] <= 2
@@ -278,6 +278,19 @@ def test_cancellation_of_a_waiting_job_blocks_no_end_and_leaves_the_next_to_the_
     assert asleep(conn) == [third]
     conn.execute("call mdm.cleanup_jobs()")
     assert ids(claim(conn)) == [third]
+
+
+def test_end_skips_a_locked_next_job_and_leaves_it_to_the_cleanup(conn, session):
+    _, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
+    running = claim_one(conn)
+    assert claim(conn) == []
+    holder, worker = session(), session(patient=False)
+    with holder.transaction():
+        holder.execute("select from mdm.aa_job where id = %s for update", (second,))
+        finish(worker, running)
+    assert asleep(conn) == [second]
+    conn.execute("call mdm.cleanup_jobs()")
+    assert ids(claim(conn)) == [second]
 
 
 def test_end_does_not_wait_for_a_producer_that_changes_the_next_job(conn: Connection, session: Session) -> None:
