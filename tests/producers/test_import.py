@@ -12,9 +12,9 @@ from cluster import ROOT
 pytestmark = pytest.mark.any_version
 
 # -I -S: neither site-packages nor the environment
-BARE = f"import sys, time; sys.path.insert(0, {str(ROOT / 'runner')!r}); "
+BARE = f"import sys; sys.path.insert(0, {str(ROOT / 'runner')!r}); "
 # what every web framework has imported before
-FRAMEWORK = "import asyncio, decimal, inspect, json, logging, uuid; start = time.process_time(); "
+FRAMEWORK = "import asyncio, decimal, inspect, json, logging, uuid; before = set(sys.modules); "
 
 
 def python(program: str) -> str:
@@ -30,9 +30,10 @@ def test_import_needs_no_package() -> None:
     assert not {f"jobrunner.{name}" for name in ("cli", "django", "kinds", "metrics", "schema", "worker")} & set(found)
 
 
-def test_import_takes_less_than_50_milliseconds() -> None:
-    program = f"{BARE}{FRAMEWORK}import jobrunner; print(time.process_time() - start)"
-    assert min(float(python(program)) for _ in range(5)) < 0.05
+def test_import_loads_few_modules() -> None:
+    added = python(f"{BARE}{FRAMEWORK}import jobrunner; print(*sorted(set(sys.modules) - before))").split()
+    assert "jobrunner" in added
+    assert len(added) <= 45, added
 
 
 def test_command_without_its_packages_says_how_to_install_them() -> None:
