@@ -28,6 +28,8 @@ PLANTED = [
     ("p_retry_after", "p_retry_in", "signature fail_job("),
     ("mdm.find_tenant(text) to mdm_producer, ", "mdm.find_tenant(text) to ", "grant find_tenant to mdm_producer"),
     ("FakeContext", "StubContext", "python jobrunner.testing.FakeContext"),
+    ("ReadOptions", "FileOptions", "python jobrunner.kinds.bulk_import.ReadOptions"),
+    ("def handlers(", "def handlers(required, ", "python jobrunner.django.handlers requires required"),
     ("--fail-on-dead", "--strict", "command jobrunner --fail-on-dead"),
     ('"changed": report', '"files": report', "json migrate .changed"),
     ("database_up", "database_alive", "metric mdm_jobs_database_up"),

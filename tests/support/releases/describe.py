@@ -11,9 +11,11 @@ from contextlib import redirect_stdout
 from importlib import import_module
 
 import typer
+from django.conf import settings
 
 MODULES = """
     jobrunner jobrunner.errors jobrunner.job jobrunner.jobs jobrunner.testing
+    jobrunner.django jobrunner.kinds.bulk_import
     jobrunner.handlers.virus_scan jobrunner.providers.clamd jobrunner.providers.scanner jobrunner.providers.storage
     jobrunner.kinds.scan.handler jobrunner.kinds.scan.clamd jobrunner.kinds.scan.scanner jobrunner.kinds.scan.storage
 """
@@ -55,12 +57,14 @@ def definition(path, thing):
 
 
 def python_api():
+    settings.configure()
     for module_name in MODULES.split():
         try:
             module = import_module(module_name)
         except ModuleNotFoundError:
             continue
-        for name, thing in vars(module).items():
+        for name in {*vars(module), *getattr(module, "__all__", ())}:  # some names are imported on first use
+            thing = getattr(module, name)
             home = str(getattr(thing, "__module__", ""))
             if name.startswith("_") or name in INTERNAL or not callable(thing) or not home.startswith("jobrunner"):
                 continue

@@ -10,7 +10,7 @@ from installed import try_install
 from runnerkit import TESTS, jobrunner
 
 # Add the commit of each release.
-RELEASED = ("eaaf3d2", "3e81e3e")
+RELEASED = ("eaaf3d2", "3e81e3e", "a14d0eb")
 # Schema version 1: the next release extended some of its functions, and its runners refuse later schemas.
 FIRST = RELEASED[0]
 UV = Path(sys.executable).with_name("uv")
@@ -49,9 +49,9 @@ CHECKOUT = Version("checkout", ROOT, Path(sys.executable).parent)
 
 
 def make_environment(folder, *requirements):
-    """Install packages into a new virtual environment, and return its bin directory."""
+    """Install packages and Django into a new virtual environment, and return its bin directory."""
     execute(UV, "venv", "--python", sys.executable, folder)
-    execute(UV, "pip", "install", "--python", folder, *requirements)
+    execute(UV, "pip", "install", "--python", folder, "django-tasks", *requirements)
     return folder / "bin"
 
 
