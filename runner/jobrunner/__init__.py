@@ -31,4 +31,4 @@ __all__ = [
     "Snooze",
     "needs",
 ]
-__version__ = "0.2.1"
+__version__ = "0.3.0"

@@ -2,7 +2,7 @@
 do $$
 declare
   c_version constant int := 2;
-  c_revision constant int := 4;
+  c_revision constant int := 5;
   v_version int;
   v_revision int;
   v_problem text;

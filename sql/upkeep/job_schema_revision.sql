@@ -7,7 +7,7 @@ parallel safe
 security invoker
 set search_path = pg_catalog, pg_temp
 as $$
-  select 4;
+  select 5;
 $$;
 
 comment on function mdm.job_schema_revision() is 'Revision of the schema. It rises with each release that changes the SQL. A runner needs the revision of its own release or a later one.';

@@ -20,7 +20,7 @@ from jobrunner.schema.files import hashes_of, migration_checksum, migration_file
 from jobrunner.schema.session import Connection, exclusive_session, open_connection, prepare, run_files
 
 SCHEMA_VERSION: Final = 2  # what mdm.job_schema_version() of this package says
-SCHEMA_REVISION: Final = 4  # the lowest mdm.job_schema_revision() that this package works with
+SCHEMA_REVISION: Final = 5  # the lowest mdm.job_schema_revision() that this package works with
 
 
 @dataclass(frozen=True, slots=True)
