@@ -3,9 +3,6 @@
 create or replace function mdm._abandon_work(p_job_ids bigint[])
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 -- an empty list would prove the predicate of every partial index, and one of them would be walked
 set plan_cache_mode = force_generic_plan

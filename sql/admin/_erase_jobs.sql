@@ -2,9 +2,6 @@
 create or replace function mdm._erase_jobs(p_job_ids bigint[])
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

@@ -2,9 +2,6 @@
 create or replace function mdm._keep_job_kind()
 returns trigger
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set search_path = pg_catalog, pg_temp
 set lock_timeout = '2s'
 as $$

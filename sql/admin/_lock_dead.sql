@@ -3,9 +3,6 @@
 create or replace function mdm._lock_dead(p_filter jsonb, p_limit int)
 returns setof mdm.aa_job
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

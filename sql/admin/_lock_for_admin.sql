@@ -2,9 +2,6 @@
 create or replace function mdm._lock_for_admin(p_job_id bigint, p_states mdm.job_status[], p_act text, p_hint text)
 returns mdm.aa_job
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

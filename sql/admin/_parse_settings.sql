@@ -2,9 +2,6 @@
 create or replace function mdm._parse_settings(p_job_kind text, p_settings jsonb)
 returns jsonb
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   c_durations constant text[] := array['base_delay', 'max_delay', 'stale_ttl', 'handler_timeout', 'retention_done',

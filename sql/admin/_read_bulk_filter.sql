@@ -2,9 +2,6 @@
 create or replace function mdm._read_bulk_filter(p_filter jsonb, p_keys text[])
 returns jsonb
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_filter jsonb := mdm._read_filter(p_filter, p_keys || '{all}');

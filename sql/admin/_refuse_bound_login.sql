@@ -2,9 +2,6 @@
 create or replace function mdm._refuse_bound_login()
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 begin
   if mdm.bound_tenants() is not null then

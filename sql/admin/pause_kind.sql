@@ -6,8 +6,6 @@ create or replace function mdm.pause_kind(
   p_actor_principal_id uuid default null)
 returns void
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -3,8 +3,6 @@
 create or replace function mdm.purge_tenant(p_tenant_id uuid, p_reason text, p_actor_principal_id uuid default null)
 returns table (jobs bigint, schedules bigint, audit_rows bigint)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -5,8 +5,6 @@ create or replace function mdm.register_job_kind(
   p_actor_principal_id uuid default null)
 returns jsonb
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -2,8 +2,6 @@
 create or replace function mdm.replay_job(p_job_id bigint, p_reason text default null, p_actor_principal_id uuid default null)
 returns text
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

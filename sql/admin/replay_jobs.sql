@@ -7,8 +7,6 @@ create or replace function mdm.replay_jobs(
   p_actor_principal_id uuid default null)
 returns table (job_id bigint, outcome text)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

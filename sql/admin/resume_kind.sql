@@ -2,8 +2,6 @@
 create or replace function mdm.resume_kind(p_job_kind text, p_actor_principal_id uuid default null)
 returns void
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

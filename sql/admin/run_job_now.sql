@@ -5,8 +5,6 @@ create or replace function mdm.run_job_now(
   p_actor_principal_id uuid default null)
 returns text
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off

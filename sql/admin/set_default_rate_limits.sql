@@ -6,8 +6,6 @@ create or replace function mdm.set_default_rate_limits(
   p_burst int default 20)
 returns int
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

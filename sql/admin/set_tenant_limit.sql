@@ -7,8 +7,6 @@ create or replace function mdm.set_tenant_limit(
   p_actor_principal_id uuid default null)
 returns void
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

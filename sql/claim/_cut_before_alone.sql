@@ -5,7 +5,6 @@ returns bigint[]
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 begin
   return (

@@ -11,9 +11,6 @@ create or replace function mdm._first_lanes(
   out o_fair text[])
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_tenant_ids uuid[] := mdm.bound_tenants();

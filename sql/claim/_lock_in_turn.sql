@@ -12,9 +12,6 @@ create or replace function mdm._lock_in_turn(
   out o_limited boolean)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_setting text := 'mdm.turn_' || md5(p_lane.job_kind || ' ' || p_lane.priority);

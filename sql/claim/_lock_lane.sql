@@ -13,9 +13,6 @@ create or replace function mdm._lock_lane(
   out o_limited boolean)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 begin
   if p_in_turn and p_lane.tenant_id is null then

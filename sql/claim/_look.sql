@@ -11,9 +11,6 @@ create or replace function mdm._look(
   out o_priority bigint)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_alone boolean[];

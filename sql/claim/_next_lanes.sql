@@ -5,9 +5,6 @@
 create or replace function mdm._next_lanes(p_lanes mdm._lane[], p_now timestamptz)
 returns mdm._lane[]
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   c_probes constant int := 1000;

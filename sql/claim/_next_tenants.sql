@@ -11,9 +11,6 @@ create or replace function mdm._next_tenants(
   out o_more boolean)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   c_tenants constant int := 50;

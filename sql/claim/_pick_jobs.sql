@@ -11,9 +11,6 @@ create or replace function mdm._pick_jobs(
   out o_limited boolean)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_first record := mdm._first_lanes(p_kinds, p_tenant_ids, p_floor, p_now);

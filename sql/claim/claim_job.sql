@@ -11,8 +11,6 @@ create or replace function mdm.claim_job(
   p_floor jsonb default null)
 returns setof mdm.aa_job
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off

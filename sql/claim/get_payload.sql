@@ -2,8 +2,6 @@
 create or replace function mdm.get_payload(p_job_id bigint, p_lease_no bigint)
 returns jsonb
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off

@@ -16,9 +16,6 @@ create or replace function mdm._enqueue_keyed(
   out o_outcome text)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_newest record;

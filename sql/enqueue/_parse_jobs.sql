@@ -3,9 +3,6 @@ create or replace function mdm._parse_jobs(
   p_jobs jsonb, p_where text default ' (element %s of p_jobs)', out o_jobs mdm._job_request[], out o_lock_keys text[])
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   c_max_jobs constant int := 500000;

@@ -12,9 +12,6 @@ create or replace function mdm._refuse_enqueue(
   p_lock_key text)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_kind mdm.aa_job_kind;

@@ -13,9 +13,6 @@ create or replace function mdm._update_pending(
   p_actor_principal_id uuid)
 returns boolean
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

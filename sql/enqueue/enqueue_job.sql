@@ -13,8 +13,6 @@ create or replace function mdm.enqueue_job(
   p_lock_key text default null)
 returns bigint
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 set plan_cache_mode = force_generic_plan

@@ -3,8 +3,6 @@
 create or replace function mdm.enqueue_jobs(p_jobs jsonb, p_actor_principal_id uuid default null)
 returns table (ord int, job_id bigint, outcome text)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 set plan_cache_mode = force_generic_plan

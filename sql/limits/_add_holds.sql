@@ -3,9 +3,6 @@
 create or replace function mdm._add_holds(p_runner_id text, p_job_ids bigint[])
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

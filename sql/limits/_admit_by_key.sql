@@ -3,9 +3,6 @@
 create or replace function mdm._admit_by_key(p_ids bigint[], p_kinds text[])
 returns bigint[]
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_parked bigint[];

@@ -3,9 +3,6 @@
 create or replace function mdm._admit_by_tenant(p_ids bigint[])
 returns bigint[]
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_limited bigint[];

@@ -4,9 +4,6 @@
 create or replace function mdm._admit_jobs(p_ids bigint[], p_limit int, p_kinds text[], out o_ids bigint[], out o_limits jsonb)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_limits record := mdm._limits_among(p_ids);

@@ -2,9 +2,6 @@
 create or replace function mdm._apply_limits(p_job_kind text)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

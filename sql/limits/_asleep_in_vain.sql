@@ -5,7 +5,6 @@ returns setof bigint
 language plpgsql
 stable
 parallel safe
-security invoker
 set enable_seqscan = off
 set plan_cache_mode = force_generic_plan
 set jit = off

@@ -4,7 +4,6 @@ returns int
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 begin
   if p_limit like 'key %' then

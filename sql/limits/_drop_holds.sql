@@ -2,9 +2,6 @@
 create or replace function mdm._drop_holds(p_runner_id text, p_lease_nos bigint[])
 returns bigint[]
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set jit = off
 as $$
 declare

@@ -4,7 +4,6 @@ returns table (reason text, detail text)
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 begin
   return query

@@ -2,9 +2,6 @@
 create or replace function mdm._has_room(p_job_kind text, p_max_running int)
 returns boolean
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 begin
   if mdm._lock_limits(array[mdm._lock_no('kind ' || p_job_kind)], false) <> '{}' then

@@ -4,7 +4,6 @@ returns table (id bigint)
 language sql
 stable
 parallel safe
-security invoker
 as $$
   select h.job_id
   from mdm.aa_job_hold h

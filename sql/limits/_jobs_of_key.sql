@@ -5,7 +5,6 @@ returns table (id bigint, claimed_at timestamptz, job_kind text, priority int, d
 language sql
 stable
 parallel safe
-security invoker
 as $$
   select j.id, j.claimed_at, j.job_kind, j.priority, coalesce(j.due_at, j.available_at)
   from mdm.aa_job j

@@ -4,7 +4,6 @@ returns text
 language sql
 immutable
 parallel safe
-security invoker
 as $$
   select p_scope || ' ' || coalesce(p_tenant_id::text, '') || ' ' || p_subject;
 $$;

@@ -4,7 +4,6 @@ returns table (name text, job_id bigint)
 language plpgsql
 stable
 parallel safe
-security invoker
 set enable_seqscan = off
 set plan_cache_mode = force_generic_plan
 set jit = off

@@ -10,7 +10,6 @@ returns record
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 begin
   with job as materialized (

@@ -5,7 +5,6 @@ returns table (name text, max_running int)
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 begin
   if p_job.lock_key is not null then

@@ -4,9 +4,6 @@
 create or replace function mdm._lock_limits(p_lock_nos int[], p_wait boolean)
 returns int[]
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 begin
   if current_setting('transaction_isolation') <> 'read committed' then

@@ -4,7 +4,6 @@ returns int
 language sql
 immutable
 parallel safe
-security invoker
 as $$
   select hashtext(p_limit) & 1023;
 $$;

@@ -6,7 +6,6 @@ returns bigint[]
 language plpgsql
 stable
 parallel safe
-security invoker
 set enable_seqscan = off
 set enable_sort = off
 set plan_cache_mode = force_generic_plan

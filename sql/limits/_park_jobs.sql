@@ -2,9 +2,6 @@
 create or replace function mdm._park_jobs(p_ids bigint[], p_scope text)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 begin
   if cardinality(p_ids) > 0 then

@@ -5,7 +5,6 @@ returns table (tenant_id uuid)
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 begin
   return query

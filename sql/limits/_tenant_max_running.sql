@@ -5,7 +5,6 @@ returns int
 language sql
 immutable
 parallel safe
-security invoker
 as $$
   select coalesce(
     (p_kind.tenant_max_running ->> p_tenant_id::text)::int,

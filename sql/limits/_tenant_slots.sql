@@ -4,7 +4,6 @@ returns table (name text, free int, ids bigint[], claimed_from timestamptz)
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 begin
   return query

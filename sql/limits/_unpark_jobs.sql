@@ -3,9 +3,6 @@
 create or replace function mdm._unpark_jobs(p_ids bigint[], p_claimed_from jsonb)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_now timestamptz := clock_timestamp();

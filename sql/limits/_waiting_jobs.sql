@@ -4,7 +4,6 @@ returns table (id bigint, priority int, due_at timestamptz)
 language sql
 stable
 parallel safe
-security invoker
 as $$
   select w.id, w.priority, w.due_at
   from mdm.aa_job w

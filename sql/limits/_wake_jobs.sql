@@ -3,9 +3,6 @@
 create or replace function mdm._wake_jobs()
 returns int
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_ids bigint[];

@@ -3,9 +3,6 @@
 create or replace function mdm._wake_waiting(p_job_ids bigint[], p_ended boolean, p_but bigint[] default '{}')
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set enable_sort = off
 set plan_cache_mode = force_generic_plan

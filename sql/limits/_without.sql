@@ -4,7 +4,6 @@ returns bigint[]
 language plpgsql
 immutable
 parallel safe
-security invoker
 as $$
 begin
   if coalesce(cardinality(p_but), 0) = 0 then

@@ -22,51 +22,23 @@ FILES = sorted(str(path.relative_to(SQL)) for path in SQL.rglob("*.sql"))
 SWITCHES = {"setup/as_owner.sql", "setup/as_platform.sql", "setup/as_installer.sql"}
 # what each part needs anew
 REPEATED = SWITCHES | {"platform/needs.sql", "kinds/platform/needs.sql", "setup/overloads.sql", "setup/forwarders.sql"}
-APART = re.compile(r"(kinds/)?(migrations|platform|setup|views)/|.*/(v|aa)_\w+\.sql$")
+APART = re.compile(r"(kinds/)?(migrations|platform|setup)/|.*/(v|aa)_\w+\.sql$|base/_all_jobs")
 ROUTINES = [
     path for path in FILES if "/" in path.removeprefix("kinds/") and not APART.match(path) and path not in LISTS
 ]
-LAYERS = (
-    "errors",
-    "times",
-    "hooks",
-    "tenants",
-    "audit",
-    "locks",
-    "notify",
-    "filters",
-    "keys",
-    "limits",
-    "enqueue",
-    "claim",
-    "end",
-    "recover",
-    "admin",
-    "steps",
-    "schedule",
-    "declare",
-    "batch",
-    "runner",
-    "insight",
-    "upkeep",
-    "views",
-)
+# A function may call those of its own folder and of the folders before it.
+LAYERS = ("base", "limits", "enqueue", "claim", "execution", "schedules", "admin", "monitoring", "maintenance")
 # Around each part of the cleanup and each schedule, in the fallback of a sweep or a heartbeat that takes less at a
 # time, and around a SQL handler.
 WHEN_OTHERS = {
-    "end/extend_jobs.sql",
-    "schedule/run_schedules.sql",
-    "upkeep/cleanup_step.sql",
+    "execution/extend_jobs.sql",
+    "schedules/run_schedules.sql",
+    "maintenance/cleanup_step.sql",
     "kinds/outbox/settle_outbox.sql",
-    "recover/recover_stale_jobs.sql",
-    "upkeep/purge_jobs.sql",
-    "upkeep/run_sql_jobs.sql",
+    "execution/recover_stale_jobs.sql",
+    "maintenance/purge_jobs.sql",
+    "maintenance/run_sql_jobs.sql",
 }
-VOLATILITY = {"volatile": "parallel unsafe", "stable": "parallel safe", "immutable": "parallel safe"}
-PURE_BUT_VOLATILE = {
-    "errors/_raise.sql",
-    "kinds/common/_refuse.sql",
-}  # volatile, so that no planner raises it before its time
 
 
 def text_of(path: str) -> str:
@@ -110,7 +82,7 @@ def test_repeatable_ends_as_the_installer(name: str) -> None:
 
 def test_repeatable_goes_one_way() -> None:
     paths = schema.listed_files("setup/repeatable.sql")
-    tops = [path.split("/")[0] for path in paths]
+    tops = [path.split("/")[0] for path in paths if path in ROUTINES]
     order = [LAYERS.index(top) for top in tops if top in LAYERS]
     assert order == sorted(order)
 
@@ -121,47 +93,52 @@ def test_file_opens_with_what_and_why_and_has_no_psql_command(path: str) -> None
     assert not re.search(r"^\\", text_of(path), re.MULTILINE)
 
 
+def routines(path: str) -> dict[str, str]:
+    """The code of each function and procedure in a file, by name."""
+    _, *parts = re.split(r"^create or replace (?:function|procedure) mdm\.(\w+)", code_of(path), flags=re.MULTILINE)
+    assert len(set(parts[::2])) == len(parts[::2])
+    return dict(zip(parts[::2], parts[1::2], strict=True))
+
+
 @for_each_file(ROUTINES)
-def test_file_defines_the_one_routine_that_it_is_named_after(path: str) -> None:
-    names = re.findall(r"^create or replace (?:function|procedure) mdm\.(\w+)", text_of(path), re.MULTILINE)
-    assert names == [Path(path).stem]
+def test_public_routine_has_its_own_file_and_private_ones_are_grouped(path: str) -> None:
+    names, stem = list(routines(path)), Path(path).stem
+    if stem.startswith("_"):
+        assert names
+        assert [name for name in names if not name.startswith("_")] == []
+    else:
+        assert names == [stem]
 
 
-def header(path: str) -> list[str]:
-    """The clauses between the parameters and the body, each starts its line."""
-    lines = text_of(path).splitlines()
-    start = next(n for n, line in enumerate(lines) if line.startswith("create or replace "))
+def header(code: str) -> list[str]:
+    """The clauses between the parameters and the body. Each starts a line."""
     clauses = []
-    for line in lines[start + 1 :]:
+    for line in code.splitlines()[1:]:
+        if re.match(r"(as|return|begin)\b", line):
+            return clauses
         if re.match(r"[a-z]", line):
             clauses.append(line)
-        if re.match(r"(as|return|begin)\b(?!s)", line):
-            return clauses
-    raise AssertionError(f"{path} has no body")
+    raise AssertionError("a routine has no body")
 
 
 @for_each_file(ROUTINES)
-def test_header_names_every_clause_in_order(path: str) -> None:
-    clauses = header(path)
-    words = [clause.split(" ")[0] for clause in clauses]
-    settings = [word for word in words if word == "set"]
-    if re.search(r"^create or replace procedure ", text_of(path), re.MULTILINE):
-        assert words == ["language", "security", "as"]  # a procedure that commits may have no SET
-        return
-    volatility = words[2]
-    assert words[:1] + words[1:2] + words[3:5] == ["returns", "language", "parallel", "security"]
-    assert words[5:-1] == settings
-    if "exception\n" in code_of(path):  # a subtransaction: not in a parallel worker
-        assert clauses[3] == "parallel unsafe"
-    elif path not in PURE_BUT_VOLATILE:
-        assert clauses[3] == VOLATILITY[volatility]
+def test_header_has_only_clauses_that_differ_from_the_default(path: str) -> None:
+    form = r"(returns .*\n)?language \w+\n((stable|immutable)\n)?(parallel safe\n)?(security definer\n)?(set .*\n)*"
+    for name, code in routines(path).items():
+        clauses = header(code)
+        assert re.fullmatch(form, "".join(f"{clause}\n" for clause in clauses)), name
+        if "exception\n" in code:  # a parallel worker cannot start a subtransaction
+            assert "parallel safe" not in clauses, name
+        elif name not in ("_raise", "_refuse"):  # volatile only so that the planner does not raise them early
+            assert ("parallel safe" in clauses) == bool({"stable", "immutable"} & set(clauses)), name
 
 
 @for_each_file([path for path in FILES if "security definer" in code_of(path)])
 def test_security_definer_is_public_api_with_a_pinned_path(path: str) -> None:
     assert path in ROUTINES
     assert not Path(path).name.startswith("_")
-    assert "set search_path = pg_catalog, pg_temp" in header(path)
+    [code] = routines(path).values()
+    assert "set search_path = pg_catalog, pg_temp" in header(code)
 
 
 def test_what_all_tenants_share_is_not_changed_by_a_bound_login() -> None:

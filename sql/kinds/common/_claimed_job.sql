@@ -2,9 +2,6 @@
 create or replace function mdm._claimed_job(p_job_id bigint, p_lease_no bigint, p_kinds text[])
 returns mdm.aa_job
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

@@ -5,7 +5,6 @@ returns bigint[]
 language plpgsql
 stable
 parallel safe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

@@ -4,7 +4,6 @@ returns setof jsonb
 language sql
 stable
 parallel safe
-security invoker
 as $$
   select j.payload
   from mdm.aa_job j

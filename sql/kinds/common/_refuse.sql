@@ -2,9 +2,7 @@
 create or replace function mdm._refuse(p_sqlstate text, p_message text, p_detail text, p_hint text)
 returns void
 language plpgsql
-volatile
 parallel safe
-security invoker
 as $$
 begin
   -- "detail = null" would be an error of its own

@@ -4,7 +4,6 @@ returns uuid
 language sql
 immutable
 parallel safe
-security invoker
 as $$
   select case when p_text ~* '^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$' then p_text::uuid end;
 $$;

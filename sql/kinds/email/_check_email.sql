@@ -3,9 +3,6 @@
 create or replace function mdm._check_email(p_to text[], p_subject text, p_text text, p_html text, p_reply_to text)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 -- the backslashes below mean what they say, whatever the session's setting
 set standard_conforming_strings = on
 as $$

@@ -4,7 +4,6 @@ returns boolean
 language sql
 stable
 parallel safe
-security invoker
 as $$
   select exists (
     select

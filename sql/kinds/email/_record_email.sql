@@ -2,9 +2,6 @@
 create or replace function mdm._record_email(p_job_id bigint, p_lease_no bigint, p_recipient text, p_outcome text, p_error text, p_reply text)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_log mdm.aa_email_log;

@@ -9,8 +9,6 @@ create or replace function mdm.mark_email(
   p_domain text)
 returns table (decision text, message_id text)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off

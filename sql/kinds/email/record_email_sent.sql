@@ -2,8 +2,6 @@
 create or replace function mdm.record_email_sent(p_job_id bigint, p_lease_no bigint, p_recipient text, p_reply text)
 returns void
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -14,8 +14,6 @@ create or replace function mdm.send_email(
   p_actor_principal_id uuid default null)
 returns bigint
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -2,9 +2,6 @@
 create or replace function mdm._begin_import(p_import mdm.aa_import)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 -- over the whole upload at once: row by row, with a plan that was made while the tables were empty, it would take hours
 set enable_nestloop = off
 set jit = off

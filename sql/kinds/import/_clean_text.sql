@@ -4,7 +4,6 @@ returns text
 language sql
 stable
 parallel safe
-security invoker
 as $$
   select case
     when octet_length(p_text) = char_length(p_text) or getdatabaseencoding() <> 'UTF8' then btrim(p_text, E' \t\n\r\f\013')

@@ -2,9 +2,6 @@
 create or replace function mdm._convert_rows(p_import mdm.aa_import, p_until int)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_types jsonb := (

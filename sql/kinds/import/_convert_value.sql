@@ -4,7 +4,6 @@ returns jsonb
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 declare
   c_true constant text[] := '{true,t,yes,y,on,1,x,wahr,ja,j,vrai,oui,verdadero,vero,si,waar}'::text[];

@@ -2,9 +2,6 @@
 create or replace function mdm._import_problems(p_import mdm.aa_import, p_until int)
 returns table (row_no int, error text)
 language sql
-volatile
-parallel unsafe
-security invoker
 as $$
   with rows as materialized (
     select r.row_no, btrim(r.entity_key) as entity_key, r.attributes, jsonb_typeof(r.attributes) is not distinct from 'object' as is_object

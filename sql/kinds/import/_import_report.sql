@@ -4,7 +4,6 @@ returns jsonb
 language sql
 stable
 parallel safe
-security invoker
 as $$
   select jsonb_build_object(
     'rows', count(*),

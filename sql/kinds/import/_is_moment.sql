@@ -3,8 +3,6 @@ create or replace function mdm._is_moment(p_text text, p_data_type text)
 returns boolean
 language plpgsql
 stable
-parallel unsafe
-security invoker
 as $$
 begin
   if p_data_type = 'date' and p_text ~ '^[0-9]{4}-[0-9]{2}-[0-9]{2}$' then

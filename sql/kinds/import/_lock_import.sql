@@ -2,9 +2,6 @@
 create or replace function mdm._lock_import(p_job_id bigint, p_lease_no bigint)
 returns mdm.aa_import
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

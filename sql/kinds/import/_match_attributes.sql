@@ -2,9 +2,6 @@
 create or replace function mdm._match_attributes(p_import mdm.aa_import)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_keys text[] := array(select a.attribute_key from mdm.ddm_entity_type_attribute a where a.entity_type_id = p_import.entity_type_id);

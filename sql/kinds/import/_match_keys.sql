@@ -5,7 +5,6 @@ returns table (row_no int, entity_key text, entity_id uuid, is_ambiguous boolean
 language sql
 stable
 parallel safe
-security invoker
 as $$
   with given as materialized (
     select r.row_no, k.key, mdm._clean_text(k.key) as clean

@@ -2,9 +2,6 @@
 create or replace function mdm._resolve_keys(p_import mdm.aa_import)
 returns void
 language sql
-volatile
-parallel unsafe
-security invoker
 as $$
   with matched as materialized (
     select r.row_no, coalesce(m.entity_key, mdm._clean_text(r.entity_key)) as key, m.entity_id, m.is_ambiguous, m.row_no is null as is_new

@@ -2,9 +2,6 @@
 create or replace function mdm._resolve_references(p_import mdm.aa_import)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_attribute record;

@@ -4,7 +4,6 @@ returns text
 language sql
 immutable
 parallel safe
-security invoker
 as $$
   select case when p_entity_id is null then btrim(p_entity_key) else p_entity_key end;
 $$;

@@ -3,9 +3,6 @@
 create or replace function mdm._store_import(p_import mdm.aa_import, p_until int)
 returns int
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 -- a chunk has thousands of rows, and the planner expects few
 set enable_nestloop = off
 set jit = off

@@ -2,8 +2,6 @@
 create or replace function mdm.check_import(p_import_id uuid)
 returns table (row_no int, error text)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off

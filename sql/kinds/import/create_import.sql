@@ -2,9 +2,6 @@
 create or replace function mdm.create_import(p_tenant_id uuid, p_entity_type_id uuid, p_file_name text)
 returns uuid
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set search_path = pg_catalog, pg_temp
 as $$
 declare

@@ -3,8 +3,6 @@
 create or replace function mdm.enqueue_bulk_import()
 returns trigger
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -4,7 +4,6 @@ returns table (entity_type_id uuid, attribute_key text, name text, data_type tex
 language sql
 stable
 parallel safe
-security invoker
 set search_path = pg_catalog, pg_temp
 as $$
   select t.id, a.attribute_key, to_jsonb(a) ->> 'name', a.data_type, a.required

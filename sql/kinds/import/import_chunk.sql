@@ -3,8 +3,6 @@
 create or replace function mdm.import_chunk(p_job_id bigint, p_lease_no bigint, p_limit int default 1000, p_reject text default null)
 returns table (rows_imported int, rows_rejected int, is_last boolean)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 -- the settings hold for the triggers of ddm_entity too: planning anew for each row would take longer than the rest, and a plan made

@@ -4,7 +4,6 @@ returns table (status text, rows_imported int, rows_rejected int, error text)
 language sql
 stable
 parallel safe
-security invoker
 set search_path = pg_catalog, pg_temp
 as $$
   select i.status::text, i.rows_imported, i.rows_rejected, i.error

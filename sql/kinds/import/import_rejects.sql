@@ -4,7 +4,6 @@ returns table (row_no int, error text)
 language sql
 stable
 parallel safe
-security invoker
 set search_path = pg_catalog, pg_temp
 as $$
   select r.row_no, r.error

@@ -4,8 +4,6 @@
 create or replace function mdm.settle_imports(p_job_ids bigint[] default null)
 returns int
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off

@@ -2,9 +2,6 @@
 create or replace function mdm.submit_import(p_import_id uuid)
 returns bigint
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set search_path = pg_catalog, pg_temp
 as $$
 declare

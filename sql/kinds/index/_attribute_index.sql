@@ -9,7 +9,6 @@ returns record
 language plpgsql
 stable
 parallel safe
-security invoker
 -- the definition is compared as text in mdm._index_ddl
 set quote_all_identifiers = off
 as $$

@@ -5,7 +5,6 @@ returns text
 language sql
 immutable
 parallel safe
-security invoker
 as $$
   select 'ix_entity_attribute_' || mdm.cut_bytes(p_attribute_key, 28) || '_'
     || left(md5(p_entity_type_id::text || ' ' || p_attribute_key), 12);

@@ -4,7 +4,6 @@ returns text
 language sql
 immutable
 parallel safe
-security invoker
 as $$
   select 'ix_entity_attributes_gin_' || case
       when octet_length(p_type_key) <= 38 then p_type_key

@@ -4,9 +4,6 @@
 create or replace function mdm._index_ddl(p_index_name text, p_definition text, p_is_building boolean)
 returns table (statement text, is_build boolean)
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 -- pg_get_indexdef prints names and strings as these say
 set search_path = pg_catalog, pg_temp
 set standard_conforming_strings = on

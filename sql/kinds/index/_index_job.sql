@@ -11,9 +11,6 @@ create or replace function mdm._index_job(
   out definition text)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

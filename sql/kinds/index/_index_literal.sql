@@ -4,7 +4,6 @@ returns text
 language sql
 immutable
 parallel safe
-security invoker
 as $$
   select '''' || replace(p_text, '''', '''''') || '''';
 $$;

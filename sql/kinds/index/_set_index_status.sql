@@ -7,9 +7,6 @@ create or replace function mdm._set_index_status(
   p_error text)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 begin
   if p_job_kind = 'index_sync' then

@@ -5,8 +5,6 @@
 create or replace function mdm.enqueue_index_sync()
 returns trigger
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

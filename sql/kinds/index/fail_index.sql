@@ -2,8 +2,6 @@
 create or replace function mdm.fail_index(p_job_id bigint, p_lease_no bigint, p_error text)
 returns boolean
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 set lock_timeout = '2s'

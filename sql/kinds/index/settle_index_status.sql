@@ -3,8 +3,6 @@
 create or replace function mdm.settle_index_status(p_job_ids bigint[] default null)
 returns int
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -3,8 +3,6 @@
 create or replace function mdm.sync_index(p_job_id bigint, p_lease_no bigint)
 returns table (statement text, is_build boolean)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 -- a steward's open transaction may hold the row whose status is written: do not wait for him for long

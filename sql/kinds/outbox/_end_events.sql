@@ -2,9 +2,6 @@
 create or replace function mdm._end_events(p_event_ids bigint[])
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 begin
   perform

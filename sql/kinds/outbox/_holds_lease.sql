@@ -7,7 +7,6 @@ returns boolean
 language sql
 stable
 parallel safe
-security invoker
 as $$
   select exists (
     select

@@ -3,9 +3,6 @@
 create or replace function mdm._plan_deliveries(p_limit int)
 returns int
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_events int;

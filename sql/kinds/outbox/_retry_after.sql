@@ -4,7 +4,6 @@ returns interval
 language sql
 immutable
 parallel safe
-security invoker
 as $$
   select case when p_seconds is not null then make_interval(secs => least(greatest(p_seconds, 1), 86400)) end;
 $$;

@@ -2,9 +2,6 @@
 create or replace function mdm._store_deliveries(p_job_id bigint, p_lease_no bigint, p_results jsonb)
 returns table (event_id bigint, endpoint_id uuid, answered boolean)
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 #variable_conflict use_column
 begin

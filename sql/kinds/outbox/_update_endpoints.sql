@@ -2,9 +2,6 @@
 create or replace function mdm._update_endpoints(p_endpoint_ids uuid[], p_results jsonb)
 returns void
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_now timestamptz := clock_timestamp();

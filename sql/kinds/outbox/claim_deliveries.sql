@@ -3,8 +3,6 @@
 create or replace function mdm.claim_deliveries(p_job_id bigint, p_lease_no bigint, p_limit int default 8, p_per_endpoint int default 4)
 returns table (event_id bigint, endpoint_id uuid, url text, secret text, webhook_id text, body text)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 -- a plan made while the tables were empty must not read them whole

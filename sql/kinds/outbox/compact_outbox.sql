@@ -3,8 +3,6 @@
 create or replace function mdm.compact_outbox(p_limit int default 1000)
 returns int
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

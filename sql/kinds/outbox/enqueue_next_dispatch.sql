@@ -3,8 +3,6 @@
 create or replace function mdm.enqueue_next_dispatch(p_job_id bigint, p_lease_no bigint)
 returns timestamptz
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -4,8 +4,6 @@
 create or replace function mdm.enqueue_outbox_dispatch()
 returns trigger
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

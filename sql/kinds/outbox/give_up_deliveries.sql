@@ -3,8 +3,6 @@
 create or replace function mdm.give_up_deliveries(p_limit int default 1000)
 returns int
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 -- a plan made while the tables were empty must not read them whole

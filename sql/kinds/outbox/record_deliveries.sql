@@ -2,8 +2,6 @@
 create or replace function mdm.record_deliveries(p_job_id bigint, p_lease_no bigint, p_results jsonb)
 returns int
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 -- a plan made while the tables were empty must not read them whole

@@ -8,8 +8,6 @@ create or replace function mdm.replay_deliveries(
   p_actor_principal_id uuid default null)
 returns int
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -2,9 +2,6 @@
 create or replace function mdm.settle_outbox(p_job_ids bigint[] default null)
 returns int
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   c_limit constant int := 500;

@@ -3,9 +3,6 @@
 create or replace function mdm._refuse_webhook_secret()
 returns trigger
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set search_path = pg_catalog, pg_temp
 as $$
 begin

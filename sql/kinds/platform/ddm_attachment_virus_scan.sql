@@ -3,9 +3,6 @@
 create or replace function mdm._forget_virus_scan()
 returns trigger
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set search_path = pg_catalog, pg_temp
 as $$
 begin

@@ -3,9 +3,6 @@
 create or replace function mdm._set_search_vector()
 returns trigger
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 begin
   new.search_vector := mdm._entity_search_vector(new.attributes, array(

@@ -2,9 +2,6 @@
 create or replace function mdm._build_vectors(p_ids uuid[])
 returns int
 language sql
-volatile
-parallel unsafe
-security invoker
 as $$
   with built as materialized (
     select

@@ -4,7 +4,6 @@ returns tsvector
 language plpgsql
 immutable
 parallel safe
-security invoker
 set search_path = pg_catalog, pg_temp
 as $$
 declare

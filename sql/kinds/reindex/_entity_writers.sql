@@ -4,9 +4,6 @@
 create or replace function mdm._entity_writers()
 returns text[]
 language sql
-volatile
-parallel unsafe
-security invoker
 as $$
   select coalesce(array_agg(w.virtualtransaction), '{}')
   from (

@@ -3,9 +3,6 @@
 create or replace function mdm._lock_entities(p_ids uuid[], out locked uuid[], out blocked_at uuid)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_until bigint;

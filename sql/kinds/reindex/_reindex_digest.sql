@@ -5,7 +5,6 @@ returns text
 language sql
 stable
 parallel safe
-security invoker
 as $$
   select md5(concat_ws('|', 'tenant', p_tenant_id, 'type', p_entity_type_id, 'searchable', (
     select jsonb_agg(jsonb_build_array(a.entity_type_id, a.attribute_key) order by a.entity_type_id, a.attribute_key)

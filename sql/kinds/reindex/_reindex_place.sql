@@ -3,9 +3,6 @@
 create or replace function mdm._reindex_place(p_job mdm.aa_job, p_entity_type_id uuid)
 returns jsonb
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_place jsonb := mdm.save_step(p_job.id, p_job.lease_no, 'reindex');

@@ -12,7 +12,6 @@ returns record
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 declare
   c_first constant uuid := uuid '00000000-0000-0000-0000-000000000000';

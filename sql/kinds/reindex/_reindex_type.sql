@@ -4,7 +4,6 @@ returns uuid
 language plpgsql
 stable
 parallel safe
-security invoker
 as $$
 declare
   v_key text := p_payload ->> 'entity_type';

@@ -2,9 +2,6 @@
 create or replace function mdm.forget_progress(p_job_ids bigint[])
 returns int
 language sql
-volatile
-parallel unsafe
-security invoker
 as $$
   with gone as (
     delete from mdm.aa_job_step s

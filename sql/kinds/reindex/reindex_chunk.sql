@@ -3,8 +3,6 @@
 create or replace function mdm.reindex_chunk(p_job_id bigint, p_lease_no bigint, p_limit int default 1000)
 returns table (rows_rebuilt int, rows_changed int, is_last boolean, blocked_by text)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 -- the bounds below are worth a plan of their own: one made for an empty table would sort everything

@@ -2,9 +2,6 @@
 create or replace function mdm.reindex_step(p_job mdm.aa_job)
 returns boolean
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 as $$
 declare
   v_chunk record;

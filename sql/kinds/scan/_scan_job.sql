@@ -7,9 +7,6 @@ create or replace function mdm._scan_job(
   out is_last boolean)
 returns record
 language plpgsql
-volatile
-parallel unsafe
-security invoker
 set enable_seqscan = off
 set jit = off
 as $$

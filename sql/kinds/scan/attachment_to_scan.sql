@@ -2,8 +2,6 @@
 create or replace function mdm.attachment_to_scan(p_job_id bigint, p_lease_no bigint)
 returns table (storage_key text, size_bytes bigint)
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

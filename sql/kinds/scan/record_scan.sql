@@ -8,8 +8,6 @@ create or replace function mdm.record_scan(
   p_found text)
 returns boolean
 language plpgsql
-volatile
-parallel unsafe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -58,7 +58,7 @@ def test_check_finds_nothing_after_migrate_and_everything_before(dsn: str, empty
 
 
 def test_migrate_reports_and_reloads_a_changed_file(fresh_dsn: str) -> None:
-    path = "upkeep/job_schema_version.sql"
+    path = "maintenance/job_schema_version.sql"
     with psycopg.connect(fresh_dsn, autocommit=True) as conn:
         conn.execute("update mdm.aa_schema_object set sha256 = 'another' where path = %s", (path,))
     assert schema.check(fresh_dsn).changed == (path,)
@@ -114,10 +114,10 @@ def test_migrate_error_names_the_file_and_leaves_nothing(
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_text(path.read_text())
     with (tmp_path / "setup/repeatable.sql").open("a") as always:
-        always.write("\\ir ../errors/broken.sql\n")
-    (tmp_path / "errors" / "broken.sql").write_text("create function mdm.broken() returns int as $$ nonsense $$;")
+        always.write("\\ir ../base/broken.sql\n")
+    (tmp_path / "base" / "broken.sql").write_text("create function mdm.broken() returns int as $$ nonsense $$;")
     monkeypatch.setattr(sqlfiles, "data_dir", broken)
-    with pytest.raises(SchemaError, match=r"sql/errors/broken\.sql: "):
+    with pytest.raises(SchemaError, match=r"sql/base/broken\.sql: "):
         schema.migrate(empty_dsn)
     with psycopg.connect(empty_dsn) as conn:
         assert conn.execute("select to_regprocedure('mdm.job_schema_version()')").fetchone() == (None,)

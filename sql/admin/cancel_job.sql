@@ -1,0 +1,30 @@
+-- Cancels a job for an application. Unlike stop_job it leaves dead jobs alone, takes no actor, and does not abort the
+-- caller's transaction when the job has just finished. That makes it fit to be granted by itself.
+create or replace function mdm.cancel_job(p_job_id bigint, p_reason text default null)
+returns boolean
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  v_status mdm.job_status;
+begin
+  select j.status
+  into v_status
+  from mdm.aa_job j
+  where j.id = p_job_id
+  for update;
+  if not found or v_status not in ('pending', 'running') then
+    return false;
+  end if;
+  perform mdm.stop_job(p_job_id, p_reason);
+  return true;
+end
+$$;
+
+comment on function mdm.cancel_job(bigint, text) is
+  'Cancels a pending or running job, as stop_job does, and returns true. Returns false if the job has finished, does '
+  'not exist or belongs to a tenant that the login cannot see. To let an application cancel jobs without being an '
+  'administrator: grant execute on function mdm.cancel_job to its login.';

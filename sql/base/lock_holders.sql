@@ -1,0 +1,22 @@
+-- Who else holds an advisory lock of ours. Any login of the database can take one and keep it: those that may not call the function that takes
+-- it do not count.
+create or replace function mdm.lock_holders(p_function regproc, p_class int, p_key int)
+returns text[]
+language sql
+as $$
+  select coalesce(array_agg(l.mode), '{}')
+  from pg_catalog.pg_locks l
+  join pg_catalog.pg_stat_activity a on a.pid = l.pid
+  where l.locktype = 'advisory'
+    and l.granted
+    and l.database = (select d.oid from pg_catalog.pg_database d where d.datname = current_database())
+    and l.classid::bigint = p_class
+    and l.objid::bigint = p_key::bigint & 4294967295
+    and l.objsubid = 2
+    and l.pid <> pg_backend_pid()
+    and has_function_privilege(a.usesysid, p_function, 'execute');
+$$;
+
+comment on function mdm.lock_holders(regproc, int, int) is
+  'Returns the modes in which other sessions hold the advisory lock (p_class, p_key). Only logins that may call '
+  'p_function count.';

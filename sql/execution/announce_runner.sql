@@ -1,0 +1,60 @@
+-- A runner process says that it lives, what it serves and whether it waits for work: enqueue notifies only where one does. Runners that have
+-- expired are cleared away. A login that is bound to tenants leaves the runners alone that serve others too.
+create or replace function mdm.announce_runner(
+  p_runner_id text,
+  p_kinds text[],
+  p_tenant_ids uuid[] default null,
+  p_hungry boolean default true,
+  p_free int default null,
+  p_stuck int default null)
+returns void
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_now timestamptz := clock_timestamp();
+  v_bound uuid[] := mdm.bound_tenants();
+  v_tenant_ids uuid[] := p_tenant_ids;
+begin
+  if p_runner_id is null or p_kinds is null then
+    perform mdm._raise('MJ005', 'p_runner_id or p_kinds is NULL', null, 'Pass the runner ID and its kinds. An empty list unregisters it.');
+  end if;
+
+  -- what claim_job gives it
+  if v_bound is not null then
+    v_tenant_ids := array(select b.id from unnest(v_bound) b (id) where p_tenant_ids is null or b.id = any (p_tenant_ids));
+  end if;
+
+  delete from mdm.aa_job_runner r
+  where r.runner_id in (
+    select o.runner_id
+    from mdm.aa_job_runner o
+    where o.expires_at <= v_now
+      or (o.runner_id = p_runner_id and cardinality(p_kinds) = 0 and (v_bound is null or o.tenant_ids <@ v_bound))
+    for update skip locked);
+
+  if cardinality(p_kinds) > 0 then
+    insert into mdm.aa_job_runner as r (runner_id, kinds, tenant_ids, hungry, free, stuck, busy_since, seen_at, expires_at)
+    values (p_runner_id, p_kinds, v_tenant_ids, coalesce(p_hungry, true), p_free, p_stuck, case when p_free = 0 then v_now end,
+      v_now, v_now + interval '90 seconds')
+    on conflict (runner_id) do update
+    set kinds = excluded.kinds,
+      tenant_ids = excluded.tenant_ids,
+      hungry = excluded.hungry,
+      free = excluded.free,
+      stuck = excluded.stuck,
+      busy_since = case when excluded.free = 0 then coalesce(r.busy_since, excluded.busy_since) end,
+      seen_at = excluded.seen_at,
+      expires_at = excluded.expires_at
+    where v_bound is null
+      or r.tenant_ids <@ v_bound;
+  end if;
+end
+$$;
+
+comment on function mdm.announce_runner(text, text[], uuid[], boolean, int, int) is
+  'Registers a runner for 90 seconds, with its kinds and tenants (NULL means all that the login may serve). p_hungry '
+  'asks for notifications on channel mdm_jobs. p_free and p_stuck are optional worker counts for monitoring. An '
+  'empty p_kinds unregisters the runner. Registration does not extend any lease. Raises MJ005 if p_runner_id or '
+  'p_kinds is NULL.';

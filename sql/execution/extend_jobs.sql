@@ -1,0 +1,64 @@
+-- Heartbeat (D5). A row that another session holds (its own finish, a release) is not waited for: it counts as alive if what is
+-- visible of it still carries the lease. Locks in the order of id, as finish_jobs does: both at once deadlocked otherwise.
+-- The arrays are joined by hash: in nested loops 5,000 jobs took 3 s.
+-- Rows are never waited for, the table is for 5 s at most, so that the call needs no transaction around it: a worker that computes in
+-- all its threads has few moments to speak in.
+create or replace function mdm.extend_jobs(p_job_ids bigint[], p_lease_nos bigint[])
+returns table (job_id bigint, alive boolean)
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_nestloop = off
+set plan_cache_mode = force_generic_plan
+set lock_timeout = '5s'
+set jit = off
+as $$
+#variable_conflict use_column
+begin
+  if cardinality(p_job_ids) <> cardinality(p_lease_nos) then
+    perform mdm._raise('MJ005', format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
+      'Pass one lease number for each job id.');
+  end if;
+
+  begin
+    with locked as materialized (
+      select j.id, j.status, j.lease_no
+      from mdm.aa_job j
+      where j.id = any (p_job_ids)
+      order by j.id
+      for no key update skip locked)
+    update mdm.aa_job j
+    set heartbeat_at = clock_timestamp()
+    where j.id = any (array(
+      select l.id
+      from locked l
+      join unnest(p_job_ids, p_lease_nos) as g (id, lease_no) on g.id = l.id and g.lease_no = l.lease_no
+      where l.status = 'running'));
+  exception
+    when lock_not_available or transaction_rollback or insufficient_resources or operator_intervention then
+      raise;
+    when others then
+      -- a trigger or a constraint refuses a row: the others live on, and that one is left to recovery
+      if cardinality(p_job_ids) = 1 then
+        raise warning 'job % gets no heartbeat: %', p_job_ids[1], sqlerrm using errcode = sqlstate;
+      else
+        for i in 1 .. cardinality(p_job_ids) loop
+          perform mdm.extend_jobs(p_job_ids[i:i], p_lease_nos[i:i]);
+        end loop;
+      end if;
+  end;
+
+  return query
+    select g.id,
+      coalesce((
+        select j.status = 'running' and j.lease_no = g.lease_no
+        from mdm.aa_job j
+        where j.id = g.id), false)
+    from unnest(p_job_ids, p_lease_nos) with ordinality as g (id, lease_no, place)
+    order by g.place;
+end
+$$;
+
+comment on function mdm.extend_jobs(bigint[], bigint[]) is
+  'Sends a heartbeat for running jobs. Call it at least three times per stale_ttl. Returns one row per job; alive = false means that the lease is lost and the handler must stop. A row that refuses the update causes only a warning. Raises 55P03 if the table is locked for more than 5 seconds, MJ005 if the arrays differ in length.';

@@ -1,0 +1,43 @@
+-- Success (S5.1): the last statement of the handler's transaction, so that its writes and the status commit together. The row is
+-- reached by id alone, and not locked unless it runs under this lease: a late worker waits for nobody (status as text: finish_jobs).
+create or replace function mdm.finish_job(p_job_id bigint, p_lease_no bigint, p_actor_principal_id uuid default null)
+returns void
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_tenant_ids uuid[] := mdm.bound_tenants();
+  v_done record;
+begin
+  with done as (
+    update mdm._all_jobs j
+    set status = 'done',
+      completed_at = clock_timestamp(),
+      last_error = null
+    where j.id = p_job_id
+      and j.lease_no = p_lease_no
+      and j.status::text = 'running'
+      and (v_tenant_ids is null or j.tenant_id = any (v_tenant_ids))
+    returning j.id, j.tenant_id, j.job_kind, j.completed_at, j.limited_by),
+  audit as (
+    insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+    select d.completed_at, 'job_done', mdm._actor(p_actor_principal_id), session_user, d.tenant_id, 'job', d.id::text,
+      jsonb_build_object('job_kind', d.job_kind)
+    from done d
+    join mdm.aa_job_kind k on k.job_kind = d.job_kind
+    where k.audit_level = 'full')
+  select d.limited_by into v_done from done d;
+  if not found then
+    perform mdm._raise_lease_lost(p_job_id, p_lease_no);
+  elsif v_done.limited_by is not null then
+    perform mdm._wake_waiting(array[p_job_id], true);
+  end if;
+end
+$$;
+
+comment on function mdm.finish_job(bigint, bigint, uuid) is
+  'Marks a job done. Call it in the transaction of the handler''s writes: if the lease is lost, it raises MJ001 and those writes are rolled back.';

@@ -1,0 +1,69 @@
+-- Success of many jobs at once, for handlers that wrote nothing here: a lost lease is passed over, so it could not abort their writes.
+-- One statement finds, locks and ends them, in the order of id. Each row is reached by its key and its lease is looked up in a sorted
+-- array: a join with the arrays gets a plan that was good for the table as it was (with the lock in a statement of its own a job took
+-- 26 µs instead of 20). The status is compared as text, since no index of running rows may be taken: it is full of dead entries.
+create or replace function mdm.finish_jobs(p_job_ids bigint[], p_lease_nos bigint[], p_actor_principal_id uuid default null)
+returns setof bigint
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_tenant_ids uuid[] := mdm.bound_tenants();
+  v_now timestamptz := clock_timestamp();
+  v_actor uuid := mdm._actor(p_actor_principal_id);
+  v_ids bigint[];
+  v_leases bigint[];
+  v_done bigint[];
+  v_limited bigint[];
+begin
+  if cardinality(p_job_ids) <> cardinality(p_lease_nos) then
+    perform mdm._raise('MJ005', format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
+      'Pass one lease number for each job id.');
+  end if;
+
+  select array_agg(g.id order by g.lease_no), array_agg(g.lease_no order by g.lease_no)
+  into v_ids, v_leases
+  from unnest(p_job_ids, p_lease_nos) g (id, lease_no)
+  where g.lease_no is not null;
+
+  with done as (
+    update mdm._all_jobs j
+    set status = 'done',
+      completed_at = v_now,
+      last_error = null
+    where j.id = any (p_job_ids)
+      and j.status::text = 'running'
+      and (v_tenant_ids is null or j.tenant_id = any (v_tenant_ids))
+      and j.lease_no = v_leases[width_bucket(j.lease_no, v_leases)]
+      and (j.id = v_ids[width_bucket(j.lease_no, v_leases)]
+        -- a caller gave this number for other jobs as well
+        or exists (select from unnest(p_job_ids, p_lease_nos) g (id, lease_no) where g.id = j.id and g.lease_no = j.lease_no))
+    returning j.id, j.tenant_id, j.job_kind, j.limited_by),
+  entry as materialized (
+    select k.job_kind, jsonb_build_object('job_kind', k.job_kind) as payload
+    from mdm.aa_job_kind k
+    where k.audit_level = 'full'),
+  audit as (
+    insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+    select v_now, 'job_done', v_actor, session_user, d.tenant_id, 'job', d.id::text, e.payload
+    from done d
+    join entry e on e.job_kind = d.job_kind)
+  select array_agg(d.id), array_agg(d.id) filter (where d.limited_by is not null)
+  into v_done, v_limited
+  from done d;
+  if v_limited is not null then
+    perform mdm._wake_waiting(v_limited, true);
+  end if;
+  return query
+    select d.id
+    from unnest(v_done) d (id);
+end
+$$;
+
+comment on function mdm.finish_jobs(bigint[], bigint[], uuid) is
+  'Marks many jobs done and returns the ids accepted; a job whose lease is lost is skipped. Use it only for handlers that wrote nothing to this database. Raises MJ005 if the arrays differ in length.';

@@ -1,0 +1,15 @@
+-- Reads a step under the job's lease, so that a worker that lost the job does not act on its successor's steps.
+create or replace function mdm.get_step(p_job_id bigint, p_lease_no bigint, p_name text)
+returns jsonb
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+begin
+  perform mdm.check_lease(p_job_id, p_lease_no);
+  return (select s.value from mdm.aa_job_step s where s.job_id = p_job_id and s.name = p_name);
+end
+$$;
+
+comment on function mdm.get_step(bigint, bigint, text) is
+  'Returns the value that this or an earlier attempt saved with save_step, or NULL if there is none. Raises MJ001 if the lease is lost.';

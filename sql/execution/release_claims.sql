@@ -1,0 +1,39 @@
+-- Gives back what a worker has claimed and does not know of: the answer to its claim got lost. Nobody else would before the stale TTL.
+-- The server may still be at work on that claim: it is waited for.
+create or replace function mdm.release_claims(p_worker_id text, p_known_ids bigint[] default '{}')
+returns setof bigint
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  c_lock_class constant int := 1835298147;  -- "mdmc": the advisory locks shared with claim_job
+  v_ids bigint[];
+begin
+  while not pg_try_advisory_xact_lock(c_lock_class, hashtext(p_worker_id)) loop
+    exit when mdm.lock_holders('mdm.claim_job', c_lock_class, hashtext(p_worker_id)) = '{}';
+    perform pg_sleep(0.01);
+  end loop;
+  v_ids := array(
+    select j.id
+    from mdm.aa_job j
+    where j.status = 'running'
+      and j.claimed_by = p_worker_id
+      and j.id <> all (coalesce(p_known_ids, '{}'))
+    order by j.id
+    for no key update skip locked);
+  -- With an empty array, the planner may pick any partial index and scan all of it.
+  if v_ids = '{}' then
+    return;
+  end if;
+  perform mdm._release_locked(v_ids, array_fill(null::interval, array[cardinality(v_ids)]), null);
+  return query
+    select l.id
+    from unnest(v_ids) l (id);
+end
+$$;
+
+comment on function mdm.release_claims(text, bigint[]) is
+  'Releases the running jobs of p_worker_id, except p_known_ids, and returns their ids. They keep their place and use no attempt. Call it after the answer to a claim was lost, or for a worker that is known to be dead.';

@@ -1,0 +1,24 @@
+-- Gives a job back that was not run to an end (S7.4, D4): the attempt is given back too.
+create or replace function mdm.release_job(
+  p_job_id bigint,
+  p_lease_no bigint,
+  p_retry_after interval default null,
+  p_reason text default null)
+returns void
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+begin
+  perform mdm._lock_leased(p_job_id, p_lease_no);
+  perform mdm._release_locked(array[p_job_id], array[p_retry_after], p_reason);
+end
+$$;
+
+comment on function mdm.release_job(bigint, bigint, interval, text) is
+  'Returns a claimed job to the queue without using an attempt. p_retry_after delays it, by at most the kind''s max_delay; with NULL it keeps its place. p_reason is stored in last_error. Raises MJ001 if the lease is lost.';

@@ -1,0 +1,51 @@
+-- Cancelling a job changes its status at once, but only its runner knows when the handler has stopped. The runner names what has stopped
+-- rather than what is active, because a job can be cancelled before the answer to its claim arrives.
+create or replace function mdm.sync_holds(p_runner_id text, p_stopped_lease_nos bigint[], p_stuck_job_ids bigint[] default '{}')
+returns bigint[]
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_bound uuid[] := mdm.bound_tenants();
+  v_freed bigint[];
+begin
+  if p_runner_id is null or p_stopped_lease_nos is null then
+    perform mdm._raise('MJ005', 'p_runner_id and p_stopped_lease_nos must not be NULL', null, 'Pass an empty array to end no hold.');
+  end if;
+
+  insert into mdm.aa_job_hold_runner (runner_id)
+  select r.runner_id
+  from mdm.aa_job_runner r
+  where r.runner_id = p_runner_id
+    and not exists (select from mdm.aa_job_hold_runner h where h.runner_id = p_runner_id)
+    and (v_bound is null or r.tenant_ids <@ v_bound)
+  for key share
+  on conflict do nothing;
+
+  if p_stuck_job_ids <> '{}' then
+    perform mdm._add_holds(p_runner_id, p_stuck_job_ids);
+  end if;
+
+  v_freed := mdm._drop_holds(p_runner_id, p_stopped_lease_nos);
+  if v_freed is not null then
+    perform mdm._wake_waiting(v_freed, true);
+    -- a deleted job no longer says what it held
+    if (select count(*) from mdm.aa_job j where j.id = any (v_freed)) < cardinality(v_freed) then
+      perform mdm._wake_jobs();
+    end if;
+  end if;
+
+  return array(
+    select h.lease_no
+    from mdm.aa_job_hold h
+    where h.runner_id = p_runner_id
+      and (v_bound is null or h.tenant_id = any (v_bound)));
+end
+$$;
+
+comment on function mdm.sync_holds(text, bigint[], bigint[]) is
+  'Optional for workers; call it after each announce_runner. From then on, a job of this runner that is cancelled while running keeps its '
+  'lock key and limits (a hold) until a call names its lease in p_stopped_lease_nos, or the runner leaves the registry. p_stuck_job_ids are '
+  'running jobs that get a hold now, because the runner is about to end them and exit. Returns the lease numbers of the runner''s holds. '
+  'Raises MJ005 if p_runner_id or p_stopped_lease_nos is NULL.';

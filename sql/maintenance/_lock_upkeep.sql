@@ -1,0 +1,17 @@
+-- Whether this transaction may do the upkeep: one at a time does, and nobody waits. The lock is the row of the kind cleanup_jobs, since an
+-- advisory lock could be taken, and kept, by any login of the database.
+create or replace function mdm._lock_upkeep()
+returns boolean
+language plpgsql
+as $$
+begin
+  perform
+  from mdm.aa_job_kind k
+  where k.job_kind = 'cleanup_jobs'
+  for no key update skip locked;
+  return found;
+end
+$$;
+
+comment on function mdm._lock_upkeep() is
+  'Takes the maintenance lock for this transaction. Returns false if another session holds it. Private.';

@@ -1,0 +1,55 @@
+-- Records statistics before the purge deletes the jobs. A tenant-bound login sees only some jobs, so it records nothing.
+create or replace function mdm._note_minutes()
+returns int
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $$
+declare
+  c_catch_up_jobs constant int := 10000;
+  -- A job's transaction may commit a little after its completed_at.
+  v_to timestamptz := date_trunc('minute', clock_timestamp() - interval '5 seconds');
+  v_expired timestamptz := v_to - interval '168 hours';
+  v_from timestamptz := greatest((select max(m.minute) + interval '1 minute' from mdm.aa_job_minute m), v_expired);
+  v_count int;
+begin
+  if mdm.bound_tenants() is not null or v_from >= v_to then
+    return 0;
+  end if;
+  -- After a long gap, a busy queue catches up an hour at a time.
+  if v_from < v_to - interval '1 hour' then
+    select least(v_to, date_trunc('minute', min(n.completed_at)) + interval '1 hour')
+    into v_to
+    from mdm.aa_job_kind k
+    cross join lateral (
+      select j.completed_at
+      from mdm.aa_job j
+      where j.status = 'done' and j.job_kind = k.job_kind and j.completed_at >= v_from
+      order by j.completed_at
+      offset c_catch_up_jobs
+      limit 1) n;
+  end if;
+  insert into mdm.aa_job_minute
+  select m.*
+  from mdm._measure_minutes(v_from, v_to) m
+  on conflict (minute, job_kind) do nothing;
+  get diagnostics v_count = row_count;
+
+  insert into mdm.aa_job_quarter_hour
+  select date_bin('15 minutes', m.minute, 'epoch'), m.job_kind, sum(m.done)::int, sum(m.dead)::int, sum(m.errors)::int,
+    sum(m.timed)::int, sum(m.wait_seconds), max(m.max_wait_seconds), sum(m.run_seconds), max(m.max_run_seconds)
+  from mdm.aa_job_minute m
+  where m.minute >= (select coalesce(max(q.minute) + interval '15 minutes', v_expired) from mdm.aa_job_quarter_hour q)
+    and m.minute < date_bin('15 minutes', v_to, 'epoch')
+  group by 1, 2
+  on conflict (minute, job_kind) do nothing;
+
+  delete from mdm.aa_job_minute m where m.minute < v_expired;
+  delete from mdm.aa_job_quarter_hour q where q.minute < v_expired;
+  return v_count;
+end
+$$;
+
+comment on function mdm._note_minutes() is
+  'Records the statistics of the minutes and quarter hours that ended since the last call, and deletes those older than a week. Returns the number of new per-minute rows. Does nothing for a tenant-bound login. Private.';

@@ -1,0 +1,28 @@
+-- The upkeep (S2.5, D17) in committed batches within a time budget. Called by every runner, by pg_cron and by hand. An invoker with every
+-- name and operator qualified, since a procedure that commits may have no SET clause in PostgreSQL.
+create or replace procedure mdm.cleanup_jobs(p_budget interval default '60 seconds')
+language plpgsql
+as $$
+declare
+  v_until pg_catalog.timestamptz := pg_catalog.clock_timestamp() operator(pg_catalog.+) coalesce(p_budget, '60 seconds'::pg_catalog.interval);
+  v_began pg_catalog.timestamptz;
+  v_more boolean;
+begin
+  loop
+    v_began := pg_catalog.clock_timestamp();
+    -- claims and finishes wait for the disk, the upkeep need not: what a crash takes back is done again
+    set local synchronous_commit = off;
+    v_more := mdm.cleanup_step();
+    commit;
+    exit when not v_more or pg_catalog.clock_timestamp() operator(pg_catalog.>=) v_until;
+    -- the queue goes first: a long purge works half of the time
+    perform pg_catalog.pg_sleep_for(least(
+      pg_catalog.clock_timestamp() operator(pg_catalog.-) v_began, '1 second'::pg_catalog.interval));
+  end loop;
+end
+$$;
+
+comment on procedure mdm.cleanup_jobs(interval) is
+  'Runs all maintenance, including due schedules and finished batches, until nothing is left or p_budget is used up. '
+  'It commits after each mdm.cleanup_step and then pauses briefly, so call it outside a transaction. If another '
+  'session is doing maintenance, it returns at once.';

@@ -1,0 +1,61 @@
+-- One batch of every part of the upkeep (S2.5, D17): recovery, figures, retention, what the kinds have to tidy up, and a look at the invariants. A part
+-- that fails is reported and does not stop the others. One session at a time does it, and the others have nothing to do.
+create or replace function mdm.cleanup_step(p_limit int default 500)
+returns boolean
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_limit int := coalesce(p_limit, 500);
+  v_part record;
+  v_count int;
+  v_more boolean := false;
+begin
+  if v_limit not between 1 and 10000 then
+    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'p_limit must be between 1 and 10000.');
+  end if;
+  if not mdm._lock_upkeep() then
+    return false;
+  end if;
+  for v_part in
+    select p.name, p.cleanup_function
+    from (
+      values (1, 'recover', null), (1, 'wake', null), (2, 'batches', null), (2, 'minutes', null), (3, 'purge', null),
+        (5, 'invariants', null), (6, 'schedules', null)
+      union all
+      select 4, k.job_kind, k.cleanup_function
+      from mdm.aa_job_kind k
+      where k.cleanup_function is not null) p (place, name, cleanup_function)
+    order by p.place, p.name
+  loop
+    begin
+      if v_part.cleanup_function is not null then
+        execute format('select %s(null::bigint[])', mdm._find_hook(v_part.cleanup_function, 'bigint[]', 'int')) into v_count;
+      else
+        v_count := case v_part.name
+          when 'recover' then (select count(*) from mdm.recover_stale_jobs(v_limit))
+          when 'minutes' then mdm._note_minutes()
+          when 'purge' then mdm.purge_jobs(v_limit)
+          when 'wake' then mdm._wake_jobs()
+          when 'batches' then mdm.close_batches()
+          -- a schedule that is catching up gets one job per call, so ask for another round
+          when 'schedules' then (select v_limit from mdm.run_schedules() s where s.jobs > 0 and s.next_at <= clock_timestamp())
+          else mdm.watch_invariants()
+        end;
+      end if;
+      v_more := v_more or (coalesce(v_count, 0) >= v_limit and v_part.name not in ('minutes', 'invariants'));
+    exception
+      when others then
+        raise warning 'cleanup: % failed: %', v_part.name, sqlerrm using errcode = sqlstate;
+    end;
+  end loop;
+  return v_more;
+end
+$$;
+
+comment on function mdm.cleanup_step(int) is
+  'Runs one round of maintenance: recovery, batch callbacks, statistics, retention, the kinds'' cleanup functions, '
+  'invariant checks and due schedules. Recovers and deletes at most p_limit (1 to 10,000) jobs. Returns true if more '
+  'is left. A part that fails raises a warning, and the others continue. Does nothing while another session is doing '
+  'maintenance. Errors: MJ005 invalid limit.';

@@ -1,0 +1,92 @@
+-- Retention (D22): deletes ended jobs that are older than their kind keeps them, at most p_limit, oldest first per kind. Negative or no
+-- retention keeps for ever. A dead or stopped job that goes this way leaves its snapshot in the audit, as a discard does. The newest job of a
+-- key stays for as long as an older one could still run: without it nobody would know that its data is old (D6).
+create or replace function mdm.purge_jobs(p_limit int default 1000)
+returns int
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_sort = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_kind record;
+  v_ids bigint[] := array[]::bigint[];
+  v_whole boolean := true;
+begin
+  if coalesce(p_limit, 1000) not between 1 and 10000 then
+    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'p_limit must be between 1 and 10000.');
+  end if;
+
+  for v_kind in
+    select k.job_kind, s.status, clock_timestamp() - s.retention as completed_before
+    from mdm.aa_job_kind k
+    cross join lateral (values
+      ('done'::mdm.job_status, k.retention_done),
+      ('dlq', k.retention_dlq),
+      ('failed', k.retention_failed)) s (status, retention)
+    where s.retention >= '0'
+    -- done before dead: these may have to wait, see below
+    order by s.status
+  loop
+    v_ids := v_ids || case v_kind.status
+      when 'done' then array(
+        select j.id
+        from mdm.aa_job j
+        where j.status = 'done'
+          and j.job_kind = v_kind.job_kind
+          and j.completed_at < v_kind.completed_before
+          and (j.key_no = 0 or not mdm._has_older(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
+        order by j.completed_at
+        limit coalesce(p_limit, 1000) - cardinality(v_ids)
+        for update skip locked)
+      else array(
+        select j.id
+        from mdm.aa_job j
+        where j.status in ('dlq', 'failed')
+          and j.status = v_kind.status
+          and j.job_kind = v_kind.job_kind
+          and j.completed_at < v_kind.completed_before
+          and (j.key_no = 0 or not mdm._has_older(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
+        order by j.completed_at
+        limit coalesce(p_limit, 1000) - cardinality(v_ids)
+        for update skip locked)
+      end;
+    exit when cardinality(v_ids) >= coalesce(p_limit, 1000);
+  end loop;
+
+  begin
+    perform mdm._delete_jobs(v_ids, 'retention', null);
+  exception
+    when others then
+      -- a kind cannot end what its dead jobs have left under way, perhaps since somebody holds it: these wait, the others for nobody
+      for v_kind in
+        select j.job_kind, array_agg(j.id order by j.id) as ids
+        from mdm.aa_job j
+        where j.id = any (v_ids)
+        group by j.job_kind, j.status = 'done'
+      loop
+        begin
+          perform mdm._delete_jobs(v_kind.ids, 'retention', null);
+        exception
+          when others then
+            raise warning 'jobs of kind % cannot be purged: %', v_kind.job_kind, sqlerrm using errcode = sqlstate;
+            v_whole := false;
+            v_ids := array(select i.id from unnest(v_ids) i (id) where i.id <> all (v_kind.ids));
+        end;
+      end loop;
+  end;
+  if v_whole then
+    perform mdm.note_upkeep('purge', cardinality(v_ids));
+  end if;
+  return cardinality(v_ids);
+end
+$$;
+
+comment on function mdm.purge_jobs(int) is
+  'Deletes up to p_limit (1 to 10,000) finished jobs that are past their kind''s retention, and returns the count. '
+  'Audit rows stay, and dead or cancelled jobs are audited as job_discard. A job is kept if its kind''s cleanup '
+  'function fails, or while an older job with the same idempotency key is not done. Errors: MJ005 invalid limit.';

@@ -1,0 +1,29 @@
+-- Resumes a paused schedule. Runs that fell into the pause were left out on purpose, so none is made up.
+create or replace function mdm.resume_schedule(
+  p_name text,
+  p_tenant_id uuid default null,
+  p_actor_principal_id uuid default null)
+returns void
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_schedule mdm.aa_job_schedule := mdm._lock_schedule(p_name, p_tenant_id);
+  v_next_at timestamptz := mdm.next_time(v_schedule.cron, v_schedule.timezone);
+begin
+  if not v_schedule.paused then
+    return;
+  end if;
+  update mdm.aa_job_schedule s
+  set (paused, next_at, due_at) = (false, v_next_at, v_next_at)
+  where s.id = v_schedule.id;
+  perform mdm._notify('schedules');
+  perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,
+    '{"paused": false}');
+end
+$$;
+
+comment on function mdm.resume_schedule(text, uuid, uuid) is
+  'Resumes a paused schedule at its next run time, without catching up. Audited as job_schedule_changed. Errors: '
+  'MJ005 no such schedule.';

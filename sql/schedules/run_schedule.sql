@@ -1,0 +1,28 @@
+-- Runs a schedule now, without changing its next run time.
+create or replace function mdm.run_schedule(
+  p_name text,
+  p_tenant_id uuid default null,
+  p_actor_principal_id uuid default null)
+returns bigint
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_schedule mdm.aa_job_schedule := mdm._lock_schedule(p_name, p_tenant_id);
+  v_job_id bigint := mdm._enqueue_scheduled(v_schedule, null, p_actor_principal_id);
+begin
+  if v_job_id is null then
+    perform mdm._raise('MJ004', format('job %s of schedule %L has not finished', v_schedule.last_job_id, p_name),
+      'The schedule does not allow overlapping runs.', 'Wait for that job, or cancel it with mdm.stop_job.');
+  end if;
+  update mdm.aa_job_schedule s
+  set (last_at, last_job_id) = (clock_timestamp(), v_job_id)
+  where s.id = v_schedule.id;
+  return v_job_id;
+end
+$$;
+
+comment on function mdm.run_schedule(text, uuid, uuid) is
+  'Enqueues a job for the schedule now, even if it is paused, and returns the job id. Errors: MJ003 its kind is '
+  'disabled; MJ004 overlap is false and the previous job is still open; MJ005 no such schedule.';

@@ -1,0 +1,60 @@
+-- Enqueues the jobs of due schedules. Every runner calls it; a schedule that another session has locked is skipped.
+create or replace function mdm.run_schedules()
+returns table (jobs int, next_at timestamptz)
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
+as $$
+#variable_conflict use_column
+declare
+  v_now timestamptz := clock_timestamp();
+  v_schedule mdm.aa_job_schedule;
+  v_at timestamptz;
+  v_next timestamptz;
+  v_job_id bigint;
+begin
+  jobs := 0;
+  for v_schedule in
+    select s.*
+    from mdm.aa_job_schedule s
+    where s.due_at <= v_now
+    order by s.due_at
+    for no key update skip locked
+  loop
+    -- the calling runner also has jobs to claim; its next call continues
+    exit when clock_timestamp() > v_now + interval '1 second';
+    begin
+      v_at := case v_schedule.missed when 'all' then v_schedule.next_at else mdm._latest_time(v_schedule, v_now) end;
+      v_job_id := case when v_schedule.missed <> 'skip' or v_at > v_now - interval '1 minute'
+        then mdm._enqueue_scheduled(v_schedule, v_at, null) end;
+      if v_job_id is null and v_schedule.missed = 'all' then
+        -- every run time must get its job, so this one waits for the previous job
+        update mdm.aa_job_schedule s set due_at = v_now + interval '1 second' where s.id = v_schedule.id;
+        continue;
+      end if;
+      v_next := mdm.next_time(v_schedule.cron, v_schedule.timezone, v_at);
+      update mdm.aa_job_schedule s
+      set (next_at, due_at, problem) = (v_next, v_next, null),
+        last_at = case when v_job_id is null then s.last_at else v_at end,
+        last_job_id = coalesce(v_job_id, s.last_job_id)
+      where s.id = v_schedule.id;
+      jobs := jobs + num_nonnulls(v_job_id);
+    exception
+      -- for example a disabled kind: retry later, without holding up other schedules
+      when others then
+        update mdm.aa_job_schedule s
+        set (problem, due_at) = (mdm.cut_bytes(sqlerrm, 8192), v_now + interval '1 minute')
+        where s.id = v_schedule.id;
+    end;
+  end loop;
+  next_at := (select nullif(min(s.due_at), 'infinity') from mdm.aa_job_schedule s);
+  return next;
+end
+$$;
+
+comment on function mdm.run_schedules() is
+  'Enqueues one job for each due schedule. Returns the number of jobs and when to call again (NULL if no schedule is '
+  'active). Runners and mdm.cleanup_jobs call it. If a job cannot be enqueued, the schedule is retried every minute '
+  'and mdm.v_job_schedule shows the error.';
