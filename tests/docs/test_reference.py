@@ -2,40 +2,28 @@
 
 from __future__ import annotations
 
-import importlib.util
 import re
 import tomllib
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import psycopg
 import pytest
 
 from cluster import ROOT
+from devkit.manual import catalog, error_codes, generate
 
 pytestmark = pytest.mark.any_version
 
 Connection = psycopg.Connection[Any]
 
 
-@pytest.fixture(scope="module")
-def generate() -> ModuleType:
-    """docs/generate.py, which is no part of any package."""
-    spec = importlib.util.spec_from_file_location("docs_generate", ROOT / "docs" / "generate.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-def test_reference_is_current(generate: ModuleType, conn: Connection) -> None:
+def test_reference_is_current(conn: Connection) -> None:
     stale = [path.name for path in generate.outdated(generate.render(conn))]
     assert stale == [], "run bin/docs"
 
 
-def test_reference_notices_a_page_that_differs(generate: ModuleType, tmp_path: Path) -> None:
+def test_reference_notices_a_page_that_differs(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     assert generate.outdated({page: "new\n"}) == [page]
     page.write_text("old\n")
@@ -43,7 +31,7 @@ def test_reference_notices_a_page_that_differs(generate: ModuleType, tmp_path: P
     assert generate.outdated({page: "old\n"}) == []
 
 
-def test_every_public_object_is_in_the_reference(generate: ModuleType, conn: Connection) -> None:
+def test_every_public_object_is_in_the_reference(conn: Connection) -> None:
     functions = (generate.REFERENCE / "functions.md").read_text()
     tables = (generate.REFERENCE / "tables.md").read_text()
     names = conn.execute(
@@ -57,9 +45,9 @@ def test_every_public_object_is_in_the_reference(generate: ModuleType, conn: Con
     assert [name for (name,) in relations if f"\n### {name}\n" not in tables] == []
 
 
-def test_comment_of_a_function_names_every_sqlstate_that_it_raises(generate: ModuleType, conn: Connection) -> None:
-    every = generate.functions(conn)
-    codes = generate.raised(every)
+def test_comment_of_a_function_names_every_sqlstate_that_it_raises(conn: Connection) -> None:
+    every = catalog.functions(conn)
+    codes = catalog.raised(every)
     missing = {
         f.name: sorted(code for code in codes[f.name] if code not in f.comment)
         for f in every
@@ -68,14 +56,14 @@ def test_comment_of_a_function_names_every_sqlstate_that_it_raises(generate: Mod
     assert {name: found for name, found in missing.items() if found} == {}
 
 
-def test_meanings_are_those_of_the_constants(generate: ModuleType) -> None:
-    assert list(generate.MEANINGS) == list(generate.sqlstates())
+def test_meanings_are_those_of_the_constants() -> None:
+    assert list(error_codes.MEANINGS) == list(error_codes.sqlstates())
 
 
-def test_every_sqlstate_that_the_schema_raises_is_a_constant(generate: ModuleType) -> None:
+def test_every_sqlstate_that_the_schema_raises_is_a_constant() -> None:
     raised = {code for path in (ROOT / "sql").rglob("*.sql") for code in re.findall(r"'(MJ\d{3})'", path.read_text())}
-    # MJ000 is private: enqueue's update catches it itself (D6)
-    assert raised - {"MJ000"} <= set(generate.sqlstates().values())
+    # MJ000 is private: enqueue's update catches it itself
+    assert raised - {"MJ000"} <= set(error_codes.sqlstates().values())
 
 
 def test_every_kind_and_every_variable_of_the_runner_is_documented(conn: Connection) -> None:

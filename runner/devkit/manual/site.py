@@ -28,7 +28,7 @@ def build(root: Path, destination: Path) -> bool:
     with tempfile.TemporaryDirectory() as folder:
         work = Path(folder)
         # The copy has the layout of the repository, so the same links work in both.
-        shutil.copytree(root / "docs", work / "source/docs", ignore=shutil.ignore_patterns("*.py", "__pycache__"))
+        shutil.copytree(root / "docs", work / "source/docs")
         for name in TOP_LEVEL_FILES:
             shutil.copy(root / name, work / "source")
         config = {"site_name": "mdm jobs", "docs_dir": "source", "nav": _navigation(root), "theme": THEME}

@@ -1,0 +1,129 @@
+"""Render the reference of tables, views and types."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from devkit.manual.catalog import Connection
+from devkit.manual.markup import cell, prose, short_types
+
+
+def render(conn: Connection) -> str:
+    """Render the tables, views and enums."""
+    parts = [
+        "# Tables, views and types\n",
+        "Only the owner has privileges on the tables. Use the [functions](functions.md) and views instead.\n",
+        "## Queue tables\n",
+        *_relations(conn, ["mdm_owner"], ("r", "p")),
+        "## Views\n",
+        *_relations(conn, ["mdm_owner"], ("v",)),
+        "## Platform tables\n",
+        "Existing platform tables are reused. Missing ones are created with these columns.\n",
+        *_relations(conn, ["mdm_platform", "mdm_entity_owner"], ("r", "p")),
+        "## Enums\n",
+        *_enums(conn),
+    ]
+    return "\n".join(parts)
+
+
+def _relations(conn: Connection, owners: list[str], kinds: tuple[str, ...]) -> Iterable[str]:
+    rows = conn.execute(
+        """
+        select c.oid, c.relname, coalesce(obj_description(c.oid, 'pg_class'), ''), c.relkind = 'v', c.relpersistence
+        from pg_class c
+        where c.relnamespace = 'mdm'::regnamespace and c.relkind = any(%s::"char"[])
+          and c.relowner::regrole::text = any(%s) and c.relname not like '%%yoyo%%'
+        order by c.relname
+        """,
+        (list(kinds), owners),
+    ).fetchall()
+    for oid, name, comment, is_view, persistence in rows:
+        unlogged = " Unlogged: emptied by a server crash." if persistence == "u" else ""
+        yield f"### {name}\n\n{prose(comment)}{unlogged}\n"
+        yield _columns(conn, oid, is_view)
+        if not is_view:
+            yield from _rules(conn, oid)
+
+
+def _columns(conn: Connection, oid: int, is_view: bool) -> str:
+    rows = conn.execute(
+        """
+        select a.attname, format_type(a.atttypid, a.atttypmod), not a.attnotnull,
+          case when a.attidentity <> '' then 'identity' else coalesce(pg_get_expr(d.adbin, d.adrelid), '') end,
+          coalesce(col_description(a.attrelid, a.attnum), '')
+        from pg_attribute a
+        left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
+        where a.attrelid = %s and a.attnum > 0 and not a.attisdropped
+        order by a.attnum
+        """,
+        (oid,),
+    ).fetchall()
+    lines = ["| column | type |" + ("" if is_view else " null | default |") + " meaning |"]
+    lines.append("| --- | --- |" + ("" if is_view else " --- | --- |") + " --- |")
+    for name, kind, nullable, default, comment in rows:
+        middle = "" if is_view else f" {'yes' if nullable else 'no'} | {_code(_default(default))} |"
+        lines.append(f"| `{name}` | {short_types(kind)} |{middle} {cell(comment)} |")
+    return "\n".join([*lines, ""])
+
+
+def _rules(conn: Connection, oid: int) -> Iterable[str]:
+    checks = conn.execute(
+        """
+        select c.conname, pg_get_constraintdef(c.oid)
+        from pg_constraint c
+        where c.conrelid = %s and c.contype in ('c', 'f', 'p', 'u')
+        order by array_position(array['p', 'u', 'f', 'c'], c.contype::text), c.conname
+        """,
+        (oid,),
+    ).fetchall()
+    indexes = conn.execute(
+        """
+        select i.indexrelid::regclass::text, pg_get_indexdef(i.indexrelid),
+          coalesce(obj_description(i.indexrelid, 'pg_class'), '')
+        from pg_index i
+        where i.indrelid = %s and not exists (select from pg_constraint c where c.conindid = i.indexrelid)
+        order by 1
+        """,
+        (oid,),
+    ).fetchall()
+    if checks:
+        yield "Constraints:\n\n" + "\n".join(f"- `{name}`: `{_rule(text)}`" for name, text in checks) + "\n"
+    if indexes:
+        rows = (
+            f"- `{name.removeprefix('mdm.')}`: `{_index(text)}`{': ' + prose(comment) if comment else ''}"
+            for name, text, comment in indexes
+        )
+        yield "Indexes:\n\n" + "\n".join(rows) + "\n"
+
+
+def _enums(conn: Connection) -> Iterable[str]:
+    rows = conn.execute(
+        """
+        select t.typname, string_agg(e.enumlabel, ', ' order by e.enumsortorder),
+          coalesce(obj_description(t.oid, 'pg_type'), '')
+        from pg_type t
+        join pg_enum e on e.enumtypid = t.oid
+        where t.typnamespace = 'mdm'::regnamespace
+        group by t.oid, t.typname
+        order by t.typname
+        """
+    )
+    for name, labels, comment in rows:
+        yield f"### {name}\n\n{comment}\n\nValues: {', '.join(f'`{label}`' for label in labels.split(', '))}.\n"
+
+
+def _default(text: str) -> str:
+    return re.sub(r"'::[\w. ]+(\[\])?$", "'", text)
+
+
+def _rule(text: str) -> str:
+    return text.replace("|", "\\|")
+
+
+def _index(text: str) -> str:
+    return re.sub(r"^CREATE (UNIQUE )?INDEX \w+ ON (ONLY )?\S+ USING ", lambda m: "unique " if m[1] else "", text)
+
+
+def _code(text: str) -> str:
+    return f"`{text}`" if text else ""
