@@ -17,7 +17,7 @@ begin
   end if;
 
   perform mdm._replay_locked(v_job, p_reason, p_actor_principal_id);
-  perform mdm._abandon_work(array[p_job_id]);
+  perform mdm._run_cleanup_hooks(array[p_job_id]);
   return 'replayed';
 end
 $$;

@@ -29,7 +29,7 @@ begin
     end if;
     return next;
   end loop;
-  perform mdm._abandon_work(v_replayed);
+  perform mdm._run_cleanup_hooks(v_replayed);
 end
 $$;
 

@@ -15,7 +15,7 @@ as $$
 declare
   c_indexed constant text[] := array['job_kind', 'status', 'all'];
   v_limit int := coalesce(p_limit, 1000);
-  v_filter jsonb := mdm._read_bulk_filter(p_filter, array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error']);
+  v_filter jsonb := mdm._parse_bulk_filter(p_filter, array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error']);
   v_tenant_id uuid := (v_filter ->> 'tenant_id')::uuid;
   -- more than the limit, since others may hold the first
   v_rows int := case when v_filter - c_indexed - case when v_tenant_id is null then '' else 'tenant_id' end = '{}' then 20000 else 1000000 end;
@@ -23,9 +23,7 @@ declare
   v_limited bigint[] := array[]::bigint[];
   v_ended boolean := false;
 begin
-  if v_limit not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'p_limit must be between 1 and 10000.');
-  end if;
+  perform mdm._check_limit(p_limit);
   if v_filter ->> 'status' not in ('pending', 'running') then
     perform mdm._raise('MJ005', format('jobs with status %s cannot be stopped by filter', v_filter ->> 'status'), null, 'Use pending or running.');
   end if;
@@ -36,10 +34,10 @@ begin
     where j.id = any (array(
         select w.id
         from unnest(array['pending', 'running']::mdm.job_status[]) s (status)
-        cross join lateral mdm._walk_jobs(s.status, v_filter ->> 'job_kind', v_tenant_id, null, v_rows) w (id)
+        cross join lateral mdm._page_job_ids(s.status, v_filter ->> 'job_kind', v_tenant_id, null, v_rows) w (id)
         where s.status::text = coalesce(v_filter ->> 'status', s.status::text)))
       and j.status in ('pending', 'running')
-      and mdm._fits_filter(j, v_filter)
+      and mdm._matches_filter(j, v_filter)
     order by j.id
     limit v_limit
     for update skip locked

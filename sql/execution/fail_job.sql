@@ -21,7 +21,7 @@ declare
   v_kind mdm.aa_job_kind;
   v_error text := mdm.cut_bytes(coalesce(p_error, 'no error text'), 8192);
 begin
-  perform mdm._note_attempt(v_job, v_error);
+  perform mdm._record_failed_attempt(v_job, v_error);
   if v_job.idempotency_key is not null
     and exists (select from mdm._retire_superseded(array[p_job_id], p_actor_principal_id))
   then

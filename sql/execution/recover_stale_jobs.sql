@@ -19,10 +19,7 @@ declare
   v_together bigint[];
   v_id bigint;
 begin
-  if coalesce(p_limit, 500) not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
-      'Call the function repeatedly to recover more jobs.');
-  end if;
+  perform mdm._check_limit(p_limit);
 
   for v_kind in
     select k.job_kind, clock_timestamp() - k.stale_ttl as stale_before
@@ -42,7 +39,7 @@ begin
     exit when cardinality(v_ids) >= coalesce(p_limit, 500);
   end loop;
 
-  v_together := mdm._silent_together(v_ids);
+  v_together := mdm._crashed_together(v_ids);
   begin
     -- first, since what is returned stays so when this block fails: those whose own recovery is still to come
     update mdm.aa_job j

@@ -12,9 +12,7 @@ declare
   v_count int;
   v_more boolean := false;
 begin
-  if v_limit not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'p_limit must be between 1 and 10000.');
-  end if;
+  perform mdm._check_limit(p_limit);
   if not mdm._lock_upkeep() then
     return false;
   end if;

@@ -17,9 +17,7 @@ declare
   v_ids bigint[] := array[]::bigint[];
   v_whole boolean := true;
 begin
-  if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit is %s', p_limit), null, 'p_limit must be between 1 and 10000.');
-  end if;
+  perform mdm._check_limit(p_limit);
 
   for v_kind in
     select k.job_kind, s.status, clock_timestamp() - s.retention as completed_before

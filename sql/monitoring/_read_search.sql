@@ -4,7 +4,7 @@ returns jsonb
 language plpgsql
 as $$
 declare
-  v_filter jsonb := mdm._read_filter(coalesce(p_filter, '{}'), array[
+  v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'), array[
     'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'delayed', 'job_kind', 'status', 'tenant', 'tenant_id',
     'completed_after', 'completed_before', 'last_error', 'similar_error']);
   v_key text;

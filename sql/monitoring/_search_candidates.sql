@@ -68,7 +68,7 @@ begin
   end if;
   return array(
     select w.id
-    from mdm._walk_jobs((p_filter ->> 'status')::mdm.job_status, v_kind, v_tenant_id, p_before, p_rows) w (id));
+    from mdm._page_job_ids((p_filter ->> 'status')::mdm.job_status, v_kind, v_tenant_id, p_before, p_rows) w (id));
 end
 $$;
 

@@ -12,19 +12,19 @@ set jit = off
 as $$
 declare
   c_rows constant int := 10000;
-  c_compared_characters constant int := 300;  -- where _blank_error truncates
-  v_filter jsonb := mdm._read_filter(coalesce(p_filter, '{}'),
+  c_compared_characters constant int := 300;  -- where _error_fingerprint truncates
+  v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'),
     array['job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
   v_kinds text[] := array(select distinct coalesce(v_filter ->> 'job_kind', k.job_kind) from mdm.aa_job_kind k);
 begin
   return query
     select sum(g.jobs)::bigint, g.job_kind, g.error, count(distinct g.tenant_id), min(g.first_at), max(g.last_at), max(g.id)
     from (
-      select d.job_kind, d.tenant_id, mdm._blank_error(d.error) as error, count(*) as jobs,
+      select d.job_kind, d.tenant_id, mdm._error_fingerprint(d.error) as error, count(*) as jobs,
         min(d.completed_at) as first_at, max(d.completed_at) as last_at, max(d.id) as id
       from (
         select j.id, j.job_kind, j.tenant_id, j.completed_at,
-          -- _blank_error is slow, so first merge errors that differ only in long numbers, which it masks anyway.
+          -- _error_fingerprint is slow, so first merge errors that differ only in long numbers, which it masks anyway.
           case when length(j.last_error) > c_compared_characters then j.last_error
             else regexp_replace(j.last_error, '[0-9][0-9a-f.-]{3,}', '0000', 'g')
           end as error
@@ -39,7 +39,7 @@ begin
             limit c_rows) w
           order by w.completed_at desc, w.id desc
           limit c_rows) j
-        where v_filter = '{}' or (select mdm._fits_filter(f, v_filter) from mdm.aa_job f where f.id = j.id)) d
+        where v_filter = '{}' or (select mdm._matches_filter(f, v_filter) from mdm.aa_job f where f.id = j.id)) d
       group by d.job_kind, d.tenant_id, d.error) g
     group by g.job_kind, g.error
     order by sum(g.jobs) desc, max(g.id) desc;

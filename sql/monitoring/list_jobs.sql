@@ -23,17 +23,14 @@ as $$
 declare
   c_rows constant int := 20000;
   v_limit int := coalesce(p_limit, 50);
-  v_filter jsonb := mdm._read_filter(coalesce(p_filter, '{}'),
+  v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'),
     array['job_kind', 'status', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
   v_status mdm.job_status := (v_filter ->> 'status')::mdm.job_status;
   v_known text[] := case when v_status is null then '{}' else array['status', 'job_kind'] end;
   v_before jsonb := p_before;
   v_rows int := v_limit;
 begin
-  if v_limit not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
-      'Use p_before to read more jobs page by page.');
-  end if;
+  perform mdm._check_limit(p_limit, 'Use p_before to read more jobs page by page.');
   if v_status = 'pending' and v_filter ->> 'tenant_id' is not null then
     v_known := v_known || '{tenant_id}';
   elsif v_status in ('done', 'dlq', 'failed') and v_filter ->> 'completed_before' is not null then
@@ -50,12 +47,12 @@ begin
   return query
     with walk as materialized (
       select w.job_id, w.place
-      from mdm._walk_jobs(v_status, v_filter ->> 'job_kind', (v_filter ->> 'tenant_id')::uuid, v_before, v_rows) with ordinality w (job_id, place)),
+      from mdm._page_job_ids(v_status, v_filter ->> 'job_kind', (v_filter ->> 'tenant_id')::uuid, v_before, v_rows) with ordinality w (job_id, place)),
     found as materialized (
       select w.place, w.job_id as id
       from walk w
       -- Not a join: with the statistics of an emptied table, that compares every candidate with every job.
-      where (select mdm._fits_filter(j, v_filter) from mdm.aa_job j where j.id = w.job_id)
+      where (select mdm._matches_filter(j, v_filter) from mdm.aa_job j where j.id = w.job_id)
       order by w.place
       limit v_limit),
     shown as (

@@ -47,10 +47,7 @@ declare
   v_ids bigint[];
   v_job record;
 begin
-  if v_limit not between 1 and 10000 then
-    perform mdm._raise('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
-      'Use p_before to read more jobs page by page.');
-  end if;
+  perform mdm._check_limit(p_limit, 'Use p_before to read more jobs page by page.');
   if v_budget not between interval '0' and interval '1 minute' then
     perform mdm._raise('MJ005', format('p_budget must be between 0 and 1 minute, got %s', p_budget), null,
       'Use p_before to continue a search that ran out of time.');
@@ -82,7 +79,7 @@ begin
       from unnest(v_ids) with ordinality c (id, place)
       -- Outer joins keep the candidates' order without a sort, so the loop can stop early.
       left join lateral (
-        select j.*, mdm._fits_filter(j, v_filter) as fits_filter
+        select j.*, mdm._matches_filter(j, v_filter) as fits_filter
         from mdm.aa_job j
         where j.id = c.id
         offset 0) j on true  -- one probe each, whatever the statistics say

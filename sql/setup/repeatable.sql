@@ -10,26 +10,18 @@
 \ir changed_results.sql
 
 -- [base]
-\ir ../base/_raise.sql
-\ir ../base/_blank_error.sql
+\ir ../base/_errors.sql
 \ir ../base/cut_bytes.sql
-\ir ../base/_parse_duration.sql
-\ir ../base/_cast_interval.sql
-\ir ../base/_parse_time.sql
-\ir ../base/_owner.sql
-\ir ../base/_find_hook.sql
-\ir ../base/_tenant_tables.sql
+\ir ../base/_times.sql
+\ir ../base/_ownership.sql
 \ir ../base/force_row_security.sql
 \ir ../base/isolate_tenants.sql
 \ir ../base/bound_tenants.sql
 \ir ../base/find_tenant.sql
-\ir ../base/_actor.sql
+\ir ../base/_audit.sql
 \ir ../base/write_audit.sql
-\ir ../base/_redact.sql
 \ir ../base/lock_holders.sql
-\ir ../base/_notify.sql
-\ir ../base/_notify_runners.sql
-\ir ../base/_live_runners.sql
+\ir ../base/_runners.sql
 
 -- [limits]
 \ir ../limits/_without.sql
@@ -62,17 +54,13 @@
 \ir ../limits/_apply_limits.sql
 
 -- [enqueue]
-\ir ../enqueue/_newest_of_key.sql
-\ir ../enqueue/_retire_superseded.sql
-\ir ../enqueue/_refuse_enqueue.sql
-\ir ../enqueue/_update_pending.sql
-\ir ../enqueue/_enqueue_keyed.sql
-\ir ../enqueue/_parse_jobs.sql
+\ir ../enqueue/_idempotency.sql
+\ir ../enqueue/_validation.sql
+\ir ../enqueue/_callbacks.sql
 \ir ../enqueue/enqueue_job.sql
 \ir ../enqueue/enqueue_jobs.sql
 \ir ../enqueue/enqueue_batch.sql
 \ir ../enqueue/close_batches.sql
-\ir ../enqueue/_reopen_batch.sql
 
 -- [claim]
 \ir ../claim/_next_lanes.sql
@@ -87,12 +75,11 @@
 \ir ../claim/get_payload.sql
 
 -- [execution]
+\ir ../execution/_leases.sql
+\ir ../execution/_release.sql
+\ir ../execution/_recovery.sql
+\ir ../execution/_steps.sql
 \ir ../execution/lease_state.sql
-\ir ../execution/_raise_lease_lost.sql
-\ir ../execution/_lock_leased.sql
-\ir ../execution/_lock_leased_many.sql
-\ir ../execution/_clamp_delay.sql
-\ir ../execution/_release_locked.sql
 \ir ../execution/backoff.sql
 \ir ../execution/check_lease.sql
 \ir ../execution/extend_jobs.sql
@@ -103,17 +90,11 @@
 \ir ../execution/release_job.sql
 \ir ../execution/release_jobs.sql
 \ir ../execution/release_claims.sql
-\ir ../execution/_recovery_note.sql
-\ir ../execution/_interrupted_by_failover.sql
-\ir ../execution/_silent_together.sql
-\ir ../execution/_recover_locked.sql
 \ir ../execution/recover_stale_jobs.sql
 \ir ../execution/recover_runner.sql
-\ir ../execution/_checked_step.sql
 \ir ../execution/get_step.sql
 \ir ../execution/save_step.sql
 \ir ../execution/save_steps.sql
-\ir ../execution/_note_attempt.sql
 \ir ../execution/announce_runner.sql
 \ir ../execution/sync_holds.sql
 \ir ../execution/job_kind_settings.sql
@@ -121,15 +102,9 @@
 \ir ../execution/check_tenants.sql
 
 -- [schedules]
-\ir ../schedules/_cron_field.sql
-\ir ../schedules/_next_cron_time.sql
-\ir ../schedules/_schedule_interval.sql
-\ir ../schedules/_time_zone.sql
+\ir ../schedules/_timing.sql
+\ir ../schedules/_schedules.sql
 \ir ../schedules/next_time.sql
-\ir ../schedules/_check_schedule.sql
-\ir ../schedules/_lock_schedule.sql
-\ir ../schedules/_latest_time.sql
-\ir ../schedules/_enqueue_scheduled.sql
 \ir ../schedules/set_schedule.sql
 \ir ../schedules/alter_schedule.sql
 \ir ../schedules/pause_schedule.sql
@@ -140,27 +115,18 @@
 \ir ../schedules/v_job_schedule.sql
 
 -- [admin]
-\ir ../admin/_fits_filter.sql
-\ir ../admin/_read_filter.sql
-\ir ../admin/_walk_jobs.sql
-\ir ../admin/_refuse_bound_login.sql
-\ir ../admin/_abandon_work.sql
-\ir ../admin/_erase_jobs.sql
-\ir ../admin/_delete_jobs.sql
-\ir ../admin/_lock_for_admin.sql
-\ir ../admin/_replay_locked.sql
-\ir ../admin/_read_bulk_filter.sql
-\ir ../admin/_lock_dead.sql
+\ir ../admin/_filters.sql
+\ir ../admin/_kinds.sql
+\ir ../admin/_deletion.sql
+\ir ../admin/_actions.sql
+\ir ../admin/_declarations.sql
 \ir ../admin/replay_job.sql
 \ir ../admin/replay_jobs.sql
 \ir ../admin/discard_job.sql
 \ir ../admin/discard_jobs.sql
-\ir ../admin/_stop_locked.sql
 \ir ../admin/stop_job.sql
-\ir ../admin/_keep_job_kind.sql
 \ir ../admin/aa_job_kind_stays.sql
 \ir ../admin/stop_jobs.sql
-\ir ../admin/_parse_settings.sql
 \ir ../admin/set_job_kind.sql
 \ir ../admin/register_job_kind.sql
 \ir ../admin/pause_kind.sql
@@ -169,9 +135,6 @@
 \ir ../admin/set_tenant_limit.sql
 \ir ../admin/run_job_now.sql
 \ir ../admin/purge_tenant.sql
-\ir ../admin/_changed_keys.sql
-\ir ../admin/_declare_settings.sql
-\ir ../admin/_declare_schedule.sql
 \ir ../admin/declare_job_kind.sql
 \ir ../admin/cancel_job.sql
 

@@ -38,7 +38,7 @@ ELSEWHERE = {
     *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind"),
     "_owner",  # reads only the catalog
     # test_pages.py looks at these
-    *("_walk_jobs", "group_dead_jobs", "job_overview", "job_runners"),
+    *("_page_job_ids", "group_dead_jobs", "job_overview", "job_runners"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
     *("_measure_minutes", "_note_minutes", "job_stats", "search_jobs"),
     *("job_tenants", "list_jobs", "show_job", "stop_jobs"),

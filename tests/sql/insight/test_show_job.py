@@ -53,5 +53,5 @@ def test_group_dead_jobs_agrees_with_masking_each_error(conn: Connection) -> Non
              from generate_series(0, case when g % 50 = 0 then 200 else g % 7 end))
            from generate_series(1, 1000) g"""
     )
-    expected = conn.execute("select mdm._blank_error(last_error), count(*) from mdm.aa_job group by 1").fetchall()
+    expected = conn.execute("select mdm._error_fingerprint(last_error), count(*) from mdm.aa_job group by 1").fetchall()
     assert {row["similar_error"]: row["jobs"] for row in call(conn, "group_dead_jobs")} == dict(expected)

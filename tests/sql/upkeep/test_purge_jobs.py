@@ -147,7 +147,7 @@ def test_purge_counts_its_limit_over_kinds_and_states(conn: Connection) -> None:
 
 @pytest.mark.parametrize("limit", [0, -1, 10001])
 def test_d13_purge_refuses_other_limits(conn: Connection, limit: int) -> None:
-    with refused("MJ005", match=f"p_limit is {limit}"):
+    with refused("MJ005", match=f"p_limit must be between 1 and 10000, got {limit}"):
         purge(conn, limit=limit)
 
 

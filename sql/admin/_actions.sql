@@ -1,0 +1,119 @@
+-- Locking, replaying and cancelling jobs for an administrator.
+
+-- Locks a job for an administrator's act; MJ002 when it is gone, MJ004 when its state does not allow the act.
+create or replace function mdm._lock_for_admin(p_job_id bigint, p_states mdm.job_status[], p_act text, p_hint text)
+returns mdm.aa_job
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  v_job mdm.aa_job;
+begin
+  select j.*
+  into v_job
+  from mdm.aa_job j
+  where j.id = p_job_id
+  for update;
+  if not found then
+    perform mdm._raise('MJ002', format('no job %s', coalesce(p_job_id::text, 'NULL')),
+      'It never existed, was discarded, or was purged after its retention.', 'Search the audit log for its id in object_id.');
+  end if;
+  if v_job.status <> all (p_states) then
+    perform mdm._raise('MJ004', format('job %s is %s and cannot be %s', p_job_id, v_job.status, p_act), null, p_hint);
+  end if;
+  return v_job;
+end
+$$;
+
+comment on function mdm._lock_for_admin(bigint, mdm.job_status[], text, text) is
+  'Locks and returns a job. Raises MJ002 if it does not exist, and MJ004 unless its status is in p_states. Private.';
+
+-- The dead jobs that a filter of replay_jobs and discard_jobs names, in the order of id, at most p_limit. Rows that another session
+-- holds are passed over: two administrators at work do not wait for each other.
+create or replace function mdm._lock_dead(p_filter jsonb, p_limit int)
+returns setof mdm.aa_job
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  v_filter jsonb := mdm._parse_bulk_filter(p_filter,
+    array['job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
+begin
+  perform mdm._check_limit(p_limit);
+
+  return query
+    select j.*
+    from mdm.aa_job j
+    where j.id = any (array(select f.id from mdm.find_jobs('dlq') f (id)))
+      and j.status = 'dlq'
+      and mdm._matches_filter(j, v_filter)
+    order by j.id
+    limit p_limit
+    for update skip locked;
+end
+$$;
+
+comment on function mdm._lock_dead(jsonb, int) is
+  'Locks the dead jobs that match a filter, skipping locked ones. Raises MJ005 for an invalid filter and MJ006 for an '
+  'empty one. Private.';
+
+-- Puts a locked dead or stopped job back to pending (S9.2), unless a newer job of its key exists (D6). The caller says what that means.
+create or replace function mdm._replay_locked(p_job mdm.aa_job, p_reason text, p_actor_principal_id uuid)
+returns void
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  perform mdm._reopen_batch(p_job.id);
+  update mdm.aa_job j
+  set status = 'pending',
+    attempts = 0,
+    -- the closing job of a batch sleeps until that has ended
+    available_at = case when exists (select from mdm.aa_job_batch b where b.job_id = j.id) then j.available_at else clock_timestamp() end,
+    due_at = null,
+    lease_no = null,
+    claimed_by = null,
+    claimed_at = null,
+    heartbeat_at = null,
+    completed_at = null
+  where j.id = p_job.id;
+  perform mdm.write_audit('job_replay', p_actor_principal_id, p_job.tenant_id, 'job', p_job.id::text,
+    jsonb_build_object('job_kind', p_job.job_kind, 'status', p_job.status, 'last_error', p_job.last_error, 'reason', p_reason));
+end
+$$;
+
+comment on function mdm._replay_locked(mdm.aa_job, text, uuid) is
+  'Makes a locked job pending again with its attempts reset, and audits job_replay. Private.';
+
+-- Moves a locked job to failed (S5.4). The caller wakes those whose turn comes with it.
+create or replace function mdm._stop_locked(p_job mdm.aa_job, p_reason text, p_actor_principal_id uuid)
+returns void
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  if p_job.status = 'running' then
+    perform mdm._add_holds(p_job.claimed_by, array[p_job.id]);
+  end if;
+  update mdm.aa_job j
+  set status = 'failed',
+    completed_at = clock_timestamp(),
+    available_at = coalesce(j.due_at, j.available_at),
+    due_at = null,
+    last_error = coalesce(mdm.cut_bytes('stopped: ' || p_reason, 8192), j.last_error)
+  where j.id = p_job.id;
+  perform mdm.write_audit('job_stop', p_actor_principal_id, p_job.tenant_id, 'job', p_job.id::text,
+    jsonb_build_object('job_kind', p_job.job_kind, 'status', p_job.status, 'last_error', p_job.last_error, 'reason', p_reason));
+  if p_job.status = 'running' then
+    -- the runner that has it cancels its handler at once, not with the next heartbeat
+    perform mdm._notify(mdm.cut_bytes('stop ' || p_job.claimed_by, 7999));
+  end if;
+end
+$$;
+
+comment on function mdm._stop_locked(mdm.aa_job, text, uuid) is
+  'Cancels a locked job, audits job_stop and notifies its runner. Private.';

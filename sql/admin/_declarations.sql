@@ -1,0 +1,104 @@
+-- Merging the declaration of a kind in application code with its stored settings and schedule.
+
+-- The part of one JSON object that differs from another.
+create or replace function mdm._changed_keys(p_new jsonb, p_old jsonb)
+returns jsonb
+language plpgsql
+immutable
+parallel safe
+as $$
+begin
+  return (
+    select coalesce(jsonb_object_agg(n.key, n.value), '{}')
+    from jsonb_each(p_new) n
+    where n.value is distinct from p_old -> n.key);
+end
+$$;
+
+comment on function mdm._changed_keys(jsonb, jsonb) is
+  'Returns the members of p_new that are missing or different in p_old. Private.';
+
+-- Applies the settings that differ between two declarations of a locked kind.
+create or replace function mdm._declare_settings(
+  p_kind mdm.aa_job_kind,
+  p_old jsonb,
+  p_new jsonb,
+  p_actor_principal_id uuid)
+returns table (outcome text, setting text, value text)
+language plpgsql
+as $$
+declare
+  v_changes jsonb := mdm._changed_keys(p_new, p_old);
+  v_after mdm.aa_job_kind;
+begin
+  -- A setting that the code no longer mentions returns to its column default, unless an operator has changed it.
+  -- The defaults are constants, such as 10 or '00:00:30'::interval.
+  select v_changes || coalesce(jsonb_object_agg(a.attname, btrim(split_part(pg_get_expr(d.adbin, d.adrelid), '::', 1), '''')), '{}')
+  into v_changes
+  from pg_attribute a
+  left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
+  where a.attrelid = 'mdm.aa_job_kind'::regclass
+    and p_old ? a.attname
+    and not p_new ? a.attname
+    and to_jsonb(jsonb_populate_record(p_kind, p_old)) -> a.attname = to_jsonb(p_kind) -> a.attname;
+
+  v_after := jsonb_populate_record(p_kind, v_changes);
+  if v_after is distinct from p_kind then
+    perform mdm.set_job_kind(p_kind.job_kind, v_changes, p_actor_principal_id);
+  end if;
+  return query
+    select 'changed', c.key, c.value
+    from jsonb_each_text(mdm._changed_keys(to_jsonb(v_after), to_jsonb(p_kind))) c
+    union all
+    select 'overridden', c.key, c.value
+    from jsonb_each_text(mdm._changed_keys(to_jsonb(v_after), to_jsonb(jsonb_populate_record(v_after, p_new)))) c;
+end
+$$;
+
+comment on function mdm._declare_settings(mdm.aa_job_kind, jsonb, jsonb, uuid) is
+  'The settings half of mdm.declare_job_kind. Private.';
+
+-- Applies the difference between two declarations of the schedule that is named after a kind.
+create or replace function mdm._declare_schedule(
+  p_job_kind text,
+  p_old jsonb,
+  p_new jsonb,
+  p_keep_existing boolean,
+  p_actor_principal_id uuid)
+returns table (outcome text, setting text, value text)
+language plpgsql
+as $$
+declare
+  v_stored jsonb := (
+    select to_jsonb(s) from mdm.aa_job_schedule s where s.tenant_id is null and s.name = p_job_kind for update);
+  v_changes jsonb := mdm._changed_keys(case when not p_keep_existing then mdm._changed_keys(p_new, p_old) end, v_stored);
+begin
+  if p_new is null then
+    if p_old is not null and v_stored ->> 'job_kind' = p_job_kind then
+      perform mdm.drop_schedule(p_job_kind, null, p_actor_principal_id);
+      return query select 'unscheduled', null, null;
+    end if;
+  elsif v_stored is null and p_new = p_old then
+    return query select 'schedule_dropped', null, null;
+  elsif v_stored is null then
+    perform mdm.set_schedule(p_job_kind, p_new ->> 'cron', p_job_kind, p_timezone => p_new ->> 'timezone',
+      p_missed => p_new ->> 'missed', p_actor_principal_id => p_actor_principal_id);
+    perform mdm.alter_schedule(p_job_kind, p_new, null, p_actor_principal_id);
+    return query select 'scheduled', null, null;
+  elsif v_stored ->> 'job_kind' <> p_job_kind then
+    -- an operator uses the name for another kind
+    return query select 'overridden', 'job_kind', v_stored ->> 'job_kind';
+  else
+    perform mdm.alter_schedule(p_job_kind, v_changes, null, p_actor_principal_id);
+    return query
+      select 'changed', c.key, c.value
+      from jsonb_each_text(v_changes) c
+      union all
+      select 'overridden', c.key, v_stored ->> c.key
+      from jsonb_each(mdm._changed_keys(p_new, v_stored || v_changes)) c;
+  end if;
+end
+$$;
+
+comment on function mdm._declare_schedule(text, jsonb, jsonb, boolean, uuid) is
+  'The schedule half of mdm.declare_job_kind. Private.';

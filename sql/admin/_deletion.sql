@@ -1,0 +1,99 @@
+-- Deleting jobs, and cleaning up the work that they leave unfinished.
+
+-- What jobs were to work on must not stay under way when they are deleted, or begin anew: nobody would find it afterwards. Their kinds know
+-- what that is.
+create or replace function mdm._run_cleanup_hooks(p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+-- an empty list would prove the predicate of every partial index, and one of them would be walked
+set plan_cache_mode = force_generic_plan
+-- below deadlock_timeout: whoever holds a row of the kind may wait for its job, which the caller holds
+set lock_timeout = '500ms'
+set jit = off
+as $$
+declare
+  v_kind record;
+begin
+  for v_kind in
+    select k.cleanup_function, array_agg(j.id order by j.id) as job_ids
+    from mdm.aa_job j
+    join mdm.aa_job_kind k on k.job_kind = j.job_kind
+    where j.id = any (p_job_ids)
+      and k.cleanup_function is not null
+    group by k.job_kind, k.cleanup_function
+    order by k.job_kind
+  loop
+    execute format('select %s($1)', mdm._find_hook(v_kind.cleanup_function, 'bigint[]', 'int')) using v_kind.job_ids;
+  end loop;
+end
+$$;
+
+comment on function mdm._run_cleanup_hooks(bigint[]) is
+  'Calls the cleanup function of each kind for these unfinished jobs. Raises 55P03 if a row that it needs is locked. '
+  'Private.';
+
+-- Deletes locked jobs and everything that belongs to them. The caller writes the audit.
+create or replace function mdm._erase_jobs(p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  v_waiting bigint[];
+  v_undone bigint[] := array(select j.id from mdm.aa_job j where j.id = any (p_job_ids) and j.status <> 'done');
+begin
+  if v_undone <> '{}' then
+    perform mdm._run_cleanup_hooks(v_undone);
+    -- it may have been their turn to run next
+    v_waiting := array(
+      select j.id
+      from mdm.aa_job j
+      where j.id = any (v_undone)
+        and j.completed_at is null
+        and (j.lock_key is not null or j.due_at is not null));
+    if v_waiting <> '{}' then
+      perform mdm._wake_waiting(v_waiting, false, v_waiting);
+    end if;
+  end if;
+
+  delete from mdm.aa_job_step s where s.job_id = any (p_job_ids);
+  delete from mdm.aa_job_batch b where b.job_id = any (p_job_ids);
+  delete from mdm.aa_job_batch_closed b where b.job_id = any (p_job_ids);
+  delete from mdm.aa_job j where j.id = any (p_job_ids);
+end
+$$;
+
+comment on function mdm._erase_jobs(bigint[]) is
+  'Deletes jobs with their steps and batches, after calling the cleanup functions of their kinds. Private.';
+
+-- Deletes locked jobs (S9.3, D22): what was not done leaves a snapshot in the audit, redacted as the kind says.
+create or replace function mdm._delete_jobs(p_job_ids bigint[], p_reason text, p_actor_principal_id uuid)
+returns void
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+  select clock_timestamp(), 'job_discard', mdm._actor(p_actor_principal_id), session_user, g.tenant_id, 'job', g.id::text,
+    jsonb_strip_nulls(jsonb_build_object(
+      'job_kind', g.job_kind,
+      'status', g.status,
+      'attempts', g.attempts,
+      'last_error', g.last_error,
+      'idempotency_key', g.idempotency_key,
+      'created_at', g.created_at,
+      'reason', p_reason))
+      || jsonb_build_object('payload', mdm._redact(g.payload, coalesce(k.redact, '{}'), 0))
+  from mdm.aa_job g
+  left join mdm.aa_job_kind k on k.job_kind = g.job_kind
+  where g.id = any (p_job_ids)
+    and g.status <> 'done';
+  perform mdm._erase_jobs(p_job_ids);
+end
+$$;
+
+comment on function mdm._delete_jobs(bigint[], text, uuid) is
+  'Deletes locked jobs, and audits a snapshot of each one that was not done. Private.';

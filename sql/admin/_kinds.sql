@@ -1,0 +1,90 @@
+-- Guarding and parsing changes to job kinds.
+
+-- What all tenants share is not for a login that is bound to some of them: a shorter retention, for instance, would delete the jobs of the others.
+create or replace function mdm._refuse_bound_login()
+returns void
+language plpgsql
+as $$
+begin
+  if mdm.bound_tenants() is not null then
+    perform mdm._raise('MJ007', format('%s may not change a job kind', session_user),
+      'The login is bound to tenants, and kinds are shared by all tenants.', 'Use a login that is not bound to tenants.');
+  end if;
+end
+$$;
+
+comment on function mdm._refuse_bound_login() is 'Raises MJ007 for a login that is bound to tenants. Private.';
+
+-- Jobs without their kind would never be claimed, recovered or purged. aa_job has no foreign key to prevent that.
+create or replace function mdm._keep_job_kind()
+returns trigger
+language plpgsql
+set search_path = pg_catalog, pg_temp
+set lock_timeout = '2s'
+as $$
+begin
+  perform mdm._refuse_bound_login();
+  if current_setting('transaction_isolation') <> 'read committed' then
+    perform mdm._raise('MJ007', 'deleting or renaming a job kind needs READ COMMITTED',
+      'An older snapshot could miss new jobs.', 'Run: begin isolation level read committed;');
+  end if;
+  -- Every enqueue reads this table, so this waits for jobs that are not committed yet.
+  lock table mdm.aa_job_kind;
+  if exists (select from mdm.aa_job j where j.job_kind = old.job_kind)
+    or exists (select from mdm.aa_job_schedule s where s.job_kind = old.job_kind)
+  then
+    perform mdm._raise('MJ007', format('job kind %s can be neither deleted nor renamed', old.job_kind),
+      'It still has jobs or schedules.',
+      format('Disable it: select mdm.set_job_kind(%L, ''{"enabled": false}'');', old.job_kind));
+  end if;
+  return case tg_op when 'DELETE' then old else new end;
+end
+$$;
+
+comment on function mdm._keep_job_kind() is
+  'Trigger function of aa_job_kind: raises MJ007 when a kind with jobs or schedules is deleted or renamed. Private.';
+
+-- Validates the keys of a kind's settings, and rewrites their durations in a form that a cast cannot misread.
+create or replace function mdm._parse_settings(p_job_kind text, p_settings jsonb)
+returns jsonb
+language plpgsql
+as $$
+declare
+  c_durations constant text[] := array['base_delay', 'max_delay', 'stale_ttl', 'handler_timeout', 'retention_done',
+    'retention_dlq', 'retention_failed'];
+  c_known constant text[] := c_durations || array['description', 'jitter', 'max_attempts', 'priority', 'audit_level',
+    'tenant_required', 'redact', 'enabled', 'fair', 'max_running', 'max_running_per_tenant', 'step_function',
+    'cleanup_function'];
+  v_settings jsonb := coalesce(p_settings, '{}');
+  v_unknown text;
+  v_key text;
+  v_duration interval;
+begin
+  if jsonb_typeof(v_settings) <> 'object' then
+    perform mdm._raise('MJ005', 'p_settings is not a JSON object', null, 'Pass {"max_attempts": 5, ...}.');
+  end if;
+  select string_agg(quote_literal(s.key), ', ' order by s.key)
+  into v_unknown
+  from jsonb_object_keys(v_settings - c_known) s (key);
+  if v_unknown is not null then
+    perform mdm._raise('MJ005', format('unknown setting %s', v_unknown), null,
+      format('The settings are %s. To pause a kind, use pause_kind and resume_kind.', array_to_string(c_known, ', ')));
+  end if;
+
+  foreach v_key in array c_durations loop
+    continue when v_settings ->> v_key is null;
+    -- a number without a unit is seconds
+    v_duration := mdm._parse_duration(regexp_replace(v_settings ->> v_key, '^ *([+-]?[0-9.]+) *$', E'\\1s'));
+    v_duration := coalesce(v_duration, mdm._cast_interval(v_settings ->> v_key));
+    if v_duration is null then
+      perform mdm._raise('MJ005', format('bad setting for kind %s: %s is not a duration: %L', p_job_kind, v_key,
+        left(v_settings ->> v_key, 100)), null, 'Use "30s", "1h30m", "1.5 hours" or "7 days".');
+    end if;
+    v_settings := v_settings || jsonb_build_object(v_key, trim_scale(extract(epoch from v_duration)) || ' seconds');
+  end loop;
+  return v_settings;
+end
+$$;
+
+comment on function mdm._parse_settings(text, jsonb) is
+  'Returns the settings with durations in seconds. Raises MJ005 for an unknown key or an invalid duration. Private.';

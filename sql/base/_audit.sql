@@ -1,0 +1,61 @@
+-- What goes into an audit row: the acting principal, and payloads without their secrets.
+
+-- Who acts (D11): the given principal, else the one mapped to the login, else "unknown". Never a session setting, never an error, also
+-- where a platform's own table maps a login to two.
+create or replace function mdm._actor(p_actor_principal_id uuid)
+returns uuid
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return coalesce(
+    p_actor_principal_id,
+    (select p.id from mdm.aa_principal p where p.role_name = session_user limit 1),
+    (select p.id from mdm.aa_principal p where p.name = 'unknown' limit 1));
+end
+$$;
+
+comment on function mdm._actor(uuid) is
+  'Returns the principal to record in an audit row. Private.';
+
+-- Hides the values that a kind lists (aa_job_kind.redact) in views and audit snapshots: at any depth, whatever the case of the key. The path is
+-- pinned, since a view calls it with its reader's: an operator of his own could show what is hidden.
+create or replace function mdm._redact(p_value jsonb, p_keys text[], p_level int)
+returns jsonb
+language plpgsql
+immutable
+parallel safe
+set search_path = pg_catalog, pg_temp
+as $$
+begin
+  -- 9,000 numbers such as 1e100000 are stored in 2 kB, and are more text than PostgreSQL can hold: a view would show no job at all
+  if p_level = 0 and pg_column_size(p_value || '{}') > 65536 and exists (
+    select
+    from jsonb_path_query(p_value, '$.** ? (@.type() == "number")') n (value)
+    where octet_length(n.value::text) > 1000)
+  then
+    return '"[numbers of more than 1,000 digits]"'::jsonb;
+  elsif p_keys = '{}' or jsonb_typeof(p_value) not in ('object', 'array') then
+    return p_value;
+  -- the stack ends before the depth that jsonb allows
+  elsif p_level > 30 then
+    return '"[redacted]"'::jsonb;
+  elsif jsonb_typeof(p_value) = 'array' then
+    return (
+      select coalesce(jsonb_agg(mdm._redact(e.value, p_keys, p_level + 1) order by e.place), '[]')
+      from jsonb_array_elements(p_value) with ordinality e (value, place));
+  end if;
+  return (
+    select coalesce(jsonb_object_agg(e.key, case
+        when exists (select from unnest(p_keys) k (key) where lower(k.key) = lower(e.key)) then '"[redacted]"'
+        else mdm._redact(e.value, p_keys, p_level + 1)
+      end), '{}')
+    from jsonb_each(p_value) e);
+end
+$$;
+
+comment on function mdm._redact(jsonb, text[], int) is
+  'Replaces the values of p_keys, and anything nested more than 30 levels deep, with "[redacted]". Hides a large '
+  'payload that has numbers of over 1,000 digits. Reads no tables, so views can call it with the reader''s '
+  'privileges.';

@@ -1,0 +1,63 @@
+-- Raising errors, checking common arguments, and grouping similar error texts.
+
+-- The one place that raises: every error of this schema has a SQLSTATE and a hint that names the remedy.
+create or replace function mdm._raise(p_sqlstate text, p_message text, p_detail text, p_hint text)
+returns void
+language plpgsql
+parallel safe
+set search_path = pg_catalog, pg_temp
+as $$
+begin
+  -- "detail = null" would be an error of its own, and an empty one prints an empty line
+  if p_detail is null then
+    raise exception using errcode = p_sqlstate, message = p_message, hint = p_hint;
+  end if;
+  raise exception using errcode = p_sqlstate, message = p_message, detail = p_detail, hint = p_hint;
+end
+$$;
+
+comment on function mdm._raise(text, text, text, text) is
+  'Raises p_sqlstate (MJnnn) with message, detail (NULL = none) and hint. Private.';
+
+-- What the errors of many jobs have in common: the first line, with addresses, ids and numbers blanked. The first code such as 451 or 503 stays where it
+-- begins a text: it tells one problem from another. No backslash, since a session may read it as an escape.
+create or replace function mdm._error_fingerprint(p_error text)
+returns text
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  c_varying constant text := '[[:alnum:]_.:/@<>-]*[0-9@][[:alnum:]_.:/@<>-]*';
+  v_line text := left(split_part(btrim(coalesce(p_error, ''), E' \r\n\t'), E'\n', 1), 300);
+  v_after int := regexp_instr(v_line, '(^|HTTP |: |… )[45][0-9][0-9](?![[:alnum:]_.-])', 1, 1, 1);
+begin
+  if v_after = 0 then
+    return regexp_replace(v_line, c_varying, '…', 'g');
+  end if;
+  return concat(
+    regexp_replace(left(v_line, v_after - 4), c_varying, '…', 'g'),
+    substr(v_line, v_after - 3, 3),
+    regexp_replace(substr(v_line, v_after), c_varying, '…', 'g'));
+end
+$$;
+
+comment on function mdm._error_fingerprint(text) is
+  'Returns the first line of an error with addresses, ids and numbers masked. Idempotent. Private.';
+
+-- One call handles at most 10,000 rows, which bounds its memory and the time for which it holds locks.
+create or replace function mdm._check_limit(p_limit int, p_hint text default 'Call the function repeatedly for more.')
+returns void
+language plpgsql
+as $$
+declare
+  c_max_limit constant int := 10000;
+begin
+  if p_limit not between 1 and c_max_limit then
+    perform mdm._raise('MJ005', format('p_limit must be between 1 and %s, got %s', c_max_limit, p_limit), null, p_hint);
+  end if;
+end
+$$;
+
+comment on function mdm._check_limit(int, text) is
+  'Raises MJ005 with p_hint unless p_limit is between 1 and 10,000, or NULL for the caller''s default. Private.';

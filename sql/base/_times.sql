@@ -1,0 +1,136 @@
+-- Parsing the durations and times that arrive as text in JSON arguments.
+
+-- The duration grammar of jobrunner/durations.py. A cast to interval guesses: it reads '1,5 hours' as 29 hours.
+create or replace function mdm._parse_duration(p_text text)
+returns interval
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  c_number constant text := '(?:[0-9]+(?:[.][0-9]+)?|[.][0-9]+)';
+  c_term constant text := '(' || c_number || ') ?([a-z]+)';
+  -- as in PostgreSQL: a month is 30 days, and every 12 months are a year of 365.25 days
+  c_month constant int := 2592000;
+  c_year constant bigint := 31557600;
+  v_text text := btrim(regexp_replace(p_text, E'[ \t\r\n\\u00a0]+', ' ', 'g'));
+  v_terms text := regexp_replace(lower(v_text), '^(@ )?[+-]?', '');
+  v_match text[];
+  v_seconds numeric := 0;
+  v_months numeric := 0;
+begin
+  if v_text is null or v_text !~ '^[ -~]{1,100}$' then
+    return null;
+  end if;
+  v_match := regexp_match(v_terms, format('^p((?:%1$s[ymwd])*)(?:t((?:%1$s[hms])+))?$', c_number));
+  v_terms := case
+    when v_match is not null then concat(replace(v_match[1], 'm', 'mon'), v_match[2])
+    -- minutes to some people, months to others
+    when v_text ~ '[0-9] ?M(?![A-Za-z])' then ''
+    else regexp_replace(v_terms, '(^| )([0-9]+):([0-5][0-9])(?::([0-5][0-9](?:[.][0-9]+)?))?$', E'\\1\\2h\\3m0\\4s')
+  end;
+  if v_terms !~ format('^%1$s(?:(?:, | )?%1$s)*$', c_term) then
+    return null;
+  end if;
+
+  for v_match in select regexp_matches(v_terms, c_term, 'g') loop
+    if v_match[2] in ('mon', 'mons', 'month', 'months') then
+      v_months := v_months + v_match[1]::numeric;
+    elsif v_match[2] in ('y', 'yr', 'yrs', 'year', 'years') then
+      v_months := v_months + v_match[1]::numeric * 12;
+    else
+      -- an unknown unit makes the sum NULL
+      v_seconds := v_seconds + v_match[1]::numeric * case
+        when v_match[2] in ('us', 'usec', 'usecs', 'microsecond', 'microseconds') then 0.000001
+        when v_match[2] in ('ms', 'msec', 'msecs', 'millisecond', 'milliseconds') then 0.001
+        when v_match[2] in ('s', 'sec', 'secs', 'second', 'seconds') then 1
+        when v_match[2] in ('m', 'min', 'mins', 'minute', 'minutes') then 60
+        when v_match[2] in ('h', 'hr', 'hrs', 'hour', 'hours') then 3600
+        when v_match[2] in ('d', 'day', 'days') then 86400
+        when v_match[2] in ('w', 'week', 'weeks') then 604800
+      end;
+    end if;
+  end loop;
+  v_seconds := v_seconds + div(v_months, 12) * c_year + mod(v_months, 12) * c_month;
+  if v_seconds > 1000 * c_year then
+    return null;
+  end if;
+  v_seconds := round(case when v_text ~ '-' then -v_seconds else v_seconds end, 6);
+  return make_interval(hours => div(v_seconds, 3600)::int, secs => mod(v_seconds, 3600));
+end
+$$;
+
+comment on function mdm._parse_duration(text) is
+  'Parses a duration such as 30s, 1h30m or 2 days into hours and seconds. NULL if the text is not one. Private.';
+
+-- Settings in SQL also take PostgreSQL's other interval literals, except for the forms that it misreads.
+create or replace function mdm._cast_interval(p_text text)
+returns interval
+language plpgsql
+as $$
+begin
+  -- a decimal comma, a number without a unit ('1h30', '1 000 s'), or a capital M outside ISO 8601
+  if p_text ~* '[0-9] *, *[0-9]|[a-z] *[0-9.]+ *$|(^| )[0-9]+ +[0-9.]+ *[a-z]|infinity'
+    or p_text ~ '^[^P]*[0-9] *M(?![A-Za-z])'
+  then
+    return null;
+  end if;
+  return p_text::interval;
+exception
+  when data_exception then
+    return null;
+end
+$$;
+
+comment on function mdm._cast_interval(text) is
+  'Casts text to an interval. Returns NULL if it is invalid or would be misread. Private.';
+
+-- The time grammar of jobrunner/durations.py. A cast to timestamptz guesses: it reads '05.01.2026' as 1 May, and
+-- 'UTC+1' as one hour behind UTC. Unlike Python, this also takes PostgreSQL's own literals where they are unambiguous.
+create or replace function mdm._parse_time(p_text text, p_name text, p_past boolean)
+returns timestamptz
+language plpgsql
+as $$
+declare
+  v_text text;
+  v_iso text[];
+  v_distance interval;
+begin
+  -- what programs send, possibly for every job of a large batch
+  if p_text is null or p_text ~ '^[0-9]{4}-..-..[T ]..:..:..(?:[.][0-9]{1,6})?(?:Z|[+-][0-9:]{2,5})$' then
+    return p_text::timestamptz;
+  end if;
+
+  v_text := btrim(regexp_replace(p_text, E'[ \t\r\n\\u00a0]+', ' ', 'g'));
+  v_iso := regexp_match(lower(v_text), '^([0-9]{4}-[0-9]{2}-[0-9]{2}|[0-9]{8})'
+    '(?:[t ]([01][0-9]|2[0-3])(?::?([0-5][0-9])(?::?([0-5][0-9])(?:[.,]([0-9]+))?)?)?'
+    ' ?(z|utc|gmt|[+-](?:0[0-9]|1[0-5])(?::?[0-5][0-9])?)?)?$');
+  if v_iso is not null then
+    return format('%s %s:%s:%s.%s %s', v_iso[1], coalesce(v_iso[2], '00'), coalesce(v_iso[3], '00'),
+      coalesce(v_iso[4], '00'), coalesce(left(v_iso[5], 6), '0'), v_iso[6])::timestamptz;
+  end if;
+
+  -- '12:00' looks like a time of day, and a sign could point either way
+  v_distance := case when v_text !~ '[:+-]' then mdm._parse_duration(regexp_replace(v_text, '^in | ago$', '', 'i')) end;
+  if v_distance is not null then
+    return statement_timestamp()
+      + case when v_text ~* ' ago$' or (p_past and v_text !~* '^in ') then -v_distance else v_distance end;
+  end if;
+
+  if v_text ~* '(:[0-9.]+|[ap]m| [0-9]+) ?(?![ap]m)[a-z/]+ ?[+-] ?[0-9:]*[1-9]|(utc|gmt) ?[+-] ?[0-9:]*[1-9]' or not (
+    v_text ~* '^([0-9]{4,}[-/.][0-9]{1,2}[-/.]|now$|today|tomorrow|yesterday|epoch$|[+-]?infinity$)'
+    -- with the year last, the day must be above 12, unless the session was set up to read the day first
+    or (v_text ~ '^[0-9]{1,2}[-/.][0-9]{1,2}[-/.][0-9]{4}'
+      and (v_text ~ '^([0-9]+[-/.])?(1[3-9]|[23][0-9])[-/.]' or current_setting('datestyle') ~ 'DMY'))
+    or v_text ~* '(^|[ -])(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*[ ,-](.* )?[0-9]{4}')
+  then
+    perform mdm._raise('MJ005', format('%s is not a valid time: %L', p_name, left(p_text, 100)), null,
+      'Use ISO 8601 with an offset, such as 2030-01-31T12:00:00+01:00, or a duration such as 2h.');
+  end if;
+  return v_text::timestamptz;
+end
+$$;
+
+comment on function mdm._parse_time(text, text, boolean) is
+  'Parses a time inside JSON. A plain duration counts backward if p_past is true. Raises MJ005, naming p_name, for '
+  'an ambiguous form, and a data exception for an impossible date. Private.';

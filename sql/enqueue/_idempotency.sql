@@ -1,0 +1,239 @@
+-- Idempotency keys. The jobs that share a key are its generations, numbered by key_no. Only the newest may run.
+
+-- The newest generation of an idempotency key (D6). Two statements, since "is not distinct from" is no index condition.
+-- Pinned here, since some callers are not: a plan that one of them cached while the table was empty would serve the claim as well.
+-- jit off wherever a path is disabled: its price tag would switch it on, at half a second a statement.
+create or replace function mdm._newest_of_key(
+  p_tenant_id uuid,
+  p_job_kind text,
+  p_idempotency_key text,
+  out o_id bigint,
+  out o_key_no int,
+  out o_status mdm.job_status)
+returns record
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+begin
+  if p_tenant_id is null then
+    select j.id, j.key_no, j.status
+    into o_id, o_key_no, o_status
+    from mdm.aa_job j
+    where j.tenant_id is null
+      and j.job_kind = p_job_kind
+      and j.idempotency_key = p_idempotency_key
+    order by j.key_no desc
+    limit 1;
+  else
+    select j.id, j.key_no, j.status
+    into o_id, o_key_no, o_status
+    from mdm.aa_job j
+    where j.tenant_id = p_tenant_id
+      and j.job_kind = p_job_kind
+      and j.idempotency_key = p_idempotency_key
+    order by j.key_no desc
+    limit 1;
+  end if;
+end
+$$;
+
+comment on function mdm._newest_of_key(uuid, text, text) is 'The newest generation of a key, NULLs when there is none. Private.';
+
+-- Ends jobs whose key has a newer generation as done, "superseded by <id>", with an audit row that says so (D6): their work will be
+-- done with the newer payload. The caller has locked the rows. One statement looks for all of them: a look for each took half of a claim.
+create or replace function mdm._retire_superseded(p_job_ids bigint[], p_actor_principal_id uuid)
+returns setof bigint
+language plpgsql
+as $$
+declare
+  v_job record;
+begin
+  for v_job in
+    -- materialized, since a condition on the key would lure the planner into a walk over the index of all keys
+    with given as materialized (
+      select j.id, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no
+      from mdm.aa_job j
+      where j.id = any (p_job_ids))
+    select g.id, g.tenant_id, g.job_kind, n.id as newest_id
+    from given g
+    -- in two parts, as mdm._newest_of_key
+    cross join lateral (
+      (select o.id
+      from mdm.aa_job o
+      where o.tenant_id = g.tenant_id
+        and o.job_kind = g.job_kind
+        and o.idempotency_key = g.idempotency_key
+        and o.key_no > g.key_no
+      order by o.key_no desc
+      limit 1)
+      union all
+      (select o.id
+      from mdm.aa_job o
+      where g.tenant_id is null
+        and o.tenant_id is null
+        and o.job_kind = g.job_kind
+        and o.idempotency_key = g.idempotency_key
+        and o.key_no > g.key_no
+      order by o.tenant_id desc, o.key_no desc
+      limit 1)) n
+    where g.idempotency_key is not null
+    order by g.id
+  loop
+    update mdm.aa_job j
+    set status = 'done',
+      completed_at = clock_timestamp(),
+      last_error = format('superseded by %s', v_job.newest_id)
+    where j.id = v_job.id;
+    perform mdm.write_audit('job_done', p_actor_principal_id, v_job.tenant_id, 'job', v_job.id::text,
+      jsonb_build_object('job_kind', v_job.job_kind, 'superseded_by', v_job.newest_id));
+    return next v_job.id;
+  end loop;
+end
+$$;
+
+comment on function mdm._retire_superseded(bigint[], uuid) is
+  'Ends those of the locked jobs whose key has a newer generation as done and returns their ids. Private.';
+
+-- Gives a pending job a new payload, priority and, before its first attempt, time (D6). NULL keeps what the row has. A row that turns
+-- out to be claimed is neither written nor left locked: the lock waited for the claim's, and would now let the worker's finish wait for
+-- the producer. Rolling back the subtransaction lets go of it. The row is reached by id alone: with status in the condition the planner
+-- would walk the claim index and its dead entries. A job that waits for its lock key or a limit is let go: the next claim sees where it stands now.
+create or replace function mdm._update_pending(
+  p_job_id bigint,
+  p_payload jsonb,
+  p_priority int,
+  p_available_at timestamptz,
+  p_max_attempts int,
+  p_context jsonb,
+  p_lock_key text,
+  p_actor_principal_id uuid)
+returns boolean
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  v_job record;
+begin
+  select j.status, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no, j.lock_key, j.due_at
+  into v_job
+  from mdm.aa_job j
+  where j.id = p_job_id
+  for no key update;
+  if not found
+    or v_job.status <> 'pending'
+    -- it ran meanwhile, another producer made the next generation, and it was put back: what is written here would never run
+    or (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_key_no > v_job.key_no
+  then
+    raise exception using errcode = 'MJ000', message = 'not pending any more, or not the newest';
+  end if;
+
+  if p_lock_key <> v_job.lock_key then
+    -- it may have been its turn with the old one
+    perform mdm._wake_waiting(array[p_job_id], false, array[p_job_id]);
+  end if;
+  update mdm.aa_job j
+  set payload = coalesce(p_payload, j.payload),
+    priority = coalesce(p_priority, j.priority),
+    -- the closing job of a batch sleeps until that has ended
+    available_at = coalesce(
+      case when j.attempts = 0 and j.available_at <> '9999-12-30 00:00:00+00' then p_available_at end, j.due_at, j.available_at),
+    due_at = null,
+    -- a pending job has an attempt before it, whatever the new limit
+    max_attempts = greatest(p_max_attempts, least(j.attempts, 2147483646) + 1, case when p_max_attempts is null then j.max_attempts end),
+    context = coalesce(p_context, j.context),
+    lock_key = coalesce(p_lock_key, j.lock_key)
+  where j.id = p_job_id;
+  if v_job.lock_key is not null or v_job.due_at is not null then
+    -- others may go first now
+    perform mdm._wake_waiting(array[p_job_id], false);
+  end if;
+  insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+  select clock_timestamp(), 'job_enqueued', mdm._actor(p_actor_principal_id), session_user, v_job.tenant_id, 'job', p_job_id::text,
+    jsonb_build_object('job_kind', v_job.job_kind, 'idempotency_key', v_job.idempotency_key, 'updated', true)
+  from mdm.aa_job_kind k
+  where k.job_kind = v_job.job_kind
+    and k.audit_level = 'full';
+  return true;
+exception
+  when sqlstate 'MJ000' then
+    return false;
+end
+$$;
+
+comment on function mdm._update_pending(bigint, jsonb, int, timestamptz, int, jsonb, text, uuid) is
+  'Updates a job if it is still pending and the newest with its key. Otherwise returns false and leaves nothing '
+  'locked. Private.';
+
+-- Enqueue with an idempotency key (S10.1, D6): finds the newest job of the key, and keeps it, changes it or makes the next
+-- generation. Every round looks with a new snapshot: whoever loses a race against another producer, a claim or a purge looks again.
+create or replace function mdm._enqueue_keyed(
+  p_job_kind text,
+  p_payload jsonb,
+  p_tenant_id uuid,
+  p_idempotency_key text,
+  p_update boolean,
+  p_priority int,
+  p_available_at timestamptz,
+  p_max_attempts int,
+  p_context jsonb,
+  p_lock_key text,
+  p_actor_principal_id uuid,
+  out o_job_id bigint,
+  out o_outcome text)
+returns record
+language plpgsql
+as $$
+declare
+  v_newest record;
+begin
+  loop
+    v_newest := mdm._newest_of_key(p_tenant_id, p_job_kind, p_idempotency_key);
+    o_job_id := v_newest.o_id;
+    if o_job_id is not null and not p_update then
+      o_outcome := 'existing';
+      return;
+    elsif v_newest.o_status = 'pending' then
+      if mdm._update_pending(o_job_id, p_payload, p_priority, p_available_at, p_max_attempts, p_context, p_lock_key,
+        p_actor_principal_id)
+      then
+        o_outcome := 'updated';
+        return;
+      end if;
+    else
+      with job as (
+        insert into mdm.aa_job (
+          tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of, idempotency_key, key_no)
+        select p_tenant_id, k.job_kind, coalesce(p_priority, k.priority), coalesce(p_available_at, clock_timestamp()),
+          coalesce(p_payload, '{}'), p_context, coalesce(p_max_attempts, k.max_attempts), p_lock_key,
+          case when k.fair then coalesce(p_tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff') end, p_idempotency_key,
+          coalesce(v_newest.o_key_no + 1, 0)
+        from mdm.aa_job_kind k
+        where k.job_kind = p_job_kind
+        on conflict (tenant_id, job_kind, idempotency_key, key_no) where idempotency_key is not null do nothing
+        returning id),
+      audit as (
+        insert into mdm.aa_audit_log (
+          occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+        select clock_timestamp(), 'job_enqueued', mdm._actor(p_actor_principal_id), session_user, p_tenant_id, 'job', j.id::text,
+          jsonb_build_object('job_kind', p_job_kind, 'idempotency_key', p_idempotency_key)
+        from job j
+        join mdm.aa_job_kind k on k.job_kind = p_job_kind
+        where k.audit_level = 'full')
+      select j.id, 'inserted'
+      into o_job_id, o_outcome
+      from job j;
+      if found then
+        return;
+      end if;
+    end if;
+  end loop;
+end
+$$;
+
+comment on function mdm._enqueue_keyed(text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid) is
+  'Enqueues a validated job that has an idempotency key. The outcome is inserted, existing or updated. Private.';

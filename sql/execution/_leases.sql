@@ -1,0 +1,94 @@
+-- Locking jobs for the worker that holds their lease.
+
+-- Raises MJ001 and tells in the detail what became of the lease (D2).
+create or replace function mdm._raise_lease_lost(p_job_id bigint, p_lease_no bigint)
+returns void
+language plpgsql
+as $$
+declare
+  v_state text := mdm.lease_state(p_job_id, p_lease_no);
+begin
+  perform mdm._raise('MJ001', format('lease lost on job %s', coalesce(p_job_id::text, 'NULL')),
+    case when v_state in ('gone', 'recovered', 'claimed again', 'stopped') then v_state else 'already ended by this lease' end,
+    'Roll back and do not repeat the call: this worker no longer holds the job.');
+end
+$$;
+
+comment on function mdm._raise_lease_lost(bigint, bigint) is
+  'Raises MJ001; detail: gone, recovered, claimed again, stopped or already ended by this lease. Private.';
+
+-- Locks a job for the end of its run and returns it; MJ001 unless it is running under this lease (D2). The row is reached by id
+-- alone: with status in the condition the planner would walk the index of running rows and its dead entries. The lease,
+-- which is in no index, stands there: a lease that is lost never comes back, so the late worker neither waits for a producer who is
+-- changing its pending job nor deadlocks with one.
+create or replace function mdm._lock_leased(p_job_id bigint, p_lease_no bigint)
+returns mdm.aa_job
+language plpgsql
+as $$
+declare
+  v_job mdm.aa_job;
+begin
+  select j.*
+  into v_job
+  from mdm.aa_job j
+  where j.id = p_job_id
+    and j.lease_no = p_lease_no
+  for no key update;
+  if not found or v_job.status <> 'running' then
+    perform mdm._raise_lease_lost(p_job_id, p_lease_no);
+  end if;
+  return v_job;
+end
+$$;
+
+comment on function mdm._lock_leased(bigint, bigint) is 'The job, locked, or MJ001 when it is not running under this lease. Private.';
+
+-- Locks, in the order of id, those of the jobs that are running under the lease given for them; the others are passed over (D2). A
+-- lease that is lost never comes back, so what is not under it at a first look is not locked at all: a late worker neither waits for a
+-- producer who is changing its pending job nor deadlocks with one (enqueue_jobs goes by key). Hash joins: in nested loops over the
+-- arrays 5,000 jobs took 3 s.
+create or replace function mdm._lock_leased_many(
+  p_job_ids bigint[],
+  p_lease_nos bigint[],
+  p_retry_afters interval[],
+  out o_ids bigint[],
+  out o_retry_afters interval[])
+returns record
+language plpgsql
+set enable_nestloop = off
+set enable_hashjoin = on
+set jit = off
+as $$
+begin
+  if cardinality(p_job_ids) <> cardinality(p_lease_nos) then
+    perform mdm._raise('MJ005', format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
+      'Pass one lease number for each job id.');
+  end if;
+  with given as materialized (
+    select g.id, g.lease_no, min(g.retry_after) as retry_after
+    from unnest(p_job_ids, p_lease_nos, p_retry_afters) as g (id, lease_no, retry_after)
+    group by g.id, g.lease_no),
+  seen as materialized (
+    select j.id, j.status, j.lease_no
+    from mdm.aa_job j
+    where j.id = any (p_job_ids)),
+  locked as materialized (
+    select j.id, j.status, j.lease_no
+    from mdm.aa_job j
+    where j.id = any (array(
+      select s.id
+      from seen s
+      join given g on g.id = s.id and g.lease_no = s.lease_no
+      where s.status = 'running'))
+    order by j.id
+    for no key update)
+  select coalesce(array_agg(l.id order by l.id), '{}'), coalesce(array_agg(g.retry_after order by l.id), '{}')
+  into o_ids, o_retry_afters
+  from locked l
+  join given g on g.id = l.id and g.lease_no = l.lease_no
+  where l.status = 'running';
+end
+$$;
+
+comment on function mdm._lock_leased_many(bigint[], bigint[], interval[]) is
+  'Those of the jobs, locked, that are running under the lease given, each with its delay. Private.';

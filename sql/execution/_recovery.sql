@@ -1,0 +1,167 @@
+-- Recovering the jobs of workers that died, and deciding which job to blame.
+
+-- Appends the note of S8.1 to an error text, once: from the second time on it counts (D9).
+create or replace function mdm._recovery_note(p_last_error text)
+returns text
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  c_note constant text := '[stale-claim recovered]';
+  v_match text[] := regexp_match(p_last_error, '^(.*?) ?[[]stale-claim recovered[]](?: x([0-9]{1,9}))?$');
+  v_note text;
+begin
+  v_note := case
+    when v_match is null then c_note
+    else c_note || ' x' || (coalesce(v_match[2]::int, 1) + 1)
+  end;
+  return ltrim(mdm.cut_bytes(coalesce(v_match[1], p_last_error, ''), 8191 - octet_length(v_note)) || ' ' || v_note);
+end
+$$;
+
+comment on function mdm._recovery_note(text) is
+  'The error text with " [stale-claim recovered]" at its end, " x2", " x3" from the second on, at most 8,192 bytes. Private.';
+
+-- Whether a running job was claimed on a former primary, and so gets its attempt back if the run fails.
+--
+-- A promoted standby remembers that it has received WAL, and the time of the last commit that it replayed. That time
+-- and claimed_at both come from the former primary's clock. A server that has only restarted has received nothing, so
+-- a job that crashes it is still charged. A job that brings down one primary after another runs out of refunds.
+create or replace function mdm._interrupted_by_failover(p_claimed_at timestamptz, p_recoveries int)
+returns boolean
+language plpgsql
+as $$
+declare
+  c_max_refunds constant int := 5;
+begin
+  return p_recoveries < c_max_refunds
+    and pg_last_wal_receive_lsn() is not null
+    and coalesce(p_claimed_at <= pg_last_xact_replay_timestamp(), false);
+exception
+  when insufficient_privilege or feature_not_supported or object_not_in_prerequisite_state or internal_error then
+    -- Hosted servers may withhold these functions, which must not keep a failure from being recorded.
+    return false;
+end
+$$;
+
+comment on function mdm._interrupted_by_failover(timestamptz, int) is
+  'Whether a run began before this server was promoted, and its job has been recovered fewer than five times. Private.';
+
+-- The running jobs that were alone in their claim, and yet went silent together with one of these: claimed_by is the process that had them.
+-- Nobody can tell which of them killed it. The recovery of some is still to come, because their kind has a longer stale_ttl.
+-- A worker shows itself every third of the stale_ttl: it was dead half a stale_ttl after its last sign at the latest. Two jobs belong
+-- together when both can have died at one moment.
+create or replace function mdm._crashed_together(p_job_ids bigint[])
+returns bigint[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  if cardinality(p_job_ids) = 0 then
+    return p_job_ids;
+  end if;
+  return array(
+    with silent as materialized (
+      select j.id, j.claimed_by, j.claimed_together,
+        coalesce(j.heartbeat_at, j.claimed_at) as seen_at,
+        coalesce(j.heartbeat_at, j.claimed_at) + k.stale_ttl / 2 as dead_at
+      from mdm.aa_job_kind k
+      join mdm.aa_job j on j.job_kind = k.job_kind
+      where j.status = 'running'
+        and j.claimed_by = any (array(select r.claimed_by from mdm.aa_job r where r.id = any (p_job_ids))))
+    select s.id
+    from silent s
+    where s.claimed_together = 1
+      and exists (
+        select
+        from silent o
+        where o.id <> s.id
+          and o.claimed_by = s.claimed_by
+          and (o.id = any (p_job_ids) or s.id = any (p_job_ids))
+          and o.seen_at <= s.dead_at
+          and s.seen_at <= o.dead_at));
+end
+$$;
+
+comment on function mdm._crashed_together(bigint[]) is
+  'Running jobs, these and others, that were claimed alone and went silent in the same process at the same time as one of these. Private.';
+
+-- What recovery does to locked stale jobs (S8.1, D3). A crash charges only who was alone in it: a job that went silent together with
+-- others gets its attempt back and runs alone from then on; a job that was alone and has used up its attempts is dead. A job that runs
+-- alone and nevertheless always has company, because it kills late, is spared five times.
+create or replace function mdm._recover_locked(p_job_ids bigint[], p_together bigint[], out o_job_id bigint, out o_outcome text)
+returns setof record
+language plpgsql
+as $$
+declare
+  c_spared constant int := 5;
+  v_now timestamptz := clock_timestamp();
+  v_retired bigint[];
+  v_limited bigint[] := array(
+    select j.id
+    from mdm.aa_job j
+    where j.id = any (p_job_ids)
+      and j.limited_by is not null);
+begin
+  perform mdm._record_failed_attempt(j, 'no sign of life from ' || j.claimed_by) from mdm.aa_job j where j.id = any (p_job_ids);
+  v_retired := array(select r.id from mdm._retire_superseded(p_job_ids, null) r (id));
+  update mdm.aa_job j
+  set lease_no = null,
+    recoveries = least(j.recoveries, 2147483646) + 1
+  where j.id = any (v_retired);
+
+  return query
+    with stale as materialized (
+      select j.id, c.spared, c.interrupted, not (c.spared or c.interrupted) and j.attempts >= j.max_attempts as dead
+      from mdm.aa_job j
+      cross join lateral (
+        select (j.claimed_together > 1 or j.id = any (p_together)) and not (j.run_alone and j.recoveries >= c_spared) as spared,
+          mdm._interrupted_by_failover(j.claimed_at, j.recoveries) as interrupted) c
+      where j.id = any (p_job_ids)
+        and j.id <> all (v_retired)),
+    recovered as (
+      update mdm.aa_job j
+      set status = case when s.dead then 'dlq' else 'pending' end::mdm.job_status,
+        attempts = case when s.spared or s.interrupted then greatest(j.attempts - 1, 0) else j.attempts end,
+        run_alone = j.run_alone or s.spared,
+        recoveries = least(j.recoveries, 2147483646) + 1,
+        lease_no = null,
+        last_error = mdm._recovery_note(
+          -- no error but notes of earlier recoveries: whoever finds it dead needs a reason
+          case
+            when s.dead and coalesce(j.last_error, '') ~ '^([[]stale-claim recovered[]]( x[0-9]+)?)?$'
+              then concat_ws(' ', 'no sign of life from ' || j.claimed_by, nullif(j.last_error, ''))
+            else j.last_error
+          end),
+        available_at = coalesce(j.due_at, j.available_at),
+        due_at = null,
+        claimed_by = case when s.dead then j.claimed_by end,
+        claimed_at = case when s.dead then j.claimed_at end,
+        heartbeat_at = case when s.dead then j.heartbeat_at end,
+        completed_at = case when s.dead then v_now end
+      from stale s
+      where j.id = s.id
+        -- says the same; without it a plan of the empty table walks over all of a large one
+        and j.id = any (p_job_ids)
+      returning j.id, j.status, j.tenant_id, j.job_kind, j.last_error, j.attempts),
+    audit as (
+      insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+      select v_now, 'job_dlq', mdm._actor(null), session_user, r.tenant_id, 'job', r.id::text,
+        jsonb_build_object('job_kind', r.job_kind, 'last_error', r.last_error, 'attempts', r.attempts)
+      from recovered r
+      where r.status = 'dlq')
+    select r.id, r.status::text
+    from recovered r
+    union all
+    select t.id, 'done'
+    from unnest(v_retired) t (id);
+  if v_limited <> '{}' then
+    perform mdm._wake_waiting(v_limited, false);
+  end if;
+end
+$$;
+
+comment on function mdm._recover_locked(bigint[], bigint[]) is
+  'Recovers locked stale jobs; p_together: those of them that were not alone, though claimed alone; outcome pending, dlq or done. Private.';

@@ -1,0 +1,188 @@
+-- Computing run times from cron expressions and intervals.
+
+-- Expands one field of a cron expression. Each part is validated before it is expanded.
+create or replace function mdm._cron_field(p_field text, p_what text, p_first int, p_last int, p_names text[])
+returns int[]
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  v_field text := coalesce(nullif(lower(p_field), ''), '-');
+  v_part text;
+  v_match text[];
+  v_from int;
+  v_to int;
+  v_numbers int[] := array[]::int[];
+begin
+  for i in 1 .. cardinality(p_names) loop
+    exit when v_field !~ '[a-z]';
+    v_field := regexp_replace(v_field, format('[[:<:]](%s|%s)[[:>:]]', p_names[i], left(p_names[i], 3)),
+      (p_first + i - 1)::text, 'g');
+  end loop;
+  foreach v_part in array string_to_array(v_field, ',') loop
+    if p_what = 'day of the month' and v_part in ('l', '$') then
+      v_numbers := v_numbers || -1;
+      continue;
+    end if;
+    v_match := regexp_match(v_part, '^(?:[*]|([0-9]{1,2})(?:-([0-9]{1,2}))?)(?:/([0-9]{1,2}))?$');
+    v_from := coalesce(v_match[1]::int, p_first);
+    -- 5/15 is 5-59/15
+    v_to := coalesce(v_match[2]::int, case when v_match[3] is null then v_match[1]::int end, p_last);
+    -- Sunday is both 0 and 7, as in sat-sun
+    if p_what = 'weekday' and v_to = 0 and v_from > 0 then
+      v_to := 7;
+    end if;
+    if v_match is null or v_from < p_first or v_to > p_last or v_to < v_from or v_match[3]::int = 0 then
+      perform mdm._raise('MJ005', format('%L is not a valid %s in a cron expression', p_field, p_what),
+        format('The allowed values are %s to %s.', p_first, p_last),
+        'Use a number, a range (1-5), a list (1,3,5), a step (*/15) or *. '
+        'Instead of five fields you can use a macro such as @daily, or an interval such as 30s.');
+    end if;
+    v_numbers := v_numbers || array(select generate_series(v_from, v_to, coalesce(v_match[3]::int, 1)));
+  end loop;
+  return array(select distinct u.number from unnest(v_numbers) u (number));
+end
+$$;
+
+comment on function mdm._cron_field(text, text, int, int, text[]) is
+  'Returns the numbers that a cron field matches; -1 is the last day of the month. Raises MJ005 if invalid. Private.';
+
+-- Walks the calendar day by day, and evaluates all times of a matching day at once.
+create or replace function mdm._next_cron_time(p_cron text, p_timezone text, p_after timestamptz)
+returns timestamptz
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_fields text[] := regexp_split_to_array(btrim(left(p_cron, 200), E' \t\r\n'), '\s+');
+  v_minutes int[] := mdm._cron_field(v_fields[1], 'minute', 0, 59, '{}');
+  v_hours int[] := mdm._cron_field(v_fields[2], 'hour', 0, 23, '{}');
+  v_dates int[] := mdm._cron_field(v_fields[3], 'day of the month', 1, 31, '{}');
+  v_months int[] := mdm._cron_field(v_fields[4], 'month', 1, 12,
+    '{january,february,march,april,may,june,july,august,september,october,november,december}');
+  v_weekdays int[] := mdm._cron_field(v_fields[5], 'weekday', 0, 7,
+    '{sunday,monday,tuesday,wednesday,thursday,friday,saturday}');
+  v_wall timestamp := p_after at time zone p_timezone;
+  v_day date := v_wall;
+  v_on_date boolean;
+  v_on_weekday boolean;
+  v_next timestamptz;
+begin
+  if cardinality(v_fields) > 5 or length(p_cron) > 200 then
+    perform mdm._raise('MJ005', format('%L has more than the five fields of a cron expression', left(p_cron, 50)), null,
+      'The fields are minute, hour, day of the month, month and weekday. For seconds, use an interval such as 30s.');
+  end if;
+  -- leap days are at most eight years apart
+  for i in 0 .. 3000 loop
+    v_on_date := extract(day from v_day) = any (v_dates) or (-1 = any (v_dates) and extract(day from v_day + 1) = 1);
+    v_on_weekday := extract(dow from v_day) = any (v_weekdays) or extract(isodow from v_day) = any (v_weekdays);
+    -- as in cron: if both day fields are restricted, either one may match
+    if extract(month from v_day) = any (v_months)
+      and (case when v_fields[3] ~ '^\*' or v_fields[5] ~ '^\*' then v_on_date and v_on_weekday else v_on_date or v_on_weekday end)
+    then
+      select min(t.at)
+      into v_next
+      from (
+        select v_day + make_time(h.hour, m.minute, 0) as wall
+        from unnest(v_hours) h (hour)
+        cross join unnest(v_minutes) m (minute)
+        -- clocks change by at most two hours, so the answer is among the first candidates
+        where v_day + make_time(h.hour, m.minute, 0) > v_wall - interval '3 hours'
+        order by 1
+        limit 400) w
+      -- a skipped time moves forward with the clock; early and late are the two occurrences of a repeated time
+      cross join lateral (
+        select w.wall at time zone p_timezone as late, (w.wall - interval '1 day') at time zone p_timezone + interval '24 hours' as early) l
+      cross join lateral (values
+        (case when l.early at time zone p_timezone = w.wall then l.early else l.late end),
+        -- a schedule that matches every hour also runs in the repeated hour
+        (case when cardinality(v_hours) = 24 then l.late end)) t (at)
+      where t.at > p_after;
+      if v_next is not null then
+        return v_next;
+      end if;
+    end if;
+    v_day := v_day + 1;
+  end loop;
+  perform mdm._raise('MJ005', format('the cron expression %L never matches', p_cron),
+    format('No day in the eight years after %s matches it.', coalesce(p_after::text, 'NULL')),
+    'Correct the day or the month. For the last day of the month, use L.');
+  return null;
+end
+$$;
+
+comment on function mdm._next_cron_time(text, text, timestamptz) is
+  'Returns the next match of a five-field cron expression. Raises MJ005 if it is invalid or never matches. Private.';
+
+-- Tells an interval schedule from a cron expression.
+create or replace function mdm._schedule_interval(p_cron text)
+returns interval
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  v_every interval := case when p_cron !~ '[*]' then mdm._parse_duration(p_cron) end;
+begin
+  -- '02:00' looks like a time of day, and months and years have no fixed length
+  if v_every is not null and (
+    v_every < interval '1 second' or extract(epoch from v_every) % 1 <> 0 or p_cron ~* ':|mon|[0-9 ]y|p[^t]*m')
+  then
+    perform mdm._raise('MJ005', format('%L is not a valid interval for a schedule', p_cron), null,
+      'Use a whole number of seconds, such as 30s or 1h30m. For a time of day, months or years, use a cron expression.');
+  end if;
+  return v_every;
+end
+$$;
+
+comment on function mdm._schedule_interval(text) is
+  'Returns the interval of a schedule, or NULL for a cron expression. Raises MJ005 for an unusable one. Private.';
+
+-- Four zones with daylight saving time share their name with a fixed-offset abbreviation, which AT TIME ZONE prefers.
+create or replace function mdm._time_zone(p_name text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case upper(p_name)
+    when 'CET' then 'Europe/Brussels'
+    when 'MET' then 'Europe/Brussels'
+    when 'EET' then 'Europe/Athens'
+    when 'WET' then 'Europe/Lisbon'
+    else p_name
+  end;
+$$;
+
+comment on function mdm._time_zone(text) is 'Returns a name for the zone that is not also an abbreviation. Private.';
+
+-- Finds the latest run time that has passed. A binary search, because a long outage may have missed millions.
+create or replace function mdm._latest_time(p_schedule mdm.aa_job_schedule, p_now timestamptz)
+returns timestamptz
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_every interval := mdm._schedule_interval(p_schedule.cron);
+  v_at timestamptz := p_schedule.next_at;
+  -- the answer is at most this long after v_at
+  v_seconds double precision := extract(epoch from p_now - v_at);
+  v_next timestamptz;
+begin
+  if v_every is not null then
+    return mdm.next_time(p_schedule.cron, p_schedule.timezone, p_now) - v_every;
+  end if;
+  while v_seconds >= 60 loop
+    v_seconds := v_seconds / 2;
+    v_next := mdm.next_time(p_schedule.cron, p_schedule.timezone, v_at + make_interval(secs => v_seconds));
+    v_at := case when v_next <= p_now then v_next else v_at end;
+  end loop;
+  return v_at;
+end
+$$;
+
+comment on function mdm._latest_time(mdm.aa_job_schedule, timestamptz) is
+  'Returns the last run time of a due schedule that is not after p_now. Private.';
