@@ -13,7 +13,7 @@ declare
   v_more boolean := false;
 begin
   perform mdm._check_limit(p_limit);
-  if not mdm._lock_upkeep() then
+  if not mdm._try_lock_maintenance() then
     return false;
   end if;
   for v_part in
@@ -33,7 +33,7 @@ begin
       else
         v_count := case v_part.name
           when 'recover' then (select count(*) from mdm.recover_stale_jobs(v_limit))
-          when 'minutes' then mdm._note_minutes()
+          when 'minutes' then mdm._record_statistics()
           when 'purge' then mdm.purge_jobs(v_limit)
           when 'wake' then mdm._wake_jobs()
           when 'batches' then mdm.close_batches()

@@ -13,7 +13,7 @@ begin
     last_jobs = p_jobs
   where u.part = (select o.part from mdm.aa_job_upkeep o where o.part = p_part for update skip locked);
   -- the first time there is no row to skip, and an insert would wait for another one's
-  if not found and mdm._lock_upkeep() then
+  if not found and mdm._try_lock_maintenance() then
     insert into mdm.aa_job_upkeep (part, last_at, last_jobs)
     select p_part, clock_timestamp(), p_jobs
     where not exists (select from mdm.aa_job_upkeep o where o.part = p_part)

@@ -37,7 +37,7 @@ begin
         where j.status = 'done'
           and j.job_kind = v_kind.job_kind
           and j.completed_at < v_kind.completed_before
-          and (j.key_no = 0 or not mdm._has_older(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
+          and (j.key_no = 0 or not mdm._has_older_generation(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
         order by j.completed_at
         limit coalesce(p_limit, 1000) - cardinality(v_ids)
         for update skip locked)
@@ -48,7 +48,7 @@ begin
           and j.status = v_kind.status
           and j.job_kind = v_kind.job_kind
           and j.completed_at < v_kind.completed_before
-          and (j.key_no = 0 or not mdm._has_older(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
+          and (j.key_no = 0 or not mdm._has_older_generation(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
         order by j.completed_at
         limit coalesce(p_limit, 1000) - cardinality(v_ids)
         for update skip locked)

@@ -27,7 +27,7 @@ declare
   v_found record;
   v_count int := 0;
 begin
-  if mdm.bound_tenants() is not null or not mdm._lock_upkeep() then
+  if mdm.bound_tenants() is not null or not mdm._try_lock_maintenance() then
     return 0;
   end if;
   select u.* into v_last from mdm.aa_job_upkeep u where u.part = 'invariants';

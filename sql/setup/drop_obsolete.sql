@@ -2,6 +2,9 @@
 drop function if exists
   mdm._admit_jobs(bigint[], int),
   mdm._lock_limit(text, boolean),
+  mdm._has_older(uuid, text, text, int),
+  mdm._lock_upkeep(),
+  mdm._note_minutes(),
   mdm._next_jobs(mdm.aa_job, text, int, bigint[]),
   mdm._priority(int),
   mdm._blank_error(text),

@@ -45,7 +45,7 @@ def texts() -> dict[str, str]:
 def test_engine_names_nothing_of_the_kinds(empty_dsn: str, fresh_dsn: str, texts: dict[str, str]) -> None:
     schema.migrate(empty_dsn, engine_only=True)
     guests = names(fresh_dsn) - names(empty_dsn)
-    assert {"ddm_entity", "aa_email_log", "send_email", "_plan_deliveries", "reindex", "email_sent"} <= guests
+    assert {"ddm_entity", "aa_email_log", "send_email", "_create_deliveries", "reindex", "email_sent"} <= guests
     found = {path: guests & set(re.findall(r"\w+", texts[path])) for path in ENGINE}
     assert {path: named for path, named in found.items() if named} == {}
 

@@ -38,7 +38,7 @@ HISTORY: LiteralString = """
       n, 0, n / 30, n, n * n / 60.0, 9, n / 5.0, 2
     from generate_series(62, 10000) g, lateral (select (110 + 70 * cos(g * pi() / 720) + 20 * random())::int) c (n);
 
-    select mdm._note_minutes();
+    select mdm._record_statistics();
 """
 CAUSES = [
     "451 4.7.1 <user%s@example.org>: greylisted, try again later",

@@ -45,7 +45,7 @@ FILL: Final = """
     from generate_series(1, least(10079, {jobs} / 10)) m, generate_series(0, 9) k
     where m > 5;
 
-    select mdm._note_minutes();
+    select mdm._record_statistics();
     -- The worst moment: five minutes after maintenance.
     delete from mdm.aa_job_minute where minute > now() - interval '5 min';
     select count(*) from mdm.claim_job('bench/1/a', array['kind_1'], null, 50);

@@ -33,7 +33,7 @@ begin
   end if;
   -- a large backlog is planned bit by bit, for as long as there is something to post
   loop
-    v_planned := mdm._plan_deliveries(1000);
+    v_planned := mdm._create_deliveries(1000);
     v_now := clock_timestamp();
     -- The lookups are not plain joins: with the statistics of an emptied table, those would scan it once for each row.
     return query

@@ -62,7 +62,7 @@ begin
   select array_agg(g.event_id)
   into v_events
   from given_up g;
-  perform mdm._end_events(v_events);
+  perform mdm._mark_events_dispatched(v_events);
   return coalesce(cardinality(v_events), 0);
 end
 $$;

@@ -38,7 +38,7 @@ begin
     and d.lease_no = p_lease_no;
 
   perform mdm._update_endpoints(v_endpoints, p_results);
-  perform mdm._end_events(v_events);
+  perform mdm._mark_events_dispatched(v_events);
   return v_count;
 end
 $$;

@@ -27,7 +27,7 @@ begin
   -- says to mdm._entity_writers what this transaction is; where somebody keeps the lock, other reindexes wait for this transaction as for any
   perform pg_try_advisory_xact_lock_shared(1835298162, 0);
   v_type_id := mdm._reindex_type(v_job.payload);
-  v_place := mdm._reindex_place(v_job, v_type_id);
+  v_place := mdm._start_or_resume_reindex(v_job, v_type_id);
   if v_place -> 'waits_for' <> '[]' and v_place -> 'waits_for' ?| mdm._entity_writers() then
     return query select 0, 0, false, 'transactions that write to ddm_entity since before this pass'::text;
     return;
@@ -38,7 +38,7 @@ begin
   into v_locked, v_blocked_at
   from mdm._lock_entities(v_rows.ids) l;
   rows_rebuilt := cardinality(v_locked);
-  rows_changed := mdm._build_vectors(v_locked);
+  rows_changed := mdm._update_search_vectors(v_locked);
   is_last := v_blocked_at is null and cardinality(v_rows.ids) < v_limit;
   blocked_by := 'a transaction that holds entity ' || v_blocked_at;
   -- the place where the rows were found, not where a writer may have moved the last one

@@ -1,6 +1,10 @@
 -- Private functions of earlier releases that nothing calls any more.
 drop function if exists
   mdm._abandon_emails(bigint[], boolean),
+  mdm._build_vectors(uuid[]),
+  mdm._end_events(bigint[]),
+  mdm._plan_deliveries(int),
+  mdm._reindex_place(mdm.aa_job, uuid),
   mdm._abandon_imports(bigint[], boolean),
   mdm._abandon_scans(bigint[], boolean),
   mdm._forget_progress(bigint[]),

@@ -7,19 +7,13 @@
 \ir ../../setup/as_owner.sql
 
 -- [common]
-\ir ../common/_refuse.sql
-\ir ../common/_uuid_of.sql
-\ir ../common/_is_enabled.sql
-\ir ../common/_claimed_job.sql
-\ir ../common/_dead_jobs.sql
-\ir ../common/_open_payloads.sql
+\ir ../common/_input.sql
+\ir ../common/_jobs.sql
 
 -- [email]
-\ir ../email/_check_email.sql
-\ir ../email/_email_suppressed.sql
+\ir ../email/_messages.sql
 \ir ../email/send_email.sql
 \ir ../email/mark_email.sql
-\ir ../email/_record_email.sql
 \ir ../email/record_email.sql
 \ir ../email/record_email_sent.sql
 \ir ../email/settle_emails.sql
@@ -51,14 +45,8 @@
 \ir ../import/settle_imports.sql
 
 -- [index]
-\ir ../index/_attribute_index_name.sql
-\ir ../index/_gin_index_name.sql
-\ir ../index/_index_literal.sql
-\ir ../index/_attribute_index.sql
-\ir ../index/_gin_index.sql
-\ir ../index/_index_job.sql
-\ir ../index/_index_ddl.sql
-\ir ../index/_set_index_status.sql
+\ir ../index/_definitions.sql
+\ir ../index/_builds.sql
 \ir ../index/enqueue_index_sync.sql
 \ir ../index/enqueue_gin_backfill.sql
 \ir ../index/sync_index.sql
@@ -68,12 +56,8 @@
 \ir ../index/lock_index_builds.sql
 
 -- [outbox]
-\ir ../outbox/_holds_lease.sql
-\ir ../outbox/_plan_deliveries.sql
-\ir ../outbox/_retry_after.sql
-\ir ../outbox/_update_endpoints.sql
-\ir ../outbox/_store_deliveries.sql
-\ir ../outbox/_end_events.sql
+\ir ../outbox/_endpoints.sql
+\ir ../outbox/_deliveries.sql
 \ir ../outbox/enqueue_outbox_dispatch.sql
 \ir ../outbox/claim_deliveries.sql
 \ir ../outbox/record_deliveries.sql
@@ -85,14 +69,8 @@
 \ir ../outbox/settle_outbox.sql
 
 -- [reindex]
-\ir ../reindex/_entity_search_vector.sql
-\ir ../reindex/_entity_writers.sql
-\ir ../reindex/_reindex_type.sql
-\ir ../reindex/_reindex_digest.sql
-\ir ../reindex/_reindex_place.sql
-\ir ../reindex/_reindex_rows.sql
-\ir ../reindex/_lock_entities.sql
-\ir ../reindex/_build_vectors.sql
+\ir ../reindex/_vectors.sql
+\ir ../reindex/_progress.sql
 \ir ../reindex/forget_progress.sql
 \ir ../reindex/reindex_chunk.sql
 \ir ../reindex/reindex_step.sql

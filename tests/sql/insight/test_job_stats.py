@@ -48,7 +48,7 @@ def test_job_stats_leave_a_flood_to_maintenance_and_say_so(fresh_dsn: str, conne
     done(conn, "5 min")
     assert [row["job_kind"] for row in call(conn, "job_stats", period="day")] == [None]
     for recorded in (20_001, 20_002):
-        conn.execute("select mdm._note_minutes()")
+        conn.execute("select mdm._record_statistics()")
         assert value(conn, "select sum(done) from mdm.aa_job_minute") == recorded
         assert totals(conn, "day")[0] == 20_002
 

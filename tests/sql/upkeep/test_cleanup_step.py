@@ -36,7 +36,7 @@ def test_cleanup_step_refuses_a_limit_out_of_range(conn: Connection, limit: int)
 
 PARTS = {
     "recover": "recover_stale_jobs",
-    "minutes": "_note_minutes",
+    "minutes": "_record_statistics",
     "purge": "purge_jobs",
     "bulk_import": "settle_imports",
     "email_send": "settle_emails",

@@ -1,6 +1,6 @@
 -- Whether this transaction may do the upkeep: one at a time does, and nobody waits. The lock is the row of the kind cleanup_jobs, since an
 -- advisory lock could be taken, and kept, by any login of the database.
-create or replace function mdm._lock_upkeep()
+create or replace function mdm._try_lock_maintenance()
 returns boolean
 language plpgsql
 as $$
@@ -13,5 +13,5 @@ begin
 end
 $$;
 
-comment on function mdm._lock_upkeep() is
+comment on function mdm._try_lock_maintenance() is
   'Takes the maintenance lock for this transaction. Returns false if another session holds it. Private.';

@@ -1,3 +1,5 @@
+-- Helpers of explain_job.
+
 -- Why no runner takes a job, in words; no row = one could. A standby knows of no runners.
 create or replace function mdm._explain_runners(p_job mdm.aa_job)
 returns table (reason text, detail text)
@@ -29,3 +31,25 @@ $$;
 
 comment on function mdm._explain_runners(mdm.aa_job) is
   'Explains why no runner can claim a pending job: none serves its kind or tenant, or all workers are busy. Returns no row if one can. Private.';
+
+-- How many due jobs of the same kind go before this one, counted to 1,000.
+create or replace function mdm._jobs_ahead(p_job mdm.aa_job, p_now timestamptz)
+returns int
+language plpgsql
+as $$
+begin
+  return (
+    select count(*)::int
+    from (
+      select
+      from mdm.aa_job j
+      where j.status = 'pending'
+        and j.job_kind = p_job.job_kind
+        and (j.priority, j.available_at, j.id) < (p_job.priority, p_job.available_at, p_job.id)
+        and j.available_at <= p_now
+      order by j.priority, j.available_at, j.id
+      limit 1000) a);
+end
+$$;
+
+comment on function mdm._jobs_ahead(mdm.aa_job, timestamptz) is 'Counts the due jobs of the same kind that are ahead of a job, up to 1,000. Private.';

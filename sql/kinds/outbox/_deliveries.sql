@@ -1,0 +1,136 @@
+-- The life of a delivery, which is one event for one endpoint.
+
+-- Whether a job runs under a lease: what it has taken is its own for so long, and free again when it ended or was recovered.
+-- A login that is bound to tenants does not see the jobs of others, and must not take their leases for gone.
+-- Not "status = 'running'": that would lure the planner into the partial index over all running rows, which is
+-- full of dead entries.
+create or replace function mdm._holds_lease(p_job_id bigint, p_lease_no bigint)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select exists (
+    select
+    from mdm.aa_job j
+    where j.id = p_job_id
+      and j.lease_no = p_lease_no
+      and j.claimed_at is not null
+      and j.completed_at is null)
+    or (p_job_id is not null
+      and mdm.bound_tenants() is not null
+      and not exists (select from mdm.aa_job j where j.id = p_job_id));
+$$;
+
+comment on function mdm._holds_lease(bigint, bigint) is 'Whether the job runs under this lease, or may do so as one that the login does not see; false for NULL. Private.';
+
+-- Makes the deliveries of new outbox events (S2.4): one an endpoint that wants the event. Each event has a state of its own; a cursor
+-- over ids would skip what commits late.
+create or replace function mdm._create_deliveries(p_limit int)
+returns int
+language plpgsql
+as $$
+declare
+  v_events int;
+begin
+  with events as materialized (
+    select o.id, o.tenant_id, o.event_type
+    from mdm.aa_outbox_event o
+    where o.planned_at is null
+      and o.dispatched_at is null
+    order by o.id
+    limit p_limit
+    for no key update skip locked
+  ),
+  planned as (
+    insert into mdm.aa_webhook_delivery (event_id, endpoint_id, available_at)
+    select e.id, w.id, clock_timestamp()
+    from events e
+    join mdm.aa_webhook_endpoint w on w.tenant_id = e.tenant_id
+    where w.enabled
+      and (w.event_types = '{}' or e.event_type = any (w.event_types))
+    returning event_id
+  ),
+  -- what nobody wants has come to its end
+  noted as (
+    update mdm.aa_outbox_event o
+    set planned_at = clock_timestamp(),
+      dispatched_at = case when o.id not in (select p.event_id from planned p) then clock_timestamp() end
+    where o.id = any (array(select e.id from events e))
+    returning o.id
+  )
+  select count(*)
+  into v_events
+  from noted;
+  return v_events;
+end
+$$;
+
+comment on function mdm._create_deliveries(int) is
+  'Makes the deliveries of up to p_limit new events and returns how many events there were. Private.';
+
+-- Stores the outcome of posts (S2.4). Only what was taken under this lease: whatever was freed meanwhile is somebody else's.
+create or replace function mdm._store_deliveries(p_job_id bigint, p_lease_no bigint, p_results jsonb)
+returns table (event_id bigint, endpoint_id uuid, answered boolean)
+language plpgsql
+as $$
+#variable_conflict use_column
+begin
+  return query
+  with results as materialized (
+    select r.event_id, r.endpoint_id, r.status, mdm.cut_bytes(r.error, 2000) as error, r.retry_after
+    from jsonb_to_recordset(p_results) as r (event_id bigint, endpoint_id uuid, status int, error text, retry_after double precision)
+    where r.status is not null or r.error is not null
+  )
+  update mdm.aa_webhook_delivery d
+  set status = case
+      when r.error is null then 'delivered'
+      when d.attempts + 1 >= k.max_attempts then 'dlq'
+      else 'failed'
+    end::mdm.webhook_delivery_status,
+    attempts = d.attempts + 1,
+    response_status = r.status,
+    last_error = r.error,
+    job_id = null,
+    lease_no = null,
+    available_at = clock_timestamp()
+      + greatest(mdm.backoff(d.attempts + 1, k.base_delay, k.max_delay, k.jitter, random()), mdm._retry_after(r.retry_after)),
+    completed_at = case when r.error is null or d.attempts + 1 >= k.max_attempts then clock_timestamp() end
+  from results r
+  join mdm.aa_job_kind k on k.job_kind = 'outbox_dispatch'
+  where d.event_id = r.event_id
+    and d.endpoint_id = r.endpoint_id
+    and d.job_id = p_job_id
+    and d.lease_no = p_lease_no
+  returning d.event_id, d.endpoint_id, r.status is not null;
+end
+$$;
+
+comment on function mdm._store_deliveries(bigint, bigint, jsonb) is
+  'Stores posts taken under a lease: delivered, failed (available_at = backoff of the kind) or dlq; returns them. Private.';
+
+-- The last delivery of an event ends it (S2.4); locked, since two sessions may end the last two.
+create or replace function mdm._mark_events_dispatched(p_event_ids bigint[])
+returns void
+language plpgsql
+as $$
+begin
+  perform
+  from mdm.aa_outbox_event o
+  where o.id = any (p_event_ids)
+  order by o.id
+  for no key update;
+  update mdm.aa_outbox_event o
+  set dispatched_at = clock_timestamp()
+  where o.id = any (p_event_ids)
+    and o.dispatched_at is null
+    and not exists (
+      select
+      from mdm.aa_webhook_delivery d
+      where d.event_id = o.id
+        and d.completed_at is null);
+end
+$$;
+
+comment on function mdm._mark_events_dispatched(bigint[]) is
+  'Sets dispatched_at on those events whose deliveries have all completed. Private.';

@@ -1,0 +1,182 @@
+-- The job scan behind list_jobs and search_jobs: filters, candidates and payload matching.
+
+-- Rejects a malformed search before it starts, so that a typo is not mistaken for "no such job".
+create or replace function mdm._read_search(p_filter jsonb)
+returns jsonb
+language plpgsql
+as $$
+declare
+  v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'), array[
+    'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'delayed', 'job_kind', 'status', 'tenant', 'tenant_id',
+    'completed_after', 'completed_before', 'last_error', 'similar_error']);
+  v_key text;
+begin
+  foreach v_key in array array['text', 'idempotency_key', 'lock_key'] loop
+    if jsonb_typeof(v_filter -> v_key) not in ('string', 'number') or v_filter ->> v_key = '' then
+      perform mdm._raise('MJ005', format('%s must be a non-empty string', v_key), null,
+        format('For example: {"%s": "order-4711"}.', v_key));
+    end if;
+  end loop;
+  if v_filter ? 'batch' and coalesce(v_filter ->> 'batch', '') !~ '^[0-9]{1,18}$' then
+    perform mdm._raise('MJ005', 'batch must be a job ID', null, 'Use the ID that mdm.enqueue_batch returned.');
+  end if;
+  if v_filter -> 'delayed' <> 'true' then
+    perform mdm._raise('MJ005', 'delayed must be true', null, 'Omit it to include jobs that are due.');
+  end if;
+  if jsonb_typeof(v_filter -> 'payload') <> 'object'
+    or v_filter @? 'strict $.payload.*.type() ? (@ == "object" || @ == "array" || @ == "null")'
+  then
+    perform mdm._raise('MJ005', 'payload must map field names to strings, numbers or booleans', null,
+      'Use dots for nested fields, for example {"payload": {"order.id": 4711}}.');
+  end if;
+  return v_filter;
+end
+$$;
+
+comment on function mdm._read_search(jsonb) is 'Validates a filter of search_jobs. Raises MJ005 if it is invalid. Private.';
+
+-- A redacted value is never compared, so a search cannot be used to confirm a guess.
+create or replace function mdm._payload_has_field(p_payload jsonb, p_path text[], p_value text, p_redact text[])
+returns boolean
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  c_visible_depth constant int := 30;  -- _redact hides everything deeper
+  v_key text;
+  v_hidden text;
+begin
+  foreach v_hidden in array p_redact loop
+    foreach v_key in array p_path loop
+      if lower(v_key) = lower(v_hidden) or cardinality(p_path) > c_visible_depth then
+        return false;
+      end if;
+    end loop;
+  end loop;
+  -- The text of an object or array could contain redacted values.
+  return coalesce(jsonb_typeof(p_payload #> p_path) not in ('object', 'array') and p_payload #>> p_path = p_value, false);
+end
+$$;
+
+comment on function mdm._payload_has_field(jsonb, text[], text, text[]) is
+  'Tests whether the payload has an unredacted scalar at p_path whose text equals p_value. Private.';
+
+-- Redacts before it compares, so a search cannot be used to confirm a guess.
+create or replace function mdm._payload_has_value(p_payload jsonb, p_values jsonb, p_redact text[])
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select jsonb_path_exists(
+    case when p_redact = '{}' then p_payload else mdm._redact(p_payload, p_redact, 0) end,
+    'strict $.**{1 to 30} ? (@ == $text || @ == $number)',
+    p_values);
+$$;
+
+comment on function mdm._payload_has_value(jsonb, jsonb, text[]) is
+  'Tests whether any unredacted payload value equals the "text" or the "number" of p_values. Private.';
+
+-- A page lists many jobs, so a payload that would be slow to redact or print is left out.
+create or replace function mdm._payload_preview(p_payload jsonb, p_redact text[])
+returns text
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  c_max_bytes constant int := 16384;
+  c_max_characters constant int := 200;
+  v_text text;
+begin
+  -- The stored size is free to read; the concatenation decompresses. A short number can print as 100,000 digits.
+  if pg_column_size(p_payload) > c_max_bytes
+    or pg_column_size(p_payload || '{}') > c_max_bytes
+    or p_payload @? 'strict $.** ? (@ > 1e1000 || @ < -1e1000)'
+  then
+    return '[large payload]';
+  end if;
+  v_text := mdm._redact(p_payload, p_redact, 0)::text;
+  return case when length(v_text) > c_max_characters then left(v_text, c_max_characters - 1) || '…' else v_text end;
+end
+$$;
+
+comment on function mdm._payload_preview(jsonb, text[]) is 'Returns the first 200 characters of a redacted payload. Private.';
+
+-- The next jobs for search_jobs to examine. An idempotency key or a batch leads straight to its jobs.
+create or replace function mdm._search_candidates(p_filter jsonb, p_before jsonb, p_rows int)
+returns bigint[]
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $$
+declare
+  v_before_id bigint := coalesce((p_before ->> 2)::bigint, 9223372036854775807);
+  v_key text := p_filter ->> 'idempotency_key';
+  v_kind text := p_filter ->> 'job_kind';
+  v_tenant_id uuid := (p_filter ->> 'tenant_id')::uuid;
+  v_batch_id bigint := (p_filter ->> 'batch')::bigint;
+  v_kinds text[] := array(select k.job_kind from mdm.aa_job_kind k where v_kind is null or k.job_kind = v_kind);
+  v_priority int := coalesce((p_before ->> 0)::int, -2147483648);
+  v_at timestamptz := coalesce((p_before ->> 1)::timestamptz, '-infinity');
+begin
+  if v_batch_id is not null then
+    return array(
+      select m.id
+      from mdm._batches() b
+      cross join unnest(b.member_ids) m (id)
+      where b.job_id = v_batch_id
+        and m.id < v_before_id
+        -- A login that can see the callback can see the whole batch.
+        and exists (select from mdm.aa_job c where c.id = v_batch_id)
+      order by m.id desc
+      limit p_rows);
+  elsif v_key is not null then
+    -- The key's index begins with the tenant and the kind, so probe it for each pair.
+    return array(
+      select f.id
+      from (
+        select j.id
+        from mdm.aa_job j
+        where j.tenant_id is null and j.job_kind = any (v_kinds) and j.idempotency_key = v_key
+        union all
+        select o.id
+        from mdm.aa_tenant t
+        cross join lateral (
+          select j.id
+          from mdm.aa_job j
+          where j.tenant_id = t.id and j.job_kind = any (v_kinds) and j.idempotency_key = v_key
+          offset 0) o
+        where v_tenant_id is null or t.id = v_tenant_id
+        offset 0) f
+      where f.id < v_before_id
+      order by f.id desc
+      limit p_rows);
+  elsif p_filter ? 'delayed' then
+    -- Skips the due jobs inside the index, without reading their rows.
+    return array(
+      select d.id
+      from unnest(v_kinds) k (job_kind)
+      cross join lateral (
+        select j.id, j.priority, j.available_at
+        from mdm.aa_job j
+        where j.status = 'pending' and j.job_kind = k.job_kind
+          and j.available_at > statement_timestamp() and j.available_at < 'infinity'
+          and (j.priority, j.available_at, j.id) > (v_priority, v_at, v_before_id)
+        order by j.priority, j.available_at, j.id
+        limit p_rows) d
+      order by d.priority, d.available_at, d.id
+      limit p_rows);
+  end if;
+  return array(
+    select w.id
+    from mdm._page_job_ids((p_filter ->> 'status')::mdm.job_status, v_kind, v_tenant_id, p_before, p_rows) w (id));
+end
+$$;
+
+comment on function mdm._search_candidates(jsonb, jsonb, int) is
+  'Returns the IDs of up to p_rows jobs after the key p_before that could match a search, in result order. Private.';
