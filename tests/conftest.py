@@ -14,7 +14,12 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from pytest_postgresql import factories
 
-from cluster import (
+from devkit import devserver
+from devkit.devserver import Server
+from devkit.leftovers import begin_run
+from jobrunner import schema
+from parts import PARTS, has_only_slow_tests, is_in_part
+from servers.cluster import (
     PgServer,
     clean,
     database,
@@ -25,11 +30,6 @@ from cluster import (
     running_server,
     what_it_holds,
 )
-from devkit import devserver
-from devkit.devserver import Server
-from jobrunner import schema
-from leftovers import begin_run
-from parts import PARTS, has_only_slow_tests, is_in_part
 from sqlcoverage import GATE, sql_coverage
 
 Connection = psycopg.Connection[Any]

@@ -1,1 +1,1 @@
-"""For a checkout: the throw-away server, the demo, the benchmark and the chaos runs. Not part of the product."""
+"""Tools for a checkout: the development server, the demo, the benchmarks and the manual. Not in the wheel."""

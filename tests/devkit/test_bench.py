@@ -12,8 +12,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from cluster import ROOT, missing
 from devkit import devserver
+from servers.cluster import ROOT, missing
 
 pytestmark = pytest.mark.any_version
 

@@ -13,10 +13,10 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from cluster import ROOT, make_base
 from devkit import devbinaries, devdb, devserver
 from devkit.devserver import DevServerError, Server
 from jobrunner.db.dsn import resolve_dsn
+from servers.cluster import ROOT, make_base
 
 # What does not depend on which server it is: the other leg starts servers enough.
 any_server = pytest.mark.any_version

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from cluster import ROOT
 from devkit.demo.ports import free_port
 from docpages import blocks
-from jobs import Connection, make_kind
+from factories.jobs import Connection, make_kind
 from runnerkit import TERM, eventually, jobrunner
 from scraped import get
+from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 

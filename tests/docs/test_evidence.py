@@ -6,9 +6,9 @@ import re
 
 import pytest
 
-from cluster import ROOT
-from devkit.chaos.kinds import WINDOWS
-from devkit.chaos.windows import ALL
+from chaos.kinds import WINDOWS
+from chaos.windows import ALL
+from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 

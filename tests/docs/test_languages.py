@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from cluster import ROOT, PgServer, missing
 from docpages import blocks
-from jobs import Connection, make_kind, rows
-from pgbouncer import pgbouncer
+from factories.jobs import Connection, make_kind, rows
+from servers.cluster import ROOT, PgServer, missing
+from servers.pgbouncer import pgbouncer
 
 pytestmark = pytest.mark.any_version
 

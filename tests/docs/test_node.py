@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from cluster import ROOT, missing
 from docpages import blocks
-from jobs import Connection, enqueue, make_kind, rows
+from factories.jobs import Connection, enqueue, make_kind, rows
+from servers.cluster import ROOT, missing
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 

@@ -11,8 +11,8 @@ import pytest
 from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 
-from cluster import ROOT, PgServer, missing
 from docpages import Session, blocks, commands, environment, matches, normalised, pages
+from servers.cluster import ROOT, PgServer, missing
 
 pytestmark = pytest.mark.any_version
 

@@ -10,8 +10,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from cluster import ROOT
 from devkit.manual import catalog, error_codes, generate
+from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from cluster import ROOT
 from devkit.manual import site
+from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 

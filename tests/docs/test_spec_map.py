@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from cluster import ROOT
+from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 

@@ -4,12 +4,24 @@ import subprocess
 
 import pytest
 
-from cluster import database
+from factories.jobs import (
+    call,
+    enqueue,
+    finish,
+    make_job,
+    make_kind,
+    make_tenant,
+    refused,
+    rows,
+    status,
+    value,
+    violations,
+)
 from incli import run
 from installed import bind_to_tenant, hand_to_plain_owner, program
 from jobrunner import schema
-from jobs import call, enqueue, finish, make_job, make_kind, make_tenant, refused, rows, status, value, violations
 from runnerkit import drain, eventually
+from servers.cluster import database
 from sessions import background, result
 
 WORKER = "test_mdm_worker"

@@ -10,14 +10,27 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from cluster import ROOT, PgServer, database, make_logins
+from factories.jobs import (
+    age,
+    call,
+    claim_one,
+    enqueue,
+    fail,
+    job,
+    make_kind,
+    make_tenant,
+    recover,
+    rows,
+    status,
+    violations,
+)
+from handlers.basic import TABLE
 from incli import run
 from installed import dump, install, program
 from jobrunner import schema
 from jobrunner.errors import SchemaError
-from jobs import age, call, claim_one, enqueue, fail, job, make_kind, make_tenant, recover, rows, status, violations
 from runnerkit import jobrunner
-from testhandlers import TABLE
+from servers.cluster import ROOT, PgServer, database, make_logins
 
 TABLES: LiteralString = """
     select c.relname from pg_class c
@@ -66,7 +79,7 @@ def test_strangers_job_goes_its_way_with_the_real_runner(engine: psycopg.Connect
     engine.execute(TABLE)
     make_kind(engine, "effect")
     job_id = enqueue(engine, "effect", {"label": "done"}, tenant_id=make_tenant(engine))
-    with jobrunner(engine_dsn, "--kinds", "effect", "--handlers", "testhandlers", "--drain") as runner:
+    with jobrunner(engine_dsn, "--kinds", "effect", "--handlers", "handlers.basic", "--drain") as runner:
         assert runner.end() == 0, runner.log
     assert status(engine, job_id) == "done"
     assert rows(engine, "select job_id, label from public.effect") == [{"job_id": job_id, "label": "done"}]

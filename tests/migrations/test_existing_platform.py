@@ -9,12 +9,12 @@ from typing import Any, LiteralString
 import psycopg
 import pytest
 
-from cluster import PgServer
+from factories.jobs import actions, claim_one, enqueue, finish, value
 from installed import dump, try_install
 from jobrunner import schema
 from jobrunner.errors import JobrunnerError
 from jobrunner.schema.files import text_of
-from jobs import actions, claim_one, enqueue, finish, value
+from servers.cluster import PgServer
 
 Connection = psycopg.Connection[Any]
 

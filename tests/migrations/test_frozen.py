@@ -4,12 +4,12 @@ import shutil
 
 import pytest
 
-from cluster import ROOT
+from factories.jobs import value
 from installed import install, try_install
 from jobrunner import schema
 from jobrunner.errors import SchemaError
 from jobrunner.schema import files
-from jobs import value
+from servers.cluster import ROOT
 
 
 @pytest.mark.smoke

@@ -8,13 +8,7 @@ import sys
 import psycopg
 import pytest
 
-from cluster import ROOT, database
-from incli import run
-from installed import bind_to_tenant, dump, hand_to_plain_owner, install, try_install
-from jobrunner import schema
-from jobrunner.errors import SchemaError
-from jobrunner.schema import session
-from jobs import (
+from factories.jobs import (
     enqueue,
     make_kind,
     make_tenant,
@@ -23,8 +17,14 @@ from jobs import (
     status,
     value,
 )
-from pgbouncer import pgbouncer, through
+from incli import run
+from installed import bind_to_tenant, dump, hand_to_plain_owner, install, try_install
+from jobrunner import schema
+from jobrunner.errors import SchemaError
+from jobrunner.schema import session
 from runnerkit import drain
+from servers.cluster import ROOT, database
+from servers.pgbouncer import pgbouncer, through
 
 NO_ROLES = ("engine.sql", "-v", "no_roles=on")
 

@@ -9,10 +9,10 @@ from typing import LiteralString
 import psycopg
 import pytest
 
-from cluster import PgServer
+from factories.jobs import Connection, call, claim_one, enqueue, finish, make_kind, rows, value
 from installed import dump, install
 from jobrunner import schema
-from jobs import Connection, call, claim_one, enqueue, finish, make_kind, rows, value
+from servers.cluster import PgServer
 from sessions import background, result
 
 Upgrade = Callable[[], None]

@@ -10,7 +10,6 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from cluster import ROOT, PgServer, database
 from devkit.devserver import Server
 from installed import dump, install, program
 from jobrunner import schema
@@ -19,6 +18,7 @@ from jobrunner.errors import SchemaError
 from jobrunner.schema import session
 from jobrunner.schema.files import migration_files, text_of
 from runnerkit import eventually
+from servers.cluster import ROOT, PgServer, database
 from sessions import background, result, sqlstate, wait_until_blocked
 
 MIGRATE = "import sys; from jobrunner.schema import migrate; migrate(sys.argv[1])"

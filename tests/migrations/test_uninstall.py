@@ -3,12 +3,12 @@
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from entities import add_entities, make_type
+from factories.entities import add_entities, make_type
+from factories.jobs import enqueue, make_job, make_tenant, status, value
 from incli import run
 from installed import bind_to_tenant, dump
 from jobrunner import schema
 from jobrunner.errors import JobrunnerError
-from jobs import enqueue, make_job, make_tenant, status, value
 from runnerkit import eventually
 from sessions import background, result
 

@@ -14,12 +14,12 @@ from typing import Any, LiteralString
 import psycopg
 import pytest
 
-from cluster import PgServer, database
 from devkit.devserver import Server
+from factories.jobs import claim_one, enqueue, finish, rows, status, value
 from installed import dump, install
 from jobrunner import schema
-from jobs import claim_one, enqueue, finish, rows, status, value
 from runnerkit import eventually, serving
+from servers.cluster import PgServer, database
 
 DONE_AT_ONCE: LiteralString = "select status = 'done' and attempts = 1 from mdm.aa_job where id = %s"
 BEFORE = Path(__file__).with_name("installed_before_0007.sql.gz")

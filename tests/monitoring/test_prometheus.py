@@ -16,14 +16,14 @@ from typing import Any
 import prometheus_client
 import pytest
 
-from cluster import ROOT, missing
 from devkit.demo.ports import free_port
+from factories.jobs import Connection, enqueue, make_job, make_kind
 from jobrunner.db.connect import Target
 from jobrunner.metrics.exporter import gauges, make_registry
 from jobrunner.metrics.meter import PrometheusMeter
-from jobs import Connection, enqueue, make_job, make_kind
 from runnerkit import drain, eventually, jobrunner, options
 from scraped import get, series
+from servers.cluster import ROOT, missing
 
 pytestmark = pytest.mark.any_version
 

@@ -9,9 +9,9 @@ from typing import Any
 import psycopg
 import pytest
 
-from cluster import PgServer, database
 from planner.loads import prepare
 from planner.plans import Connection, Open
+from servers.cluster import PgServer, database
 
 
 @pytest.fixture(scope="module")

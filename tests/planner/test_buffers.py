@@ -9,7 +9,7 @@ from typing import Any, LiteralString
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import age, call, claim, claim_one, enqueue, fail, finish, value
+from factories.jobs import age, call, claim, claim_one, enqueue, fail, finish, value
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import FOREIGN, fill, isolate_tenants
 from planner.plans import Connection, Open, buffers, watching

@@ -16,7 +16,7 @@ from typing import LiteralString
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import claim, enqueue
+from factories.jobs import claim, enqueue
 from planner.life import KIND, PKEY, whole_life
 from planner.loads import LOADS, fill, isolate_tenants, make_statistics
 from planner.plans import Connection, Open, watching

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from cluster import ROOT
+from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 

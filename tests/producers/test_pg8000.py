@@ -11,8 +11,8 @@ from uuid import uuid4
 import pg8000.native
 import pytest
 
-from cluster import PgServer
-from jobs import Connection, actions, claim, claim_one, job, make_tenant, snapshot
+from factories.jobs import Connection, actions, claim, claim_one, job, make_tenant, snapshot
+from servers.cluster import PgServer
 
 ENQUEUE = """
     select mdm.enqueue_job(

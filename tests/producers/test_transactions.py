@@ -22,9 +22,9 @@ from drivers import (
     parts,
     url,
 )
+from factories.jobs import Connection, job, make_kind, make_tenant, rows, value
 from jobrunner import Jobs
 from jobrunner.settings import COLUMNS, Options, Settings
-from jobs import Connection, job, make_kind, make_tenant, rows, value
 
 jobs = Jobs()
 

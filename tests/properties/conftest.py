@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
-from jobs import Connection
+from factories.jobs import Connection
 
 # The database is shared by the examples on purpose, and a machine under load is no finding.
 COMMON: dict[str, Any] = {

@@ -20,7 +20,7 @@ from hypothesis.stateful import (
 )
 from psycopg.types.json import Jsonb
 
-from jobs import Connection, age, call, ids, make_kind, recover, refused, rows, value, violations
+from factories.jobs import Connection, age, call, ids, make_kind, recover, refused, rows, value, violations
 from model import ENDED, Job, Kind, Lease, Model, Request, Window
 
 T = TypeVar("T")

@@ -19,7 +19,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from jobs import (
+from factories.jobs import (
     Connection,
     Row,
     age,

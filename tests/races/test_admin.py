@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from jobs import (
+from factories.jobs import (
     KIND,
     actions,
     age,
@@ -27,7 +27,7 @@ from jobs import (
     value,
     violations,
 )
-from outbox import make_endpoint, make_event
+from factories.outbox import make_endpoint, make_event
 from sessions import Connection, background, result, results, sqlstate, together, wait_until_blocked
 
 Session = Callable[..., Connection]

@@ -13,7 +13,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import (
+from factories.jobs import (
     KIND,
     age,
     audit,

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from psycopg import IsolationLevel
 
-from jobs import (
+from factories.jobs import (
     Row,
     actions,
     age,

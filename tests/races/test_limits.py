@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from psycopg import IsolationLevel
 
-from jobs import (
+from factories.jobs import (
     KIND,
     age,
     call,
@@ -32,7 +32,7 @@ from jobs import (
     value,
     violations,
 )
-from limits import ENDS, asleep
+from factories.limits import ENDS, asleep
 from runnerkit import eventually
 from sessions import Connection, background, result, sqlstate, wait_until_blocked
 

@@ -9,11 +9,9 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from cluster import crash
 from devkit import devserver
 from devkit.devserver import Server
-from jobrunner import schema
-from jobs import (
+from factories.jobs import (
     KIND,
     actions,
     age,
@@ -32,6 +30,8 @@ from jobs import (
     statuses,
     violations,
 )
+from jobrunner import schema
+from servers.cluster import crash
 from sessions import Connection
 
 Session = Callable[..., Connection]

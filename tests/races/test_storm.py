@@ -14,7 +14,21 @@ from typing import Any, LiteralString
 import psycopg
 import pytest
 
-from jobs import KIND, Row, call, claim, enqueue, fail, finish, ids, recover, release, rows, statuses, violations
+from factories.jobs import (
+    KIND,
+    Row,
+    call,
+    claim,
+    enqueue,
+    fail,
+    finish,
+    ids,
+    recover,
+    release,
+    rows,
+    statuses,
+    violations,
+)
 from sessions import DEADLINE_SECONDS, Connection, background, result
 
 Session = Callable[..., Connection]

@@ -6,13 +6,13 @@ import tomllib
 
 import pytest
 
-from cluster import ROOT
 from devkit.demo import data, reindexing
 from devkit.demo.ports import free_port
-from jobs import enqueue, job, make_kind, value
+from factories.jobs import enqueue, job, make_kind, value
 from releases.versions import UV, Version, execute, make_environment, require_commit
 from runnerkit import eventually
 from scraped import get
+from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 

@@ -5,9 +5,9 @@ from functools import cache
 
 import pytest
 
-from cluster import ROOT, running_server
 from releases.surface import breaks, surface
 from releases.versions import CHECKOUT, RELEASED, Version, make_environment
+from servers.cluster import ROOT, running_server
 
 pytestmark = pytest.mark.any_version
 

@@ -6,11 +6,11 @@ import signal
 import psycopg
 import pytest
 
-from entities import chunk, stale
+from factories.entities import chunk, stale
+from factories.jobs import claim_one, enqueue, finish, rows, status, value, violations
 from installed import dump, try_install
 from jobrunner import schema
 from jobrunner.errors import SchemaError
-from jobs import claim_one, enqueue, finish, rows, status, value, violations
 from releases.stored import RUNNER, all_rows, clients, fill, lost_rows
 from releases.versions import CHECKOUT, FIRST, RELEASED
 from runnerkit import eventually

@@ -9,13 +9,13 @@ import pytest
 from sqlalchemy.orm import sessionmaker
 
 import jobrunner
+from factories.jobs import statuses
 from jobrunner import Jobs, app
 from jobrunner.cli.handlers import load_handlers
 from jobrunner.errors import UsageError
 from jobrunner.registration import register
 from jobrunner.selection import choose
 from jobrunner.testing import call, enqueued, run_due
-from jobs import statuses
 from orms import engine_of
 from runnerkit import drain
 

@@ -8,10 +8,10 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from sqlalchemy import URL, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
+from factories.jobs import status, value
 from jobrunner import Jobs, schema
 from jobrunner.deployment import dsn_of
 from jobrunner.errors import ConnectError, SchemaError, UsageError
-from jobs import status, value
 from orms import url_of
 from runnerkit import eventually
 

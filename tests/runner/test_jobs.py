@@ -14,10 +14,10 @@ import pytest
 from psycopg.types.json import Jsonb
 from pydantic import BaseModel, Field
 
+from factories.jobs import Connection, enqueue, job, make_kind, rows, statuses
 from jobrunner import Context, Job, Jobs
 from jobrunner.errors import UsageError
 from jobrunner.job import needs
-from jobs import Connection, enqueue, job, make_kind, rows, statuses
 from runnerkit import drain, run
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from factories.jobs import Connection, enqueue, make_kind
 from jobrunner import logs
-from jobs import Connection, enqueue, make_kind
 from runnerkit import COMMAND, PATH, jobrunner, options
 
 pytestmark = pytest.mark.any_version

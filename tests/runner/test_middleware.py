@@ -6,11 +6,11 @@ from contextvars import ContextVar
 
 import pytest
 
+from factories.jobs import enqueue, make_kind
 from jobrunner import Jobs, RetryLater, Snooze
 from jobrunner.errors import UsageError
 from jobrunner.registration import register
 from jobrunner.testing import call
-from jobs import enqueue, make_kind
 from runnerkit import drain, run
 
 pytestmark = pytest.mark.any_version

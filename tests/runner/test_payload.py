@@ -19,10 +19,10 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, Field, SecretStr, field_validator
 from typing_extensions import TypeAliasType
 
+from factories.jobs import job, make_due, make_kind, value
 from jobrunner import Jobs, PayloadError, PayloadWarning, Snooze
 from jobrunner.payload import DEPLOY_SNOOZES, dump
 from jobrunner.testing import call
-from jobs import job, make_due, make_kind, value
 from runnerkit import drain
 
 pytestmark = pytest.mark.any_version

@@ -16,10 +16,10 @@ import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
+from factories.jobs import Connection, make_due, make_kind, rows, violations
 from jobrunner import Context, Job, Jobs, PermanentError, Snooze
 from jobrunner.errors import Cancelled
 from jobrunner.testing import FakeContext, call, clear, enqueued, run_due
-from jobs import Connection, make_due, make_kind, rows, violations
 from orms import url_of
 
 jobs = Jobs()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import ROOT
+from servers.cluster import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 

@@ -9,7 +9,7 @@ from uuid import UUID, uuid4
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import Connection, age, audit, call, claim_one, enqueue, make_job, make_kind, value
+from factories.jobs import Connection, age, audit, call, claim_one, enqueue, make_job, make_kind, value
 
 # action -> how a role brings it about; `actor` is what it passes as p_actor_principal_id
 Act = Callable[[Connection, Connection, dict[str, Any]], int | str]

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from entities import make_type
-from jobs import Connection, call, claim, claim_one, enqueue, ids, value
+from factories.entities import make_type
+from factories.jobs import Connection, call, claim, claim_one, enqueue, ids, value
 
 CLAIMS, INDEX_BUILDS, REINDEXES = 1835298147, 1835298153, 1835298162
 

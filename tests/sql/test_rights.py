@@ -11,7 +11,7 @@ import pytest
 from psycopg import sql
 from psycopg.types.json import Jsonb
 
-from jobs import (
+from factories.jobs import (
     Connection,
     call,
     claim_one,

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from jobs import (
+from factories.jobs import (
     STATES,
     Connection,
     Row,

@@ -8,7 +8,7 @@ from typing import LiteralString
 import psycopg
 import pytest
 
-from jobs import Connection, make_job, refused, rows, value
+from factories.jobs import Connection, make_job, refused, rows, value
 
 COLUMNS = {
     "aa_job": """

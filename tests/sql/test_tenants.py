@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import (
+from factories.jobs import (
     Connection,
     age,
     call,
@@ -32,7 +32,7 @@ from jobs import (
     value,
     violations,
 )
-from outbox import all_due, deliveries, make_endpoint, make_event, states, store, take
+from factories.outbox import all_due, deliveries, make_endpoint, make_event, states, store, take
 from sessions import background, result, wait_until_blocked
 
 ROLES = ("mdm_producer", "mdm_worker", "mdm_admin", "mdm_monitor")

@@ -12,7 +12,7 @@ from axe_playwright_python.base import AXE_SCRIPT
 from playwright.sync_api import Browser, ConsoleMessage, Page, sync_playwright
 
 from browser import PASSWORD
-from cluster import missing
+from servers.cluster import missing
 
 FOCUSED = """() => {
   const at = document.activeElement;

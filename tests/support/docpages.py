@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cluster import ROOT
+from servers.cluster import ROOT
 
 FENCE: Final = re.compile(r"^```(\S*)\s*$")
 PSQL_PROMPT: Final = re.compile(r"^mdm[=\-('\"*]+[#>] ?(.*)$")

@@ -11,8 +11,8 @@ from pathlib import Path
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from cluster import ROOT, missing
 from devkit.devserver import Server
+from servers.cluster import ROOT, missing
 
 
 def program(server: Server, name: str) -> Path:

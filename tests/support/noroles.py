@@ -9,10 +9,10 @@ import re
 import psycopg
 import pytest
 
-import cluster
 from installed import hand_to_plain_owner
 from jobrunner import schema
 from jobrunner.schema.files import text_of
+from servers import cluster
 
 OWNER = "owner_of_all"
 # These tests expect separate privileges, or the results of a built-in kind.

@@ -9,7 +9,7 @@ PARTS = ("quick", "slow", "version-dependent")
 SLOW_PATHS = (
     "devkit",
     "docs",
-    "journeys",
+    "e2e",
     "migrations",
     "monitoring",
     "planner",

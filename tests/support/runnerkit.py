@@ -212,7 +212,7 @@ def rss_mib(pid: int) -> float:
 
 def options(kinds: Sequence[str], *more: str) -> list[str]:
     """The options of a runner of the test handlers."""
-    return ["--kinds", ",".join(kinds), "--handlers", "testhandlers", *more]
+    return ["--kinds", ",".join(kinds), "--handlers", "handlers.basic", *more]
 
 
 TERM, INT, KILL = signal.SIGTERM, signal.SIGINT, signal.SIGKILL

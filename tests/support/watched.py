@@ -8,7 +8,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import LiteralString
 
-from jobs import Connection, value
+from factories.jobs import Connection, value
 from runnerkit import eventually
 
 SESSIONS: LiteralString = """

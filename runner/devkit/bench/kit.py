@@ -24,8 +24,8 @@ from tables import settle, wait_until
 
 from devkit import devserver
 from devkit.devserver import Server
+from devkit.leftovers import prefix
 from jobrunner import schema
-from leftovers import prefix
 
 RECORD: Final = struct.Struct("<dd")  # what benchhandlers and the drivers of the peers write
 HERE: Final = Path(__file__).resolve().parent

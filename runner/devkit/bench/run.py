@@ -9,7 +9,6 @@ import sys
 from importlib.metadata import version
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tests" / "support"))
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from kit import Options, durable_server
@@ -17,7 +16,7 @@ from queues import PEERS, installed, interpreter
 from scenarios import SCENARIOS
 from work import WORKLOADS
 
-from leftovers import begin_run
+from devkit.leftovers import begin_run
 
 
 def main(arguments: list[str] | None = None) -> int:

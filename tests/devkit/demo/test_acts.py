@@ -8,7 +8,7 @@ import pytest
 
 from devkit.demo import acts, every, load
 from devkit.demo.hooks import SECRET
-from jobs import Connection, value
+from factories.jobs import Connection, value
 
 pytestmark = pytest.mark.any_version
 

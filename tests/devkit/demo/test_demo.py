@@ -10,8 +10,8 @@ import pytest
 
 from devkit.demo import load, reindexing, result
 from devkit.demo.data import TENANTS, TYPES, Entity, entities, tenant_id
-from entities import chunk, stale
-from jobs import Connection, claim, enqueue, finish, job, make_kind, rows, statuses, value
+from factories.entities import chunk, stale
+from factories.jobs import Connection, claim, enqueue, finish, job, make_kind, rows, statuses, value
 
 Connect = Callable[..., Connection]
 

@@ -8,15 +8,15 @@ from uuid import UUID
 
 import pytest
 
-from attachments import attach
 from devkit.demo import every, world
 from devkit.demo.clamd import MARKER
 from devkit.demo.hooks import Hooks, Received
 from devkit.demo.postbox import Postbox
-from entities import make_type
-from jobs import Connection, claim, enqueue, finish, make_tenant
-from outbox import make_endpoint, make_event
-from uploads import upload
+from factories.attachments import attach
+from factories.entities import make_type
+from factories.jobs import Connection, claim, enqueue, finish, make_tenant
+from factories.outbox import make_endpoint, make_event
+from factories.uploads import upload
 
 pytestmark = pytest.mark.any_version
 

@@ -15,9 +15,9 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from factories.jobs import Connection, actions, audit, call, enqueue, fail, make_job, make_kind, status, value
 from incli import run
 from jobrunner.schema import SCHEMA_VERSION
-from jobs import Connection, actions, audit, call, enqueue, fail, make_job, make_kind, status, value
 from runnerkit import COMMAND, PATH
 
 pytestmark = pytest.mark.any_version

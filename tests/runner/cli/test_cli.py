@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 import incli
+from factories.jobs import Connection, claim_one, enqueue, finish, job, make_kind, make_tenant, status, statuses, value
+from handlers.basic import TABLE
 from jobrunner import __version__, logs
 from jobrunner.cli import common
 from jobrunner.cli.main import execute
 from jobrunner.schema import SCHEMA_VERSION
-from jobs import Connection, claim_one, enqueue, finish, job, make_kind, make_tenant, status, statuses, value
 from runnerkit import eventually, jobrunner, options, run
-from testhandlers import TABLE
 
 pytestmark = pytest.mark.any_version
 
@@ -153,10 +153,10 @@ def test_cli_status_counts_what_stands_where(conn: Connection, dsn: str) -> None
 
 def test_cli_kinds_shows_handlers_and_settings(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop", handler_timeout="90 seconds")
-    code, out, _ = run(dsn, "kinds", "--handlers", "testhandlers")
+    code, out, _ = run(dsn, "kinds", "--handlers", "handlers.basic")
     assert code == 0
-    assert re.search(r"^noop +testhandlers\.noop +open +900 s +90 s$", out, re.MULTILINE)
-    assert re.search(r"^killer +testhandlers\.killer +not registered +- +-$", out, re.MULTILINE)
+    assert re.search(r"^noop +handlers\.basic\.noop +open +900 s +90 s$", out, re.MULTILINE)
+    assert re.search(r"^killer +handlers\.basic\.killer +not registered +- +-$", out, re.MULTILINE)
     assert re.search(r"^bulk_import +\S+ +open +3600 s +-$", out, re.MULTILINE)
 
 
@@ -195,8 +195,8 @@ def test_cli_help_documents_the_exit_codes(dsn: str) -> None:
         (("--log-format", "xml"), "--log-format"),
         (("--handlers", "no_such_module"), "is it installed, or on PYTHONPATH?"),
         (("--handlers", ""), "--handlers is empty"),
-        (("--handlers", "runnerkit,testhandlers"), "needs a dict HANDLERS"),
-        (("--handlers", "testhandlers,no_such_module"), "--handlers no_such_module cannot be imported"),
+        (("--handlers", "runnerkit,handlers.basic"), "needs a dict HANDLERS"),
+        (("--handlers", "handlers.basic,no_such_module"), "--handlers no_such_module cannot be imported"),
         (("--listen-dsn", "nonsense"), "--listen-dsn is not a connection string"),
         (("--handlers", "runnerkit"), "needs a dict HANDLERS"),
         (("--handlers", "./my_handlers.py"), "is a file: name its module, my_handlers, "),

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from factories.jobs import Connection, actions, audit, claim_one, enqueue, fail, make_job, make_tenant, status, stored
 from incli import run
-from jobs import Connection, actions, audit, claim_one, enqueue, fail, make_job, make_tenant, status, stored
 
 pytestmark = pytest.mark.any_version
 

@@ -11,11 +11,11 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from devkit.devserver import Server
+from factories.jobs import Connection, make_tenant
 from incli import run
 from jobrunner import schema
 from jobrunner.cli.doctor import clock_skew, connection_path, server_version
 from jobrunner.db.queries.inspect import Login
-from jobs import Connection, make_tenant
 from runnerkit import eventually
 
 Finding = dict[str, str | None]

@@ -7,11 +7,11 @@ import re
 import pytest
 import typer
 
-from cluster import ROOT
+from factories.jobs import Connection, enqueue, make_kind, statuses
 from jobrunner.cli.environment import warn_of_unknown
 from jobrunner.cli.main import app
-from jobs import Connection, enqueue, make_kind, statuses
 from runnerkit import run, said
+from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 
@@ -21,14 +21,14 @@ def test_options_come_from_the_environment(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop")
     enqueue(conn, "noop")
     enqueue(conn, "reindex")
-    environ = {"JOBRUNNER_HANDLERS": "testhandlers", "JOBRUNNER_KINDS": "noop", "JOBRUNNER_DRAIN": "1"}
+    environ = {"JOBRUNNER_HANDLERS": "handlers.basic", "JOBRUNNER_KINDS": "noop", "JOBRUNNER_DRAIN": "1"}
     code, out, err = run(dsn, JOBRUNNER_CONCURENCY="8", JOBRUNNER_CONCURRENCY="2", JOBRUNNER_VERSION="1.2", **environ)
     assert (code, out[:7], statuses(conn)) == (0, "done 1,", {"done": 1, "pending": 1})
     [line] = err.splitlines()  # JOBRUNNER_VERSION is the application's business
     assert line.endswith('warning unknown_variable variable=JOBRUNNER_CONCURENCY remedy="set JOBRUNNER_CONCURRENCY"')
     code, _, err = run(dsn, JOBRUNNER_CONCURRENCY="many", **environ)
     assert (code, err[:45]) == (2, "jobrunner: JOBRUNNER_CONCURRENCY: Invalid val")
-    assert "testhandlers.noop " in run(dsn, "kinds", **environ)[1]
+    assert "handlers.basic.noop " in run(dsn, "kinds", **environ)[1]
 
 
 def test_no_variable_that_something_reads_is_unknown(lines: pytest.LogCaptureFixture) -> None:

@@ -12,6 +12,7 @@ import pytest
 import typer
 from psycopg.conninfo import make_conninfo
 
+from factories.jobs import Connection, enqueue, job, make_job, make_tenant, statuses, value
 from incli import run
 from jobrunner.cli.common import seconds
 from jobrunner.cli.payloads import MAX_VALUES, read_payload, read_payloads
@@ -19,7 +20,6 @@ from jobrunner.cli.tenants import served_tenants
 from jobrunner.db.connect import Target
 from jobrunner.errors import UsageError
 from jobrunner.kinds.environ import number
-from jobs import Connection, enqueue, job, make_job, make_tenant, statuses, value
 
 pytestmark = pytest.mark.any_version
 

@@ -12,8 +12,7 @@ from typing import Any
 
 import pytest
 
-from incli import run
-from jobs import (
+from factories.jobs import (
     Connection,
     call,
     claim_one,
@@ -26,6 +25,7 @@ from jobs import (
     status,
     value,
 )
+from incli import run
 from runnerkit import COMMAND, PATH, options
 from runnerkit import run as run_runner
 

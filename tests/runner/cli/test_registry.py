@@ -8,11 +8,11 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from factories.jobs import Connection, enqueue, make_kind, make_tenant, rows, statuses, value
 from jobrunner import Jobs, schema
 from jobrunner.cli.registry import RELOADING, look_up_kinds
 from jobrunner.db.connect import Target
 from jobrunner.registration import register
-from jobs import Connection, enqueue, make_kind, make_tenant, rows, statuses, value
 from runnerkit import eventually, jobrunner, run, said
 
 pytestmark = pytest.mark.any_version

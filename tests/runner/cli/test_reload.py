@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from jobs import Connection, enqueue, make_kind, statuses
+from factories.jobs import Connection, enqueue, make_kind, statuses
 from runnerkit import eventually, jobrunner
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]

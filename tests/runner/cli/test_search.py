@@ -6,8 +6,8 @@ import json
 
 import pytest
 
+from factories.jobs import Connection, enqueue
 from incli import run
-from jobs import Connection, enqueue
 
 pytestmark = pytest.mark.any_version
 

@@ -12,9 +12,9 @@ from typing import Any
 import psycopg
 import pytest
 
+from factories.jobs import Connection
 from jobrunner.db.connect import JobConnection, Target, detect
-from jobs import Connection
-from pgbouncer import through
+from servers.pgbouncer import through
 
 pytestmark = pytest.mark.any_version
 

@@ -8,10 +8,10 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from cluster import running_server
 from devkit import devserver
 from jobrunner.db.dsn import connect_error, resolve_dsn
 from jobrunner.errors import ConnectError, UsageError
+from servers.cluster import running_server
 
 
 def test_resolve_dsn_prefers_the_option_then_jobrunner_dsn_then_pg_variables() -> None:

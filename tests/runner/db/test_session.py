@@ -10,7 +10,8 @@ import psycopg
 import pytest
 from psycopg.pq import Trace, TransactionStatus
 
-from invariants import plant
+from factories.invariants import plant
+from factories.jobs import Connection, claim_one, enqueue, job, status, value
 from jobrunner.db.call import Call, nothing
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.operator import stop_job
@@ -18,7 +19,6 @@ from jobrunner.db.queries.upkeep import cleanup_jobs
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.errors import LeaseLost
-from jobs import Connection, claim_one, enqueue, job, status, value
 from runnerkit import eventually, said
 
 Open = Callable[..., Session]

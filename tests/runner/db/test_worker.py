@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from factories.jobs import Connection, enqueue
 from jobrunner.db.call import read, send
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.worker import claim_job
 from jobrunner.db.session import BEGIN, COMMIT, Session
-from jobs import Connection, enqueue
 
 pytestmark = pytest.mark.any_version
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from cluster import ROOT, missing
-from jobs import value
+from factories.jobs import value
+from servers.cluster import ROOT, missing
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from jobs import Connection, enqueue, make_kind, value
+from factories.jobs import Connection, enqueue, make_kind, value
 from runnerkit import run
 
 pytestmark = pytest.mark.any_version

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
+from factories.jobs import Connection, call, enqueue, job, make_kind, status, value
 from jobrunner.integrations import executable
 from jobrunner.integrations.executable import program
-from jobs import Connection, call, enqueue, job, make_kind, status, value
 from runnerkit import KILL, TERM, drain, eventually, jobrunner, run, said, serving
 
 pytestmark = pytest.mark.any_version

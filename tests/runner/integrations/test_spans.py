@@ -12,9 +12,9 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
+from factories.jobs import Connection, enqueue, make_kind
 from jobrunner import Jobs
 from jobrunner.job import Context, Job
-from jobs import Connection, enqueue, make_kind
 from runnerkit import drain
 
 pytestmark = pytest.mark.any_version

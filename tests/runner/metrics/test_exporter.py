@@ -12,9 +12,9 @@ import pytest
 
 from devkit import devserver
 from devkit.devserver import Server
+from factories.jobs import Connection, enqueue, make_kind
 from jobrunner import schema
 from jobrunner.metrics.exporter import Health, make_registry, served
-from jobs import Connection, enqueue, make_kind
 from runnerkit import TERM, Command, eventually, jobrunner, options, run
 from scraped import get, value
 

@@ -14,13 +14,13 @@ import psycopg
 import pytest
 from prometheus_client import CollectorRegistry
 
+from factories.jobs import Connection, claim_one, enqueue, finish, make_job, make_tenant
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.metrics import Gauge, job_metrics
 from jobrunner.db.session import Session
 from jobrunner.metrics import gauges as gauges_module
 from jobrunner.metrics.exporter import gauges
 from jobrunner.metrics.gauges import FRESH_SECONDS, GONE_SECONDS, KINDS_MAX, PATIENCE_SECONDS, TENANTS_MAX, Gauges
-from jobs import Connection, claim_one, enqueue, finish, make_job, make_tenant
 from runnerkit import eventually
 from scraped import series, value
 

@@ -9,17 +9,17 @@ import psycopg
 import pytest
 from prometheus_client import CollectorRegistry
 
-from cluster import crash
 from devkit import devserver
 from devkit.devserver import Server
+from factories.jobs import Connection, age, enqueue, make_due, make_kind, make_tenant, recover, status
 from jobrunner import schema
 from jobrunner.errors import PermanentError, Snooze
 from jobrunner.job import Context, Handler, Job
 from jobrunner.metrics.exporter import make_registry
 from jobrunner.metrics.meter import OTHER, OUTCOMES, RUN_BUCKETS, WAIT_BUCKETS, PrometheusMeter
-from jobs import Connection, age, enqueue, make_due, make_kind, make_tenant, recover, status
 from runnerkit import drain, eventually
 from scraped import series, value
+from servers.cluster import crash
 
 KIND = "reindex"
 

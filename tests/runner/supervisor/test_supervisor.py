@@ -13,8 +13,8 @@ import pytest
 
 from devkit import devserver
 from devkit.devserver import Server
+from factories.jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_tenant, status, statuses, value
 from jobrunner import schema
-from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_tenant, status, statuses, value
 from runnerkit import INT, KILL, TERM, Command, eventually, faults, jobrunner
 from scraped import get
 from scraped import value as metric
@@ -33,7 +33,7 @@ class Stage:
         self._stack = stack
 
     def start(self, options: str, **databases: str) -> Command:
-        arguments = ["--handlers", "supervisedjobs", "--kinds", "act,timed", *options.split()]
+        arguments = ["--handlers", "handlers.supervised", "--kinds", "act,timed", *options.split()]
         arguments += [f"--database={name}={dsn}" for name, dsn in databases.items()]
         self.commands.append(self._stack.enter_context(jobrunner(self._dsn, *arguments, MARKS=str(self.marks))))
         return self.commands[-1]

@@ -10,10 +10,10 @@ import pytest
 from psycopg import sql
 
 from browser import ADMIN, MONITOR, PASSWORD, PRODUCER, serving
-from cluster import clean, make_logins, running_server
 from devkit.devserver import Server
+from factories.jobs import Connection, value
 from jobrunner import schema
-from jobs import Connection, value
+from servers.cluster import clean, make_logins, running_server
 
 
 @pytest.fixture(scope="module")

@@ -8,9 +8,21 @@ from html import unescape
 import pytest
 
 from browser import ADMIN, MONITOR, PAGES, Browser
-from dashboardworld import enqueue_batch
+from factories.dashboard import enqueue_batch
+from factories.jobs import (
+    Connection,
+    call,
+    claim_one,
+    enqueue,
+    enqueue_many,
+    fail,
+    job,
+    make_job,
+    make_tenant,
+    status,
+    value,
+)
 from jobrunner.web import search
-from jobs import Connection, call, claim_one, enqueue, enqueue_many, fail, job, make_job, make_tenant, status, value
 
 pytestmark = pytest.mark.any_version
 

@@ -12,11 +12,22 @@ from playwright.sync_api import Browser
 
 from browser import ADMIN, MONITOR, PAGES
 from chromium import WIDER, Person, chromium
-from cluster import crash
-from dashboardworld import DEAD, JOB, fill
 from devkit import devserver
 from devkit.devserver import Server
-from jobs import Connection, audit, call, enqueue, enqueue_many, make_job, make_kind, make_tenant, status, statuses
+from factories.dashboard import DEAD, JOB, fill
+from factories.jobs import (
+    Connection,
+    audit,
+    call,
+    enqueue,
+    enqueue_many,
+    make_job,
+    make_kind,
+    make_tenant,
+    status,
+    statuses,
+)
+from servers.cluster import crash
 
 pytestmark = [pytest.mark.any_version, pytest.mark.slow]
 

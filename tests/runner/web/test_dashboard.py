@@ -9,14 +9,26 @@ import psycopg
 import pytest
 
 from browser import ADMIN, MONITOR, PAGES, PASSWORD, PRODUCER, Browser, serving
-from cluster import crash, make_logins
-from dashboardworld import bind
 from devkit import devserver
 from devkit.devserver import Server
+from factories.dashboard import bind
+from factories.jobs import (
+    STATES,
+    Connection,
+    audit,
+    call,
+    claim_one,
+    enqueue,
+    fail,
+    make_job,
+    make_tenant,
+    status,
+    value,
+)
 from jobrunner import schema
 from jobrunner.web import app
-from jobs import STATES, Connection, audit, call, claim_one, enqueue, fail, make_job, make_tenant, status, value
 from runnerkit import eventually
+from servers.cluster import crash, make_logins
 
 pytestmark = pytest.mark.any_version
 

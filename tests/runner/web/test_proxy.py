@@ -12,8 +12,8 @@ import pytest
 
 from browser import ADMIN, PAGES, PASSWORD, Browser, serving
 from devkit.devserver import Server
+from factories.jobs import Connection, make_job, make_tenant
 from incli import run
-from jobs import Connection, make_job, make_tenant
 from runnerkit import eventually
 
 pytestmark = pytest.mark.any_version

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from held import Held
+from factories.jobs import Connection, enqueue, job, make_due, make_kind, status, statuses, value
+from handlers.basic import TABLE
+from handlers.held import Held
 from jobrunner.job import Context, Job
 from jobrunner.worker import isolation
 from jobrunner.worker.completer import Completer
-from jobs import Connection, enqueue, job, make_due, make_kind, status, statuses, value
 from runnerkit import TERM, drain, eventually, hurried, options, serving
-from testhandlers import TABLE
 
 pytestmark = pytest.mark.any_version
 

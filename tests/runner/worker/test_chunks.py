@@ -8,8 +8,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from jobrunner.job import Context, Job
-from jobs import (
+from factories.jobs import (
     NAME,
     Connection,
     actions,
@@ -24,6 +23,7 @@ from jobs import (
     status,
     violations,
 )
+from jobrunner.job import Context, Job
 from runnerkit import drain
 
 KIND = "tried"

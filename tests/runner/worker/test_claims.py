@@ -13,16 +13,7 @@ from time import sleep
 
 import pytest
 
-from held import Held, InFront
-from jobrunner.db.backoff import Database
-from jobrunner.db.call import Call
-from jobrunner.db.connect import Target
-from jobrunner.db.queries.process import notify
-from jobrunner.db.session import Session
-from jobrunner.job import Context, Handler, Job
-from jobrunner.worker import fetcher, listener
-from jobrunner.worker.plan import Plan
-from jobs import (
+from factories.jobs import (
     Connection,
     enqueue,
     enqueue_many,
@@ -33,6 +24,15 @@ from jobs import (
     statuses,
     value,
 )
+from handlers.held import Held, InFront
+from jobrunner.db.backoff import Database
+from jobrunner.db.call import Call
+from jobrunner.db.connect import Target
+from jobrunner.db.queries.process import notify
+from jobrunner.db.session import Session
+from jobrunner.job import Context, Handler, Job
+from jobrunner.worker import fetcher, listener
+from jobrunner.worker.plan import Plan
 from runnerkit import drain, eventually, said, serving
 from watched import SESSIONS, blocked, last_look, listening, wants_notify
 

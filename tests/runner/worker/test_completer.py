@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from factories.jobs import KIND, Connection, call, enqueue_many, job, status, statuses, value
 from jobrunner.db.backoff import Database
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.worker import claim_job
@@ -15,7 +16,6 @@ from jobrunner.worker import completer
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.plan import Plan
 from jobrunner.worker.reporter import Tally
-from jobs import KIND, Connection, call, enqueue_many, job, status, statuses, value
 from runnerkit import eventually, said
 
 REFUSE = """

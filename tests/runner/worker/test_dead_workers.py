@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from held import Held, InFront
+from factories.jobs import Connection, enqueue, enqueue_many, job, make_kind, status, statuses, value, violations
+from handlers.basic import saboteur
+from handlers.held import Held, InFront
 from jobrunner import logs
 from jobrunner.db.session import Session
 from jobrunner.job import Context, Job
-from jobs import Connection, enqueue, enqueue_many, job, make_kind, status, statuses, value, violations
 from runnerkit import eventually, said, serving
-from testhandlers import saboteur
 from watched import SESSIONS
 
 pytestmark = pytest.mark.any_version

@@ -8,8 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from jobrunner.job import Context, Job
-from jobs import (
+from factories.jobs import (
     Connection,
     claim_one,
     enqueue,
@@ -19,6 +18,7 @@ from jobs import (
     status,
     statuses,
 )
+from jobrunner.job import Context, Job
 from runnerkit import Mode, drain, eventually, serving
 from watched import blocked
 

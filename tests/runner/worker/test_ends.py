@@ -9,9 +9,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from jobrunner.errors import PermanentError, RetryLater, Snooze
-from jobrunner.job import Context, Job
-from jobs import (
+from factories.jobs import (
     NAME,
     Connection,
     actions,
@@ -30,6 +28,8 @@ from jobs import (
     value,
     violations,
 )
+from jobrunner.errors import PermanentError, RetryLater, Snooze
+from jobrunner.job import Context, Job
 from runnerkit import Mode, drain, eventually, said, serving
 from watched import SESSIONS
 

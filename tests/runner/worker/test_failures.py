@@ -12,14 +12,9 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from devkit.chaos.proxy import Gate, Proxy
+from chaos.proxy import Gate, Proxy
 from devkit.devserver import Server
-from held import Held
-from jobrunner import schema
-from jobrunner.db.connect import Target
-from jobrunner.job import Context, Job
-from jobrunner.worker import heartbeat, pool, upkeep, watchdog
-from jobs import (
+from factories.jobs import (
     Connection,
     age,
     claim_one,
@@ -33,6 +28,11 @@ from jobs import (
     value,
     violations,
 )
+from handlers.held import Held
+from jobrunner import schema
+from jobrunner.db.connect import Target
+from jobrunner.job import Context, Job
+from jobrunner.worker import heartbeat, pool, upkeep, watchdog
 from runnerkit import drain, eventually, jobrunner, options, said, serving
 from watched import SESSIONS, blocked, looked
 

@@ -12,10 +12,7 @@ from typing import Any
 
 import pytest
 
-from held import Held
-from jobrunner.job import Context, Job
-from jobrunner.worker import announcer, heartbeat
-from jobs import (
+from factories.jobs import (
     NAME,
     Connection,
     call,
@@ -28,8 +25,11 @@ from jobs import (
     statuses,
     value,
 )
+from handlers.basic import TABLE
+from handlers.held import Held
+from jobrunner.job import Context, Job
+from jobrunner.worker import announcer, heartbeat
 from runnerkit import TERM, eventually, hurried, options, serving
-from testhandlers import TABLE
 from watched import blocked, wants_notify
 
 pytestmark = pytest.mark.any_version

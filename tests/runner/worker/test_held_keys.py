@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from held import Held
+from factories.jobs import Connection, call, claim, enqueue, job, make_kind, status, value, violations
+from handlers.held import Held
 from jobrunner.errors import StuckError, UnfinishedError
 from jobrunner.job import Context, Job
 from jobrunner.worker import announcer, pool, watchdog
 from jobrunner.worker.embedded import running
 from jobrunner.worker.leases import Leases
-from jobs import Connection, call, claim, enqueue, job, make_kind, status, value, violations
 from runnerkit import Mode, drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
+from factories.jobs import Connection, enqueue, enqueue_many, job, make_kind, status, statuses
 from jobrunner.job import Context, Job
 from jobrunner.worker import job_threads
 from jobrunner.worker.watchdog import Watchdog
-from jobs import Connection, enqueue, enqueue_many, job, make_kind, status, statuses
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
 

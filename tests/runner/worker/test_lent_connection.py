@@ -11,8 +11,8 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 from sqlalchemy.pool import StaticPool
 
+from factories.jobs import Connection, enqueue, job, make_due, make_kind, value
 from jobrunner.job import Context, Job
-from jobs import Connection, enqueue, job, make_due, make_kind, value
 from runnerkit import drain, said
 
 KIND = "tried"

@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
+from factories.jobs import Connection, enqueue, make_kind, statuses, violations
 from jobrunner.job import Context, Job
-from jobs import Connection, enqueue, make_kind, statuses, violations
 from runnerkit import drain, eventually, serving
 
 pytestmark = pytest.mark.any_version

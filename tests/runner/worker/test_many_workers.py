@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from factories.jobs import Connection, enqueue_many, make_kind, statuses
 from jobrunner.job import Context, Job
-from jobs import Connection, enqueue_many, make_kind, statuses
 from runnerkit import eventually, serving
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]

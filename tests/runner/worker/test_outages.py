@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from cluster import crash
 from devkit.devserver import Server
+from factories.jobs import Connection, actions, age, claim_one, enqueue, job, make_kind, status, value
 from jobrunner import schema
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import Context, Job
-from jobs import Connection, actions, age, claim_one, enqueue, job, make_kind, status, value
 from runnerkit import eventually, said, serving
+from servers.cluster import crash
 
 pytestmark = pytest.mark.any_version
 

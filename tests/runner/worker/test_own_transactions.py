@@ -9,8 +9,8 @@ from typing import Any
 import psycopg
 import pytest
 
+from factories.jobs import Connection, age, call, claim_one, enqueue, job, make_kind, recover, status, value
 from jobrunner.job import Context, Job
-from jobs import Connection, age, call, claim_one, enqueue, job, make_kind, recover, status, value
 from orms import ORMS, configured_django, engine_of, sqlalchemy_session
 from runnerkit import Mode, drain, eventually, said, serving
 

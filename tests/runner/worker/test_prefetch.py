@@ -2,10 +2,10 @@
 
 import pytest
 
+from factories.jobs import enqueue_many, make_kind, value
 from jobrunner.worker import fetcher, prefetch
 from jobrunner.worker.prefetch import Prefetch
 from jobrunner.worker.rate_limits import Cap
-from jobs import enqueue_many, make_kind, value
 from runnerkit import drain
 
 pytestmark = pytest.mark.any_version

@@ -10,11 +10,11 @@ import psycopg
 import pytest
 
 from drivers import ASYNC, SYNC, by_asyncpg, by_psycopg
-from held import Held
+from factories.jobs import Connection, call, enqueue, job, make_kind, status, value
+from handlers.held import Held
 from jobrunner.db.transaction import ask
 from jobrunner.job import Context, Job
 from jobrunner.worker import context, watchdog
-from jobs import Connection, call, enqueue, job, make_kind, status, value
 from runnerkit import drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version

@@ -8,10 +8,10 @@ from datetime import timedelta
 import pytest
 from psycopg.types.json import Jsonb
 
+from factories.jobs import Connection, call, enqueue, job, make_kind, status, statuses, value
 from jobrunner.errors import PermanentError
 from jobrunner.job import Context, Job
 from jobrunner.worker import fetcher, schedule_timer
-from jobs import Connection, call, enqueue, job, make_kind, status, statuses, value
 from runnerkit import drain, eventually, said, serving
 from watched import last_look
 

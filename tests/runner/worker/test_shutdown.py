@@ -8,16 +8,7 @@ from time import sleep
 
 import pytest
 
-from held import Held
-from jobrunner.db.connect import Target
-from jobrunner.db.session import Session
-from jobrunner.errors import UnfinishedError
-from jobrunner.job import ClaimedRow, Context, Job
-from jobrunner.worker import fetcher, schedule_timer
-from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.listener import Listener
-from jobrunner.worker.watchdog import Watchdog
-from jobs import (
+from factories.jobs import (
     NAME,
     Connection,
     enqueue,
@@ -31,6 +22,15 @@ from jobs import (
     value,
     violations,
 )
+from handlers.held import Held
+from jobrunner.db.connect import Target
+from jobrunner.db.session import Session
+from jobrunner.errors import UnfinishedError
+from jobrunner.job import ClaimedRow, Context, Job
+from jobrunner.worker import fetcher, schedule_timer
+from jobrunner.worker.leases import Lease, Leases
+from jobrunner.worker.listener import Listener
+from jobrunner.worker.watchdog import Watchdog
 from runnerkit import TERM, Mode, eventually, jobrunner, options, said, serving
 from watched import blocked
 

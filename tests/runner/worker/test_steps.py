@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from factories.jobs import NAME, Connection, Row, call, enqueue, job, make_kind, make_tenant, name_of, status, value
 from jobrunner.job import Context, Handler, Job
-from jobs import NAME, Connection, Row, call, enqueue, job, make_kind, make_tenant, name_of, status, value
 from runnerkit import Mode, drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version

@@ -9,11 +9,11 @@ from time import sleep
 
 import pytest
 
-from held import Held, InFront
+from factories.jobs import Connection, call, enqueue, enqueue_many, job, make_kind, status, statuses, violations
+from handlers.held import Held, InFront
 from jobrunner.errors import Cancelled, StuckError
 from jobrunner.job import Context, Job
 from jobrunner.worker import watchdog
-from jobs import Connection, call, enqueue, enqueue_many, job, make_kind, status, statuses, violations
 from runnerkit import eventually, serving
 from watched import wants_notify
 

@@ -6,7 +6,7 @@ from uuid import uuid4
 
 import pytest
 
-from jobs import Connection, audit, call, make_job, make_kind, make_tenant, refused, stored
+from factories.jobs import Connection, audit, call, make_job, make_kind, make_tenant, refused, stored
 
 
 @pytest.mark.parametrize("state", ["pending", "failed", "dlq"])

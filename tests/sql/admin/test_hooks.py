@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import psycopg
 import pytest
 
-from jobs import (
+from factories.jobs import (
     Connection,
     call,
     claim_one,

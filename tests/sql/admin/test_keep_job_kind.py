@@ -1,6 +1,6 @@
 """A kind can be deleted or renamed only while nothing uses it."""
 
-from jobs import call, enqueue, make_kind, refused
+from factories.jobs import call, enqueue, make_kind, refused
 from sessions import background, sqlstate, wait_until_blocked
 
 DELETE = "delete from mdm.aa_job_kind where job_kind = 'typo'"

@@ -8,7 +8,7 @@ from uuid import uuid4
 
 import pytest
 
-from jobs import Connection, audit, call, claim, enqueue, fail, finish, ids, make_job, recover, refused, rows
+from factories.jobs import Connection, audit, call, claim, enqueue, fail, finish, ids, make_job, recover, refused, rows
 
 
 def paused(conn: Connection) -> Any:

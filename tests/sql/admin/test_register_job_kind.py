@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import Connection, actions, call, make_kind, refused, rows, snapshot
+from factories.jobs import Connection, actions, call, make_kind, refused, rows, snapshot
 
 
 def register(conn: Connection, kind: str, **settings: Any) -> Any:

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from jobs import (
+from factories.jobs import (
     Connection,
     actions,
     audit,

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import actions, age, call, enqueue, job, make_job, make_tenant, refused, snapshot, status, statuses
+from factories.jobs import actions, age, call, enqueue, job, make_job, make_tenant, refused, snapshot, status, statuses
 
 Connection = psycopg.Connection[Any]
 

@@ -6,7 +6,7 @@ from uuid import uuid4
 
 import pytest
 
-from jobs import Connection, audit, call, claim, enqueue, ids, refused, rows
+from factories.jobs import Connection, audit, call, claim, enqueue, ids, refused, rows
 
 
 @pytest.mark.parametrize("until", [None, "2090-01-01 00:00+00"])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jobs import Connection, audit, claim, claim_one, enqueue, fail, refused, value, violations
+from factories.jobs import Connection, audit, claim, claim_one, enqueue, fail, refused, value, violations
 
 
 def run_now(conn: Connection, job_id: int) -> str:

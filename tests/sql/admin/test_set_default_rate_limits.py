@@ -9,7 +9,7 @@ from uuid import UUID, uuid4
 import psycopg
 import pytest
 
-from jobs import Connection, call, make_kind, make_tenant, refused, value
+from factories.jobs import Connection, call, make_kind, make_tenant, refused, value
 
 REQUIRED = ("bulk_import", "email_send", "virus_scan")  # the kinds that require a tenant
 DEFAULT = {"rps": 10, "burst": 20}

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import Connection, Row, audit, call, changes, make_kind, refused, rows, snapshot
+from factories.jobs import Connection, Row, audit, call, changes, make_kind, refused, rows, snapshot
 
 
 def kind(conn: Connection, name: str) -> Row:

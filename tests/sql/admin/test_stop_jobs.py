@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from jobs import (
+from factories.jobs import (
     Connection,
     audit,
     call,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jobs import Connection, claim_one, enqueue, finish, refused, value
+from factories.jobs import Connection, claim_one, enqueue, finish, refused, value
 
 
 def test_get_payload_of_a_claimed_job(conn: Connection) -> None:

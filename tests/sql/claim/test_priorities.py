@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import KIND, Connection, call, claim, enqueue, ids, job, make_kind, make_tenant
+from factories.jobs import KIND, Connection, call, claim, enqueue, ids, job, make_kind, make_tenant
 
 
 @pytest.mark.parametrize("key", [None, "k"])

@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import KIND, Connection, claim, claim_one, enqueue, ids, make_kind, make_tenant, rows, statuses
+from factories.jobs import KIND, Connection, claim, claim_one, enqueue, ids, make_kind, make_tenant, rows, statuses
 
 OTHER = "index_sync"
 MANY = "insert into mdm.aa_tenant (id) select gen_random_uuid() from generate_series(1, %s) returning id"

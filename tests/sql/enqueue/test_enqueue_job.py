@@ -12,7 +12,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import (
+from factories.jobs import (
     STATES,
     Connection,
     actions,

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import (
+from factories.jobs import (
     Connection,
     actions,
     audit,

@@ -8,10 +8,10 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from cluster import running_server
+from factories.jobs import Connection, call, claim_one, enqueue, heard, make_kind, status
 from jobrunner import schema
-from jobs import Connection, call, claim_one, enqueue, heard, make_kind, status
 from runnerkit import eventually, serving
+from servers.cluster import running_server
 
 KIND = "global"
 

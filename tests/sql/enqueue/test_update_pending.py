@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from jobs import Connection, make_job, snapshot, value
+from factories.jobs import Connection, make_job, snapshot, value
 
 CALL = """select mdm._update_pending(%s, '{"new": 1}', 1, null, null, null, null, null)"""
 

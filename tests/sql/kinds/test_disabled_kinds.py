@@ -7,11 +7,11 @@ from uuid import UUID
 
 import pytest
 
-from attachments import attach
-from entities import make_type, set_searchable
-from jobs import Connection, make_kind, make_tenant, rows
-from outbox import make_event
-from uploads import upload_many
+from factories.attachments import attach
+from factories.entities import make_type, set_searchable
+from factories.jobs import Connection, make_kind, make_tenant, rows
+from factories.outbox import make_event
+from factories.uploads import upload_many
 
 WRITES: dict[str, Callable[[Connection, UUID, UUID], object]] = {
     "outbox_dispatch": lambda conn, tenant, thing: make_event(conn, tenant),

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster import ROOT
-from jobs import Connection, call, claim_one, enqueue, refused, rows
+from factories.jobs import Connection, call, claim_one, enqueue, refused, rows
+from servers.cluster import ROOT
 
 # The functions of the kinds that work under a lease, by their files.
 FUNCTIONS = sorted(

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from psycopg.types.json import Jsonb
 
-from jobs import (
+from factories.jobs import (
     KIND,
     Connection,
     call,
@@ -26,7 +26,7 @@ from jobs import (
     value,
     violations,
 )
-from limits import ENDS, asleep
+from factories.limits import ENDS, asleep
 
 OTHER = "index_sync"
 

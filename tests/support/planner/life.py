@@ -11,7 +11,21 @@ from typing import Any, LiteralString
 
 from psycopg.types.json import Jsonb
 
-from jobs import Row, age, call, claim, claim_one, enqueue, fail, finish, ids, make_kind, recover, release, rows
+from factories.jobs import (
+    Row,
+    age,
+    call,
+    claim,
+    claim_one,
+    enqueue,
+    fail,
+    finish,
+    ids,
+    make_kind,
+    recover,
+    release,
+    rows,
+)
 from planner.plans import Connection
 
 KIND = "planned"

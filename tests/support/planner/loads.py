@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import LiteralString
 
-from jobs import make_kind
+from factories.jobs import make_kind
 from planner.life import KIND, TENANTS, TWIN
 from planner.plans import Connection
 

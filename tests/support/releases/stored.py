@@ -5,8 +5,8 @@ from contextlib import contextmanager
 
 import psycopg
 
-from entities import add_entities, chunk, make_stale, make_type
-from jobs import call, claim_one, enqueue, fail, make_job, make_kind, make_tenant, rows, value
+from factories.entities import add_entities, chunk, make_stale, make_type
+from factories.jobs import call, claim_one, enqueue, fail, make_job, make_kind, make_tenant, rows, value
 from sessions import background, result
 
 RUNNER = ("--handlers", "releases.handlers", "--kinds", "write,plain", "--log-format", "json")

@@ -8,7 +8,7 @@ from pathlib import Path
 import psycopg
 
 from devkit.demo.ports import free_port
-from jobs import enqueue
+from factories.jobs import enqueue
 from releases.describe import json_keys
 from releases.stored import RUNNER, fill
 from releases.versions import FIRST, execute

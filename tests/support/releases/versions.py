@@ -5,9 +5,9 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster import ROOT, missing
 from installed import try_install
 from runnerkit import TESTS, jobrunner
+from servers.cluster import ROOT, missing
 
 # Add the commit of each release.
 RELEASED = ("eaaf3d2", "3e81e3e", "a14d0eb")

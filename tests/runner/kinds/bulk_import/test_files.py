@@ -18,14 +18,14 @@ from openpyxl import Workbook
 from psycopg.conninfo import make_conninfo
 
 import incli
-from entities import make_type
+from factories.entities import make_type
+from factories.jobs import Connection, call, claim, claim_one, make_tenant, value
+from factories.uploads import add_attribute, entities, outcomes
+from handlers.context import run
 from jobrunner.kinds.bulk_import import ImportFileError, ReadOptions, import_file
 from jobrunner.kinds.bulk_import.handler import bulk_import
 from jobrunner.kinds.bulk_import.options import MAX_FILE_BYTES, MAX_LINES
-from jobs import Connection, call, claim, claim_one, make_tenant, value
-from lent import run
 from runnerkit import eventually
-from uploads import add_attribute, entities, outcomes
 
 HEADER = ["code", "name", "area_km2", "founded", "capital"]
 ENTITIES = {

@@ -9,12 +9,12 @@ from uuid import UUID
 import psycopg
 import pytest
 
-from entities import make_type, stale
+from factories.entities import make_type, stale
+from factories.jobs import Connection, Row, actions, age, claim_one, enqueue, job, make_due, make_tenant, recover
+from factories.uploads import add_attribute, entities, outcomes, the_import, upload, upload_many
+from handlers.context import LeaseLost, run
 from jobrunner.errors import PermanentError
 from jobrunner.kinds.bulk_import.handler import CHUNK_SECONDS, MAX_ROWS, bulk_import, next_rows
-from jobs import Connection, Row, actions, age, claim_one, enqueue, job, make_due, make_tenant, recover
-from lent import LeaseLost, run
-from uploads import add_attribute, entities, outcomes, the_import, upload, upload_many
 
 Connect = Callable[..., Connection]
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from factories.jobs import Connection, claim, claim_one, enqueue, finish, make_kind, statuses
+from handlers.context import run
 from jobrunner.kinds.cleanup.handler import cleanup_jobs
-from jobs import Connection, claim, claim_one, enqueue, finish, make_kind, statuses
-from lent import run
 
 BATCH = 500
 

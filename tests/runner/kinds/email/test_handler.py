@@ -11,13 +11,26 @@ import psycopg
 import pytest
 
 from devkit.demo.postbox import Postbox, postbox
+from factories.jobs import (
+    Connection,
+    Row,
+    age,
+    audit,
+    claim_one,
+    enqueue,
+    fail,
+    job,
+    make_due,
+    make_tenant,
+    recover,
+    rows,
+)
+from handlers.context import LeaseLost, run
 from jobrunner.errors import PermanentError, Snooze
 from jobrunner.kinds.email import smtp
 from jobrunner.kinds.email.handler import email_send
 from jobrunner.kinds.email.mail import MailUnavailable, MailUnknown
-from jobs import Connection, Row, age, audit, claim_one, enqueue, fail, job, make_due, make_tenant, recover, rows
-from lent import LeaseLost, run
-from staller import staller
+from servers.stalling_smtp import staller
 
 pytestmark = pytest.mark.any_version
 

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from factories.jobs import Connection, refused
 from jobrunner.errors import PermanentError
 from jobrunner.kinds.email.message import compose
-from jobs import Connection, refused
 
 pytestmark = pytest.mark.any_version
 

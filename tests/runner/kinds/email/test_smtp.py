@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from aiosmtpd.smtp import SMTP, AuthResult
 
-from certificates import self_signed
 from devkit.demo.postbox import Postbox, postbox
 from jobrunner.errors import UsageError
 from jobrunner.kinds.email.mail import MailRefused, MailUnavailable
 from jobrunner.kinds.email.message import compose
 from jobrunner.kinds.email.smtp import SmtpSettings, smtp_session
+from servers.certificates import self_signed
 
 pytestmark = pytest.mark.any_version
 

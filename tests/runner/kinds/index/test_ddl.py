@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from factories.jobs import Connection, value
 from jobrunner.errors import UsageError
 from jobrunner.kinds.index.ddl import DdlSettings, check_ddl, ddl_session
-from jobs import Connection, value
 
 
 def test_check_accepts_a_login_with_the_grant(dsn: str) -> None:

@@ -12,11 +12,8 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from entities import add_entities, make_type
-from jobrunner.errors import Cancelled, PermanentError, RetryLater, Snooze, UsageError
-from jobrunner.kinds.index.ddl import DdlSettings, ddl_session
-from jobrunner.kinds.index.handler import MAX_ROUNDS, build_index, sync
-from jobs import (
+from factories.entities import add_entities, make_type
+from factories.jobs import (
     Connection,
     Row,
     actions,
@@ -31,7 +28,10 @@ from jobs import (
     status,
     value,
 )
-from lent import LentContext, as_job, run
+from handlers.context import LentContext, as_job, run
+from jobrunner.errors import Cancelled, PermanentError, RetryLater, Snooze, UsageError
+from jobrunner.kinds.index.ddl import DdlSettings, ddl_session
+from jobrunner.kinds.index.handler import MAX_ROUNDS, build_index, sync
 from runnerkit import drain, eventually
 
 Connect = Callable[..., Connection]

@@ -13,9 +13,7 @@ from uuid import UUID
 import pytest
 
 from devkit.demo.hooks import Hooks, answer, hooks
-from jobrunner.errors import Snooze
-from jobrunner.kinds.outbox.handler import outbox_dispatch
-from jobs import (
+from factories.jobs import (
     Connection,
     Row,
     age,
@@ -30,8 +28,7 @@ from jobs import (
     recover,
     rows,
 )
-from lent import LeaseLost, run
-from outbox import (
+from factories.outbox import (
     all_due,
     deliveries,
     due_jobs,
@@ -42,6 +39,9 @@ from outbox import (
     states,
     undispatched,
 )
+from handlers.context import LeaseLost, run
+from jobrunner.errors import Snooze
+from jobrunner.kinds.outbox.handler import outbox_dispatch
 from runnerkit import eventually, jobrunner
 
 

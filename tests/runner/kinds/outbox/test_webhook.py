@@ -19,12 +19,12 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis.strategies import integers
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from certificates import self_signed
 from devkit.demo.hooks import SECRET, Hooks, answer, hooks
 from jobrunner.errors import UsageError
 from jobrunner.kinds.outbox.guard import Resolve, is_allowed
 from jobrunner.kinds.outbox.http import HttpPoster
 from jobrunner.kinds.outbox.webhook import Answer, WebhookSettings, retry_after_seconds, signed
+from servers.certificates import self_signed
 
 pytestmark = pytest.mark.any_version
 

@@ -12,14 +12,14 @@ from uuid import UUID
 import psycopg
 import pytest
 
-from entities import add_entities, make_stale, make_type, progress, stale
+from factories.entities import add_entities, make_stale, make_type, progress, stale
+from factories.jobs import Connection, actions, age, enqueue, job, make_tenant, recover, status
 from jobrunner.db.call import send
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.errors import Cancelled, PermanentError, Snooze
 from jobrunner.job import Job
 from jobrunner.kinds import HANDLERS
 from jobrunner.kinds.reindex.handler import CHUNK_SECONDS, FIRST_ROWS, MAX_ROWS, next_rows, reindex
-from jobs import Connection, actions, age, enqueue, job, make_tenant, recover, status
 
 Connect = Callable[..., Connection]
 

@@ -15,9 +15,9 @@ from threading import Event
 
 import pytest
 
-from attachments import running_clamd, stub, take
 from devkit.demo.clamd import MARKER, STREAM_BYTES
 from devkit.demo.ports import free_port
+from factories.attachments import running_clamd, stub, take
 from jobrunner.errors import UsageError
 from jobrunner.kinds.scan.clamd import Clamd, ClamdSettings
 from jobrunner.kinds.scan.scanner import ScannerUnavailable, ScanRefused

@@ -12,15 +12,28 @@ from uuid import UUID
 
 import pytest
 
-from attachments import attach, attachment, running_clamd, stub, take
 from devkit.demo.clamd import MARKER
+from factories.attachments import attach, attachment, running_clamd, stub, take
+from factories.jobs import (
+    Connection,
+    Row,
+    age,
+    claim_one,
+    enqueue,
+    fail,
+    job,
+    make_due,
+    make_tenant,
+    recover,
+    refused,
+    status,
+)
+from handlers.context import LentContext, as_job, run
 from jobrunner.errors import Cancelled, PermanentError, Snooze
 from jobrunner.job import Context, Job
 from jobrunner.kinds.scan.handler import scan, virus_scan
 from jobrunner.kinds.scan.scanner import ScannerUnavailable, ScanRefused
 from jobrunner.kinds.scan.storage import ContentUnavailable
-from jobs import Connection, Row, age, claim_one, enqueue, fail, job, make_due, make_tenant, recover, refused, status
-from lent import LentContext, as_job, run
 from runnerkit import drain
 
 

@@ -11,15 +11,15 @@ from typing import Any
 import httpx
 import pytest
 
-from attachments import attach, attachment, running_clamd, stub
 from devkit.demo.clamd import MARKER
+from factories.attachments import attach, attachment, running_clamd, stub
+from factories.jobs import Connection, claim_one, make_tenant, value
+from handlers.context import run
 from jobrunner.errors import PermanentError, UsageError
 from jobrunner.kinds.scan.handler import tools, virus_scan
 from jobrunner.kinds.scan.s3 import S3Settings, client_for
 from jobrunner.kinds.scan.storage import ContentUnavailable
-from jobs import Connection, claim_one, make_tenant, value
-from lent import run
-from seaweed import ACCESS_KEY, SECRET_KEY, running_s3
+from servers.seaweed import ACCESS_KEY, SECRET_KEY, running_s3
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 

@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from jobs import (
+from factories.jobs import (
     Connection,
     Row,
     actions,

@@ -9,8 +9,8 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from entities import make_type, stale
-from jobs import (
+from factories.entities import make_type, stale
+from factories.jobs import (
     Connection,
     Row,
     age,
@@ -29,8 +29,8 @@ from jobs import (
     stored,
     value,
 )
+from factories.uploads import add_attribute, chunk, entities, outcomes, the_import, upload, upload_many
 from runnerkit import eventually
-from uploads import add_attribute, chunk, entities, outcomes, the_import, upload, upload_many
 
 Connect = Callable[..., Connection]
 

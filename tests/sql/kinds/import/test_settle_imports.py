@@ -7,9 +7,22 @@ from uuid import UUID
 
 import pytest
 
-from entities import make_type
-from jobs import Connection, age, call, claim_one, enqueue, fail, finish, make_due, make_tenant, recover, status, value
-from uploads import chunk, outcomes, the_import, upload, upload_many
+from factories.entities import make_type
+from factories.jobs import (
+    Connection,
+    age,
+    call,
+    claim_one,
+    enqueue,
+    fail,
+    finish,
+    make_due,
+    make_tenant,
+    recover,
+    status,
+    value,
+)
+from factories.uploads import chunk, outcomes, the_import, upload, upload_many
 
 Connect = Callable[..., Connection]
 SETTLE = "select mdm.settle_imports()"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from jobs import Connection, rows
+from factories.jobs import Connection, rows
 
 
 def jobs_of(conn: Connection) -> list[Any]:

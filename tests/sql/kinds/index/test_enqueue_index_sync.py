@@ -7,8 +7,8 @@ from uuid import UUID
 
 import pytest
 
-from entities import make_type
-from jobs import Connection, audit, rows, value
+from factories.entities import make_type
+from factories.jobs import Connection, audit, rows, value
 
 
 def jobs_of(conn: Connection) -> list[tuple[Any, ...]]:

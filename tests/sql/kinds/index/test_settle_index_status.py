@@ -7,8 +7,8 @@ from uuid import UUID
 
 import pytest
 
-from entities import make_type
-from jobs import Connection, age, call, claim_one, finish, make_due, make_tenant, recover, rows, status, value
+from factories.entities import make_type
+from factories.jobs import Connection, age, call, claim_one, finish, make_due, make_tenant, recover, rows, status, value
 
 Connect = Callable[..., Connection]
 KINDS = ("index_sync", "gin_backfill")

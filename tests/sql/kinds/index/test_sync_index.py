@@ -10,8 +10,8 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from entities import make_type
-from jobs import Connection, Row, call, claim_one, enqueue, fail, make_due, make_tenant, refused, rows, value
+from factories.entities import make_type
+from factories.jobs import Connection, Row, call, claim_one, enqueue, fail, make_due, make_tenant, refused, rows, value
 from runnerkit import eventually
 from sessions import background, result
 

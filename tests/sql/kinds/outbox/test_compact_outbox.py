@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from jobs import Connection, call, make_kind, refused, value
+from factories.jobs import Connection, call, make_kind, refused, value
 
 
 def compact(conn: Connection, **parameters: Any) -> int:

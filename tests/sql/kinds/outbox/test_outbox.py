@@ -10,7 +10,7 @@ from uuid import UUID, uuid4
 import pytest
 
 from devkit.demo.hooks import SECRET
-from jobs import (
+from factories.jobs import (
     Connection,
     Row,
     age,
@@ -28,7 +28,7 @@ from jobs import (
     rows,
     value,
 )
-from outbox import (
+from factories.outbox import (
     all_due,
     deliveries,
     due_jobs,

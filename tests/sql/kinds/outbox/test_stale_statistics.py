@@ -2,8 +2,8 @@
 
 import json
 
-from jobs import call, claim_one, make_tenant
-from outbox import make_endpoint, make_events
+from factories.jobs import call, claim_one, make_tenant
+from factories.outbox import make_endpoint, make_events
 from planner.plans import SETTINGS
 
 

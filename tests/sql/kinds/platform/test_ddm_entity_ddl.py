@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
+from factories.jobs import Connection, refused, value
 from jobrunner import schema
-from jobs import Connection, refused, value
 
 TYPE = "00000000-0000-0000-0000-000000000001"
 TRIGGER = "for each row execute function suppress_redundant_updates_trigger()"

@@ -7,8 +7,8 @@ from uuid import UUID
 import pytest
 from psycopg.types.json import Jsonb
 
-from entities import Connection, add_entities, make_stale, make_type, set_searchable, stale, words
-from jobs import make_tenant, value
+from factories.entities import Connection, add_entities, make_stale, make_type, set_searchable, stale, words
+from factories.jobs import make_tenant, value
 
 
 @pytest.fixture

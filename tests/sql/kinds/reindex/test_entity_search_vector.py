@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from psycopg.types.json import Jsonb
 
-from entities import Connection
-from jobs import value
+from factories.entities import Connection
+from factories.jobs import value
 
 pytestmark = pytest.mark.filterwarnings("default")
 JSON = st.recursive(

@@ -12,8 +12,8 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from entities import add_entities, chunk, make_stale, make_type, progress, set_searchable, stale, words
-from jobs import (
+from factories.entities import add_entities, chunk, make_stale, make_type, progress, set_searchable, stale, words
+from factories.jobs import (
     Connection,
     Row,
     age,

@@ -8,8 +8,21 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from entities import add_entities, chunk, make_type, progress
-from jobs import Connection, actions, audit, call, claim, claim_one, fail, finish, job, make_due, make_tenant, refused
+from factories.entities import add_entities, chunk, make_type, progress
+from factories.jobs import (
+    Connection,
+    actions,
+    audit,
+    call,
+    claim,
+    claim_one,
+    fail,
+    finish,
+    job,
+    make_due,
+    make_tenant,
+    refused,
+)
 
 Connect = Callable[..., Connection]
 

@@ -7,8 +7,8 @@ from uuid import UUID
 
 import pytest
 
-from entities import add_entities, make_type
-from jobs import Connection, Row, call, claim_one, enqueue, fail, finish, make_tenant, rows
+from factories.entities import add_entities, make_type
+from factories.jobs import Connection, Row, call, claim_one, enqueue, fail, finish, make_tenant, rows
 
 Connect = Callable[..., Connection]
 

@@ -8,8 +8,8 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from attachments import attach, attachment
-from jobs import Connection, Row, call, claim_one, enqueue, fail, make_due, make_tenant, refused, rows, value
+from factories.attachments import attach, attachment
+from factories.jobs import Connection, Row, call, claim_one, enqueue, fail, make_due, make_tenant, refused, rows, value
 
 Connect = Callable[..., Connection]
 

@@ -7,8 +7,8 @@ from uuid import UUID
 
 import pytest
 
-from attachments import attach, attachment
-from jobs import (
+from factories.attachments import attach, attachment
+from factories.jobs import (
     Connection,
     age,
     call,

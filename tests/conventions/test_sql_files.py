@@ -1,0 +1,184 @@
+"""The rules of the house for the files below sql/: what a machine can check of layout and style."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from filerules import for_each_file
+from jobrunner import schema
+from jobrunner.schema.files import PHASES
+from servers.cluster import ROOT
+
+pytestmark = pytest.mark.any_version
+
+SQL = ROOT / "sql"
+LISTS = ("setup/session.sql", *(f"{layer}setup/{phase}.sql" for phase in PHASES for layer in ("", "kinds/")))
+BY_PSQL = ("install.sql", "engine.sql")
+FILES = sorted(str(path.relative_to(SQL)) for path in SQL.rglob("*.sql"))
+SWITCHES = {"setup/as_owner.sql", "setup/as_platform.sql", "setup/as_installer.sql"}
+# what each part needs anew
+REPEATED = SWITCHES | {"platform/needs.sql", "kinds/platform/needs.sql", "setup/overloads.sql", "setup/forwarders.sql"}
+APART = re.compile(r"(kinds/)?(migrations|platform|setup)/|.*/(v|aa)_\w+\.sql$|base/_all_jobs")
+ROUTINES = [
+    path for path in FILES if "/" in path.removeprefix("kinds/") and not APART.match(path) and path not in LISTS
+]
+# A function may call those of its own folder and of the folders before it.
+LAYERS = ("base", "limits", "enqueue", "claim", "execution", "schedules", "admin", "monitoring", "maintenance")
+# Around each part of the cleanup and each schedule, in the fallback of a sweep or a heartbeat that takes less at a
+# time, and around a SQL handler.
+WHEN_OTHERS = {
+    "execution/extend_jobs.sql",
+    "schedules/run_schedules.sql",
+    "maintenance/cleanup_step.sql",
+    "kinds/outbox/settle_outbox.sql",
+    "execution/recover_stale_jobs.sql",
+    "maintenance/purge_jobs.sql",
+    "maintenance/run_sql_jobs.sql",
+}
+
+
+def text_of(path: str) -> str:
+    return (SQL / path).read_text(encoding="utf-8")
+
+
+def code_of(path: str) -> str:
+    """The text without its comments and string literals."""
+    return re.sub(r"--[^\n]*|'(?:[^']|'')*'", lambda found: "" if found[0][0] == "-" else "''", text_of(path))
+
+
+def test_every_file_is_in_exactly_one_list() -> None:
+    listed = [path for name in LISTS for path in schema.listed_files(name)]
+    assert [path for path, times in Counter(listed).items() if times > 1 and path not in REPEATED] == []
+    assert set(listed) | {*LISTS, *BY_PSQL} == set(FILES)
+
+
+def test_install_is_all_lists() -> None:
+    assert re.findall(r"^ *\\ir (\S+)$", text_of("install.sql"), re.MULTILINE) == list(LISTS)
+
+
+@pytest.mark.parametrize("layer", ["", "kinds/"])
+def test_migrations_are_numbered_in_order_and_each_has_a_yoyo_step(layer: str) -> None:
+    paths = schema.listed_files(f"{layer}setup/migrations.sql")
+    ids = [Path(path).stem for path in paths]
+    assert [int(name.removeprefix("kinds_")[:4]) for name in ids] == list(range(1, len(ids) + 1))
+    assert sorted(path.stem for path in (ROOT / "migrations" / layer).glob("*.py")) == ids
+    for name, path in zip(ids, paths, strict=True):
+        assert f"call pg_temp.migrate('{name}', $migration$" in text_of(path)
+
+
+@for_each_file([path for path in FILES if "migrations/" not in path])
+def test_tables_are_defined_in_migrations_only(path: str) -> None:
+    assert not re.search(r"\b(create (unlogged |unique )?(table|index|type)|add (column|constraint))\b", code_of(path))
+
+
+@pytest.mark.parametrize("name", ["setup/repeatable.sql", "kinds/setup/repeatable.sql"])
+def test_repeatable_ends_as_the_installer(name: str) -> None:
+    assert schema.listed_files(name)[-1] == "setup/as_installer.sql"
+
+
+def test_repeatable_goes_one_way() -> None:
+    paths = schema.listed_files("setup/repeatable.sql")
+    tops = [path.split("/")[0] for path in paths if path in ROUTINES]
+    order = [LAYERS.index(top) for top in tops if top in LAYERS]
+    assert order == sorted(order)
+
+
+@for_each_file([path for path in FILES if path not in (*LISTS, *BY_PSQL)])
+def test_file_opens_with_what_and_why_and_has_no_psql_command(path: str) -> None:
+    assert text_of(path).startswith("-- ")
+    assert not re.search(r"^\\", text_of(path), re.MULTILINE)
+
+
+def routines(path: str) -> dict[str, str]:
+    """The code of each function and procedure in a file, by name."""
+    _, *parts = re.split(r"^create or replace (?:function|procedure) mdm\.(\w+)", code_of(path), flags=re.MULTILINE)
+    assert len(set(parts[::2])) == len(parts[::2])
+    return dict(zip(parts[::2], parts[1::2], strict=True))
+
+
+@for_each_file(ROUTINES)
+def test_public_routine_has_its_own_file_and_private_ones_are_grouped(path: str) -> None:
+    names, stem = list(routines(path)), Path(path).stem
+    if stem.startswith("_"):
+        assert names
+        assert [name for name in names if not name.startswith("_")] == []
+    else:
+        assert names == [stem]
+
+
+def header(code: str) -> list[str]:
+    """The clauses between the parameters and the body. Each starts a line."""
+    clauses = []
+    for line in code.splitlines()[1:]:
+        if re.match(r"(as|return|begin)\b", line):
+            return clauses
+        if re.match(r"[a-z]", line):
+            clauses.append(line)
+    raise AssertionError("a routine has no body")
+
+
+@for_each_file(ROUTINES)
+def test_header_has_only_clauses_that_differ_from_the_default(path: str) -> None:
+    form = r"(returns .*\n)?language \w+\n((stable|immutable)\n)?(parallel safe\n)?(security definer\n)?(set .*\n)*"
+    for name, code in routines(path).items():
+        clauses = header(code)
+        assert re.fullmatch(form, "".join(f"{clause}\n" for clause in clauses)), name
+        if "exception\n" in code:  # a parallel worker cannot start a subtransaction
+            assert "parallel safe" not in clauses, name
+        elif name not in ("_raise", "_refuse"):  # volatile only so that the planner does not raise them early
+            assert ("parallel safe" in clauses) == bool({"stable", "immutable"} & set(clauses)), name
+
+
+@for_each_file([path for path in FILES if "security definer" in code_of(path)])
+def test_security_definer_is_public_api_with_a_pinned_path(path: str) -> None:
+    assert path in ROUTINES
+    assert not Path(path).name.startswith("_")
+    [code] = routines(path).values()
+    assert "set search_path = pg_catalog, pg_temp" in header(code)
+
+
+def test_what_all_tenants_share_is_not_changed_by_a_bound_login() -> None:
+    """The settings of kinds. What else an administrator writes belongs to a tenant, which row-level security checks."""
+    writes = re.compile(r"\b(insert into|update|delete from) mdm\.aa_job_kind\b")
+    writers = {path for path in ROUTINES if writes.search(code_of(path))}
+    assert writers == {
+        "admin/set_job_kind.sql",
+        "admin/register_job_kind.sql",
+        "admin/set_tenant_limit.sql",
+        "admin/pause_kind.sql",
+        "admin/resume_kind.sql",
+    }
+    assert {path for path in writers if "mdm._refuse_bound_login()" not in text_of(path)} == set()
+
+
+def test_when_others_stands_only_where_the_design_says() -> None:
+    assert {path for path in FILES if re.search(r"when\s+others", code_of(path))} == WHEN_OTHERS
+
+
+@for_each_file(FILES)
+def test_no_select_star_and_no_quoted_identifier(path: str) -> None:
+    code = code_of(path)
+    assert not re.search(r"select\s+\*", code)
+    assert '"' not in code
+
+
+@for_each_file([path for path in FILES if "string_agg(" in code_of(path)])
+def test_a_text_is_put_together_in_a_stated_order(path: str) -> None:
+    """Else a message depends on the plan. A text search vector does not show the order."""
+    code = code_of(path).replace("to_tsvector('', left(string_agg(", "")
+    for call in re.split(r"\bstring_agg\(", code)[1:]:
+        assert re.search(r"\border by\b", call.splitlines()[0]), call[:80]
+
+
+def test_nothing_is_locked_to_find_out_that_it_exists() -> None:
+    """These files are applied again beside clients at work."""
+    found = r"(index|column) if not exists|drop (policy|trigger)|create or replace trigger"
+    assert [path for path in FILES if "migrations/" not in path and re.search(found, code_of(path))] == []
+
+
+def test_no_trigger_on_aa_job() -> None:
+    assert not [path for path in FILES if re.search(r"create\s[^;]*trigger[^;]*\bon mdm\.aa_job\b", code_of(path))]

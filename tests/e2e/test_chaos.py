@@ -1,0 +1,49 @@
+"""bin/chaos in its short form: every window hit, every failure once or more, nothing lost."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from chaos.world import PATHS
+
+
+def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run bin/chaos as a process of its own."""
+    return subprocess.run(
+        [sys.executable, "-m", "chaos", *arguments],
+        env={**os.environ, "PYTHONPATH": PATHS},
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=600,
+    )
+
+
+@pytest.mark.any_version
+@pytest.mark.parametrize(
+    "chapters",
+    [
+        ("windows", "zombies"),
+        ("silent", "returns", "failover"),
+        ("disk", "storm"),
+        ("supervisor",),
+        ("patroni",),
+    ],
+    ids="-".join,
+)
+def test_chaos_loses_nothing(chapters: tuple[str, ...]) -> None:
+    done = chaos("--quick", *chapters)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "NOTHING LOST" in done.stdout
+    assert "BROKEN" not in done.stdout
+
+
+@pytest.mark.any_version
+def test_chaos_names_the_chapters_it_has() -> None:
+    done = chaos("nosuch")
+    assert done.returncode == 2
+    assert "windows" in done.stderr

@@ -1,0 +1,296 @@
+"""enqueue_batch and close_batches: one job that starts when many others have ended, however they end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from psycopg.types.json import Jsonb
+
+from factories.jobs import (
+    Connection,
+    actions,
+    age,
+    call,
+    claim,
+    claim_one,
+    enqueue,
+    fail,
+    finish,
+    job,
+    make_kind,
+    make_tenant,
+    recover,
+    refused,
+    release,
+    rows,
+    status,
+    statuses,
+    value,
+    violations,
+)
+from runnerkit import eventually
+from sessions import results
+
+THEN = {"job_kind": "last", "payload": {"tell": "steward"}}
+
+
+@pytest.fixture(autouse=True)
+def kind(conn: Connection) -> str:
+    return make_kind(conn, "last")
+
+
+def enqueue_batch(conn: Connection, *jobs: dict[str, Any], then: Any = THEN) -> int:
+    """Enqueue a batch and give the id of its closing job."""
+    given = Jsonb([{"job_kind": "reindex", **each} for each in jobs])
+    return int(call(conn, "enqueue_batch", jobs=given, then=Jsonb(then))[0]["enqueue_batch"])
+
+
+def close(conn: Connection) -> int:
+    return int(call(conn, "close_batches")[0]["close_batches"] or 0)
+
+
+def counted(conn: Connection, closing: int) -> Any:
+    return job(conn, closing)["payload"].get("batch")
+
+
+def test_closing_job_starts_when_all_have_ended_and_knows_how(conn: Connection) -> None:
+    closing = enqueue_batch(conn, *[{}] * 5)
+    done, dead, stopped, given_back, deleted = claim(conn, limit=5)
+    finish(conn, done)
+    fail(conn, dead, retryable=False)
+    call(conn, "stop_job", job_id=stopped["id"])
+    release(conn, given_back)
+    fail(conn, deleted, retryable=False)
+    call(conn, "discard_job", job_id=deleted["id"])
+    assert (close(conn), claim(conn, "last")) == (0, [])
+    finish(conn, claim_one(conn))
+    assert violations(conn) == {}
+    assert close(conn) == 1
+    claimed = claim_one(conn, "last")
+    assert claimed["id"] == closing
+    assert claimed["payload"] == {"tell": "steward", "batch": {"done": 2, "dlq": 1, "failed": 1, "deleted": 1}}
+    assert close(conn) == 0
+    assert value(conn, "select count(*) from mdm.aa_job_batch") == 0
+
+
+def test_retries_and_recoveries_are_no_end(conn: Connection) -> None:
+    closing = enqueue_batch(conn, {})
+    fail(conn, claim_one(conn), retry_after="0")
+    assert close(conn) == 0
+    age(conn, claim_one(conn)["id"])
+    assert close(conn) == 0
+    recover(conn)
+    assert close(conn) == 0
+    finish(conn, claim_one(conn))
+    assert close(conn) == 1
+    assert counted(conn, closing) == {"done": 1, "dlq": 0, "failed": 0, "deleted": 0}
+
+
+def test_dead_job_that_is_replayed_in_time_is_waited_for(conn: Connection) -> None:
+    closing = enqueue_batch(conn, {}, {})
+    first, second = claim(conn, limit=2)
+    fail(conn, first, retryable=False)
+    call(conn, "replay_job", job_id=first["id"])
+    finish(conn, second)
+    assert close(conn) == 0
+    fail(conn, claim_one(conn), retryable=False)
+    assert close(conn) == 1
+    assert counted(conn, closing)["dlq"] == 1
+    # later it is a job like any other
+    finish(conn, claim_one(conn, "last"))
+    call(conn, "replay_job", job_id=first["id"])
+    finish(conn, claim_one(conn))
+    assert (close(conn), statuses(conn)) == (0, {"done": 3})
+
+
+def test_job_that_gives_way_to_a_newer_one_has_ended(conn: Connection) -> None:
+    closing = enqueue_batch(conn, {"idempotency_key": "import-1"})
+    old = claim_one(conn)
+    newer = enqueue(conn, idempotency_key="import-1", on_conflict="update")
+    fail(conn, old, retry_after="0")
+    assert claim_one(conn)["id"] == newer
+    assert close(conn) == 1
+    assert counted(conn, closing)["done"] == 1
+
+
+def test_open_end_is_no_end_and_a_crash_loses_nothing(conn: Connection, connect: Callable[..., Connection]) -> None:
+    closing = enqueue_batch(conn, {})
+    claimed = claim_one(conn)
+    worker = connect(autocommit=False)
+    finish(worker, claimed)
+    assert close(conn) == 0
+    worker.commit()
+    dying = connect(autocommit=False)
+    assert close(dying) == 1
+    conn.execute("set statement_timeout = '10s'")
+    assert close(conn) == 0  # and nobody waits for it
+    dying.close()
+    eventually(lambda: close(conn) == 1)
+    assert claim_one(conn, "last")["id"] == closing
+
+
+def test_many_look_at_once_and_each_batch_closes_once(conn: Connection, connect: Callable[..., Connection]) -> None:
+    closing = [enqueue_batch(conn, {}, {}) for _ in range(20)]
+    for claimed in claim(conn, limit=40):
+        finish(conn, claimed)
+    sessions = [connect() for _ in range(6)]
+    assert sum(results([lambda session=session: close(session) for session in sessions])) <= 20
+    close(conn)
+    assert sorted(row["id"] for row in claim(conn, "last", limit=50)) == closing
+
+
+def test_jobs_that_exist_become_part_of_the_batch_and_the_same_batch_is_enqueued_once(conn: Connection) -> None:
+    existing = enqueue(conn, idempotency_key="import-1")
+    finish(conn, claim_one(conn))
+    batch = [{"idempotency_key": "import-1"}, {"idempotency_key": "import-2"}, {"idempotency_key": "import-2"}]
+    then = {**THEN, "idempotency_key": "night"}
+    closing = enqueue_batch(conn, *batch, then=then)
+    assert existing in value(conn, "select member_ids from mdm.aa_job_batch")
+    assert enqueue_batch(conn, *batch, {}, then=then) == closing
+    assert statuses(conn) == {"done": 1, "pending": 2}
+    finish(conn, claim_one(conn))
+    close(conn)
+    assert counted(conn, closing)["done"] == 2
+
+
+@pytest.mark.parametrize(
+    ("jobs", "then", "sqlstate", "match"),
+    [
+        ([], THEN, "MJ005", "the batch has no jobs"),
+        ({}, THEN, "MJ005", "p_jobs is not a JSON array"),
+        ([{"job_kind": "nope"}], THEN, "MJ003", "unknown job kind 'nope' (element 1 of p_jobs)"),
+        ([{"job_kind": "last"}], {"job_kind": "nope"}, "MJ003", "unknown job kind 'nope' (p_then)"),
+        ([{"job_kind": "last"}], {"job_kind": "last", "x": 1}, "MJ005", "unknown key 'x' (p_then)"),
+        ([{"job_kind": "last"}], [], "MJ005", "a job is not an object (p_then)"),
+        ([{"job_kind": "last"}], {"job_kind": "last", "on_conflict": "update"}, "MJ005", "p_then has available_at"),
+        (
+            2 * [{"job_kind": "last", "idempotency_key": "a"}],
+            {"job_kind": "last", "idempotency_key": "a"},
+            "MJ005",
+            "p_then has the idempotency key of a member",
+        ),
+    ],
+)
+def test_enqueue_batch_refuses(conn: Connection, jobs: Any, then: Any, sqlstate: str, match: str) -> None:
+    with refused(sqlstate, match=match):
+        call(conn, "enqueue_batch", jobs=Jsonb(jobs), then=Jsonb(then))
+    assert statuses(conn) == {}
+
+
+@pytest.mark.parametrize("missing", ["jobs", "then"])
+def test_enqueue_batch_refuses_null(conn: Connection, missing: str) -> None:
+    given = {"jobs": Jsonb([{"job_kind": "last"}]), "then": Jsonb(THEN), missing: None}
+    with refused("MJ005"):
+        call(conn, "enqueue_batch", **given)
+
+
+def test_bound_logins_close_the_batches_of_their_tenant(conn: Connection, connect: Callable[..., Connection]) -> None:
+    """What they do not see has not ended for them."""
+    ours, theirs = (str(make_tenant(conn)) for _ in range(2))
+    conn.execute(
+        "with p as (insert into mdm.aa_principal (name, role_name) values ('bound', 'test_mdm_worker') returning id)"
+        " insert into mdm.aa_principal_tenant select p.id, %s from p",
+        (ours,),
+    )
+    with refused("MJ005", match="must have the tenant of p_then"):
+        enqueue_batch(conn, {"tenant_id": ours}, {"tenant_id": theirs}, then={**THEN, "tenant_id": ours})
+    mixed = enqueue_batch(conn, {"tenant_id": ours}, {"tenant_id": theirs})
+    own = enqueue_batch(conn, {"tenant_id": ours}, then={**THEN, "tenant_id": ours})
+    worker = connect(role="mdm_worker")
+    for claimed in claim(worker, limit=5):
+        finish(worker, claimed)
+    assert close(worker) == 1
+    assert (counted(conn, own)["done"], counted(conn, mixed), close(conn)) == (1, None, 0)
+
+
+@pytest.mark.parametrize("act", ["stop_job", "discard_job"])
+def test_closing_job_can_be_stopped_and_discarded(conn: Connection, act: str) -> None:
+    closing = enqueue_batch(conn, {})
+    call(conn, act, job_id=closing)
+    finish(conn, claim_one(conn))
+    close(conn)
+    assert status(conn, closing) == ("failed" if act == "stop_job" else "gone")
+    assert value(conn, "select count(*) from mdm.aa_job_batch") == 0
+    assert violations(conn) == {}
+
+
+@pytest.mark.parametrize("how", ["updated", "replayed", "replayed late"])
+def test_closing_job_waits_for_its_batch_whatever_is_done_with_it(conn: Connection, how: str) -> None:
+    closing = enqueue_batch(conn, {}, then={**THEN, "idempotency_key": "night"})
+    if how == "updated":
+        again = enqueue(
+            conn, "last", {"tell": "all"}, idempotency_key="night", on_conflict="update", available_at="now"
+        )
+        assert again == closing
+    else:
+        call(conn, "stop_job", job_id=closing)
+    if how == "replayed":
+        call(conn, "replay_job", job_id=closing)
+    assert (close(conn), claim(conn, "last")) == (0, [])
+    finish(conn, claim_one(conn))
+    assert close(conn) == 1
+    if how == "replayed late":
+        call(conn, "replay_job", job_id=closing)
+    assert claim_one(conn, "last")["payload"]["batch"]["done"] == 1
+    assert violations(conn) == {}
+
+
+def test_batch_whose_last_job_was_deleted_by_hand_is_a_violation(conn: Connection) -> None:
+    closing = enqueue_batch(conn, {})
+    conn.execute("delete from mdm.aa_job where id = %s", (closing,))
+    assert violations(conn) == {"step_without_job": 1}
+
+
+def test_explain_job_says_what_the_closing_job_waits_for(conn: Connection) -> None:
+    closing = enqueue_batch(conn, {}, {}, {})
+    finish(conn, claim_one(conn))
+    [reason] = [row for row in call(conn, "explain_job", job_id=closing) if "runner" not in row["reason"]]
+    last = value(conn, "select max(id) from mdm.aa_job where job_kind = 'reindex'")
+    told = f"2 of 3 jobs are unfinished, including job {last}"
+    assert (reason["reason"], reason["detail"], reason["until"]) == ("waits for its batch", told, None)
+    assert actions(conn, closing) == ["job_enqueued"]
+    for claimed in claim(conn, limit=2):
+        finish(conn, claimed)
+    assert call(conn, "explain_job", job_id=closing)[0]["detail"].startswith("the batch is complete")
+
+
+def test_a_look_at_an_open_batch_is_quick_however_large_it_is(conn: Connection) -> None:
+    """One job is looked at until it has ended, not all of them."""
+    closing = enqueue_batch(conn, *[{}] * 5000)
+    claimed = claim(conn, limit=4999)
+    call(conn, "finish_jobs", job_ids=[row["id"] for row in claimed], lease_nos=[row["lease_no"] for row in claimed])
+    before = rows(conn, "select xmin, waits_for from mdm.aa_job_batch")
+    assert close(conn) == 0
+    assert rows(conn, "select xmin, waits_for from mdm.aa_job_batch") == before
+    finish(conn, claim_one(conn))
+    assert close(conn) == 1
+    assert counted(conn, closing)["done"] == 5000
+
+
+@pytest.mark.parametrize("callback_first", [False, True])
+def test_replayed_callback_waits_for_replayed_members_and_counts_again(conn: Connection, callback_first: bool) -> None:
+    callback = enqueue_batch(conn, {}, {})
+    good, bad = claim(conn, limit=2)
+    finish(conn, good)
+    fail(conn, bad, retryable=False)
+    assert close(conn) == 1
+    fail(conn, claim_one(conn, "last"), retryable=False)
+    for job_id in (callback, bad["id"]) if callback_first else (bad["id"], callback):
+        call(conn, "replay_job", job_id=job_id)
+    assert (close(conn), claim(conn, "last"), violations(conn)) == (0, [], {})
+    finish(conn, claim_one(conn))
+    assert close(conn) == 1
+    assert claim_one(conn, "last")["payload"]["batch"] == {"done": 2, "dlq": 0, "failed": 0, "deleted": 0}
+    assert rows(conn, "select from mdm.aa_job_batch_closed") == []
+
+
+def test_members_of_a_failed_batch_are_forgotten_with_its_callback(conn: Connection) -> None:
+    callback = enqueue_batch(conn, {})
+    fail(conn, claim_one(conn), retryable=False)
+    close(conn)
+    fail(conn, claim_one(conn, "last"), retryable=False)
+    assert value(conn, "select job_id from mdm.aa_job_batch_closed") == callback
+    call(conn, "discard_job", job_id=callback)
+    assert rows(conn, "select from mdm.aa_job_batch_closed") == []

@@ -1,0 +1,81 @@
+"""A failover costs a running job no attempt; a crash of the server does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from chaos.failover import PRIMARY, kill_all, pair
+from devkit import devserver
+from factories.jobs import Connection, Row, age, claim_one, enqueue, fail, job, recover, violations
+from incli import run
+from jobrunner.db.queries.worker import claim_job
+from runnerkit import eventually
+from servers.cluster import crash, missing
+
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
+
+
+@pytest.fixture(autouse=True)
+def _needs_pg_basebackup() -> None:
+    if not (devserver.find_bin() / "pg_basebackup").exists():
+        missing("pg_basebackup", "these PostgreSQL binaries have no pg_basebackup")
+
+
+def running(conn: Connection, worker_id: str) -> Row:
+    enqueue(conn, max_attempts=1)
+    return claim_one(conn, worker_id=worker_id)
+
+
+def test_only_runs_that_a_failover_interrupted_are_refunded(connect: Callable[..., Connection]) -> None:
+    with pair() as (primary, standby):
+        old = connect(dsn=primary.dsn())
+        permanent, repeated, silent = (running(old, name) for name in "abc")
+        old.execute("update mdm.aa_job set recoveries = 5 where id = %s", (repeated["id"],))
+        interrupted = running(old, "the last commit")
+        kill_all(primary)
+        new = connect(dsn=standby.dsn())
+        new.execute("select pg_promote()")
+        later, crashing = (running(new, name) for name in "de")
+
+        assert fail(new, interrupted)["status"] == "pending"
+        again = claim_one(new)
+        assert (again["id"], again["attempts"], again["recoveries"]) == (interrupted["id"], 1, 1)
+        assert [fail(new, each)["status"] for each in (again, later, repeated)] == ["dlq"] * 3
+        assert fail(new, permanent, retryable=False)["status"] == "dlq"
+        age(new, silent["id"])
+        assert recover(new) == {silent["id"]: "pending"}
+        assert job(new, silent["id"])["attempts"] == 0
+
+        crash(standby)
+        devserver.start(standby.base, options=PRIMARY, port=standby.port)
+        restarted = connect(dsn=standby.dsn())
+        assert fail(restarted, crashing)["status"] == "dlq"
+        assert violations(restarted) == {}
+
+
+def test_doctor_warns_when_a_failover_could_lose_jobs(connect: Callable[..., Connection]) -> None:
+    def state(dsn: str) -> str:
+        return next(line.split()[1] for line in run(dsn, "doctor")[1].splitlines() if line.startswith("failover"))
+
+    with pair() as (primary, _):
+        conn = connect(dsn=primary.dsn())
+        conn.execute("create role watcher login in role mdm_monitor")
+        dsn = f"{primary.dsn()}&user=watcher"
+        assert state(dsn) == "ok"
+        assert state(f"{dsn}&options=-csynchronous_commit%3Dlocal") == "warn"
+        conn.execute("alter system reset synchronous_standby_names")
+        conn.execute("select pg_reload_conf()")
+        eventually(lambda: state(dsn) == "warn")
+
+
+def test_claim_waits_for_a_synchronous_standby(connect: Callable[..., Connection]) -> None:
+    with pair() as (primary, _):
+        conn = connect(dsn=primary.dsn())
+        conn.execute("set synchronous_commit = on")
+        enqueue(conn)
+        call = claim_job(worker_id="w", kinds=["reindex"], tenant_ids=None, limit=1, floor=None, durable=False)
+        with conn.transaction():
+            assert len(conn.execute(call.sql, call.params).fetchall()) == 1
+            assert conn.execute("show synchronous_commit").fetchone() == ("on",)

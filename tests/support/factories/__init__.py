@@ -1,0 +1,1 @@
+"""Functions that create and inspect rows for tests."""

@@ -1,0 +1,66 @@
+"""Jobs with lock keys and limits: who is put aside, and every way in which a run can end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+from factories.jobs import Connection, Row, age, call, fail, finish, recover, release, rows
+
+
+def asleep(conn: Connection) -> list[int]:
+    """Return the ids of the jobs that are put aside."""
+    found = rows(conn, "select id from mdm.aa_job where status = 'pending' and available_at = 'infinity' order by id")
+    return [row["id"] for row in found]
+
+
+def finish_many(conn: Connection, claimed: Row) -> None:
+    call(conn, "finish_jobs", job_ids=[claimed["id"]], lease_nos=[claimed["lease_no"]])
+
+
+def fail_many(conn: Connection, claimed: Row) -> None:
+    call(conn, "fail_jobs", job_ids=[claimed["id"]], lease_nos=[claimed["lease_no"]], errors=["broken"])
+
+
+def release_many(conn: Connection, claimed: Row) -> None:
+    call(
+        conn, "release_jobs", job_ids=[claimed["id"]], lease_nos=[claimed["lease_no"]],
+        retry_afters=[timedelta(hours=1)],
+    )  # fmt: skip
+
+
+def release_later(conn: Connection, claimed: Row) -> None:
+    release(conn, claimed, retry_after="1 hour")
+
+
+def stop(conn: Connection, claimed: Row) -> None:
+    call(conn, "stop_job", job_id=claimed["id"])
+
+
+def die(conn: Connection, claimed: Row) -> None:
+    fail(conn, claimed, retryable=False)
+
+
+def crash(conn: Connection, claimed: Row) -> None:
+    """Let the job go silent with its last attempt, alone in its process, so that recovery ends it."""
+    conn.execute(
+        "update mdm.aa_job set max_attempts = 1, claimed_together = 1, claimed_by = 'crashed' where id = %s",
+        (claimed["id"],),
+    )
+    age(conn, claimed["id"])
+    assert recover(conn) == {claimed["id"]: "dlq"}
+
+
+# After each of these the job is not due for a while, or never again.
+ENDS: dict[str, Callable[[Connection, Row], Any]] = {
+    "finish_job": finish,
+    "finish_jobs": finish_many,
+    "fail_job": fail,
+    "fail_jobs": fail_many,
+    "fail_job for good": die,
+    "release_job": release_later,
+    "release_jobs": release_many,
+    "stop_job": stop,
+    "recover_stale_jobs": crash,
+}
