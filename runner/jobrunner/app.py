@@ -12,14 +12,14 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, TypeVar, Unpack, overload
 
-from jobrunner.db.default import DefaultConnection
-from jobrunner.db.queries.application import CANCEL, ENQUEUE_BATCH, STATUS
-from jobrunner.db.transaction import ENQUEUE_MANY, ask
+from jobrunner.client.default import DefaultConnection
+from jobrunner.client.queries import CANCEL, ENQUEUE_BATCH, STATUS
+from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.durations import parse_duration
 from jobrunner.job import Handler
 from jobrunner.kind import Asynchronous, BatchCallback, Kind, Q, R, Schedule, Shared
 from jobrunner.middleware import Call, Errors, hook_of
-from jobrunner.payload import dump
+from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
 from jobrunner.settings import Settings, columns, schedule
 from jobrunner.status import JobStatus, read_status
@@ -214,7 +214,7 @@ class Jobs(Mapping[str, Handler]):
             jobs.enqueue_many(session, [ship_order.new(order_id=number) for number in (7, 8)])
         """
         transaction, jobs = self._shared.connection.pair(transaction, jobs)
-        return ask(transaction, ENQUEUE_MANY, _dump_jobs(jobs), list)
+        return query(transaction, ENQUEUE_MANY, _dump_jobs(jobs), list)
 
     @overload
     def enqueue_batch(
@@ -248,7 +248,7 @@ class Jobs(Mapping[str, Handler]):
         members = _dump_jobs(jobs)
         if members == "[]":
             raise ValueError("the batch has no jobs: enqueue the callback by itself")
-        return ask(transaction, ENQUEUE_BATCH, f'{{"jobs": {members}, "callback": {dump(then)}}}', lambda ids: ids[0])
+        return query(transaction, ENQUEUE_BATCH, f'{{"jobs": {members}, "callback": {dump(then)}}}', lambda ids: ids[0])
 
     @overload
     def status(self, transaction: Asynchronous, job_id: int) -> Coroutine[Any, Any, JobStatus | None]: ...
@@ -270,7 +270,7 @@ class Jobs(Mapping[str, Handler]):
             jobs.status(session, job_id).result
         """
         transaction, job_id = self._shared.connection.pair(transaction, job_id)
-        return ask(transaction, STATUS, checked_job_id(job_id), read_status)
+        return query(transaction, STATUS, checked_job_id(job_id), read_status)
 
     @overload
     def cancel(
@@ -299,7 +299,7 @@ class Jobs(Mapping[str, Handler]):
         """
         transaction, job_id = self._shared.connection.pair(transaction, job_id)
         arguments = dump({"job_id": checked_job_id(job_id), "reason": reason})
-        return ask(transaction, CANCEL, arguments, lambda rows: rows[0])
+        return query(transaction, CANCEL, arguments, lambda rows: rows[0])
 
     def install(self, dsn: Any = None, *, no_roles: bool | None = None) -> None:
         """Install or upgrade the schema, and apply these kinds' settings and schedules. Call it at each deployment.
@@ -319,7 +319,7 @@ class Jobs(Mapping[str, Handler]):
         Example:
             jobs.install(engine.url)
         """
-        from jobrunner.deployment import dsn_of, install
+        from jobrunner.deploy.api import dsn_of, install
 
         install(dsn_of(dsn), dict(self), no_roles=no_roles)
 
@@ -354,7 +354,7 @@ class Jobs(Mapping[str, Handler]):
                 async with jobs.running(engine.url):
                     yield
         """
-        from jobrunner.deployment import dsn_of, running
+        from jobrunner.deploy.api import dsn_of, running
 
         seconds = grace if isinstance(grace, int | float) else parse_duration(grace).total_seconds()
         handlers = choose(dict(self), _names(kinds), _names(queues))

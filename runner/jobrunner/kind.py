@@ -13,11 +13,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 
-from jobrunner.db.default import DefaultConnection, awaited, is_django
-from jobrunner.db.transaction import ENQUEUE, ask
+from jobrunner.client.default import DefaultConnection, awaited, is_django
+from jobrunner.client.transaction import ENQUEUE, query
 from jobrunner.job import Context, Handler, Job
 from jobrunner.middleware import Errors, Hook, retry_only, surround
-from jobrunner.payload import Parameters, dump
+from jobrunner.payload.encoding import dump
+from jobrunner.payload.parameters import Parameters
 from jobrunner.selection import DEFAULT_QUEUE
 from jobrunner.settings import Options, columns
 
@@ -183,7 +184,7 @@ class Kind(Generic[Q, R]):
         transaction, args = self._shared.connection.split(args)
         job = self.new(*args, **kwargs)
         self._parameters.require(job["payload"])
-        return ask(transaction, ENQUEUE, dump(job), lambda ids: ids[0])
+        return query(transaction, ENQUEUE, dump(job), lambda ids: ids[0])
 
     @overload
     async def aenqueue(

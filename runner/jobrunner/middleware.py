@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from jobrunner.errors import Cancelled, LeaseLost, PayloadError, PermanentError, RetryLater, Snooze, UsageError
 from jobrunner.job import Context, Job
-from jobrunner.payload import signature_of
+from jobrunner.payload.parameters import signature_of
 
 Errors = type[BaseException] | tuple[type[BaseException], ...]
 Call = Callable[[Job, Context], Any]

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, Literal
 from uuid import UUID
 
-from jobrunner.decoding import load
+from jobrunner.payload.decoding import load
 
 
 @dataclass(frozen=True, slots=True)

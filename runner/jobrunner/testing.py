@@ -16,15 +16,16 @@ from inspect import CO_COROUTINE, isasyncgen, isawaitable, iscoroutinefunction, 
 from types import FrameType, SimpleNamespace
 from typing import Any, Final, get_type_hints, overload
 
-from jobrunner.db.default import awaited, is_django
-from jobrunner.db.queries.testing import CLAIM, CLEAR, FAIL, FINISH, NOTHING, RELEASE, SAVE_STEPS, WAITING
-from jobrunner.db.transaction import ask, driver_connection
+from jobrunner.client.default import awaited, is_django
+from jobrunner.client.testing_queries import CLAIM, CLEAR, FAIL, FINISH, NOTHING, RELEASE, SAVE_STEPS, WAITING
+from jobrunner.client.transaction import driver_connection, query
 from jobrunner.errors import Cancelled
-from jobrunner.handler.outcome import DONE, Verdict, encode_result, outcome_of, to_json
+from jobrunner.execution.outcome import DONE, Verdict, encode_result, outcome_of, to_json
 from jobrunner.job import Handler, Job
 from jobrunner.kind import Asynchronous, Kind
 from jobrunner.logs import JobLogger
-from jobrunner.payload import dump, load
+from jobrunner.payload.decoding import load
+from jobrunner.payload.encoding import dump
 
 __all__ = ["FakeContext", "call", "clear", "enqueued", "run_due"]
 
@@ -86,7 +87,7 @@ class FakeContext:
     def finish(self, session: Any, result: object = None) -> Any:
         """Accept the call, and leave the session's transaction alone. Await it for an asynchronous session."""
         self._save_result(result)
-        return ask(session, NOTHING, "", lambda rows: None)
+        return query(session, NOTHING, "", lambda rows: None)
 
     def raise_if_cancelled(self) -> None:
         """Raise `Cancelled` if `cancelled` is true."""
@@ -151,8 +152,8 @@ class _Attempt(FakeContext):
             "seconds": self._outcome.after_seconds,
         }
         if self._steps:
-            yield ask(self._transaction, SAVE_STEPS, dump(ending), list)
-        yield ask(self._transaction, _ENDINGS[self._outcome.verdict], dump(ending), list)
+            yield query(self._transaction, SAVE_STEPS, dump(ending), list)
+        yield query(self._transaction, _ENDINGS[self._outcome.verdict], dump(ending), list)
 
     def _returned(self, result: object) -> None:
         if isgenerator(result) or isasyncgen(result):
@@ -204,7 +205,7 @@ def enqueued(transaction: Any, kind: str | Kind[..., Any]) -> Any:
         assert enqueued(session, ship_order) == [{"order_id": 7}]
     """
     name = kind.job_kind if isinstance(kind, Kind) else kind
-    return ask(transaction, WAITING, dump([name]), lambda payloads: [json.loads(each) for each in payloads])
+    return query(transaction, WAITING, dump([name]), lambda payloads: [json.loads(each) for each in payloads])
 
 
 def clear(transaction: Any) -> Any:
@@ -217,7 +218,7 @@ def clear(transaction: Any) -> Any:
     Example:
         self.addCleanup(clear, connection)
     """
-    return ask(transaction, CLEAR, "cleared by a test", lambda rows: None)
+    return query(transaction, CLEAR, "cleared by a test", lambda rows: None)
 
 
 @overload
@@ -247,7 +248,7 @@ def run_due(transaction: Any, handlers: Mapping[str, Handler], *, raise_errors: 
     ran: list[Job] = []
 
     def claim() -> Any:
-        return ask(transaction, CLAIM, dump(list(handlers)), list)
+        return query(transaction, CLAIM, dump(list(handlers)), list)
 
     def run(attempt: _Attempt) -> None:
         with attempt.running() as returned:

@@ -36,7 +36,7 @@ def strings(path: Path) -> Iterator[tuple[int, str]]:
 @for_each_file(FILES)
 def test_sql_stands_in_db_only(path: Path) -> None:
     found = [(line, text) for line, text in strings(path) if STATEMENT.match(text)]
-    assert path.is_relative_to(PACKAGE / "db") or path.match("kinds/*/db.py") or found == []
+    assert path.relative_to(ROOT).parts[2:3] in (("db",), ("client",)) or path.match("kinds/*/db.py") or found == []
 
 
 @for_each_file(FILES)
@@ -47,7 +47,7 @@ def test_only_the_bookkeeping_knows_a_table(path: Path) -> None:
         if re.search(r"\b(from|join|into|update|table)\s+mdm\.(aa|ddm)_", text)
     ]
     # no function shows what waits, which the tests of an application want to see
-    assert path.name in ("bookkeeping.py", "removal.py", "testing.py") or found == []
+    assert path.name in ("bookkeeping.py", "removal.py", "testing_queries.py") or found == []
 
 
 def test_the_rules_would_notice() -> None:

@@ -7,11 +7,11 @@ import pytest
 from runnerkit import PATH
 
 PATIENT = """
-from jobrunner.worker import fetcher, pool, prefetch
+from jobrunner.worker import fetcher, prefetch, runner
 
 fetcher.UNSTARTED_SECONDS *= 30
-pool.HURRY_SECONDS *= 30
-pool.RELEASE_SECONDS *= 10
+runner.HURRY_SECONDS *= 30
+runner.RELEASE_SECONDS *= 10
 """
 
 

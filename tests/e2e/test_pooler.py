@@ -15,15 +15,15 @@ import incli
 from factories.entities import make_type
 from factories.jobs import Connection, enqueue, make_job, make_kind, make_tenant, status, statuses, value, violations
 from handlers.basic import TABLE, noop
-from jobrunner.db.backoff import Database
+from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import notify
 from jobrunner.db.queries.worker import claim_job, finish_jobs
 from jobrunner.db.session import Session
 from jobrunner.web.logins import Logins
+from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.listener import Listener
-from jobrunner.worker.plan import Plan
 from runnerkit import TERM, eventually, jobrunner, options, run, said, serving
 from servers.cluster import PgServer
 from servers.pgbouncer import pgbouncer, through
@@ -148,9 +148,9 @@ def test_notification_that_arrives_with_a_pooled_claim_proves_nothing(dsn, pg_se
     """A claim may borrow the server connection that ran LISTEN just as a notification gets there."""
     with pgbouncer(pg_server.server, servers=1) as port:
         target = Target(through(dsn, port), pooler=True)
-        plan = Plan(target=target, listen=target, handlers={})
+        plan = RunnerConfig(target=target, listen=target, handlers={})
         claims = Session(target, "claims")
-        listener = Listener(plan, claims, Database())
+        listener = Listener(plan, claims, OutageTracker())
         listener.wait(0)
         claims.run(notify(payload=plan.runner_id))
         eventually(lambda: listener.wait(0) or said(lines, "listen_deaf"))

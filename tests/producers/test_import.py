@@ -27,7 +27,9 @@ def test_import_needs_no_package() -> None:
         f"{BARE}import jobrunner; print(*sorted(name for name in sys.modules if name.startswith('jobrunner')))"
     ).split()
     assert "jobrunner.app" in found
-    assert not {f"jobrunner.{name}" for name in ("cli", "django", "kinds", "metrics", "schema", "worker")} & set(found)
+    assert not {
+        f"jobrunner.{name}" for name in ("cli", "db", "deploy", "django", "kinds", "metrics", "schema", "worker")
+    } & set(found)
 
 
 def test_import_loads_few_modules() -> None:

@@ -11,9 +11,9 @@ from sqlalchemy.orm import sessionmaker
 import jobrunner
 from factories.jobs import statuses
 from jobrunner import Jobs, app
-from jobrunner.cli.handlers import load_handlers
+from jobrunner.cli.discovery import load_handlers
+from jobrunner.deploy.registration import register
 from jobrunner.errors import UsageError
-from jobrunner.registration import register
 from jobrunner.selection import choose
 from jobrunner.testing import call, enqueued, run_due
 from orms import engine_of

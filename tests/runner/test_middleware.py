@@ -8,8 +8,8 @@ import pytest
 
 from factories.jobs import enqueue, make_kind
 from jobrunner import Jobs, RetryLater, Snooze
+from jobrunner.deploy.registration import register
 from jobrunner.errors import UsageError
-from jobrunner.registration import register
 from jobrunner.testing import call
 from runnerkit import drain, run
 

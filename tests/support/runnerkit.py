@@ -21,9 +21,9 @@ from psycopg.conninfo import make_conninfo
 from jobrunner.db.connect import Target
 from jobrunner.job import Handler
 from jobrunner.metrics.meter import Meter
-from jobrunner.worker.plan import Mode, Plan
-from jobrunner.worker.pool import Pool
-from jobrunner.worker.reporter import Tally
+from jobrunner.worker.config import Mode, RunnerConfig
+from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.runner import Runner
 
 COMMAND = Path(sys.executable).with_name("jobrunner")
 TESTS = Path(__file__).parent
@@ -48,23 +48,23 @@ def eventually(condition: Callable[[], Any], seconds: float = 90, every: float =
         sleep(every)
 
 
-def nobody(tally: Tally) -> None:
+def nobody(tally: Reporter) -> None:
     """Watch nothing."""
 
 
-def drain(dsn: str, handlers: Mapping[str, Handler], *, meter: Meter | None = None, **plan: Any) -> Tally:
+def drain(dsn: str, handlers: Mapping[str, Handler], *, meter: Meter | None = None, **plan: Any) -> Reporter:
     """Run a pool in this process until nothing is due; its plan may say otherwise."""
     options: dict[str, Any] = {"concurrency": 1, "mode": Mode.DRAIN, **plan}
-    pool = Pool(Plan(target=Target(dsn), handlers=handlers, **options), meter)
+    pool = Runner(RunnerConfig(target=Target(dsn), handlers=handlers, **options), meter)
     pool.prepare()
     pool.run(nobody)
-    return pool.tally
+    return pool.reporter
 
 
 class Serving:
     """A pool that serves in a thread of this process."""
 
-    def __init__(self, pool: Pool) -> None:
+    def __init__(self, pool: Runner) -> None:
         self.pool = pool
         self.error: BaseException | None = None
         self._thread = threading.Thread(target=self._run)
@@ -76,9 +76,9 @@ class Serving:
             self.error = error
 
     @property
-    def tally(self) -> Tally:
+    def tally(self) -> Reporter:
         """What became of its jobs."""
-        return self.pool.tally
+        return self.pool.reporter
 
     def start(self) -> None:
         self._thread.start()
@@ -103,7 +103,7 @@ def serving(dsn: str, handlers: Mapping[str, Handler], **plan: Any) -> Iterator[
     """A pool that serves in this process for the time of a with block."""
     where = Target(dsn)
     options: dict[str, Any] = {"target": where, "concurrency": 1, "grace_seconds": 5.0, "listen": where, **plan}
-    pool = Pool(Plan(handlers=handlers, **options))
+    pool = Runner(RunnerConfig(handlers=handlers, **options))
     pool.prepare()
     found = Serving(pool)
     found.start()

@@ -1,41 +1,28 @@
-"""The subcommands migrate, enqueue, status, kinds, and what all subcommands share."""
+"""What the commands share: options, their parsers, and the database session."""
 
 from __future__ import annotations
 
 import logging
 import os
-import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from enum import StrEnum
+from contextlib import contextmanager
 from typing import Annotated, Final
+from uuid import UUID
 
 import psycopg
 import typer
 from psycopg.types.json import set_json_loads
 
-from jobrunner import __version__, logs, registration, schema
-from jobrunner.cli import registry
-from jobrunner.cli.handlers import load_handlers
-from jobrunner.cli.output import say, show, show_json
-from jobrunner.cli.payloads import read_payload, read_payloads
-from jobrunner.cli.tenants import tenant_ids
+from jobrunner import __version__, logs, schema
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.display_json import load_for_display
 from jobrunner.db.dsn import resolve_dsn
-from jobrunner.db.queries.operator import job_health
-from jobrunner.db.queries.process import job_kind_settings
-from jobrunner.db.queries.producer import enqueue_job, enqueue_payloads, job_counts, kind_states
 from jobrunner.db.session import Session
 from jobrunner.durations import parse_duration
 from jobrunner.errors import JobrunnerError, UsageError
-from jobrunner.words import instant
 
-INT_MAX: Final = 2**31 - 1
-COUNTED: Final = 10_000  # nobody needs to know a backlog to the last job
-
-OnConflict = StrEnum("OnConflict", ["IGNORE", "UPDATE"])
+ID_MAX: Final = 2**63 - 1
 
 Modules = Annotated[
     list[str] | None,
@@ -53,119 +40,13 @@ FailOnDead = Annotated[
     bool, typer.Option("--fail-on-dead", help="With --drain: exit with code 1 if any job was dead-lettered.")
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
-
-
-def enqueue(
-    kind: str,
-    payload: Annotated[
-        str | None, typer.Option(help="JSON object; @FILE reads a file, - reads stdin. Default: {}.")
-    ] = None,
-    payloads: Annotated[
-        str | None,
-        typer.Option(metavar="FILE", help="Enqueue one job per object in a JSON Lines file or JSON array; - is stdin."),
-    ] = None,
-    tenant: Annotated[str | None, typer.Option(help="Tenant name or id. Default: no tenant.")] = None,
-    key: Annotated[str | None, typer.Option(help="Idempotency key.")] = None,
-    on_conflict: Annotated[
-        OnConflict, typer.Option(case_sensitive=False, help="What to do if the key exists.")
-    ] = OnConflict.IGNORE,
-    priority: Annotated[int | None, typer.Option(min=-INT_MAX - 1, max=INT_MAX, help="Lower runs first.")] = None,
-    at: Annotated[str | None, typer.Option(help="Earliest start: 2h (from now), or ISO 8601 with an offset.")] = None,
-    max_attempts: Annotated[int | None, typer.Option(min=1, max=INT_MAX, help="Maximum number of attempts.")] = None,
-    dsn: Dsn = None,
-    as_json: AsJson = False,
-) -> None:
-    """Enqueue a job and print its id. With --payloads, enqueue many in one transaction."""
-    if payloads is not None and (payload is not None or key is not None):
-        raise UsageError("--payloads cannot be combined with --payload or --key, which describe one job")
-    texts = read_payloads(payloads) if payloads is not None else [read_payload("{}" if payload is None else payload)]
-    options: dict[str, object] = {
-        "job_kind": kind,
-        "idempotency_key": key,
-        "on_conflict": on_conflict.value,
-        "priority": priority,
-        "available_at": instant(at) if at is not None else None,
-        "max_attempts": max_attempts,
-    }
-    with open_session(dsn, "mdm_producer") as session:
-        if tenant is not None:
-            [options["tenant_id"]] = tenant_ids(session, [tenant])
-        if payloads is None:
-            job_id = session.run(enqueue_job(payload=texts[0], **options))
-            say(job_id, {"job_id": job_id}, as_json=as_json)
-        else:
-            job_ids = session.run(enqueue_payloads(texts, **options))
-            say("\n".join(map(str, job_ids)), {"job_ids": job_ids}, as_json=as_json)
-
-
-def status(
-    every: Annotated[bool, typer.Option("--all", help="Include kinds without jobs on a terminal too.")] = False,
-    dsn: Dsn = None,
-    as_json: AsJson = False,
-) -> None:
-    """Show job counts and health warnings. Counts are capped at 10,000 unless you pass --json."""
-    head = ["kind", "due", "later", "running", "done", "failed", "dlq", "state"]
-    with open_session(dsn, "mdm_monitor") as session:
-        counts, health = session.run(job_counts(limit=None if as_json else COUNTED)), None
-        with suppress(psycopg.errors.InsufficientPrivilege):  # a login that may count need not be a monitor
-            health = session.run(job_health())
-    if as_json:
-        kinds = [dict(zip(head, count, strict=True)) for count in counts]
-        show_json({"kinds": kinds, "health": None if health is None else [line._asdict() for line in health]})
-        return
-    every = every or not sys.stdout.isatty()  # scripts look for the row of their kind
-    shown = [count for count in counts if every or any(count[1:-1]) or count.state != "open"]
-    show(head, [[f"{cell}+" if cell == COUNTED else cell for cell in count] for count in shown])
-    if not any(any(count[1:-1]) for count in counts):
-        typer.echo("there are no jobs")
-    warnings = [line for line in health or () if line.warning]
-    if sys.stdout.isatty():
-        typer.echo("")
-    for line in health or ():
-        if line.item == "workers":
-            typer.echo(f"workers: {line.value}")
-    if warnings:
-        show(["subject", "item", "value", "warning"], warnings)
-    else:
-        found = "not shown, the login is not a member of mdm_monitor" if health is None else "no warnings"
-        typer.echo(f"health: {found}")
-
-
-def kinds(
-    handlers: Modules = None,
-    register: Annotated[
-        bool, typer.Option("--register", help="Register new kinds, and apply changed settings and schedules.")
-    ] = False,
-    overwrite: Annotated[
-        bool, typer.Option("--overwrite", help="With --register: also replace values that an operator has changed.")
-    ] = False,
-    dsn: Dsn = None,
-    as_json: AsJson = False,
-) -> None:
-    """List the job kinds with their handlers and settings."""
-    if overwrite and not register:
-        raise UsageError("--overwrite has no effect on its own: add --register")
-    known = load_handlers(names(handlers, "--handlers"))
-    if register:
-        with open_session(dsn, "mdm_admin") as session:
-            found = registration.register(session, known, mode="overwrite" if overwrite else "deploy")
-        if not found:
-            raise UsageError("there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`")
-        show(registration.Registered._fields, found, as_json=as_json)
-        return
-    with open_session(dsn, "mdm_worker") as session:
-        states = session.run(kind_states())
-        known = registry.handlers_here(known, states)
-        every = sorted(states.keys() | known.keys())
-        settings = {each.job_kind: each for each in session.run(job_kind_settings(kinds=every))}
-    rows = []
-    for name in every:
-        handler, each = known.get(name), settings.get(name)
-        place = f"{handler.__module__}.{getattr(handler, '__qualname__', handler)}" if handler is not None else "-"
-        ttl = f"{each.stale_ttl_seconds:g} s" if each else "-"
-        timeout = f"{each.handler_timeout_seconds:g} s" if each and each.handler_timeout_seconds else "-"
-        rows.append((name, place, states.get(name, "not registered"), ttl, timeout))
-    show(["kind", "handler", "state", "stale TTL", "timeout"], rows, as_json=as_json)
+JobId = Annotated[int, typer.Argument(metavar="ID", min=1, max=ID_MAX, help="Job id.")]
+JobIds = Annotated[list[int], typer.Argument(metavar="ID...", min=1, max=ID_MAX, help="Job ids.")]
+Reason = Annotated[str | None, typer.Option(help="Reason for the audit log.")]
+Actor = Annotated[
+    str | None, typer.Option(help="Principal id to record in the audit log. Default: the login's principal.")
+]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
 
 def names(values: list[str] | None, option: str) -> list[str]:
@@ -188,6 +69,14 @@ def seconds(value: str | float) -> float:
     if not found >= 0:  # also true for NaN
         raise typer.BadParameter(f"the duration must be zero or more, got {value}")
     return found
+
+
+def principal(text: str | None) -> UUID | None:
+    """Parse the id of a principal; raises UsageError."""
+    try:
+        return UUID(text) if text is not None else None
+    except ValueError:
+        raise UsageError(f"{text!r} is not the id of a principal: use a UUID, or leave --actor out") from None
 
 
 def show_version(wanted: bool) -> None:

@@ -11,7 +11,7 @@ import typer
 from jobrunner.db.queries.producer import kind_states
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
-from jobrunner.words import instant
+from jobrunner.formatting import instant
 
 PLATFORM: Final = "platform"
 LIMIT_MAX: Final = 10_000  # jobs per call

@@ -11,10 +11,12 @@ import psycopg
 import typer
 
 from jobrunner import logs
-from jobrunner.cli import admin, common, dlq, doctor, environment, imports, jobs, run, schema, search, top, web
+from jobrunner.cli import environment
+from jobrunner.cli.commands import admin, dlq, doctor, enqueue, imports, jobs, kinds, schema, search, status, top, web
 from jobrunner.cli.databases import for_each_database
 from jobrunner.cli.failures import command_error
-from jobrunner.cli.signals import exit_process
+from jobrunner.cli.run.command import run
+from jobrunner.cli.run.signals import exit_process
 from jobrunner.cli.translate import translated
 from jobrunner.errors import InterruptedCommand, JobrunnerError, UsageError
 
@@ -27,9 +29,9 @@ EPILOG: Final = (
 app = typer.Typer(
     pretty_exceptions_enable=False, rich_markup_mode=None, context_settings={"auto_envvar_prefix": environment.PREFIX}
 )
-app.callback(invoke_without_command=True, epilog=EPILOG)(run.run)
+app.callback(invoke_without_command=True, epilog=EPILOG)(run)
 for command in (
-    *(for_each_database(schema.migrate), common.enqueue, for_each_database(common.status), common.kinds),
+    *(for_each_database(schema.migrate), enqueue.enqueue, for_each_database(status.status), kinds.kinds),
     *(admin.pause, admin.resume, admin.explain, admin.stop),
     *(for_each_database(doctor.doctor), top.top, web.web, schema.uninstall),
 ):

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
-from jobrunner.words import ago
+from jobrunner.formatting import ago
 
 if TYPE_CHECKING:
     from rich.table import Table

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 import psycopg
 
+from jobrunner.client.server_error import TRANSIENT
 from jobrunner.db.call import first_line
 from jobrunner.logs import event
 
@@ -20,9 +21,6 @@ T = TypeVar("T")
 FIRST_PAUSE_SECONDS: Final = 0.1
 LONGEST_PAUSE_SECONDS: Final = 1.0
 TRUSTED_SECONDS: Final = 30.0  # the first claims after a return: those of what crashed the server, if a job did
-# Classes and codes that pass by themselves: connection, resources, shutdown, conflict, read-only after a failover,
-# lock and statement timeouts. No code at all: the connection broke, or psycopg refused to send a value.
-TRANSIENT: Final = ("08", "40", "53", "57", "58", "25006", "25P03", "55P03")
 # Where the server raises what has no code of its own: an upgrade replaced its libraries, and it was not restarted.
 LOADING: Final = ("internal_load_library", "incompatible_module_error")
 # libpq reports no SQLSTATE for a failed login.
@@ -51,7 +49,7 @@ def is_login_refused(error: psycopg.Error) -> bool:
     return error.pgconn is not None and error.pgconn.used_password and not SERVER_FULL.search(str(error))
 
 
-class Database:
+class OutageTracker:
     """Tracks outages for all threads, and logs each cause of an outage once."""
 
     def __init__(self) -> None:
@@ -101,8 +99,8 @@ class Database:
 class Backoff:
     """The pauses of one thread: 0.1 s, doubled up to 1 s, each cut by up to half so that threads do not keep step."""
 
-    def __init__(self, database: Database, random: Callable[[], float] = random) -> None:
-        self._database, self._random = database, random
+    def __init__(self, outages: OutageTracker, random: Callable[[], float] = random) -> None:
+        self._outages, self._random = outages, random
         self._failures = 0
 
     @property
@@ -116,7 +114,7 @@ class Backoff:
 
     def seconds_after(self, error: psycopg.Error) -> float:
         """Note a failure and give the seconds to pause."""
-        self._database.failed(error)
+        self._outages.failed(error)
         doubled: float = FIRST_PAUSE_SECONDS * 2.0 ** min(self._failures, 10)
         self._failures += 1
         return min(doubled, LONGEST_PAUSE_SECONDS) * (1 - self._random() / 2)
@@ -125,7 +123,7 @@ class Backoff:
         """Note a success."""
         if self._failures:
             self._failures = 0
-            self._database.answered()
+            self._outages.answered()
 
     def retry_transient(self, call: Callable[[], T], until: threading.Event, given_up: Callable[[], bool]) -> T:
         """Retry a call on transient errors, but not on a refused login. The call must be safe to repeat."""
@@ -134,7 +132,7 @@ class Backoff:
                 result = call()
             except psycopg.Error as error:
                 if is_login_refused(error):
-                    self._database.failed(error)
+                    self._outages.failed(error)
                     raise
                 if given_up() or until.is_set() or not is_transient(error):
                     raise

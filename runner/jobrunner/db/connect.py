@@ -18,7 +18,7 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.errors import Diagnostic, QueryCanceled
 
-from jobrunner.db.backoff import Backoff, Database
+from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.logs import event
 
 # A DSN may override these. A dead server is noticed after about 30 s, a connection that does not open after 5 s.
@@ -85,7 +85,7 @@ def detect(target: Target) -> Target:
     """
     if target.pooler:
         return target
-    backoff = Backoff(Database())
+    backoff = Backoff(OutageTracker())
     for _ in range(DETECT_RETRIES):
         try:
             return _probe(target)

@@ -18,11 +18,12 @@ from psycopg import errors
 from psycopg.adapt import Transformer
 from psycopg.pq import PGnotify, PipelineStatus, TransactionStatus
 
+from jobrunner.client.completion import SAVEPOINT
+from jobrunner.client.server_error import server_error
 from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import Call, Prepared, check, lease_lost, load, nothing, read, run, run_pipeline, send
 from jobrunner.db.connect import JobConnection, Target, connect
-from jobrunner.db.cut import Cut
-from jobrunner.db.server_error import server_error
+from jobrunner.db.libpq import CancelRequest
 from jobrunner.errors import LEASE_LOST
 
 T = TypeVar("T")
@@ -30,7 +31,6 @@ T = TypeVar("T")
 BEGIN: Final = Call("begin isolation level read committed", nothing)
 COMMIT: Final = Call("commit", nothing)
 ROLLBACK: Final = Call("rollback", nothing)
-SAVEPOINT: Final = "savepoint mdm_completion"
 READ_ONLY: Final = "25006"  # after a failover the session may be on what is a standby now: the next one looks again
 # What was prepared is gone: psycopg deallocates all after a rollback, and so may a handler. Or an upgrade has replaced
 # the function by one with other types.
@@ -108,14 +108,14 @@ class Session:
         if conn is not None:
             conn.close()
 
-    def sever(self) -> Cut | None:
+    def sever(self) -> CancelRequest | None:
         """Cut the connection while its owner uses it; safe from any thread. Returns a way to cancel its statement."""
         with self._lock:
             conn = self._conn
             if conn is None or conn.closed or self._severed:
                 return None
             self._severed = True
-            cut = Cut(conn)
+            cut = CancelRequest(conn)
             with contextlib.suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(conn.fileno())) as peer:
                 peer.shutdown(socket.SHUT_RDWR)
             return cut
@@ -150,7 +150,7 @@ class Session:
                 self._prepared.clear()
                 return run(conn, call, self._prepared)
 
-    def run_alone(self, call: Call[T]) -> T:
+    def run_procedure(self, call: Call[T]) -> T:
         """Run a procedure that commits by itself, and so cannot run in a transaction block."""
         with self._own_call() as conn:
             return read(send(conn, call), call)

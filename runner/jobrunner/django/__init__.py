@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from jobrunner.django.discovery import handlers, jobs
+from jobrunner.django.discovery import handlers
+from jobrunner.django.project import jobs
 
 if TYPE_CHECKING:
     from jobrunner.django.backend import Backend

@@ -12,7 +12,7 @@ from django.core.management import CommandError
 from django.db import connections
 from django.db.models.signals import pre_migrate
 
-from jobrunner.db.default import DefaultConnection
+from jobrunner.client.default import DefaultConnection
 from jobrunner.django.config import QueueConnection, config, connection, dsn
 from jobrunner.django.discovery import handlers
 from jobrunner.errors import JobrunnerError
@@ -36,7 +36,7 @@ def install_queue(*, using: str, verbosity: int = 1, **signal: Any) -> None:
     if using != config().database or connections[using].vendor != "postgresql":
         return
     try:
-        from jobrunner.deployment import install
+        from jobrunner.deploy.api import install
 
         registered = install(dsn(), handlers(), no_roles=config().no_roles)
     except JobrunnerError as error:

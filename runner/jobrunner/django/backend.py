@@ -13,7 +13,7 @@ from django.utils import timezone
 
 from jobrunner.app import checked_job_id
 from jobrunner.django.config import connection
-from jobrunner.django.discovery import jobs
+from jobrunner.django.project import jobs
 from jobrunner.django.task_api import TaskApi, api_of, installed_apis
 from jobrunner.django.task_results import fetch, import_task, payload_of, result_of, task_of
 from jobrunner.django.task_runner import check_arguments, run_task

@@ -6,20 +6,18 @@ import sys
 from collections.abc import Iterator
 from importlib import import_module
 from types import ModuleType
-from typing import Any, Final
+from typing import Any
 
 from django.apps import apps
 from django.utils.module_loading import module_has_submodule
 
 from jobrunner.app import Jobs
 from jobrunner.django.config import config
+from jobrunner.django.project import jobs
 from jobrunner.django.task_api import installed_apis
 from jobrunner.errors import UsageError
 from jobrunner.job import Handler
 from jobrunner.kind import Kind
-
-jobs: Final = Jobs(dotted_names=True)
-"""A `Jobs` for the whole project. It names kinds "module.function", and its middleware also wraps django.tasks."""
 
 
 def handlers() -> dict[str, Handler]:

@@ -14,8 +14,8 @@ from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from jobrunner.db.queries.application import DJANGO_TASK
-from jobrunner.db.transaction import ask
+from jobrunner.client.queries import DJANGO_TASK
+from jobrunner.client.transaction import query
 from jobrunner.django.config import connection
 from jobrunner.django.task_api import api_of
 
@@ -64,7 +64,7 @@ def task_of(payload: Mapping[str, Any]) -> Any:
 
 def fetch(job_id: int | str) -> Any:
     """Return what mdm.get_django_task knows of a job, or None."""
-    return ask(connection(), DJANGO_TASK, str(job_id), lambda rows: json.loads(rows[0] or "null"))
+    return query(connection(), DJANGO_TASK, str(job_id), lambda rows: json.loads(rows[0] or "null"))
 
 
 def result_of(task: Any, job_id: int | str, stored: Mapping[str, Any]) -> Any:

@@ -16,10 +16,10 @@ from django.utils import timezone
 from jobrunner.django.task_api import api_of
 from jobrunner.django.task_results import RAISED, STARTED, fetch, result_of, task_of, update
 from jobrunner.errors import Cancelled, LeaseLost, PayloadError, Snooze
-from jobrunner.handler.outcome import TRACEBACK_CHARACTERS
+from jobrunner.execution.outcome import TRACEBACK_CHARACTERS
 from jobrunner.job import Context, Job
 from jobrunner.middleware import Errors, is_retried
-from jobrunner.payload import signature_of, wait_for_newer_runner
+from jobrunner.payload.parameters import signature_of, wait_for_newer_runner
 
 CANCEL_POLL_SECONDS: Final = 0.1
 

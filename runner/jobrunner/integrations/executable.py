@@ -18,7 +18,7 @@ from time import monotonic
 from typing import IO, Any, Final
 
 from jobrunner.errors import PermanentError, Snooze
-from jobrunner.handler.outcome import VALUE_BYTES
+from jobrunner.execution.outcome import VALUE_BYTES
 from jobrunner.job import Context, Handler, Job
 from jobrunner.logs import event
 

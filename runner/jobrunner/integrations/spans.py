@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 
-from jobrunner.handler.outcome import Outcome, Verdict
+from jobrunner.execution.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
 
 try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from jobrunner.worker.plan import Mode
+from jobrunner.worker.config import Mode
 from jobrunner.worker.rate_limits import Cap
 
 

@@ -15,15 +15,14 @@ from time import monotonic, sleep
 from typing import Any, Final, NamedTuple
 
 from jobrunner.db.queries.process import RateLimit
+from jobrunner.job import ClaimedRow
 from jobrunner.metrics.meter import Meter
-from jobrunner.row import ClaimedRow
 from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, TakeTokens, TenantRates
 from jobrunner.supervisor.scoreboard import Scoreboard
-from jobrunner.worker.leases import Lease
-from jobrunner.worker.observer import Observer
-from jobrunner.worker.plan import Mode, Plan
-from jobrunner.worker.pool import Pool
+from jobrunner.worker.config import Mode, RunnerConfig
+from jobrunner.worker.leases import Lease, Observer
 from jobrunner.worker.rate_limits import Cap, Key, RateLimits
+from jobrunner.worker.runner import Runner
 
 REPORT_SECONDS: Final = 0.2
 IDLE_SECONDS: Final = 0.1  # between the polls of a drained child that waits for its siblings
@@ -55,10 +54,10 @@ class Link:
 class _Observer(Observer):
     """Keeps the scoreboard."""
 
-    def __init__(self, link: Link, plan: Plan) -> None:
+    def __init__(self, link: Link, config: RunnerConfig) -> None:
         self._link = link
         self._scoreboard = link.scoreboard
-        self._cleanup_seconds = {kind: getattr(each, "cleanup_seconds", 0.0) for kind, each in plan.handlers.items()}
+        self._cleanup_seconds = {kind: getattr(each, "cleanup_seconds", 0.0) for kind, each in config.handlers.items()}
 
     def started(self, lease: Lease, timeout_seconds: float | None) -> None:
         self._scoreboard.add(lease, *lease.key, timeout_seconds, self._cleanup_seconds[lease.row.job_kind])
@@ -81,8 +80,8 @@ class _Observer(Observer):
 class SupervisedRunner(Meter):
     """A pool whose state and measurements are reported to the supervisor."""
 
-    def __init__(self, plan: Plan, link: Link, *, metered: bool) -> None:
-        self._plan = plan
+    def __init__(self, config: RunnerConfig, link: Link, *, metered: bool) -> None:
+        self._config = config
         self._link = link
         self._metered = metered
         self._measurements: deque[tuple[str, tuple[Any, ...]]] = deque(maxlen=None if metered else 0)
@@ -90,24 +89,24 @@ class SupervisedRunner(Meter):
         self._report_lock = threading.Lock()
         self._serving = threading.Event()
         self._stop_requests = 0
-        self._pool = Pool(plan, self, observer=_Observer(link, plan), limits=_RemoteLimits(link, plan.caps))
+        self._runner = Runner(config, self, observer=_Observer(link, config), limits=_RemoteLimits(link, config.caps))
 
     def prepare(self) -> int:
         """Check the database, and return the number of due jobs."""
-        return sum(kind.due for kind in self._pool.prepare())
+        return sum(kind.due for kind in self._runner.prepare())
 
     def run(self, due_jobs: int) -> None:
-        self._link.send(Started(self._plan.runner_id, self._plan.target, self._plan.kinds, due_jobs))
+        self._link.send(Started(self._config.runner_id, self._config.target, self._config.kinds, due_jobs))
         if self._link.scoreboard.stop_requests:  # the application may have swallowed the signal during its import
             return
         with self._reporting():
-            self._pool.run(lambda tally: self._serving.set())
+            self._runner.run(lambda reporter: self._serving.set())
 
     def stop(self) -> None:
         """Handle a signal. The supervisor's count decides, because a service manager may signal both processes."""
         while self._stop_requests < max(1, self._link.scoreboard.stop_requests):
             self._stop_requests += 1
-            self._pool.stop()
+            self._runner.stop()
 
     def claimed(self, rows: Sequence[ClaimedRow]) -> None:
         self._measure_rows("claimed", rows)
@@ -120,7 +119,7 @@ class SupervisedRunner(Meter):
 
     def ended(self, kinds: Iterable[str], outcome: str) -> None:
         self._measurements.append(("ended", (list(kinds), outcome)))
-        if self._plan.mode is not Mode.SERVE:
+        if self._config.mode is not Mode.SERVE:
             self._report()  # the summary should count these jobs even if the next one crashes the process
 
     def lost(self, job_kind: str) -> None:
@@ -156,13 +155,13 @@ class SupervisedRunner(Meter):
             self._report()
 
     def _report(self) -> None:
-        pool = self._pool
+        runner = self._runner
         # A planned replacement is no outage, neither while the old process retires nor while the new one connects.
-        replacing = self._link.scoreboard.starts == self._plan.max_jobs or not self._serving.is_set()
+        replacing = self._link.scoreboard.starts == self._config.max_jobs or not self._serving.is_set()
         with self._report_lock:
-            outcomes = Counter({name: getattr(pool.tally, name) for name in OUTCOMES})
+            outcomes = Counter({name: getattr(runner.reporter, name) for name in OUTCOMES})
             measurements = [self._measurements.popleft() for _ in range(len(self._measurements))]
-            self._link.send(Report(pool.alive, pool.ready or replacing, self._workers, outcomes, measurements))
+            self._link.send(Report(runner.alive, runner.ready or replacing, self._workers, outcomes, measurements))
 
 
 class _Times(NamedTuple):

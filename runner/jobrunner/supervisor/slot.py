@@ -10,28 +10,26 @@ from collections.abc import Sequence
 from contextlib import closing
 from math import inf
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import psycopg
 
 from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import first_line
-from jobrunner.db.connect import connect
+from jobrunner.db.connect import Target, connect
 from jobrunner.db.queries.supervisor import revoked_leases
 from jobrunner.db.session import Session
 from jobrunner.errors import ConnectError, JobrunnerError, UnfinishedError
 from jobrunner.logs import event
+from jobrunner.metrics.meter import Meter
 from jobrunner.supervisor.child import Child
-from jobrunner.supervisor.config import Config
+from jobrunner.supervisor.config import Config, Database
 from jobrunner.supervisor.deadlines import FROZEN_SECONDS, Deadlines, Kill
-from jobrunner.supervisor.messages import Started
+from jobrunner.supervisor.messages import Message, Started
 from jobrunner.supervisor.recovery import Recovery
 from jobrunner.supervisor.scoreboard import Running
 from jobrunner.supervisor.shutdown import Shutdown
-from jobrunner.worker.plan import Mode
-
-if TYPE_CHECKING:
-    from jobrunner.supervisor.group import Group
+from jobrunner.worker.config import Mode
 
 TICK_SECONDS: Final = 0.05
 CHECK_SECONDS: Final = 0.25  # between two readings of the scoreboard
@@ -47,10 +45,23 @@ UNHEALTHY_SECONDS: Final = 30.0
 UNFINISHED: Final = "shut down with jobs still running; they were released or will be recovered: a longer --grace helps"
 
 
+class SlotGroup(Protocol):
+    """What a slot uses of the `Group` that owns it."""
+
+    database: Database
+    target: Target
+    started: Started | None
+    meter: Meter
+
+    def handle(self, message: Message) -> object: ...
+
+    def count_exit(self, reason: str) -> None: ...
+
+
 class Slot(threading.Thread):
     """Other threads only read its public attributes."""
 
-    def __init__(self, config: Config, group: Group, shutdown: Shutdown) -> None:
+    def __init__(self, config: Config, group: SlotGroup, shutdown: Shutdown) -> None:
         super().__init__(name="slot", daemon=True)
         self.child: Child | None = None
         self.error: JobrunnerError | None = None  # why the last child failed

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+from jobrunner.formatting import span
 from jobrunner.web.formats import plural
 from jobrunner.web.render import link
-from jobrunner.words import span
 
 
 @dataclass(frozen=True, slots=True)

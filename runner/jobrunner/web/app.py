@@ -22,7 +22,7 @@ from starlette.staticfiles import StaticFiles
 from jobrunner.db.call import explain, first_line
 from jobrunner.errors import JobrunnerError
 from jobrunner.logs import event
-from jobrunner.web import acts, views
+from jobrunner.web import actions, views
 from jobrunner.web.guard import Guard
 from jobrunner.web.logins import Login, Logins
 from jobrunner.web.render import local_path, render
@@ -84,9 +84,9 @@ class Dashboard:
             return self._ask_who(request, "You were logged out. Nothing was changed.")
         verb = request.path_params["verb"]
         if verb not in self._allowed(login):
-            return self._trouble(request, login, 403, acts.NOT_ALLOWED)
+            return self._trouble(request, login, 403, actions.NOT_ALLOWED)
         try:
-            login.said = await to_thread.run_sync(acts.perform, login, verb, fields)
+            login.said = await to_thread.run_sync(actions.perform, login, verb, fields)
         except FAILURES as error:
             return self._failed(request, login, error)
         return self._redirect(fields.get("back"))
@@ -144,7 +144,7 @@ class Dashboard:
         return endpoint
 
     def _allowed(self, login: Login) -> set[str]:
-        return acts.allowed(login) if self.changes else set()
+        return actions.allowed(login) if self.changes else set()
 
     def _redirect(self, path: str | None, status: int = 303) -> Response:
         return RedirectResponse(self._root + local_path(path), status)

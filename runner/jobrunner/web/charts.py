@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from jobrunner.formatting import duration
 from jobrunner.web.formats import compact, plural
 from jobrunner.web.stats import Stats
-from jobrunner.words import duration
 
 TIME_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"), (0.001, "ms"))
 MIN_BAR_HEIGHT: Final = 1.5  # keeps one dead job visible beside thousands

@@ -8,8 +8,8 @@ from urllib.parse import urlencode
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse
 
+from jobrunner.formatting import ago, duration, process, span
 from jobrunner.web import charts, formats
-from jobrunner.words import ago, duration, process, span
 
 STATUS_NAMES: Final = {"pending": "pending", "running": "running", "done": "done", "failed": "stopped", "dlq": "dead"}
 

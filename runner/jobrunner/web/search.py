@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from jobrunner.db.queries.dashboard import search_jobs
 from jobrunner.errors import UsageError
+from jobrunner.formatting import instant
 from jobrunner.web.logins import Login
-from jobrunner.words import instant
 
 PAGE_SIZE: Final = 50
 FIRST_SECONDS: Final = 0.08

@@ -11,7 +11,7 @@ from psycopg.errors import DatabaseError, QueryCanceled
 
 from jobrunner.db.queries import dashboard, operator
 from jobrunner.errors import JobrunnerError
-from jobrunner.web import acts, search
+from jobrunner.web import actions, search
 from jobrunner.web.alerts import alerts
 from jobrunner.web.charts import charts
 from jobrunner.web.logins import Login
@@ -149,16 +149,18 @@ def runners(login: Login, fields: Fields) -> Page:
 def act(login: Login, fields: Fields) -> Page:
     """The preview of an action, and the form that confirms it."""
     verb = fields["verb"]
-    if verb not in acts.ACTIONS:
+    if verb not in actions.ACTIONS:
         raise Missing(f"There is no action called {verb}.")
     target = {key: fields[key] for key in ("job_id", "schedule") if fields.get(key)} | search.filter_of(fields)
     return "act.html", {
         "verb": verb,
-        "action": acts.ACTIONS[verb],
+        "action": actions.ACTIONS[verb],
         "fields": target,
-        "preview": acts.change_jobs(login, acts.ON_JOBS[verb], fields, keep=False) if verb in acts.ON_JOBS else None,
-        "pauses": acts.PAUSES,
-        "not_allowed": acts.NOT_ALLOWED,
+        "preview": actions.change_jobs(login, actions.ON_JOBS[verb], fields, keep=False)
+        if verb in actions.ON_JOBS
+        else None,
+        "pauses": actions.PAUSES,
+        "not_allowed": actions.NOT_ALLOWED,
         "back": local_path(fields.get("back")),
     }
 

@@ -14,8 +14,8 @@ import psycopg
 
 from jobrunner.db.queries.process import announce_runner
 from jobrunner.db.session import Session
+from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.plan import Plan
 from jobrunner.worker.workers import Workers
 
 ANNOUNCE_SECONDS: Final = 5.0
@@ -27,8 +27,8 @@ NO_KINDS: Final = ("(stopped)",)  # an empty list would unregister the runner
 class Announcer:
     """Runs in the heartbeat's thread. Other threads may use `claimed`, `has_holds` and `hold_stuck_jobs`."""
 
-    def __init__(self, plan: Plan, leases: Leases, workers: Workers) -> None:
-        self._plan = plan
+    def __init__(self, config: RunnerConfig, leases: Leases, workers: Workers) -> None:
+        self._config = config
         self._leases = leases
         self._workers = workers
         self._full_since = inf
@@ -68,11 +68,11 @@ class Announcer:
         if not (force or exiting or changed or monotonic() >= self._due_at):
             return
         announcement = announce_runner(
-            self._plan.runner_id,
-            NO_KINDS if self._has_stopped else self._plan.kinds,
-            self._plan.tenant_ids,
+            self._config.runner_id,
+            NO_KINDS if self._has_stopped else self._config.kinds,
+            self._config.tenant_ids,
             wants_notify=wants_notify,
-            free=0 if self._has_stopped else self._plan.concurrency - len(self._workers.busy),
+            free=0 if self._has_stopped else self._config.concurrency - len(self._workers.busy),
             stuck=len(self._workers.stuck),
             stopped_lease_nos=stopped,
             stuck_job_ids=[lease.row.id for lease in self._leases.lingering] if exiting else [],

@@ -19,14 +19,14 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import Database, is_transient
+from jobrunner.db.backoff import OutageTracker, is_transient
 from jobrunner.db.call import first_line
 from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, release_job, release_jobs
-from jobrunner.handler.outcome import DONE, Outcome, Verdict, failed, released
+from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released
 from jobrunner.logs import job_event
+from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases, keys
-from jobrunner.worker.plan import Plan
-from jobrunner.worker.reporter import Tally, note_left, note_refused
+from jobrunner.worker.reporter import Reporter, note_left, note_refused
 from jobrunner.worker.service import Service
 
 GATHER_SECONDS: Final = 0.005  # outcomes that arrive within this time share a commit
@@ -55,10 +55,10 @@ class Retry:
 class Completer(Service):
     """Reports outcomes for all threads. Whoever brings one must hold the right to end the job (`Leases.end`)."""
 
-    def __init__(self, plan: Plan, leases: Leases, tally: Tally, database: Database) -> None:
-        super().__init__("completer", plan, database, lock_seconds=LOCK_SECONDS)
+    def __init__(self, config: RunnerConfig, leases: Leases, reporter: Reporter, outages: OutageTracker) -> None:
+        super().__init__("completer", config, outages, lock_seconds=LOCK_SECONDS)
         self._leases = leases
-        self._tally = tally
+        self._reporter = reporter
         self._inbox: SimpleQueue[tuple[Lease, Outcome] | None] = SimpleQueue()
         self._fresh: Batch = {}
         self._retries: dict[Lease, Retry] = {}
@@ -184,7 +184,7 @@ class Completer(Service):
         accepted = self.session.run(finish_jobs(*keys(batch), steps=_steps_of(batch)))
         if len(accepted) < len(batch):
             self._note_skipped(batch, [lease for lease in batch if lease.row.id not in accepted])
-        self._tally.note_done([lease.row for lease in batch if lease.row.id in accepted])
+        self._reporter.note_done([lease.row for lease in batch if lease.row.id in accepted])
 
     def _fail(self, batch: Batch) -> None:
         call = fail_jobs(
@@ -198,13 +198,13 @@ class Completer(Service):
         self._note_skipped(batch, [lease for lease in batch if lease.row.id not in accepted])
         for lease, outcome in batch.items():
             if lease.row.id in accepted:
-                self._tally.note_failed(lease.row, *accepted[lease.row.id], outcome)
+                self._reporter.note_failed(lease.row, *accepted[lease.row.id], outcome)
 
     def _release_batch(self, batch: Batch) -> None:
         delays = [outcome.after_seconds for outcome in batch.values()]
         self.session.run(release_jobs(*keys(batch), retry_after_seconds=delays))
         for reason in {outcome.text for outcome in batch.values()}:
-            self._tally.note_unrun([lease.row for lease, outcome in batch.items() if outcome.text == reason], reason)
+            self._reporter.note_unrun([lease.row for lease, outcome in batch.items() if outcome.text == reason], reason)
 
     def _release_started(self, batch: Batch) -> None:
         [(lease, outcome)] = batch.items()
@@ -212,7 +212,7 @@ class Completer(Service):
             *lease.key, retry_after_seconds=outcome.after_seconds, reason=outcome.text, steps=_steps_of(batch)
         )
         if self.session.run(call):
-            self._tally.note_released(lease.row, outcome.text, outcome.after_seconds)
+            self._reporter.note_released(lease.row, outcome.text, outcome.after_seconds)
         else:
             self._note_skipped(batch, [lease])
 
@@ -220,7 +220,7 @@ class Completer(Service):
         """Account for jobs that had already ended. All are looked up first, so that a repeat counts none twice."""
         states = {lease: self.session.run(lease_state(*lease.key)) for lease in leases}
         for lease, state in states.items():
-            self._tally.note_ended(lease.row, state, batch[lease], expected=lease.finish_sent or lease.finished)
+            self._reporter.note_ended(lease.row, state, batch[lease], expected=lease.finish_sent or lease.finished)
 
 
 def _steps(lease: Lease, outcome: Outcome) -> str:

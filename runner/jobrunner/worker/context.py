@@ -15,14 +15,14 @@ from typing import Any, Final, TypeVar
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from jobrunner.db.backoff import Backoff, Database, is_login_refused, is_transient
+from jobrunner.client.completion import Completion
+from jobrunner.db.backoff import Backoff, OutageTracker, is_login_refused, is_transient
 from jobrunner.db.call import Call, first_line
-from jobrunner.db.queries.finish import Completion
 from jobrunner.db.queries.worker import check_lease, finish_job, get_payload, get_step, save_step
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.db.shared import SharedSessions
 from jobrunner.errors import Cancelled, LeaseLost, PermanentError
-from jobrunner.handler.outcome import DONE, Outcome, Verdict, encode_result, failed, released, to_json
+from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed, released, to_json
 from jobrunner.job import Job
 from jobrunner.logs import job_event, job_logger
 from jobrunner.worker.event_loop import EventLoop
@@ -53,7 +53,7 @@ BLOCKING: Final = (
 class Runtime:
     """What the contexts of all jobs share."""
 
-    database: Database
+    outages: OutageTracker
     event_loop: EventLoop
     shared_sessions: SharedSessions
     commit_backoff: Backoff  # delays jobs whose commit met a transient error
@@ -323,7 +323,7 @@ class JobContext:
     def _retry(self, call: Callable[[], T]) -> T:
         """Wait out an outage. Only for calls that are safe to repeat."""
         try:
-            return Backoff(self._runtime.database).retry_transient(call, self._runtime.stopped, lambda: self.cancelled)
+            return Backoff(self._runtime.outages).retry_transient(call, self._runtime.stopped, lambda: self.cancelled)
         except psycopg.Error as error:
             if is_login_refused(error):
                 self._login_error = f"the runner cannot log in: {first_line(error)}"

@@ -15,8 +15,8 @@ from jobrunner.db.connect import Target, detect
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import Handler
 from jobrunner.logs import event
-from jobrunner.worker.plan import MAX_CONCURRENCY, Plan
-from jobrunner.worker.pool import Pool
+from jobrunner.worker.config import MAX_CONCURRENCY, RunnerConfig
+from jobrunner.worker.runner import Runner
 
 T = TypeVar("T")
 
@@ -24,7 +24,7 @@ T = TypeVar("T")
 @asynccontextmanager
 async def running(
     dsn: str, handlers: Mapping[str, Handler], *, concurrency: int = 4, grace: float = 30.0
-) -> AsyncIterator[Pool]:
+) -> AsyncIterator[Runner]:
     """Run jobs for the duration of an `async with` block. Signals and logging are left to the application.
 
     Entering raises if the database or schema is unusable. Leaving waits up to `grace` seconds for running jobs, and
@@ -38,29 +38,31 @@ async def running(
         raise ValueError(f"grace must be 0 or more seconds, got {grace}")
     target = await _in_thread(partial(detect, Target(dsn)))
     listen = None if target.pooler else target
-    plan = Plan(target, dict(handlers), concurrency=concurrency, grace_seconds=grace, listen=listen, embedded=True)
-    pool = Pool(plan, loop=asyncio.get_running_loop())
+    config = RunnerConfig(
+        target, dict(handlers), concurrency=concurrency, grace_seconds=grace, listen=listen, embedded=True
+    )
+    runner = Runner(config, loop=asyncio.get_running_loop())
     try:
-        await _in_thread(pool.prepare)
+        await _in_thread(runner.prepare)
     except asyncio.CancelledError:
-        pool.stop()
+        runner.stop()
         raise
-    stopped = _in_thread(partial(_run, pool))
+    stopped = _in_thread(partial(_run, runner))
     try:
-        yield pool
+        yield runner
     finally:
-        pool.stop()
+        runner.stop()
         try:
             await asyncio.shield(stopped)
         except asyncio.CancelledError:
-            pool.stop()  # skip the rest of the grace period
+            runner.stop()  # skip the rest of the grace period
             await stopped
             raise
 
 
-def _run(pool: Pool) -> None:
+def _run(runner: Runner) -> None:
     try:
-        pool.run(lambda tally: None)
+        runner.run(lambda reporter: None)
     except UnfinishedError:
         pass  # each released job is in the log, and the application's shutdown should go on
     except Exception as error:

@@ -12,13 +12,13 @@ from typing import Final, cast
 
 from jobrunner.db.queries.process import Kinds
 from jobrunner.db.session import Session
-from jobrunner.handler.outcome import Outcome, await_outcome, failed, released, run_handler
+from jobrunner.execution.outcome import Outcome, await_outcome, failed, released, run_handler
 from jobrunner.integrations.spans import job_span, tracing
 from jobrunner.worker.completer import Completer
+from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.context import JobContext, Runtime
 from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.plan import Plan
-from jobrunner.worker.reporter import Tally, note_left
+from jobrunner.worker.reporter import Reporter, note_left
 
 NO_SPAN: Final[AbstractContextManager[Callable[[Outcome], None]]] = nullcontext(lambda outcome: None)
 
@@ -27,13 +27,19 @@ class Executor:
     """Runs jobs for all workers. It keeps no state about a job; that is in the job's lease and context."""
 
     def __init__(
-        self, plan: Plan, kinds: Kinds, leases: Leases, completer: Completer, tally: Tally, runtime: Runtime
+        self,
+        config: RunnerConfig,
+        kinds: Kinds,
+        leases: Leases,
+        completer: Completer,
+        reporter: Reporter,
+        runtime: Runtime,
     ) -> None:
-        self._handlers = dict(plan.handlers)
+        self._handlers = dict(config.handlers)
         self._kinds = kinds
         self._leases = leases
         self._completer = completer
-        self._tally = tally
+        self._reporter = reporter
         self._runtime = runtime
         self._tracing = tracing()
         self.async_kinds = frozenset(kind for kind, handler in self._handlers.items() if iscoroutinefunction(handler))
@@ -93,7 +99,7 @@ class Executor:
     def _complete(self, lease: Lease, context: JobContext, outcome: Outcome) -> None:
         """Commit the handler's writes with the job's completion, or hand the outcome to the completer."""
         context.close()
-        self._tally.meter.ran(lease.row.job_kind, monotonic() - lease.started_at)
+        self._reporter.meter.ran(lease.row.job_kind, monotonic() - lease.started_at)
         is_ours = self._leases.end(lease)
         self._leases.stopped(lease)
         if not is_ours:  # whoever revoked the job reports it
@@ -101,7 +107,7 @@ class Executor:
             return
         unreported = context.settle(outcome)
         if unreported is None:
-            self._tally.note_done([lease.row])
+            self._reporter.note_done([lease.row])
             self._leases.forget([lease])
         else:
             self._completer.end(lease, unreported)

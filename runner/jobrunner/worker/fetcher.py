@@ -11,7 +11,7 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import Database, is_transient
+from jobrunner.db.backoff import OutageTracker, is_transient
 from jobrunner.db.connect import connect
 from jobrunner.db.queries.producer import count_open, count_waiting
 from jobrunner.db.queries.worker import claim_job, release_claims
@@ -19,12 +19,12 @@ from jobrunner.job import ClaimedRow
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.worker.completer import Completer
+from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.floor import Floor
 from jobrunner.worker.heartbeat import Heartbeat
 from jobrunner.worker.isolation import Isolation
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.listener import Listener
-from jobrunner.worker.plan import Mode, Plan
 from jobrunner.worker.prefetch import Prefetch
 from jobrunner.worker.rate_limits import RateLimits
 from jobrunner.worker.schedule_timer import ScheduleTimer
@@ -43,34 +43,34 @@ class Fetcher(Service):
 
     def __init__(
         self,
-        plan: Plan,
+        config: RunnerConfig,
         leases: Leases,
         workers: Workers,
         completer: Completer,
         heartbeat: Heartbeat,
         limits: RateLimits,
         meter: Meter,
-        database: Database,
+        outages: OutageTracker,
     ) -> None:
-        super().__init__("fetcher", plan, database)
+        super().__init__("fetcher", config, outages)
         self.drained = False  # the plan leaves nothing more to claim
-        self._plan = plan
+        self._config = config
         self._leases = leases
         self._workers = workers
         self._completer = completer
         self._heartbeat = heartbeat
         self._limits = limits
         self._meter = meter
-        self._database = database
-        self._listener = Listener(plan, self.session, database)
+        self._outages = outages
+        self._listener = Listener(config, self.session, outages)
         self.sessions += self._listener.sessions
-        self._floor = Floor(exact_only=plan.mode is not Mode.SERVE)
-        self._prefetch = Prefetch(plan.concurrency, monotonic())
+        self._floor = Floor(exact_only=config.mode is not Mode.SERVE)
+        self._prefetch = Prefetch(config.concurrency, monotonic())
         self._isolation = Isolation(leases, workers, completer)
         self._schedules = ScheduleTimer(self.session)
         self._stopping = threading.Event()
         self._answer_lost = False
-        self._jobs_left = 1 if plan.mode is Mode.ONCE else plan.max_jobs or inf
+        self._jobs_left = 1 if config.mode is Mode.ONCE else config.max_jobs or inf
         self._claim_at = 0.0
         self._release_at = inf
         self._poll_seconds = FIRST_POLL_SECONDS
@@ -110,7 +110,7 @@ class Fetcher(Service):
             return
         known = [lease.row.id for lease in self._leases.held]
         try:
-            found = self.session.run(release_claims(worker_id=self._plan.runner_id, known_ids=known))
+            found = self.session.run(release_claims(worker_id=self._config.runner_id, known_ids=known))
         except psycopg.Error as error:
             self._answer_lost = is_transient(error)  # after a permanent error they are left to recovery
             raise
@@ -126,9 +126,9 @@ class Fetcher(Service):
 
     def _check_login(self) -> None:
         """Raise while the server refuses new connections: ours may still work, but a handler would get none."""
-        if self._database.login_refused:
-            connect(self._plan.target, "login check").close()
-            self._database.logged_in()
+        if self._outages.login_refused:
+            connect(self._config.target, "login check").close()
+            self._outages.logged_in()
 
     def _run_schedules(self) -> int:
         jobs = self._schedules.run(notified=self._listener.hears)
@@ -153,7 +153,7 @@ class Fetcher(Service):
         has_limits = self._limits.apply_to(rows) or any(row.limited for row in rows)
         self._prefetch.plan_top_up(full=full, has_limits=has_limits, now=ended)
         self._plan_next_claim(rows, full=full, throttled=throttled)
-        if self._plan.mode is Mode.ONCE or self._jobs_left <= 0:
+        if self._config.mode is Mode.ONCE or self._jobs_left <= 0:
             self.drained = True
         elif was_idle and not rows:
             self.drained = self._is_queue_drained() and self._leases.observer.may_finish()
@@ -170,12 +170,12 @@ class Fetcher(Service):
 
     def _claim(self, size: int, now: float) -> Sequence[ClaimedRow]:
         claim = claim_job(
-            worker_id=self._plan.runner_id,
-            kinds=self._plan.kinds,
-            tenant_ids=self._plan.tenant_ids,
+            worker_id=self._config.runner_id,
+            kinds=self._config.kinds,
+            tenant_ids=self._config.tenant_ids,
             limit=size,
             floor=self._floor.next(now),
-            durable=not self._database.trusted,
+            durable=not self._outages.trusted,
         )
         try:
             return self.session.run(claim)
@@ -209,7 +209,7 @@ class Fetcher(Service):
         self._heartbeat.claimed(full=full)
         found = bool(rows)
         # A claim that had to park jobs is short although others may be due behind them.
-        has_room = self._leases.count < self._plan.concurrency
+        has_room = self._leases.count < self._config.concurrency
         cut_short = self._isolation.active or (has_room and any(row.limited for row in rows))
         may_be_more = found and (full or throttled or cut_short or not self._listener.hears)
         self._claim_at = 0.0 if may_be_more else monotonic() + self._poll_seconds
@@ -218,34 +218,34 @@ class Fetcher(Service):
 
     def _is_queue_drained(self) -> bool:
         """Return whether an empty claim was the last one of --drain or --drain-all."""
-        plan = self._plan
-        if plan.mode is Mode.SERVE:
+        config = self._config
+        if config.mode is Mode.SERVE:
             return False
         became_due = self._run_schedules()  # the last job of a batch may just have ended
         if became_due:
             return False
-        if plan.mode is Mode.DRAIN:  # a claim gives up after setting aside a few thousand blocked jobs
+        if config.mode is Mode.DRAIN:  # a claim gives up after setting aside a few thousand blocked jobs
             before = self._blocked_jobs
-            self._blocked_jobs = self.session.run(count_waiting(kinds=plan.kinds))
+            self._blocked_jobs = self.session.run(count_waiting(kinds=config.kinds))
             return self._blocked_jobs <= before
-        return not self.session.run(count_open(kinds=plan.kinds, tenant_ids=plan.tenant_ids))
+        return not self.session.run(count_open(kinds=config.kinds, tenant_ids=config.tenant_ids))
 
     def _wait(self, now: float) -> None:
         """Sleep until a worker needs a job, a notification arrives or a timer is due."""
-        plan = self._plan
+        config = self._config
         heard = self._listener.wait(self._wait_seconds(now))
-        may_be_due = plan.runner_id in heard or not heard.isdisjoint(plan.handlers)
-        if may_be_due or (plan.mode is Mode.DRAIN and not self._leases.count):
+        may_be_due = config.runner_id in heard or not heard.isdisjoint(config.handlers)
+        if may_be_due or (config.mode is Mode.DRAIN and not self._leases.count):
             self._claim_at = 0.0
             self._poll_seconds = FIRST_POLL_SECONDS
-        if not heard.isdisjoint((plan.runner_id, "schedules")):
+        if not heard.isdisjoint((config.runner_id, "schedules")):
             self._schedules.reset()
         # The bare ID is the listener's own test after connecting: it may have missed jobs or cancellations before.
-        if not heard.isdisjoint((plan.runner_id, f"stop {plan.runner_id}")):
+        if not heard.isdisjoint((config.runner_id, f"stop {config.runner_id}")):
             self._heartbeat.wake()
 
     def _wait_seconds(self, now: float) -> float:
-        if self._isolation.active or self._leases.count >= self._prefetch.max_held or self._plan.mode is Mode.DRAIN:
+        if self._isolation.active or self._leases.count >= self._prefetch.max_held or self._config.mode is Mode.DRAIN:
             return COMPLETER_POLL_SECONDS
         claim_at = self._claim_at if now < self._claim_at else now + LONGEST_POLL_SECONDS
         schedules_at = self._schedules.due_at if self._active else inf

@@ -13,17 +13,17 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import Database
+from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.queries.process import Kinds, job_kind_settings, rate_limits, sign_off
 from jobrunner.db.queries.worker import extend_jobs, lease_state, save_step
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
 from jobrunner.logs import event
 from jobrunner.worker.announcer import Announcer
+from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases, keys
-from jobrunner.worker.plan import Plan
 from jobrunner.worker.rate_limits import RateLimits
-from jobrunner.worker.reporter import Tally
+from jobrunner.worker.reporter import Reporter
 from jobrunner.worker.service import Service
 from jobrunner.worker.workers import Workers
 
@@ -39,22 +39,22 @@ class Heartbeat(Service):
 
     def __init__(
         self,
-        plan: Plan,
+        config: RunnerConfig,
         kinds: Kinds,
         leases: Leases,
         workers: Workers,
         limits: RateLimits,
-        tally: Tally,
-        database: Database,
+        reporter: Reporter,
+        outages: OutageTracker,
     ) -> None:
-        super().__init__("heartbeat", plan, database, lock_seconds=LOCK_SECONDS)
-        self._plan = plan
+        super().__init__("heartbeat", config, outages, lock_seconds=LOCK_SECONDS)
+        self._config = config
         self._kinds = kinds
         self._leases = leases
-        self.announcer = Announcer(plan, leases, workers)
+        self.announcer = Announcer(config, leases, workers)
         self._limits = limits
-        self._tally = tally
-        self._database = database
+        self._reporter = reporter
+        self._outages = outages
         self._now = threading.Event()
         self._now.set()
         self._refreshed_at = monotonic()
@@ -92,10 +92,10 @@ class Heartbeat(Service):
             self._flush_progress()
 
     def close(self) -> None:
-        if self._plan.embedded:  # the application lives on, and so does a stuck handler
+        if self._config.embedded:  # the application lives on, and so does a stuck handler
             self.announcer.outlast_holds(self.session)
         with suppress(psycopg.Error):  # the runner's row expires then
-            self.session.run(sign_off(runner_id=self._plan.runner_id))
+            self.session.run(sign_off(runner_id=self._config.runner_id))
         super().close()
 
     def _flush_progress(self) -> None:
@@ -115,7 +115,7 @@ class Heartbeat(Service):
         now = monotonic()
         due = []
         for lease in self._leases.held:
-            if self._database.login_refused and lease.ending and lease not in self._leases.lingering:
+            if self._outages.login_refused and lease.ending and lease not in self._leases.lingering:
                 continue  # the completer may be locked out: let recovery have the job
             pause = min(self._kinds[lease.row.job_kind].stale_ttl_seconds / 3, LONGEST_SECONDS)
             if not lease.finished and (every or now - lease.extended_at >= pause):
@@ -130,12 +130,12 @@ class Heartbeat(Service):
                 lease.finished = True
             elif self._leases.revoke(lease):
                 self.announcer.lost(lease)
-                self._tally.note_lost(lease.row, state, ran=lease.started_at > 0)
+                self._reporter.note_lost(lease.row, state, ran=lease.started_at > 0)
                 self._leases.forget([lease])
 
     def refresh(self, session: Session) -> None:
         """Read the settings of the kinds and the rate limits again; warn of what is new and wrong."""
-        kinds = self._plan.kinds
+        kinds = self._config.kinds
         self._kinds.update((each.job_kind, each) for each in session.run(job_kind_settings(kinds=kinds)))
         problems = self._limits.configure(session.run(rate_limits(kinds=kinds)))
         self._refreshed_at = monotonic()

@@ -17,7 +17,6 @@ from time import monotonic
 
 from jobrunner.db.session import Session
 from jobrunner.job import ClaimedRow
-from jobrunner.worker.observer import Observer
 
 
 @dataclass(slots=True, eq=False)
@@ -50,6 +49,23 @@ def keys(leases: Iterable[Lease]) -> tuple[list[int], list[int]]:
     """Return job IDs and lease numbers as parallel lists."""
     rows = [lease.row for lease in leases]
     return [row.id for row in rows], [row.lease_no for row in rows]
+
+
+class Observer:
+    """Hooks that do nothing. A supervisor overrides them to enforce deadlines from outside the process."""
+
+    def started(self, lease: Lease, timeout_seconds: float | None) -> None:
+        """The calling thread is about to run the handler."""
+
+    def cancelled(self, lease: Lease) -> None:
+        """The handler has been told to stop. This may come just before `started`, but never after `stopped`."""
+
+    def stopped(self, lease: Lease) -> None:
+        """The handler has returned or raised. If it was cancelled, so have the threads that it was waiting for."""
+
+    def may_finish(self) -> bool:
+        """A draining runner has found nothing left to do. Return False to keep it polling."""
+        return True
 
 
 class Leases:

@@ -14,11 +14,11 @@ from typing import Any, Final
 
 import psycopg
 
-from jobrunner.db.backoff import Backoff, Database
+from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.db.queries.process import listen, notify
 from jobrunner.db.session import Session
 from jobrunner.logs import event
-from jobrunner.worker.plan import Plan
+from jobrunner.worker.config import RunnerConfig
 
 PROOF_SECONDS: Final = 3.0  # so long a notification of our own may take to come back
 DEAF_SECONDS: Final = 300.0  # before a connection that hears nothing is tried again
@@ -27,18 +27,20 @@ DEAF_SECONDS: Final = 300.0  # before a connection that hears nothing is tried a
 class Listener:
     """Belongs to the fetcher's thread; only `wake` is for others."""
 
-    def __init__(self, plan: Plan, claims: Session, database: Database) -> None:
+    def __init__(self, config: RunnerConfig, claims: Session, outages: OutageTracker) -> None:
         self.hears = False  # notifications are known to come through
-        self._plan = plan
+        self._config = config
         # A pooled claim can pick up a notification by chance, which would pass for proof that LISTEN works.
-        is_separate = plan.listen != plan.target or plan.target.pooler
-        self._outages = Database() if is_separate else database  # its own say nothing about the server with the jobs
+        is_separate = config.listen != config.target or config.target.pooler
+        self._outages = (
+            OutageTracker() if is_separate else outages
+        )  # its own say nothing about the server with the jobs
         self._backoff = Backoff(self._outages)
-        self._session = Session(plan.listen or plan.target, "listener") if is_separate else claims
-        self._test = Session(plan.target, "listener test")
+        self._session = Session(config.listen or config.target, "listener") if is_separate else claims
+        self._test = Session(config.target, "listener test")
         self.sessions = (self._session, self._test)
         self._listening: psycopg.Connection[Any] | None = None
-        self._try_at = 0.0 if plan.listen else inf  # not tried again before
+        self._try_at = 0.0 if config.listen else inf  # not tried again before
         self._proof_by = inf  # when the notification of our own has to be back
         self._warned = False
         self._reader, self._writer = os.pipe()  # wakes a thread that waits for a socket
@@ -68,7 +70,7 @@ class Listener:
         except psycopg.Error as error:
             self._do_without(self._backoff.seconds_after(error))
             return set()
-        if self._plan.runner_id in heard:
+        if self._config.runner_id in heard:
             self.hears = True
             self._proof_by = inf
         elif monotonic() > self._proof_by:
@@ -89,7 +91,7 @@ class Listener:
             if conn is not self._listening:
                 self._session.listen(listen())
                 with contextlib.closing(self._test):  # where the jobs are: LISTEN through a pooler is deaf
-                    self._test.run(notify(payload=self._plan.runner_id))
+                    self._test.run(notify(payload=self._config.runner_id))
                 self._listening = conn
                 self._proof_by = monotonic() + PROOF_SECONDS
                 self._outages.logged_in()

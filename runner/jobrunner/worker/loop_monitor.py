@@ -12,7 +12,7 @@ from traceback import walk_stack
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from jobrunner.handler.tracebacks import place
+from jobrunner.execution.tracebacks import place
 from jobrunner.logs import event
 from jobrunner.worker.job_threads import current_job
 from jobrunner.worker.leases import Lease

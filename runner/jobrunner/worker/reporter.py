@@ -8,9 +8,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from jobrunner.client.server_error import server_error
 from jobrunner.db.call import first_line
-from jobrunner.db.server_error import server_error
-from jobrunner.handler.outcome import Outcome, Verdict
+from jobrunner.execution.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import event, job_event, logger
 from jobrunner.metrics.meter import Meter
@@ -20,7 +20,7 @@ NAMED_JOBS: Final = 20  # of those that are left to recovery; the others are cou
 
 
 @dataclass(slots=True)
-class Tally:
+class Reporter:
     """What became of the jobs of this process."""
 
     done: int = 0

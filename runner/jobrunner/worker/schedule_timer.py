@@ -10,7 +10,7 @@ import psycopg
 
 from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import first_line
-from jobrunner.db.queries.upkeep import run_schedules
+from jobrunner.db.queries.maintenance import run_schedules
 from jobrunner.db.session import Session
 from jobrunner.logs import event
 

@@ -6,29 +6,29 @@ import threading
 
 import psycopg
 
-from jobrunner.db.backoff import Backoff, Database
+from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.db.session import Session
-from jobrunner.worker.plan import Plan
+from jobrunner.worker.config import RunnerConfig
 
 
 class Service(threading.Thread):
     """A thread that takes one turn after the other until it is `over`."""
 
-    def __init__(self, name: str, plan: Plan, database: Database, *, lock_seconds: float = 0) -> None:
+    def __init__(self, name: str, config: RunnerConfig, outages: OutageTracker, *, lock_seconds: float = 0) -> None:
         super().__init__(name=name, daemon=True)
-        self.over = threading.Event()
-        self.session = Session(plan.target, name, lock_seconds=lock_seconds)
+        self.stop_event = threading.Event()
+        self.session = Session(config.target, name, lock_seconds=lock_seconds)
         self.sessions = [self.session]
-        self.backoff = Backoff(database)
+        self.backoff = Backoff(outages)
 
     def run(self) -> None:
         """Take turns; an error of the database ends one, and is followed by a pause."""
-        while not self.over.is_set():
+        while not self.stop_event.is_set():
             try:
                 self.turn()
                 self.backoff.reset()
             except psycopg.Error as error:
-                self.backoff.wait(error, self.over)
+                self.backoff.wait(error, self.stop_event)
                 self.wake()  # what the turn was to do is still to be done
         self.close()
 
@@ -38,7 +38,7 @@ class Service(threading.Thread):
 
     def stop(self) -> None:
         """Let the thread exit after its current turn. From any thread."""
-        self.over.set()
+        self.stop_event.set()
         self.wake()
 
     def wake(self) -> None:

@@ -11,13 +11,13 @@ from typing import Final
 
 from jobrunner.db.queries.process import Kinds
 from jobrunner.errors import StuckError
-from jobrunner.handler.outcome import Outcome, failed, released
+from jobrunner.execution.outcome import Outcome, failed, released
 from jobrunner.logs import job_event
 from jobrunner.worker.completer import Completer
+from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.loop_monitor import BLOCKED_SECONDS, Delay
-from jobrunner.worker.plan import Plan
 from jobrunner.worker.workers import Workers
 
 STUCK_SECONDS: Final = 1.0  # for a cancelled handler to stop, unless it declares `cleanup_seconds`
@@ -27,9 +27,15 @@ class Watchdog:
     """Belongs to the thread that runs the pool."""
 
     def __init__(
-        self, plan: Plan, kinds: Kinds, leases: Leases, workers: Workers, completer: Completer, event_loop: EventLoop
+        self,
+        config: RunnerConfig,
+        kinds: Kinds,
+        leases: Leases,
+        workers: Workers,
+        completer: Completer,
+        event_loop: EventLoop,
     ) -> None:
-        self._plan = plan
+        self._config = config
         self._kinds = kinds
         self._leases = leases
         self._workers = workers
@@ -50,20 +56,20 @@ class Watchdog:
                 self._workers.replace(worker, lease)
         self.report_stopped()
         stuck = len(self._workers.stuck)
-        if stuck > self._plan.concurrency:
+        if stuck > self._config.concurrency:
             remedy = (
-                "a shorter --grace kills them sooner" if self._plan.supervised else "--processes kills such handlers"
+                "a shorter --grace kills them sooner" if self._config.supervised else "--processes kills such handlers"
             )
             raise StuckError(f"{stuck} handlers are stuck, so the runner exits: {remedy}")
 
     def is_stuck(self, lease: Lease) -> bool:
         """Return whether a cancelled handler has used up its time for cleaning up."""
-        seconds: float = getattr(self._plan.handlers[lease.row.job_kind], "cleanup_seconds", STUCK_SECONDS)
+        seconds: float = getattr(self._config.handlers[lease.row.job_kind], "cleanup_seconds", STUCK_SECONDS)
         return monotonic() - lease.cancelled_at > seconds
 
     def find_blocker(self) -> Lease | None:
         """Find a handler that has ignored its cancellation for the grace period while holding a key or limit."""
-        threshold = monotonic() - self._plan.grace_seconds
+        threshold = monotonic() - self._config.grace_seconds
         stuck = self._workers.stuck.values()
         return next((lease for lease in stuck if lease.row.limited and 0 < lease.cancelled_at < threshold), None)
 
@@ -78,7 +84,7 @@ class Watchdog:
         """End the deferred jobs whose handlers have stopped, or are stuck with nothing to stop them."""
         lingering = self._leases.lingering
         for lease in list(self.deferred):
-            must_wait = lease.row.limited or self._plan.supervised or not self.is_stuck(lease)
+            must_wait = lease.row.limited or self._config.supervised or not self.is_stuck(lease)
             if lease not in lingering or not must_wait:
                 self._completer.end(lease, self.deferred.pop(lease))
 

@@ -22,10 +22,10 @@ from weakref import WeakSet
 
 from jobrunner.db.session import Session
 from jobrunner.logs import event
+from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.executor import Executor
 from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.plan import Plan
 
 IDLE_SECONDS: Final = 5.0  # an idle worker closes its connection after this long
 
@@ -40,9 +40,9 @@ def has_running_handlers() -> bool:
 class Worker:
     """A place for one running job."""
 
-    def __init__(self, plan: Plan, name: str) -> None:
+    def __init__(self, config: RunnerConfig, name: str) -> None:
         self.name = name
-        self.session = Session(plan.target, name)
+        self.session = Session(config.target, name)
         self.inbox: SimpleQueue[Lease | None] = SimpleQueue()  # jobs for its thread; None ends the thread
         self.has_thread = False
         self.task: asyncio.Task[None] | None = None  # the loop itself keeps only a weak reference
@@ -56,9 +56,9 @@ class Worker:
 class Workers:
     """Assigns claimed jobs to workers in the order of the claim. Safe to use from any thread."""
 
-    def __init__(self, plan: Plan, leases: Leases, executor: Executor, event_loop: EventLoop) -> None:
+    def __init__(self, config: RunnerConfig, leases: Leases, executor: Executor, event_loop: EventLoop) -> None:
         self.completed = 0  # runs so far
-        self._plan = plan
+        self._config = config
         self._leases = leases
         self._executor = executor
         self._event_loop = event_loop
@@ -77,7 +77,7 @@ class Workers:
     @property
     def free(self) -> int:
         """The number of free workers; negative while jobs are waiting for one."""
-        return self._plan.concurrency - len(self._busy) - len(self._waiting)
+        return self._config.concurrency - len(self._busy) - len(self._waiting)
 
     @property
     def busy(self) -> dict[Worker, Lease]:
@@ -112,7 +112,7 @@ class Workers:
         self._fill()
         self._on_free()
         event(logging.WARNING, "worker_replaced", worker=worker.name)
-        event(logging.WARNING, "slot_replaced", slot=worker.name, worker_id=self._plan.runner_id)  # its former name
+        event(logging.WARNING, "slot_replaced", slot=worker.name, worker_id=self._config.runner_id)  # its former name
         return True
 
     def maintain(self) -> None:
@@ -138,7 +138,7 @@ class Workers:
         """Start waiting jobs until no worker is free."""
         assigned = []
         with self._lock:
-            while self._waiting and len(self._busy) < self._plan.concurrency and not self._closed:
+            while self._waiting and len(self._busy) < self._config.concurrency and not self._closed:
                 worker = self._idle.pop() if self._idle else self._new_worker()
                 lease = self._assign(worker)
                 if lease is not None:
@@ -148,7 +148,7 @@ class Workers:
 
     def _new_worker(self) -> Worker:
         self._created += 1
-        return Worker(self._plan, f"worker-{self._created}")
+        return Worker(self._config, f"worker-{self._created}")
 
     def _assign(self, worker: Worker) -> Lease | None:
         """Give a worker the first waiting job, or make it idle. The caller holds the lock."""

@@ -9,14 +9,14 @@ import psycopg
 import pytest
 
 from jobrunner.db import backoff as module
-from jobrunner.db.backoff import TRUSTED_SECONDS, Backoff, Database, is_transient
+from jobrunner.db.backoff import TRUSTED_SECONDS, Backoff, OutageTracker, is_transient
 from runnerkit import said
 
 pytestmark = pytest.mark.any_version
 
 
-def backoff(drawn: float = 0.0, database: Database | None = None) -> Backoff:
-    return Backoff(database or Database(), lambda: drawn)
+def backoff(drawn: float = 0.0, database: OutageTracker | None = None) -> Backoff:
+    return Backoff(database or OutageTracker(), lambda: drawn)
 
 
 def test_b75_backoff_pauses_grow_from_a_tenth_of_a_second_to_one() -> None:
@@ -47,7 +47,7 @@ def test_backoff_pause_ends_with_the_event() -> None:
 
 
 def test_b75_outage_is_reported_once_by_all_threads(lines: pytest.LogCaptureFixture) -> None:
-    database = Database()
+    database = OutageTracker()
     threads = [backoff(database=database) for _ in range(6)]
     for _ in range(50):
         for each in threads:
@@ -60,7 +60,7 @@ def test_b75_outage_is_reported_once_by_all_threads(lines: pytest.LogCaptureFixt
 def test_read_only_server_is_one_cause_whatever_the_statement(connect, lines):
     conn = connect()
     conn.execute("set default_transaction_read_only = on")
-    database = Database()
+    database = OutageTracker()
     for statement in ("delete from mdm.aa_job", "select from mdm.aa_job for update", "select 1 / 0"):
         with pytest.raises(psycopg.Error) as raised:
             conn.execute(statement)
@@ -71,7 +71,7 @@ def test_read_only_server_is_one_cause_whatever_the_statement(connect, lines):
 def test_backoff_trusts_a_database_that_has_been_there_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 1000.0
     monkeypatch.setattr(module, "monotonic", lambda: now)
-    database = Database()
+    database = OutageTracker()
     assert not database.trusted
     now += TRUSTED_SECONDS
     assert not database.trusted

@@ -14,8 +14,8 @@ from factories.invariants import plant
 from factories.jobs import Connection, claim_one, enqueue, job, status, value
 from jobrunner.db.call import Call, nothing
 from jobrunner.db.connect import Target
+from jobrunner.db.queries.maintenance import cleanup_jobs
 from jobrunner.db.queries.operator import stop_job
-from jobrunner.db.queries.upkeep import cleanup_jobs
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.errors import LeaseLost
@@ -330,7 +330,7 @@ def test_session_severed_by_another_thread_fails_at_once_and_opens_again(conn: C
 
 def test_session_runs_a_procedure_that_commits(opened: Open) -> None:
     session = opened()
-    session.run_alone(Call("call mdm.cleanup_jobs()", nothing))
+    session.run_procedure(Call("call mdm.cleanup_jobs()", nothing))
     assert session.status is TransactionStatus.IDLE
 
 
@@ -358,7 +358,7 @@ def test_cleanup_of_a_broken_invariant_is_logged(
     fresh_dsn: str, connect: Callable[..., Connection], opened: Open, lines: pytest.LogCaptureFixture
 ) -> None:
     job_id = plant(connect(dsn=fresh_dsn), "audit_row_missing")
-    opened(fresh_dsn).run_alone(cleanup_jobs())
+    opened(fresh_dsn).run_procedure(cleanup_jobs())
     [line] = said(lines, "server_warning")
     assert line["message"] == f"invariant audit_row_missing does not hold: 1 jobs, {job_id}"
     assert "watch.md" in line["hint"]

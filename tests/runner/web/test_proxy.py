@@ -25,7 +25,7 @@ def test_every_link_stays_under_the_prefix(guarded: Server, conn: Connection) ->
         browser = Browser(address)
         pages = [browser.get("/ops/queue").text, browser.get("/ops/queue/nowhere").text]
         assert browser.post("/ops/queue/login", user=ADMIN, password=PASSWORD).headers["location"] == "/ops/queue/"
-        for path in (*PAGES, f"/jobs/{job_id}", f"/act/replay?job_id={job_id}", "/static/desk.css"):
+        for path in (*PAGES, f"/jobs/{job_id}", f"/act/replay?job_id={job_id}", "/static/dashboard.css"):
             pages.append(browser.get(f"/ops/queue{path}").raise_for_status().text)
     links = re.findall(r'(?:href|src|action|hx-get)="([^"#]+)"', "".join(pages))
     assert len(links) > 100

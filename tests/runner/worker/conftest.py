@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from jobrunner.worker import heartbeat, pool
+from jobrunner.worker import heartbeat, runner
 from jobrunner.worker.announcer import Announcer
 from jobrunner.worker.leases import Lease
 from jobrunner.worker.watchdog import Watchdog
@@ -42,4 +42,4 @@ def patient_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a stopping runner wait for the database to store its holds and releases."""
     hold = Announcer.hold_stuck_jobs
     monkeypatch.setattr(Announcer, "hold_stuck_jobs", lambda self, _: hold(self, PATIENCE_SECONDS))
-    monkeypatch.setattr(pool, "RELEASE_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr(runner, "RELEASE_SECONDS", PATIENCE_SECONDS)

@@ -25,14 +25,14 @@ from factories.jobs import (
     value,
 )
 from handlers.held import Held, InFront
-from jobrunner.db.backoff import Database
+from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import notify
 from jobrunner.db.session import Session
 from jobrunner.job import Context, Handler, Job
 from jobrunner.worker import fetcher, listener
-from jobrunner.worker.plan import Plan
+from jobrunner.worker.config import RunnerConfig
 from runnerkit import drain, eventually, said, serving
 from watched import SESSIONS, blocked, last_look, listening, wants_notify
 
@@ -263,7 +263,9 @@ def test_runner_hears_its_own_notification_though_it_looks_late(
     monkeypatch.setattr(listener, "monotonic", lambda: 0.0)
     monkeypatch.setattr(listener, "notify", notify_late)
     target = Target(dsn)
-    found = listener.Listener(Plan(target=target, listen=target, handlers={}), Session(target, "test"), Database())
+    found = listener.Listener(
+        RunnerConfig(target=target, listen=target, handlers={}), Session(target, "test"), OutageTracker()
+    )
     found.wait(0)
     os.kill(stopped[0], signal.SIGCONT)
     assert select.select([found.sessions[0].connection()], [], [], 30)[0]
@@ -283,7 +285,7 @@ def test_claims_keep_their_connection_though_there_is_none_for_the_test_of_the_l
     target = Target(f"{fresh_dsn}&user={name}")
     claims = Session(target, "test")
     first = claims.connection()
-    found = listener.Listener(Plan(target=target, listen=target, handlers={}), claims, Database())
+    found = listener.Listener(RunnerConfig(target=target, listen=target, handlers={}), claims, OutageTracker())
     found.wait(0)
     assert (found.hears, claims.connection()) == (False, first)
     claims.close()

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from factories.jobs import KIND, Connection, call, enqueue_many, job, status, statuses, value
-from jobrunner.db.backoff import Database
+from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.worker import claim_job
-from jobrunner.handler.outcome import Outcome, Verdict, released
+from jobrunner.execution.outcome import Outcome, Verdict, released
 from jobrunner.worker import completer
+from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.plan import Plan
-from jobrunner.worker.reporter import Tally
+from jobrunner.worker.reporter import Reporter
 from runnerkit import eventually, said
 
 REFUSE = """
@@ -33,8 +33,8 @@ class Claimed:
     def __init__(self, conn: Connection, dsn: str) -> None:
         self.conn = conn
         self.held = Leases()
-        self.tally = Tally()
-        self.completer = completer.Completer(Plan(Target(dsn), {}), self.held, self.tally, Database())
+        self.tally = Reporter()
+        self.completer = completer.Completer(RunnerConfig(Target(dsn), {}), self.held, self.tally, OutageTracker())
         enqueue_many(conn, KIND, 5)
         rows = self.completer.session.run(claim_job(worker_id="w", kinds=[KIND], tenant_ids=None, limit=5, floor=None))
         self.leases = [Lease(row, 0.0, started_at=1.0, progress=str(n)) for n, row in enumerate(rows)]

@@ -32,7 +32,7 @@ from handlers.held import Held
 from jobrunner import schema
 from jobrunner.db.connect import Target
 from jobrunner.job import Context, Job
-from jobrunner.worker import heartbeat, pool, upkeep, watchdog
+from jobrunner.worker import heartbeat, maintenance, watchdog
 from runnerkit import drain, eventually, jobrunner, options, said, serving
 from watched import SESSIONS, blocked, looked
 
@@ -176,7 +176,7 @@ def test_lost_claim_that_cannot_be_given_back_stops_no_other(db: Connection, fre
 def test_listen_that_gets_no_answer_is_cut_and_stops_no_claims(
     db: Connection, fresh_dsn: str, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool, "CALL_SECONDS", 2.0)
+    monkeypatch.setattr("jobrunner.worker.runner.CALL_SECONDS", 2.0)
     proxy.arm(gate := Gate("listen mdm_jobs"))
     with serving(fresh_dsn, {KIND: lambda job, ctx: None}, listen=Target(through(proxy, fresh_dsn))):
         assert gate.reached.wait(30)
@@ -198,8 +198,8 @@ def test_stop_waits_for_what_a_lost_claim_has_taken(db: Connection, fresh_dsn: s
 def test_runner_is_ready_while_only_its_cleanup_fails(
     db: Connection, fresh_dsn: str, monkeypatch: pytest.MonkeyPatch, lines: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(upkeep, "RECOVER_SECONDS", 0.5)
-    monkeypatch.setattr(upkeep, "CLEANUP_SECONDS", 0.0)
+    monkeypatch.setattr(maintenance, "RECOVER_SECONDS", 0.5)
+    monkeypatch.setattr(maintenance, "CLEANUP_SECONDS", 0.0)
     db.execute("alter procedure mdm.cleanup_jobs rename to cleanup_jobs_of_old")
     with serving(fresh_dsn, {KIND: lambda job, ctx: None}) as served:
         eventually(lambda: said(lines, "database_lost"))

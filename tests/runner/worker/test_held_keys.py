@@ -13,7 +13,7 @@ from factories.jobs import Connection, call, claim, enqueue, job, make_kind, sta
 from handlers.held import Held
 from jobrunner.errors import StuckError, UnfinishedError
 from jobrunner.job import Context, Job
-from jobrunner.worker import announcer, pool, watchdog
+from jobrunner.worker import announcer, runner, watchdog
 from jobrunner.worker.embedded import running
 from jobrunner.worker.leases import Leases
 from runnerkit import Mode, drain, eventually, said, serving
@@ -81,7 +81,7 @@ def test_key_of_a_handler_that_never_stops_is_held_until_the_runner_is_gone(
     monkeypatch: pytest.MonkeyPatch,
     time_out_only: Callable[..., None],
 ) -> None:
-    monkeypatch.setattr(pool, "HURRY_SECONDS", 20)  # the runner has to sign off before the next one starts
+    monkeypatch.setattr(runner, "HURRY_SECONDS", 20)  # the runner has to sign off before the next one starts
     make_kind(conn, KIND, handler_timeout="0.1 seconds" if cause == "timeout" else None)
     first, second = (enqueue(conn, KIND, lock_key="k") for _ in range(2))
     held = Held()

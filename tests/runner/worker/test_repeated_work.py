@@ -12,7 +12,7 @@ import pytest
 from drivers import ASYNC, SYNC, by_asyncpg, by_psycopg
 from factories.jobs import Connection, call, enqueue, job, make_kind, status, value
 from handlers.held import Held
-from jobrunner.db.transaction import ask
+from jobrunner.client.transaction import query
 from jobrunner.job import Context, Job
 from jobrunner.worker import context, watchdog
 from runnerkit import drain, eventually, said, serving
@@ -106,12 +106,12 @@ def refusing(fresh_dsn, connect, monkeypatch):
 def finishing(opened, dsn):
     def plain(job, ctx):
         with opened(dsn) as session:
-            ask(session, WRITE, str(job.attempts), list)
+            query(session, WRITE, str(job.attempts), list)
             ctx.finish(session, 7)
 
     async def awaited(job, ctx):
         async with opened(dsn) as session:
-            await ask(session, WRITE, str(job.attempts), list)
+            await query(session, WRITE, str(job.attempts), list)
             await ctx.finish(session, 7)
 
     return plain if opened in SYNC else awaited
@@ -206,7 +206,7 @@ def test_swallowed_error_of_finish_does_not_complete_the_job_without_its_writes(
     def handler(job, ctx):
         with by_psycopg(fresh_dsn) as session, suppress(psycopg.Error):
             with suppress(psycopg.DataError):
-                ask(session, WRITE, written, list)
+                query(session, WRITE, written, list)
             ctx.finish(session)
         refusing.execute("drop trigger refuse on mdm.aa_audit_log")
 

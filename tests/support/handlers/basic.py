@@ -12,7 +12,7 @@ from typing import Any
 import psycopg
 
 from jobrunner.errors import PermanentError, RetryLater, Snooze
-from jobrunner.handler.outcome import run_handler
+from jobrunner.execution.outcome import run_handler
 from jobrunner.job import Context, Handler, Job
 
 TABLE = "create table public.effect (job_id bigint, label text, pid int, at timestamptz default clock_timestamp())"

@@ -12,7 +12,7 @@ from time import sleep
 
 from jobrunner import Context, Job
 from jobrunner.supervisor.link import REPORT_SECONDS
-from jobrunner.worker.pool import Pool
+from jobrunner.worker.runner import Runner
 
 MARKS = Path(os.environ["MARKS"])
 
@@ -20,14 +20,14 @@ if (MARKS / "crash on import").exists():
     os._exit(9)
 
 
-def connect_slowly(pool: Pool) -> None:
+def connect_slowly(pool: Runner) -> None:
     sleep(5 * REPORT_SECONDS)
     (MARKS / "connecting").touch()
     sleep(300)
 
 
 if (MARKS / "connect slowly").exists():
-    Pool._start = connect_slowly
+    Runner._start = connect_slowly
 
 
 def act(job: Job, ctx: Context) -> None:

@@ -1,0 +1,113 @@
+"""Changes jobs by id or by filter: shows what would happen, asks for confirmation, then acts."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Annotated, Final, NamedTuple
+
+import psycopg
+import typer
+
+from jobrunner.cli.output import show
+from jobrunner.db.call import Call
+from jobrunner.db.queries.operator import get_job
+from jobrunner.db.session import Session
+from jobrunner.errors import JobrunnerError
+
+OURS: Final = "MJ"  # class of the SQLSTATEs that refuse a single job
+SHOWN: Final = 20  # more jobs than these are counted, not listed
+
+Outcomes = list[tuple[int, str]]
+All = Annotated[bool, typer.Option("--all", help="Select all jobs instead of using a filter.")]
+
+
+class Outcome(NamedTuple):
+    """What happened to a job; with a remedy if it was refused."""
+
+    job_id: int
+    outcome: str
+    remedy: str | None
+
+
+def one_by_one(
+    session: Session, jobs: Sequence[int], verb: str, act: Callable[[int], Call[str]], *, yes: bool, as_json: bool
+) -> None:
+    """Show the jobs, ask, then act on each of them. Raises JobrunnerError if any is refused, or would be."""
+    jobs = list(dict.fromkeys(jobs))
+    if not yes:
+        rehearsed = [_outcome(session.dry_run, job_id, act(job_id)) for job_id in jobs]
+        if any(found.remedy for found in rehearsed):
+            show(Outcome._fields, [found for found in rehearsed if found.remedy], as_json=as_json)
+            raise JobrunnerError(f"nothing was changed: {_refused(rehearsed)}")
+        gone = (None, None, "gone", None, None)
+        states = [row for job_id in jobs for row in session.run(get_job(job_id=job_id)) or [(job_id, *gone)]]
+        show(["job_id", "kind", "tenant", "status", "attempts", "last_error"], states, as_json=as_json)
+        if not confirmed(f"{verb} {jobs_text(len(jobs))}?"):
+            return
+    outcomes = [_outcome(session.run, job_id, act(job_id)) for job_id in jobs]
+    show(Outcome._fields, outcomes, as_json=as_json)
+    if any(found.remedy for found in outcomes):
+        raise JobrunnerError(_refused(outcomes))
+
+
+def in_bulk(
+    session: Session, verb: str, call: Callable[..., Call[Outcomes]], limit: int, *, none: str, yes: bool, as_json: bool
+) -> None:
+    """Show the jobs, ask, then act on them; with --yes act at once. `none` is said when there are no jobs."""
+    if not yes:
+        planned = session.run(call(dry_run=True))
+        _show_outcomes(planned, limit, none, as_json=as_json)
+        count = sum(outcome.startswith("would_") for _, outcome in planned)
+        which = jobs_text(count) if count == len(planned) else f"{count} of these {jobs_text(len(planned))}"
+        if not count or not confirmed(f"{verb} {which}?"):
+            return
+    _show_outcomes(session.run(call(dry_run=False)), limit, none, as_json=as_json)
+
+
+def confirmed(question: str) -> bool:
+    """Ask on a terminal; elsewhere say that --yes is needed."""
+    if sys.stdin.isatty() and sys.stderr.isatty():
+        return typer.confirm(question, err=True)
+    typer.echo("nothing was changed: add --yes to confirm", err=True)
+    return False
+
+
+def jobs_text(count: int) -> str:
+    """Write a number of jobs."""
+    return f"{count} job" if count == 1 else f"{count} jobs"
+
+
+def say_none(found: Sequence[object], text: str) -> None:
+    """Say that no job matches: an empty table alone would hide a misspelt filter."""
+    if not found:
+        typer.echo(text, err=True)
+
+
+def _show_outcomes(outcomes: Outcomes, limit: int, none: str, *, as_json: bool) -> None:
+    """Show each job, or how many had which outcome when they are many."""
+    if as_json or len(outcomes) <= SHOWN:
+        show(["job_id", "outcome"], outcomes, as_json=as_json)
+    else:
+        show(["jobs", "outcome"], [(count, outcome) for outcome, count in Counter(o for _, o in outcomes).items()])
+    say_none(outcomes, none)
+    if len(outcomes) >= limit:
+        typer.echo(f"there may be more jobs than the limit of {limit}", err=True)
+
+
+def _outcome(run: Callable[[Call[str]], str], job_id: int, call: Call[str]) -> Outcome:
+    """Act on one job; returns the outcome, or why the job was refused and the remedy."""
+    try:
+        return Outcome(job_id, run(call), None)
+    except psycopg.Error as error:
+        if not (error.sqlstate or "").startswith(OURS):
+            raise
+        said, hint = f"{error.diag.message_primary} [{error.sqlstate}]", error.diag.message_hint
+        return Outcome(job_id, said, hint or "see `jobrunner explain`")
+
+
+def _refused(outcomes: Sequence[Outcome]) -> str:
+    """Say how many jobs were refused."""
+    refused = sum(found.remedy is not None for found in outcomes)
+    return f"{refused} of {jobs_text(len(outcomes))} refused: see the remedies above"

@@ -1,0 +1,65 @@
+"""The subcommands pause, resume, explain and stop. Each calls one function of schema mdm."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from functools import partial
+from typing import Annotated
+
+import typer
+
+from jobrunner.cli.actions import one_by_one
+from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, JobIds, Reason, Yes, open_session, principal
+from jobrunner.cli.output import cell, say, show
+from jobrunner.db.queries.operator import explain_job, pause_kind, resume_kind, stop_job
+from jobrunner.errors import UsageError
+from jobrunner.formatting import instant
+
+
+def pause(
+    kind: str,
+    until: Annotated[
+        str | None, typer.Option(help="When to resume: 2h (from now), or ISO 8601 with an offset. Default: never.")
+    ] = None,
+    reason: Reason = None,
+    actor: Actor = None,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Pause a kind. Running jobs continue, and new jobs can still be enqueued."""
+    when = instant(until) if until is not None else None
+    if when is not None and when <= datetime.now(UTC):
+        raise UsageError(f"{until} has passed: use a time in the future, or run `jobrunner resume {kind}`")
+    call = pause_kind(job_kind=kind, until=when, reason=reason, actor_principal_id=principal(actor))
+    with open_session(dsn, "mdm_admin") as session:
+        session.run(call)
+    said = f"{kind} is paused until {cell(when) if when else f'`jobrunner resume {kind}`'}"
+    say(said, {"kind": kind, "state": "paused", "until": when}, as_json=as_json)
+
+
+def resume(kind: str, actor: Actor = None, dsn: Dsn = None, as_json: AsJson = False) -> None:
+    """Resume a paused kind."""
+    with open_session(dsn, "mdm_admin") as session:
+        session.run(resume_kind(job_kind=kind, actor_principal_id=principal(actor)))
+    say(f"{kind} is open", {"kind": kind, "state": "open"}, as_json=as_json)
+
+
+def explain(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
+    """Show every reason why a job is not running."""
+    with open_session(dsn, "mdm_monitor") as session:
+        reasons = session.run(explain_job(job_id=job))
+    show(["reason", "detail", "until"], reasons, as_json=as_json)
+
+
+def stop(
+    jobs: JobIds,
+    reason: Reason = None,
+    actor: Actor = None,
+    yes: Yes = False,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Cancel jobs by id. Their status becomes failed, and a running job's transaction is rolled back."""
+    act = partial(stop_job, reason=reason, actor_principal_id=principal(actor))
+    with open_session(dsn, "mdm_admin") as session:
+        one_by_one(session, jobs, "stop", act, yes=yes, as_json=as_json)

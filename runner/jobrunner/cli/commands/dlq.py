@@ -1,0 +1,146 @@
+"""The subcommand `dlq`: list, show, replay and discard the jobs in the dead letter queue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Any, Final
+
+import typer
+
+from jobrunner.cli.actions import All, Outcomes, in_bulk, one_by_one, say_none
+from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, JobId, Reason, Yes, open_session, principal
+from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
+from jobrunner.cli.output import show, show_json, show_one
+from jobrunner.db.call import Call
+from jobrunner.db.queries.operator import (
+    dead_jobs,
+    discard_job,
+    discard_jobs,
+    group_dead_jobs,
+    job_history,
+    replay_job,
+    replay_jobs,
+    show_job,
+)
+from jobrunner.errors import JobrunnerError, UsageError
+
+NONE: Final = "no dead job matches"
+
+SomeIds = Annotated[
+    list[int] | None,
+    typer.Argument(metavar="[ID...]", min=1, max=ID_MAX, help="Job ids. Omit them to select jobs by filter."),
+]
+
+group = typer.Typer(rich_markup_mode=None, help="List, replay or discard the jobs in the dead letter queue.")
+
+
+@group.command("list")
+def list_jobs(
+    kind: Kind = None,
+    tenant: Tenant = None,
+    after: After = None,
+    before: Before = None,
+    error: Error = None,
+    like: Like = None,
+    grouped: Annotated[
+        bool, typer.Option("--group", help="Count jobs by kind and error pattern. Pass a pattern to --like.")
+    ] = False,
+    limit: Limit = 50,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """List dead jobs, newest first."""
+    filter = make_filter(kind, tenant, after, before, error, like)
+    if grouped:
+        _list_groups(filter, limit, dsn, as_json)
+        return
+    with open_session(dsn, "mdm_monitor") as session:
+        warn_of_unknown_kind(session, kind)
+        found = session.run(dead_jobs(filter, limit=limit))
+    say_none(found, NONE)
+    if found and found[-1].id is None:
+        typer.echo(f"the last {found.pop().last_error.partition(':')[0]}: pass --kind to search further", err=True)
+    if as_json:
+        show_json([job._asdict() for job in found])
+        return
+    rows = [
+        (
+            job.id,
+            job.job_kind,
+            job.tenant_name or job.tenant_id,
+            f"{job.attempts}/{job.max_attempts}",
+            job.completed_at,
+            job.last_error,
+        )
+        for job in found
+    ]
+    show(["id", "kind", "tenant", "attempts", "died", "last_error"], rows, one_line=True)
+
+
+@group.command("show")
+def show_dead(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
+    """Show one dead job with its payload and history."""
+    with open_session(dsn, "mdm_monitor") as session:
+        found = session.run(show_job(job_id=job))
+        if not found or found[0].status != "dlq":
+            raise JobrunnerError(f"job {job} is not in the dead letter queue: see `jobrunner jobs show {job}`")
+        history = session.run(job_history(job_id=job))
+    if as_json:
+        show_json(found[0]._asdict() | {"id": job, "history": [moment._asdict() for moment in history]})
+        return
+    show_one(found[0]._asdict())
+    typer.echo("")
+    show(["at", "event", "actor", "login", "detail"], history)
+
+
+def _add(verb: str, text: str, one: Callable[..., Call[str]], many: Callable[..., Call[Outcomes]]) -> None:
+    """Add the subcommand that acts on dead jobs: on `one` by its id, or on `many` by a filter."""
+
+    @group.command(verb, help=f"{text} Asks for confirmation unless you pass --yes.")
+    def act(
+        jobs: SomeIds = None,
+        kind: Kind = None,
+        tenant: Tenant = None,
+        after: After = None,
+        before: Before = None,
+        error: Error = None,
+        like: Like = None,
+        every: All = False,
+        limit: Limit = 1000,
+        reason: Reason = None,
+        actor: Actor = None,
+        yes: Yes = False,
+        dsn: Dsn = None,
+        as_json: AsJson = False,
+    ) -> None:
+        audit = {"reason": reason, "actor_principal_id": principal(actor)}
+        chosen = make_filter(kind, tenant, after, before, error, like) | ({"all": True} if every else {})
+        if jobs and chosen:
+            raise UsageError("ids cannot be combined with filters: use one or the other")
+        if not jobs and not chosen:
+            raise UsageError("no jobs selected: give ids, a filter such as --kind, or --all")
+        with open_session(dsn, "mdm_admin") as session:
+            if jobs:
+                one_by_one(session, jobs, verb, partial(one, **audit), yes=yes, as_json=as_json)
+            else:
+                warn_of_unknown_kind(session, kind)
+                call = partial(many, chosen, limit=limit, **audit)
+                in_bulk(session, verb, call, limit, none=NONE, yes=yes, as_json=as_json)
+
+
+_add("replay", "Retry dead jobs, with their attempts reset.", replay_job, replay_jobs)
+_add("discard", "Permanently delete jobs. The audit log keeps their payloads.", discard_job, discard_jobs)
+
+
+def _list_groups(filter: dict[str, Any], limit: int, dsn: str | None, as_json: bool) -> None:
+    """Show how many dead jobs there are of each kind and sort of error."""
+    with open_session(dsn, "mdm_monitor") as session:
+        warn_of_unknown_kind(session, filter.get("job_kind"))
+        found = session.run(group_dead_jobs(filter))[:limit]
+    say_none(found, NONE)
+    if as_json:
+        show_json([each._asdict() for each in found])
+        return
+    rows = [(each.jobs, each.job_kind, each.tenants, each.last_at, each.similar_error) for each in found]
+    show(["jobs", "kind", "tenants", "last", "error"], rows, one_line=True)

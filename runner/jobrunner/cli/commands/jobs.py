@@ -1,0 +1,122 @@
+"""The subcommand `jobs`: list, show and stop jobs in any state."""
+
+from __future__ import annotations
+
+import json
+from enum import StrEnum
+from functools import partial
+from typing import Annotated, Any
+
+import typer
+
+from jobrunner.cli.actions import All, in_bulk, say_none
+from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, open_session, principal
+from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
+from jobrunner.cli.output import show, show_json, show_one
+from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, show_job, stop_jobs
+from jobrunner.errors import JobrunnerError, UsageError
+
+Status = StrEnum("Status", ["PENDING", "RUNNING", "DONE", "FAILED", "DLQ"])
+Open = StrEnum("Open", ["PENDING", "RUNNING"])
+
+group = typer.Typer(rich_markup_mode=None, help="Inspect and cancel jobs.")
+
+
+@group.command("list")
+def list_them(
+    kind: Kind = None,
+    status: Annotated[Status | None, typer.Option(case_sensitive=False, help="Only jobs in this state.")] = None,
+    tenant: Tenant = None,
+    after: After = None,
+    before: Before = None,
+    error: Error = None,
+    like: Like = None,
+    limit: Limit = 50,
+    next_key: Annotated[
+        str | None, typer.Option("--next", help="Show the next page, using the key that the previous page printed.")
+    ] = None,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """List jobs, newest first. With --status, pending jobs are in run order and running jobs longest first."""
+    filter = make_filter(kind, tenant, after, before, error, like) | ({"status": status.value} if status else {})
+    call = list_jobs(filter, limit=limit, before=page_key(next_key))
+    with open_session(dsn, "mdm_monitor") as session:
+        warn_of_unknown_kind(session, kind)
+        found = session.run(call)
+    jobs = [job for job in found if job.job_id is not None]
+    if as_json:
+        show_json([job._asdict() for job in jobs])
+    else:
+        rows = [
+            (
+                j.job_id,
+                j.job_kind,
+                j.tenant_name or j.tenant_id,
+                j.status,
+                j.at,
+                f"{j.attempts}/{j.max_attempts}",
+                j.last_error,
+            )
+            for j in jobs
+        ]
+        show(["id", "kind", "tenant", "status", "at", "attempts", "last_error"], rows, one_line=True)
+    say_none(found, "no job matches")
+    if len(found) == limit or len(jobs) < len(found):
+        text = "more" if len(jobs) == len(found) else f"{found[-1].last_error.partition(':')[0]}; to continue"
+        typer.echo(f"{text}: --next '{json.dumps(found[-1].key)}'", err=True)
+
+
+@group.command("show")
+def show_it(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
+    """Show one job with its payload, its history, and why it is not running."""
+    with open_session(dsn, "mdm_monitor") as session:
+        found = session.run(show_job(job_id=job))
+        if not found:
+            raise JobrunnerError(f"no job {job}: it never existed, was discarded, or was purged after its retention")
+        reasons, history = session.run(explain_job(job_id=job)), session.run(job_history(job_id=job))
+    if as_json:
+        why = [dict(zip(("reason", "detail", "until"), reason, strict=True)) for reason in reasons]
+        show_json(found[0]._asdict() | {"why": why, "history": [moment._asdict() for moment in history]})
+        return
+    show_one(found[0]._asdict())
+    typer.echo("")
+    show(["reason", "detail", "until"], reasons)
+    typer.echo("")
+    show(["at", "event", "actor", "login", "detail"], history)
+
+
+@group.command("stop")
+def stop_them(
+    kind: Kind = None,
+    status: Annotated[
+        Open | None, typer.Option(case_sensitive=False, help="Only jobs in this state. Default: both.")
+    ] = None,
+    tenant: Tenant = None,
+    error: Error = None,
+    like: Like = None,
+    every: All = False,
+    limit: Limit = 1000,
+    reason: Reason = None,
+    actor: Actor = None,
+    yes: Yes = False,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Cancel pending and running jobs by filter, after confirmation. To cancel by id, use `jobrunner stop`."""
+    filter = make_filter(kind, tenant, error=error, like=like) | ({"all": True} if every else {})
+    if not filter:
+        raise UsageError("no jobs selected: give a filter such as --kind, or --all")
+    filter |= {"status": status.value} if status else {}
+    call = partial(stop_jobs, filter, limit=limit, reason=reason, actor_principal_id=principal(actor))
+    with open_session(dsn, "mdm_admin") as session:
+        warn_of_unknown_kind(session, kind)
+        in_bulk(session, "stop", call, limit, none="no unfinished job matches", yes=yes, as_json=as_json)
+
+
+def page_key(text: str | None) -> Any:
+    """Read --next; raises UsageError."""
+    try:
+        return json.loads(text) if text is not None else None
+    except ValueError:
+        raise UsageError(f"--next {text!r} is not a key: copy it from the previous page, with its quotes") from None

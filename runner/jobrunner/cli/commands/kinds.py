@@ -1,0 +1,52 @@
+"""The `kinds` command, which lists and registers job kinds."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from jobrunner.cli.common import AsJson, Dsn, Modules, names, open_session
+from jobrunner.cli.discovery import handlers_here, load_handlers
+from jobrunner.cli.output import show
+from jobrunner.db.queries.process import job_kind_settings
+from jobrunner.db.queries.producer import kind_states
+from jobrunner.deploy import registration
+from jobrunner.errors import UsageError
+
+
+def kinds(
+    handlers: Modules = None,
+    register: Annotated[
+        bool, typer.Option("--register", help="Register new kinds, and apply changed settings and schedules.")
+    ] = False,
+    overwrite: Annotated[
+        bool, typer.Option("--overwrite", help="With --register: also replace values that an operator has changed.")
+    ] = False,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """List the job kinds with their handlers and settings."""
+    if overwrite and not register:
+        raise UsageError("--overwrite has no effect on its own: add --register")
+    known = load_handlers(names(handlers, "--handlers"))
+    if register:
+        with open_session(dsn, "mdm_admin") as session:
+            found = registration.register(session, known, mode="overwrite" if overwrite else "deploy")
+        if not found:
+            raise UsageError("there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`")
+        show(registration.Registered._fields, found, as_json=as_json)
+        return
+    with open_session(dsn, "mdm_worker") as session:
+        states = session.run(kind_states())
+        known = handlers_here(known, states)
+        every = sorted(states.keys() | known.keys())
+        settings = {each.job_kind: each for each in session.run(job_kind_settings(kinds=every))}
+    rows = []
+    for name in every:
+        handler, each = known.get(name), settings.get(name)
+        place = f"{handler.__module__}.{getattr(handler, '__qualname__', handler)}" if handler is not None else "-"
+        ttl = f"{each.stale_ttl_seconds:g} s" if each else "-"
+        timeout = f"{each.handler_timeout_seconds:g} s" if each and each.handler_timeout_seconds else "-"
+        rows.append((name, place, states.get(name, "not registered"), ttl, timeout))
+    show(["kind", "handler", "state", "stale TTL", "timeout"], rows, as_json=as_json)

@@ -1,0 +1,72 @@
+"""The `jobs search` command, which finds jobs by key or payload."""
+
+from __future__ import annotations
+
+import json
+from typing import Annotated, Any, Final
+
+import typer
+
+from jobrunner.cli.commands.jobs import Status, page_key
+from jobrunner.cli.common import AsJson, Dsn, open_session
+from jobrunner.cli.filters import Kind, Limit, Tenant, make_filter, warn_of_unknown_kind
+from jobrunner.cli.output import show, show_json
+from jobrunner.db.queries.dashboard import search_jobs
+from jobrunner.errors import UsageError
+from jobrunner.formatting import duration
+
+BUDGET_SECONDS: Final = 10.0
+
+
+def search(
+    text: Annotated[
+        str | None, typer.Argument(help="Part of an idempotency key or lock key, or a whole payload value.")
+    ] = None,
+    key: Annotated[str | None, typer.Option(help="Only jobs with this idempotency key.")] = None,
+    lock_key: Annotated[str | None, typer.Option(help="Only jobs with this lock key.")] = None,
+    field: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME=VALUE", help="Only jobs with this payload field, such as order.id=7. Repeatable."),
+    ] = None,
+    kind: Kind = None,
+    status: Annotated[Status | None, typer.Option(help="Only jobs in this state.")] = None,
+    tenant: Tenant = None,
+    limit: Limit = 50,
+    next_key: Annotated[str | None, typer.Option("--next", help="Continue from the key that a search printed.")] = None,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Find jobs by idempotency key, lock key or payload. Redacted values never match.
+
+    A search stops after 10 seconds and prints how to continue.
+    """
+    terms = {"text": text, "idempotency_key": key, "lock_key": lock_key, "payload": _payload(field), "status": status}
+    filter = make_filter(kind, tenant) | {name: term for name, term in terms.items() if term is not None}
+    call = search_jobs(filter, limit=limit, before=page_key(next_key), budget_seconds=BUDGET_SECONDS)
+    with open_session(dsn, "mdm_monitor") as session:
+        warn_of_unknown_kind(session, kind)
+        rows = session.run(call)
+    jobs = [row for row in rows if row.job_id is not None]
+    if as_json:
+        show_json([job._asdict() for job in jobs])
+    else:
+        show(["id", "kind", "tenant", "status", "at", "duration", "arguments"], list(map(_row, jobs)), one_line=True)
+    if not rows:
+        typer.echo("no job matches", err=True)
+    elif len(jobs) == limit or len(jobs) < len(rows):
+        typer.echo(f"there may be more: --next '{json.dumps(rows[-1].key)}'", err=True)
+
+
+def _payload(fields: list[str] | None) -> dict[str, str] | None:
+    payload = {}
+    for field in fields or ():
+        name, equals, value = field.partition("=")
+        if not name or not equals:
+            raise UsageError(f"--field must be NAME=VALUE, such as order_id=4711, got {field!r}")
+        payload[name] = value
+    return payload or None
+
+
+def _row(job: Any) -> tuple[Any, ...]:
+    tenant = job.tenant_name or job.tenant_id
+    return job.job_id, job.job_kind, tenant, job.status, job.at, duration(job.duration_seconds), job.arguments

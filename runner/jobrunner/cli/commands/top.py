@@ -1,0 +1,95 @@
+"""The subcommand `top`: the queue as it is now, live on a terminal."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Iterator, Sequence
+from time import monotonic, sleep
+from typing import Annotated, Any, Final, NamedTuple
+
+import typer
+
+from jobrunner.cli.common import AsJson, Dsn, open_session, seconds
+from jobrunner.cli.output import show, show_json, table
+from jobrunner.db.queries.operator import job_overview, job_runners, list_jobs
+from jobrunner.db.session import Session
+from jobrunner.formatting import process, span
+
+WORK_SHARE: Final = 10  # no look before so many times the duration of the last one have passed
+LONGEST: Final = 10  # running jobs that are shown
+
+
+class Part(NamedTuple):
+    """One table of the screen."""
+
+    name: str
+    head: Sequence[str]
+    rows: Sequence[Sequence[Any]]
+
+
+def top(
+    every: Annotated[
+        float, typer.Option(parser=seconds, metavar="DURATION", help="Refresh interval, at least 0.5s.")
+    ] = 2.0,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Show due jobs, running jobs and active runners. In a terminal, refresh until Ctrl-C."""
+    if every < 0.5:
+        raise typer.BadParameter("the interval must be at least 0.5s", param_hint="--every")
+    with open_session(dsn, "mdm_monitor") as session:
+        if as_json:
+            show_json(
+                {part.name: [dict(zip(part.head, row, strict=True)) for row in part.rows] for part in look(session)}
+            )
+        elif sys.stdout.isatty():
+            _watch(session, every)
+        else:
+            for part in look(session):
+                show(part.head, part.rows)
+
+
+def look(session: Session) -> Iterator[Part]:
+    """Read what the screen shows: the kinds that have jobs, the longest running jobs, the runners."""
+    kinds = [
+        (kind.job_kind, kind.due, kind.later, kind.running, kind.dlq, kind.oldest_due, kind.state)
+        for kind in session.run(job_overview())
+        if kind.due or kind.later or kind.running or kind.dlq or kind.state != "open"
+    ]
+    yield Part("kinds", ["kind", "due", "later", "running", "dead", "oldest due", "state"], kinds)
+    running = [
+        (job.job_id, job.job_kind, job.tenant_name, f"{job.attempts}/{job.max_attempts}", job.at)
+        for job in session.run(list_jobs({"status": "running"}, limit=LONGEST))
+    ]
+    yield Part("running", ["job", "kind", "tenant", "attempt", "since"], running)
+    runners = [
+        (
+            process(each.runner_id),
+            each.running,
+            each.free,
+            each.stuck,
+            span(each.longest),
+            each.seen_at,
+            ", ".join(each.kinds or []),
+        )
+        for each in session.run(job_runners())
+    ]
+    yield Part("runners", ["runner", "jobs", "free", "stuck", "longest", "seen", "kinds"], runners)
+
+
+def _watch(session: Session, every: float) -> None:
+    """Show it again and again; Ctrl-C ends it."""
+    from rich.console import Console, Group
+    from rich.live import Live
+
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # below nohup, or in a script, it is ignored
+    try:
+        with Live(console=Console(file=sys.stdout), screen=True, auto_refresh=False) as live:
+            while True:
+                began = monotonic()
+                parts = [table(part.head, part.rows, one_line=True) for part in look(session)]
+                live.update(Group(*(line for part in parts for line in (part, ""))), refresh=True)
+                sleep(max(every, WORK_SHARE * (monotonic() - began)))
+    except KeyboardInterrupt:
+        pass

@@ -1,0 +1,132 @@
+"""Finds handlers: those of this package, of installed packages (entry points) and of the option --handlers."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import os
+import shlex
+import sys
+from collections.abc import Container, Iterable, Mapping, Sequence
+from importlib.metadata import entry_points
+from importlib.util import find_spec
+from pathlib import Path
+from shutil import which
+from typing import Any, Final
+
+from jobrunner import logs
+from jobrunner.deploy import django_setup
+from jobrunner.errors import UsageError
+from jobrunner.execution.outcome import outcome_of
+from jobrunner.integrations.executable import program
+from jobrunner.job import Handler
+from jobrunner.kinds import HANDLERS
+
+GROUP: Final = "jobrunner.handlers"
+
+
+def load_handlers(modules: Iterable[str]) -> dict[str, Handler]:
+    """Return all handlers by kind. The option --handlers overrules entry points, and these the package's own handlers.
+
+    Raises UsageError when a module cannot be imported or has no usable handlers.
+    """
+    found: dict[str, Handler] = dict(HANDLERS)
+    for point in entry_points(group=GROUP):
+        source = f"entry point {point.name} of group {GROUP}"
+        found |= _handlers_of(_loaded(source, point.load), point.name, source)
+    return found | _load_modules(list(modules))
+
+
+def _load_modules(names: Sequence[str]) -> dict[str, Handler]:
+    """Return the handlers of the modules of --handlers. Django is set up before, where its settings are named."""
+    if not names:
+        return {}
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())  # like `python -m`: find modules in the current directory
+    uses_django = django_setup.is_used() or django_setup.APP in names
+    with logs.kept():
+        if uses_django:
+            _loaded("DJANGO_SETTINGS_MODULE", django_setup.set_up)
+        # All are imported first: a later module may add middleware to the Jobs of an earlier one.
+        modules = {name: _import(name) for name in names}
+    found: dict[str, Handler] = {}
+    for name, module in modules.items():
+        source = f"--handlers {name}"
+        found |= _loaded(source, module.handlers) if name == django_setup.APP else _handlers_of(module, name, source)
+    return {kind: django_setup.with_fresh_connections(each) for kind, each in found.items()} if uses_django else found
+
+
+def _import(name: str) -> Any:
+    """Import a module of --handlers. A package without handlers stands for its submodule `jobs`."""
+    source = f"--handlers {name}"
+    if name.endswith(".py") or "/" in name:
+        raise UsageError(f"{source} is a file: name its module, {Path(name).stem}, and set PYTHONPATH to its directory")
+    module = _loaded(source, lambda: importlib.import_module(name))
+    has_handlers = hasattr(module, "HANDLERS") or isinstance(getattr(module, "jobs", None), Mapping)
+    if not has_handlers and hasattr(module, "__path__") and find_spec(f"{name}.jobs"):
+        return _import(f"{name}.jobs")
+    return module
+
+
+def load_programs(options: Iterable[str] | None) -> dict[str, Handler]:
+    """Return the handlers of the option --exec, each written as KIND=COMMAND. Raises UsageError."""
+    found = {}
+    for option in options or os.environ.get("JOBRUNNER_EXEC", "").splitlines():
+        kind, _, line = option.partition("=")
+        try:
+            argv = shlex.split(line)
+        except ValueError as error:
+            raise UsageError(f"--exec {option!r} cannot be read: {error}: correct its quotes") from None
+        if not kind.strip() or not argv:
+            raise UsageError(f"--exec {option!r} is not KIND=COMMAND: write --exec resize='node thumb.js'")
+        if which(argv[0]) is None:
+            raise UsageError(f"--exec {option!r}: there is no program {argv[0]}: correct its name, or PATH")
+        found[kind.strip()] = program(argv)
+    return found
+
+
+def _loaded(source: str, load: Any) -> Any:
+    """Import the module or function that a source names."""
+    try:
+        return load()
+    except SyntaxError as error:
+        raise UsageError(f"{source} cannot be imported: {error}: correct that line") from error
+    except ImportError as error:
+        raise UsageError(f"{source} cannot be imported: {error}: is it installed, or on PYTHONPATH?") from error
+    except (Exception, SystemExit) as error:  # the import runs code of another package
+        found = outcome_of(error)
+        where = f"see {found.where}" if found.where else "correct its name"  # that of an attribute, in an entry point
+        raise UsageError(f"{source} cannot be imported: {found.text}: {where}") from error
+
+
+def _handlers_of(value: Any, name: str, source: str) -> dict[str, Handler]:
+    """Read the handlers of a module (HANDLERS or jobs), a mapping, or an entry point that is one function."""
+    table = getattr(value, "HANDLERS", getattr(value, "jobs", value))
+    if callable(table) and not isinstance(table, Mapping):
+        table = {name: table}
+    if not isinstance(table, Mapping) or not table:
+        raise UsageError(f"{source} has no handlers: it needs a dict HANDLERS, or jobs = Jobs()")
+    for kind, handler in table.items():
+        if not isinstance(kind, str):
+            raise UsageError(f"{source}: the kind {kind!r} is not a string: write it in quotes")
+        if not _is_handler(handler):
+            raise UsageError(f"{source}: the handler of {kind} must be a function of (job, ctx), plain or async")
+    return dict(table)
+
+
+def _is_handler(handler: Any) -> bool:
+    """Return whether a handler accepts two arguments, and is no generator."""
+    if not callable(handler) or inspect.isasyncgenfunction(handler) or inspect.isgeneratorfunction(handler):
+        return False
+    try:
+        inspect.signature(handler).bind(None, None)
+    except TypeError:
+        return False
+    except ValueError:  # some functions written in C have no signature
+        return True
+    return True
+
+
+def handlers_here(handlers: Mapping[str, Handler], registered: Container[str]) -> dict[str, Handler]:
+    """Leave out the kinds of this package that the database does not have: the engine can be installed alone."""
+    return {kind: each for kind, each in handlers.items() if kind in registered or each is not HANDLERS.get(kind)}

@@ -1,0 +1,1 @@
+"""`jobrunner` without a subcommand: starts, supervises and stops runners."""

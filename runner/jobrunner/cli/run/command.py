@@ -1,0 +1,181 @@
+"""The options of `jobrunner` without a subcommand, which runs jobs."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from enum import StrEnum
+from typing import Annotated, Any, Final, cast
+
+import typer
+
+from jobrunner import logs
+from jobrunner.cli import common, environment
+from jobrunner.cli.actions import jobs_text
+from jobrunner.cli.databases import Databases, read_databases
+from jobrunner.cli.run.caps import read_caps
+from jobrunner.cli.run.process import RunnerOptions, make_config, run_process
+from jobrunner.cli.run.reload import run_reloading
+from jobrunner.cli.run.supervise import supervise
+from jobrunner.db.dsn import checked_dsn, resolve_dsn
+from jobrunner.errors import JobrunnerError, UsageError
+from jobrunner.metrics.exporter import Export
+from jobrunner.worker.config import MAX_CONCURRENCY, Mode
+
+MAX_PROCESSES: Final = 128
+
+LogFormat = StrEnum("LogFormat", ["TEXT", "JSON"])
+LogLevel = StrEnum("LogLevel", ["DEBUG", "INFO", "WARNING", "ERROR"])
+
+
+def run(
+    context: typer.Context,
+    kinds: Annotated[
+        list[str] | None,
+        typer.Option(help="Kinds to run: names or patterns such as 'mail.*', as a,b or repeated. Default: all."),
+    ] = None,
+    queues: Annotated[list[str] | None, typer.Option(help="Run the kinds in these queues, as a,b or repeated.")] = None,
+    except_kinds: Annotated[
+        list[str] | None, typer.Option(help="Kinds to skip: names or patterns, as a,b or repeated.")
+    ] = None,
+    tenants: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Names or ids of tenants, as a,b or repeated. Default: all tenants.", allow_from_autoenv=False
+        ),
+    ] = None,
+    concurrency: Annotated[
+        int, typer.Option(min=1, max=MAX_CONCURRENCY, help="Number of jobs that each process runs at the same time.")
+    ] = 4,
+    processes: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=MAX_PROCESSES,
+            help="Run this many processes for each database, under a supervisor that kills stuck ones and replaces "
+            "dead ones. Default: one process, without a supervisor.",
+        ),
+    ] = None,
+    max_jobs: Annotated[
+        int | None, typer.Option(min=1, help="Replace a process after this many jobs. Turns on the supervisor.")
+    ] = None,
+    drain: Annotated[bool, typer.Option("--drain", help="Exit when no job is due or running.")] = False,
+    drain_all: Annotated[bool, typer.Option("--drain-all", help="Like --drain, but also wait for retries.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Exit after one job, or when no job is due.")] = False,
+    fail_on_dead: common.FailOnDead = False,
+    handlers: common.Modules = None,
+    exec: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="KIND=COMMAND",
+            help="Run a program for each job of a kind. Can be repeated; in JOBRUNNER_EXEC, write one per line.",
+            allow_from_autoenv=False,  # which would split it at each space
+        ),
+    ] = None,
+    dsn: common.Dsn = None,
+    database: Databases = None,
+    listen_dsn: Annotated[
+        str | None, typer.Option(help="Direct connection for LISTEN, if --dsn leads to a pooler.")
+    ] = None,
+    pooler: common.Pooler = False,
+    cap: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Limit the jobs per second of a kind: KIND=RPS or KIND=RPS/BURST, as a,b or repeated.",
+            envvar="JOBRUNNER_CAPS",
+        ),
+    ] = None,
+    grace: Annotated[
+        float,
+        typer.Option(
+            parser=common.seconds,
+            metavar="DURATION",
+            help="Time for running jobs to finish at shutdown, and for a timed-out or cancelled handler to stop.",
+        ),
+    ] = 30.0,
+    metrics_port: Annotated[
+        int | None,
+        typer.Option(min=0, max=65535, help="Serve /metrics, /healthz, /readyz on this port; 0 = a free port."),
+    ] = None,
+    metrics_host: Annotated[str, typer.Option(help="Address for --metrics-port.")] = "127.0.0.1",
+    tenant_label: Annotated[
+        bool, typer.Option("--tenant-label/--no-tenant-label", help="Label the gauges by tenant.")
+    ] = True,
+    log_format: Annotated[LogFormat, typer.Option(case_sensitive=False, help="Log format.")] = LogFormat.TEXT,
+    log_level: Annotated[
+        LogLevel | None,
+        typer.Option(case_sensitive=False, help="Lowest level to log. Default: info; warning when draining."),
+    ] = None,
+    reload: Annotated[
+        bool, typer.Option("--reload", help="Restart when a Python file below this directory changes.")
+    ] = False,
+    version: Annotated[
+        bool,
+        typer.Option(
+            "--version", callback=common.show_version, is_eager=True, help="Show the version.", allow_from_autoenv=False
+        ),
+    ] = False,
+) -> None:
+    """Run the jobs in the database with their handlers. SIGTERM or SIGINT stops the runner cleanly."""
+    if context.invoked_subcommand is not None:
+        _refuse_options_before(context.invoked_subcommand, context)
+        return
+    if reload:
+        raise typer.Exit(run_reloading(sys.argv[1:]))
+    mode = _mode(drain=drain, drain_all=drain_all, once=once)
+    level = _level(log_level, mode)
+    logs.setup(log_format.value, level)
+    environment.warn_of_unknown(os.environ, context.params, cast(Any, context.command).commands)
+    options = RunnerOptions(
+        pooler=pooler,
+        listen_dsn=listen_dsn and checked_dsn(listen_dsn, "--listen-dsn"),
+        kinds=common.names(kinds, "--kinds"),
+        queues=common.names(queues, "--queues"),
+        except_kinds=common.names(except_kinds, "--except-kinds"),
+        tenants=common.names(tenants or _tenants_of_environment(), "--tenants"),
+        modules=common.names(handlers, "--handlers"),
+        programs=exec,
+        caps=read_caps(cap),
+        concurrency=1 if once else concurrency,
+        mode=mode,
+        grace_seconds=grace,
+        max_jobs=max_jobs,
+        log_format=log_format.value,
+        log_level=level,
+    )
+    export = Export(metrics_host, metrics_port, tenant_label) if metrics_port is not None else None
+    dsns: dict[str | None, str] = dict(read_databases(database, dsn).items())
+    if dsns or processes or max_jobs:
+        dead = supervise(options, dsns or {None: resolve_dsn(dsn, os.environ)}, processes or 1, export)
+    else:
+        dead = run_process(make_config(options, resolve_dsn(dsn, os.environ)), export)
+    if dead and fail_on_dead:
+        raise JobrunnerError(f"{jobs_text(dead)} died: see `jobrunner dlq list`")
+
+
+def _refuse_options_before(subcommand: str, context: typer.Context) -> None:
+    """Raise UsageError for an option before a subcommand. It would be ignored, even a --dsn."""
+    for name in context.params:
+        source = context.get_parameter_source(name)
+        if source is not None and source.name == "COMMANDLINE":
+            option = f"--{name.replace('_', '-')}"
+            raise UsageError(f"{option} before {subcommand} has no effect: write options after {subcommand}")
+
+
+def _tenants_of_environment() -> list[str]:
+    """Read the variable whole: the parser would split it at the spaces in a tenant's name."""
+    value = os.environ.get("JOBRUNNER_TENANTS", "").strip()
+    return [value] if value else []
+
+
+def _mode(*, drain: bool, drain_all: bool, once: bool) -> Mode:
+    if drain + drain_all + once > 1:
+        raise UsageError("--drain, --drain-all and --once cannot be combined: choose one")
+    return Mode.ONCE if once else Mode.DRAIN_ALL if drain_all else Mode.DRAIN if drain else Mode.SERVE
+
+
+def _level(level: LogLevel | None, mode: Mode) -> int:
+    if level is not None:
+        return logging.getLevelNamesMapping()[level.name]
+    return logging.INFO if mode is Mode.SERVE else logging.WARNING

@@ -1,0 +1,105 @@
+"""One runner process: load its handlers, plan its work and run it."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from dataclasses import dataclass
+from time import monotonic
+
+from jobrunner.cli.discovery import load_handlers, load_programs
+from jobrunner.cli.run import progress
+from jobrunner.cli.run.caps import warn_of_unused_caps
+from jobrunner.cli.run.signals import heard, reset_in_children
+from jobrunner.cli.run.startup import look_up_kinds
+from jobrunner.cli.tenants import served_tenants
+from jobrunner.db.connect import Target, detect
+from jobrunner.execution.environment import able
+from jobrunner.logs import event
+from jobrunner.metrics.exporter import Export, exporting
+from jobrunner.selection import choose
+from jobrunner.supervisor.supervisor import Supervisor
+from jobrunner.worker.config import Mode, RunnerConfig
+from jobrunner.worker.rate_limits import Cap
+from jobrunner.worker.runner import Runner
+
+
+@dataclass(frozen=True, slots=True)
+class RunnerOptions:
+    """The options that every runner process of a command shares."""
+
+    pooler: bool
+    listen_dsn: str | None
+    kinds: list[str]
+    queues: list[str]
+    except_kinds: list[str]
+    tenants: list[str]
+    modules: list[str]
+    programs: list[str] | None
+    caps: dict[str, Cap]
+    concurrency: int
+    mode: Mode
+    grace_seconds: float
+    max_jobs: int | None
+    log_format: str
+    log_level: int
+
+
+def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
+    """Import the handlers, and look up their kinds and the tenants in the database."""
+    target = _target(Target(dsn, options.pooler))
+    listen = None if target.pooler else target
+    if options.listen_dsn:
+        listen = Target(options.listen_dsn)
+    known = load_handlers(options.modules) | load_programs(options.programs)
+    selected = choose(known, options.kinds, options.queues, options.except_kinds)
+    named = selected.keys() <= set(options.kinds)  # a pattern or queue may include kinds that cannot run here
+    chosen = look_up_kinds(target, selected, named=named, known=known)
+    warn_of_unused_caps(options.caps, known)
+    return RunnerConfig(
+        target=target,
+        handlers=able(chosen, os.environ, named=named),
+        tenant_ids=served_tenants(target, options.tenants),
+        concurrency=options.concurrency,
+        mode=options.mode,
+        grace_seconds=options.grace_seconds,
+        caps=options.caps,
+        max_jobs=options.max_jobs,
+        listen=listen,
+    )
+
+
+def run_process(config: RunnerConfig, export: Export | None = None) -> int:
+    """Run the pool until it ends or a signal stops it, and show its progress. Returns how many jobs have died."""
+    started = monotonic()
+    reset_in_children()
+    with (
+        exporting(export, config.target, config.kinds) as (meter, health),
+        heard((runner := Runner(config, meter)).stop),
+    ):
+        health.alive, health.ready = (lambda: runner.alive), (lambda: runner.ready)
+        with heard(sys.exit):  # nothing is claimed yet, and somebody's lock may hold this up
+            due = sum(each.due for each in runner.prepare())
+        return run_with_progress(runner, config.mode, due, started)
+
+
+def run_with_progress(runner: Runner | Supervisor, mode: Mode, due: int, started_at: float) -> int:
+    """Run to the end; a drain shows its progress and a summary. Returns how many jobs were dead-lettered."""
+    if mode is Mode.SERVE:
+        runner.run(lambda reporter: None)
+        return runner.reporter.dead
+    try:
+        with progress.shown(sys.stdout, due) as watch:
+            runner.run(watch)
+    finally:
+        print(progress.summary(runner.reporter, monotonic() - started_at), flush=True)
+    return runner.reporter.dead
+
+
+def _target(given: Target) -> Target:
+    """Return the target; detect a pooler that the command line does not mention, and log it."""
+    target = detect(given)
+    if target != given:
+        event(logging.WARNING, "pooler_detected", remedy="--pooler, and --listen-dsn for a direct connection to LISTEN")
+    return target

@@ -1,0 +1,63 @@
+"""Shows the progress of --drain: a bar on a terminal, plain lines in a pipe, and a summary at the end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from time import monotonic
+from typing import Final, TextIO
+
+from jobrunner.worker.reporter import Reporter
+
+LINE_EVERY_SECONDS: Final = 3.0
+
+Watch = Callable[[Reporter], None]
+
+
+@contextmanager
+def shown(out: TextIO, total: int) -> Iterator[Watch]:
+    """Show the progress towards about `total` jobs during a with block."""
+    if out.isatty():
+        with _bar(out, total) as watch:
+            yield watch
+    else:
+        yield _lines(out, total)
+
+
+def summary(reporter: Reporter, seconds: float) -> str:
+    """Return the last line."""
+    lost = f", lost {reporter.lost}" if reporter.lost else ""
+    return (
+        f"done {reporter.done}, failed {reporter.failed}, released {reporter.released}, dead {reporter.dead}{lost}"
+        f" in {seconds:.1f} s"
+    )
+
+
+@contextmanager
+def _bar(out: TextIO, total: int) -> Iterator[Watch]:
+    """Show a progress bar; log lines appear above it."""
+    from rich.console import Console
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
+
+    columns = ("jobs", BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), "{task.fields[bad]}")
+    with Progress(*columns, console=Console(file=out), transient=True) as progress:
+        task = progress.add_task("jobs", total=total, bad="")
+
+        def watch(reporter: Reporter) -> None:
+            bad = f"failed {reporter.failed}, dead {reporter.dead}" if reporter.failed or reporter.dead else ""
+            progress.update(task, completed=reporter.ran, total=max(total, reporter.ran), bad=bad)
+
+        yield watch
+
+
+def _lines(out: TextIO, total: int) -> Watch:
+    """Print a line every few seconds."""
+    next_at = monotonic() + LINE_EVERY_SECONDS
+
+    def watch(reporter: Reporter) -> None:
+        nonlocal next_at
+        if monotonic() >= next_at:
+            next_at = monotonic() + LINE_EVERY_SECONDS
+            print(f"{reporter.ran} of {max(total, reporter.ran)} jobs", file=out, flush=True)
+
+    return watch

@@ -1,0 +1,38 @@
+"""Register and select the kinds that a starting runner serves."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from jobrunner.cli.discovery import handlers_here
+from jobrunner.db.backoff import Backoff, OutageTracker
+from jobrunner.db.connect import Target
+from jobrunner.db.queries.process import job_kind_settings
+from jobrunner.db.session import Session
+from jobrunner.deploy.registration import register_at_start
+from jobrunner.job import Handler
+from jobrunner.schema import require_schema
+
+# Set by --reload for its runner. A developer who undoes an edit wants the earlier declaration back.
+RELOADING: Final = "MDM_JOBS_RELOADING"
+
+
+def look_up_kinds(
+    target: Target, handlers: Mapping[str, Handler], *, named: bool, known: Collection[str] = ()
+) -> dict[str, Handler]:
+    """Register the kinds that a runner is about to serve, if its login may. Returns the `named` ones, or those here."""
+    session = Session(target, "start")
+
+    def look() -> dict[str, Handler]:
+        require_schema(session.connection())
+        register_at_start(session, handlers, known=known, mode="deploy" if RELOADING in os.environ else "start")
+        here = {each.job_kind for each in session.run(job_kind_settings(kinds=list(handlers)))}
+        return dict(handlers) if named else handlers_here(handlers, here)
+
+    try:
+        return Backoff(OutageTracker()).retry_transient(look, threading.Event(), lambda: False)
+    finally:
+        session.close()

@@ -1,0 +1,97 @@
+"""Runs the command as a supervisor with child processes. Both ends are here: `supervise` and `run_child`."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from time import monotonic
+from typing import Final, NoReturn
+
+import psycopg
+
+from jobrunner import logs
+from jobrunner.cli import databases
+from jobrunner.cli.failures import command_error
+from jobrunner.cli.run.process import RunnerOptions, make_config, run_with_progress
+from jobrunner.cli.run.signals import SIGNALS, exit_process, heard, reset_in_children
+from jobrunner.errors import JobrunnerError, UsageError
+from jobrunner.metrics.exporter import Export
+from jobrunner.supervisor.config import Config, Database
+from jobrunner.supervisor.link import Link, SupervisedRunner
+from jobrunner.supervisor.messages import Stopped
+from jobrunner.supervisor.supervisor import Supervisor
+from jobrunner.worker.config import Mode
+
+# A new interpreter, because a fork would inherit the supervisor's threads, locks and connections.
+CHILD: Final = "from jobrunner.cli.run.supervise import run_child; run_child()"
+
+
+@dataclass(frozen=True, slots=True)
+class Assignment:
+    """Everything that a child needs. It travels over a socket, so no DSN appears in the child's command line."""
+
+    options: RunnerOptions
+    name: str | None
+    dsn: str
+    metered: bool
+
+
+def supervise(options: RunnerOptions, dsns: Mapping[str | None, str], processes: int, export: Export | None) -> int:
+    """Run `processes` children for each database until they finish. Returns how many jobs were dead-lettered."""
+    started_at = monotonic()
+    _check(options, len(dsns), processes)
+    served = [
+        Database(name, dsn, _environ(name, dsn), Assignment(options, name, dsn, export is not None))
+        for name, dsn in dsns.items()
+    ]
+    command = [sys.executable, "-P", "-c", CHILD]
+    supervisor = Supervisor(Config(command, served, processes, options.mode, options.grace_seconds, options.caps))
+    with heard(supervisor.stop), supervisor.exporting(export):
+        due = supervisor.start()
+        return run_with_progress(supervisor, options.mode, due, started_at)
+
+
+def run_child() -> NoReturn:
+    """Be an ordinary runner, except that errors and the summary are left to the supervisor."""
+    link = Link(*map(int, sys.argv[1:]))
+    failure = None
+    try:
+        _run_assignment(link.assignment, link)
+    except (JobrunnerError, psycopg.Error) as error:
+        failure = command_error(error)
+    link.send(Stopped(failure))
+    exit_process(failure.exit_code if failure else 0)
+
+
+def _run_assignment(assignment: Assignment, link: Link) -> None:
+    options = assignment.options
+    threading.excepthook = logs.log_death
+    logs.setup(options.log_format, options.log_level, database=assignment.name)
+    config = replace(make_config(options, assignment.dsn), supervised=True)
+    reset_in_children()
+    runner = SupervisedRunner(config, link, metered=assignment.metered)
+    due = runner.prepare()
+    for number in SIGNALS:  # never restored: a late signal must not interrupt the application's atexit hooks
+        signal.signal(number, lambda *_: runner.stop())
+    runner.run(due)
+
+
+def _check(options: RunnerOptions, database_count: int, processes: int) -> None:
+    if options.mode is Mode.ONCE and database_count * processes > 1:
+        raise UsageError("--once runs a single job: use it with one process and one database, or use --drain")
+    for name, value in (("--listen-dsn", options.listen_dsn), ("JOBRUNNER_DDL_DSN", os.getenv("JOBRUNNER_DDL_DSN"))):
+        if value and database_count > 1:
+            raise UsageError(f"{name} belongs to one database: leave it out, or run a command for each database")
+
+
+def _environ(name: str | None, dsn: str) -> dict[str, str]:
+    """Let handlers that open their own connections find the database that their jobs come from."""
+    environ = dict(os.environ)
+    if name is not None:
+        environ.pop(databases.VARIABLE, None)
+        environ |= {"JOBRUNNER_DSN": dsn, "JOBRUNNER_DATABASE_NAME": name}
+    return environ

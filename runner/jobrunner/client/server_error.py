@@ -1,0 +1,38 @@
+"""Reads PostgreSQL's error out of the exception of any driver or ORM."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from jobrunner.errors import LEASE_LOST
+
+# Transient SQLSTATEs: connection, conflict, resources, shutdown, read-only after a failover, and timeouts.
+TRANSIENT: Final = ("08", "40", "53", "57", "58", "25006", "25P03", "55P03")
+
+
+class ServerError(NamedTuple):
+    """The fields of an error that the server sent. All are empty for any other exception."""
+
+    sqlstate: str = ""
+    message: str = ""
+    context: str = ""
+
+    @property
+    def is_refusal(self) -> bool:
+        """Whether a function met an obstacle such as a trigger, rather than an outage, conflict or lost lease."""
+        return "PL/pgSQL" in self.context and not self.sqlstate.startswith((LEASE_LOST, *TRANSIENT))
+
+
+def server_error(error: BaseException) -> ServerError:
+    """Unwrap the error. Unlike the text of an ORM's exception, the result never quotes the statement's parameters."""
+    cause: Any = error
+    while cause is not None:
+        if hasattr(cause, "diag"):  # psycopg and psycopg2
+            return ServerError(cause.diag.sqlstate or "", cause.diag.message_primary or "", cause.diag.context or "")
+        if hasattr(cause, "sqlstate") and hasattr(cause, "context"):  # asyncpg
+            return ServerError(cause.sqlstate or "", cause.message or "", cause.context or "")
+        if cause.args and isinstance(cause.args[0], Mapping):  # pg8000, which keeps the protocol's field codes
+            return ServerError(*(cause.args[0].get(code, "") for code in "CMW"))
+        cause = cause.__cause__
+    return ServerError()

@@ -1,0 +1,121 @@
+"""Runs a statement in the transaction of an application, whatever holds it: a driver's connection, or an ORM's session.
+
+It imports no driver. The one that `transaction` belongs to has been imported by whoever made it.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from inspect import isawaitable, ismethod
+from typing import Any, Final, LiteralString
+
+# The only parameter is a text, which every driver sends as it is.
+ENQUEUE: Final = """
+    select mdm.enqueue_job(p_job_kind => j.job_kind, p_payload => j.payload, p_tenant_id => j.tenant_id,
+      p_idempotency_key => j.idempotency_key, p_on_conflict => j.on_conflict, p_priority => j.priority,
+      p_available_at => j.available_at, p_max_attempts => j.max_attempts, p_context => j.context,
+      p_lock_key => j.lock_key)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (
+      job_kind text, payload jsonb, tenant_id uuid, idempotency_key text, on_conflict text, priority int,
+      available_at timestamptz, max_attempts int, context jsonb, lock_key text)"""
+ENQUEUE_MANY: Final = "select job_id from mdm.enqueue_jobs(cast(cast({} as text) as jsonb)) order by ord"
+
+
+def execute(transaction: Any, sql: LiteralString) -> Any:
+    """Run a statement that has no parameter and no rows, in the manner of `ask`."""
+    return query(transaction, sql, None, list)
+
+
+def query(transaction: Any, sql: LiteralString, document: str | None, read: Callable[[list[Any]], Any]) -> Any:
+    """Run a statement with one parameter, and read the first column of its rows.
+
+    An asynchronous driver gives an awaitable of the result. Raises TypeError for what holds no transaction.
+    """
+    values = [] if document is None else [document]
+    named = {"document": document} if values else {}
+    names = {base.__module__.partition(".")[0] for base in type(transaction).__mro__}
+    if "psycopg" in names and hasattr(transaction, "cursor"):
+        return _by_psycopg(transaction, sql.format("%s"), values, read)
+    if "sqlalchemy" in names and hasattr(transaction, "dbapi_connection"):  # engine.raw_connection()
+        if hasattr(transaction.dbapi_connection, "run_async"):
+            raise TypeError("the raw connection of an async engine bypasses its transaction: pass the AsyncConnection")
+        return query(transaction.dbapi_connection, sql, document, read)
+    if "sqlalchemy" in names and hasattr(transaction, "execute"):
+        return _by_sqlalchemy(transaction, sql.format(":document"), named, read)
+    if "asyncpg" in names and hasattr(transaction, "is_in_transaction"):  # a pool has none
+        return _then(transaction.fetch(sql.format("$1"), *values), lambda rows: read([row[0] for row in rows]))
+    if "pg8000" in names and not hasattr(transaction, "cursor"):
+        return read([row[0] for row in transaction.run(sql.format(":document"), **named) or ()])
+    if hasattr(transaction, "cursor"):  # Django, and every other driver with the interface of PEP 249
+        with closing(transaction.cursor()) as cursor:
+            cursor.execute(sql.format("%s"), values)
+            rows = cursor.fetchall() if values else ()
+            return read([next(iter(row.values())) if isinstance(row, Mapping) else row[0] for row in rows])
+    raise TypeError(
+        f"a {type(transaction).__name__} holds no transaction: pass the connection or session that writes your data"
+    )
+
+
+def is_pipelined(transaction: Any) -> bool:
+    """Return whether this is a psycopg connection in pipeline mode."""
+    return bool(getattr(getattr(transaction, "pgconn", None), "pipeline_status", False))
+
+
+def driver_connection(transaction: Any) -> Any:
+    """Return the driver's connection below a session or connection of an ORM."""
+    for name in ("driver_connection", "connection"):
+        if (inner := getattr(transaction, name, None)) not in (None, transaction):
+            return driver_connection(inner() if ismethod(inner) else inner)
+    return transaction
+
+
+def _by_psycopg(transaction: Any, sql: str, values: list[str], read: Callable[[list[Any]], Any]) -> Any:
+    """Ask with a cursor of our own: the application may have changed the rows or the cursors of its connection."""
+    psycopg = sys.modules["psycopg"]
+    rows = psycopg.rows.tuple_row
+    if not isinstance(transaction, psycopg.AsyncConnection):
+        found = psycopg.Cursor(transaction, row_factory=rows).execute(sql, values)
+        return read([row[0] for row in found] if values else [])
+
+    async def later() -> Any:
+        cursor = psycopg.AsyncCursor(transaction, row_factory=rows)
+        await cursor.execute(sql, values)
+        return read([row[0] for row in await cursor.fetchall()] if values else [])
+
+    return later()
+
+
+def _by_sqlalchemy(transaction: Any, sql: str, named: Mapping[str, object], read: Callable[[list[Any]], Any]) -> Any:
+    sqlalchemy = sys.modules["sqlalchemy"]
+
+    @contextmanager
+    def explained() -> Iterator[None]:
+        try:
+            yield
+        except sqlalchemy.exc.UnboundExecutionError as error:
+            remedy = 'pass session.connection(bind_arguments={"mapper": YourModel})'
+            raise type(error)(f"the session has no default engine: {remedy}") from error
+
+    def column(result: Any) -> Any:
+        return result.scalars().all() if named else []
+
+    async def later() -> Any:
+        with explained():
+            return read(column(await answer))
+
+    with explained():
+        answer = transaction.execute(sqlalchemy.text(sql), named)
+    return later() if isawaitable(answer) else read(column(answer))
+
+
+def _then(answer: Any, read: Callable[[Any], Any]) -> Any:
+    """Read an answer: now, or when it is there."""
+    if not isawaitable(answer):
+        return read(answer)
+
+    async def later(awaited: Awaitable[Any]) -> Any:
+        return read(await awaited)
+
+    return later(answer)

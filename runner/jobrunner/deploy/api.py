@@ -1,0 +1,118 @@
+"""What `jobs.install` and `jobs.running` do. Unlike enqueuing, it needs the package's dependencies."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import re
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import asynccontextmanager, closing
+from typing import Any
+
+try:
+    import psycopg
+    import yoyo  # noqa: F401
+except ModuleNotFoundError as missing:
+    missing.add_note("To install the schema or run jobs, install mdm-jobs again without --no-deps.")
+    raise
+from psycopg.conninfo import make_conninfo
+from psycopg.pq import Conninfo
+
+from jobrunner import schema
+from jobrunner.client.default import DefaultConnection
+from jobrunner.client.queries import MAY_USE_ROLES
+from jobrunner.db.call import explain
+from jobrunner.db.connect import Target, detect
+from jobrunner.db.dsn import checked_dsn, connect_error, resolve_dsn
+from jobrunner.db.queries import bookkeeping
+from jobrunner.db.session import Session
+from jobrunner.deploy.django_setup import with_fresh_connections
+from jobrunner.deploy.registration import Registered, register, register_at_start
+from jobrunner.errors import SchemaError, UsageError
+from jobrunner.execution.environment import able
+from jobrunner.job import Handler
+from jobrunner.logs import event, fields_in_messages
+from jobrunner.worker import embedded
+
+
+def dsn_of(given: Any) -> str:
+    """Return a connection string for a string, a SQLAlchemy URL or engine, or None for the environment's."""
+    url = getattr(given, "url", given)
+    if url is None:
+        return resolve_dsn(None, os.environ)
+    if not hasattr(url, "translate_connect_args"):
+        return checked_dsn(str(url), "dsn")
+    if url.get_backend_name() != "postgresql":
+        raise UsageError(f"jobs need PostgreSQL, but the URL is for {url.get_backend_name()}")
+    query = {key: ",".join(values) for key, values in url.normalized_query.items()}
+    address = url.translate_connect_args(username="user", database="dbname")
+    query |= _hosts_and_ports(url.normalized_query.get("host", ()))
+    return libpq_dsn({"sslmode": query.get("ssl"), **address, **query})  # asyncpg calls it ssl
+
+
+def _hosts_and_ports(addresses: Iterable[str]) -> dict[str, str]:
+    """Turn SQLAlchemy's ?host=a:5432&host=b:5433 into the two lists that libpq takes. Empty if none has a port."""
+    hosts = []
+    ports = []
+    for address in addresses:
+        found = re.fullmatch(r"([^:/,]*):([0-9]+)", address)
+        hosts.append(found[1] if found else address)
+        ports.append(found[2] if found else "")
+    return {"host": ",".join(hosts), "port": ",".join(ports)} if any(ports) else {}
+
+
+def libpq_dsn(parameters: Mapping[str, Any]) -> str:
+    """Build a connection string from a framework's parameters, without those that only its driver knows."""
+    keywords = {option.keyword.decode() for option in Conninfo.get_defaults()}
+    dsn = make_conninfo(**{key: value for key, value in parameters.items() if key in keywords})
+    return dsn or "postgresql://"
+
+
+def install(dsn: str, handlers: Mapping[str, Handler], *, no_roles: bool | None) -> list[Registered]:
+    """Migrate the schema unless it is current, then register the handlers' kinds."""
+    try:
+        _migrate(dsn, no_roles)
+    except psycopg.Error as error:
+        raise (SchemaError(explain(error)) if error.sqlstate else connect_error(error)) from error
+    try:
+        registered = register(dsn, handlers)
+    except psycopg.Error as error:
+        raise (UsageError(explain(error)) if error.sqlstate else connect_error(error)) from error
+    with fields_in_messages():
+        for kind, outcome in registered:
+            if outcome != "unchanged":
+                event(logging.INFO, "kind_settings", job_kind=kind, outcome=outcome)
+    return registered
+
+
+def _migrate(dsn: str, no_roles: bool | None) -> None:
+    """A new database gets the engine alone. An existing installation keeps its built-in kinds and its roles."""
+    with psycopg.connect(dsn, autocommit=True) as connection:
+        installed = bookkeeping.job_schema_version(connection) is not None
+        engine_only = not (installed and bookkeeping.has_kinds(connection))
+        if no_roles is None:
+            no_roles = not installed and connection.execute(MAY_USE_ROLES).fetchone() != (True,)
+    if not installed or not schema.check(dsn).current:
+        schema.migrate(dsn, engine_only=engine_only, no_roles=no_roles)
+
+
+@asynccontextmanager
+async def running(
+    dsn: str, handlers: Mapping[str, Handler], *, known: Iterable[str], concurrency: int, grace_seconds: float
+) -> AsyncIterator[None]:
+    """Prepare the handlers as the command does, and run them on the caller's event loop."""
+    with fields_in_messages():
+        handlers = await asyncio.to_thread(_prepare, dsn, handlers, known)
+        async with embedded.running(dsn, handlers, concurrency=concurrency, grace=grace_seconds):
+            yield
+
+
+def _prepare(dsn: str, handlers: Mapping[str, Handler], known: Iterable[str]) -> dict[str, Handler]:
+    with closing(Session(detect(Target(dsn)), "start")) as session:
+        schema.require_schema(session.connection())
+        register_at_start(session, handlers, known=known)
+    usable = able(handlers, os.environ, named=False)
+    if DefaultConnection.of_framework:
+        return {kind: with_fresh_connections(handler) for kind, handler in usable.items()}
+    return usable

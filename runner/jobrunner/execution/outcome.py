@@ -1,0 +1,180 @@
+"""Runs a handler, and turns whatever it does into an outcome. Pure, but for the handler."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import logging
+import os
+import traceback
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any, Final
+
+from jobrunner.errors import PayloadError, PermanentError, RetryLater, Snooze
+from jobrunner.execution.tracebacks import clear_locals, handler_part, place
+from jobrunner.job import Context, Handler, Job
+from jobrunner.logs import event
+from jobrunner.payload.encoding import dump
+
+ERROR_BYTES: Final = 8192
+VALUE_BYTES: Final = 65536  # of a result or a step, as JSON
+TRACEBACK_CHARACTERS: Final = 8000  # the last ones: there the error is
+
+_encode: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
+
+
+class Verdict(Enum):
+    """How a run ended."""
+
+    DONE = 1
+    FAILED = 2
+    RELEASED = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """How a run ended, and what the database is to be told."""
+
+    verdict: Verdict
+    text: str = ""
+    retryable: bool = True
+    after_seconds: float | None = None
+    where: str | None = None  # the handler's own line, for the log
+    traceback: str | None = None
+    result: str | None = None  # what the handler returned, as JSON
+    error: BaseException | None = None  # what it raised, for log handlers such as Sentry's
+
+
+DONE: Final = Outcome(Verdict.DONE)
+
+
+def run_handler(
+    handler: Handler,
+    job: Callable[[], Job],
+    context: Context,
+    wait_for: Callable[[Coroutine[Any, Any, Outcome]], Outcome],
+) -> Outcome:
+    """Call a handler with the job that `job` loads; never raises. `wait_for` runs an awaitable that it returns."""
+    pid = os.getpid()
+    try:
+        result = handler(job(), context)
+        if result is not None and inspect.isawaitable(result):
+            return wait_for(await_outcome(result, context))
+        return _unless_forked(pid, _returned(result, context))
+    except BaseException as error:
+        return _unless_forked(pid, _raised(error))
+
+
+async def await_outcome(handler: Awaitable[object], context: Context) -> Outcome:
+    """Await an async handler; never raises."""
+    pid = os.getpid()
+    try:
+        result = await handler
+        while inspect.iscoroutine(result):  # `return work()` without await: the work is still to be done
+            result = await result
+        return _unless_forked(pid, _returned(result, context))
+    except BaseException as error:
+        return _unless_forked(pid, _raised(error))
+
+
+def _unless_forked(pid: int, outcome: Outcome) -> Outcome:
+    """Exit in a child that the handler forked: it would complete its parent's job on its parent's connection."""
+    if os.getpid() != pid:
+        os.write(2, f"a forked child left the handler without exiting: {outcome.text or 'returned'}\n".encode())
+        os._exit(1)
+    return outcome
+
+
+def _returned(result: object, context: Context) -> Outcome:
+    if result is None:
+        return DONE
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler returned a generator, so its code never ran: use return instead of yield")
+    try:
+        return Outcome(Verdict.DONE, result=to_json(result, "the result"))
+    except PermanentError as error:
+        _warn_of_dropped_result(error, context.logger)
+        return DONE
+
+
+def _raised(error: BaseException) -> Outcome:
+    try:
+        outcome = outcome_of(error)
+        clear_locals(error)
+        return outcome
+    except BaseException as broken:
+        return failed(f"{type(error).__name__}, which cannot be read: {type(broken).__name__}")
+
+
+def outcome_of(error: BaseException) -> Outcome:
+    """Say what an error of a handler means."""
+    if isinstance(error, Snooze):
+        return released(error.reason, error.seconds)
+    told = traceback.TracebackException(type(error), error, handler_part(error.__traceback__), compact=True)
+    # An error that was raised on purpose says all, unless another one was the reason.
+    on_purpose = isinstance(error, PermanentError | RetryLater) and not (error.__cause__ or error.__context__)
+    return Outcome(
+        Verdict.FAILED,
+        clean(f"{type(error).__name__}: {told}"),  # this has a text even when str(error) raises
+        retryable=isinstance(error, PayloadError) or not isinstance(error, PermanentError),
+        after_seconds=error.seconds if isinstance(error, RetryLater) else None,
+        where=place(traceback.walk_tb(error.__traceback__)),
+        traceback=clean("".join(told.format()).rstrip()[-TRACEBACK_CHARACTERS:])
+        if told.stack and not on_purpose
+        else None,
+        error=error,
+    )
+
+
+def encode_result(result: object, logger: logging.LoggerAdapter[logging.Logger]) -> str | None:
+    """Encode a handler's result. One that cannot be stored is dropped with a warning, because the work is done."""
+    try:
+        return None if result is None else to_json(result, "the result")
+    except PermanentError as error:
+        _warn_of_dropped_result(error, logger)
+        return None
+
+
+def _warn_of_dropped_result(error: PermanentError, logger: logging.LoggerAdapter[logging.Logger]) -> None:
+    event(logging.WARNING, "result_dropped", **(logger.extra or {}), reason=str(error))
+
+
+def to_json(value: object, what: str) -> str:
+    """Encode a value the way payloads are encoded. Raises PermanentError if the database could not store it."""
+    try:
+        text = _encode_any(value)
+        size = len(text.encode())
+    except Exception as error:  # a model's own serializer may raise anything
+        raise PermanentError(f"{what} is not JSON: {error}") from error
+    if size > VALUE_BYTES:
+        raise PermanentError(
+            f"{what} has {size} bytes, more than {VALUE_BYTES}: store it elsewhere and return a reference"
+        )
+    if "\\u0000" in text.replace("\\\\", ""):
+        raise PermanentError(f"{what} has a NUL character, which the database cannot store")
+    return text
+
+
+def _encode_any(value: object) -> str:
+    try:
+        return _encode(value)
+    except TypeError:
+        return _encode(json.loads(dump(value)))
+
+
+def failed(text: str) -> Outcome:
+    """The outcome of a run that the runner itself finds fault with."""
+    return Outcome(Verdict.FAILED, clean(text))
+
+
+def released(text: str, after_seconds: float | None = None) -> Outcome:
+    """The outcome of a job that is given back with its attempt."""
+    return Outcome(Verdict.RELEASED, clean(text), after_seconds=after_seconds)
+
+
+def clean(text: object) -> str:
+    """Make a text storable: no NUL, no lone surrogates, at most 8,192 bytes, cut between characters."""
+    data = str(text).replace("\x00", "").encode("utf-8", "replace")
+    return data[:ERROR_BYTES].decode("utf-8", "ignore")

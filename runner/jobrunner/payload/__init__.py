@@ -1,0 +1,1 @@
+"""How a handler's arguments become JSON at the enqueue, and Python values again in the runner."""

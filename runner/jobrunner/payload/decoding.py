@@ -1,0 +1,329 @@
+"""Restores Python values from JSON by their annotations. Errors name the field and the rule, never the value."""
+
+from __future__ import annotations
+
+import json
+from collections import abc
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from datetime import date, time
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from inspect import Parameter, signature
+from pathlib import PurePath
+from types import NoneType, UnionType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    NewType,
+    NotRequired,
+    Required,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+from uuid import UUID
+
+from jobrunner.payload.encoding import SCALARS, dump, pydantic_adapter
+
+COLLECTIONS: Final[dict[Any, type]] = {
+    **dict.fromkeys((list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
+    **dict.fromkeys((set, abc.Set, abc.MutableSet), set),
+    frozenset: frozenset,
+}
+MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
+
+
+class Mismatch(ValueError):
+    """A value does not fit its annotation."""
+
+
+def load(annotation: Any, value: Any, field: str = "value") -> Any:
+    """Convert a JSON value to what the annotation says. Raises Mismatch."""
+    return Decoder().load(annotation, value, field)
+
+
+class Decoder:
+    """Converts JSON values, and notes what a caller needs to judge the result.
+
+    A date, time, UUID, Decimal, enum, dataclass or model that cannot be built is an error. Other annotations are not
+    enforced, as in a Python call: a value that does not fit is passed on, and noted in `mismatches`.
+    """
+
+    def __init__(self) -> None:
+        self.mismatches: list[str] = []
+        self.ambiguous = False  # several members of a union fitted equally well
+
+    def load(self, hint: Any, value: Any, field: str) -> Any:
+        """Convert a value. Raises Mismatch."""
+        if hint is Any or type(value) is hint:
+            return value
+        origin = get_origin(hint)
+        members = get_args(hint)
+        if origin is Annotated:
+            return self._annotated(hint, value, field)
+        if origin in (Union, UnionType) and NoneType in members:
+            if value is None:
+                return None
+            if len(members) == 2:
+                return self.load(next(each for each in members if each is not NoneType), value, field)
+        if origin is list and members and isinstance(value, list):
+            return [self.load(members[0], each, f"{field}[]") for each in value]
+        if origin is dict and len(members) == 2 and isinstance(value, dict):
+            return self._mapping(members, value, field)
+        if isinstance(hint, type):
+            if hasattr(hint, "__pydantic_validator__"):
+                return _validated(hint, value, field)
+            if is_dataclass(hint):
+                return self._dataclass(hint, value, field)
+            if issubclass(hint, date | time):
+                return _built(hint, field, lambda: hint.fromisoformat(value))
+            if issubclass(hint, Enum):
+                return _enum_member(hint, value, field)
+            if issubclass(hint, UUID | Decimal):
+                return _built(hint, field, lambda: hint(value))
+        try:
+            return self._convert(hint, value, field)
+        except Mismatch as mismatch:
+            self.mismatches.append(str(mismatch))
+            return value
+
+    def _convert(self, hint: Any, value: Any, field: str) -> Any:
+        """Convert by one of the annotations that are not enforced."""
+        base = get_origin(hint) or hint
+        members = get_args(hint)
+        if base in (Union, UnionType):
+            return self._union(members, value, field)
+        if base in (Required, NotRequired, Final) and members:
+            return self.load(members[0], value, field)
+        if base is Literal:
+            return _choice(members, value, f"{field} is not one of the allowed values")
+        if isinstance(hint, NewType):
+            return self.load(hint.__supertype__, value, field)
+        if isinstance(hint, TypeVar):
+            return self.load(hint.__bound__ or Any, value, field)
+        if type(base).__name__ == "TypeAliasType":
+            aliased = _built(base, field, lambda: base.__value__)
+            return self.load(_substituted(aliased, hint), value, field)
+        if hasattr(base, "__get_pydantic_core_schema__"):
+            return _validated(hint, value, field)
+        return self._instance(hint, value, field) if isinstance(base, type) else value
+
+    def _instance(self, hint: Any, value: Any, field: str) -> Any:
+        base = get_origin(hint) or hint
+        members = get_args(hint)
+        if is_dataclass(base):
+            return self._dataclass(hint, value, field)
+        if issubclass(base, PurePath):
+            return _built(base, field, lambda: base(value))
+        if isinstance(value, list) and issubclass(base, tuple):
+            return self._tuple(hint, value, field)
+        if isinstance(value, list) and base in COLLECTIONS:
+            items = [self.load(members[0], each, f"{field}[]") for each in value] if members else value
+            return _built(base, field, lambda: COLLECTIONS[base](items))
+        if isinstance(value, dict) and base in MAPPINGS and len(members) == 2:
+            return self._mapping(members, value, field)
+        if isinstance(value, dict) and hasattr(base, "__required_keys__"):
+            return self._typed_dict(hint, value, field)
+        with suppress(TypeError):  # a protocol or TypedDict refuses isinstance
+            if isinstance(value, (int, float) if base is float else base):
+                return value
+        raise Mismatch(f"{field} is not a valid {base.__name__}")
+
+    def _annotated(self, hint: Any, value: Any, field: str) -> Any:
+        inner, *metadata = get_args(hint)
+        if any(map(uses_pydantic, metadata)):
+            try:
+                return _validated(hint, value, field)
+            except Mismatch as mismatch:
+                self.mismatches.append(str(mismatch))
+        return self.load(inner, value, field)
+
+    def _union(self, members: tuple[Any, ...], value: Any, field: str) -> Any:
+        """Prefer the value as it is, then a member that would have written exactly this JSON."""
+        if type(value) in members:
+            return value
+        fitting = [found for member in members for found in self._fitting(member, value, field)]
+        if not fitting:
+            raise Mismatch(f"{field} fits no member of its union")
+        if len(fitting) == 1:
+            return fitting[0]
+        for found in fitting:
+            if type(found) is type(value) and found == value:
+                return found
+        best = [found for found in fitting if _is_written_as(found, value)] or fitting
+        self.ambiguous |= len(best) > 1
+        return best[0]
+
+    def _fitting(self, hint: Any, value: Any, field: str) -> list[Any]:
+        """Return the converted value in a list if it fits throughout, and otherwise an empty list."""
+        trial = Decoder()
+        with suppress(Mismatch):
+            found = trial.load(hint, value, field)
+            if not trial.mismatches:
+                self.ambiguous |= trial.ambiguous
+                return [found]
+        return []
+
+    def _mapping(self, members: tuple[Any, ...], value: dict[str, Any], field: str) -> dict[Any, Any]:
+        # Keys are data, so they stay out of the field's name.
+        loaded = {
+            self._key(members[0], key, field): self.load(members[1], each, f"{field}[]") for key, each in value.items()
+        }
+        if len(loaded) < len(value):
+            raise Mismatch(f"two keys of {field} are the same after conversion")
+        return loaded
+
+    def _key(self, hint: Any, key: str, field: str) -> Any:
+        """Restore a key. One that was not a string is stored as its JSON text."""
+        if hint is str:
+            return key
+        for found in self._fitting(hint, key, field):
+            return found
+        with suppress(ValueError, TypeError):
+            for found in self._fitting(hint, json.loads(key), field):
+                hash(found)
+                return found
+        self.mismatches.append(f"a key of {field} does not fit its annotation")
+        return key
+
+    def _tuple(self, hint: Any, value: list[Any], field: str) -> Any:
+        base = get_origin(hint) or hint
+        members = get_args(hint)
+        named = hasattr(base, "_fields")
+        if named:
+            hints = _field_hints(hint, field)
+            members = tuple(hints.get(name, Any) for name in base._fields)[: len(value)]
+        elif not members or members[-1] is Ellipsis:
+            members = (members[:1] or (Any,)) * len(value)
+        if len(members) != len(value):
+            raise Mismatch(f"{field} must have {len(members)} items")
+        items = [self.load(member, each, f"{field}[]") for member, each in zip(members, value, strict=True)]
+        return _built(base, field, lambda: base(*items) if named else base(items))
+
+    def _typed_dict(self, hint: Any, value: dict[str, Any], field: str) -> dict[str, Any]:
+        hints = _field_hints(hint, field)
+        for name in sorted((get_origin(hint) or hint).__required_keys__ - value.keys()):
+            if get_origin(hints[name]) is not NotRequired:  # __required_keys__ overlooks it in a string annotation
+                self.mismatches.append(f"{field}.{name} is missing")
+        return {name: self.load(hints.get(name, Any), each, f"{field}.{name}") for name, each in value.items()}
+
+    def _dataclass(self, hint: Any, value: Any, field: str) -> Any:
+        base = get_origin(hint) or hint
+        if not isinstance(value, dict):
+            raise Mismatch(f"{field} is not a valid {base.__name__}")
+        hints = _field_hints(hint, field)
+        given = {name: self.load(hints.get(name, Any), each, f"{field}.{name}") for name, each in value.items()}
+        computed = {each.name: given.pop(each.name) for each in fields(base) if not each.init and each.name in given}
+        try:
+            instance = base(**given)
+        except Exception as error:
+            raise Mismatch(_refusal(base, given, field, error)) from None
+        for name, each in computed.items():
+            object.__setattr__(instance, name, each)
+        return instance
+
+
+def uses_pydantic(hint: Any) -> bool:
+    """Return whether any part of an annotation comes from pydantic."""
+    return (
+        hasattr(hint, "__get_pydantic_core_schema__")
+        or hasattr(hint, "__pydantic_validator__")
+        or type(hint).__module__.startswith("pydantic.")
+        or any(map(uses_pydantic, get_args(hint)))
+    )
+
+
+def _built(base: Any, field: str, build: Callable[[], Any]) -> Any:
+    """Call a constructor, and drop its error: the message may quote the value."""
+    with suppress(Exception):
+        return build()
+    raise Mismatch(f"{field} is not a valid {base.__name__}")
+
+
+def _refusal(base: type, given: dict[str, Any], field: str, error: Exception) -> str:
+    """Explain why a dataclass refused its arguments, without quoting its error."""
+    known = signature(base).parameters
+    required = [name for name, each in known.items() if each.default is Parameter.empty]
+    problems = [f"{field}.{name} is missing" for name in required if name not in given]
+    problems += [f"{field}.{name} is unknown" for name in given if name not in known]
+    return ", ".join(problems) or f"{field} is not a valid {base.__name__} ({type(error).__name__})"
+
+
+def _enum_member(hint: type[Enum], value: Any, field: str) -> Any:
+    with suppress(Exception):
+        return hint(value)
+    return _choice(tuple(hint), value, f"{field} is not a valid {hint.__name__}")  # its values may be tuples or dates
+
+
+def _choice(choices: tuple[Any, ...], value: Any, complaint: str) -> Any:
+    for choice in choices:
+        if type(choice) is type(value) and choice == value:
+            return choice
+    for choice in choices:
+        if type(choice) not in SCALARS and _is_written_as(choice, value):
+            return choice
+    raise Mismatch(complaint)
+
+
+def _is_written_as(found: Any, value: Any) -> bool:
+    try:
+        return bool(json.loads(dump(found)) == value)
+    except (TypeError, ValueError):
+        return False
+
+
+def _field_hints(hint: Any, field: str) -> dict[str, Any]:
+    """Return the annotations of a class, with the type arguments of `hint` filled in."""
+    try:
+        hints = _class_hints(get_origin(hint) or hint)
+    except NameError as error:
+        raise Mismatch(f"the annotations of {field} cannot be resolved: {error}") from None
+    return {name: _substituted(each, hint) for name, each in hints.items()} if get_args(hint) else hints
+
+
+@lru_cache(maxsize=1024)
+def _class_hints(base: Any) -> dict[str, Any]:
+    return get_type_hints(base, include_extras=True)
+
+
+def _substituted(hint: Any, generic: Any) -> Any:
+    """Replace type variables: `list[T]` within `Box[date]` becomes `list[date]`."""
+    arguments = dict(zip(getattr(get_origin(generic), "__parameters__", ()), get_args(generic), strict=False))
+    if isinstance(hint, TypeVar):
+        return arguments.get(hint, hint)
+    variables = getattr(hint, "__parameters__", ())
+    return hint[tuple(arguments.get(each, each) for each in variables)] if arguments and variables else hint
+
+
+def _validated(hint: Any, value: Any, field: str) -> Any:
+    """Let pydantic convert the value. Its messages quote the input, so only its error codes are passed on."""
+    from pydantic import ValidationError
+
+    try:
+        is_model = isinstance(hint, type) and hasattr(hint, "model_validate_json")
+        validate = hint.model_validate_json if is_model else pydantic_adapter(hint).validate_json
+        return validate(json.dumps(value))
+    except ValidationError as error:
+        declared = set(_names_in(pydantic_adapter(hint).core_schema))  # any other part of a location is data
+        problems = [
+            "".join([field, *(f".{part}" if part in declared else "[]" for part in each["loc"]), f": {each['type']}"])
+            for each in error.errors()
+        ]
+    except Exception as error:
+        problems = [f"{field} cannot be validated ({type(error).__name__})"]
+    raise Mismatch(", ".join(dict.fromkeys(problems)))
+
+
+def _names_in(schema: Any) -> Iterator[str]:
+    if isinstance(schema, str):
+        yield schema
+    elif isinstance(schema, dict | list | tuple):
+        for part in schema.items() if isinstance(schema, dict) else schema:
+            yield from _names_in(part)

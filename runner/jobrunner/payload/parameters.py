@@ -1,0 +1,182 @@
+"""Maps a handler's parameters to the keys of a payload. Both ends of the queue check them."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import warnings
+from collections.abc import Callable, Mapping
+from inspect import Parameter
+from types import SimpleNamespace
+from typing import Any, Final, get_type_hints
+
+from jobrunner.errors import PayloadError, PayloadWarning, Snooze, UsageError
+from jobrunner.job import Job
+from jobrunner.payload.decoding import Mismatch, load
+from jobrunner.payload.round_trip import check, needs_no_check
+from jobrunner.settings import Options
+
+GIVEN: Final = ("job", "ctx")  # by the runner, not by the payload
+BATCH_COUNTS: Final = frozenset({"done", "dlq", "failed", "deleted"})
+DEPLOY_SNOOZE_SECONDS: Final = 30
+DEPLOY_SNOOZES: Final = 20
+
+
+class Parameters:
+    """The parameters of a handler that its payload fills."""
+
+    def __init__(self, function: Callable[..., Any], name: str) -> None:
+        every = signature_of(function).parameters
+        rest = [parameter for parameter in every.values() if parameter.name not in GIVEN]
+        self._text = f"{name}{inspect.Signature([each.replace(annotation=_shown(each.annotation)) for each in rest])}"
+        if any(each.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL) for each in rest):
+            raise TypeError(f"{self._text}: the payload fills parameters by name: leave out / and *args")
+        self.given = [name for name in GIVEN if name in every]
+        self._reads_itself = not rest and "job" in every  # job.payload
+        self._takes_all = self._reads_itself or any(each.kind is Parameter.VAR_KEYWORD for each in rest)
+        self._known = {each.name: each.default for each in rest if each.kind is not Parameter.VAR_KEYWORD}
+        self._needed = {name for name, default in self._known.items() if default is Parameter.empty}
+        self._annotations = {each.name: each.annotation for each in rest if each.annotation is not Parameter.empty}
+        self._names = getattr(inspect.unwrap(function), "__globals__", {})
+        self._rest = next((each.name for each in rest if each.kind is Parameter.VAR_KEYWORD), "")
+        self._hints: dict[str, Any] = {}
+
+    def payload(self, /, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        """Return the payload for a call with these arguments. It may lack `batch`, which the queue can supply.
+
+        Raises TypeError or ValueError for an argument that is missing, is unknown or would not arrive intact.
+        """
+        placed = dict(zip(self._known, args, strict=False))
+        if len(args) > len(placed) or placed.keys() & kwargs.keys():
+            raise TypeError(f"{self._text}: too many arguments")
+        arguments = placed | kwargs
+        self.require(arguments | {"batch": None} if "batch" in self._needed else arguments)
+        return {name: self._checked(name, value) for name, value in arguments.items()}
+
+    def require(self, payload: Mapping[str, Any]) -> None:
+        """Raise TypeError if a key is missing or unknown."""
+        if problem := self._problem(payload):
+            options = [name for name in payload if name not in self._known and name in Options.__annotations__]
+            remedy = f": write an option as .options({options[0]}=...).enqueue(...)" if options else ""
+            raise TypeError(f"{self._text}: {problem}{remedy}")
+
+    def lacks_batch(self, payload: Mapping[str, Any]) -> bool:
+        """Return whether the payload only fits as that of a batch callback."""
+        return "batch" in self._needed and "batch" not in payload
+
+    def resolve(self) -> None:
+        """Evaluate all annotations. Raises UsageError for a name that is not defined at run time."""
+        try:
+            for name in self._annotations:
+                self._hint(name)
+        except NameError as error:
+            raise UsageError(f"{self._text}: {error}: import it outside `if TYPE_CHECKING`") from None
+
+    def read(self, job: Job) -> dict[str, Any]:
+        """Return the arguments in a job's payload. Raises PayloadError, or Snooze to wait for a deployment."""
+        if self._reads_itself:
+            return {}
+        payload = job.payload
+        if self._fits_as_is(payload):
+            return payload
+        if "batch" in payload and "batch" in self._unknown(payload) and _is_batch_counts(payload["batch"]):
+            payload = {name: value for name, value in payload.items() if name != "batch"}
+        problem = self._problem(payload)
+        if not problem:
+            try:
+                return {name: self._loaded(name, value) for name, value in payload.items()}
+            except Mismatch as mismatch:
+                problem = str(mismatch)
+        # Raised outside `except`, so that no error that quotes a value is chained to it.
+        message = f"the payload does not fit {self._text}: {problem}"
+        if self._unknown(payload):
+            wait_for_newer_runner(job, message)
+        raise PayloadError(message)
+
+    def _fits_as_is(self, payload: dict[str, Any]) -> bool:
+        """Recognize the usual case quickly: no key is missing, and each value already has its annotated type."""
+        for name, value in payload.items():
+            if type(value) is not self._hints.get(name):
+                return False
+        return payload.keys() >= self._needed
+
+    def _hint(self, key: str) -> Any:
+        """Evaluate an annotation at its first use: it may name a class that is defined after the handler."""
+        name = key if key in self._known else self._rest
+        if name not in self._hints:
+            annotated = SimpleNamespace(__annotations__={name: self._annotations.get(name, Any)})
+            self._hints[name] = get_type_hints(annotated, self._names, include_extras=True)[name]
+        return self._hints[name]
+
+    def _is_default_none(self, name: str, value: Any) -> bool:
+        return value is None and self._known.get(name, Parameter.empty) is None
+
+    def _loaded(self, name: str, value: Any) -> Any:
+        return None if self._is_default_none(name, value) else load(self._hint(name), value, name)
+
+    def _checked(self, name: str, value: Any) -> Any:
+        if self._is_default_none(name, value):
+            return None
+        try:
+            hint = self._hint(name)
+        except Exception:  # the runner reports a broken annotation when it starts
+            return value
+        if needs_no_check(hint, value):
+            return value
+        try:
+            checked = check(hint, value, name)
+        except (TypeError, ValueError) as error:
+            error.args = (f"{self._text}: {error}",)
+            raise
+        if checked.warning and not self._reads_itself:
+            warnings.warn(f"{self._text}: {checked.warning}", PayloadWarning, stacklevel=_caller_level())
+        return checked.value
+
+    def _unknown(self, payload: Mapping[str, Any]) -> list[str]:
+        return [] if self._takes_all else [name for name in payload if name not in self._known]
+
+    def _problem(self, payload: Mapping[str, Any]) -> str:
+        """Say which keys are missing or unknown. Empty if the payload fits."""
+        if self._needed <= payload.keys() <= self._known.keys():
+            return ""
+        missing = [f"{name} is missing" for name in self._known if name in self._needed and name not in payload]
+        return ", ".join(missing + [f"{name} is unknown" for name in self._unknown(payload)])
+
+
+def wait_for_newer_runner(job: Job, reason: str) -> None:
+    """Snooze a job that seems to come from a newer release, if it has no retries to outlast the deployment."""
+    if job.max_attempts == 1 and job.releases < DEPLOY_SNOOZES:
+        raise Snooze(DEPLOY_SNOOZE_SECONDS, reason)
+
+
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Return a signature without failing on annotations that are imported only for type checkers."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
+def _is_batch_counts(value: Any) -> bool:
+    return isinstance(value, dict) and value.keys() >= BATCH_COUNTS
+
+
+def _caller_level() -> int:
+    """Return the `stacklevel` of the application's call."""
+    level = 1
+    frame = sys._getframe(1)
+    while frame.f_back and frame.f_globals.get("__package__") in ("jobrunner", __package__):
+        frame = frame.f_back
+        level += 1
+    return level
+
+
+class _Text(str):
+    """An annotation that is a text, shown without quotes."""
+
+    __repr__ = str.__str__
+
+
+def _shown(annotation: Any) -> Any:
+    return _Text(annotation) if isinstance(annotation, str) else annotation

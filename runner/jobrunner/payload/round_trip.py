@@ -1,0 +1,137 @@
+"""Checks at the enqueue that an argument will arrive as it was sent, by encoding and decoding it."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from datetime import date, time
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final, NamedTuple
+
+from jobrunner.payload.decoding import Decoder, Mismatch, uses_pydantic
+from jobrunner.payload.encoding import SCALARS, Encoder, pydantic_adapter
+
+_UNSTORABLE: Final = re.compile("[\x00\ud800-\udfff]")
+_MASK: Final = "**********"  # what pydantic writes for a secret
+
+
+class Checked(NamedTuple):
+    """What to put into the payload, and a warning if the handler will not get exactly what was sent."""
+
+    value: Any
+    warning: str | None = None
+
+
+def needs_no_check(hint: Any, value: Any) -> bool:
+    """Recognize the most common arguments, IDs and text, without a round trip."""
+    if hint is not Any and hint is not type(value):
+        return False
+    return type(value) in (int, bool) or (type(value) is str and not _UNSTORABLE.search(value))
+
+
+def check(hint: Any, value: Any, field: str) -> Checked:
+    """Check one argument. Raises TypeError or ValueError if it cannot be sent, or would arrive corrupted."""
+    try:
+        tried = _try(hint, value, value, field)
+    except Mismatch as mismatch:
+        refusal: Exception = TypeError(str(mismatch))
+    except (TypeError, ValueError) as error:
+        refusal = (TypeError if isinstance(error, TypeError) else ValueError)(f"{field}: {error}")
+    else:
+        return Checked(value) if tried.warning is None else _by_pydantic(hint, value, field) or tried
+    if checked := _by_pydantic(hint, value, field):
+        return checked
+    raise refusal
+
+
+def _by_pydantic(hint: Any, value: Any, field: str) -> Checked | None:
+    """Serialize by the annotation: the value alone does not know a serializer in Annotated, or which alias is read."""
+    if uses_pydantic(hint):
+        for by_alias in (True, False):
+            with suppress(Exception):
+                adapter = pydantic_adapter(hint)
+                stored = adapter.dump_python(value, mode="json", by_alias=by_alias, round_trip=True, warnings="error")
+                if _try(hint, value, stored, field).warning is None:
+                    return Checked(stored)
+    return None
+
+
+def _try(hint: Any, sent: Any, stored: Any, field: str) -> Checked:
+    """Make the round trip. The value comes back as JSON, because encoding may have used up an iterator in it."""
+    encoder = Encoder()
+    text = encoder.dump(stored)
+    plain = json.loads(text)
+    if "\\u" in text and any(isinstance(part, str) and _UNSTORABLE.search(part) for part in _parts(plain)):
+        raise ValueError("PostgreSQL cannot store NUL or a lone surrogate in JSON: remove it, or use base64")
+    if _MASK in text and any(hasattr(part, "get_secret_value") for part in _parts(sent)):
+        raise Mismatch(f"{field} holds a secret, which would arrive as asterisks: pass a reference to it")
+    decoder = Decoder()
+    arrived = decoder.load(hint, json.loads(text), field)  # a copy, since a constructor may change its arguments
+    is_plain_json = _is_json(sent) and not _unequal(sent, plain) and not decoder.ambiguous
+    difference = (
+        None if is_plain_json and not _unequal(sent, arrived) else next(_differences(sent, arrived, field), None)
+    )
+    if difference is None:
+        return Checked(plain, next(iter(decoder.mismatches), None))
+    if decoder.ambiguous:
+        raise Mismatch(f"{difference}: members of its union look alike in JSON: give each a Literal field")
+    problem = f"{difference} after its trip through JSON: annotate it with its exact type, or convert it"
+    if encoder.needs_annotation:
+        raise Mismatch(problem)
+    return Checked(plain, problem)
+
+
+def _differences(sent: Any, arrived: Any, field: str) -> Iterator[str]:
+    if type(sent) is type(arrived) and type(sent) in SCALARS and sent == arrived:
+        return
+    if isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
+        for (key, each), (arrived_key, arrived_each) in zip(sent.items(), arrived.items(), strict=True):
+            yield from _differences(key, arrived_key, f"a key of {field}")
+            yield from _differences(each, arrived_each, f"{field}[]")
+    elif type(sent) is not type(arrived):
+        converted_on_request = _is_json(sent) and not _is_json(arrived)  # such as a string for a UUID
+        if not converted_on_request and (isinstance(arrived, Enum) or _unequal(sent, arrived)):
+            yield f"{field} would arrive as {type(arrived).__name__} instead of {type(sent).__name__}"
+    elif isinstance(sent, list | tuple) and len(sent) == len(arrived):
+        for each, arrived_each in zip(sent, arrived, strict=True):
+            yield from _differences(each, arrived_each, f"{field}[]")
+    elif (attributes := _attributes(sent)) is not None:
+        arrived_attributes = _attributes(arrived) or {}
+        for name, each in attributes.items():
+            yield from _differences(each, arrived_attributes.get(name), f"{field}.{name}")
+    elif isinstance(sent, date | time | Decimal) and str(sent) == str(arrived):
+        return  # NaN, and a time in the hour that daylight saving repeats, never compare equal
+    elif _unequal(sent, arrived):
+        yield f"{field} would arrive with another value"
+
+
+def _unequal(sent: Any, arrived: Any) -> bool:
+    with suppress(Exception):  # comparing arrays gives no single answer, which is no reason to refuse them
+        return bool(sent != arrived)
+    return False
+
+
+def _is_json(value: Any) -> bool:
+    return type(value) in SCALARS or type(value) in (list, dict)
+
+
+def _attributes(value: Any) -> dict[str, Any] | None:
+    """Return the fields of a dataclass or model."""
+    if is_dataclass(value):
+        return {field.name: getattr(value, field.name) for field in fields(value)}
+    if hasattr(type(value), "model_fields"):
+        return {name: getattr(value, name, None) for name in type(value).model_fields} | (value.model_extra or {})
+    return None
+
+
+def _parts(value: Any) -> Iterator[Any]:
+    """Yield a value and everything in it."""
+    yield value
+    inner = _attributes(value) or value
+    if isinstance(inner, dict | list | tuple | set | frozenset):
+        for each in inner.items() if isinstance(inner, dict) else inner:
+            yield from _parts(each)

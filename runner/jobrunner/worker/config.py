@@ -1,0 +1,47 @@
+"""The configuration of a runner."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Final
+from uuid import UUID
+
+from jobrunner.db.connect import Target
+from jobrunner.db.queries.process import make_id
+from jobrunner.job import Handler
+from jobrunner.worker.rate_limits import Cap
+
+MAX_CONCURRENCY: Final = 10_000
+
+
+class Mode(Enum):
+    """When the pool ends by itself."""
+
+    SERVE = "serve"
+    DRAIN = "drain"  # when nothing is due or running
+    DRAIN_ALL = "drain_all"  # when nothing is left that will become due either
+    ONCE = "once"  # after one job
+
+
+@dataclass(frozen=True, slots=True)
+class RunnerConfig:
+    """Which jobs a pool runs, how many at a time, and when it exits."""
+
+    target: Target
+    handlers: Mapping[str, Handler]  # of the kinds to work on
+    tenant_ids: tuple[UUID, ...] | None = None
+    concurrency: int = 4
+    mode: Mode = Mode.SERVE
+    grace_seconds: float = 30.0
+    caps: Mapping[str, Cap] = field(default_factory=dict)  # rate limits by kind, over all tenants
+    listen: Target | None = None  # a direct connection for LISTEN; None = poll only
+    runner_id: str = field(default_factory=make_id)
+    max_jobs: int | None = None  # exit after this many
+    supervised: bool = False  # a supervisor kills this process if a cancelled handler does not stop
+    embedded: bool = False  # the process belongs to an application
+
+    @property
+    def kinds(self) -> tuple[str, ...]:
+        return tuple(self.handlers)

@@ -1,0 +1,55 @@
+"""Recovery and cleanup, on a connection that is open only meanwhile.
+
+A thread of its own: a cleanup may take its whole budget of 60 s, and no heartbeat may wait for it.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections import Counter
+from contextlib import closing
+from time import monotonic
+from typing import Final
+
+from jobrunner.db.backoff import OutageTracker
+from jobrunner.db.queries.maintenance import cleanup_jobs, recover_stale_jobs
+from jobrunner.db.queries.process import Kinds
+from jobrunner.logs import event
+from jobrunner.worker.config import RunnerConfig
+from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.service import Service
+
+RECOVER_SECONDS: Final = 60.0  # or a third of the shortest stale TTL
+RECOVER_LIMIT: Final = 500
+CLEANUP_SECONDS: Final = 300.0
+
+
+class Maintenance(Service):
+    """Drives the upkeep; several processes at once do no harm."""
+
+    def __init__(self, config: RunnerConfig, kinds: Kinds, reporter: Reporter, outages: OutageTracker) -> None:
+        super().__init__("upkeep", config, outages)
+        self._kinds = kinds
+        self._reporter = reporter
+        self._cleaned_at = monotonic()
+
+    def turn(self) -> None:
+        """Wait, and do the upkeep; the first recovery was the pool's."""
+        pause = min([RECOVER_SECONDS, *(settings.stale_ttl_seconds / 3 for settings in self._kinds.values())])
+        if self.stop_event.wait(pause * random.uniform(0.9, 1.1)):  # runners do not keep step
+            return
+        with closing(self.session):
+            self.recover()
+            if monotonic() - self._cleaned_at >= CLEANUP_SECONDS:
+                self._cleaned_at = monotonic()
+                self.session.run_procedure(cleanup_jobs())
+
+    def recover(self) -> None:
+        """Take the jobs of silent runners back, until none is left."""
+        found = RECOVER_LIMIT
+        while found >= RECOVER_LIMIT and not self.stop_event.is_set():
+            counts = Counter(outcome for _, outcome in self.session.run(recover_stale_jobs(limit=RECOVER_LIMIT)))
+            if found := counts.total():
+                self._reporter.meter.recovered(counts)
+                event(logging.WARNING, "jobs_recovered", count=found, **counts)

@@ -1,0 +1,250 @@
+"""The pool: assembles the parts of a runner, watches over them, and shuts them down in order."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from time import monotonic, sleep
+from typing import Final
+
+import psycopg
+
+from jobrunner.db.backoff import Backoff, OutageTracker
+from jobrunner.db.queries.process import Kinds, check_tenants, sign_off
+from jobrunner.db.queries.producer import Open, open_jobs
+from jobrunner.db.shared import SharedSessions
+from jobrunner.errors import JobrunnerError, StuckError, UnfinishedError
+from jobrunner.execution.outcome import released
+from jobrunner.logs import event
+from jobrunner.metrics.meter import Meter
+from jobrunner.schema import require_schema
+from jobrunner.worker.completer import SLOW, Completer
+from jobrunner.worker.config import Mode, RunnerConfig
+from jobrunner.worker.context import Runtime
+from jobrunner.worker.event_loop import EventLoop
+from jobrunner.worker.executor import Executor
+from jobrunner.worker.fetcher import Fetcher
+from jobrunner.worker.heartbeat import Heartbeat
+from jobrunner.worker.leases import Lease, Leases, Observer
+from jobrunner.worker.maintenance import Maintenance
+from jobrunner.worker.rate_limits import RateLimits
+from jobrunner.worker.reporter import Reporter, note_left
+from jobrunner.worker.watchdog import Watchdog
+from jobrunner.worker.workers import Workers
+
+TICK_SECONDS: Final = 0.2
+FAST_TICK_SECONDS: Final = 0.02  # when the runner may be about to exit
+FROZEN_SECONDS: Final = 30.0  # without a tick for this long, the runner no longer counts as alive
+CALL_SECONDS: Final = 60.0  # one of the runner's own calls that takes longer is on a dead connection
+HURRY_SECONDS: Final = 1.0  # the same during shutdown, and the time for threads to exit
+RELEASE_SECONDS: Final = 2.5  # for reporting the jobs that outlasted the grace period
+
+
+class Runner:
+    """A runner. Call `prepare`, then `run`; other threads may use `stop`, `alive`, `ready` and `tally`."""
+
+    def __init__(
+        self,
+        config: RunnerConfig,
+        meter: Meter | None = None,
+        *,
+        observer: Observer | None = None,
+        limits: RateLimits | None = None,
+        loop: asyncio.AbstractEventLoop | None = None,
+    ) -> None:
+        meter = meter or Meter()
+        limits = limits or RateLimits(config.caps)
+        kinds = Kinds()
+        outages = OutageTracker()
+        leases = Leases(observer)
+        self.reporter = Reporter(meter=meter)
+        self._config = config
+        self._leases = leases
+        self._runtime = Runtime(outages, EventLoop(loop), SharedSessions(config.target), Backoff(outages))
+        self._completer = Completer(config, leases, self.reporter, outages)
+        executor = Executor(config, kinds, leases, self._completer, self.reporter, self._runtime)
+        self._workers = Workers(config, leases, executor, self._runtime.event_loop)
+        self._watchdog = Watchdog(config, kinds, leases, self._workers, self._completer, self._runtime.event_loop)
+        self._heartbeat = Heartbeat(config, kinds, leases, self._workers, limits, self.reporter, outages)
+        self._fetcher = Fetcher(config, leases, self._workers, self._completer, self._heartbeat, limits, meter, outages)
+        self._maintenance = Maintenance(config, kinds, self.reporter, outages)
+        self._services = (self._heartbeat, self._completer, self._fetcher, self._maintenance)
+        self._stop_queue: SimpleQueue[None] = SimpleQueue()  # unlike an Event, safe in a signal handler
+        self._stop_requests = 0
+        self._owns_process = not (config.embedded or config.supervised)  # so it can exit to end a stuck handler
+        self._ticked_at = monotonic()
+        meter.workers(free=config.concurrency, busy=0, stuck=0)
+
+    def prepare(self) -> Sequence[Open]:
+        """Check the schema, read the settings and recover the jobs of dead runners. Returns the open jobs by kind.
+
+        Lock timeouts and statement timeouts are retried.
+        """
+        session = self._maintenance.session
+        backoff = Backoff(self._runtime.outages)
+        while True:
+            try:
+                require_schema(session.connection())
+                session.run(sign_off(runner_id=self._config.runner_id))  # fails early if privileges are missing
+                self._heartbeat.refresh(session)
+                for tenant in session.run(check_tenants(tenant_ids=self._config.tenant_ids or ())):
+                    event(logging.WARNING, "tenant_not_served", tenant_id=tenant.tenant_id, problem=tenant.problem)
+                self._maintenance.recover()
+                backoff.reset()
+                return session.run(open_jobs(kinds=self._config.kinds))
+            except psycopg.Error as error:
+                if error.sqlstate not in SLOW or not self._stop_queue.empty():
+                    raise
+                sleep(backoff.seconds_after(error))
+            finally:
+                session.close()
+
+    def run(self, watch: Callable[[Reporter], None]) -> None:
+        """Work until the plan is complete or `stop` is called. Raises StuckError or UnfinishedError."""
+        self._start()
+        try:
+            blocker = self._serve(watch)
+            self._wait_for_jobs(watch)
+        finally:
+            unfinished = self._shut_down()
+        if blocker is not None:
+            raise StuckError(
+                f"the handler of job {blocker.row.id} ignored its cancellation, so the runner exits to free the "
+                "job's lock key or limit: check ctx.cancelled in the handler, or use --processes"
+            )
+        if unfinished:
+            raise UnfinishedError(
+                "shut down with jobs still running; they were released or will be recovered: a longer --grace helps"
+            )
+
+    def stop(self) -> None:
+        """Begin a graceful shutdown; a second call ends the grace period. Safe in a signal handler."""
+        self._stop_queue.put(None)
+
+    @property
+    def alive(self) -> bool:
+        """Whether the main loop is ticking."""
+        return monotonic() - self._ticked_at < FROZEN_SECONDS
+
+    @property
+    def ready(self) -> bool:
+        """Whether the runner can claim and run jobs now."""
+        cancelled = sum(lease.cancelled_at > 0 for lease in self._workers.busy.values())
+        connected = not (self._fetcher.backoff.failing or self._runtime.outages.login_refused)
+        claiming = self._fetcher.is_alive() and not self._runtime.stopping.is_set()
+        return connected and claiming and cancelled < self._config.concurrency
+
+    # -- the phases of a run
+
+    def _start(self) -> None:
+        event(logging.INFO, "runner_started", runner_id=self._config.runner_id, kinds=",".join(self._config.kinds))
+        with suppress(psycopg.Error):  # connect now, to be able to release jobs after the password has expired
+            self._completer.session.connection()
+        for service in self._services:
+            service.start()
+
+    def _serve(self, watch: Callable[[Reporter], None]) -> Lease | None:
+        """Tick until it is time to stop. If a stuck handler is the reason, return its job."""
+        while not self._stop_requests and not self._is_complete():
+            may_exit = self._config.mode is not Mode.SERVE or self._fetcher.drained
+            self._tick(FAST_TICK_SECONDS if may_exit else TICK_SECONDS, watch)
+            for service in self._services:
+                if not service.is_alive():
+                    raise JobrunnerError(f"the {service.name} died, see the log: start the runner again")
+            blocker = self._watchdog.find_blocker() if self._owns_process else None
+            if blocker is not None:
+                return blocker
+        return None
+
+    def _is_complete(self) -> bool:
+        return self._fetcher.drained and not self._leases.count
+
+    def _wait_for_jobs(self, watch: Callable[[Reporter], None]) -> None:
+        """Stop claiming, and give the running jobs the grace period."""
+        self._stop_claiming()
+        if self._stop_requests or not self._fetcher.drained:
+            event(logging.INFO, "runner_stopping", runner_id=self._config.runner_id, grace=self._config.grace_seconds)
+        deadline = monotonic() + self._config.grace_seconds
+        while self._stop_requests < 2 and monotonic() < deadline:
+            expects_jobs = self._fetcher.claiming and not self._fetcher.backoff.failing
+            if not expects_jobs and not self._unfinished():
+                return
+            self._completer.release_unstarted(self._leases.held, "stop")
+            self._tick(FAST_TICK_SECONDS, watch)
+
+    def _shut_down(self) -> bool:
+        """Cancel and release the remaining jobs, and stop all threads. Returns whether any job was unfinished."""
+        self._stop_claiming()
+        self._workers.close()  # so that no job of a claim in flight starts
+        unfinished = self._unfinished()
+        for lease in unfinished:
+            self._watchdog.cancel(lease, released("the runner ends"))
+        self._runtime.stopped.set()
+        while not all(map(self._watchdog.is_stuck, self._leases.lingering)):
+            self._watchdog.report_stopped()
+            sleep(FAST_TICK_SECONDS)
+        self._watchdog.report_stopped()
+        self._heartbeat.announcer.hold_stuck_jobs(HURRY_SECONDS)
+        self._watchdog.report_all()
+        deadline = monotonic() + RELEASE_SECONDS
+        while (self._fetcher.claiming or self._leases.count) and monotonic() < deadline:
+            self._completer.release_unstarted(self._leases.held, "stop")
+            sleep(FAST_TICK_SECONDS)
+        self._stop_threads()
+        unreported = self._leases.held
+        self._leases.forget(unreported)
+        note_left(lease.row for lease in unreported)
+        event(logging.INFO, "runner_stopped", runner_id=self._config.runner_id)
+        return bool(unfinished or unreported)
+
+    def _stop_claiming(self) -> None:
+        self._runtime.stopping.set()
+        self._fetcher.stop_claiming()
+        self._completer.hurry()
+
+    def _unfinished(self) -> list[Lease]:
+        """Return the held jobs, except those that have timed out already."""
+        return [lease for lease in self._leases.held if lease not in self._watchdog.deferred]
+
+    def _stop_threads(self) -> None:
+        for service in self._services:
+            service.stop()
+        self._runtime.event_loop.close(wait=not self._leases.lingering)
+        self._runtime.shared_sessions.close()
+        deadline = monotonic() + HURRY_SECONDS
+        for service in (self._fetcher, self._completer, self._heartbeat):
+            service.join(max(0.0, deadline - monotonic()))
+
+    # -- periodic checks
+
+    def _tick(self, seconds: float, watch: Callable[[Reporter], None]) -> None:
+        with suppress(Empty):
+            self._stop_queue.get(timeout=seconds)
+            self._stop_requests += 1
+        self._ticked_at = monotonic()
+        watch(self.reporter)
+        self._cut_hanging_calls()
+        self._watchdog.check()
+        self._workers.maintain()
+        busy = len(self._workers.busy)
+        self.reporter.meter.workers(free=self._config.concurrency - busy, busy=busy, stuck=len(self._workers.stuck))
+
+    def _cut_hanging_calls(self) -> None:
+        """Cut connections on which one of the runner's own calls hangs; their owners reconnect."""
+        hurried = [*self._fetcher.sessions, self._heartbeat.session]  # no finished work depends on these
+        own = [*hurried, *self._completer.sessions]
+        of_workers = [worker.session for worker in (*self._workers.busy, *self._workers.stuck)]
+        stopping = self._runtime.stopping.is_set()
+        for session in (*own, *of_workers, *self._runtime.shared_sessions.sessions):
+            limit = HURRY_SECONDS if stopping and session in hurried else CALL_SECONDS
+            cut = session.sever() if session.busy_seconds > limit else None
+            if cut is None:
+                continue
+            event(logging.ERROR, "call_hangs", session=session.name, seconds=limit)
+            if limit == CALL_SECONDS:
+                for other in own:  # they are probably dead too, and would each hang as long
+                    other.sever()
+            cut.cancel()

@@ -1,0 +1,309 @@
+"""Arguments arrive as they were sent, or the producer learns why not. Errors never quote a value."""
+
+import sys
+import traceback
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from enum import Enum, IntEnum
+from pathlib import Path
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import pydantic
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+from pydantic import BaseModel, Field, SecretStr, field_validator
+from typing_extensions import TypeAliasType
+
+from factories.jobs import job, make_due, make_kind, value
+from jobrunner import Jobs, PayloadError, PayloadWarning, Snooze
+from jobrunner.payload.encoding import dump
+from jobrunner.payload.parameters import DEPLOY_SNOOZES
+from jobrunner.testing import call
+from runnerkit import drain
+
+pytestmark = pytest.mark.any_version
+
+T = TypeVar("T")
+DAY = date(2030, 1, 31)
+SECRET = "made-up-secret"
+
+
+class Corner(Enum):
+    TOP = (0, 1)
+    BOTTOM = "bottom"
+
+
+class Level(IntEnum):
+    LOW = 1
+
+
+class Card(BaseModel):
+    number: str
+
+
+class Voucher(BaseModel):
+    number: str
+
+
+class Transfer(BaseModel):
+    number: str
+    bank: str
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+
+class Renamed(BaseModel):
+    total: int = Field(serialization_alias="sum")
+
+
+class Signup(BaseModel):
+    name: str
+    password: str
+    scores: dict[str, int] = {}
+
+    @field_validator("password")
+    @classmethod
+    def refuse(cls, password):
+        raise ValueError(f"{password} is too weak")
+
+
+@pydantic.dataclasses.dataclass
+class Link:
+    url: pydantic.HttpUrl
+
+
+@dataclass
+class Box(Generic[T]):
+    items: list[T]
+    size: int = field(init=False, default=0)
+
+
+@dataclass
+class Picky:
+    word: str
+
+    def __post_init__(self):
+        raise ValueError(self.word)
+
+
+class Visit(NamedTuple):
+    day: date
+    count: int
+
+
+class Stay(TypedDict):
+    start: date
+    end: NotRequired[date]
+
+
+def echo_for(hint):
+    def echo(argument: hint):
+        return argument
+
+    return Jobs().handler(echo)
+
+
+def arrived(hint, sent):
+    echo = echo_for(hint)
+    return call(echo, echo.new(sent)["payload"])
+
+
+TEXT = st.text(st.characters(codec="utf-8", exclude_characters="\x00"), max_size=5)
+HASHABLE = st.sampled_from(
+    [
+        (int, st.integers()),
+        (bool, st.booleans()),
+        (str, TEXT | st.sampled_from(["1e+30", "null", "7", '\\"1e+30'])),
+        (float, st.floats(allow_nan=False, allow_infinity=False)),
+        (Decimal, st.decimals(allow_nan=False)),
+        (date, st.dates()),
+        (time, st.times()),
+        (datetime, st.datetimes(timezones=st.sampled_from([None, UTC]))),
+        (UUID, st.uuids()),
+        (Path, TEXT.map(Path)),
+        (Corner, st.sampled_from(Corner)),
+        (Level, st.sampled_from(Level)),
+        (Visit, st.builds(Visit, st.dates(), st.integers())),
+    ]
+)
+MODELS = st.just((Card | Transfer, st.builds(Card, number=TEXT) | st.builds(Transfer, number=TEXT, bank=TEXT)))
+
+
+@st.composite
+def containers(draw, inner):
+    """Draw an annotation around `inner`, with a strategy for its values."""
+    hint, values = draw(inner)
+    key_hint, keys = draw(HASHABLE)
+    record = make_dataclass("Record", [("content", hint)])
+    return draw(
+        st.sampled_from(
+            [
+                (list[hint], st.lists(values, max_size=3)),
+                (tuple[hint, ...], st.lists(values, max_size=3).map(tuple)),
+                (tuple[key_hint, hint], st.tuples(keys, values)),
+                (dict[key_hint, hint], st.dictionaries(keys, values, max_size=3)),
+                (set[key_hint], st.sets(keys, max_size=3)),
+                (hint | None, values | st.none()),
+                (Annotated[hint, "a note"], values),
+                (record, values.map(record)),
+            ]
+        )
+    )
+
+
+@settings(max_examples=150, derandomize=True, deadline=None, database=None, suppress_health_check=list(HealthCheck))
+@given(case=st.recursive(HASHABLE | MODELS, containers, max_leaves=4), data=st.data())
+@pytest.mark.slow
+def test_any_annotated_value_survives_jsonb(conn, case, data):
+    hint, values = case
+    sent = data.draw(values)
+    echo = echo_for(hint)
+    received = call(echo, value(conn, "select %s::jsonb", dump(echo.new(sent)["payload"])))
+    assert (received, type(received)) == (sent, type(sent))
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent"),
+    [
+        (dict[int, int], {7: 2}),
+        (Mapping[UUID, Sequence[date]], {UUID(int=1): [DAY]}),
+        (frozenset[Path], frozenset({Path("/srv")})),
+        (datetime | date, DAY),
+        (date | str, "2030-01-31"),
+        (int | UUID | None, UUID(int=1)),
+        (Card | Transfer, Transfer(number="1", bank="b")),
+        (Box[date], Box([DAY])),
+        (Stay, {"start": DAY, "end": DAY}),
+        (Literal[Corner.TOP, 1], Corner.TOP),
+        (NewType("OrderId", UUID), UUID(int=1)),
+        (TypeAliasType("Many", list[T], type_params=(T,))[date], [DAY]),
+        (Renamed, Renamed(total=1)),
+        (Link, Link("https://shop.example/")),
+        (pydantic.Base64Bytes, b"\xff\x00"),
+        (list[pydantic.NaiveDatetime], [datetime(2030, 1, 31)]),
+        (Any, {"a": [1e23, None]}),
+    ],
+)
+def test_value_arrives_unchanged(hint, sent):
+    assert repr(arrived(hint, sent)) == repr(sent)
+
+
+def test_check_does_not_use_up_an_iterator():
+    class Stream(BaseModel):
+        numbers: Iterable[int]
+
+    with pytest.warns(PayloadWarning):
+        assert list(arrived(Stream, Stream(numbers=[1, 2])).numbers) == [1, 2]
+
+
+def test_value_that_cannot_be_compared_is_accepted():
+    class Array:
+        def __eq__(self, other):
+            raise ValueError("the truth value of an array is ambiguous")
+
+    hint = Annotated[Any, pydantic.AfterValidator(lambda _: Array()), pydantic.PlainSerializer(lambda _: [])]
+    assert isinstance(arrived(hint, Array()), Array)
+
+
+def test_repeated_hour_keeps_its_instant():
+    sent = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert arrived(datetime, sent).timestamp() == sent.timestamp()
+
+
+def test_json_form_of_an_annotated_type_is_converted_without_a_warning():
+    assert arrived(date, "2030-01-31") == DAY
+    assert arrived(Card, {"number": "1"}) == Card(number="1")
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent", "received", "message"),
+    [
+        (int, "seven", "seven", "argument is not a valid int"),
+        (Any, DAY, "2030-01-31", "argument would arrive as str instead of date"),
+        (dict, {7: 2}, {"7": 2}, "a key of argument would arrive as str instead of int"),
+        (tuple[date, ...], ["soon"], ["soon"], r"argument\[\] is not a valid date"),
+        (pydantic.PositiveInt | None, "x", "x", "argument"),
+    ],
+)
+def test_doubtful_argument_is_enqueued_with_a_warning_at_the_callers_line(hint, sent, received, message):
+    with pytest.warns(PayloadWarning, match=message) as warned:
+        assert arrived(hint, sent) == received
+    assert [each.filename for each in warned] == [__file__]
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent", "message"),
+    [
+        (Login, Login(password=SECRET), "holds a secret"),
+        (Any, [Login(password=SECRET)], "holds a secret"),
+        (SecretStr, SecretStr(SECRET), "holds a secret"),
+        (Card | Voucher, Voucher(number=SECRET), "would arrive as Card instead of Voucher"),
+        (dict, {1: SECRET, "1": SECRET}, "two keys"),
+        (Any, {SECRET}, "would arrive as list instead of set"),
+        (date, SECRET, "argument is not a valid date"),
+        (str, SECRET + "\x00", "NUL"),
+        (bytes, SECRET.encode(), "argument: a bytes cannot be written"),
+    ],
+)
+def test_argument_that_would_be_corrupted_is_refused(hint, sent, message):
+    with pytest.raises((TypeError, ValueError), match=message) as refused:
+        echo_for(hint).new(sent)
+    assert SECRET not in "".join(traceback.format_exception(refused.value))
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored", "message"),
+    [
+        (Signup, {"password": SECRET}, "argument.name: missing, argument.password: value_error"),
+        (Signup, {"scores": {SECRET: "x"}}, "argument.scores[]: int_parsing"),
+        (dict[str, date], {SECRET: SECRET}, "argument[] is not a valid date"),
+        (Corner, SECRET, "argument is not a valid Corner"),
+        (Picky, {"word": SECRET}, "argument is not a valid Picky (ValueError)"),
+        (Picky, {"wort": SECRET}, "argument.word is missing, argument.wort is unknown"),
+    ],
+)
+def test_error_in_the_runner_names_the_field_and_never_the_value(hint, stored, message):
+    with pytest.raises(PayloadError) as refused:
+        call(echo_for(hint), {"argument": stored})
+    assert str(refused.value).endswith(message)
+    assert SECRET not in str(refused.value)
+    assert (refused.value.__cause__, refused.value.__context__) == (None, None)
+
+
+@pytest.mark.parametrize("max_attempts", [1, 20])
+def test_new_argument_waits_for_a_new_runner(conn, dsn, max_attempts):
+    old = Jobs(retry_on=())
+    old.handler("ship")(lambda order_id: None)
+    new = Jobs()
+    ship = new.handler("ship")(lambda order_id, express=False: express)
+    make_kind(conn, "ship", max_attempts=max_attempts)
+    job_id = ship.enqueue(conn, order_id=7, express=True)
+    drain(dsn, old)
+    assert job(conn, job_id)["status"] == "pending"
+    make_due(conn, job_id)
+    drain(dsn, new)
+    assert new.status(conn, job_id).result is True
+
+
+def test_waiting_for_a_new_runner_ends():
+    payload = {"argument": 1, "express": True}
+    with pytest.raises(Snooze, match="express is unknown"):
+        call(echo_for(int), payload, max_attempts=1, releases=DEPLOY_SNOOZES - 1)
+    with pytest.raises(PayloadError, match="express is unknown"):
+        call(echo_for(int), payload, max_attempts=1, releases=DEPLOY_SNOOZES)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated lazily from Python 3.14")
+def test_annotation_of_ctx_may_be_undefined_at_run_time():
+    @Jobs().handler
+    def remind(ctx: OnlyForTypeCheckers, day: date):  # noqa: F821
+        return day
+
+    assert call(remind, remind.new(DAY)["payload"]) == DAY
