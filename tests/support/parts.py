@@ -16,9 +16,9 @@ SLOW_PATHS = (
     "properties",
     "releases",
     # These start several processes per test.
-    "runner/cli/test_admin.py",
-    "runner/cli/test_jobs.py",
-    "runner/cli/test_registry.py",
+    "runner/cli/commands/test_admin.py",
+    "runner/cli/commands/test_jobs.py",
+    "runner/deploy/test_registration.py",
     "runner/metrics/test_exporter.py",
     "runner/supervisor/test_supervisor.py",
     "runner/web/test_chromium.py",
