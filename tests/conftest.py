@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import psycopg
 import pytest
@@ -17,6 +18,7 @@ from pytest_postgresql import factories
 from devkit import devserver
 from devkit.devserver import Server
 from devkit.leftovers import begin_run
+from factories.jobs import make_kind, make_tenant
 from jobrunner import schema
 from parts import PARTS, has_only_slow_tests, is_in_part
 from servers.cluster import (
@@ -219,6 +221,18 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., Connection
     yield open_one
     for connection in opened:
         connection.close()
+
+
+@pytest.fixture
+def tenant(conn: Connection) -> UUID:
+    """A tenant named "one" in the shared database."""
+    return make_tenant(conn, "one")
+
+
+@pytest.fixture
+def kind(conn: Connection, request: pytest.FixtureRequest) -> str:
+    """Register the test module's KIND, with three attempts and retries that do not become due during a test."""
+    return make_kind(conn, request.module.KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
 
 
 @pytest.fixture

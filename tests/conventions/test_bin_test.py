@@ -71,7 +71,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 
 @pytest.mark.parametrize(("counts", "code"), [("3 0 1", "0"), ("2 1 1", "1")])
-def test_bin_test_adds_up_its_parts_and_ends_as_the_worst(start: Start, counts: str, code: str) -> None:
+def test_bin_test_sums_its_parts_and_exits_with_their_failure(start: Start, counts: str, code: str) -> None:
     process = start("--all", counts=counts, code=code)
     said, _ = process.communicate(timeout=60)
     passed, failed, skipped = (2 * int(number) for number in counts.split())

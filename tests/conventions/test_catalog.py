@@ -139,11 +139,11 @@ RULES: dict[str, LiteralString] = {
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_catalog_has(conn: Connection, rule: str) -> None:
+def test_catalog_follows_the_rule(conn: Connection, rule: str) -> None:
     assert [row[0] for row in conn.execute(RULES[rule])] == []
 
 
-def test_rules_look_at_something(conn: Connection) -> None:
+def test_catalog_rules_have_objects_to_check(conn: Connection) -> None:
     """The rules would be true of an empty schema as well."""
     row = conn.execute(
         "select count(*) filter (where f.prosecdef), count(*) filter (where f.proname ~ '^_')"

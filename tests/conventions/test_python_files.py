@@ -34,7 +34,7 @@ def strings(path: Path) -> Iterator[tuple[int, str]]:
 
 
 @for_each_file(FILES)
-def test_sql_stands_in_db_only(path: Path) -> None:
+def test_sql_statements_are_only_in_db_modules(path: Path) -> None:
     found = [(line, text) for line, text in strings(path) if STATEMENT.match(text)]
     assert path.relative_to(ROOT).parts[2:3] in (("db",), ("client",)) or path.match("kinds/*/db.py") or found == []
 
@@ -50,12 +50,12 @@ def test_only_the_bookkeeping_knows_a_table(path: Path) -> None:
     assert path.name in ("bookkeeping.py", "removal.py", "testing_queries.py") or found == []
 
 
-def test_the_rules_would_notice() -> None:
+def test_statement_pattern_matches_real_statements() -> None:
     bookkeeping = [text for _, text in strings(PACKAGE / "db" / "queries" / "bookkeeping.py")]
     assert sum(bool(STATEMENT.match(text)) for text in bookkeeping) > 5
 
 
 @for_each_file(sorted(PACKAGE.rglob("*.py")))
-def test_module_says_what_it_is(path: Path) -> None:
+def test_module_has_a_docstring(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
     assert ast.get_docstring(ast.parse(text))

@@ -146,7 +146,7 @@ def test_start_with_binaries_and_data_that_the_servers_user_cannot_reach(
 
 
 @as_root
-def test_start_as_an_ordinary_user_needs_no_rights(base: Path) -> None:
+def test_start_as_an_ordinary_user_needs_no_privileges(base: Path) -> None:
     package = base / "code" / "devkit"  # the checkout may lie where nobody may read
     package.mkdir(parents=True)
     for name in ("__init__", "devserver", "devbinaries"):

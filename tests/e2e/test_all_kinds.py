@@ -37,7 +37,7 @@ def row(said: str, kind: str) -> tuple[int, str]:
     return int(found[1]), found[2]
 
 
-def test_run_all_runs_every_kind_and_checks_the_world(
+def test_run_all_runs_every_kind_and_checks_the_results(
     fresh_dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(crash, "stale_at", age_claims)

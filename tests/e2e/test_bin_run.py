@@ -61,7 +61,7 @@ def sums(said: str) -> list[int]:
     return [int(number.replace(",", "")) for number in found.groups()]
 
 
-def test_run_shows_the_whole_twice_and_keeps_up_when_told(tree: Path) -> None:
+def test_demo_runs_twice_and_keep_leaves_it_running(tree: Path) -> None:
     first = call(tree, "bin/run")
     assert first.returncode == 0, first.stdout + first.stderr
     registered, rebuilt, changed, right = sums(first.stdout)
@@ -108,7 +108,7 @@ def test_run_refuses_an_unknown_option_in_one_line(arguments: list[str]) -> None
     assert re.fullmatch(r"run: unknown option .*: see bin/run --help\n", refused.stderr)
 
 
-def test_run_helps() -> None:
+def test_run_prints_its_help() -> None:
     helped = call(ROOT, "bin/run", "--help")
     assert helped.returncode == 0
     assert "usage: bin/run [--all] [--keep]" in helped.stdout

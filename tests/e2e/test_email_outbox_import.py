@@ -87,7 +87,7 @@ def killed(command: Command) -> None:
     command.end()
 
 
-def test_b109_mails_that_cannot_be_sent_hold_up_nobody(
+def test_undeliverable_emails_do_not_delay_other_emails(
     own: Connection, worker_dsn: str, tenant: UUID, box: tuple[Postbox, dict[str, str]]
 ) -> None:
     postbox, environ = box
@@ -110,7 +110,7 @@ def test_b109_mails_that_cannot_be_sent_hold_up_nobody(
     assert violations(own) == {}
 
 
-def test_b105_kill_after_the_server_took_the_mail(
+def test_email_is_resent_with_the_same_message_id_after_a_kill(
     own: Connection, worker_dsn: str, tenant: UUID, box: tuple[Postbox, dict[str, str]]
 ) -> None:
     postbox, environ = box
@@ -129,7 +129,7 @@ def test_b105_kill_after_the_server_took_the_mail(
     assert value(own, "select count(*) from mdm.aa_audit_log where action = 'email_sent'") == 1
 
 
-def test_b111_a_slow_endpoint_holds_up_neither_others_nor_other_kinds(
+def test_slow_webhook_endpoint_delays_neither_other_endpoints_nor_other_kinds(
     own: Connection, worker_dsn: str, tenant: UUID, consumer: tuple[Hooks, dict[str, str]]
 ) -> None:
     consumed, environ = consumer
@@ -156,7 +156,7 @@ def test_b111_a_slow_endpoint_holds_up_neither_others_nor_other_kinds(
     assert len(consumed.ids("/slow")) <= 2 * 8, "paused after a round, then probed"
 
 
-def test_outbox_killed_in_the_middle_repeats_nothing_that_was_recorded(
+def test_killed_dispatch_repeats_no_recorded_delivery(
     own: Connection, worker_dsn: str, tenant: UUID, consumer: tuple[Hooks, dict[str, str]]
 ) -> None:
     consumed, environ = consumer
@@ -195,7 +195,7 @@ HOLD_HALF_WAY = """
 """
 
 
-def test_import_killed_in_the_middle_goes_on(own: Connection, worker_dsn: str, tenant: UUID) -> None:
+def test_killed_import_resumes(own: Connection, worker_dsn: str, tenant: UUID) -> None:
     type_id = make_type(own, "thing", searchable=["name"])
     import_id = upload_many(own, tenant, type_id, 20_000)
     own.execute(HOLD_HALF_WAY)

@@ -59,7 +59,7 @@ def stopped(command: Command) -> int:
     return command.end()
 
 
-def test_toggles_and_uploads_come_to_their_results(
+def test_index_toggles_and_uploads_are_processed(
     own: Connection, worker_dsn: str, ddl: dict[str, str], thing: UUID, tmp_path: Path
 ) -> None:
     tenant = make_tenant(own)
@@ -84,7 +84,7 @@ def test_toggles_and_uploads_come_to_their_results(
     assert violations(own) == {}
 
 
-def test_b101_kill_in_the_middle_of_a_build_ends_in_one_valid_index(
+def test_kill_during_an_index_build_leaves_one_valid_index(
     own: Connection, connect: Connect, fresh_dsn: str, worker_dsn: str, ddl: dict[str, str], thing: UUID
 ) -> None:
     [job_id] = [row["id"] for row in rows(own, "select id from mdm.aa_job")]
@@ -109,7 +109,7 @@ def test_b101_kill_in_the_middle_of_a_build_ends_in_one_valid_index(
     assert found == [{"indisvalid": True}]
 
 
-def test_stop_in_the_middle_of_a_build_gives_the_job_back(
+def test_shutdown_during_an_index_build_releases_the_job(
     own: Connection,
     connect: Connect,
     fresh_dsn: str,

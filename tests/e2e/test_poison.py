@@ -123,7 +123,9 @@ def look(db: Connection, kind: str, bad: Mapping[str, int], good: Sequence[int])
         ("quick", sorted(REASONS.keys() - KILLERS - {"swallows", "closes"})),  # without a connection no harm
     ],
 )
-def test_poison_that_leaves_the_process_alive(db: Connection, fresh_dsn: str, kind: str, harms: list[str]) -> None:
+def test_misbehaving_job_fails_without_ending_the_process(
+    db: Connection, fresh_dsn: str, kind: str, harms: list[str]
+) -> None:
     """Only the job that hangs has a timeout, through the other kind: the rest may be slow on a busy machine."""
     make_kind(db, kind, handler_timeout=None)
     hangs = enqueue(db, "quick" if kind == "poison" else "poison", {"harm": "hangs"})
@@ -135,7 +137,7 @@ def test_poison_that_leaves_the_process_alive(db: Connection, fresh_dsn: str, ki
 
 
 @pytest.mark.parametrize("harm", sorted(KILLERS))
-def test_poison_that_ends_the_process(db: Connection, fresh_dsn: str, harm: str) -> None:
+def test_job_that_ends_the_process_goes_to_the_dlq(db: Connection, fresh_dsn: str, harm: str) -> None:
     """The jobs of other workers are done. Memory that creeps up may be missing where a thread is to be started."""
     kind = "quick" if harm == "exits" else "poison"
     bad, good = spread(db, kind, [harm])
@@ -144,7 +146,7 @@ def test_poison_that_ends_the_process(db: Connection, fresh_dsn: str, harm: str)
     look(db, kind, bad, good)
 
 
-def test_poison_that_blocks_signals_does_not_keep_the_runner_from_ending(
+def test_job_that_blocks_signals_does_not_prevent_shutdown(
     db: Connection, fresh_dsn: str, patient: Callable[..., dict[str, str]]
 ) -> None:
     make_kind(db, "poison", handler_timeout=None)
@@ -156,9 +158,7 @@ def test_poison_that_blocks_signals_does_not_keep_the_runner_from_ending(
     assert (status(db, job_id), job(db, job_id)["attempts"]) == ("pending", 0)
 
 
-def test_poison_more_hanging_jobs_than_workers_end_the_process_and_are_dead_all_the_same(
-    db: Connection, fresh_dsn: str
-) -> None:
+def test_more_hung_jobs_than_workers_end_the_process_and_go_to_the_dlq(db: Connection, fresh_dsn: str) -> None:
     """Design 4: with more stuck threads than workers the process exits (70); good jobs are done by the next one."""
     hanging = [enqueue(db, "poison", {"harm": "hangs"}) for _ in range(4)]
     good = [enqueue(db, "poison") for _ in range(5)]

@@ -47,7 +47,7 @@ def pooled(pg_server: PgServer, dsn: str, conn: Connection) -> Iterator[str]:
     conn.execute("drop table public.effect")
 
 
-def test_b57_pooler_360_claims_of_six_clients_through_two_connections(conn: Connection, pooled: str) -> None:
+def test_six_clients_share_two_pooled_connections_without_errors(conn: Connection, pooled: str) -> None:
     for _ in range(360):
         enqueue(conn, "noop")
     errors: list[BaseException] = []
@@ -73,7 +73,7 @@ def test_b57_pooler_360_claims_of_six_clients_through_two_connections(conn: Conn
     assert violations(conn) == {}
 
 
-def test_b57_pooler_without_the_option_is_what_prepared_statements_break_on(conn: Connection, pooled: str) -> None:
+def test_prepared_statements_fail_through_a_pooler(conn: Connection, pooled: str) -> None:
     """The trap itself: named statements of several clients meet on one connection."""
     session = psycopg.connect(pooled, autocommit=True, prepare_threshold=0)
     other = psycopg.connect(pooled, autocommit=True, prepare_threshold=0)
@@ -85,7 +85,7 @@ def test_b57_pooler_without_the_option_is_what_prepared_statements_break_on(conn
     other.close()
 
 
-def test_pooler_journey_of_the_whole_life(conn: Connection, pooled: str, dsn: str) -> None:
+def test_job_lifecycle_works_through_a_pooler(conn: Connection, pooled: str, dsn: str) -> None:
     """Writes, failures, snoozes, dead jobs, chunks of reindex, heartbeats and the rate limit by way of the pooler."""
     tenant = make_tenant(conn, metadata={"rate_limit": {"noop": {"rps": 5, "burst": 2}}})
     jobs = [enqueue(conn, "effect") for _ in range(60)]
@@ -105,7 +105,7 @@ def test_pooler_journey_of_the_whole_life(conn: Connection, pooled: str, dsn: st
     assert violations(conn) == {}
 
 
-def test_pooler_journey_sigterm_gives_back(conn: Connection, pooled: str) -> None:
+def test_sigterm_releases_jobs_through_a_pooler(conn: Connection, pooled: str) -> None:
     job_id = enqueue(conn, "loud", {"seconds": 60})
     with jobrunner(pooled, *options(["loud"], "--pooler", "--grace", "0")) as command:
         eventually(lambda: value(conn, "select count(*) from public.effect"))
@@ -115,7 +115,7 @@ def test_pooler_journey_sigterm_gives_back(conn: Connection, pooled: str) -> Non
     assert value(conn, "select count(*) from mdm.aa_job_runner") == 0
 
 
-def test_pooler_is_detected_and_said(conn: Connection, pooled: str) -> None:
+def test_pooler_is_detected_and_logged(conn: Connection, pooled: str) -> None:
     job_id = enqueue(conn, "noop")
     code, _, err = run(pooled, *options(["noop"], "--drain"))
     assert (code, status(conn, job_id)) == (0, "done")
@@ -124,13 +124,13 @@ def test_pooler_is_detected_and_said(conn: Connection, pooled: str) -> None:
     assert "--listen-dsn" in err
 
 
-def test_pooler_no_pooler_is_detected_on_a_direct_connection(conn: Connection, dsn: str) -> None:
+def test_no_pooler_is_detected_on_a_direct_connection(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop")
     code, _, err = run(dsn, *options(["noop"], "--drain"))
     assert (code, err) == (0, "")
 
 
-def test_b59_pooler_listen_is_tested_and_polling_takes_over(
+def test_runner_warns_when_listen_through_a_pooler_receives_nothing(
     conn: Connection, pooled: str, dsn: str, lines: pytest.LogCaptureFixture
 ) -> None:
     """LISTEN by way of the pooler succeeds, and is deaf: that runner says so, one that listens directly does not."""
@@ -159,7 +159,7 @@ def test_notification_that_arrives_with_a_pooled_claim_proves_nothing(dsn, pg_se
     assert (listener.hears, len(said(lines, "listen_deaf"))) == (False, 1)
 
 
-def test_b59_runner_hears_nothing_from_another_database(
+def test_runner_polls_when_it_listens_on_the_wrong_database(
     conn: Connection, dsn: str, fresh_dsn: str, lines: pytest.LogCaptureFixture
 ) -> None:
     make_kind(conn, "noop")

@@ -26,7 +26,7 @@ def limit(rps: float, burst: Any, kind: str = KIND) -> dict[str, Any]:
     return {"rate_limit": {kind: {"rps": rps, "burst": burst}}}
 
 
-def test_b83_throttled_jobs_keep_their_attempts_and_fail_as_others_do(conn: Connection, dsn: str) -> None:
+def test_throttling_uses_no_attempts_and_real_failures_are_retried(conn: Connection, dsn: str) -> None:
     """rps 0.01, burst 1, 10 jobs with 3 attempts: waiting costs none, and the first real failure is a retry."""
     tenant = make_tenant(conn, metadata=limit(0.01, 1, "raises"))
     jobs = [enqueue(conn, "raises", {"error": "error"}, tenant_id=tenant) for _ in range(10)]
@@ -89,7 +89,7 @@ def test_throttled_backlog_holds_up_no_other_tenant_and_keeps_to_its_rate(conn: 
     assert violations(conn) == {}
 
 
-def test_b85_malformed_limits_are_reported_once_and_limit_nothing(conn: Connection, dsn: str) -> None:
+def test_malformed_rate_limits_are_reported_once_and_ignored(conn: Connection, dsn: str) -> None:
     bad: list[Any] = [{"rps": -1, "burst": 1}, {"rps": "5", "burst": 1}, {"rps": 5, "burst": 0}, {}, "x"]
     tenants = [make_tenant(conn, metadata={"rate_limit": {KIND: setting}}) for setting in bad]
     jobs = [enqueue(conn, KIND, tenant_id=tenant) for tenant in tenants for _ in range(3)]
@@ -99,7 +99,7 @@ def test_b85_malformed_limits_are_reported_once_and_limit_nothing(conn: Connecti
     assert {job(conn, each)["status"] for each in jobs} == {"done"}
 
 
-def test_b85_rate_of_nothing_pauses_the_tenant_and_shows(conn: Connection, dsn: str) -> None:
+def test_zero_rate_holds_back_jobs_after_the_burst_and_is_explained(conn: Connection, dsn: str) -> None:
     tenant = make_tenant(conn, metadata=limit(0, 1))
     jobs = [enqueue(conn, KIND, tenant_id=tenant) for _ in range(5)]
     code, out, _ = run(dsn, *options([KIND], "--drain"))
@@ -125,7 +125,7 @@ def test_cap_of_a_provider_holds_over_all_tenants(conn: Connection, dsn: str, wa
 @pytest.mark.parametrize(
     "cap", ["noop", "noop=", "noop=x", "noop=0", "noop=-1", "noop=nan", "noop=5/0", "=5", "noop=1e9", ","]
 )
-def test_cap_refuses_what_is_no_limit(dsn: str, cap: str) -> None:
+def test_invalid_cap_is_refused(dsn: str, cap: str) -> None:
     code, _, err = incli.run(dsn, *options([KIND], "--drain", "--cap", cap))
     assert code == 2
     assert len(err.splitlines()) == 1

@@ -74,7 +74,7 @@ def ready(conn: Connection) -> None:
     eventually(lambda: value(conn, "select count(*) from mdm.aa_job_runner") == 1)
 
 
-def test_journey_drain_does_every_job_once(db: Connection, fresh_dsn: str, patient: Patient) -> None:
+def test_drain_does_every_job_once(db: Connection, fresh_dsn: str, patient: Patient) -> None:
     jobs = [enqueue(db, "effect") for _ in range(150)] + [enqueue(db, "noop") for _ in range(50)]
     code, out, err = run(fresh_dsn, *options(["effect", "noop"], "--drain"), **patient())
     assert (code, err) == (0, "")
@@ -85,7 +85,7 @@ def test_journey_drain_does_every_job_once(db: Connection, fresh_dsn: str, patie
     assert value(db, "select count(*) from mdm.aa_audit_log where action = 'job_done'") == 200
 
 
-def test_journey_drain_all_waits_for_retries_and_drain_does_not(db: Connection, fresh_dsn: str) -> None:
+def test_drain_all_waits_for_retries_and_drain_does_not(db: Connection, fresh_dsn: str) -> None:
     make_kind(db, "raises", base_delay="1 hour", max_delay="1 hour")
     job_id = enqueue(db, "raises", {"error": "error"})
     run(fresh_dsn, *options(["raises"], "--drain"))
@@ -98,7 +98,7 @@ def test_journey_drain_all_waits_for_retries_and_drain_does_not(db: Connection, 
     assert (status(db, job_id), job(db, job_id)["attempts"]) == ("dlq", 3)
 
 
-def test_journey_kill_9_in_a_handler_then_recovery_then_done_once(db: Connection, fresh_dsn: str) -> None:
+def test_job_killed_in_its_handler_is_recovered_and_done_once(db: Connection, fresh_dsn: str) -> None:
     job_id = enqueue(db, "loud", {"seconds": 60})
     with jobrunner(fresh_dsn, *options(["loud"])) as command:
         started(db, 1)
@@ -116,9 +116,7 @@ def test_journey_kill_9_in_a_handler_then_recovery_then_done_once(db: Connection
     assert violations(db) == {}
 
 
-def test_journey_handlers_of_three_ttls_run_once_though_they_keep_the_interpreter_busy(
-    db: Connection, fresh_dsn: str
-) -> None:
+def test_cpu_bound_handlers_keep_their_lease_for_three_ttls(db: Connection, fresh_dsn: str) -> None:
     """All workers compute for 18 s, three times a stale_ttl that is shorter than allowed (`bin/chaos beats`: 15 s)."""
     shorten_ttl(db, "busy", "6 seconds")
     jobs = [enqueue(db, "busy", {"seconds": 18}) for _ in range(3)]
@@ -138,7 +136,7 @@ def test_journey_handlers_of_three_ttls_run_once_though_they_keep_the_interprete
     assert [(row["attempts"], row["recoveries"]) for row in rows] == [(1, 0)] * 3
 
 
-def test_b14_journey_job_that_kills_its_worker_is_dead_after_its_attempts(db: Connection, fresh_dsn: str) -> None:
+def test_job_that_kills_its_runner_is_dead_after_max_attempts(db: Connection, fresh_dsn: str) -> None:
     job_id = enqueue(db, "killer", {"kill": True})
     for _ in range(4):
         run(fresh_dsn, *options(["killer"], "--drain"))
@@ -153,9 +151,7 @@ def test_b14_journey_job_that_kills_its_worker_is_dead_after_its_attempts(db: Co
     assert run(fresh_dsn, *options(["killer"], "--drain"))[1].startswith("done 0")
 
 
-def test_b14_journey_killer_in_a_batch_of_50_takes_nobody_along(
-    db: Connection, fresh_dsn: str, patient: Patient
-) -> None:
+def test_poison_job_in_a_batch_of_50_is_the_only_one_to_die(db: Connection, fresh_dsn: str, patient: Patient) -> None:
     """D3: the killer alone is dead, its 49 neighbours are done, whatever was claimed together with it."""
     # The size of a claim follows the measured speed, which depends on the machine.
     fast = patient("prefetch.Throughput.measure = lambda self, *_: setattr(self, 'per_second', 1000.0)")
@@ -177,7 +173,7 @@ def test_b14_journey_killer_in_a_batch_of_50_takes_nobody_along(
 
 
 @pytest.mark.parametrize("number", [TERM, INT])
-def test_b74_journey_signal_lets_running_jobs_end_within_the_grace(
+def test_signal_lets_running_jobs_finish_within_the_grace_period(
     db: Connection, fresh_dsn: str, patient: Patient, number: signal.Signals
 ) -> None:
     jobs = [enqueue(db, "loud", {"until": "go"}) for _ in range(6)]
@@ -193,7 +189,7 @@ def test_b74_journey_signal_lets_running_jobs_end_within_the_grace(
 
 
 @pytest.mark.parametrize(("signals", "grace"), [(1, "1"), (2, "600")])
-def test_b74_journey_unfinished_jobs_are_given_back(
+def test_shutdown_releases_unfinished_jobs_without_using_an_attempt(
     db: Connection, fresh_dsn: str, patient: Patient, signals: int, grace: str
 ) -> None:
     jobs = [enqueue(db, "loud", {"until": "never"}) for _ in range(4)]
@@ -209,7 +205,7 @@ def test_b74_journey_unfinished_jobs_are_given_back(
     assert [(job(db, job_id)["status"], job(db, job_id)["attempts"]) for job_id in jobs] == [("pending", 0)] * 4
 
 
-def test_journey_poison_of_every_kind_leaves_the_runner_alive(db: Connection, fresh_dsn: str) -> None:
+def test_runner_survives_every_kind_of_misbehaving_handler(db: Connection, fresh_dsn: str) -> None:
     jobs = {
         error: enqueue(db, "raises", {"error": error}) for error in ("error", "permanent", "later", "snooze", "exit")
     }
@@ -232,7 +228,7 @@ def test_journey_poison_of_every_kind_leaves_the_runner_alive(db: Connection, fr
     assert job(db, nothing)["last_error"] == "KeyError: 'error'"
 
 
-def test_b39_journey_strict_isolation_of_the_database_disturbs_nothing(db: Connection, fresh_dsn: str) -> None:
+def test_runners_work_in_a_database_that_defaults_to_serializable(db: Connection, fresh_dsn: str) -> None:
     db.execute(f"alter database {db.info.dbname} set default_transaction_isolation = 'serializable'")
     jobs = [enqueue(db, "effect") for _ in range(100)]
     commands = [options(["effect"], "--drain", "--concurrency", "2")] * 2
@@ -243,7 +239,7 @@ def test_b39_journey_strict_isolation_of_the_database_disturbs_nothing(db: Conne
     assert {row["attempts"] for row in (job(db, job_id) for job_id in jobs)} == {1}
 
 
-def test_b80_journey_ended_sessions_cost_no_worker_and_no_job(db: Connection, fresh_dsn: str) -> None:
+def test_terminated_sessions_lose_no_worker_and_no_job(db: Connection, fresh_dsn: str) -> None:
     def end_sessions() -> bool:
         """End all sessions of the runner; look after a while whether all is done."""
         db.execute(f"select pg_terminate_backend(pid) {SESSIONS}")
@@ -268,7 +264,7 @@ def test_b80_journey_ended_sessions_cost_no_worker_and_no_job(db: Connection, fr
     assert effects(db, "start") == dict.fromkeys(jobs, 1)
 
 
-def test_journey_idle_runner_asks_at_most_one_and_a_half_queries_a_second(own_server: Server, connect: Connect) -> None:
+def test_idle_runner_asks_at_most_one_and_a_half_queries_a_second(own_server: Server, connect: Connect) -> None:
     db = migrated(own_server, connect)
     db.execute("alter system set log_statement = 'all'")
     db.execute("alter system set log_line_prefix = '%a|'")
@@ -295,7 +291,7 @@ def test_journey_idle_runner_asks_at_most_one_and_a_half_queries_a_second(own_se
     assert opened <= 4 + 2
 
 
-def test_b79_journey_memory_and_threads_stay_as_they_are(db: Connection, fresh_dsn: str) -> None:
+def test_memory_and_threads_do_not_grow_with_the_number_of_jobs(db: Connection, fresh_dsn: str) -> None:
     fill = "select mdm.enqueue_job('noop') from generate_series(1, %s)"
     fail = "select mdm.enqueue_job('raises', '{\"error\": \"permanent\"}') from generate_series(1, %s)"
     with jobrunner(fresh_dsn, *options(["noop", "raises"], "--log-level", "error")) as command:
@@ -346,7 +342,7 @@ def again(server: Server) -> Connection:
 
 
 @pytest.mark.parametrize("mode", ["immediate", "fast"])
-def test_b49_journey_server_restart_while_handlers_run(restartable: tuple[Server, Connection], mode: str) -> None:
+def test_running_jobs_survive_a_server_restart(restartable: tuple[Server, Connection], mode: str) -> None:
     server, db = restartable
     jobs = [enqueue(db, "loud", {"seconds": 2}) for _ in range(4)]
     with jobrunner(server.dsn(), *options(["loud"])) as command:
@@ -368,7 +364,7 @@ def test_b49_journey_server_restart_while_handlers_run(restartable: tuple[Server
         assert "Traceback" not in command.log
 
 
-def test_b75_journey_outage_is_sat_out_quietly(restartable: tuple[Server, Connection]) -> None:
+def test_runner_waits_out_an_outage_without_flooding_the_log(restartable: tuple[Server, Connection]) -> None:
     server, db = restartable
     with jobrunner(server.dsn(), *options(["noop"], "--grace", "600")) as command:
         ready(db)
@@ -389,7 +385,7 @@ def test_b75_journey_outage_is_sat_out_quietly(restartable: tuple[Server, Connec
         assert command.end() == 0
 
 
-def test_b74_journey_jobs_that_an_outage_leaves_behind_are_named_at_the_end(
+def test_shutdown_during_an_outage_logs_the_jobs_left_running(
     restartable: tuple[Server, Connection],
 ) -> None:
     server, db = restartable
@@ -409,7 +405,7 @@ def test_b74_journey_jobs_that_an_outage_leaves_behind_are_named_at_the_end(
         assert statuses(db) == {"running": 4}
 
 
-def test_b51_journey_frozen_backends_do_not_keep_it_from_ending(restartable: tuple[Server, Connection]) -> None:
+def test_runner_exits_although_its_backends_are_frozen(restartable: tuple[Server, Connection]) -> None:
     server, db = restartable
     with jobrunner(server.dsn(), *options(["noop"], "--grace", "1")) as command:
         ready(db)
@@ -426,7 +422,7 @@ def test_b51_journey_frozen_backends_do_not_keep_it_from_ending(restartable: tup
                 os.kill(pid, signal.SIGCONT)
 
 
-def test_b52_journey_read_only_server_is_waited_out(restartable: tuple[Server, Connection]) -> None:
+def test_runner_waits_until_a_read_only_server_is_writable(restartable: tuple[Server, Connection]) -> None:
     server, db = restartable
     with jobrunner(server.dsn(), *options(["noop"])) as command:
         ready(db)
@@ -446,7 +442,7 @@ def test_b52_journey_read_only_server_is_waited_out(restartable: tuple[Server, C
         assert command.end() == 0
 
 
-def test_journey_bar_is_shown_on_a_terminal(db: Connection, fresh_dsn: str, patient: Patient) -> None:
+def test_progress_bar_is_shown_on_a_terminal(db: Connection, fresh_dsn: str, patient: Patient) -> None:
     for _ in range(20):
         enqueue(db, "loud", {"seconds": 0.05})
     found = on_a_terminal(fresh_dsn, *options(["loud"], "--drain"), **patient())
@@ -479,7 +475,9 @@ def on_a_terminal(dsn: str, *arguments: str, **more: str) -> str:
     return shown.decode(errors="replace")
 
 
-def test_b78_journey_child_of_a_handler_dies_of_a_signal(db: Connection, fresh_dsn: str, tmp_path: Any) -> None:
+def test_forked_child_of_a_handler_does_not_inherit_signal_handlers(
+    db: Connection, fresh_dsn: str, tmp_path: Any
+) -> None:
     """Neither its parent's handler of signals nor its connections are a forked child's business."""
     (tmp_path / "forking.py").write_text(
         "import os, signal, time\n"
@@ -501,7 +499,7 @@ def test_b78_journey_child_of_a_handler_dies_of_a_signal(db: Connection, fresh_d
     assert {status(db, job_id) for job_id in jobs} == {"done"}
 
 
-def test_b02_journey_ownership_is_the_lease_not_the_name(db: Connection, fresh_dsn: str) -> None:
+def test_two_runners_have_unique_worker_ids_and_run_each_job_once(db: Connection, fresh_dsn: str) -> None:
     jobs = [enqueue(db, "effect", {"seconds": 0.01}) for _ in range(50)]
     arguments = options(["effect"], "--drain", "--concurrency", "2")
     with jobrunner(fresh_dsn, *arguments) as first, jobrunner(fresh_dsn, *arguments) as second:

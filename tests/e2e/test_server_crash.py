@@ -53,7 +53,7 @@ def idle_wal_writer(conn: Connection) -> int:
 
 
 @pytest.mark.parametrize(("durable", "left"), [(True, "running"), (False, "pending")])
-def test_journey_crash_forgets_a_claim_that_did_not_wait(
+def test_server_crash_forgets_an_asynchronously_committed_claim(
     server: Server, connect: Connect, durable: bool, left: str
 ) -> None:
     db = connect(dsn=server.dsn())
@@ -78,7 +78,7 @@ def is_trusting(conn: Connection) -> bool:
     return bool(value(conn, f"select count(*) {SESSIONS} and strpos(query, 'synchronous_commit') > 0"))
 
 
-def test_journey_job_that_crashes_the_server_ends_in_the_dlq(server: Server, connect: Connect) -> None:
+def test_job_that_crashes_the_server_ends_in_the_dlq(server: Server, connect: Connect) -> None:
     def is_dead() -> bool:
         with suppress(psycopg.OperationalError), psycopg.connect(server.dsn()) as conn:
             return status(conn, job_id) == "dlq"

@@ -75,7 +75,7 @@ def test_engine_alone_has_no_table_and_no_kind_of_the_platform(engine: psycopg.C
     assert [row["job_kind"] for row in rows(engine, "select job_kind from mdm.aa_job_kind")] == ["cleanup_jobs"]
 
 
-def test_strangers_job_goes_its_way_with_the_real_runner(engine: psycopg.Connection[Any], engine_dsn: str) -> None:
+def test_custom_kind_runs_on_the_engine_alone(engine: psycopg.Connection[Any], engine_dsn: str) -> None:
     engine.execute(TABLE)
     make_kind(engine, "effect")
     job_id = enqueue(engine, "effect", {"label": "done"}, tenant_id=make_tenant(engine))
@@ -86,7 +86,7 @@ def test_strangers_job_goes_its_way_with_the_real_runner(engine: psycopg.Connect
     assert violations(engine) == {}
 
 
-def test_life_of_jobs_and_the_upkeep_need_no_kinds(engine: psycopg.Connection[Any]) -> None:
+def test_job_lifecycle_and_maintenance_need_no_built_in_kinds(engine: psycopg.Connection[Any]) -> None:
     make_kind(engine, "mine", max_attempts=1)
     dead, silent = enqueue(engine, "mine"), enqueue(engine, "mine", max_attempts=3)
     fail(engine, claim_one(engine, "mine"))
@@ -126,7 +126,7 @@ def test_check_tells_what_either_migrate_would_do(engine_dsn: str) -> None:
     assert run(engine_dsn, "migrate", "--check")[0] == 0
 
 
-def test_kinds_on_top_make_it_what_it_is_with_them_from_the_start(
+def test_adding_the_kinds_later_equals_a_full_install(
     pg_server: PgServer, engine: psycopg.Connection[Any], engine_dsn: str, fresh_dsn: str
 ) -> None:
     job_id = enqueue(engine, "cleanup_jobs")

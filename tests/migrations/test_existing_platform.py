@@ -95,7 +95,7 @@ def test_platform_that_is_refused_is_left_as_it_was(acme: Connection, pg_server:
     assert dump(pg_server.server, dsn(acme), seed=False) == before
 
 
-def test_what_a_platform_says_of_its_own_type_stays(acme: Connection) -> None:
+def test_migrate_keeps_the_comment_on_a_platforms_type(acme: Connection) -> None:
     acme.execute("comment on type mdm.audit_action is 'as acme has it'")
     schema.migrate(dsn(acme))
     assert value(acme, "select obj_description('mdm.audit_action'::regtype, 'pg_type')") == "as acme has it"

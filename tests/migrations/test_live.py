@@ -88,7 +88,7 @@ IDENTITIES: LiteralString = """
 """
 
 
-def test_upgrade_makes_nothing_anew(upgrade: Upgrade, fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_upgrade_recreates_no_objects(upgrade: Upgrade, fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     """A call that has begun would no longer find what it was to call."""
     conn = connect(dsn=fresh_dsn)
     before = rows(conn, IDENTITIES)
@@ -97,7 +97,7 @@ def test_upgrade_makes_nothing_anew(upgrade: Upgrade, fresh_dsn: str, connect: C
     assert [row for row in before if row not in after] == []
 
 
-def test_function_that_got_another_parameter_is_there_once(
+def test_function_with_a_new_parameter_leaves_no_overload(
     upgrade: Upgrade, pg_server: PgServer, fresh_dsn: str, connect: Callable[..., Connection]
 ) -> None:
     before = dump(pg_server.server, fresh_dsn)
@@ -126,7 +126,7 @@ RIGHTS = """
 """
 
 
-def test_rights_that_are_not_given_are_taken_back(
+def test_upgrade_revokes_privileges_that_it_does_not_grant(
     upgrade: Upgrade, pg_server: PgServer, fresh_dsn: str, connect: Callable[..., Connection]
 ) -> None:
     before = dump(pg_server.server, fresh_dsn)
@@ -137,7 +137,7 @@ def test_rights_that_are_not_given_are_taken_back(
     assert dump(pg_server.server, fresh_dsn) == before
 
 
-def test_dump_that_was_restored_without_rights_gets_them_back(
+def test_migrate_restores_privileges_after_a_restore_without_them(
     upgrade: Upgrade, pg_server: PgServer, fresh_dsn: str, connect: Callable[..., Connection]
 ) -> None:
     """What `pg_restore --no-privileges` leaves: the schema is nobody's, and its functions are everybody's."""

@@ -88,7 +88,7 @@ def test_migrate_forgets_everything_when_the_schema_is_dropped(empty_dsn: str) -
     assert rows(empty_dsn, "select count(*) from mdm.aa_job") == [(0,)]
 
 
-def test_b91_four_migrators_at_once_all_succeed(pg_server: PgServer) -> None:
+def test_four_concurrent_migrations_all_succeed(pg_server: PgServer) -> None:
     for _ in range(3):
         with database(pg_server) as dsn:
             children = [
@@ -102,7 +102,7 @@ def test_b91_four_migrators_at_once_all_succeed(pg_server: PgServer) -> None:
             assert rows(dsn, "select count(*) from mdm._yoyo_migration") == [(len(migration_files()),)]
 
 
-def test_b90_killed_migrator_leaves_a_lock_that_the_next_one_breaks(empty_dsn: str) -> None:
+def test_migrate_breaks_the_lock_of_a_killed_migration(empty_dsn: str) -> None:
     child = subprocess.Popen([sys.executable, "-c", STOP_HALFWAY, empty_dsn], stdout=subprocess.PIPE, text=True)
     assert child.stdout is not None
     assert child.stdout.readline() == "halfway\n"
@@ -129,7 +129,7 @@ def is_waited_for(conn: psycopg.Connection[Any]) -> bool:
     return conn.execute(blocked, (conn.info.backend_pid,)).fetchone() == (True,)
 
 
-def test_b91_install_with_psql_waits_for_a_migrator(pg_server: PgServer, empty_dsn: str) -> None:
+def test_psql_install_waits_for_a_running_migration(pg_server: PgServer, empty_dsn: str) -> None:
     with psycopg.connect(empty_dsn, autocommit=True) as other:
         other.execute("select pg_advisory_lock(%s)", (bookkeeping.LOCK_KEY,))
         psql = background(install, pg_server.server, empty_dsn)
@@ -149,7 +149,7 @@ def test_install_with_psql_stops_at_the_first_error(pg_server: PgServer, empty_d
     assert (done.returncode, done.stderr.count("ERROR")) == (3, 1)
 
 
-def test_install_with_psql_does_not_take_a_newer_schema_back(pg_server: PgServer, fresh_dsn: str) -> None:
+def test_psql_install_refuses_to_downgrade(pg_server: PgServer, fresh_dsn: str) -> None:
     newer = schema.SCHEMA_VERSION + 1
     function = f"create or replace function mdm.job_schema_version() returns int language sql as 'select {newer}'"
     with psycopg.connect(fresh_dsn, autocommit=True) as conn:
@@ -182,7 +182,7 @@ def test_migrate_that_meets_a_locked_table_gives_up_and_leaves_all_as_it_was(
         "insert into mdm._yoyo_migration values ('hash', '9999_later', now())",
     ],
 )
-def test_b93_migrate_of_an_older_package_changes_nothing(pg_server: PgServer, fresh_dsn: str, change: str) -> None:
+def test_older_package_refuses_to_migrate_and_changes_nothing(pg_server: PgServer, fresh_dsn: str, change: str) -> None:
     with psycopg.connect(fresh_dsn) as conn:
         conn.execute(change.encode())
         conn.execute("drop view mdm.v_job_dlq")
@@ -194,7 +194,7 @@ def test_b93_migrate_of_an_older_package_changes_nothing(pg_server: PgServer, fr
     assert dump(pg_server.server, fresh_dsn) == before
 
 
-def test_b89_steps_one_at_a_time_into_a_platform_with_an_enum_of_its_own(empty_dsn: str) -> None:
+def test_migrate_extends_the_existing_audit_enum_of_a_platform(empty_dsn: str) -> None:
     with psycopg.connect(empty_dsn) as conn:
         conn.execute("create schema mdm; create type mdm.audit_action as enum ('login', 'job_done')")
     schema.migrate(empty_dsn)
@@ -215,7 +215,7 @@ def plain_owner(server: Server, dbname: str) -> str:
     return make_conninfo(server.dsn(dbname), user="plain")
 
 
-def test_b64_plain_owner_migrates_installs_and_works(own_server: Server) -> None:
+def test_owner_without_superuser_can_install_and_run_jobs(own_server: Server) -> None:
     by_us = plain_owner(own_server, "by_us")
     by_psql = plain_owner(own_server, "by_psql")
     schema.migrate(by_us)
@@ -255,7 +255,7 @@ def test_installers_of_two_databases_grant_the_same_role_at_once(own_server: Ser
         assert observer.execute("select pg_has_role('mdm_indexer', 'mdm_entity_owner', 'usage')").fetchone() == (True,)
 
 
-def test_b64_second_installer_needs_one_grant_where_roles_have_an_admin(own_server: Server) -> None:
+def test_second_installer_is_told_which_grant_it_needs(own_server: Server) -> None:
     schema.migrate(own_server.dsn())  # the superuser made the roles
     dsn = plain_owner(own_server, "second")
     with psycopg.connect(own_server.dsn(), autocommit=True) as conn:

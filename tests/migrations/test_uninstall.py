@@ -17,7 +17,7 @@ def exists(conn, table):
     return value(conn, "select to_regclass(%s) is not null", table)
 
 
-def test_shows_first_and_then_leaves_no_trace(fresh_dsn, connect):
+def test_uninstall_previews_and_then_removes_everything(fresh_dsn, connect):
     conn = connect(dsn=fresh_dsn)
     make_job(conn, "dlq")
     code, output, error = run(fresh_dsn, "uninstall")

@@ -97,7 +97,7 @@ def test_indexes_that_an_earlier_version_built_are_marked_once(pg_server: PgServ
 
 
 @pytest.mark.parametrize("how", ["migrate", "psql"])
-def test_indexer_loses_the_rights_on_the_platform_that_it_had(own_server: Server, how: str) -> None:
+def test_indexer_loses_the_privileges_on_the_platform_that_it_had(own_server: Server, how: str) -> None:
     """Roles belong to the cluster, so on a server of the test's own."""
     with psycopg.connect(own_server.dsn(), autocommit=True) as conn:
         conn.execute("create role mdm_platform; create role mdm_indexer; create role dba createrole login")

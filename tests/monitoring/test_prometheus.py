@@ -83,7 +83,7 @@ def test_promtool_accepts_the_exposition(shown: str, supervised: str, tmp_path: 
     promtool("check", "metrics", cwd=tmp_path, text=shown)
 
 
-def test_exposition_has_exactly_the_names_and_labels_of_s12(shown: str) -> None:
+def test_exposition_has_the_specified_metric_names_and_labels(shown: str) -> None:
     labels = {name: {label for label, _ in found} for name, found in series(shown)}
     assert labels["mdm_jobs_pending"] == {"tenant", "kind"}
     assert labels["mdm_jobs_running"] == {"tenant", "kind"}

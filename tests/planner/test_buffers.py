@@ -124,7 +124,7 @@ def test_counts_fetch_no_row_that_they_do_not_count(huge: Connection) -> None:
     assert pages("select * from mdm.v_job_health") < counted + 1000, "it shows neither the later nor the done ones"
 
 
-def test_a_look_at_the_invariants_costs_as_much_in_a_large_table(make_database: Callable[[], Open]) -> None:
+def test_invariant_check_costs_the_same_in_a_large_table(make_database: Callable[[], Open]) -> None:
     """50,000 done and dead jobs of this hour with their audit rows, and as many pending ones."""
     conn = make_database()()
     conn.execute("alter table mdm.aa_audit_log set (autovacuum_enabled = off)")
@@ -142,7 +142,7 @@ def test_a_look_at_the_invariants_costs_as_much_in_a_large_table(make_database: 
     assert max(pages[1:]) < 1_500 < whole / 2
 
 
-def test_the_history_of_a_job_is_read_from_its_own_time(make_database: Callable[[], Open]) -> None:
+def test_job_history_reads_only_the_audit_rows_of_its_time_span(make_database: Callable[[], Open]) -> None:
     """Also in a session of a login that is no superuser, and where the planner believes that the audit is small."""
     connect = make_database()
     conn = connect()
@@ -202,13 +202,13 @@ def undone(huge: Connection) -> Any:
         yield huge
 
 
-def test_b46_an_empty_handed_claim_costs_a_probe_per_priority(huge: Connection) -> None:
+def test_empty_claim_costs_one_probe_per_priority(huge: Connection) -> None:
     assert cost(huge, [KIND]) <= 20 + 5 * NOT_DUE_PRIORITIES
     assert cost(huge, [KIND], [THROTTLED]) <= 20 + 5 * NOT_DUE_PRIORITIES
     assert cost(huge, ["cleanup_jobs"]) <= 20
 
 
-def test_b46_a_claim_of_the_one_due_job_does_not_see_the_others(undone: Connection) -> None:
+def test_claim_of_the_only_due_job_does_not_read_other_jobs(undone: Connection) -> None:
     enqueue(undone, KIND)
     assert cost(undone, [KIND]) <= 50 + 5 * NOT_DUE_PRIORITIES
     enqueue(undone, "cleanup_jobs")
@@ -217,7 +217,7 @@ def test_b46_a_claim_of_the_one_due_job_does_not_see_the_others(undone: Connecti
     assert cost(undone, [KIND], [THROTTLED]) <= 50 + 5 * NOT_DUE_PRIORITIES
 
 
-def test_b46_a_claim_bound_to_a_tenant_does_not_see_the_others(undone: Connection) -> None:
+def test_claim_for_one_tenant_does_not_read_jobs_of_other_tenants(undone: Connection) -> None:
     idle = TENANTS[-1]
     assert cost(undone, [TWIN], [idle]) <= 20
     assert cost(undone, [TWIN, KIND, FOREIGN], [idle]) <= 30
@@ -227,13 +227,13 @@ def test_b46_a_claim_bound_to_a_tenant_does_not_see_the_others(undone: Connectio
     assert cost(undone, [TWIN], [*TENANTS[:10], idle], limit=10) <= 20 * 10 + 25 * 11
 
 
-def test_b46_a_batch_costs_in_proportion_to_its_size(huge: Connection) -> None:
+def test_claim_cost_is_proportional_to_the_batch_size(huge: Connection) -> None:
     one, many = cost(huge, [TWIN]), cost(huge, [TWIN], limit=500)
     assert one <= 50
     assert many <= one + 500 * 25
 
 
-def test_b46_two_lanes_cost_in_proportion_to_the_batch(huge: Connection) -> None:
+def test_claim_cost_over_several_lanes_is_proportional_to_the_batch_size(huge: Connection) -> None:
     assert cost(huge, [TWIN, FOREIGN, KIND], limit=10) <= 400
 
 
@@ -258,7 +258,7 @@ LIFE: LiteralString = """
 """
 
 
-def test_b45_a_held_snapshot_makes_the_exact_claim_dear_but_not_the_one_with_a_floor(
+def test_floor_keeps_claims_cheap_under_an_old_snapshot(
     make_database: Callable[[], Open],
 ) -> None:
     """20,000 jobs go through while somebody holds a snapshot: dead index entries pile up at the low end."""

@@ -46,7 +46,7 @@ def desk(make_database: Callable[[], Open], request: pytest.FixtureRequest) -> C
 
 
 @pytest.mark.parametrize("job_filter", PAGES, ids=str)
-def test_each_page_of_jobs_costs_as_much_as_it_shows(desk: Connection, job_filter: dict[str, Any]) -> None:
+def test_page_cost_is_proportional_to_the_jobs_shown(desk: Connection, job_filter: dict[str, Any]) -> None:
     """The first page, and one in the middle of the list."""
     before = None
     for _ in range(2):
@@ -56,18 +56,18 @@ def test_each_page_of_jobs_costs_as_much_as_it_shows(desk: Connection, job_filte
         before = Jsonb(found[0]) if found else None
 
 
-def test_the_overview_does_not_count_to_the_end(desk: Connection) -> None:
+def test_overview_stops_counting_at_its_limit(desk: Connection) -> None:
     buffers(desk, "select * from mdm.job_overview(1000)")
     assert buffers(desk, "select * from mdm.job_overview(1000)") <= 6_000
 
 
-def test_the_health_of_a_long_queue_is_read_as_quickly(desk: Connection) -> None:
+def test_health_check_cost_does_not_grow_with_the_queue(desk: Connection) -> None:
     """Beside 300,000 pending jobs; the dead ones are counted."""
     buffers(desk, "select * from mdm.v_job_health")
     assert buffers(desk, "select * from mdm.v_job_health") <= 15_000
 
 
-def test_who_fills_the_queue_is_not_counted_to_the_end(make_database: Callable[[], Open]) -> None:
+def test_tenant_ranking_stops_counting_at_its_limit(make_database: Callable[[], Open]) -> None:
     """A tenant with 100,000 pending jobs, then 200,000, and 30,000 dead ones; as when the table was never vacuumed."""
     connect = make_database()
     conn, monitor = connect(), connect(user="test_mdm_monitor")
@@ -91,7 +91,7 @@ def test_who_fills_the_queue_is_not_counted_to_the_end(make_database: Callable[[
     assert 180_000 < pending < 220_000
 
 
-def test_what_no_index_knows_is_looked_for_in_a_limited_number_of_jobs(desk: Connection) -> None:
+def test_unindexed_filter_scans_a_limited_number_of_jobs(desk: Connection) -> None:
     job_filter = Jsonb({"status": "done", "last_error": "nothing has this"})
     buffers(desk, LIST, job_filter, None)
     assert buffers(desk, LIST, job_filter, None) <= 20_000 * 5

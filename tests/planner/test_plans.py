@@ -68,7 +68,9 @@ def departures(conn: Connection, sessions: Mapping[str, Connection] | None = Non
 
 @pytest.mark.parametrize("statistics", STATISTICS)
 @pytest.mark.parametrize("load", LOADS)
-def test_b46_plans_use_their_indexes(make_database: Callable[[], Open], load: str, statistics: str) -> None:
+def test_plans_use_their_indexes_under_any_statistics(
+    make_database: Callable[[], Open], load: str, statistics: str
+) -> None:
     connect = make_database()
     conn, cached = connect(), connect()
     make_statistics(conn, statistics)
@@ -95,7 +97,7 @@ def test_plans_hold_in_sessions_that_do_one_thing_only(make_database: Callable[[
     assert departures(conn, sessions) == {}
 
 
-def test_life_runs_every_function_that_reads_jobs(make_database: Callable[[], Open]) -> None:
+def test_lifecycle_covers_every_function_that_reads_jobs(make_database: Callable[[], Open]) -> None:
     conn = make_database()()
     conn.execute("set track_functions = 'all'")
     departures(conn)
@@ -136,7 +138,7 @@ def test_functions_that_disable_a_path_disable_jit(conn: Connection) -> None:
     assert found == []
 
 
-def test_watching_sees_a_walk_over_the_table(make_database: Callable[[], Open]) -> None:
+def test_plan_watcher_detects_a_table_scan(make_database: Callable[[], Open]) -> None:
     """The test of the tests: a sequential scan inside a function is seen, and so is what it throws away."""
     conn = make_database()()
     fill(conn, "foreign", 100)

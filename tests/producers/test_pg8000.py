@@ -125,7 +125,7 @@ def test_pg8000_asks_for_the_state(conn: Connection, producer: pg8000.native.Con
     assert rows == [["running", 1]]
 
 
-def test_b24_aware_times_are_the_same_instant_in_every_session(
+def test_aware_times_are_the_same_instant_in_every_time_zone(
     conn: Connection, producer: pg8000.native.Connection
 ) -> None:
     due = datetime(2031, 7, 1, 12, tzinfo=UTC)
@@ -135,7 +135,7 @@ def test_b24_aware_times_are_the_same_instant_in_every_session(
 
 
 @pytest.mark.parametrize("driver", ["pg8000", "psycopg"])
-def test_b24_naive_times_are_read_in_the_sessions_time_zone(
+def test_naive_times_are_read_in_the_session_time_zone(
     conn: Connection,
     connect: Callable[..., Connection],
     producers: Callable[..., pg8000.native.Connection],
@@ -157,7 +157,7 @@ def test_b24_naive_times_are_read_in_the_sessions_time_zone(
         assert job(conn, job_id)["available_at"] == datetime(2031, 7, 1, hour, tzinfo=UTC)
 
 
-def test_pg8000_works_jobs_off_with_arrays_and_intervals(
+def test_pg8000_processes_jobs_with_arrays_and_intervals(
     conn: Connection, producers: Callable[..., pg8000.native.Connection]
 ) -> None:
     """A worker in any language is a loop over a few calls."""
@@ -204,7 +204,7 @@ def test_pg8000_works_jobs_off_with_arrays_and_intervals(
         ({"priority": 2**31}, "22003"),
     ],
 )
-def test_b86_pg8000_errors_carry_their_sqlstate_and_leave_nothing(
+def test_pg8000_errors_have_a_sqlstate_and_store_nothing(
     conn: Connection, producer: pg8000.native.Connection, parameters: Any, code: str
 ) -> None:
     with pytest.raises(pg8000.native.DatabaseError) as raised:
@@ -221,7 +221,7 @@ def test_pg8000_error_names_the_remedy(producer: pg8000.native.Connection) -> No
     assert (error["M"], "set_job_kind" in error["H"]) == ("unknown job kind 'nope'", True)
 
 
-def test_b17_nul_in_an_error_text_is_refused_and_the_job_stays_running(
+def test_error_text_with_nul_is_refused_and_the_job_can_still_be_failed(
     conn: Connection, producers: Callable[..., pg8000.native.Connection]
 ) -> None:
     """The server takes no NUL and says so before anything happens: the text is cleaned before the call."""
@@ -235,7 +235,9 @@ def test_b17_nul_in_an_error_text_is_refused_and_the_job_stays_running(
     assert job(conn, claimed["id"])["last_error"] == "ab"
 
 
-def test_pg8000_lost_lease_is_mj001(conn: Connection, producers: Callable[..., pg8000.native.Connection]) -> None:
+def test_pg8000_reports_a_lost_lease_with_its_sqlstate_and_detail(
+    conn: Connection, producers: Callable[..., pg8000.native.Connection]
+) -> None:
     enqueue(producers())
     claimed = claim_one(conn)
     with pytest.raises(pg8000.native.DatabaseError) as raised:
@@ -243,7 +245,7 @@ def test_pg8000_lost_lease_is_mj001(conn: Connection, producers: Callable[..., p
     assert (sqlstate(raised), raised.value.args[0]["D"]) == ("MJ001", "claimed again")
 
 
-def test_pg8000_producer_may_do_no_more(producer: pg8000.native.Connection) -> None:
+def test_pg8000_producer_has_no_other_privileges(producer: pg8000.native.Connection) -> None:
     with pytest.raises(pg8000.native.DatabaseError) as raised:
         producer.run("select mdm.claim_job('w', '{reindex}')")
     assert sqlstate(raised) == "42501"

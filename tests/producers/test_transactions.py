@@ -102,7 +102,7 @@ def test_options_are_those_of_the_job(conn: Connection) -> None:
         ship_order.options(prioritty=7)  # type: ignore[call-arg]
 
 
-def test_options_and_settings_are_all_that_there_are(conn: Connection) -> None:
+def test_typed_options_and_settings_match_the_sql_functions(conn: Connection) -> None:
     names = value(conn, "select proargnames from pg_proc where oid = to_regproc('mdm.enqueue_job')")
     options = {COLUMNS.get(name, name) for name in Options.__annotations__}
     assert options == {name.removeprefix("p_") for name in names} - {"job_kind", "payload", "actor_principal_id"}

@@ -428,7 +428,7 @@ def test_purge_keeps_a_job_until_the_older_one_of_its_key_is_gone(conn: Connecti
 
 
 @pytest.mark.slow
-def test_life_of_jobs_is_as_the_model_says(conn: Connection, connect: Any) -> None:
+def test_job_lifecycle_matches_the_model(conn: Connection, connect: Any) -> None:
     set_up_kinds(conn)
     producer = connect()
     long = os.environ.get("HYPOTHESIS_PROFILE") == "long"

@@ -37,7 +37,7 @@ def expected(n: int, base: timedelta, cap: timedelta) -> float:
 @example(n=INT_MIN, base=timedelta(microseconds=1), cap=timedelta(microseconds=1), jitter=1.0, random=1.0)
 @example(n=INT_MAX, base=CAP, cap=CAP, jitter=1.0, random=1.0)
 @example(n=40, base=timedelta(seconds=30), cap=timedelta(hours=24), jitter=0.0, random=0.0)
-def test_b19_backoff_is_the_formula_for_every_int(
+def test_backoff_follows_the_formula_for_any_number_of_attempts(
     pure: Pure, n: int, base: timedelta, cap: timedelta, jitter: float, random: float
 ) -> None:
     base = min(base, cap)
@@ -46,7 +46,7 @@ def test_b19_backoff_is_the_formula_for_every_int(
 
 
 @given(n=attempts, base=delays, cap=delays, jitter=fractions, random=fractions)
-def test_b21_jitter_stays_in_its_window(
+def test_jitter_stays_within_its_bounds(
     pure: Pure, n: int, base: timedelta, cap: timedelta, jitter: float, random: float
 ) -> None:
     base = min(base, cap)
@@ -68,7 +68,7 @@ def test_backoff_never_shrinks(pure: Pure, n: int, base: timedelta, cap: timedel
 @example(delay=timedelta(0), cap=timedelta(hours=24))
 @example(delay=timedelta(hours=-1), cap=timedelta(hours=24))
 @example(delay=timedelta(days=365_000), cap=timedelta(hours=24))
-def test_b22_clamp_delay_is_within_zero_and_the_cap(pure: Pure, delay: timedelta | None, cap: timedelta) -> None:
+def test_clamped_delay_is_between_zero_and_the_cap(pure: Pure, delay: timedelta | None, cap: timedelta) -> None:
     clamped = pure("_clamp_delay", delay, cap)
     assert clamped == (None if delay is None else min(max(delay, timedelta(0)), cap))
 

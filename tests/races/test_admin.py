@@ -55,7 +55,7 @@ def act(conn: Connection, function: str, job_id: int) -> str:
         ("stop_job", "stop_job", "MJ004", ["job_dlq", "job_stop"]),
     ],
 )
-def test_b66_the_second_admin_waits_and_meets_what_the_first_left(
+def test_second_admin_action_waits_and_sees_the_result_of_the_first(
     conn: Connection, session: Session, first: str, second: str, code: str | None, seen: list[str]
 ) -> None:
     dead = make_job(conn, "dlq", payload={"a": 1})
@@ -70,7 +70,7 @@ def test_b66_the_second_admin_waits_and_meets_what_the_first_left(
 
 @pytest.mark.parametrize("first", ["replay_job", "discard_job", "stop_job"])
 @pytest.mark.parametrize("second", ["replay_job", "discard_job"])
-def test_b66_the_second_admin_acts_when_the_first_rolls_back(
+def test_second_admin_action_succeeds_when_the_first_rolls_back(
     conn: Connection, session: Session, first: str, second: str
 ) -> None:
     dead = make_job(conn, "dlq")
@@ -83,7 +83,7 @@ def test_b66_the_second_admin_acts_when_the_first_rolls_back(
     assert actions(conn, dead["id"])[2:] == [f"job_{second.removesuffix('_job')}"]
 
 
-def test_b66_of_two_replays_exactly_one_succeeds(conn: Connection, session: Session) -> None:
+def test_exactly_one_of_two_concurrent_replays_succeeds(conn: Connection, session: Session) -> None:
     one, two = session(), session()
     for _ in range(ROUNDS):
         dead = make_job(conn, "dlq")["id"]
@@ -95,7 +95,7 @@ def test_b66_of_two_replays_exactly_one_succeeds(conn: Connection, session: Sess
         act(conn, "discard_job", dead)
 
 
-def test_b66_replay_and_discard_are_one_after_the_other(conn: Connection, session: Session) -> None:
+def test_concurrent_replay_and_discard_are_serialized(conn: Connection, session: Session) -> None:
     """Discard first: replay finds nothing. Replay first: discard deletes the pending job. Never half of both."""
     one, two = session(), session()
     orders = Counter[str]()
@@ -116,7 +116,7 @@ def test_b66_replay_and_discard_are_one_after_the_other(conn: Connection, sessio
     assert sum(orders.values()) == ROUNDS
 
 
-def test_b65_discard_of_a_job_that_is_being_claimed_is_refused(conn: Connection, session: Session) -> None:
+def test_discard_of_a_job_that_is_being_claimed_is_refused(conn: Connection, session: Session) -> None:
     job_id = enqueue(conn)
     worker, admin = session(), session()
     with worker.transaction():
@@ -156,7 +156,7 @@ def cleanup(conn: Connection) -> str:
     return "done"
 
 
-def test_b71_cleanup_returns_at_once_while_another_one_works(conn: Connection, session: Session) -> None:
+def test_cleanup_does_not_wait_for_a_concurrent_cleanup(conn: Connection, session: Session) -> None:
     stale_jobs(conn, 3)
     busy, idle = session(), session(patient=False)
     with busy.transaction():
@@ -167,7 +167,7 @@ def test_b71_cleanup_returns_at_once_while_another_one_works(conn: Connection, s
     assert statuses(conn) == {"pending": 3}
 
 
-def test_b71_three_cleanups_at_once_do_the_work_once(conn: Connection, session: Session) -> None:
+def test_three_concurrent_cleanups_do_the_work_once(conn: Connection, session: Session) -> None:
     sessions = [session() for _ in range(3)]
     for _ in range(10):
         conn.execute("delete from mdm.aa_job")
@@ -178,7 +178,7 @@ def test_b71_three_cleanups_at_once_do_the_work_once(conn: Connection, session: 
         assert recovered == [{"id": id, "recoveries": 1, "last_error": "[stale-claim recovered]"} for id in made]
 
 
-def test_b12_a_cleanup_job_that_died_is_recovered_like_any_other(conn: Connection) -> None:
+def test_crashed_cleanup_job_is_recovered_like_any_other(conn: Connection) -> None:
     job_id = enqueue(conn, "cleanup_jobs", idempotency_key="singleton")
     assert ids(claim(conn, "cleanup_jobs")) == [job_id]
     age(conn, job_id)

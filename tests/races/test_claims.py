@@ -53,7 +53,7 @@ def fill(conn: Connection, kinds: list[str], jobs: int, priorities: int = 1) -> 
 
 
 @pytest.mark.parametrize("limit", [1, 7, 50])
-def test_claim_claim_takes_none_twice(conn: Connection, session: Session, limit: int) -> None:
+def test_concurrent_claims_take_no_job_twice(conn: Connection, session: Session, limit: int) -> None:
     fill(conn, [KIND], 500)
 
     def drain(worker: Connection) -> list[int]:
@@ -74,7 +74,7 @@ def test_claim_claim_takes_none_twice(conn: Connection, session: Session, limit:
 
 @pytest.mark.parametrize("kinds", [[KIND], [KIND, "outbox_dispatch", "cleanup_jobs"]], ids=["one-lane", "lanes"])
 @pytest.mark.parametrize("limit", [1, 5])
-def test_claim_claim_keeps_the_order(conn: Connection, session: Session, kinds: list[str], limit: int) -> None:
+def test_concurrent_claims_keep_the_order(conn: Connection, session: Session, kinds: list[str], limit: int) -> None:
     """In rounds of one claim each: no claim reaches further ahead than claimers x n x 2 places (D16)."""
     fill(conn, kinds, 300, priorities=1 if len(kinds) == 1 else 2)
     place = {id: n for n, id in enumerate(ids(rows(conn, ORDER)), start=1)}
@@ -97,7 +97,7 @@ def test_claim_claim_keeps_the_order(conn: Connection, session: Session, kinds: 
         assert furthest <= n * CLAIMERS * limit + CLAIMERS * limit * 2, f"round {n} took the job at place {furthest}"
 
 
-def test_claim_passes_over_what_another_claim_holds(conn: Connection, session: Session) -> None:
+def test_claim_skips_what_another_claim_holds(conn: Connection, session: Session) -> None:
     fill(conn, [KIND], 5)
     first, second = session(), session(patient=False)
     with first.transaction():
@@ -106,7 +106,7 @@ def test_claim_passes_over_what_another_claim_holds(conn: Connection, session: S
     assert ids(held) + ids(taken) == ids(rows(conn, ORDER))
 
 
-def test_claim_of_several_lanes_passes_over_a_lane_that_is_held(conn: Connection, session: Session) -> None:
+def test_claim_of_several_lanes_skips_a_lane_that_is_held(conn: Connection, session: Session) -> None:
     """The look without locks counts jobs that another claim holds; the lanes are looked at again without them."""
     kinds = [KIND, "outbox_dispatch"]
     fill(conn, kinds, 8)
@@ -124,7 +124,7 @@ FREE: LiteralString = "select id from mdm.aa_job order by priority, available_at
 @pytest.mark.parametrize("floored", [False, True], ids=["exact", "floor"])
 @pytest.mark.parametrize("bound", [False, True], ids=["all", "tenant"])
 @pytest.mark.parametrize("kinds", [[KIND], [KIND, "outbox_dispatch", "cleanup_jobs"]], ids=["one-lane", "lanes"])
-def test_d3_claim_of_a_head_that_runs_alone_locks_no_other_job(
+def test_claim_of_an_isolated_job_locks_no_other_job(
     conn: Connection, session: Session, kinds: list[str], bound: bool, floored: bool
 ) -> None:
     """Recovered jobs stand at the head by the thousand and go one by one: each claim locks what it takes, no batch."""
@@ -141,7 +141,7 @@ def test_d3_claim_of_a_head_that_runs_alone_locks_no_other_job(
 
 
 @pytest.mark.parametrize("kinds", [[KIND], [KIND, "outbox_dispatch", "cleanup_jobs"]], ids=["one-lane", "lanes"])
-def test_d3_claim_ends_before_a_priority_whose_head_runs_alone_without_locking_it(
+def test_claim_stops_before_an_isolated_job_without_locking_it(
     conn: Connection, session: Session, kinds: list[str]
 ) -> None:
     fill(conn, kinds, 12, priorities=2)
@@ -154,7 +154,7 @@ def test_d3_claim_ends_before_a_priority_whose_head_runs_alone_without_locking_i
 
 
 @pytest.mark.parametrize("floored", [False, True], ids=["exact", "floor"])
-def test_d3_claim_beside_a_held_job_that_runs_alone_does_not_reach_the_next_priority(
+def test_claim_keeps_priority_order_past_a_locked_isolated_job(
     conn: Connection, session: Session, floored: bool
 ) -> None:
     """The look finds a head that runs alone, the lock passes over it: what stands behind it still goes first."""
@@ -170,7 +170,7 @@ def test_d3_claim_beside_a_held_job_that_runs_alone_does_not_reach_the_next_prio
     assert ids(claim(second, limit=5, floor=floor)) == in_order[2:]
 
 
-def test_d3_claim_of_several_lanes_beside_a_held_job_that_runs_alone_does_not_reach_the_next_priority(
+def test_claim_of_several_lanes_keeps_priority_order_past_a_locked_isolated_job(
     conn: Connection, session: Session
 ) -> None:
     fill(conn, [KIND], 6, priorities=2)
@@ -193,7 +193,7 @@ def test_claim_reaches_the_next_priority_past_one_that_is_held(conn: Connection,
     assert ids(taken) == ids(rows(conn, ORDER))
 
 
-def test_b43_claim_takes_one_whatever_the_planner_may_not_use(conn: Connection, session: Session) -> None:
+def test_claim_takes_one_job_with_plan_types_disabled(conn: Connection, session: Session) -> None:
     fill(conn, [KIND], 20)
     worker = session()
     for setting in ("hashjoin", "mergejoin", "sort", "material", "hashagg", "memoize", "indexonlyscan"):
@@ -202,7 +202,7 @@ def test_b43_claim_takes_one_whatever_the_planner_may_not_use(conn: Connection, 
     assert statuses(conn) == {"pending": 19, "running": 1}
 
 
-def test_b26_claim_sees_what_became_due_after_its_transaction_began(conn: Connection, session: Session) -> None:
+def test_claim_sees_jobs_that_became_due_after_its_transaction_began(conn: Connection, session: Session) -> None:
     worker = session()
     with worker.transaction():
         worker.execute("select now()")
@@ -212,7 +212,7 @@ def test_b26_claim_sees_what_became_due_after_its_transaction_began(conn: Connec
     assert claimed["claimed_at"] >= claimed["created_at"]
 
 
-def test_b26_times_are_of_the_clock_not_of_the_transaction(conn: Connection, session: Session) -> None:
+def test_timestamps_come_from_the_clock_not_the_transaction_start(conn: Connection, session: Session) -> None:
     worker = session()
     worker.autocommit = False
     [began] = rows(worker, "select now(), clock_timestamp()")
@@ -225,7 +225,7 @@ def test_b26_times_are_of_the_clock_not_of_the_transaction(conn: Connection, ses
 
 
 @pytest.mark.parametrize("level", list(psycopg.IsolationLevel)[2:], ids=lambda level: level.name.lower())
-def test_b39_claim_under_contention_is_40001_and_nothing_half_done(
+def test_serialization_failure_of_a_claim_changes_nothing(
     conn: Connection, session: Session, level: psycopg.IsolationLevel
 ) -> None:
     fill(conn, [KIND], 2)
@@ -244,7 +244,7 @@ def test_b39_claim_under_contention_is_40001_and_nothing_half_done(
     assert statuses(conn) == {"done": 1, "running": 1}
 
 
-def test_b02_equal_worker_names_own_nothing_of_each_other(conn: Connection, session: Session) -> None:
+def test_workers_with_the_same_name_cannot_finish_each_others_jobs(conn: Connection, session: Session) -> None:
     fill(conn, [KIND], 50)
     first, second = session(), session()
     mine, yours = claim(first, limit=25, worker_id="pod/1/x"), claim(second, limit=25, worker_id="pod/1/x")
@@ -259,7 +259,7 @@ def test_b02_equal_worker_names_own_nothing_of_each_other(conn: Connection, sess
     assert statuses(conn) == {"running": 50}
 
 
-def test_claim_skips_an_update_under_way_and_then_takes_the_new_payload(conn: Connection, session: Session) -> None:
+def test_claim_skips_an_update_in_progress_and_then_takes_the_new_payload(conn: Connection, session: Session) -> None:
     job_id = enqueue(conn, payload={"n": 1}, idempotency_key="k")
     producer, worker = session(), session(patient=False)
     with producer.transaction():
@@ -301,7 +301,7 @@ def end_by_replay(worker: Connection, claimed: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("end", [end_by_failure, end_by_release, end_by_recovery, end_by_replay])
-def test_claim_retires_an_older_generation_that_went_back_beside_an_uncommitted_newer_one(
+def test_claim_supersedes_an_older_generation_released_beside_an_uncommitted_newer_one(
     conn: Connection, session: Session, end: Callable[[Connection, dict[str, Any]], Any]
 ) -> None:
     older, newer = make_superseded(conn, session, end)
@@ -314,9 +314,7 @@ def test_claim_retires_an_older_generation_that_went_back_beside_an_uncommitted_
 
 
 @pytest.mark.parametrize("limit", [1, 5])
-def test_claim_that_retires_a_job_that_runs_alone_does_not_come_back_empty(
-    conn: Connection, session: Session, limit: int
-) -> None:
+def test_claim_that_supersedes_an_isolated_job_is_not_empty(conn: Connection, session: Session, limit: int) -> None:
     """Only no row means an empty queue (D3): the retired head must not end the claim."""
     older, newer = make_superseded(conn, session, end_by_recovery)
     conn.execute("update mdm.aa_job set run_alone = true where id = %s", (older,))
@@ -326,7 +324,7 @@ def test_claim_that_retires_a_job_that_runs_alone_does_not_come_back_empty(
 
 @pytest.mark.parametrize("floored", [False, True], ids=["exact", "floor"])
 @pytest.mark.parametrize("kinds", [[KIND], [KIND, "outbox_dispatch"]], ids=["one-lane", "lanes"])
-def test_claim_that_retires_a_job_that_runs_alone_takes_what_it_hid(
+def test_claim_that_supersedes_an_isolated_job_takes_the_jobs_behind_it(
     conn: Connection, session: Session, kinds: list[str], floored: bool
 ) -> None:
     """The retired job was the only one to be locked in its lane, and in the other lane all is held."""
@@ -341,7 +339,7 @@ def test_claim_that_retires_a_job_that_runs_alone_takes_what_it_hid(
         assert ids(claim(second, *kinds, limit=5, floor=floor)) == [newer]
 
 
-def test_claim_retires_a_job_that_runs_alone_in_the_middle_of_a_batch(conn: Connection, session: Session) -> None:
+def test_claim_supersedes_an_isolated_job_in_the_middle_of_a_batch(conn: Connection, session: Session) -> None:
     older, newer = make_superseded(conn, session, end_by_recovery)
     first = enqueue(conn, available_at=datetime(1990, 1, 1, tzinfo=UTC))
     conn.execute("update mdm.aa_job set run_alone = true where id = %s", (older,))
@@ -414,7 +412,7 @@ LIVE: LiteralString = """
 
 @pytest.mark.parametrize("floored", [False, True], ids=["exact", "floor"])
 @pytest.mark.slow
-def test_d3_claim_is_empty_only_when_nothing_is_free(conn: Connection, session: Session, floored: bool) -> None:
+def test_claim_is_empty_only_when_no_job_is_claimable(conn: Connection, session: Session, floored: bool) -> None:
     """Whatever runs alone, is superseded, or is held by another session: no row tells a runner that it may end."""
     random = Random(0)
     first, second = session(), session(patient=False)

@@ -82,7 +82,7 @@ PLURAL: list[End] = [finish_many, release_many]
 
 
 @pytest.mark.parametrize("end", SINGULAR + PLURAL)
-def test_recover_skips_a_job_whose_end_is_under_way(conn: Connection, session: Session, end: End) -> None:
+def test_recover_skips_a_job_whose_end_is_in_progress(conn: Connection, session: Session, end: End) -> None:
     claimed = running(conn)
     worker, healer = session(), session(patient=False)
     with worker.transaction():
@@ -95,7 +95,7 @@ def test_recover_skips_a_job_whose_end_is_under_way(conn: Connection, session: S
 
 
 @pytest.mark.parametrize("end", SINGULAR)
-def test_end_waits_for_a_recovery_under_way_and_is_lost(conn: Connection, session: Session, end: End) -> None:
+def test_end_waits_for_a_recovery_in_progress_and_is_lost(conn: Connection, session: Session, end: End) -> None:
     claimed = running(conn)
     healer, worker = session(), session()
     with healer.transaction():
@@ -125,7 +125,7 @@ def test_an_end_that_waited_and_its_audit_row_tell_the_same_time(conn: Connectio
 
 
 @pytest.mark.parametrize("end", PLURAL)
-def test_plural_end_is_refused_row_by_row_after_a_recovery(conn: Connection, session: Session, end: End) -> None:
+def test_bulk_end_skips_recovered_jobs_row_by_row(conn: Connection, session: Session, end: End) -> None:
     claimed = running(conn)
     healer, worker = session(), session()
     with healer.transaction():
@@ -160,9 +160,7 @@ def test_lost_finish_takes_the_writes_of_its_transaction_with_it(conn: Connectio
 
 
 @pytest.mark.parametrize("end", SINGULAR)
-def test_b01_b03_the_late_first_owner_changes_nothing_for_the_second(
-    conn: Connection, session: Session, end: End
-) -> None:
+def test_worker_that_lost_its_lease_cannot_affect_the_new_owner(conn: Connection, session: Session, end: End) -> None:
     first, second = session(), session()
     enqueue(conn)
     zombie = claim_one(first, worker_id="w1")
@@ -184,7 +182,9 @@ def test_b01_b03_the_late_first_owner_changes_nothing_for_the_second(
     assert violations(conn) == {}
 
 
-def test_zombies_finish_under_repeatable_read_is_40001(conn: Connection, session: Session) -> None:
+def test_finish_after_recovery_is_a_serialization_failure_under_repeatable_read(
+    conn: Connection, session: Session
+) -> None:
     claimed = running(conn)
     worker = session()
     worker.isolation_level = IsolationLevel.REPEATABLE_READ
@@ -202,7 +202,7 @@ def test_zombies_finish_under_repeatable_read_is_40001(conn: Connection, session
 
 
 @pytest.mark.parametrize("end", SINGULAR + PLURAL)
-def test_extend_passes_over_an_end_under_way_and_calls_it_alive(conn: Connection, session: Session, end: End) -> None:
+def test_extend_skips_an_end_in_progress_and_calls_it_alive(conn: Connection, session: Session, end: End) -> None:
     claimed = running(conn)
     worker, heartbeat = session(), session(patient=False)
     with worker.transaction():
@@ -212,7 +212,7 @@ def test_extend_passes_over_an_end_under_way_and_calls_it_alive(conn: Connection
     assert job(conn, claimed["id"])["heartbeat_at"] is None
 
 
-def test_extend_beside_a_recovery_under_way_learns_of_it_after_its_commit(conn: Connection, session: Session) -> None:
+def test_extend_beside_a_recovery_in_progress_learns_of_it_after_its_commit(conn: Connection, session: Session) -> None:
     claimed = running(conn)
     healer, heartbeat = session(), session(patient=False)
     with healer.transaction():
@@ -221,7 +221,7 @@ def test_extend_beside_a_recovery_under_way_learns_of_it_after_its_commit(conn: 
     assert not extend(heartbeat, claimed)
 
 
-def test_recover_passes_over_a_heartbeat_under_way(conn: Connection, session: Session) -> None:
+def test_recover_skips_a_heartbeat_in_progress(conn: Connection, session: Session) -> None:
     claimed = running(conn)
     heartbeat, healer = session(), session(patient=False)
     with heartbeat.transaction():
@@ -269,7 +269,7 @@ def test_check_lease_and_finish_share_a_transaction(conn: Connection, session: S
     assert status(conn, claimed["id"]) == "done"
 
 
-def test_check_lease_of_a_zombie_aborts_its_chunk(conn: Connection, session: Session) -> None:
+def test_check_lease_with_a_lost_lease_aborts_its_chunk(conn: Connection, session: Session) -> None:
     claimed = running(conn)
     zombie = session()
     recover(conn)
@@ -282,7 +282,7 @@ def test_check_lease_of_a_zombie_aborts_its_chunk(conn: Connection, session: Ses
     assert conn.execute("select count(*) from mdm.aa_tenant").fetchone() == (0,)
 
 
-def test_check_lease_waits_for_a_recovery_under_way(conn: Connection, session: Session) -> None:
+def test_check_lease_waits_for_a_recovery_in_progress(conn: Connection, session: Session) -> None:
     claimed = running(conn)
     healer, zombie = session(), session()
     with healer.transaction():
@@ -293,7 +293,7 @@ def test_check_lease_waits_for_a_recovery_under_way(conn: Connection, session: S
         result(late)
 
 
-def test_b65_stop_waits_for_a_chunk_and_the_next_one_aborts(conn: Connection, session: Session) -> None:
+def test_stop_waits_for_the_open_chunk_and_aborts_the_next(conn: Connection, session: Session) -> None:
     claimed = running(conn)
     chunk, admin = session(), session()
     with chunk.transaction():
@@ -322,7 +322,7 @@ def test_stop_first_then_the_end_is_lost(conn: Connection, session: Session, end
     assert actions(conn, claimed["id"]) == ["job_enqueued", "job_stop"]
 
 
-def test_stop_waits_for_a_finish_under_way_and_is_refused(conn: Connection, session: Session) -> None:
+def test_stop_waits_for_a_finish_in_progress_and_is_refused(conn: Connection, session: Session) -> None:
     claimed = running(conn)
     worker, admin = session(), session()
     with worker.transaction():

@@ -60,7 +60,7 @@ def pair(row: Row) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize(("on_conflict", "outcome", "n"), [("ignore", "existing", 1), ("update", "updated", 2)])
-def test_b31_the_second_producer_gets_the_id_that_the_first_commits(
+def test_concurrent_enqueue_of_a_key_returns_the_job_that_commits_first(
     conn: Connection, session: Session, on_conflict: str, outcome: str, n: int
 ) -> None:
     first, second = session(), session()
@@ -76,7 +76,7 @@ def test_b31_the_second_producer_gets_the_id_that_the_first_commits(
 
 
 @pytest.mark.parametrize("on_conflict", ["ignore", "update"])
-def test_b32_the_second_producer_makes_the_job_when_the_first_rolls_back(
+def test_concurrent_enqueue_of_a_key_inserts_when_the_first_rolls_back(
     conn: Connection, session: Session, on_conflict: str
 ) -> None:
     first, second = session(), session()
@@ -93,7 +93,7 @@ def test_b32_the_second_producer_makes_the_job_when_the_first_rolls_back(
 
 @pytest.mark.parametrize("function", ["enqueue_job", "enqueue_jobs"])
 @pytest.mark.parametrize("on_conflict", ["ignore", "update"])
-def test_b31_many_producers_of_one_key_all_get_its_id(
+def test_concurrent_producers_of_one_key_get_the_same_job_id(
     conn: Connection, session: Session, function: str, on_conflict: str
 ) -> None:
     producers = [session() for _ in range(4)]
@@ -299,7 +299,7 @@ def test_update_beside_an_open_purge_makes_a_job_that_survives_it(conn: Connecti
     assert status(conn, new) == "pending"
 
 
-def test_purge_passes_over_what_is_being_replayed(conn: Connection, session: Session) -> None:
+def test_purge_skips_what_is_being_replayed(conn: Connection, session: Session) -> None:
     make_kind(conn, KIND, retention_dlq="1 second")
     dead = make_job(conn, "dlq")
     conn.execute("update mdm.aa_job set completed_at = '2000-01-01'")
@@ -327,7 +327,7 @@ def test_two_purges_share_the_work(conn: Connection, session: Session) -> None:
 # -- keys
 
 
-def test_b35_keys_are_scoped_by_tenant_and_kind(conn: Connection) -> None:
+def test_idempotency_keys_are_scoped_by_tenant_and_kind(conn: Connection) -> None:
     one, two = make_tenant(conn), make_tenant(conn)
     make_kind(conn, "c")
     make_kind(conn, "b:c")
@@ -369,19 +369,19 @@ def xids_used(conn: Connection, worker: Connection, act: Callable[[], Any], want
 
 
 @pytest.mark.parametrize("on_conflict", ["ignore", "update"])
-def test_b121_enqueue_with_keys_uses_no_subtransactions(conn: Connection, session: Session, on_conflict: str) -> None:
+def test_enqueue_with_keys_uses_no_subtransactions(conn: Connection, session: Session, on_conflict: str) -> None:
     producer = session()
     assert xids_used(conn, producer, lambda: producer.execute(ENQUEUE, (KIND, on_conflict))) <= 1
 
 
-def test_b121_ignored_enqueues_use_no_transaction_id(conn: Connection, session: Session) -> None:
+def test_ignored_enqueues_use_no_transaction_id(conn: Connection, session: Session) -> None:
     producer = session()
     producer.execute(ENQUEUE, (KIND, "ignore"))
     assert xids_used(conn, producer, lambda: producer.execute(ENQUEUE, (KIND, "ignore")), wanted=0) == 0
 
 
 @pytest.mark.parametrize("end", [finish, fail, release])
-def test_b121_ends_use_no_subtransactions(
+def test_ending_jobs_uses_no_subtransactions(
     conn: Connection, session: Session, end: Callable[[Connection, Row], Any]
 ) -> None:
     for _ in range(100):

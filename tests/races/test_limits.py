@@ -93,7 +93,7 @@ def work(conn: Connection, over: Event, seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_limits_hold_at_every_moment_and_everybody_runs(conn: Connection, session: Session) -> None:
+def test_limits_always_hold_and_every_job_runs(conn: Connection, session: Session) -> None:
     make_kind(conn, KIND, max_running_per_tenant=2, max_attempts=1000)
     make_kind(conn, OTHER, max_running=3, max_attempts=1000)
     tenants = [make_tenant(conn) for _ in range(3)]
@@ -199,7 +199,7 @@ def test_claim_does_not_overtake_a_job_of_its_lock_key_that_somebody_holds(conn:
 
 
 @pytest.mark.parametrize("how", [how for how in ENDS if how != "recover_stale_jobs"])
-def test_end_waits_for_a_claim_that_puts_the_next_job_aside(conn: Connection, session: Session, how: str) -> None:
+def test_completion_waits_for_a_claim_that_parks_the_next_job(conn: Connection, session: Session, how: str) -> None:
     """It would not see that job, and nobody would wake it."""
     _, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
     running = claim_one(conn)
@@ -213,7 +213,7 @@ def test_end_waits_for_a_claim_that_puts_the_next_job_aside(conn: Connection, se
     assert ids(claim(conn)) == [second]
 
 
-def test_end_that_may_not_wait_is_told_again(conn: Connection, session: Session) -> None:
+def test_completion_that_cannot_wait_is_retried(conn: Connection, session: Session) -> None:
     """The runner gives up after a moment (lock_timeout) and tells the end once more: nothing is half done."""
     enqueue_many(conn, KIND, 3)
     make_kind(conn, KIND, max_running_per_tenant=1)
@@ -227,7 +227,7 @@ def test_end_that_may_not_wait_is_told_again(conn: Connection, session: Session)
     assert len(claim(conn, limit=5)) == 1
 
 
-def test_claim_that_is_killed_leaves_nobody_asleep(conn: Connection, session: Session) -> None:
+def test_killed_claim_leaves_no_job_parked(conn: Connection, session: Session) -> None:
     first, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
     claimer = session(autocommit=False)
     assert ids(claim(claimer)) == [first]

@@ -59,7 +59,7 @@ def recover_undone(conn: Connection) -> dict[int, str]:
 
 @pytest.mark.parametrize("other", ["extend_jobs", "release_jobs", "finish_jobs"])
 @pytest.mark.slow
-def test_b41_plural_calls_in_opposite_order_do_not_deadlock(conn: Connection, session: Session, other: str) -> None:
+def test_bulk_calls_in_opposite_order_do_not_deadlock(conn: Connection, session: Session, other: str) -> None:
     job_ids, lease_nos = claimed_batch(conn)
     first, second, healer = session(), session(), session()
     for _ in range(ROUNDS):
@@ -77,9 +77,7 @@ def test_b41_plural_calls_in_opposite_order_do_not_deadlock(conn: Connection, se
 
 
 @pytest.mark.parametrize("other", ["release_jobs", "finish_jobs", *REQUIRED])
-def test_b41_rows_are_locked_in_the_order_of_id_whatever_the_arguments(
-    conn: Connection, session: Session, other: str
-) -> None:
+def test_bulk_calls_lock_rows_in_id_order(conn: Connection, session: Session, other: str) -> None:
     """With the row in the middle held, both calls queue up behind it instead of each other."""
     job_ids, lease_nos = claimed_batch(conn, 3)
     holder, first, second = session(), session(), session()
@@ -114,7 +112,7 @@ def test_stops_and_ends_of_limited_jobs_do_not_deadlock(conn: Connection, sessio
     assert statuses(conn) == {"running": BATCH}
 
 
-def test_b41_recovery_against_finishes_in_one_transaction(conn: Connection, session: Session) -> None:
+def test_recovery_does_not_deadlock_with_finishes_in_one_transaction(conn: Connection, session: Session) -> None:
     job_ids, lease_nos = claimed_batch(conn, 2)
     worker, healer = session(), session()
 
@@ -131,7 +129,7 @@ def test_b41_recovery_against_finishes_in_one_transaction(conn: Connection, sess
     assert statuses(conn) == {"running": 2}
 
 
-def test_b41_recovery_passes_over_the_half_that_is_being_finished(conn: Connection, session: Session) -> None:
+def test_recovery_skips_only_the_jobs_that_are_being_finished(conn: Connection, session: Session) -> None:
     job_ids, lease_nos = claimed_batch(conn, 2)
     worker, healer = session(), session(patient=False)
     with worker.transaction():
@@ -178,7 +176,9 @@ def test_enqueue_jobs_of_equal_keys_in_opposite_order_do_not_deadlock(
 
 
 @pytest.mark.parametrize("function", ["finish_jobs", "release_jobs", *REQUIRED])
-def test_plural_end_of_a_zombie_does_not_wait_for_a_producer(conn: Connection, session: Session, function: str) -> None:
+def test_bulk_end_with_a_lost_lease_does_not_wait_for_a_producer(
+    conn: Connection, session: Session, function: str
+) -> None:
     """Its jobs are pending again and an `update` that stays open holds one: nothing of the zombie's is locked, so
     the producer, who goes by key and not by id, cannot deadlock with it either."""
     first, second = enqueue(conn, idempotency_key="b"), enqueue(conn, idempotency_key="a")
@@ -194,7 +194,7 @@ def test_plural_end_of_a_zombie_does_not_wait_for_a_producer(conn: Connection, s
 
 
 @pytest.mark.parametrize("end", [finish, fail, release])
-def test_end_of_a_zombie_does_not_wait_for_a_producer(
+def test_end_with_a_lost_lease_does_not_wait_for_a_producer(
     conn: Connection, session: Session, end: Callable[[Connection, Row], Any]
 ) -> None:
     job_id = enqueue(conn, idempotency_key="k")

@@ -46,7 +46,7 @@ def running(conn: Connection, job_kind: str = KIND, jobs: int = 1, by: timedelta
     return made
 
 
-def test_b06_each_kind_has_its_own_time_limit(conn: Connection) -> None:
+def test_recovery_uses_the_stale_ttl_of_each_kind(conn: Connection) -> None:
     make_kind(conn, "short", stale_ttl="60 seconds")
     make_kind(conn, "long", stale_ttl="1 hour")
     [short] = running(conn, "short", by=timedelta(minutes=10))
@@ -55,7 +55,7 @@ def test_b06_each_kind_has_its_own_time_limit(conn: Connection) -> None:
     assert status(conn, long) == "running"
 
 
-def test_b08_legal_long_jobs_hide_no_stuck_one(conn: Connection) -> None:
+def test_jobs_within_a_long_ttl_do_not_hide_a_stale_job(conn: Connection) -> None:
     make_kind(conn, "long", stale_ttl="1 hour")
     make_kind(conn, "short", stale_ttl="1 minute")
     running(conn, "long", jobs=10, by=timedelta(minutes=30))
@@ -63,7 +63,7 @@ def test_b08_legal_long_jobs_hide_no_stuck_one(conn: Connection) -> None:
     assert recover(conn, limit=10) == {stuck: "pending"}
 
 
-def test_b10_a_superseded_job_ends_and_the_others_are_recovered(conn: Connection) -> None:
+def test_recovery_completes_a_superseded_job_and_recovers_the_others(conn: Connection) -> None:
     superseded = enqueue(conn, payload={"n": 1}, idempotency_key="k")
     claim_one(conn)
     newer = enqueue(conn, payload={"n": 2}, idempotency_key="k", on_conflict="update")
@@ -78,7 +78,7 @@ def test_b10_a_superseded_job_ends_and_the_others_are_recovered(conn: Connection
 
 
 @pytest.mark.parametrize("jobs", [1, 3])
-def test_b10_a_row_that_cannot_be_written_stops_no_other(
+def test_unwritable_row_does_not_stop_the_recovery_of_others(
     fresh_dsn: str, connect: Callable[..., Connection], jobs: int
 ) -> None:
     conn = connect(dsn=fresh_dsn)
@@ -103,7 +103,7 @@ def test_b10_a_row_that_cannot_be_written_stops_no_other(
     assert violations(conn) == {}
 
 
-def test_b14_a_killer_is_dead_after_its_attempts(conn: Connection) -> None:
+def test_poison_job_is_dead_after_max_attempts(conn: Connection) -> None:
     job_id = enqueue(conn, max_attempts=3)
     for outcome in ("pending", "pending", "dlq"):
         assert ids(claim(conn)) == [job_id]
@@ -115,7 +115,7 @@ def test_b14_a_killer_is_dead_after_its_attempts(conn: Connection) -> None:
     assert actions(conn, job_id) == ["job_enqueued", "job_dlq"]
 
 
-def test_b14_a_killer_in_a_batch_costs_its_neighbours_nothing(conn: Connection) -> None:
+def test_poison_job_does_not_use_other_jobs_attempts(conn: Connection) -> None:
     """Fifty jobs of one claim and one kills whoever runs it: one in the DLQ after max_attempts + 1 claims, 49 done."""
     made = [enqueue(conn, max_attempts=3) for _ in range(50)]
     killer = made[20]
@@ -145,7 +145,7 @@ def test_recovered_jobs_run_alone_also_after_a_failure(conn: Connection) -> None
 
 
 @pytest.mark.slow
-def test_b13_a_sweep_that_a_crash_interrupts_is_done_whole_by_the_next(own_server: Server) -> None:
+def test_recovery_interrupted_by_a_server_crash_is_redone_in_full(own_server: Server) -> None:
     dsn = own_server.dsn()
     schema.migrate(dsn)
     with psycopg.connect(dsn, autocommit=True, options="-c synchronous_commit=on") as conn:

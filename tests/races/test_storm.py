@@ -132,7 +132,7 @@ TENANT = "00000000-0000-0000-0000-00000000000a"
 
 
 @pytest.mark.slow
-def test_b69_storm_ends_with_every_job_ended_once(conn: Connection, session: Session) -> None:
+def test_every_job_ends_exactly_once_under_concurrent_claims_and_recovery(conn: Connection, session: Session) -> None:
     conn.execute("insert into mdm.aa_tenant (id) values (%s)", (TENANT,))
     storm = Storm()
     claimers = [background(work, session(), storm, seed) for seed in range(CLAIMERS)]

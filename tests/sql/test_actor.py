@@ -114,7 +114,7 @@ def unknown(conn: Connection) -> UUID:
 
 @pytest.mark.parametrize("who", ["given", "mapped", "given and mapped", "unknown"])
 @pytest.mark.parametrize(("act", "role"), ACTS, ids=lambda value: getattr(value, "__name__", value))
-def test_d11_audit_row_names_the_actor_and_the_login(
+def test_audit_row_names_the_actor_and_the_login(
     conn: Connection, connect: Callable[..., Connection], act: Act, role: str, who: str
 ) -> None:
     expected = uuid4() if "given" in who else unknown(conn)
@@ -129,9 +129,7 @@ def test_d11_audit_row_names_the_actor_and_the_login(
     assert (row["actor_principal_id"], row["session_role"]) == (expected, f"test_{role}")
 
 
-def test_d11_actor_of_what_recovery_and_retention_do_is_the_login(
-    conn: Connection, connect: Callable[..., Connection]
-) -> None:
+def test_recovery_and_purge_are_audited_under_the_login(conn: Connection, connect: Callable[..., Connection]) -> None:
     worker = connect(role="mdm_worker")
     dead = make_job(conn, "running", max_attempts=1)["id"]
     age(conn, dead)
@@ -145,7 +143,7 @@ def test_d11_actor_of_what_recovery_and_retention_do_is_the_login(
     ]
 
 
-def test_d11_set_role_changes_nothing(conn: Connection) -> None:
+def test_audit_ignores_set_role(conn: Connection) -> None:
     """The fact is the login, not the role that the session plays."""
     conn.execute("set role mdm_owner")
     job_id = enqueue(conn)
@@ -153,13 +151,13 @@ def test_d11_set_role_changes_nothing(conn: Connection) -> None:
     assert audit(conn, job_id)[0]["session_role"] == conn.info.user
 
 
-def test_d11_settings_of_the_session_name_nobody(conn: Connection) -> None:
+def test_session_settings_cannot_name_the_actor(conn: Connection) -> None:
     for name in ("mdm.actor", "app.current_user", "mdm.actor_principal_id"):
         conn.execute("select set_config(%s, %s, false)", (name, str(uuid4())))
     assert audit(conn, enqueue(conn))[0]["actor_principal_id"] == unknown(conn)
 
 
-def test_d11_missing_unknown_principal_is_no_error(conn: Connection) -> None:
+def test_audit_works_without_the_unknown_principal(conn: Connection) -> None:
     conn.execute("delete from mdm.aa_principal")
     job_id = enqueue(conn)
     claimed = claim_one(conn)
@@ -167,7 +165,7 @@ def test_d11_missing_unknown_principal_is_no_error(conn: Connection) -> None:
     assert [row["actor_principal_id"] for row in audit(conn, job_id)] == [None, None]
 
 
-def test_d11_two_principals_of_one_login_are_no_error(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_audit_works_with_two_principals_for_one_login(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     """A platform's own table of principals may have no unique names (D20)."""
     conn = connect(dsn=fresh_dsn)
     conn.execute("alter table mdm.aa_principal drop constraint aa_principal_role_name_key")

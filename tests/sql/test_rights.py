@@ -177,12 +177,14 @@ FUNCTIONS = """
 
 
 @roles
-def test_b61_role_may_execute_exactly_this(conn: Connection, nobody: None, role: str) -> None:
+def test_each_role_has_exactly_its_execute_privileges(conn: Connection, nobody: None, role: str) -> None:
     assert {row["proname"] for row in rows(conn, FUNCTIONS, login(role)) if row["allowed"]} == MAY_EXECUTE[role]
 
 
 @roles
-def test_b61_calls_are_refused_but_these(conn: Connection, as_role: Callable[[str], Connection], role: str) -> None:
+def test_calls_without_the_privilege_are_refused(
+    conn: Connection, as_role: Callable[[str], Connection], role: str
+) -> None:
     """Every function is called, with NULLs: whoever may not, is told 42501; whoever may, anything but that.
 
     Triggers cannot be called by anybody.
@@ -200,7 +202,7 @@ def test_b61_calls_are_refused_but_these(conn: Connection, as_role: Callable[[st
     assert {row["proname"] for row in functions} - refused == MAY_EXECUTE[role]
 
 
-def test_b61_without_usage_of_the_schema_even_the_version_is_refused(
+def test_login_without_schema_usage_cannot_read_the_version(
     fresh_dsn: str, nobody: None, connect: Callable[..., Connection]
 ) -> None:
     with pytest.raises(psycopg.errors.InsufficientPrivilege):
@@ -219,7 +221,7 @@ RELATIONS = """
 
 
 @roles
-def test_b61_no_role_reaches_a_table_and_views_are_read_by_these(conn: Connection, nobody: None, role: str) -> None:
+def test_roles_can_read_only_their_views_and_no_job_table(conn: Connection, nobody: None, role: str) -> None:
     allowed = rows(conn, RELATIONS, login(role), login(role))
     views = {(row["relname"], row["privilege"]) for row in allowed if row["is_view"]}
     tables = {row["relname"] for row in allowed if not row["is_view"]}
@@ -247,7 +249,7 @@ STATEMENTS = [
 
 @roles
 @pytest.mark.parametrize("statement", STATEMENTS)
-def test_b61_table_statements_are_refused(
+def test_direct_table_access_is_refused(
     conn: Connection, as_role: Callable[[str], Connection], role: str, statement: str
 ) -> None:
     enqueue(conn)
@@ -257,7 +259,9 @@ def test_b61_table_statements_are_refused(
     assert value(conn, "select count(*) from mdm.aa_job") == 1
 
 
-def test_b61_members_of_several_roles_can_do_both(conn: Connection, as_role: Callable[[str], Connection]) -> None:
+def test_documented_roles_suffice_for_the_whole_job_lifecycle(
+    conn: Connection, as_role: Callable[[str], Connection]
+) -> None:
     """The roles alone carry a job through its life: nothing needs the installer (B64)."""
     producer, worker, admin, monitor = map(as_role, ("mdm_producer", "mdm_worker", "mdm_admin", "mdm_monitor"))
     job_id = enqueue(producer, payload={"a": 1}, idempotency_key="k")
@@ -304,7 +308,7 @@ def trapped(fresh_dsn: str, connect: Callable[..., Connection]) -> Iterator[Call
     assert owner.execute("select from evil.aa_job union all select from evil.aa_audit_log").fetchall() == []
 
 
-def test_b62_traps_spring(trapped: Callable[..., Connection]) -> None:
+def test_search_path_traps_fire_when_used(trapped: Callable[..., Connection]) -> None:
     caller = trapped("mdm_worker")
     for expression in ("clock_timestamp()", "lower('A')", "1 < 2", "'a'::text = 'b'::text", "now() + interval '1 h'"):
         with pytest.raises(psycopg.Error) as raised:
@@ -315,7 +319,7 @@ def test_b62_traps_spring(trapped: Callable[..., Connection]) -> None:
     assert raised.value.sqlstate == "EV001"
 
 
-def test_b62_the_callers_objects_are_never_used(trapped: Callable[..., Connection]) -> None:
+def test_functions_never_use_objects_from_the_callers_search_path(trapped: Callable[..., Connection]) -> None:
     """A whole life of jobs by every function, called by logins whose search path leads to traps."""
     conn = trapped()
     producer, worker, admin = map(trapped, ("mdm_producer", "mdm_worker", "mdm_admin"))
@@ -390,7 +394,7 @@ def test_b62_the_callers_objects_are_never_used(trapped: Callable[..., Connectio
     assert violations(conn) == {}
 
 
-def test_b62_redaction_cannot_be_talked_away(trapped: Callable[..., Connection]) -> None:
+def test_search_path_cannot_bypass_redaction(trapped: Callable[..., Connection]) -> None:
     """_redact runs with the rights of the reader, but not with his operators."""
     conn, monitor = trapped(), trapped("mdm_monitor")
     call(conn, "set_job_kind", job_kind="reindex", settings={"redact": ["secret"]})
@@ -398,7 +402,7 @@ def test_b62_redaction_cannot_be_talked_away(trapped: Callable[..., Connection])
     assert monitor.execute("select payload from mdm.v_job_dlq").fetchall() == [({"secret": "[redacted]"},)]
 
 
-def test_b62_cleanup_is_not_misled(trapped: Callable[..., Connection]) -> None:
+def test_cleanup_ignores_the_callers_search_path(trapped: Callable[..., Connection]) -> None:
     """cleanup_jobs has no path of its own (it commits), and names every operator and function in full."""
     conn, worker = trapped(), trapped("mdm_worker")
     claimed = make_job(conn, "running")
@@ -410,7 +414,7 @@ def test_b62_cleanup_is_not_misled(trapped: Callable[..., Connection]) -> None:
 # ---- B64: nothing relies on the schema public
 
 
-def test_b64_works_without_rights_on_the_schema_public(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_jobs_run_without_privileges_on_the_public_schema(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     owner = connect(dsn=fresh_dsn)
     owner.execute("revoke all on schema public from public")
     producer, worker = connect(dsn=fresh_dsn, role="mdm_producer"), connect(dsn=fresh_dsn, role="mdm_worker")

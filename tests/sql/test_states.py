@@ -197,7 +197,7 @@ lost_leases = pytest.mark.parametrize(
     [("finish_job", {}), ("fail_job", {"error": "late"}), ("release_job", {}), ("check_lease", {})],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_b01_b03_lost_lease_is_refused_and_changes_nothing(
+def test_call_with_a_lost_lease_is_refused_and_changes_nothing(
     conn: Connection, situation: Callable[[Connection], tuple[int, int]], detail: str, function: str, more: Row
 ) -> None:
     job_id, lease_no = situation(conn)
@@ -209,7 +209,7 @@ def test_b01_b03_lost_lease_is_refused_and_changes_nothing(
 
 @lost_leases
 @pytest.mark.parametrize("function", ["finish_jobs", "release_jobs", "extend_jobs"])
-def test_b03_lost_lease_is_passed_over_by_the_plural_calls(
+def test_bulk_calls_skip_a_lost_lease(
     conn: Connection, situation: Callable[[Connection], tuple[int, int]], detail: str, function: str
 ) -> None:
     job_id, lease_no = situation(conn)
@@ -280,9 +280,7 @@ def test_running_job_obeys_its_own_lease(
         ("extend_jobs", {"heartbeat_at": SOME}, []),
     ],
 )
-def test_running_job_obeys_its_own_lease_in_the_plural(
-    conn: Connection, function: str, expected: Row, audited: list[str]
-) -> None:
+def test_bulk_calls_accept_a_valid_lease(conn: Connection, function: str, expected: Row, audited: list[str]) -> None:
     before = make_job(conn, "running")
     [answer] = call(conn, function, job_ids=[before["id"]], lease_nos=[before["lease_no"]])
     assert answer in ({function: before["id"]}, {"job_id": before["id"], "alive": True})
@@ -390,7 +388,7 @@ def test_update_makes_a_first_generation_when_the_job_is_gone(conn: Connection) 
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_b37_ignore_gives_the_newest_job_whatever_its_state(conn: Connection, state: str) -> None:
+def test_on_conflict_ignore_returns_the_newest_job_in_any_state(conn: Connection, state: str) -> None:
     before = make_job(conn, state, idempotency_key="k")
     all_before = snapshot(conn)
     assert enqueue(conn, payload={"other": 1}, idempotency_key="k", priority=1) == before["id"]
@@ -428,7 +426,7 @@ ADMIN_CHANGES: dict[str, Row] = {
 
 
 @pytest.mark.parametrize(("state", "function"), [cell for cell, becomes in ADMIN.items() if becomes is None])
-def test_b65_admin_act_is_refused_in_the_wrong_state(conn: Connection, state: str, function: str) -> None:
+def test_admin_action_is_refused_in_the_wrong_state(conn: Connection, state: str, function: str) -> None:
     job_id = make_job(conn, state)["id"]
     before = snapshot(conn)
     with refused("MJ004", match=f"job {job_id} is {state} and cannot be {OUTCOMES[function]}"):
@@ -437,7 +435,7 @@ def test_b65_admin_act_is_refused_in_the_wrong_state(conn: Connection, state: st
 
 
 @pytest.mark.parametrize(("state", "function"), [cell for cell, becomes in ADMIN.items() if becomes is not None])
-def test_admin_act_does_what_it_says(conn: Connection, state: str, function: str) -> None:
+def test_admin_action_changes_the_job_as_documented(conn: Connection, state: str, function: str) -> None:
     before = make_job(conn, state)
     audited = actions(conn, before["id"])
     assert call(conn, function, job_id=before["id"], reason="because") == [{function: OUTCOMES[function]}]
@@ -451,13 +449,13 @@ def test_admin_act_does_what_it_says(conn: Connection, state: str, function: str
 
 @pytest.mark.parametrize("function", ["replay_job", "discard_job", "stop_job"])
 @pytest.mark.parametrize("job_id", [None, -1, 2**62])
-def test_admin_act_on_no_job(conn: Connection, function: str, job_id: int | None) -> None:
+def test_admin_action_on_a_missing_job_is_refused(conn: Connection, function: str, job_id: int | None) -> None:
     with refused("MJ002", match=f"no job {'NULL' if job_id is None else job_id}"):
         call(conn, function, job_id=job_id)
 
 
 @pytest.mark.parametrize("state", ["failed", "dlq"])
-def test_b33_replay_of_an_older_generation_is_refused(conn: Connection, state: str) -> None:
+def test_replay_of_a_superseded_generation_is_refused(conn: Connection, state: str) -> None:
     older = make_job(conn, state, idempotency_key="k")
     newer = enqueue(conn, idempotency_key="k", on_conflict="update")
     before = snapshot(conn)

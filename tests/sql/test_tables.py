@@ -71,7 +71,7 @@ def test_table_has_the_columns_of_the_model(conn: Connection, table: str) -> Non
         ),
     ],
 )
-def test_enum_has_the_words_of_the_specification(conn: Connection, enum: str, words: list[str]) -> None:
+def test_enum_has_the_specified_values(conn: Connection, enum: str, words: list[str]) -> None:
     assert value(conn, f"select enum_range(null::mdm.{enum})::text[]") == words
 
 
@@ -147,7 +147,7 @@ def test_the_audit_is_summarized_early_however_large_it_is(conn: Connection) -> 
     assert value(conn, query, index, "autosummarize") == "on"
 
 
-def test_heartbeats_are_hot(conn: Connection) -> None:
+def test_heartbeats_are_hot_updates(conn: Connection) -> None:
     """No index contains heartbeat_at: an update of it writes index entries only where it has to leave a full page."""
     claimed = make_job(conn, "running")
     query = """
@@ -180,7 +180,7 @@ def test_index_is_as_the_model_says(conn: Connection, index: str, definition: st
     assert str(value(conn, "select pg_get_indexdef(%s::regclass)", f"mdm.{index}")).endswith(definition)
 
 
-def test_d14_kinds_are_disabled_never_deleted_by_a_function(conn: Connection) -> None:
+def test_no_function_deletes_a_kind(conn: Connection) -> None:
     query = """
         select proname from pg_proc
         where pronamespace = 'mdm'::regnamespace and prosrc ~* 'delete\\s+from\\s+mdm\\.aa_job_kind'
@@ -192,14 +192,14 @@ def test_d14_kinds_are_disabled_never_deleted_by_a_function(conn: Connection) ->
     "statement",
     ["delete from mdm.aa_job_kind where job_kind = 'reindex'", "update mdm.aa_job_kind set job_kind = 'x' || job_kind"],
 )
-def test_d14_kinds_are_not_deleted_by_hand_either(conn: Connection, statement: LiteralString) -> None:
+def test_kind_with_jobs_cannot_be_deleted_or_renamed(conn: Connection, statement: LiteralString) -> None:
     """Its jobs would be neither claimed nor recovered nor purged."""
     conn.execute("select mdm.enqueue_job('reindex')")
     with refused("MJ007", match="can be neither deleted nor renamed"):
         conn.execute(statement)
 
 
-def test_b61_audit_log_is_only_appended_to(conn: Connection) -> None:
+def test_audit_log_is_append_only_except_for_tenant_erasure(conn: Connection) -> None:
     query = """
         select proname from pg_proc
         where pronamespace = 'mdm'::regnamespace and prosrc ~* '(delete\\s+from|update|truncate)\\s+mdm\\.aa_audit_log'

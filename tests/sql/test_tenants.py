@@ -96,7 +96,7 @@ def test_bound_worker_is_served_from_behind_the_jobs_of_others(world: World) -> 
     assert ids(claim(worker, limit=2, floor='{"reindex": {"2": "2020-01-01"}}')) == ours[2:]
 
 
-def test_bound_worker_stays_bound_while_the_bindings_are_loaded_anew(world: World) -> None:
+def test_bound_worker_stays_bound_while_the_bindings_are_loaded_again(world: World) -> None:
     """It waits for the TRUNCATE, and does not take the table for empty then."""
     enqueue(world.conn, tenant_id=world.theirs, priority=2)
     worker = world.bound("mdm_worker")
@@ -154,7 +154,7 @@ def test_bound_worker_cannot_end_the_claim_of_another_tenant(world: World) -> No
     assert snapshot(world.conn) == before
 
 
-def test_bound_worker_works_its_own_job_off(world: World) -> None:
+def test_bound_worker_processes_its_own_job(world: World) -> None:
     job_id = enqueue(world.bound("mdm_producer"), tenant_id=world.ours)
     worker = world.bound("mdm_worker")
     claimed = claim_one(worker)
@@ -257,7 +257,7 @@ def test_views_and_counts_show_the_bound_tenant_only(world: World) -> None:
 
 
 @pytest.mark.parametrize("view", ["v_job_dlq", "v_job_running", "v_job_history", "v_webhook_dlq", "v_reindex_progress"])
-def test_views_show_a_cheap_function_of_the_reader_no_more_than_him(world: World, view: str) -> None:
+def test_views_do_not_leak_rows_to_a_cheap_function(world: World, view: str) -> None:
     """Without a barrier the planner calls it before the filter of the view."""
     for tenant in (world.ours, world.theirs):
         make_job(world.conn, "dlq", tenant_id=tenant)
@@ -469,7 +469,7 @@ def test_bound_worker_leaves_what_a_run_that_it_does_not_see_is_posting(world: W
     assert store(world.conn, unseen, taken) == 1
 
 
-def test_bound_upkeep_looks_after_its_tenants_webhooks_only(world: World) -> None:
+def test_bound_maintenance_looks_after_its_tenants_webhooks_only(world: World) -> None:
     endpoints = [make_endpoint(world.conn, tenant) for tenant in (world.ours, world.theirs)]
     for tenant in (world.ours, world.theirs):
         make_event(world.conn, tenant)
@@ -501,7 +501,7 @@ def test_bound_worker_is_told_its_tenants_rate_limits_only(world: World) -> None
     assert len(call(world.conn, "rate_limits", kinds=["reindex"])) == 2
 
 
-def test_bound_upkeep_does_not_pass_for_that_of_all(world: World) -> None:
+def test_maintenance_by_a_bound_login_does_not_count_for_all_tenants(world: World) -> None:
     """Nobody looks after the jobs of the others: whoever watches must see it (B12)."""
     worker = world.bound("mdm_worker")
     for upkeep in ("recover_stale_jobs", "purge_jobs"):
@@ -533,7 +533,7 @@ def test_bound_producer_is_not_told_which_tenants_exist(world: World) -> None:
 # -- what operators look at
 
 
-def test_bound_monitor_sees_its_tenant_in_every_window_of_the_desk(world: World) -> None:
+def test_bound_monitor_sees_only_its_tenant_in_every_dashboard_query(world: World) -> None:
     """Lists, groups, overview, runners, tenants and minutes are about its own jobs only."""
     for tenant in (world.ours, world.theirs, None):
         make_job(world.conn, "dlq", tenant_id=tenant)
@@ -566,7 +566,7 @@ def test_bound_login_gets_no_figures_of_all_tenants(world: World) -> None:
     assert call(world.bound("mdm_monitor"), "job_minutes") == []
 
 
-def test_bound_admin_stops_its_tenant_s_jobs_only(world: World) -> None:
+def test_bound_admin_stops_only_its_tenants_jobs(world: World) -> None:
     ours, theirs, platform = one_each(world)
     found = call(world.bound("mdm_admin"), "stop_jobs", filter={"all": True}, dry_run=False)
     assert [row["job_id"] for row in found] == [ours]

@@ -17,17 +17,17 @@ from servers import cluster
 OWNER = "owner_of_all"
 # These tests expect separate privileges, or the results of a built-in kind.
 NOT_APPLICABLE = {
-    "test_set_default_rate_limits_is_the_administrators",
+    "test_set_default_rate_limits_needs_the_admin_role",
     "test_schedule_cleanup_is_idempotent_and_ticks",
     "test_schedule_cleanup_refuses_roles_that_could_not_do_it",
     "test_cancel_job_can_be_granted_alone_and_respects_tenants",
     "test_limit_of_a_kind_counts_jobs_that_a_bound_worker_does_not_see",
     "test_bound_login_that_may_read_all_tables_sees_its_tenants_jobs_only",
-    "test_b72_job_metrics_tells_how_old_the_upkeep_is",
-    "test_enum_has_the_words_of_the_specification",
-    "test_invariant_5_each_part_is_guarded",
+    "test_job_metrics_reports_the_time_since_maintenance",
+    "test_enum_has_the_specified_values",
+    "test_each_cleanup_part_runs_although_the_others_fail",
     "test_run_sql_jobs_fails_a_job_the_usual_way_and_goes_on",
-    "test_v_job_health_knows_of_upkeep[compact]",
+    "test_v_job_health_knows_of_maintenance[compact]",
     "test_result_is_stored_with_the_end_of_the_job[writes-written]",
 }
 ABSENT = re.compile(

@@ -21,7 +21,7 @@ def wanted(conn: Connection) -> tuple[list[str], list[str]]:
     )
 
 
-def test_steward_wants_another_index_in_every_run(conn: Connection) -> None:
+def test_each_demo_run_requests_a_different_index(conn: Connection) -> None:
     load.register(conn)
     seen = []
     for _ in range(3):
@@ -31,7 +31,7 @@ def test_steward_wants_another_index_in_every_run(conn: Connection) -> None:
     assert seen == [("airport", "airport"), ("city", "city"), ("airport", "airport")]
 
 
-def test_upload_of_no_more_than_the_wrong_line(conn: Connection) -> None:
+def test_upload_without_data_still_has_the_invalid_line_and_a_job(conn: Connection) -> None:
     load.register(conn)
     assert acts.upload(conn, []) == (1, 1)
     assert value(conn, "select count(*) from mdm.aa_job where job_kind = 'bulk_import'") == 1

@@ -131,7 +131,7 @@ def test_wait_until_ended_gives_up_in_time(loaded: Connection) -> None:
     assert statuses(loaded) == {"pending": 3}
 
 
-def test_worker_role_is_a_worker_and_no_more(loaded: Connection, connect: Connect) -> None:
+def test_worker_role_has_only_worker_privileges(loaded: Connection, connect: Connect) -> None:
     for _ in range(2):
         load.ensure_login(loaded, load.WORKER_ROLE, "mdm_worker")
     session = connect(user=load.WORKER_ROLE)

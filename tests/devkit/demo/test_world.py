@@ -14,18 +14,13 @@ from devkit.demo.hooks import Hooks, Received
 from devkit.demo.postbox import Postbox
 from factories.attachments import attach
 from factories.entities import make_type
-from factories.jobs import Connection, claim, enqueue, finish, make_tenant
+from factories.jobs import Connection, claim, enqueue, finish
 from factories.outbox import make_endpoint, make_event
 from factories.uploads import upload
 
 pytestmark = pytest.mark.any_version
 
 EVER = datetime(2000, 1, 1, tzinfo=UTC)
-
-
-@pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
 
 
 def good(checks: list[world.Check]) -> list[bool]:
@@ -40,7 +35,7 @@ def log_mail(conn: Connection, status: str, recipient: str, message_id: str, ref
     )
 
 
-def test_mails_are_those_of_the_log_and_nobody_suppressed_got_one(conn: Connection) -> None:
+def test_sent_mails_match_the_log_and_exclude_suppressed_addresses(conn: Connection) -> None:
     box = Postbox()
     assert good(world.mails(conn, EVER, box)) == [False, False, False]
     log_mail(conn, "sent", "a@x", "<1>")
@@ -53,7 +48,7 @@ def test_mails_are_those_of_the_log_and_nobody_suppressed_got_one(conn: Connecti
     assert good(world.mails(conn, EVER, box)) == [False, True, False]
 
 
-def test_calls_are_the_deliveries(conn: Connection, tenant: UUID) -> None:
+def test_webhook_calls_match_the_deliveries(conn: Connection, tenant: UUID) -> None:
     hooks = Hooks(port=1)
     assert good(world.calls(conn, EVER, hooks)) == [False]
     endpoint, event = make_endpoint(conn, tenant, hooks.url("/EU")), make_event(conn, tenant)
@@ -63,7 +58,7 @@ def test_calls_are_the_deliveries(conn: Connection, tenant: UUID) -> None:
     assert good(world.calls(conn, EVER, hooks)) == [True]
 
 
-def test_scans_say_what_is_in_the_files(conn: Connection, tenant: UUID, tmp_path: Path) -> None:
+def test_scan_results_match_the_files(conn: Connection, tenant: UUID, tmp_path: Path) -> None:
     (tmp_path / "a").write_bytes(b"good")
     (tmp_path / "b").write_bytes(b"bad" + MARKER)
     attach(conn, tenant, "a", 4, "clean")
@@ -73,7 +68,7 @@ def test_scans_say_what_is_in_the_files(conn: Connection, tenant: UUID, tmp_path
     assert good(world.scans(conn, EVER, tmp_path)) == [True, True]
 
 
-def test_imports_are_the_lines_without_error(conn: Connection, tenant: UUID) -> None:
+def test_imported_entities_match_the_valid_lines(conn: Connection, tenant: UUID) -> None:
     type_id = make_type(conn, "thing", other=["name"])
     assert good(world.imports(conn, EVER)) == [False, False]
     upload(conn, tenant, type_id, [("a", {"name": "A"}), ("b", {"name": "B"})])
@@ -86,7 +81,7 @@ def test_imports_are_the_lines_without_error(conn: Connection, tenant: UUID) -> 
     assert good(world.imports(conn, EVER)) == [True, False]
 
 
-def test_indexes_are_those_that_are_wanted(conn: Connection) -> None:
+def test_built_indexes_match_the_requested_ones(conn: Connection) -> None:
     assert good(world.attribute_indexes(conn)) == good(world.gin_indexes(conn)) == [False]
     make_type(conn, "thing", searchable=["name"])
     conn.execute("update mdm.ddm_entity_type set is_external_source_target = true")

@@ -113,7 +113,7 @@ def test_cli_enqueue_reads_the_payload_from_a_file(conn: Connection, dsn: str, t
     ],
     ids=lambda value: None,
 )
-def test_cli_enqueue_refuses(
+def test_cli_enqueue_refuses_invalid_arguments(
     refused: Refused, conn: Connection, dsn: str, arguments: tuple[str, ...], code: int, remedy: str
 ) -> None:
     line = refused(dsn, code, "enqueue", *arguments)
@@ -137,7 +137,7 @@ def test_cli_enqueue_refuses_300_megabytes(refused: Refused, conn: Connection, d
 # -- status, kinds, version, help
 
 
-def test_cli_status_counts_what_stands_where(conn: Connection, dsn: str) -> None:
+def test_cli_status_counts_jobs_by_state(conn: Connection, dsn: str) -> None:
     for _ in range(3):
         enqueue(conn)
     finish(conn, claim_one(conn))
@@ -208,7 +208,9 @@ def test_cli_help_documents_the_exit_codes(dsn: str) -> None:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else "",
 )
-def test_b81_cli_refuses_to_start(refused: Refused, dsn: str, arguments: tuple[str, ...], remedy: str) -> None:
+def test_invalid_runner_options_are_refused_with_a_remedy(
+    refused: Refused, dsn: str, arguments: tuple[str, ...], remedy: str
+) -> None:
     assert remedy in refused(dsn, 2, *arguments)
 
 
@@ -239,7 +241,7 @@ def test_cli_warns_of_a_cap_of_a_kind_without_a_handler(conn: Connection, dsn: s
 
 
 @pytest.mark.slow
-def test_b57_cli_works_through_a_pooler(conn: Connection, dsn: str) -> None:
+def test_cli_drains_the_queue_with_the_pooler_option(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop")
     for _ in range(20):
         enqueue(conn, "noop")
@@ -363,7 +365,7 @@ def test_cli_logs_what_ended_a_thread(conn: Connection, dsn: str) -> None:
 
 
 @pytest.mark.slow
-def test_cli_drain_tells_its_progress_in_plain_lines(fresh_dsn: str, connect: Any) -> None:
+def test_cli_drain_reports_progress_in_plain_lines(fresh_dsn: str, connect: Any) -> None:
     conn = connect(dsn=fresh_dsn)
     conn.execute(TABLE)
     enqueue(conn, make_kind(conn, "loud"))
@@ -385,25 +387,25 @@ def test_cli_without_a_database_says_how_to_give_one(refused: Refused) -> None:
 
 
 @pytest.mark.parametrize("command", [("status",), ("--drain",), ("migrate",), ("enqueue", "reindex")], ids=" ".join)
-def test_cli_missing_database(refused: Refused, dsn: str, command: tuple[str, ...]) -> None:
+def test_cli_reports_a_missing_database(refused: Refused, dsn: str, command: tuple[str, ...]) -> None:
     line = refused(dsn.replace("/mdm_", "/nowhere_"), 4, *command)
     assert "does not exist: create it first" in line
 
 
-def test_cli_missing_server(refused: Refused) -> None:
+def test_cli_reports_an_unreachable_server(refused: Refused) -> None:
     line = refused("postgresql://postgres@/mdm?host=/nowhere&port=5432", 4, "status")
     assert "is the server running" in line
 
 
 @pytest.mark.parametrize("command", [("status",), ("--drain",), ("enqueue", "reindex")], ids=" ".join)
-def test_cli_missing_schema(refused: Refused, empty_dsn: str, command: tuple[str, ...]) -> None:
+def test_cli_reports_a_missing_schema(refused: Refused, empty_dsn: str, command: tuple[str, ...]) -> None:
     assert "run `jobrunner migrate`" in refused(empty_dsn, 3, *command)
 
 
 @pytest.mark.parametrize(
     ("version", "remedy"), [(0, f"older than {SCHEMA_VERSION}: run `jobrunner migrate`"), (99, "newer than")]
 )
-def test_b93_cli_schema_of_another_version(
+def test_cli_refuses_a_schema_of_another_version(
     refused: Refused, fresh_dsn: str, connect: Any, version: int, remedy: str
 ) -> None:
     connect(dsn=fresh_dsn).execute(
@@ -413,7 +415,7 @@ def test_b93_cli_schema_of_another_version(
         assert remedy in refused(fresh_dsn, 3, *command)
 
 
-def test_cli_wrong_password(refused: Refused, own_server: Any) -> None:
+def test_cli_reports_a_wrong_password(refused: Refused, own_server: Any) -> None:
     from psycopg import connect
 
     with connect(own_server.dsn(), autocommit=True) as admin:
@@ -444,12 +446,12 @@ def test_cli_migrate_and_check(refused: Refused, empty_dsn: str) -> None:
     [("mdm_producer", ("enqueue", "reindex")), ("mdm_worker", ("--drain",)), ("mdm_worker", ("status",))],
     ids=["producer", "worker", "status"],
 )
-def test_b64_cli_works_with_the_documented_roles(dsn: str, role: str, arguments: tuple[str, ...]) -> None:
+def test_cli_commands_work_with_the_documented_roles(dsn: str, role: str, arguments: tuple[str, ...]) -> None:
     code, _, err = run(dsn.replace("postgres@", f"test_{role}@"), *arguments)
     assert (code, err) == (0, "")
 
 
-def test_cli_role_without_rights_is_told_which_to_ask_for(refused: Refused, dsn: str) -> None:
+def test_cli_role_without_privileges_is_told_which_to_ask_for(refused: Refused, dsn: str) -> None:
     line = refused(dsn.replace("postgres@", "test_mdm_monitor@"), 1, "--drain")
     assert "grant a role such as mdm_worker" in line
 
@@ -485,7 +487,7 @@ def test_cli_login_is_told_which_role_a_command_takes(
     assert "42501" not in err
 
 
-def test_cli_migrate_without_rights_says_who_may(refused: Refused, dsn: str) -> None:
+def test_cli_migrate_without_privileges_says_who_may(refused: Refused, dsn: str) -> None:
     line = refused(dsn.replace("postgres@", "test_mdm_worker@"), 3, "migrate", "--check")
     assert line.endswith("log in as the owner of the database, or as a superuser")
 

@@ -19,7 +19,7 @@ def backoff(drawn: float = 0.0, database: OutageTracker | None = None) -> Backof
     return Backoff(database or OutageTracker(), lambda: drawn)
 
 
-def test_b75_backoff_pauses_grow_from_a_tenth_of_a_second_to_one() -> None:
+def test_backoff_grows_from_a_tenth_of_a_second_to_one_second() -> None:
     waiting = backoff()
     pauses = [waiting.seconds_after(psycopg.OperationalError()) for _ in range(2000)]
     assert pauses[0] == pytest.approx(0.1)
@@ -31,7 +31,7 @@ def test_backoff_jitter_cuts_a_pause_by_up_to_half() -> None:
     assert backoff(drawn=0.999).seconds_after(psycopg.OperationalError()) == pytest.approx(0.05, rel=0.01)
 
 
-def test_backoff_begins_anew_after_a_success() -> None:
+def test_backoff_resets_after_a_success() -> None:
     waiting = backoff()
     for _ in range(5):
         waiting.seconds_after(psycopg.OperationalError())
@@ -39,14 +39,14 @@ def test_backoff_begins_anew_after_a_success() -> None:
     assert waiting.seconds_after(psycopg.OperationalError()) == pytest.approx(0.1)
 
 
-def test_backoff_pause_ends_with_the_event() -> None:
+def test_backoff_pause_ends_when_the_event_is_set() -> None:
     waiting, stop = backoff(), threading.Event()
     stop.set()
     for _ in range(20):
         waiting.wait(psycopg.OperationalError(), stop)  # 17 seconds, were it not for the event
 
 
-def test_b75_outage_is_reported_once_by_all_threads(lines: pytest.LogCaptureFixture) -> None:
+def test_outage_is_logged_once_for_all_threads(lines: pytest.LogCaptureFixture) -> None:
     database = OutageTracker()
     threads = [backoff(database=database) for _ in range(6)]
     for _ in range(50):
@@ -104,7 +104,7 @@ def test_backoff_trusts_a_database_that_has_been_there_for_a_minute(monkeypatch:
         psycopg.errors.QueryCanceled(),
     ],
 )
-def test_backoff_passes_by_itself(error: psycopg.Error) -> None:
+def test_transient_errors_are_recognized(error: psycopg.Error) -> None:
     assert is_transient(error)
 
 
@@ -117,5 +117,5 @@ def test_backoff_passes_by_itself(error: psycopg.Error) -> None:
         psycopg.ProgrammingError("cannot adapt type 'dict'"),
     ],
 )
-def test_backoff_that_somebody_has_to_mend(error: psycopg.Error) -> None:
+def test_permanent_errors_are_recognized(error: psycopg.Error) -> None:
     assert not is_transient(error)

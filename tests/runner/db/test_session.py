@@ -44,7 +44,7 @@ def ask(text: Any) -> Call[Any]:
 
 @pytest.mark.parametrize("pooler", [False, True])
 @pytest.mark.parametrize("level", ["repeatable read", "serializable"])
-def test_b39_session_is_read_committed_whatever_the_role_says(
+def test_session_uses_read_committed_whatever_the_database_default(
     fresh_dsn: str, opened: Open, connect: Any, level: str, pooler: bool
 ) -> None:
     admin = connect(dsn=fresh_dsn)
@@ -56,7 +56,7 @@ def test_b39_session_is_read_committed_whatever_the_role_says(
     assert session.connection().execute("show transaction_isolation").fetchone() == ("read committed",)
 
 
-def test_session_says_who_it_is_and_watches_its_peer(opened: Open) -> None:
+def test_session_sets_its_application_name_and_keepalives(opened: Open) -> None:
     conn = opened().connection()
     assert conn.info.parameter_status("application_name") == "jobrunner test"
     assert conn.info.get_parameters()["keepalives_idle"] == "15"
@@ -70,7 +70,7 @@ def test_session_settings_of_the_dsn_win(dsn: str, opened: Open) -> None:
     assert session.connection().info.parameter_status("application_name") == "mine"
 
 
-def test_b57_session_behind_a_pooler_prepares_nothing(opened: Open) -> None:
+def test_pooled_session_prepares_no_statements(opened: Open) -> None:
     session = opened(pooler=True)
     for _ in range(8):
         session.run(ask("select count(*) from pg_prepared_statements"))
@@ -136,7 +136,7 @@ def test_session_goes_on_when_an_upgrade_gives_a_function_other_types(
 
 
 @pytest.mark.parametrize("pooler", [False, True])
-def test_session_hears_that_the_commit_has_failed(fresh_dsn: str, opened: Open, connect: Any, pooler: bool) -> None:
+def test_session_reports_a_failed_commit(fresh_dsn: str, opened: Open, connect: Any, pooler: bool) -> None:
     """Its error comes after the rows."""
     connect(dsn=fresh_dsn).execute(
         "create table t (a int primary key, b int references t deferrable initially deferred)"
@@ -249,7 +249,7 @@ LEFT = (
 
 
 @pytest.mark.parametrize("way", ["commit", "rollback", "handler commits"])
-def test_b55_session_forgets_what_a_handler_left(conn: Connection, opened: Open, way: str) -> None:
+def test_session_resets_the_state_that_a_handler_left(conn: Connection, opened: Open, way: str) -> None:
     session = opened()
     given = session.begin(10)
     for statement in [*LEFT.split("; "), "set role mdm_monitor"]:
@@ -301,7 +301,7 @@ def test_session_opens_again_after_its_backend_was_ended(conn: Connection, opene
     assert session.run(ask("select 1")) == 1
 
 
-def test_session_severed_by_another_thread_fails_at_once_and_opens_again(conn: Connection, opened: Open) -> None:
+def test_severed_session_fails_at_once_and_reconnects(conn: Connection, opened: Open) -> None:
     session = opened()
     pid = session.connection().info.backend_pid
     failed: list[BaseException] = []
@@ -338,7 +338,7 @@ SAY = "do $$ begin raise {} 'no ink left' using errcode = 'MJ999', detail = 'two
 
 
 @pytest.mark.parametrize("pooler", [False, True])
-def test_session_logs_what_the_server_warns_of_and_not_what_it_mentions(
+def test_session_logs_server_warnings_but_not_notices(
     opened: Open, lines: pytest.LogCaptureFixture, pooler: bool
 ) -> None:
     session = opened(pooler=pooler)

@@ -16,7 +16,7 @@ CLAIM = claim_job(worker_id="h/1/w", kinds=["reindex"], tenant_ids=None, limit=3
 
 
 @pytest.mark.parametrize(("durable", "setting"), [(True, "on"), (False, "off")])
-def test_worker_claim_waits_for_the_disk_or_not_for_its_own_transaction_only(
+def test_claim_sets_synchronous_commit_for_its_own_transaction_only(
     conn: Connection, dsn: str, durable: bool, setting: str
 ) -> None:
     job_id = enqueue(conn)

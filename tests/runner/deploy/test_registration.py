@@ -58,7 +58,7 @@ def test_runner_registers_what_is_missing_and_leaves_the_rest(conn: Connection, 
 
 
 @pytest.mark.usefixtures("shop")
-def test_runner_without_the_right_says_what_to_run_and_works_on(conn: Connection, dsn: str) -> None:
+def test_runner_without_the_privilege_says_what_to_run_and_works_on(conn: Connection, dsn: str) -> None:
     make_kind(conn, "send_mail")
     enqueue(conn, "send_mail")
     code, _, log = run(make_conninfo(dsn, user="test_mdm_worker"), *RUNNER)
@@ -118,7 +118,7 @@ def nightly():
 
 
 @pytest.mark.usefixtures("shop")
-def test_schedule_is_made_once_and_then_the_operators(conn: Connection, dsn: str, tmp_path: Path) -> None:
+def test_schedule_is_created_once_and_keeps_operator_changes(conn: Connection, dsn: str, tmp_path: Path) -> None:
     (tmp_path / "night_jobs.py").write_text(MODULE + NIGHTLY)
     command = ("kinds", "--register", "--handlers", "night_jobs")
     assert "nightly     registered; scheduled\n" in run(dsn, *command)[1]

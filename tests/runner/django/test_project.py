@@ -66,11 +66,11 @@ def test_installed_app_is_the_whole_setup_even_without_createrole(empty_dsn, con
     assert value(admin, "select item from shop_order") == "from a migration"
 
 
-def test_with_the_backport(empty_dsn):
+def test_project_works_with_the_django_tasks_backport(empty_dsn):
     assert "\nOK\n" in manage(empty_dsn, "test", "shop.cases")
 
 
-def test_with_django_6_and_unchanged_wagtail(empty_dsn, django_6, tmp_path):
+def test_project_works_with_django_6_and_unchanged_wagtail(empty_dsn, django_6, tmp_path):
     for tasks in ("django.tasks", "django_tasks"):
         assert "\nOK\n" in manage(empty_dsn, "test", "shop.cases", python=django_6, tasks=tasks)
     arguments = ("test", "wagtail_cases", "--settings", "wagtail_settings")

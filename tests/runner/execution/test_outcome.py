@@ -134,7 +134,7 @@ def test_outcome_names_the_line_of_the_handler_and_not_that_of_a_library() -> No
 
 
 @pytest.mark.parametrize("kind", [PermanentError, lambda text: RetryLater(1, text)], ids=["permanent", "later"])
-def test_outcome_that_was_meant_has_a_traceback_only_for_its_reason(kind: Any) -> None:
+def test_deliberate_outcome_has_a_traceback_only_for_its_cause(kind: Any) -> None:
     def handler(job: Job, ctx: Context) -> None:
         try:
             parse("{")
@@ -179,7 +179,7 @@ def test_outcome_of_an_error_that_cannot_be_read_is_a_failure(error: BaseExcepti
 
 
 @pytest.mark.parametrize("error", [None, ValueError("no such program")], ids=["returns", "raises"])
-def test_child_that_a_handler_forked_does_not_come_back(
+def test_forked_child_of_a_handler_does_not_return_to_the_runner(
     error: BaseException | None, capfd: pytest.CaptureFixture[str]
 ) -> None:
     codes = []
@@ -221,7 +221,7 @@ def test_outcome_of_a_time_that_is_no_number_is_a_failure(kind: Any, seconds: An
     assert outcome.text.startswith(("TypeError: float()", "ValueError: could not convert"))
 
 
-def test_b17_outcome_text_has_no_nul_and_no_lone_surrogate() -> None:
+def test_error_text_has_no_nul_and_no_lone_surrogate() -> None:
     assert ran(raiser(ValueError("a\x00b\ud800c"))).text == "ValueError: ab?c"
 
 
@@ -240,7 +240,7 @@ def test_outcome_of_an_error_that_cannot_be_printed() -> None:
 
 
 @pytest.mark.parametrize("payload", ['{"a": ' + "9" * 5000 + "}", "[" * 100_000 + "]" * 100_000])
-def test_b16_outcome_of_a_payload_that_python_cannot_hold_is_permanent(payload: str) -> None:
+def test_unreadable_payload_is_a_permanent_failure(payload: str) -> None:
     called: list[Job] = []
     outcome = ran(lambda job, ctx: called.append(job), payload)
     assert (outcome.verdict, outcome.retryable, called) == (Verdict.FAILED, False, [])

@@ -38,5 +38,5 @@ def frames(*names: str) -> Any:
         ([], None),
     ],
 )
-def test_place_is_the_innermost_line_of_the_handler(names: list[str], found: str | None) -> None:
+def test_error_location_is_the_innermost_line_of_the_handler(names: list[str], found: str | None) -> None:
     assert place(frames(*names)) == found

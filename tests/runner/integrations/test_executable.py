@@ -17,14 +17,9 @@ from jobrunner.integrations import executable
 from jobrunner.integrations.executable import program
 from runnerkit import KILL, TERM, drain, eventually, jobrunner, run, said, serving
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "resize"
-
-
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
 
 
 def shell(script: str, *arguments: object) -> Any:
@@ -59,7 +54,7 @@ def test_program_gets_the_job_on_stdin(conn: Connection, dsn: str, tmp_path: Pat
         ("kill -9 $$", "pending", 1, "ProgramFailed: signal 9: "),
     ],
 )
-def test_program_says_by_its_exit_code_how_it_went(
+def test_exit_code_decides_the_outcome(
     conn: Connection, dsn: str, script: str, state: str, attempts: int, error: str | None
 ) -> None:
     job_id = enqueue(conn, KIND)

@@ -93,7 +93,7 @@ def test_gauges_without_tenant_label_add_up(source: Source, make: Make) -> None:
     assert value(text(make(tenant_label=False)), PENDING, kind="reindex") == 4
 
 
-def test_b97_drained_series_shows_0(source: Source, make: Make) -> None:
+def test_gauge_of_a_drained_queue_is_zero(source: Source, make: Make) -> None:
     source.found = [Gauge(PENDING, "t", "reindex", 3.0), Gauge("mdm_jobs_oldest_due_seconds", None, "reindex", 9.0)]
     collector = make()
     text(collector)
@@ -102,7 +102,7 @@ def test_b97_drained_series_shows_0(source: Source, make: Make) -> None:
     assert value(text(collector), PENDING, tenant="t", kind="reindex") == 0
 
 
-def test_b97_scrapes_at_the_same_time_read_once(source: Source, make: Make) -> None:
+def test_concurrent_scrapes_query_the_database_once(source: Source, make: Make) -> None:
     collector = make()
     with ThreadPoolExecutor(10) as pool:
         list(pool.map(lambda _: list(collector.collect()), range(50)))
@@ -112,7 +112,7 @@ def test_b97_scrapes_at_the_same_time_read_once(source: Source, make: Make) -> N
     assert source.reads == 2
 
 
-def test_b97_scrape_does_not_wait_for_a_slow_reading(
+def test_scrape_returns_old_values_while_a_query_is_slow(
     source: Source, make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source.found = [Gauge(PENDING, None, "reindex", 1.0)]
@@ -184,7 +184,7 @@ def test_gauges_of_a_database_that_is_away(source: Source, make: Make) -> None:
     assert value(text(collector), "mdm_jobs_database_up") == 1
 
 
-def test_b95_tenants_and_kinds_are_bounded(source: Source, make: Make) -> None:
+def test_tenant_and_kind_labels_are_bounded(source: Source, make: Make) -> None:
     source.found = [Gauge(PENDING, f"t{number}", "reindex", 1.0) for number in range(TENANTS_MAX + 50)]
     source.found += [Gauge("mdm_jobs_oldest_due_seconds", None, f"k{number}", 1.0) for number in range(KINDS_MAX + 50)]
     shown = text(make())
@@ -220,7 +220,7 @@ def test_every_metric_of_the_database_is_known_to_the_exporter(conn: Connection,
 
 
 @pytest.mark.slow
-def test_b97_exporters_agree_with_a_million_rows(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_exporters_agree_on_a_table_of_a_million_jobs(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     """1,000,000 done rows and 2,000 pending ones of 500 tenants; three exporters, scraped at the same moment."""
     conn = connect(dsn=fresh_dsn)
     conn.execute(

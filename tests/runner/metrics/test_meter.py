@@ -86,7 +86,7 @@ def test_meter_counts_each_outcome(conn: Connection, dsn: str, error: Exception,
 
 
 @pytest.mark.parametrize("writes", [False, True])
-def test_b96_lost_lease_is_no_success(conn: Connection, dsn: str, writes: bool) -> None:
+def test_lost_lease_is_not_counted_as_done(conn: Connection, dsn: str, writes: bool) -> None:
     """The handler was good, but recovery took the job: it counts as lost, and once as done when it ran again."""
     runs: list[int] = []
 
@@ -106,7 +106,7 @@ def test_b96_lost_lease_is_no_success(conn: Connection, dsn: str, writes: bool) 
     assert status(conn, job_id) == "done"
 
 
-def test_b96_commit_that_is_refused_is_no_success(fresh_dsn: str) -> None:
+def test_refused_commit_is_not_counted_as_done(fresh_dsn: str) -> None:
     """A deferred constraint refuses the commit after a good run."""
     with psycopg.connect(fresh_dsn, autocommit=True) as conn:
         conn.execute("create table public.effect (id int primary key deferrable initially deferred)")
@@ -124,7 +124,7 @@ def test_b96_commit_that_is_refused_is_no_success(fresh_dsn: str) -> None:
 @pytest.mark.any_version
 @pytest.mark.parametrize(("writes", "outcome"), [(False, {"done": 1}), (True, {"failed": 1})])
 @pytest.mark.slow
-def test_b96_server_that_dies_before_the_end_of_a_run_is_no_success(
+def test_run_is_counted_only_once_the_server_has_stored_its_outcome(
     own_server: Server, writes: bool, outcome: dict[str, float]
 ) -> None:
     """The handler was good. Nothing counts while the server is away; then once, as what the server has accepted."""
@@ -169,7 +169,7 @@ def test_b96_server_that_dies_before_the_end_of_a_run_is_no_success(
     assert attempts(shown()) == {"done": 1, **outcome}
 
 
-def test_s75_rate_limit_hits_are_counted(conn: Connection, dsn: str) -> None:
+def test_rate_limit_hits_are_counted(conn: Connection, dsn: str) -> None:
     tenant = make_tenant(conn, metadata={"rate_limit": {KIND: {"rps": 0.001, "burst": 1}}})
     for _ in range(4):
         enqueue(conn, tenant_id=tenant)
@@ -189,7 +189,7 @@ def test_recoveries_are_counted(conn: Connection, dsn: str) -> None:
     assert attempts(text) == {"done": 1}
 
 
-def test_b95_labels_of_counters_are_kind_and_outcome_only(conn: Connection, dsn: str) -> None:
+def test_number_of_series_does_not_grow_with_tenants_or_errors(conn: Connection, dsn: str) -> None:
     """Many tenants, many errors, many kinds: the number of series does not grow."""
     kinds = tuple(make_kind(conn, f"kind_{number}", max_attempts=1) for number in range(4))
 
@@ -207,7 +207,7 @@ def test_b95_labels_of_counters_are_kind_and_outcome_only(conn: Connection, dsn:
     assert labels <= {"kind", "outcome", "le", "state", "version", "schema_version"}
 
 
-def test_b95_unknown_kinds_fold() -> None:
+def test_unknown_kinds_are_counted_as_other() -> None:
     registry = CollectorRegistry()
     meter = PrometheusMeter(registry, [KIND])
     for number in range(50):

@@ -40,7 +40,7 @@ def test_require_schema_names_migrate_where_there_is_none(empty_dsn: str) -> Non
 
 
 @pytest.mark.parametrize(("change", "remedy"), [(1, "upgrade mdm-jobs"), (-1, "run `jobrunner migrate`")])
-def test_b93_require_schema_refuses_another_version(
+def test_require_schema_refuses_another_version(
     conn: psycopg.Connection[Any], monkeypatch: pytest.MonkeyPatch, change: int, remedy: str
 ) -> None:
     monkeypatch.setattr(module, "SCHEMA_VERSION", schema.SCHEMA_VERSION - change)
@@ -94,7 +94,7 @@ def test_migrate_of_a_server_that_may_not_write_names_the_remedy(empty_dsn: str)
         schema.migrate(make_conninfo(empty_dsn, options="-c default_transaction_read_only=on"))
 
 
-def test_migrate_by_a_stranger_says_what_is_not_allowed(connect: Any, fresh_dsn: str) -> None:
+def test_migrate_without_privileges_names_what_is_denied(connect: Any, fresh_dsn: str) -> None:
     stranger = psycopg.conninfo.make_conninfo(fresh_dsn, user="test_mdm_producer")
     with pytest.raises(SchemaError, match="permission denied"):
         schema.migrate(stranger)

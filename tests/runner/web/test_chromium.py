@@ -54,7 +54,7 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.mark.parametrize("look", LOOKS, ids=lambda look: f"{look['color_scheme']}-{look['viewport']['width']}")
-def test_pages_are_right_in_every_look(
+def test_pages_render_correctly_in_every_theme_and_size(
     browser: Browser, dashboard: str, conn: Connection, look: dict[str, Any]
 ) -> None:
     """With DASHBOARD_PICTURES=FOLDER they are photographed."""
@@ -71,7 +71,7 @@ def test_pages_are_right_in_every_look(
     assert {path: complaints for path, complaints in found.items() if complaints} == {}
 
 
-def test_every_act_is_done_by_the_keyboard_alone(browser: Browser, dashboard: str, conn: Connection) -> None:
+def test_every_action_works_by_keyboard(browser: Browser, dashboard: str, conn: Connection) -> None:
     fill(conn)
     user = Person(browser, dashboard).log_in(ADMIN)
     user.press("Dead")
@@ -208,7 +208,7 @@ def test_long_names_do_not_widen_pages(browser: Browser, dashboard: str, conn: C
             assert not page.evaluate(WIDER), (path, width)
 
 
-def test_other_sites_get_nothing_done(browser: Browser, dashboard: str, conn: Connection) -> None:
+def test_cross_site_requests_have_no_effect(browser: Browser, dashboard: str, conn: Connection) -> None:
     """Neither by a form, nor under a name that leads here; a link of theirs is followed."""
     job_id = make_job(conn, "dlq")["id"]
     page = Person(browser, dashboard).log_in(ADMIN).page

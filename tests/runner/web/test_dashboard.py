@@ -57,7 +57,7 @@ def delays(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 # -- who comes in
 
 
-def test_dashboard_asks_who_is_there(dashboard: str) -> None:
+def test_dashboard_requires_a_login(dashboard: str) -> None:
     stranger = Browser(dashboard)
     for page in (*PAGES, "/jobs/1", "/act/replay?job_id=1"):
         answer = stranger.get(page)
@@ -83,7 +83,7 @@ def test_dashboard_refuses_a_wrong_password_slowly_and_tells_no_names(dashboard:
     assert "set-cookie" not in known.headers
 
 
-def test_dashboard_lends_nobody_the_rights_of_its_process(
+def test_dashboard_does_not_lend_the_privileges_of_its_process(
     dashboard: str, delays: list[float], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Neither an account that needs no password, nor a password that the process knows, opens the door."""
@@ -100,7 +100,7 @@ def test_dashboard_sends_nobody_to_another_site(dashboard: str, back: str) -> No
     assert 'href="/">Cancel' in page
 
 
-def test_dashboard_forgets_who_has_gone(guarded: Server, conn: Connection) -> None:
+def test_dashboard_ends_an_idle_session(guarded: Server, conn: Connection) -> None:
     with serving(guarded.dsn(), idle_seconds=0.5) as address:
         browser = Browser(address).log_in(MONITOR)
         sessions = "select count(*) from pg_stat_activity where usename = %s"
@@ -153,7 +153,7 @@ def test_dashboard_pages_through_jobs(dashboard: str, conn: Connection) -> None:
     assert sum(f'/jobs/{job_id}"' in second for job_id in made) == 1
 
 
-def test_dashboard_writes_what_jobs_say_as_text(dashboard: str, conn: Connection) -> None:
+def test_dashboard_escapes_job_data(dashboard: str, conn: Connection) -> None:
     evil = "<script>alert(1)</script>"
     job_id = dead(conn, evil, payload={"x": evil}, tenant_id=make_tenant(conn, evil))
     browser = Browser(dashboard).log_in(ADMIN)
@@ -215,7 +215,7 @@ def test_dashboard_says_what_is_wrong_with_an_address(dashboard: str, path: str,
     assert (answer.status_code, text in answer.text) == (code, True), answer.text
 
 
-def test_dashboard_tells_a_login_without_rights_what_it_lacks(dashboard: str) -> None:
+def test_dashboard_tells_a_login_without_privileges_what_it_lacks(dashboard: str) -> None:
     answer = Browser(dashboard).log_in(PRODUCER).get("/")
     assert answer.status_code == 403
     assert "42501" in answer.text
@@ -272,7 +272,7 @@ def test_dashboard_pauses_and_resumes_a_kind(dashboard: str, conn: Connection) -
     assert value(conn, "select paused_until is null from mdm.aa_job_kind where job_kind = 'reindex'")
 
 
-def test_dashboard_tames_a_tenant_and_shows_schedules(dashboard: str, conn: Connection) -> None:
+def test_dashboard_limits_a_tenant_and_shows_schedules(dashboard: str, conn: Connection) -> None:
     acme = make_tenant(conn, "Acme")
     enqueue(conn, tenant_id=acme)
     call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind="cleanup_jobs")
@@ -286,7 +286,7 @@ def test_dashboard_tames_a_tenant_and_shows_schedules(dashboard: str, conn: Conn
     assert "nightly cleanup_jobs 0 2 * * *" in browser.text("/schedules")
 
 
-def test_dashboard_lets_nobody_do_what_the_database_does_not(guarded: Server, dashboard: str, conn: Connection) -> None:
+def test_dashboard_enforces_database_privileges(guarded: Server, dashboard: str, conn: Connection) -> None:
     """A monitor has no buttons, and a form that it makes itself does nothing; without --changes nobody has any."""
     job_id = dead(conn, "broken")
     monitor = Browser(dashboard).log_in(MONITOR)
@@ -319,7 +319,7 @@ def test_dashboard_does_not_act_for_an_empty_filter(dashboard: str, conn: Connec
     ],
     ids=str,
 )
-def test_dashboard_takes_no_form_of_another_site(dashboard: str, conn: Connection, headers: dict[str, str]) -> None:
+def test_dashboard_refuses_cross_site_forms(dashboard: str, conn: Connection, headers: dict[str, str]) -> None:
     job_id = dead(conn, "broken")
     browser = Browser(dashboard).log_in(ADMIN)
     sent = {name: dashboard if text == "OURS" else text for name, text in headers.items()}
@@ -329,7 +329,7 @@ def test_dashboard_takes_no_form_of_another_site(dashboard: str, conn: Connectio
     assert browser.get("/").status_code == 200
 
 
-def test_dashboard_does_not_answer_to_another_name(dashboard: str) -> None:
+def test_dashboard_refuses_an_unknown_host_header(dashboard: str) -> None:
     """A page of a site whose name was pointed to this address would read ours."""
     browser = Browser(dashboard).log_in(MONITOR)
     assert browser.get("/", host="evil.example.org").status_code == 403
@@ -341,11 +341,11 @@ def test_dashboard_follows_a_link_from_elsewhere(dashboard: str) -> None:
     assert 'http-equiv="refresh" content="0; url=/jobs/1?x=%22%3E"' in answer.text
 
 
-def test_dashboard_reads_no_endless_form(dashboard: str) -> None:
+def test_dashboard_refuses_an_oversized_form(dashboard: str) -> None:
     assert Browser(dashboard).post("/login", user="x" * 100_000).status_code == 413
 
 
-def test_dashboard_stands_still_when_asked(dashboard: str) -> None:
+def test_dashboard_refresh_can_be_paused(dashboard: str) -> None:
     browser = Browser(dashboard).log_in(MONITOR)
     assert 'hx-trigger="every 5s"' in browser.get("/").text
     assert browser.post("/still", back="/jobs").headers["location"] == "/jobs"
@@ -358,7 +358,7 @@ def test_dashboard_stands_still_when_asked(dashboard: str) -> None:
 
 
 @pytest.mark.slow
-def test_dashboard_survives_its_database(own_server: Server) -> None:
+def test_dashboard_survives_a_database_outage(own_server: Server) -> None:
     schema.migrate(own_server.dsn())
     with psycopg.connect(own_server.dsn(), autocommit=True) as conn:
         make_logins(conn)

@@ -17,18 +17,13 @@ from jobrunner.worker import isolation
 from jobrunner.worker.completer import Completer
 from runnerkit import TERM, drain, eventually, hurried, options, serving
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "suspected"
 SUSPECT = "update mdm.aa_job set run_alone = true, recoveries = %s where id = %s"
 
 
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
-
-
-def test_d3_job_that_runs_alone_has_the_process_to_itself(conn: Connection, dsn: str) -> None:
+def test_no_handler_runs_beside_an_isolated_job(conn: Connection, dsn: str) -> None:
     """Suspects among other jobs, with four workers: no handler runs beside one of a suspect."""
     made = [enqueue(conn, KIND) for _ in range(40)]
     suspects = made[5::8]
@@ -51,7 +46,7 @@ def test_d3_job_that_runs_alone_has_the_process_to_itself(conn: Connection, dsn:
 
 
 @pytest.mark.slow
-def test_d3_job_that_hangs_alone_does_not_keep_the_next_suspect_waiting(
+def test_hung_isolated_job_does_not_block_the_next_one(
     conn: Connection, dsn: str, time_out_only: Callable[..., None]
 ) -> None:
     make_kind(conn, KIND, handler_timeout="1 second")
@@ -70,7 +65,7 @@ def test_d3_job_that_hangs_alone_does_not_keep_the_next_suspect_waiting(
     assert status(conn, made[0]) == "pending"
 
 
-def test_d3_runner_that_stops_gives_back_a_job_that_waits_to_be_alone(
+def test_shutdown_releases_a_job_that_waits_for_isolation(
     conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(isolation, "ALONE_SECONDS", 3600)
@@ -112,7 +107,7 @@ def let(conn: Connection, label: str) -> None:
     conn.execute("insert into public.effect (label) values (%s)", (label,))
 
 
-def test_d3_alone_is_for_ten_seconds(conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_isolation_ends_after_ten_seconds(conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A job that has run for longer is no company, and a suspect that has survived as long gets company."""
     now = monotonic() + 9
     turns = []
@@ -142,7 +137,7 @@ def test_d3_alone_is_for_ten_seconds(conn: Connection, dsn: str, monkeypatch: py
 
 
 @pytest.mark.slow
-def test_d3_suspects_of_several_crashes_never_run_together(db: Connection, fresh_dsn: str) -> None:
+def test_suspects_of_several_crashes_never_run_together(db: Connection, fresh_dsn: str) -> None:
     with hurried(fresh_dsn, *options(["loud"], "--concurrency", "3")) as command:
         first = suspected(db, "loud", crashes=2, until="first")
         eventually(lambda: started(db, first))
@@ -176,7 +171,7 @@ class Clock:
 
 
 @pytest.mark.parametrize("report", ["arrives", "hangs"])
-def test_d3_suspect_waits_a_while_for_the_report_of_the_previous_one(
+def test_suspect_waits_briefly_for_the_outcome_of_the_previous_one(
     conn: Connection, dsn: str, report: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = Clock(monkeypatch)
@@ -201,7 +196,7 @@ def test_d3_suspect_waits_a_while_for_the_report_of_the_previous_one(
             assert job(conn, second)["releases"] == 0
 
 
-def test_d3_cancelled_suspect_that_still_runs_keeps_out_only_the_next_suspect(
+def test_cancelled_suspect_that_still_runs_blocks_only_the_next_suspect(
     conn: Connection, dsn: str, time_out_only: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Clock(monkeypatch)

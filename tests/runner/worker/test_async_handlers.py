@@ -24,15 +24,10 @@ from jobrunner.worker import watchdog
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "tried"
 WRITE = "update mdm.aa_tenant set name = 'written'"
-
-
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
 
 
 ran: list[str] = []
@@ -134,7 +129,7 @@ def test_async_handlers_wait_together_on_one_loop(conn: Connection, dsn: str) ->
 
 
 @pytest.mark.parametrize("stopped", [True, False], ids=["stop", "time limit"])
-def test_async_handler_whose_job_is_taken_away_is_cancelled(
+def test_async_handler_is_cancelled_when_its_job_is_revoked(
     conn: Connection, dsn: str, stopped: bool, time_out_only: Callable[..., None]
 ) -> None:
     """It can clean up, once and undisturbed, and its worker takes the next job."""

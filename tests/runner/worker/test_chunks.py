@@ -16,7 +16,6 @@ from factories.jobs import (
     claim,
     enqueue,
     job,
-    make_kind,
     make_tenant,
     name_of,
     recover,
@@ -26,13 +25,10 @@ from factories.jobs import (
 from jobrunner.job import Context, Job
 from runnerkit import drain
 
+pytestmark = pytest.mark.usefixtures("kind")
+
 KIND = "tried"
 NOT_COMMITTED = "the last transaction of the handler was not committed: its writes are lost"
-
-
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3, stale_ttl="15 minutes")
 
 
 KEPT: list[Any] = []  # a chunk ends when nobody refers to it any more
@@ -95,9 +91,7 @@ def test_worker_error_after_the_finishing_chunk_changes_nothing(conn: Connection
 
 
 @pytest.mark.parametrize("where", ["between", "within"])
-def test_d24_worker_zombie_in_the_middle_of_its_chunks_commits_nothing_more(
-    conn: Connection, dsn: str, where: str
-) -> None:
+def test_handler_commits_no_more_chunks_after_losing_its_lease(conn: Connection, dsn: str, where: str) -> None:
     """Its job is recovered between two chunks, or claimed again while it waits between two statements of one."""
     tenant, job_id = make_tenant(conn), enqueue(conn, KIND)
     heirs: list[Any] = []

@@ -36,18 +36,13 @@ from jobrunner.worker.config import RunnerConfig
 from runnerkit import drain, eventually, said, serving
 from watched import SESSIONS, blocked, last_look, listening, wants_notify
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "wanted"
 
 
 def noop(job: Job, ctx: Context) -> None:
     """Nothing."""
-
-
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3, stale_ttl="15 minutes")
 
 
 @pytest.fixture
@@ -72,7 +67,7 @@ def test_runner_works_in_the_order_of_priority(conn: Connection, dsn: str) -> No
     assert seen == [ids[-7], ids[100], ids[300]]
 
 
-def test_b81_runner_leaves_other_kinds_alone(conn: Connection, dsn: str) -> None:
+def test_runner_does_not_claim_other_kinds(conn: Connection, dsn: str) -> None:
     other = make_kind(conn, "other")
     mine, theirs = enqueue(conn, KIND), enqueue(conn, other)
     drain(dsn, {KIND: lambda job, ctx: None})
@@ -117,7 +112,7 @@ def test_runners_share_jobs_that_take_long(conn: Connection, dsn: str, monkeypat
     assert value(conn, "select max(attempts) from mdm.aa_job") == 1
 
 
-def test_runner_gives_back_what_stands_behind_a_long_handler(conn: Connection, dsn: str) -> None:
+def test_runner_releases_jobs_queued_behind_a_slow_handler(conn: Connection, dsn: str) -> None:
     """After a second it is back in its place, with its attempts."""
     enqueue_many(conn, KIND, 1000)
     places = dict(conn.execute("select id, available_at from mdm.aa_job").fetchall())
@@ -137,7 +132,7 @@ def test_runner_gives_back_what_stands_behind_a_long_handler(conn: Connection, d
 
 
 @pytest.mark.slow
-def test_runner_goes_on_while_somebody_holds_the_row_of_a_job_that_it_gives_back(
+def test_runner_continues_while_a_job_that_it_releases_is_locked(
     conn: Connection, dsn: str, connect: Callable[..., Connection]
 ) -> None:
     enqueue_many(conn, KIND, 1000)
@@ -154,7 +149,7 @@ def test_runner_goes_on_while_somebody_holds_the_row_of_a_job_that_it_gives_back
     assert len(handler.ran) == 1000
 
 
-def test_b83_runner_puts_throttled_jobs_off_without_using_up_attempts(conn: Connection, dsn: str) -> None:
+def test_runner_delays_throttled_jobs_without_using_attempts(conn: Connection, dsn: str) -> None:
     tenant = make_tenant(conn, metadata={"rate_limit": {KIND: {"rps": 0.01, "burst": 2}}})
     jobs = [enqueue(conn, KIND, tenant_id=tenant) for _ in range(8)]
     free = enqueue(conn, KIND)
@@ -188,7 +183,7 @@ def test_runner_fills_all_workers_from_among_throttled_jobs(conn: Connection, ds
 # -- how it hears of them
 
 
-def test_b59_runner_is_notified_of_new_jobs(conn: Connection, dsn: str, no_polling: None) -> None:
+def test_runner_is_notified_of_new_jobs_even_after_a_reconnect(conn: Connection, dsn: str, no_polling: None) -> None:
     """Also after its connections were lost."""
     with serving(dsn, {KIND: noop}):
         wait_until_notified(conn)
@@ -213,7 +208,7 @@ def test_runner_is_notified_while_a_handler_takes_long(conn: Connection, dsn: st
 
 
 @pytest.mark.parametrize("listen", [None, "postgresql://nobody@/none?host=/nowhere"])
-def test_b59_runner_polls_where_nothing_can_be_heard(conn: Connection, dsn: str, listen: str | None) -> None:
+def test_runner_polls_when_notifications_are_unavailable(conn: Connection, dsn: str, listen: str | None) -> None:
     with serving(dsn, {KIND: noop}, listen=Target(listen) if listen else None):
         eventually(lambda: last_look(conn))
         for _ in range(10):
@@ -235,7 +230,7 @@ def test_runner_does_not_wait_for_a_server_that_does_not_answer_its_listen(conn:
             mute.accept()
 
 
-def test_runner_hears_though_it_has_many_files(conn: Connection, dsn: str, no_polling: None) -> None:
+def test_runner_is_notified_with_many_open_files(conn: Connection, dsn: str, no_polling: None) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (2048, hard))
     files = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
@@ -248,7 +243,7 @@ def test_runner_hears_though_it_has_many_files(conn: Connection, dsn: str, no_po
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_runner_hears_its_own_notification_though_it_looks_late(
+def test_listener_check_succeeds_when_it_reads_late(
     conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch, lines: pytest.LogCaptureFixture
 ) -> None:
     """A claim may take longer than the notification."""
@@ -292,7 +287,7 @@ def test_claims_keep_their_connection_though_there_is_none_for_the_test_of_the_l
     admin.execute(f"drop role {name}")
 
 
-def test_b59_runner_finds_a_retry_that_falls_due(conn: Connection, dsn: str) -> None:
+def test_runner_picks_up_a_retry_when_it_becomes_due(conn: Connection, dsn: str) -> None:
     make_kind(conn, KIND, base_delay="1 second", jitter=0)
     ran: list[int] = []
 
@@ -307,7 +302,7 @@ def test_b59_runner_finds_a_retry_that_falls_due(conn: Connection, dsn: str) -> 
     assert ran == [1, 2]
 
 
-def test_runner_finds_what_comes_before_all_it_has_claimed(conn: Connection, dsn: str) -> None:
+def test_runner_finds_a_job_that_sorts_before_those_already_claimed(conn: Connection, dsn: str) -> None:
     """A new priority and an old available_at are found by a look at everything, a second later at most."""
     with serving(dsn, {KIND: noop}):
         enqueue(conn, KIND)
@@ -317,7 +312,7 @@ def test_runner_finds_what_comes_before_all_it_has_claimed(conn: Connection, dsn
         eventually(lambda: statuses(conn) == {"done": 3})
 
 
-def test_runner_wants_no_notifications_while_it_finds_all_that_it_asks_for(conn: Connection, dsn: str) -> None:
+def test_busy_runner_does_not_ask_for_notifications(conn: Connection, dsn: str) -> None:
     held = Held()
     for _ in range(3):
         enqueue(conn, KIND)

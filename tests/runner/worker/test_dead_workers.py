@@ -17,14 +17,9 @@ from jobrunner.job import Context, Job
 from runnerkit import eventually, said, serving
 from watched import SESSIONS
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "fatal"
-
-
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
 
 
 @pytest.fixture

@@ -22,14 +22,9 @@ from jobrunner.job import Context, Job
 from runnerkit import Mode, drain, eventually, serving
 from watched import blocked
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "tried"
-
-
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3, stale_ttl="15 minutes")
 
 
 def test_once_runs_one_job(conn: Connection, dsn: str) -> None:
@@ -51,7 +46,7 @@ def test_once_ends_when_its_job_hangs(conn: Connection, dsn: str) -> None:
     assert (tally.failed, sum(job(conn, job_id)["attempts"] for job_id in jobs)) == (1, 1)
 
 
-def test_drain_looks_behind_thousands_of_jobs_that_have_to_wait(conn: Connection, dsn: str) -> None:
+def test_drain_finds_a_job_behind_thousands_that_must_wait(conn: Connection, dsn: str) -> None:
     make_kind(conn, KIND, max_running_per_tenant=1)
     tenant, other = make_tenant(conn), make_tenant(conn)
     first = enqueue(conn, KIND, tenant_id=tenant)

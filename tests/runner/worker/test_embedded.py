@@ -16,14 +16,9 @@ from jobrunner.worker import watchdog
 from jobrunner.worker.embedded import running
 from runnerkit import eventually, said
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "embedded"
-
-
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour")
 
 
 def test_handlers_run_on_the_callers_loop_and_finish_before_the_block_ends(conn: Connection, dsn: str) -> None:

@@ -33,12 +33,9 @@ from jobrunner.job import Context, Job
 from runnerkit import Mode, drain, eventually, said, serving
 from watched import SESSIONS
 
+pytestmark = pytest.mark.usefixtures("kind")
+
 KIND = "tried"
-
-
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3, stale_ttl="15 minutes")
 
 
 def test_worker_commits_the_writes_of_a_handler_with_its_status(fresh_dsn: str, connect: Any) -> None:
@@ -61,7 +58,7 @@ def test_worker_commits_the_writes_of_a_handler_with_its_status(fresh_dsn: str, 
     assert written == value(conn, "select xact::xid::text from mdm.aa_audit_log where action = 'job_done'")
 
 
-def test_b53_worker_records_the_failure_after_an_sql_error(conn: Connection, dsn: str) -> None:
+def test_sql_error_in_a_handler_is_recorded_as_its_failure(conn: Connection, dsn: str) -> None:
     tenant, broken = make_tenant(conn), enqueue(conn, KIND, {"broken": True})
     sound = enqueue(conn, KIND)
 
@@ -118,7 +115,7 @@ def test_last_traceback_is_kept_with_the_job(conn: Connection, dsn: str) -> None
         assert error == f"ValueError: broken in attempt {attempt}"
 
 
-def test_worker_buries_a_job_after_its_last_attempt(conn: Connection, dsn: str) -> None:
+def test_job_goes_to_the_dlq_after_its_last_attempt(conn: Connection, dsn: str) -> None:
     job_id = enqueue(conn, KIND)
 
     def handler(job: Job, ctx: Context) -> None:
@@ -131,7 +128,7 @@ def test_worker_buries_a_job_after_its_last_attempt(conn: Connection, dsn: str) 
     assert job(conn, job_id)["last_error"] == "ValueError: attempt 3"
 
 
-def test_b16_worker_buries_a_payload_that_python_cannot_hold(conn: Connection, dsn: str) -> None:
+def test_unreadable_payload_goes_to_the_dlq(conn: Connection, dsn: str) -> None:
     job_id = enqueue(conn, KIND)
     conn.execute("update mdm.aa_job set payload = ('{\"n\": ' || repeat('9', 5000) || '}')::jsonb")
     good = enqueue(conn, KIND)
@@ -198,7 +195,7 @@ def test_worker_survives_a_bad_handler_and_runs_the_next_job(
     assert (status(conn, good), name_of(conn, tenant)) == ("done", "good")
 
 
-def test_b55_worker_hides_the_settings_of_a_handler_from_the_next(conn: Connection, dsn: str) -> None:
+def test_session_settings_of_a_handler_do_not_reach_the_next_job(conn: Connection, dsn: str) -> None:
     for number in range(2):
         enqueue(conn, KIND, {"number": number})
     seen: list[Any] = []
@@ -267,7 +264,7 @@ def test_worker_fails_a_job_whose_commit_is_refused(conn: Connection, dsn: str) 
     assert "once_n_key" in row["last_error"] or "pending trigger events" in row["last_error"]
 
 
-def test_worker_lost_answer_to_a_commit_counts_as_the_success_it_was(conn: Connection, dsn: str) -> None:
+def test_lost_reply_to_a_successful_commit_counts_as_done(conn: Connection, dsn: str) -> None:
     job_id, tenant = enqueue(conn, KIND), make_tenant(conn)
 
     def handler(job: Job, ctx: Context) -> None:
@@ -281,7 +278,7 @@ def test_worker_lost_answer_to_a_commit_counts_as_the_success_it_was(conn: Conne
     assert status(conn, job_id) == "done"
 
 
-def test_worker_commit_that_was_cut_off_is_a_failure(conn: Connection, dsn: str) -> None:
+def test_interrupted_commit_is_a_failure(conn: Connection, dsn: str) -> None:
     job_id, tenant = enqueue(conn, KIND), make_tenant(conn)
 
     def handler(job: Job, ctx: Context) -> None:
@@ -294,7 +291,7 @@ def test_worker_commit_that_was_cut_off_is_a_failure(conn: Connection, dsn: str)
 
 
 @pytest.mark.parametrize("used", [False, True])
-def test_b01_worker_that_lost_its_lease_changes_nothing(conn: Connection, dsn: str, used: bool) -> None:
+def test_worker_that_lost_its_lease_changes_nothing(conn: Connection, dsn: str, used: bool) -> None:
     tenant, job_id = make_tenant(conn), enqueue(conn, KIND)
     other: list[Any] = []
 
@@ -313,7 +310,7 @@ def test_b01_worker_that_lost_its_lease_changes_nothing(conn: Connection, dsn: s
     assert (name_of(conn, tenant), actions(conn, job_id)) == ("", ["job_enqueued"])
 
 
-def test_b65_worker_takes_the_next_job_when_its_own_is_gone(conn: Connection, dsn: str) -> None:
+def test_worker_continues_when_its_job_is_discarded(conn: Connection, dsn: str) -> None:
     gone, next_id = enqueue(conn, KIND), enqueue(conn, KIND)
 
     def handler(job: Job, ctx: Context) -> None:
@@ -326,7 +323,7 @@ def test_b65_worker_takes_the_next_job_when_its_own_is_gone(conn: Connection, ds
     assert (status(conn, gone), status(conn, next_id)) == ("gone", "done")
 
 
-def test_b24_and_b47_worker_runs_handlers_outside_of_any_transaction(fresh_dsn: str, connect: Any) -> None:
+def test_no_transaction_is_open_while_a_handler_runs(fresh_dsn: str, connect: Any) -> None:
     admin = connect(dsn=fresh_dsn)
     make_kind(admin, KIND)
     admin.execute(f"alter database {admin.info.dbname} set idle_in_transaction_session_timeout = '100ms'")

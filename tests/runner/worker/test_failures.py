@@ -86,7 +86,7 @@ SLOW_ENDS = """
 """
 
 
-def test_end_that_the_database_refuses_for_good_holds_up_no_other(
+def test_permanently_refused_completion_does_not_block_others(
     db: Connection, fresh_dsn: str, lines: pytest.LogCaptureFixture
 ) -> None:
     refused = enqueue(db, KIND)
@@ -103,7 +103,7 @@ def test_end_that_the_database_refuses_for_good_holds_up_no_other(
     assert "the audit takes no more rows" in job(db, refused)["last_error"]
 
 
-def test_read_only_spell_leaves_all_workers_of_use(db: Connection, fresh_dsn: str) -> None:
+def test_workers_survive_a_read_only_period(db: Connection, fresh_dsn: str) -> None:
     """Sessions that were opened on a standby stay read-only after its promotion."""
 
     def handler(job: Job, ctx: Context) -> None:
@@ -124,7 +124,7 @@ def test_read_only_spell_leaves_all_workers_of_use(db: Connection, fresh_dsn: st
     assert served.tally.failed == 0
 
 
-def test_claim_whose_answer_was_lost_is_given_back_after_the_reconnect(
+def test_claim_whose_answer_was_lost_is_released_after_the_reconnect(
     db: Connection, fresh_dsn: str, proxy: Proxy, lines: pytest.LogCaptureFixture
 ) -> None:
     held = Held()
@@ -146,7 +146,7 @@ def test_claim_whose_answer_was_lost_is_given_back_after_the_reconnect(
     assert [line["count"] for line in said(lines, "jobs_released")] == [1]
 
 
-def test_claim_that_the_server_commits_after_the_loss_is_given_back_too(
+def test_claim_that_the_server_commits_after_the_loss_is_released_too(
     db: Connection, fresh_dsn: str, proxy: Proxy
 ) -> None:
     db.execute(SLOW_CLAIMS)
@@ -162,7 +162,7 @@ def test_claim_that_the_server_commits_after_the_loss_is_given_back_too(
     assert job(db, job_id)["releases"] == 1
 
 
-def test_lost_claim_that_cannot_be_given_back_stops_no_other(db: Connection, fresh_dsn: str, proxy: Proxy) -> None:
+def test_lost_claim_that_cannot_be_released_stops_no_other(db: Connection, fresh_dsn: str, proxy: Proxy) -> None:
     db.execute("alter function mdm._release_locked(bigint[], interval[], text) rename to _refused")
     with serving(through(proxy, fresh_dsn), {KIND: lambda job, ctx: None}, listen=None):
         proxy.arm(gate := Gate("mdm.claim_job(", answer=True))
@@ -207,7 +207,7 @@ def test_runner_is_ready_while_only_its_cleanup_fails(
 
 
 @pytest.mark.slow
-def test_ends_that_take_too_long_together_are_told_one_by_one(db: Connection, fresh_dsn: str) -> None:
+def test_bulk_completion_that_times_out_is_retried_one_by_one(db: Connection, fresh_dsn: str) -> None:
     db.execute(SLOW_ENDS)
     enqueue_many(db, KIND, 200)
     db.execute(f"alter database {db.info.dbname} set statement_timeout = '300ms'")
@@ -223,7 +223,7 @@ def no_periodic_heartbeat(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("no_periodic_heartbeat")
-def test_stop_of_a_job_whose_handler_hangs_is_heard_at_once_and_frees_the_worker(
+def test_stopping_a_hung_job_frees_its_worker_at_once(
     db: Connection, fresh_dsn: str, lines: pytest.LogCaptureFixture
 ) -> None:
     held = Held()
@@ -243,7 +243,7 @@ def test_stop_of_a_job_whose_handler_hangs_is_heard_at_once_and_frees_the_worker
 
 
 @pytest.mark.usefixtures("no_periodic_heartbeat")
-def test_stop_is_heard_though_the_heartbeat_has_just_lost_its_connection(db: Connection, fresh_dsn: str) -> None:
+def test_stop_is_noticed_after_the_heartbeat_loses_its_connection(db: Connection, fresh_dsn: str) -> None:
     held = Held()
     with serving(fresh_dsn, {KIND: held}):
         stopped = enqueue(db, KIND)
@@ -312,7 +312,7 @@ def test_recovery_runs_every_third_of_the_shortest_ttl(
 
 
 @pytest.mark.slow
-def test_claim_leaves_large_payloads_behind(db: Connection, fresh_dsn: str) -> None:
+def test_claim_does_not_fetch_large_payloads(db: Connection, fresh_dsn: str) -> None:
     """A hundred payloads of 8 MB are no 800 MB in the runner: each is read when its job starts."""
     text = "select mdm.enqueue_job(%s, jsonb_build_object('text', string_agg(md5(random()::text), '')))"
     for _ in range(20):
@@ -396,7 +396,7 @@ def test_command_that_meets_a_lock_does_not_say_that_it_cannot_connect(
 
 @pytest.mark.slow  # the quick tests may run with SQL coverage, which preloads the library
 @pytest.mark.slow
-def test_replaced_library_of_the_server_charges_no_job(own_server: Server, lines: pytest.LogCaptureFixture) -> None:
+def test_replaced_server_library_costs_no_attempt(own_server: Server, lines: pytest.LogCaptureFixture) -> None:
     """After an upgrade of its package a server that was not restarted cannot run functions in new sessions."""
 
     def handler(job: Job, ctx: Context) -> None:

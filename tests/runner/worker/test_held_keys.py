@@ -18,15 +18,14 @@ from jobrunner.worker.embedded import running
 from jobrunner.worker.leases import Leases
 from runnerkit import Mode, drain, eventually, said, serving
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "held"
 
 
 @pytest.fixture(autouse=True)
-def kind(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> str:
+def short_cleanup_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "STUCK_SECONDS", 0.05)
-    return make_kind(conn, KIND, base_delay="1 hour")
 
 
 @pytest.mark.parametrize("cause", ["timeout", "cancel"])

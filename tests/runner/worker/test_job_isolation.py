@@ -20,15 +20,10 @@ from jobrunner.worker.watchdog import Watchdog
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "tried"
 language: ContextVar[str] = ContextVar("language", default="en")
-
-
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour")
 
 
 def in_style(style: str, function: Any) -> Any:

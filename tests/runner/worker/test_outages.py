@@ -22,7 +22,7 @@ pytestmark = pytest.mark.any_version
 KIND = "left"
 
 
-def test_b12_runner_recovers_the_jobs_of_a_dead_one_at_its_start(conn: Connection, dsn: str) -> None:
+def test_runner_recovers_stale_jobs_at_startup(conn: Connection, dsn: str) -> None:
     job_id = enqueue(conn, make_kind(conn, KIND))
     claim_one(conn, KIND, worker_id="dead")
     age(conn, job_id)
@@ -32,7 +32,7 @@ def test_b12_runner_recovers_the_jobs_of_a_dead_one_at_its_start(conn: Connectio
 
 
 @pytest.mark.slow
-def test_b74_runner_names_the_jobs_that_it_could_not_end(
+def test_runner_logs_the_jobs_that_it_leaves_to_recovery(
     own_server: Server,
     connect: Callable[..., Connection],
     lines: pytest.LogCaptureFixture,

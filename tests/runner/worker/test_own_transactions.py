@@ -57,7 +57,7 @@ def test_finish_commits_the_writes_of_an_orm_with_its_status(
 
 
 @with_each_orm
-def test_finish_of_a_zombie_takes_its_writes_with_it(conn: Connection, dsn: str, opened: Any) -> None:
+def test_finish_with_a_lost_lease_takes_its_writes_with_it(conn: Connection, dsn: str, opened: Any) -> None:
     job_id = enqueue(conn, KIND)
     heirs: list[Any] = []
 

@@ -48,7 +48,7 @@ def test_rate_limits_without_limits_refuse_nothing() -> None:
     assert part(RateLimits(None, Clock(), lambda: 0.0), jobs) == (jobs, [], [])
 
 
-def test_rate_limits_let_the_burst_through_and_put_the_kth_refused_job_off_by_k_over_rps() -> None:
+def test_burst_passes_and_throttled_jobs_are_spaced_at_the_rate() -> None:
     buckets, _ = limited(rps=2, burst=3)
     allowed, refused, delays = part(buckets, rows(7))
     assert [row.id for row in allowed] == [0, 1, 2]
@@ -101,13 +101,13 @@ def test_rate_limits_tokens_pile_up_no_more_once_nobody_waits_for_them() -> None
     assert len(part(buckets, rows(5))[0]) == 1
 
 
-def test_rate_limits_slow_rate_is_not_worth_a_closer_look() -> None:
+def test_slow_rate_does_not_make_the_runner_poll_faster() -> None:
     buckets, _ = limited(rps=0.01, burst=1)
     assert len(part(buckets, rows(3))[1]) == 2
     assert not buckets.awaited
 
 
-def test_rate_limits_never_put_off_beyond_the_horizon() -> None:
+def test_throttle_delay_never_exceeds_the_maximum() -> None:
     buckets, _ = limited(rps=0.01, burst=1)
     delays = part(buckets, rows(50))[2]
     assert delays[0] == pytest.approx(100)
@@ -115,7 +115,7 @@ def test_rate_limits_never_put_off_beyond_the_horizon() -> None:
 
 
 @pytest.mark.parametrize("rps", [0.0, 1e-300, 1e-9])
-def test_b85_buckets_rate_of_nothing_waits_for_the_horizon(rps: float) -> None:
+def test_zero_rate_delays_jobs_by_the_maximum(rps: float) -> None:
     buckets, clock = limited(rps=rps, burst=1)
     part(buckets, rows(1))
     clock.now += 3600
@@ -154,7 +154,7 @@ def test_rate_limits_concern_one_tenant_and_kind() -> None:
         assert part(buckets, others)[1] == []
 
 
-def test_b85_buckets_report_a_malformed_setting_and_do_not_apply_it() -> None:
+def test_malformed_rate_limit_is_reported_and_ignored() -> None:
     buckets = RateLimits(None, Clock(), lambda: 0.0)
     problems = buckets.configure([RateLimit(TENANT, "email_send", None, None, "rps is not a number")])
     assert problems == {(TENANT, "email_send"): "rps is not a number"}

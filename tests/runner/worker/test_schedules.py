@@ -83,14 +83,14 @@ def batch_handler(job: Job, ctx: Context) -> None:
         raise PermanentError("one of them dies")
 
 
-def test_runner_that_drains_runs_the_closing_job_of_a_batch(conn: Connection, dsn: str) -> None:
+def test_runner_that_drains_runs_the_callback_of_a_batch(conn: Connection, dsn: str) -> None:
     make_kind(conn, KIND)
     closing = enqueue_batch(conn)
     assert drain(dsn, {KIND: batch_handler}).ran == 4
     assert job(conn, closing)["payload"] == {"batch": {"done": 2, "dlq": 1, "failed": 0, "deleted": 0}}
 
 
-def test_closing_job_starts_a_second_after_the_last_end(
+def test_callback_starts_a_second_after_the_last_end(
     conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(schedule_timer, "MAX_SECONDS", 3600)

@@ -34,19 +34,14 @@ from jobrunner.worker.watchdog import Watchdog
 from runnerkit import TERM, Mode, eventually, jobrunner, options, said, serving
 from watched import blocked
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "stopped"
 
 
-@pytest.fixture(autouse=True)
-def kind(conn: Connection) -> str:
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
-
-
 @pytest.mark.parametrize("signals", [1, 2])
 @pytest.mark.usefixtures("patient_shutdown")
-def test_b74_runner_gives_unfinished_jobs_back(conn: Connection, dsn: str, signals: int) -> None:
+def test_shutdown_cancels_and_releases_unfinished_jobs(conn: Connection, dsn: str, signals: int) -> None:
     held, jobs = Held(), [enqueue(conn, KIND) for _ in range(3)]
     with serving(dsn, {KIND: held}, concurrency=2, grace_seconds=0.3 if signals == 1 else 60.0) as served:
         held.entered(2)
@@ -61,7 +56,7 @@ def test_b74_runner_gives_unfinished_jobs_back(conn: Connection, dsn: str, signa
     assert [context.cancelled for context in held.contexts] == [True, True]
 
 
-def test_b74_runner_lets_running_jobs_end_within_the_grace(
+def test_shutdown_lets_running_jobs_finish_within_the_grace_period(
     conn: Connection, dsn: str, lines: pytest.LogCaptureFixture
 ) -> None:
     held, jobs = Held(), [enqueue(conn, KIND) for _ in range(3)]
@@ -76,7 +71,7 @@ def test_b74_runner_lets_running_jobs_end_within_the_grace(
     assert job(conn, jobs[2])["attempts"] == 0
 
 
-def test_runner_that_waits_for_a_handler_at_its_end_sleeps_meanwhile(
+def test_shutdown_waits_for_a_handler_without_spinning(
     conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(schedule_timer, "POLL_SECONDS", 0.01)
@@ -100,7 +95,7 @@ def test_runner_that_waits_for_a_handler_at_its_end_sleeps_meanwhile(
 
 
 @pytest.mark.slow
-def test_runner_that_stops_amid_quick_jobs_runs_each_or_gives_it_back(conn: Connection, dsn: str) -> None:
+def test_shutdown_runs_or_releases_every_quick_job(conn: Connection, dsn: str) -> None:
     """Several stops, each with many jobs claimed: none runs twice, none is left running."""
     enqueue_many(conn, KIND, 6000)
     ran: list[int] = []
@@ -165,7 +160,7 @@ def test_claim_that_returns_after_the_grace_period_is_released(conn, dsn, monkey
     assert (held.contexts, served.error) == ([], None)
 
 
-def test_job_that_a_worker_has_taken_is_not_given_back_as_unstarted() -> None:
+def test_job_that_a_worker_has_taken_is_not_released_as_unstarted() -> None:
     leases = Leases()
     first, second = (Lease(ClaimedRow._make([None] * len(ClaimedRow._fields)), 0.0) for _ in range(2))
     leases.add([first, second])

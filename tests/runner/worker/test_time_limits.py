@@ -17,18 +17,17 @@ from jobrunner.worker import watchdog
 from runnerkit import eventually, serving
 from watched import wants_notify
 
-pytestmark = pytest.mark.any_version
+pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "limited"
 
 
 @pytest.fixture(autouse=True)
-def kind(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> str:
+def short_cleanup_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "STUCK_SECONDS", 0.4)
-    return make_kind(conn, KIND, base_delay="1 hour", max_delay="6 hours", max_attempts=3)
 
 
-def test_b77_handler_that_hangs_has_failed_and_another_worker_opens(
+def test_hung_handler_times_out_and_its_worker_is_replaced(
     conn: Connection, dsn: str, time_out_only: Callable[..., None]
 ) -> None:
     make_kind(conn, KIND, handler_timeout="1 second")
@@ -87,7 +86,7 @@ def test_time_limit_replaces_a_worker_by_one(conn: Connection, dsn: str, time_ou
     assert most == 2
 
 
-def test_time_limit_below_a_second_holds_for_what_stands_behind(
+def test_time_limit_below_a_second_applies_to_queued_jobs(
     conn: Connection, dsn: str, time_out_only: Callable[..., None]
 ) -> None:
     make_kind(conn, KIND, handler_timeout="0.3 seconds")

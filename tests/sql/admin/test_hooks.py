@@ -65,7 +65,7 @@ def calls(conn: Connection) -> list[list[int] | None]:
 # -- the step function
 
 
-def test_job_of_a_strangers_kind_is_done_in_steps_without_a_runner(thumbs: Connection, connect: Connect) -> None:
+def test_custom_sql_kind_runs_in_steps_without_a_runner(thumbs: Connection, connect: Connect) -> None:
     job_id = enqueue(thumbs, KIND, {"size": "small"})
     connect(role="mdm_worker").execute("call mdm.run_sql_jobs()")
     assert status(thumbs, job_id) == "done"
@@ -73,7 +73,7 @@ def test_job_of_a_strangers_kind_is_done_in_steps_without_a_runner(thumbs: Conne
     assert violations(thumbs) == {}
 
 
-def test_step_that_gives_its_job_back_ends_the_claim(thumbs: Connection) -> None:
+def test_step_that_releases_its_job_ends_the_claim(thumbs: Connection) -> None:
     thumbs.execute("""
         create or replace function thumbs.make(p_job mdm.aa_job) returns boolean language plpgsql as $$
         begin
@@ -95,7 +95,7 @@ def test_step_that_fails_is_tried_again(thumbs: Connection) -> None:
 # -- the cleanup function
 
 
-def test_cleanup_function_is_called_by_each_cleanup_and_with_jobs_that_go_or_begin_anew(thumbs: Connection) -> None:
+def test_cleanup_function_is_called_by_each_cleanup_and_with_jobs_that_go_or_begin_again(thumbs: Connection) -> None:
     thumbs.execute("select mdm.cleanup_step()")
     dead = [make_job(thumbs, "dlq", KIND)["id"] for _ in range(4)]
     done = make_job(thumbs, "done", KIND)["id"]
@@ -118,7 +118,7 @@ def test_cleanup_comes_again_at_once_while_a_kind_has_a_full_batch(thumbs: Conne
         assert value(thumbs, "select mdm.cleanup_step()") is more
 
 
-def test_kind_that_cannot_tidy_up_keeps_its_own_jobs_only(thumbs: Connection) -> None:
+def test_failing_cleanup_function_keeps_only_the_jobs_of_its_kind(thumbs: Connection) -> None:
     mine, other = make_job(thumbs, "dlq", KIND)["id"], make_job(thumbs, "dlq", "cleanup_jobs")["id"]
     for kind in (KIND, "cleanup_jobs"):
         make_kind(thumbs, kind, retention_dlq="0")
@@ -196,7 +196,7 @@ def test_function_that_could_not_be_called_is_refused(thumbs: Connection, functi
         assert BAD[function] in told
 
 
-def test_function_of_somebody_else_is_called_where_it_brings_its_own_rights(thumbs: Connection) -> None:
+def test_function_of_another_owner_is_called_only_as_security_definer(thumbs: Connection) -> None:
     thumbs.execute("""
         create function thumbs.whose(mdm.aa_job) returns boolean language sql security definer
           set search_path = pg_catalog, pg_temp as 'insert into thumbs.picture values (1, current_user); select true';
@@ -209,7 +209,7 @@ def test_function_of_somebody_else_is_called_where_it_brings_its_own_rights(thum
     assert (status(thumbs, job_id), value(thumbs, "select state from thumbs.picture")) == ("done", "test_mdm_monitor")
 
 
-def test_function_that_changes_hands_is_called_no_more(thumbs: Connection) -> None:
+def test_function_is_not_called_after_its_owner_changes(thumbs: Connection) -> None:
     """Whoever owns it could put anything into it, to be run as mdm_owner. The job is tried again later."""
     thumbs.execute("alter function thumbs.make owner to test_mdm_admin")
     job_id = enqueue(thumbs, KIND, {"size": "small"})

@@ -36,7 +36,7 @@ def test_pause_ends_by_itself(conn: Connection) -> None:
     assert ids(claim(conn)) == [job_id]
 
 
-def test_d13_null_until_is_until_resumed(conn: Connection) -> None:
+def test_pause_with_a_null_end_lasts_until_resumed(conn: Connection) -> None:
     call(conn, "pause_kind", job_kind="reindex", until=None, reason=None, actor_principal_id=None)
     assert [*paused(conn)] == ["infinity", None]
 
@@ -49,7 +49,7 @@ def test_pause_leaves_running_jobs_alone(conn: Connection) -> None:
     assert recover(conn) == {}
 
 
-def test_d15_pause_is_audited(conn: Connection) -> None:
+def test_pause_is_audited(conn: Connection) -> None:
     actor = uuid4()
     call(conn, "pause_kind", job_kind="reindex", reason="why", actor_principal_id=actor)
     [row] = audit(conn, "reindex")
@@ -59,7 +59,7 @@ def test_d15_pause_is_audited(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("name", ["nope", None])
-def test_d14_pause_of_an_unknown_kind_is_refused(conn: Connection, name: str | None) -> None:
+def test_pause_of_an_unknown_kind_is_refused(conn: Connection, name: str | None) -> None:
     with refused("MJ003", match=f"unknown job kind {'NULL' if name is None else repr(name)}"):
         call(conn, "pause_kind", job_kind=name)
     assert audit(conn, "nope") == []

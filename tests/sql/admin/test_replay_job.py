@@ -66,7 +66,7 @@ def test_job_can_die_and_come_back_again(conn: Connection) -> None:
     assert actions(conn, job_id) == ["job_enqueued", "job_dlq", *["job_replay", "job_dlq"] * 3]
 
 
-def test_d2_lease_of_before_the_replay_is_lost_also_when_it_runs_again(conn: Connection) -> None:
+def test_lease_from_before_a_replay_stays_lost(conn: Connection) -> None:
     old = make_job(conn, "dlq")
     replay(conn, old["id"])
     claim_one(conn)
@@ -74,7 +74,7 @@ def test_d2_lease_of_before_the_replay_is_lost_also_when_it_runs_again(conn: Con
         finish(conn, old)
 
 
-def test_d6_newest_generation_is_replayed(conn: Connection) -> None:
+def test_newest_generation_can_be_replayed(conn: Connection) -> None:
     make_job(conn, "done", idempotency_key="k")
     newer = enqueue(conn, idempotency_key="k", on_conflict="update")
     fail(conn, claim_one(conn), retryable=False)
@@ -82,7 +82,7 @@ def test_d6_newest_generation_is_replayed(conn: Connection) -> None:
     assert claim(conn)[0]["id"] == newer
 
 
-def test_d6_older_generation_comes_back_when_the_newer_is_gone(conn: Connection) -> None:
+def test_older_generation_can_be_replayed_once_the_newer_is_gone(conn: Connection) -> None:
     older = make_job(conn, "dlq", idempotency_key="k")["id"]
     newer = enqueue(conn, idempotency_key="k", on_conflict="update", available_at=datetime(2090, 1, 1, tzinfo=UTC))
     call(conn, "discard_job", job_id=newer)

@@ -74,14 +74,14 @@ def test_replay_jobs_applies_every_filter(conn: Connection) -> None:
     ],
 )
 @pytest.mark.parametrize("function", ["replay_jobs", "discard_jobs"])
-def test_bulk_functions_refuse_what_is_not_clear(
+def test_bulk_functions_refuse_an_ambiguous_filter(
     conn: Connection, function: str, job_filter: Any, parameters: dict[str, Any], sqlstate: str, message: str
 ) -> None:
     with refused(sqlstate, match=message):
         outcomes(conn, job_filter, function, **parameters)
 
 
-def test_b34_replay_jobs_reports_what_is_superseded(conn: Connection) -> None:
+def test_replay_jobs_reports_superseded_jobs_and_leaves_them_dead(conn: Connection) -> None:
     """Five dead jobs, two of them generations of one key, one whose key is in use: three come back."""
     plain = [make_job(conn, "dlq")["id"] for _ in range(2)]
     older = make_job(conn, "dlq", idempotency_key="twins")["id"]
@@ -96,9 +96,7 @@ def test_b34_replay_jobs_reports_what_is_superseded(conn: Connection) -> None:
     assert status(conn, successor) == "pending"
 
 
-def test_replay_jobs_passes_over_what_another_session_holds(
-    conn: Connection, connect: Callable[..., Connection]
-) -> None:
+def test_replay_jobs_skips_what_another_session_holds(conn: Connection, connect: Callable[..., Connection]) -> None:
     held, free = (make_job(conn, "dlq")["id"] for _ in range(2))
     other = connect(autocommit=False)
     other.execute("select from mdm.aa_job where id = %s for update", (held,))

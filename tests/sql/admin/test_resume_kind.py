@@ -34,7 +34,7 @@ def test_resume_of_an_open_kind_is_no_error(conn: Connection) -> None:
     assert ids(claim(conn)) == [job_id]
 
 
-def test_d15_resume_is_audited(conn: Connection) -> None:
+def test_resume_is_audited(conn: Connection) -> None:
     actor = uuid4()
     call(conn, "resume_kind", job_kind="reindex", actor_principal_id=actor)
     [row] = audit(conn, "reindex")
@@ -43,6 +43,6 @@ def test_d15_resume_is_audited(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("name", ["nope", None])
-def test_d14_resume_of_an_unknown_kind_is_refused(conn: Connection, name: str | None) -> None:
+def test_resume_of_an_unknown_kind_is_refused(conn: Connection, name: str | None) -> None:
     with refused("MJ003", match=f"unknown job kind {'NULL' if name is None else repr(name)}"):
         call(conn, "resume_kind", job_kind=name)

@@ -45,7 +45,7 @@ def test_set_default_rate_limits_keeps_what_is_set_and_is_harmless_twice(conn: C
 
 
 @pytest.mark.parametrize("given", ["x", [], None])
-def test_b85_set_default_rate_limits_replaces_a_rate_limit_that_is_no_object(conn: Connection, given: Any) -> None:
+def test_set_default_rate_limits_replaces_a_malformed_setting(conn: Connection, given: Any) -> None:
     tenant_id = make_tenant(conn, metadata={"rate_limit": given})
     assert set_defaults(conn, tenant_id, kinds=["email_send"]) == 1
     assert metadata(conn, tenant_id) == {"rate_limit": {"email_send": DEFAULT}}
@@ -71,7 +71,9 @@ def test_set_default_rate_limits_of_named_kinds_with_other_numbers(conn: Connect
         ({"kinds": [None]}, "MJ003"),
     ],
 )
-def test_set_default_rate_limits_refuses(conn: Connection, parameters: dict[str, Any], sqlstate: str) -> None:
+def test_set_default_rate_limits_refuses_invalid_arguments(
+    conn: Connection, parameters: dict[str, Any], sqlstate: str
+) -> None:
     tenant_id = make_tenant(conn)
     with refused(sqlstate):
         set_defaults(conn, tenant_id, **parameters)
@@ -111,7 +113,7 @@ def test_set_default_rate_limits_of_a_bound_login(conn: Connection, connect: Cal
         set_defaults(admin, other)
 
 
-def test_set_default_rate_limits_is_the_administrators(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_set_default_rate_limits_needs_the_admin_role(conn: Connection, connect: Callable[..., Connection]) -> None:
     tenant_id = make_tenant(conn)
     with pytest.raises(psycopg.errors.InsufficientPrivilege):
         set_defaults(connect(role="mdm_worker"), tenant_id)

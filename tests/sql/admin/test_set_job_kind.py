@@ -21,7 +21,7 @@ def hours(count: float) -> timedelta:
     return timedelta(hours=count)
 
 
-def test_d14_new_kind_has_the_defaults(conn: Connection) -> None:
+def test_new_kind_has_the_default_settings(conn: Connection) -> None:
     call(conn, "set_job_kind", job_kind="new")
     assert kind(conn, "new") == {
         "job_kind": "new",
@@ -67,7 +67,7 @@ SEEDED = [
 
 
 @pytest.mark.parametrize("expected", SEEDED, ids=lambda expected: expected[0])
-def test_s2_seeded_kinds_are_as_the_data_model_says(conn: Connection, expected: Any) -> None:
+def test_built_in_kinds_have_the_specified_settings(conn: Connection, expected: Any) -> None:
     row = kind(conn, expected[0])
     found = (
         row["job_kind"],
@@ -120,7 +120,7 @@ def test_set_job_kind_changes_what_is_given_and_nothing_else(conn: Connection, s
 
 
 @pytest.mark.parametrize("name", ["base_delay", "max_delay", "stale_ttl", "handler_timeout", "retention_done"])
-def test_d7_intervals_are_stored_in_hours_never_days(conn: Connection, name: str) -> None:
+def test_intervals_are_stored_in_hours_not_days(conn: Connection, name: str) -> None:
     conn.execute("set timezone = 'Europe/Berlin'")
     make_kind(conn, "new", max_delay="40 days")
     make_kind(conn, "new", **{name: "1 month 1 day 1 hour" if name == "retention_done" else "40 days"})
@@ -206,7 +206,7 @@ def test_set_job_kind_wants_an_object(conn: Connection, settings: str) -> None:
         call(conn, "set_job_kind", job_kind="reindex", settings=settings)
 
 
-def test_d13_null_settings_are_none(conn: Connection) -> None:
+def test_null_settings_change_nothing(conn: Connection) -> None:
     before = kind(conn, "reindex")
     call(conn, "set_job_kind", job_kind="reindex", settings=None, actor_principal_id=None)
     call(conn, "set_job_kind", job_kind="new", settings=None)
@@ -215,7 +215,7 @@ def test_d13_null_settings_are_none(conn: Connection) -> None:
     assert audit(conn, "new")[-1]["payload"] == {}
 
 
-def test_d15_change_is_audited(conn: Connection) -> None:
+def test_change_of_settings_is_audited(conn: Connection) -> None:
     actor = uuid4()
     settings = {"priority": 7, "retention_done": None, "redact": ["a"]}
     call(conn, "set_job_kind", job_kind="reindex", settings=Jsonb(settings), actor_principal_id=actor)

@@ -89,7 +89,7 @@ def test_set_tenant_limit_is_audited(conn: Connection) -> None:
         {"burst": 1.5}, {"pause": True}, [], 7, None,
     ],
 )  # fmt: skip
-def test_set_tenant_limit_of_nonsense_is_mj005(conn: Connection, settings: Any) -> None:
+def test_set_tenant_limit_refuses_invalid_settings(conn: Connection, settings: Any) -> None:
     tenant_id = make_tenant(conn)
     before = snapshot(conn)
     with refused("MJ005"):

@@ -41,7 +41,7 @@ def test_stop_jobs_is_a_dry_run_unless_told_otherwise(conn: Connection) -> None:
     assert audit(conn, pending)[-1]["payload"]["reason"] == "flood"
 
 
-def test_stop_jobs_takes_a_tenant_s_jobs_alone(conn: Connection) -> None:
+def test_stop_jobs_stops_only_the_given_tenant(conn: Connection) -> None:
     flood, other = make_tenant(conn, "Globex"), make_tenant(conn, "Acme")
     theirs = [enqueue(conn, kind, tenant_id=flood) for kind in ("reindex", "index_sync", "reindex")]
     kept = [enqueue(conn, tenant_id=other), enqueue(conn)]
@@ -62,7 +62,7 @@ def test_stop_jobs_by_state_and_tells_the_runner(conn: Connection, connect: Call
     assert "stop app/1/a" in heard(conn, listener)
 
 
-def test_stop_jobs_passes_over_what_another_session_holds(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_stop_jobs_skips_what_another_session_holds(conn: Connection, connect: Callable[..., Connection]) -> None:
     held, free = enqueue(conn), enqueue(conn)
     other = connect(autocommit=False)
     other.execute("select from mdm.aa_job where id = %s for update", (held,))
@@ -79,7 +79,7 @@ def test_stop_jobs_passes_over_what_another_session_holds(conn: Connection, conn
         ({"all": True}, {"limit": 10_001}, "MJ005", "p_limit"),
     ],
 )
-def test_stop_jobs_refuses_what_is_not_clear(
+def test_stop_jobs_refuses_an_ambiguous_filter(
     conn: Connection, job_filter: Any, parameters: dict[str, Any], sqlstate: str, message: str
 ) -> None:
     with refused(sqlstate, match=message):

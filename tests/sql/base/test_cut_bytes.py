@@ -15,7 +15,7 @@ def cut(conn: Connection, text: str | None, size: int) -> str | None:
 
 
 @pytest.mark.parametrize("text", SAMPLES, ids=ascii)
-def test_d9_cut_bytes_is_the_longest_start_that_fits(conn: Connection, text: str) -> None:
+def test_cut_bytes_returns_the_longest_prefix_that_fits(conn: Connection, text: str) -> None:
     for size in range(22):
         starts = [text[:end] for end in range(len(text) + 1)]
         assert cut(conn, text, size) == max((start for start in starts if len(start.encode()) <= size), key=len), (

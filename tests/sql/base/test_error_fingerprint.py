@@ -33,18 +33,18 @@ def blanked(conn: Connection, text: str | None) -> str:
         ("é 12 €", "é … €"),
     ],
 )
-def test_blank_error_keeps_what_errors_have_in_common(conn: Connection, error: str | None, shown: str) -> None:
+def test_error_fingerprint_keeps_what_errors_have_in_common(conn: Connection, error: str | None, shown: str) -> None:
     assert blanked(conn, error) == shown
     assert blanked(conn, shown) == shown, "a group is a filter: what is blanked stays as it is"
 
 
-def test_blank_error_does_not_depend_on_the_session(connect: Callable[..., Connection]) -> None:
+def test_error_fingerprint_does_not_depend_on_the_session(connect: Callable[..., Connection]) -> None:
     """With standard_conforming_strings off a backslash in a pattern would be taken away."""
     session = connect(options="-c standard_conforming_strings=off -c escape_string_warning=off")
     assert blanked(session, "no order 4711\nx") == "no order …"
 
 
-def test_blank_error_of_a_long_text_is_quick(conn: Connection) -> None:
+def test_error_fingerprint_of_a_long_text_is_quick(conn: Connection) -> None:
     """Nothing in the pattern goes back and forth: 8 kB of one word, of digits and of @."""
     conn.execute("set statement_timeout = '5s'")
     for char in "a1@":

@@ -94,9 +94,7 @@ def test_claim_job_takes_pending_jobs_only(conn: Connection, state: str) -> None
     assert claim(conn, limit=10) == []
 
 
-def test_b26_claim_in_an_open_transaction_sees_what_is_due_now(
-    conn: Connection, connect: Callable[..., Connection]
-) -> None:
+def test_claim_in_an_open_transaction_sees_newly_due_jobs(conn: Connection, connect: Callable[..., Connection]) -> None:
     worker = connect(autocommit=False)
     worker.execute("select now()")
     job_id = enqueue(conn)
@@ -105,7 +103,7 @@ def test_b26_claim_in_an_open_transaction_sees_what_is_due_now(
 
 
 @pytest.mark.parametrize("attempts", [2**31 - 2, 2**31 - 1])
-def test_b19_claim_of_a_job_with_the_greatest_attempts(conn: Connection, attempts: int) -> None:
+def test_claim_does_not_overflow_the_attempt_count(conn: Connection, attempts: int) -> None:
     job_id = enqueue(conn, max_attempts=2**31 - 1)
     conn.execute("update mdm.aa_job set attempts = %s where id = %s", (attempts, job_id))
     assert claim_one(conn)["attempts"] == 2**31 - 1
@@ -120,7 +118,7 @@ def test_b19_claim_of_a_job_with_the_greatest_attempts(conn: Connection, attempt
     ],
 )
 @pytest.mark.parametrize("limit", [1, 3, 20])
-def test_b43_claim_takes_no_more_than_its_limit_whatever_the_plan(conn: Connection, setting: str, limit: int) -> None:
+def test_claim_respects_its_limit_under_any_plan(conn: Connection, setting: str, limit: int) -> None:
     for _ in range(20):
         enqueue(conn)
     for name in setting.split():
@@ -132,7 +130,7 @@ def test_b43_claim_takes_no_more_than_its_limit_whatever_the_plan(conn: Connecti
 # ---- order (D16)
 
 
-def test_d16_order_over_two_kinds_with_crossed_priorities(conn: Connection) -> None:
+def test_claim_orders_by_priority_time_and_id_across_kinds(conn: Connection) -> None:
     """The smaller priority first, then the earlier, then the smaller id; kinds and tenants are mixed."""
     tenant_id = make_tenant(conn)
     expected = []
@@ -154,7 +152,7 @@ def test_d16_order_over_two_kinds_with_crossed_priorities(conn: Connection) -> N
             release(conn, row)
 
 
-def test_d16_returned_batch_is_in_order(conn: Connection) -> None:
+def test_claimed_batch_is_sorted(conn: Connection) -> None:
     for number in range(200):
         enqueue(conn, priority=number * 37 % 11, available_at=at(number * 13 % 17))
     got = claim(conn, limit=150)
@@ -163,7 +161,7 @@ def test_d16_returned_batch_is_in_order(conn: Connection) -> None:
     assert len(got) == 150
 
 
-def test_d16_batches_follow_one_another_in_order(conn: Connection) -> None:
+def test_successive_batches_keep_the_order(conn: Connection) -> None:
     for number in range(120):
         enqueue(conn, KINDS[number % 3], priority=number * 7 % 5, available_at=at(number * 11 % 40))
     drained = []
@@ -211,9 +209,7 @@ def test_repeated_kinds_and_tenants_count_once(conn: Connection) -> None:
 # ---- locked rows (S4.2)
 
 
-def test_claim_job_passes_over_rows_that_another_claim_holds(
-    conn: Connection, connect: Callable[..., Connection]
-) -> None:
+def test_claim_job_skips_rows_that_another_claim_holds(conn: Connection, connect: Callable[..., Connection]) -> None:
     made = [enqueue(conn, KINDS[n % 2], priority=n % 2) for n in range(8)]
     other = connect(autocommit=False)
     taken = ids(claim(other, *KINDS, limit=3))
@@ -237,13 +233,13 @@ def test_claim_job_tops_up_from_other_lanes_what_is_held_in_one(
 # ---- filters (D13, D14, S3.3)
 
 
-def test_b28_no_tenants_given_is_all_tenants_and_the_platform(conn: Connection) -> None:
+def test_claim_without_tenants_takes_tenant_and_platform_jobs(conn: Connection) -> None:
     made = {enqueue(conn), enqueue(conn, tenant_id=make_tenant(conn))}
     assert set(ids(claim(conn, limit=5, tenant_ids=None))) == made
 
 
 @pytest.mark.parametrize("tenant_ids", [[], [None], [uuid4()]])
-def test_b28_empty_or_unknown_tenants_claim_nothing(conn: Connection, tenant_ids: Any) -> None:
+def test_claim_for_empty_or_unknown_tenants_takes_nothing(conn: Connection, tenant_ids: Any) -> None:
     enqueue(conn)
     enqueue(conn, tenant_id=make_tenant(conn))
     assert claim(conn, tenant_ids=tenant_ids, limit=5) == []
@@ -267,12 +263,12 @@ def test_order_over_tenants_and_kinds(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("kinds", [[], ["nope"], [None], ["REINDEX"]])
-def test_d14_unknown_kinds_claim_nothing_and_are_no_error(conn: Connection, kinds: Any) -> None:
+def test_claim_of_unknown_kinds_is_empty(conn: Connection, kinds: Any) -> None:
     enqueue(conn)
     assert call(conn, "claim_job", worker_id="w", kinds=kinds) == []
 
 
-def test_b81_unknown_kind_beside_a_known_one(conn: Connection) -> None:
+def test_claim_ignores_an_unknown_kind_beside_a_known_one(conn: Connection) -> None:
     job_id, other = enqueue(conn), enqueue(conn, "cleanup_jobs")
     assert ids(claim(conn, "nope", "reindex", limit=5)) == [job_id]
     assert job(conn, other)["attempts"] == 0
@@ -290,7 +286,7 @@ def test_b81_unknown_kind_beside_a_known_one(conn: Connection) -> None:
         {"limit": 2**31 - 1},
     ],
 )
-def test_d13_claim_job_refuses(conn: Connection, parameters: Any) -> None:
+def test_claim_refuses_invalid_arguments(conn: Connection, parameters: Any) -> None:
     enqueue(conn)
     before = snapshot(conn)
     with refused("MJ005"):
@@ -298,7 +294,7 @@ def test_d13_claim_job_refuses(conn: Connection, parameters: Any) -> None:
     assert snapshot(conn) == before
 
 
-def test_d13_null_limit_is_one(conn: Connection) -> None:
+def test_claim_limit_defaults_to_one(conn: Connection) -> None:
     enqueue(conn), enqueue(conn)
     assert len(call(conn, "claim_job", worker_id="w", kinds=["reindex"], limit=None, floor=None)) == 1
     assert len(call(conn, "claim_job", worker_id="w", kinds=["reindex"])) == 1
@@ -426,7 +422,7 @@ def run_alone(conn: Connection, *job_ids: int) -> None:
     conn.execute("update mdm.aa_job set run_alone = true where id = any(%s)", (list(job_ids),))
 
 
-def test_d3_job_that_runs_alone_is_taken_by_itself_at_the_head(conn: Connection) -> None:
+def test_isolated_job_is_claimed_by_itself(conn: Connection) -> None:
     made = [enqueue(conn) for _ in range(4)]
     run_alone(conn, made[0], made[1])
     assert [ids(claim(conn, limit=10)) for _ in range(4)] == [[made[0]], [made[1]], made[2:], []]
@@ -434,7 +430,7 @@ def test_d3_job_that_runs_alone_is_taken_by_itself_at_the_head(conn: Connection)
 
 
 @pytest.mark.parametrize("place", [1, 2, 3])
-def test_d3_batch_ends_before_a_job_that_runs_alone(conn: Connection, place: int) -> None:
+def test_batch_ends_before_an_isolated_job(conn: Connection, place: int) -> None:
     made = [enqueue(conn) for _ in range(4)]
     run_alone(conn, made[place])
     assert ids(claim(conn, limit=10)) == made[:place]
@@ -443,7 +439,7 @@ def test_d3_batch_ends_before_a_job_that_runs_alone(conn: Connection, place: int
     assert [job(conn, job_id)["claimed_together"] for job_id in made[:place]] == [place] * place
 
 
-def test_d3_cut_over_lanes(conn: Connection) -> None:
+def test_batch_of_several_lanes_ends_before_an_isolated_job(conn: Connection) -> None:
     """The cut follows the order over all kinds and priorities, and the rows behind it stay pending."""
     before = [enqueue(conn, KINDS[n % 2], priority=1, available_at=at(n)) for n in range(4)]
     alone = enqueue(conn, "reindex", priority=2, available_at=at(5))
@@ -455,7 +451,7 @@ def test_d3_cut_over_lanes(conn: Connection) -> None:
     assert ids(claim(conn, *KINDS, limit=100)) == after
 
 
-def test_d3_jobs_of_one_instant_are_cut_by_id(conn: Connection) -> None:
+def test_batch_of_simultaneous_jobs_ends_before_an_isolated_job_in_id_order(conn: Connection) -> None:
     made = [enqueue(conn, kind, priority=1, available_at=at(0)) for kind in ("reindex", "cleanup_jobs", "index_sync")]
     run_alone(conn, made[1])
     assert ids(claim(conn, *KINDS, limit=100)) == made[:1]
@@ -464,7 +460,7 @@ def test_d3_jobs_of_one_instant_are_cut_by_id(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("end", ["fail", "release", "replay"])
-def test_d3_mark_stays(conn: Connection, end: str) -> None:
+def test_job_stays_isolated_after_a_retry_release_or_replay(conn: Connection, end: str) -> None:
     job_id = enqueue(conn)
     run_alone(conn, job_id)
     claimed = claim_one(conn)
@@ -493,7 +489,7 @@ def test_superseded_jobs_make_room_for_others(conn: Connection) -> None:
     assert value(conn, "select count(*) from mdm.aa_job where last_error like 'superseded by %%'") == 5
 
 
-def test_superseded_job_that_runs_alone_hides_nothing(conn: Connection) -> None:
+def test_superseded_isolated_job_hides_nothing(conn: Connection) -> None:
     """Only no row means an empty queue (D3)."""
     old = make_job(conn, "running", idempotency_key="k")
     enqueue(conn, idempotency_key="k", on_conflict="update", available_at="2090-01-01 00:00+00")
@@ -515,7 +511,7 @@ def crash(conn: Connection, claimed: list[dict[str, Any]]) -> dict[int, str]:
     return recover(conn)
 
 
-def test_d3_killer_in_a_batch_of_50_dies_alone(conn: Connection) -> None:
+def test_poison_job_in_a_batch_of_50_is_the_only_one_to_die(conn: Connection) -> None:
     max_attempts = 3
     made = [enqueue(conn, max_attempts=max_attempts) for _ in range(50)]
     killer, killer_claims = made[25], 0
@@ -532,7 +528,7 @@ def test_d3_killer_in_a_batch_of_50_dies_alone(conn: Connection) -> None:
     assert {job(conn, job_id)["attempts"] for job_id in made if job_id != killer} == {1}
 
 
-def test_b14_killer_that_was_always_alone_is_dead_after_max_attempts(conn: Connection) -> None:
+def test_poison_job_claimed_alone_is_dead_after_max_attempts(conn: Connection) -> None:
     job_id = enqueue(conn, max_attempts=3)
     outcomes = [crash(conn, claim(conn))[job_id] for _ in range(3)]
     assert outcomes == ["pending", "pending", "dlq"]
@@ -540,7 +536,7 @@ def test_b14_killer_that_was_always_alone_is_dead_after_max_attempts(conn: Conne
     assert job(conn, job_id)["last_error"] == "no sign of life from w1 [stale-claim recovered] x3"
 
 
-def test_b14_kind_with_one_attempt(conn: Connection) -> None:
+def test_jobs_with_one_attempt_survive_a_shared_crash_but_not_their_own(conn: Connection) -> None:
     make_kind(conn, "once", max_attempts=1)
     enqueue(conn, "once"), enqueue(conn, "once")
     assert set(crash(conn, claim(conn, "once", limit=2)).values()) == {"pending"}
@@ -552,7 +548,7 @@ def test_b14_kind_with_one_attempt(conn: Connection) -> None:
 # ---- fences (B01, B02)
 
 
-def test_b01_zombie_cannot_finish_what_another_runs(conn: Connection) -> None:
+def test_worker_that_lost_its_lease_cannot_finish_the_job(conn: Connection) -> None:
     first = make_job(conn, "running")
     crash(conn, [first])
     second = claim_one(conn, worker_id="w2")
@@ -563,7 +559,7 @@ def test_b01_zombie_cannot_finish_what_another_runs(conn: Connection) -> None:
     assert value(conn, "select count(*) from mdm.aa_audit_log where action = 'job_done'") == 1
 
 
-def test_b02_equal_worker_ids_own_only_what_they_claimed(conn: Connection) -> None:
+def test_workers_with_the_same_id_cannot_use_each_others_leases(conn: Connection) -> None:
     enqueue(conn), enqueue(conn)
     first, second = claim_one(conn, worker_id="same"), claim_one(conn, worker_id="same")
     with refused("MJ001", detail="claimed again"):

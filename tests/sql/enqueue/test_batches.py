@@ -55,7 +55,7 @@ def counted(conn: Connection, closing: int) -> Any:
     return job(conn, closing)["payload"].get("batch")
 
 
-def test_closing_job_starts_when_all_have_ended_and_knows_how(conn: Connection) -> None:
+def test_callback_starts_when_all_have_ended_and_knows_how(conn: Connection) -> None:
     closing = enqueue_batch(conn, *[{}] * 5)
     done, dead, stopped, given_back, deleted = claim(conn, limit=5)
     finish(conn, done)
@@ -115,7 +115,9 @@ def test_job_that_gives_way_to_a_newer_one_has_ended(conn: Connection) -> None:
     assert counted(conn, closing)["done"] == 1
 
 
-def test_open_end_is_no_end_and_a_crash_loses_nothing(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_uncommitted_end_does_not_close_a_batch_and_a_crash_loses_nothing(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
     closing = enqueue_batch(conn, {})
     claimed = claim_one(conn)
     worker = connect(autocommit=False)
@@ -131,7 +133,7 @@ def test_open_end_is_no_end_and_a_crash_loses_nothing(conn: Connection, connect:
     assert claim_one(conn, "last")["id"] == closing
 
 
-def test_many_look_at_once_and_each_batch_closes_once(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_concurrent_calls_close_each_batch_once(conn: Connection, connect: Callable[..., Connection]) -> None:
     closing = [enqueue_batch(conn, {}, {}) for _ in range(20)]
     for claimed in claim(conn, limit=40):
         finish(conn, claimed)
@@ -173,7 +175,9 @@ def test_jobs_that_exist_become_part_of_the_batch_and_the_same_batch_is_enqueued
         ),
     ],
 )
-def test_enqueue_batch_refuses(conn: Connection, jobs: Any, then: Any, sqlstate: str, match: str) -> None:
+def test_enqueue_batch_refuses_invalid_arguments(
+    conn: Connection, jobs: Any, then: Any, sqlstate: str, match: str
+) -> None:
     with refused(sqlstate, match=match):
         call(conn, "enqueue_batch", jobs=Jsonb(jobs), then=Jsonb(then))
     assert statuses(conn) == {}
@@ -206,7 +210,7 @@ def test_bound_logins_close_the_batches_of_their_tenant(conn: Connection, connec
 
 
 @pytest.mark.parametrize("act", ["stop_job", "discard_job"])
-def test_closing_job_can_be_stopped_and_discarded(conn: Connection, act: str) -> None:
+def test_callback_can_be_stopped_and_discarded(conn: Connection, act: str) -> None:
     closing = enqueue_batch(conn, {})
     call(conn, act, job_id=closing)
     finish(conn, claim_one(conn))
@@ -217,7 +221,7 @@ def test_closing_job_can_be_stopped_and_discarded(conn: Connection, act: str) ->
 
 
 @pytest.mark.parametrize("how", ["updated", "replayed", "replayed late"])
-def test_closing_job_waits_for_its_batch_whatever_is_done_with_it(conn: Connection, how: str) -> None:
+def test_callback_waits_for_its_batch_whatever_is_done_with_it(conn: Connection, how: str) -> None:
     closing = enqueue_batch(conn, {}, then={**THEN, "idempotency_key": "night"})
     if how == "updated":
         again = enqueue(
@@ -243,7 +247,7 @@ def test_batch_whose_last_job_was_deleted_by_hand_is_a_violation(conn: Connectio
     assert violations(conn) == {"step_without_job": 1}
 
 
-def test_explain_job_says_what_the_closing_job_waits_for(conn: Connection) -> None:
+def test_explain_job_says_what_the_callback_waits_for(conn: Connection) -> None:
     closing = enqueue_batch(conn, {}, {}, {})
     finish(conn, claim_one(conn))
     [reason] = [row for row in call(conn, "explain_job", job_id=closing) if "runner" not in row["reason"]]
@@ -256,7 +260,7 @@ def test_explain_job_says_what_the_closing_job_waits_for(conn: Connection) -> No
     assert call(conn, "explain_job", job_id=closing)[0]["detail"].startswith("the batch is complete")
 
 
-def test_a_look_at_an_open_batch_is_quick_however_large_it_is(conn: Connection) -> None:
+def test_checking_an_open_batch_does_not_read_all_its_jobs(conn: Connection) -> None:
     """One job is looked at until it has ended, not all of them."""
     closing = enqueue_batch(conn, *[{}] * 5000)
     claimed = claim(conn, limit=4999)

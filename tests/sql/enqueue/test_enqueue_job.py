@@ -93,7 +93,7 @@ def test_enqueue_job_stores_what_it_is_given(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("key", [None, "k"])
-def test_d13_enqueue_job_takes_null_as_default(conn: Connection, key: str | None) -> None:
+def test_enqueue_job_treats_null_as_the_default(conn: Connection, key: str | None) -> None:
     names = ("payload", "tenant_id", "on_conflict", "priority", "available_at", "max_attempts", "context")
     [row] = call(
         conn,
@@ -110,14 +110,14 @@ def test_d13_enqueue_job_takes_null_as_default(conn: Connection, key: str | None
 
 
 @pytest.mark.parametrize("state", ["pending", "done"])
-def test_d13_null_on_conflict_is_ignore(conn: Connection, state: str) -> None:
+def test_null_on_conflict_means_ignore(conn: Connection, state: str) -> None:
     made = make_job(conn, state, payload={"n": 1}, idempotency_key="k")
     assert enqueue(conn, payload={"n": 2}, idempotency_key="k", on_conflict=None) == made["id"]
     assert job(conn, made["id"]) == made
 
 
 @pytest.mark.parametrize("key", [None, "k"])
-def test_d13_enqueue_job_needs_nothing_but_a_kind(conn: Connection, key: str | None) -> None:
+def test_enqueue_job_needs_only_a_kind(conn: Connection, key: str | None) -> None:
     job_id = value(conn, "select mdm.enqueue_job('cleanup_jobs', p_idempotency_key => %s)", key)
     assert (job(conn, job_id)["priority"], job(conn, job_id)["max_attempts"]) == (10, 3)
 
@@ -164,7 +164,7 @@ def test_enqueue_job_accepts_the_limits(conn: Connection, parameters: Any, colum
         ("MJ005", "is out of range", {"available_at": "294276-01-01 00:00+00", "idempotency_key": "k"}),
     ],
 )
-def test_enqueue_job_refuses(conn: Connection, sqlstate: str, message: str, parameters: Any) -> None:
+def test_enqueue_job_refuses_invalid_arguments(conn: Connection, sqlstate: str, message: str, parameters: Any) -> None:
     with refused(sqlstate, match=message):
         call(conn, "enqueue_job", **{"job_kind": "reindex", **parameters})
     assert unchanged(conn)
@@ -175,9 +175,7 @@ def test_enqueue_job_refuses(conn: Connection, sqlstate: str, message: str, para
     ("payload", "type_name"),
     [("null", "null"), ("[1]", "array"), ('"x"', "string"), ("7", "number"), ("true", "boolean")],
 )
-def test_b16_payload_that_is_no_object_is_refused(
-    conn: Connection, payload: str, type_name: str, key: str | None
-) -> None:
+def test_payload_must_be_a_json_object(conn: Connection, payload: str, type_name: str, key: str | None) -> None:
     with refused("MJ005", match=f"payload is a JSON {type_name}, not an object"):
         call(conn, "enqueue_job", job_kind="reindex", payload=payload, idempotency_key=key)
     assert unchanged(conn)
@@ -234,7 +232,7 @@ def test_payload_of_300_mb_is_refused(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("payload", ['{"a": "\\u0000"}', '{"\\u0000": 1}', '{"a": ["x\\u0000y"]}'])
-def test_b86_nul_in_json_is_refused_and_leaves_nothing(
+def test_payload_with_nul_is_refused_and_stores_nothing(
     connect: Callable[..., Connection], conn: Connection, payload: str
 ) -> None:
     producer = connect(autocommit=False)
@@ -253,7 +251,7 @@ NFC, NFD = unicodedata.normalize("NFC", "café"), unicodedata.normalize("NFD", "
 
 
 @pytest.mark.parametrize("key", ["a", "x" * 255, "é" * 127, "   ", NFC, NFD, "ab" * 127])
-def test_b36_key_of_1_to_255_bytes_is_accepted(conn: Connection, key: str) -> None:
+def test_key_of_1_to_255_bytes_is_accepted(conn: Connection, key: str) -> None:
     assert job(conn, enqueue(conn, idempotency_key=key))["idempotency_key"] == key
 
 
@@ -261,22 +259,22 @@ def test_b36_key_of_1_to_255_bytes_is_accepted(conn: Connection, key: str) -> No
     ("key", "size"),
     [("", 0), ("x" * 256, 256), ("é" * 128, 256), ("0123456789abcdef" * 200, 3200), ("a" * 200000, 200000)],
 )
-def test_b36_key_of_other_lengths_is_refused(conn: Connection, key: str, size: int) -> None:
+def test_empty_or_overlong_key_is_refused(conn: Connection, key: str, size: int) -> None:
     with refused("MJ005", match=f"idempotency key of {size} bytes"):
         enqueue(conn, idempotency_key=key)
     assert unchanged(conn)
 
 
-def test_b36_key_with_nul_never_reaches_the_server(conn: Connection) -> None:
+def test_key_with_nul_is_refused_by_the_driver(conn: Connection) -> None:
     with pytest.raises(psycopg.DataError):
         enqueue(conn, idempotency_key="a\x00b")
 
 
-def test_b36_keys_in_nfc_and_nfd_are_two_keys(conn: Connection) -> None:
+def test_keys_are_not_unicode_normalized(conn: Connection) -> None:
     assert enqueue(conn, idempotency_key=NFC) != enqueue(conn, idempotency_key=NFD)
 
 
-def test_b35_key_is_scoped_to_tenant_and_kind(conn: Connection) -> None:
+def test_key_is_scoped_by_tenant_and_kind(conn: Connection) -> None:
     first, second = make_tenant(conn), make_tenant(conn)
     for kind in ("c", "b|c".replace("|", ".")):
         make_kind(conn, kind)
@@ -356,7 +354,7 @@ def test_update_leaves_an_attempt_whatever_the_new_limit(conn: Connection) -> No
     assert violations(conn) == {}
 
 
-def test_b37_one_rule_for_a_key_whose_job_has_ended(conn: Connection) -> None:
+def test_key_of_an_ended_job_follows_the_same_rules_in_every_state(conn: Connection) -> None:
     """`ignore` gives the newest job while it lives, `update` a new one unless it is pending; gone = free again."""
     for state in STATES:
         key = f"k-{state}"
@@ -437,7 +435,7 @@ def test_enqueue_job_rolled_back_leaves_no_audit(conn: Connection, connect: Call
 
 
 @pytest.mark.parametrize("key", [None, "k"])
-def test_d15_exceptions_kind_is_not_audited_at_enqueue(conn: Connection, key: str | None) -> None:
+def test_enqueue_is_not_audited_at_audit_level_exceptions(conn: Connection, key: str | None) -> None:
     job_id = enqueue(conn, "cleanup_jobs", idempotency_key=key)
     enqueue(conn, "cleanup_jobs", idempotency_key=key, on_conflict="update")
     assert audit(conn, job_id) == []
@@ -446,7 +444,7 @@ def test_d15_exceptions_kind_is_not_audited_at_enqueue(conn: Connection, key: st
 # ---- registry (D14)
 
 
-def test_d14_disabled_kind_is_refused_and_worked_off(conn: Connection) -> None:
+def test_disabled_kind_refuses_new_jobs_but_runs_queued_ones(conn: Connection) -> None:
     queued = enqueue(conn)
     make_kind(conn, "reindex", enabled=False)
     with refused("MJ003", match="job kind reindex is disabled"):
@@ -456,7 +454,7 @@ def test_d14_disabled_kind_is_refused_and_worked_off(conn: Connection) -> None:
     finish(conn, claimed)
 
 
-def test_d14_new_kind_has_the_defaults_of_the_specification(conn: Connection) -> None:
+def test_job_of_a_new_kind_has_the_default_priority_and_attempts(conn: Connection) -> None:
     make_kind(conn, "brand_new")
     row = job(conn, enqueue(conn, "brand_new"))
     assert (row["priority"], row["max_attempts"], row["tenant_id"]) == (100, 10, None)
@@ -485,14 +483,14 @@ def announce(conn: Connection, kinds: list[str], **parameters: Any) -> None:
 
 
 @pytest.mark.parametrize("key", [None, "k"])
-def test_enqueue_job_notifies_a_hungry_runner(conn: Connection, listener: Connection, key: str | None) -> None:
+def test_enqueue_job_notifies_an_idle_runner(conn: Connection, listener: Connection, key: str | None) -> None:
     announce(conn, ["cleanup_jobs", "reindex"])
     enqueue(conn, idempotency_key=key)
     assert heard(conn, listener) == ["reindex"]
 
 
 @pytest.mark.parametrize("parameters", [{"hungry": False}, {"tenant_ids": [uuid4()]}, {"kinds": ["cleanup_jobs"]}])
-def test_enqueue_job_leaves_runners_alone_that_want_nothing(
+def test_enqueue_job_does_not_notify_busy_or_unrelated_runners(
     conn: Connection, listener: Connection, parameters: Any
 ) -> None:
     announce(conn, **{"kinds": ["reindex"], **parameters})
@@ -530,7 +528,7 @@ def test_enqueue_job_notifies_not_for_later_and_not_for_existing_jobs(conn: Conn
 # ---- subtransactions (B121) and ids (B88)
 
 
-def test_b121_1500_enqueues_need_no_subtransaction(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_enqueues_use_no_subtransactions(conn: Connection, connect: Callable[..., Connection]) -> None:
     """A row that a subtransaction wrote would carry its number."""
     producer = connect(autocommit=False)
     for number in range(500):
@@ -545,7 +543,7 @@ def test_b121_1500_enqueues_need_no_subtransaction(conn: Connection, connect: Ca
     assert conn.execute(query).fetchall() == [(2000, 1)]
 
 
-def test_b88_ids_beyond_2_31_live_a_whole_life(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_job_ids_beyond_32_bits_work_from_enqueue_to_purge(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     conn = connect(dsn=fresh_dsn)
     conn.execute("alter table mdm.aa_job alter id restart with 2147483646")
     single, keyed = enqueue(conn), enqueue(conn, idempotency_key="k")

@@ -84,7 +84,7 @@ def test_enqueue_jobs_gives_ids_in_the_order_of_the_elements(conn: Connection) -
 
 
 @pytest.mark.parametrize("on_conflict", ["ignore", "update"])
-def test_twins_in_one_call_are_one_job(conn: Connection, on_conflict: str) -> None:
+def test_duplicate_keys_in_one_call_are_one_job(conn: Connection, on_conflict: str) -> None:
     twin = {"idempotency_key": "k", "on_conflict": on_conflict}
     [first, second] = enqueue_many(conn, {**twin, "payload": {"n": 1}}, {**twin, "payload": {"n": 2}})
     assert (first[2], second[2]) == ("inserted", "existing" if on_conflict == "ignore" else "updated")
@@ -104,7 +104,7 @@ def test_enqueue_jobs_of_nothing_does_nothing(conn: Connection) -> None:
     assert snapshot(conn) == []
 
 
-def test_d13_null_members_are_defaults(conn: Connection) -> None:
+def test_enqueue_jobs_treats_null_fields_as_defaults(conn: Connection) -> None:
     names = (
         "payload",
         "tenant_id",
@@ -121,7 +121,7 @@ def test_d13_null_members_are_defaults(conn: Connection) -> None:
     assert claim_one(conn)["id"] == job_id
 
 
-def test_d6_null_members_of_an_update_keep_what_the_row_has(conn: Connection) -> None:
+def test_null_fields_of_an_update_keep_the_stored_values(conn: Connection) -> None:
     parameters = {"payload": {"a": 1}, "priority": 3, "max_attempts": 2, "context": {"t": 1}}
     [(_, job_id, _)] = enqueue_many(conn, {"idempotency_key": "k", **parameters})
     before = job(conn, job_id)
@@ -205,7 +205,7 @@ def test_enqueue_jobs_is_audited_like_enqueue_job(conn: Connection) -> None:
     assert actions(conn, made[4][1]) + actions(conn, made[5][1]) == []
 
 
-def test_enqueue_jobs_notifies_each_kind_once_when_hungry(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_enqueue_jobs_notifies_idle_runners_once_per_kind(conn: Connection, connect: Callable[..., Connection]) -> None:
     listener = connect()
     listener.execute("listen mdm_jobs")
     enqueue_many(conn, {})

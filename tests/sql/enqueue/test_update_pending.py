@@ -12,7 +12,7 @@ CALL = """select mdm._update_pending(%s, '{"new": 1}', 1, null, null, null, null
 
 
 @pytest.mark.parametrize("state", ["running", "done", "failed", "dlq"])
-def test_d6_update_of_a_row_that_is_not_pending_leaves_it_free(
+def test_update_pending_neither_changes_nor_locks_a_job_in_another_state(
     conn: Connection, connect: Callable[..., Connection], state: str
 ) -> None:
     job_id = make_job(conn, state)["id"]
@@ -25,5 +25,5 @@ def test_d6_update_of_a_row_that_is_not_pending_leaves_it_free(
 
 
 @pytest.mark.parametrize("job_id", [None, -1])
-def test_d6_update_of_no_row_is_false(conn: Connection, job_id: int | None) -> None:
+def test_update_pending_returns_false_for_a_missing_job(conn: Connection, job_id: int | None) -> None:
     assert value(conn, CALL, job_id) is False

@@ -29,7 +29,7 @@ def test_announced_runner_is_live_for_90_seconds(conn: Connection) -> None:
     assert row["expires_at"] - row["seen_at"] == timedelta(seconds=90)
 
 
-def test_d13_nulls_are_defaults(conn: Connection) -> None:
+def test_announce_runner_treats_null_as_the_default(conn: Connection) -> None:
     announce(conn, tenant_ids=None, hungry=None)
     call(conn, "announce_runner", runner_id="r2", kinds=["reindex"])
     assert [(row["tenant_ids"], row["hungry"]) for row in runners(conn)] == [(None, True)] * 2
@@ -53,7 +53,7 @@ def test_empty_list_of_kinds_takes_a_runner_off(conn: Connection) -> None:
     assert [row["runner_id"] for row in runners(conn)] == ["r2"]
 
 
-def test_announcement_clears_away_who_expired(conn: Connection) -> None:
+def test_announcement_removes_expired_runners(conn: Connection) -> None:
     announce(conn, "dead")
     announce(conn, "alive")
     conn.execute("update mdm.aa_job_runner set expires_at = clock_timestamp() where runner_id = 'dead'")

@@ -27,13 +27,13 @@ def backoff(conn: Connection, attempts: int, base: str = "30 s", cap: str = "24 
         *((n, 30) for n in (0, -1, MIN)),
     ],
 )
-def test_b19_backoff_doubles_up_to_the_cap(conn: Connection, attempts: int, seconds: int) -> None:
+def test_backoff_doubles_up_to_the_cap(conn: Connection, attempts: int, seconds: int) -> None:
     assert backoff(conn, attempts) == timedelta(seconds=seconds)
 
 
 @pytest.mark.parametrize("random", [0, 0.25, 0.5, 0.999999])
 @pytest.mark.parametrize("attempts", [1, 5, 13, MAX])
-def test_d8_jitter_is_a_fraction_of_the_capped_delay(conn: Connection, attempts: int, random: float) -> None:
+def test_jitter_is_a_fraction_of_the_capped_delay(conn: Connection, attempts: int, random: float) -> None:
     plain = backoff(conn, attempts)
     jittered = backoff(conn, attempts, "30 s", "24 h", 0.1, random)
     assert abs(jittered - plain * (1 + 0.1 * random)) < timedelta(milliseconds=1)
@@ -57,7 +57,7 @@ def test_backoff_at_the_limits_of_base_and_cap(
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin", "America/New_York"])
-def test_b23_backoff_has_no_days(conn: Connection, zone: Any) -> None:
+def test_backoff_is_in_hours_not_days(conn: Connection, zone: Any) -> None:
     conn.execute("select set_config('timezone', %s, false)", (zone,))
     query = "select extract(day from mdm.backoff(%s, '30 s', '240 h', 0.1, 0.5))"
     assert value(conn, query, 99) == 0

@@ -18,7 +18,7 @@ def test_check_lease_writes_nothing(conn: Connection) -> None:
     assert snapshot(conn) == before
 
 
-def test_d24_chunk_of_a_zombie_aborts(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_check_lease_refuses_a_recovered_job(conn: Connection, connect: Callable[..., Connection]) -> None:
     claimed = make_job(conn, "running")
     age(conn, claimed["id"])
     recover(conn)
@@ -28,7 +28,7 @@ def test_d24_chunk_of_a_zombie_aborts(conn: Connection, connect: Callable[..., C
     zombie.rollback()
 
 
-def test_d24_recovery_skips_the_row_and_heartbeats_and_finish_pass(
+def test_checked_lease_blocks_recovery_but_not_heartbeat_or_finish(
     conn: Connection, connect: Callable[..., Connection]
 ) -> None:
     claimed = make_job(conn, "running")

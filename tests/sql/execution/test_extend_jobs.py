@@ -34,7 +34,7 @@ def test_extend_jobs_writes_the_time(conn: Connection) -> None:
     assert before <= job(conn, claimed["id"])["heartbeat_at"] <= value(conn, "select clock_timestamp()")
 
 
-def test_d5_heartbeat_keeps_a_job_from_recovery(conn: Connection) -> None:
+def test_heartbeat_prevents_recovery(conn: Connection) -> None:
     claimed = make_job(conn, "running")
     age(conn, claimed["id"])
     extend(conn, claimed)
@@ -58,7 +58,7 @@ def test_row_that_refuses_its_heartbeat_takes_it_from_no_other(
 
 
 @pytest.mark.parametrize("end", [fail, release])
-def test_d5_heartbeat_of_a_run_is_forgotten_when_the_job_waits_again(
+def test_heartbeat_is_cleared_when_the_job_is_pending_again(
     conn: Connection, end: Callable[[Connection, dict[str, Any]], Any]
 ) -> None:
     claimed = make_job(conn, "running")
@@ -67,7 +67,7 @@ def test_d5_heartbeat_of_a_run_is_forgotten_when_the_job_waits_again(
     assert (status(conn, claimed["id"]), job(conn, claimed["id"])["heartbeat_at"]) == ("pending", None)
 
 
-def test_d5_fresh_claim_needs_no_heartbeat(conn: Connection) -> None:
+def test_job_without_a_heartbeat_is_recovered_only_after_its_ttl(conn: Connection) -> None:
     claimed = make_job(conn, "running")
     age(conn, claimed["id"], by=timedelta(minutes=29))
     assert recover(conn) == {}
@@ -105,7 +105,7 @@ def test_extend_jobs_of_nulls_is_false(conn: Connection) -> None:
     assert call(conn, "extend_jobs", job_ids=[None], lease_nos=[None]) == [{"job_id": None, "alive": False}]
 
 
-def test_extend_jobs_waits_for_nothing_but_the_table_and_not_for_ever(conn: Connection) -> None:
+def test_extend_jobs_waits_for_nothing_but_the_table_and_not_forever(conn: Connection) -> None:
     """It runs without a transaction of the runner's, whose lock_timeout would bound it."""
     settings = value(conn, "select proconfig from pg_proc where oid = 'mdm.extend_jobs'::regproc")
     assert "lock_timeout=5s" in settings

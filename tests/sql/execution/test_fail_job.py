@@ -77,7 +77,7 @@ def test_fail_job_waits_as_the_specification_says(conn: Connection, attempts: in
 
 
 @pytest.mark.parametrize("attempts", [1, 2, 12, 13, 31, 32, 40, 64, 1100, 2147483646])
-def test_b19_any_number_of_attempts_gives_a_retry(conn: Connection, attempts: int) -> None:
+def test_retry_works_for_any_number_of_attempts(conn: Connection, attempts: int) -> None:
     make_kind(conn, "plain")
     claimed = make_job(conn, "running", "plain", max_attempts=2147483647)
     conn.execute("update mdm.aa_job set attempts = %s", (attempts,))
@@ -86,7 +86,7 @@ def test_b19_any_number_of_attempts_gives_a_retry(conn: Connection, attempts: in
     assert claim_one(conn, "plain")["attempts"] == attempts + 1
 
 
-def test_b21_jobs_that_failed_together_come_back_apart(conn: Connection) -> None:
+def test_jitter_spreads_the_retries_of_jobs_that_failed_together(conn: Connection) -> None:
     make_kind(conn, "plain")
     conn.execute("select mdm.enqueue_job('plain') from generate_series(1, 1000)")
     conn.execute("update mdm.aa_job set attempts = 2")
@@ -108,7 +108,7 @@ def test_b21_jobs_that_failed_together_come_back_apart(conn: Connection) -> None
 
 
 @pytest.mark.parametrize(("jitter", "most"), [(0, 30), (1, 60)])
-def test_jitter_is_the_kinds(conn: Connection, jitter: float, most: int) -> None:
+def test_jitter_comes_from_the_kind(conn: Connection, jitter: float, most: int) -> None:
     make_kind(conn, "plain", jitter=jitter)
     assert_delay(conn, make_job(conn, "running", "plain"), BASE, timedelta(seconds=most))
 
@@ -122,17 +122,17 @@ def test_backoff_is_read_from_the_kind_at_the_failure(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize(("given", "expected"), CLAMPED_DELAYS)
-def test_b22_retry_after_is_clamped(conn: Connection, given: str, expected: timedelta) -> None:
+def test_retry_after_is_clamped(conn: Connection, given: str, expected: timedelta) -> None:
     claimed = make_job(conn, "running")
     assert_delay(conn, claimed, expected, expected, retry_after=given)
 
 
-def test_b22_null_retry_after_is_the_backoff(conn: Connection) -> None:
+def test_null_retry_after_uses_the_backoff(conn: Connection) -> None:
     assert_delay(conn, make_job(conn, "running"), BASE, CAP, retry_after=None)
 
 
 @pytest.mark.parametrize("moment", ["2026-03-28 12:00", "2026-10-24 12:00"])
-def test_b23_caps_are_hours_on_switch_days(conn: Connection, moment: str) -> None:
+def test_delay_cap_is_unaffected_by_daylight_saving_changes(conn: Connection, moment: str) -> None:
     conn.execute("set timezone = 'Europe/Berlin'")
     make_kind(conn, "plain", max_delay="1 day")
     query = """
@@ -147,7 +147,7 @@ def test_b23_caps_are_hours_on_switch_days(conn: Connection, moment: str) -> Non
     assert conn.execute(query, (moment, moment)).fetchall() == [(True,)] * 3
 
 
-def test_b23_failure_in_a_berlin_session_waits_the_same(conn: Connection) -> None:
+def test_retry_delay_does_not_depend_on_the_session_time_zone(conn: Connection) -> None:
     conn.execute("set timezone = 'Europe/Berlin'")
     make_kind(conn, "plain", base_delay="1 day", max_delay="1 day", jitter=0)
     claimed = make_job(conn, "running", "plain")
@@ -158,7 +158,7 @@ def test_b23_failure_in_a_berlin_session_waits_the_same(conn: Connection) -> Non
 
 
 @pytest.mark.parametrize("max_attempts", [1, 2, 5])
-def test_s53_job_is_dead_after_max_attempts(conn: Connection, max_attempts: int) -> None:
+def test_job_is_dead_after_max_attempts(conn: Connection, max_attempts: int) -> None:
     job_id = enqueue(conn, max_attempts=max_attempts)
     for attempt in range(1, max_attempts + 1):
         make_due(conn, job_id)
@@ -170,7 +170,7 @@ def test_s53_job_is_dead_after_max_attempts(conn: Connection, max_attempts: int)
     assert violations(conn) == {}
 
 
-def test_s53_death_is_audited_with_its_error(conn: Connection) -> None:
+def test_dead_job_is_audited_with_its_error(conn: Connection) -> None:
     tenant_id, actor = make_tenant(conn), uuid4()
     claimed = make_job(conn, "running", tenant_id=tenant_id, max_attempts=1)
     fail(conn, claimed, "boom", actor_principal_id=actor)
@@ -179,23 +179,23 @@ def test_s53_death_is_audited_with_its_error(conn: Connection) -> None:
     assert row["payload"] == {"job_kind": "reindex", "last_error": "boom", "attempts": 1}
 
 
-def test_d15_death_is_audited_for_an_exceptions_kind_too(conn: Connection) -> None:
+def test_dead_job_is_audited_at_audit_level_exceptions(conn: Connection) -> None:
     assert actions(conn, make_job(conn, "dlq", "cleanup_jobs")["id"]) == ["job_dlq"]
 
 
-def test_d15_retry_is_not_audited(conn: Connection) -> None:
+def test_retry_is_not_audited(conn: Connection) -> None:
     claimed = make_job(conn, "running")
     fail(conn, claimed)
     assert actions(conn, claimed["id"]) == ["job_enqueued"]
 
 
 @pytest.mark.parametrize(("retryable", "becomes"), [(False, "dlq"), (True, "pending"), (None, "pending")])
-def test_d10_error_that_cannot_be_retried_kills_at_once(conn: Connection, retryable: bool | None, becomes: str) -> None:
+def test_non_retryable_error_goes_to_the_dlq_at_once(conn: Connection, retryable: bool | None, becomes: str) -> None:
     claimed = make_job(conn, "running", max_attempts=2)
     assert fail(conn, claimed, retryable=retryable)["status"] == becomes
 
 
-def test_d10_retry_after_does_not_save_a_dead_job(conn: Connection) -> None:
+def test_retry_after_grants_no_extra_attempt(conn: Connection) -> None:
     claimed = make_job(conn, "running", max_attempts=1)
     assert fail(conn, claimed, retry_after="1 hour")["status"] == "dlq"
 
@@ -218,7 +218,7 @@ def test_d10_retry_after_does_not_save_a_dead_job(conn: Connection) -> None:
     ],
     ids=lambda text: repr(text)[:12],
 )
-def test_d9_error_is_cut_on_a_character(conn: Connection, text: str | None, stored: str) -> None:
+def test_long_error_is_truncated_between_characters(conn: Connection, text: str | None, stored: str) -> None:
     for parameters in ({}, {"retryable": False}):
         claimed = make_job(conn, "running")
         fail(conn, claimed, text, **parameters)

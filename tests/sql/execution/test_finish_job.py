@@ -51,12 +51,12 @@ def test_finish_job_is_audited_with_its_actor(conn: Connection) -> None:
     assert row["occurred_at"] == job(conn, claimed["id"])["completed_at"]
 
 
-def test_d15_finish_of_an_exceptions_kind_is_not_audited(conn: Connection) -> None:
+def test_finish_is_not_audited_at_audit_level_exceptions(conn: Connection) -> None:
     assert actions(conn, make_job(conn, "done", "cleanup_jobs")["id"]) == []
     assert violations(conn) == {}
 
 
-def test_d15_audit_level_is_read_at_the_finish(conn: Connection) -> None:
+def test_audit_level_is_read_when_the_job_finishes(conn: Connection) -> None:
     claimed = make_job(conn, "running")
     make_kind(conn, "reindex", audit_level="exceptions")
     finish(conn, claimed)
@@ -74,7 +74,9 @@ def test_finish_job_commits_with_the_handlers_writes(conn: Connection, connect: 
     assert value(conn, "select count(*) from mdm.aa_tenant where id = %s", tenant_id) == 1
 
 
-def test_d2_lost_lease_aborts_the_handlers_writes(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_finish_with_a_lost_lease_rolls_back_the_handlers_writes(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
     claimed = make_job(conn, "running")
     call(conn, "stop_job", job_id=claimed["id"])
     before = snapshot(conn)
@@ -95,7 +97,7 @@ def test_second_finish_in_one_transaction_is_refused(conn: Connection, connect: 
         finish(worker, claimed)
 
 
-def test_b121_finishes_need_no_subtransaction(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_finishes_use_no_subtransactions(conn: Connection, connect: Callable[..., Connection]) -> None:
     """A row that a subtransaction wrote would carry its number."""
     claimed = [make_job(conn, "running") for _ in range(100)]
     worker = connect(autocommit=False)

@@ -31,7 +31,7 @@ def finish_jobs(conn: Connection, job_ids: Any, lease_nos: Any, **parameters: An
     return sorted(row["finish_jobs"] for row in answer)
 
 
-def test_finish_jobs_accepts_what_holds_and_passes_over_the_rest(conn: Connection) -> None:
+def test_finish_jobs_accepts_what_holds_and_skips_the_rest(conn: Connection) -> None:
     good = [make_job(conn, "running") for _ in range(3)]
     lost = [make_job(conn, state) for state in ("done", "dlq", "failed")]
     pending = make_job(conn, "pending")
@@ -88,7 +88,7 @@ def test_finish_jobs_takes_a_pair_whose_lease_was_given_for_other_jobs_too(conn:
     assert statuses(conn) == {"done": 1, "running": 2}
 
 
-def test_d15_finish_jobs_of_an_exceptions_kind_is_not_audited(conn: Connection) -> None:
+def test_finish_jobs_is_not_audited_at_audit_level_exceptions(conn: Connection) -> None:
     claimed = make_job(conn, "running", "cleanup_jobs")
     assert finish_jobs(conn, [claimed["id"]], [claimed["lease_no"]]) == [claimed["id"]]
     assert actions(conn, claimed["id"]) == []

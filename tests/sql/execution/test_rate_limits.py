@@ -35,12 +35,12 @@ def test_rate_limits_of_tenants_that_have_some(conn: Connection) -> None:
     ],
     ids=repr,
 )
-def test_b85_these_limits_hold(conn: Connection, setting: Any, rps: float, burst: int) -> None:
+def test_valid_rate_limits_are_returned(conn: Connection, setting: Any, rps: float, burst: int) -> None:
     make_tenant(conn, metadata={"rate_limit": {"email_send": setting}})
     assert limits(conn)[0][2:] == (rps, burst, None)
 
 
-def test_b85_rate_too_small_for_a_double_is_none(conn: Connection) -> None:
+def test_rate_that_underflows_a_double_is_zero(conn: Connection) -> None:
     tenant_id = make_tenant(conn)
     metadata = '{"rate_limit": {"email_send": {"rps": 1e-400, "burst": 1}}}'
     conn.execute("update mdm.aa_tenant set metadata = %s", (metadata,))
@@ -72,7 +72,7 @@ def test_b85_rate_too_small_for_a_double_is_none(conn: Connection) -> None:
     ],
     ids=repr,
 )
-def test_b85_malformed_limit_has_a_problem_and_stops_no_other(conn: Connection, setting: Any, problem: str) -> None:
+def test_malformed_rate_limit_is_reported_beside_valid_ones(conn: Connection, setting: Any, problem: str) -> None:
     good = {"rps": 1, "burst": 1}
     bad = make_tenant(conn, metadata={"rate_limit": {"email_send": setting, "reindex": good}})
     other = make_tenant(conn, metadata={"rate_limit": {"email_send": good}})
@@ -89,7 +89,7 @@ def test_b85_malformed_limit_has_a_problem_and_stops_no_other(conn: Connection, 
 @pytest.mark.parametrize(
     "metadata", [{"rate_limit": "x"}, {"rate_limit": None}, {"rate_limit": [1]}, [], 5, "x"], ids=repr
 )
-def test_b85_other_metadata_is_no_limit(conn: Connection, metadata: Any) -> None:
+def test_unrelated_metadata_is_not_a_rate_limit(conn: Connection, metadata: Any) -> None:
     make_tenant(conn, metadata=metadata)
     assert limits(conn) == []
 

@@ -35,7 +35,7 @@ from factories.jobs import (
 NOTE = "[stale-claim recovered]"
 
 
-def test_b06_stale_ttl_is_the_kinds(conn: Connection) -> None:
+def test_recovery_uses_the_stale_ttl_of_each_kind(conn: Connection) -> None:
     email = make_job(conn, "running", "email_send", tenant_id=make_tenant(conn))
     index = make_job(conn, "running", "index_sync")
     age(conn, email["id"], index["id"], by=timedelta(minutes=10))
@@ -50,7 +50,7 @@ def test_stale_ttl_is_read_at_the_recovery(conn: Connection) -> None:
     assert recover(conn) == {claimed["id"]: "pending"}
 
 
-def test_b08_legal_long_jobs_hide_nothing(conn: Connection) -> None:
+def test_jobs_within_a_long_ttl_do_not_hide_a_stale_job(conn: Connection) -> None:
     for _ in range(10):
         age(conn, make_job(conn, "running", "index_sync")["id"], by=timedelta(minutes=30))
     email = make_job(conn, "running", "email_send", tenant_id=make_tenant(conn))
@@ -69,14 +69,14 @@ def test_legal_long_jobs_of_the_same_kind_hide_nothing(conn: Connection) -> None
     assert recover(conn, limit=1) == {stale["id"]: "pending"}
 
 
-def test_d13_limit_counts_jobs_over_all_kinds(conn: Connection) -> None:
+def test_recovery_limit_applies_across_kinds(conn: Connection) -> None:
     made = [make_job(conn, "running", kind) for kind in ("cleanup_jobs", "reindex", "index_sync") for _ in range(2)]
     age(conn, *ids(made))
     assert [len(recover(conn, limit=limit)) for limit in (1, 3, 10000, None)] == [1, 3, 2, 0]
 
 
 @pytest.mark.parametrize("limit", [0, -1, 10001])
-def test_d13_recover_refuses_other_limits(conn: Connection, limit: int) -> None:
+def test_recovery_refuses_a_limit_out_of_range(conn: Connection, limit: int) -> None:
     with refused("MJ005", match=f"p_limit must be between 1 and 10000, got {limit}"):
         recover(conn, limit=limit)
 
@@ -84,7 +84,7 @@ def test_d13_recover_refuses_other_limits(conn: Connection, limit: int) -> None:
 # ---- attempts (S8.3, D3, B14)
 
 
-def test_s83_recovery_charges_no_more_than_the_claim_did(conn: Connection) -> None:
+def test_recovery_uses_no_extra_attempt(conn: Connection) -> None:
     job_id = enqueue(conn)
     for attempt in (1, 2, 3):
         claim_one(conn)
@@ -94,7 +94,7 @@ def test_s83_recovery_charges_no_more_than_the_claim_did(conn: Connection) -> No
 
 
 @pytest.mark.parametrize(("together", "attempts", "alone"), [(1, 1, False), (2, 0, True), (50, 0, True)])
-def test_d3_batch_gets_its_attempt_back_and_runs_alone(
+def test_jobs_claimed_together_are_refunded_and_isolated(
     conn: Connection, together: int, attempts: int, alone: bool
 ) -> None:
     for _ in range(together):
@@ -107,7 +107,7 @@ def test_d3_batch_gets_its_attempt_back_and_runs_alone(
         assert (after["attempts"], after["run_alone"], after["recoveries"]) == (attempts, alone, 1)
 
 
-def test_d3_last_attempt_in_a_batch_is_not_the_end(conn: Connection) -> None:
+def test_last_attempt_is_refunded_after_a_shared_crash(conn: Connection) -> None:
     made = [enqueue(conn, max_attempts=1) for _ in range(2)]
     age(conn, *ids(claim(conn, limit=2)))
     assert recover(conn) == dict.fromkeys(made, "pending")
@@ -117,7 +117,7 @@ def test_d3_last_attempt_in_a_batch_is_not_the_end(conn: Connection) -> None:
     assert violations(conn) == {}
 
 
-def test_d3_mark_stays_when_it_crashes_alone(conn: Connection) -> None:
+def test_isolated_job_stays_isolated_after_another_crash(conn: Connection) -> None:
     claimed = make_job(conn, "running")
     conn.execute("update mdm.aa_job set run_alone = true")
     age(conn, claimed["id"])
@@ -141,7 +141,7 @@ def charged(conn: Connection, *job_ids: int) -> list[tuple[int, bool]]:
 
 
 @pytest.mark.parametrize("workers", [["host/1/a"] * 3, ["w1"] * 3])
-def test_d3_jobs_of_a_dead_process_get_their_attempts_back(conn: Connection, workers: list[str]) -> None:
+def test_jobs_of_one_crashed_process_are_refunded(conn: Connection, workers: list[str]) -> None:
     """Claimed one by one; a worker is a process, and its threads have one id."""
     together = [running_by(conn, worker, max_attempts=1) for worker in workers]
     others = [running_by(conn, worker) for worker in ("host/2/a", "host/1/b", "host/1", "host/1/a/b", "w2")]
@@ -152,7 +152,7 @@ def test_d3_jobs_of_a_dead_process_get_their_attempts_back(conn: Connection, wor
     assert violations(conn) == {}
 
 
-def test_d3_company_of_a_batch(conn: Connection) -> None:
+def test_job_that_crashed_beside_a_batch_is_refunded(conn: Connection) -> None:
     single = running_by(conn, "host/1/a", max_attempts=1)
     batch = [enqueue(conn) for _ in range(3)]
     claim(conn, worker_id="host/1/a", limit=3)
@@ -162,7 +162,7 @@ def test_d3_company_of_a_batch(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("first", ["email_send", "index_sync"])
-def test_d3_company_whose_recovery_comes_later(conn: Connection, first: str) -> None:
+def test_jobs_that_crashed_together_are_refunded_despite_different_ttls(conn: Connection, first: str) -> None:
     """Whichever stale_ttl is over first (5 min and 2 h): both were there when the process died."""
     tenant_id = make_tenant(conn)
     kinds = [first, "index_sync" if first == "email_send" else "email_send"]
@@ -175,7 +175,7 @@ def test_d3_company_whose_recovery_comes_later(conn: Connection, first: str) -> 
 
 
 @pytest.mark.parametrize(("apart", "together"), [(7, True), (8, False)])
-def test_d3_processes_of_the_same_name_at_different_times(conn: Connection, apart: int, together: bool) -> None:
+def test_reused_process_name_does_not_make_separate_crashes_one(conn: Connection, apart: int, together: bool) -> None:
     """Host and pid come again in containers: half a stale_ttl (15 min here) between the last signs is too much."""
     make_kind(conn, KIND, stale_ttl="15 minutes")
     made = [running_by(conn, "host/1/a") for _ in "ab"]
@@ -185,7 +185,7 @@ def test_d3_processes_of_the_same_name_at_different_times(conn: Connection, apar
     assert charged(conn, *made) == [(0, True) if together else (1, False)] * 2
 
 
-def test_d3_company_that_lives_is_none(conn: Connection) -> None:
+def test_stale_job_beside_a_live_one_is_not_refunded(conn: Connection) -> None:
     """One lease is lost, the heartbeats of the other go on: nothing crashed."""
     lost, alive = (running_by(conn, "host/1/a") for _ in "ab")
     age(conn, lost)
@@ -194,7 +194,7 @@ def test_d3_company_that_lives_is_none(conn: Connection) -> None:
     assert job(conn, alive)["claimed_together"] == 1
 
 
-def test_d3_several_that_live_beside_a_silent_one_are_alone_still(conn: Connection) -> None:
+def test_live_jobs_beside_a_stale_one_are_not_marked_as_crashed(conn: Connection) -> None:
     silent = running_by(conn, "host/1/a")
     alive = [running_by(conn, "host/1/a") for _ in "bc"]
     age(conn, silent)
@@ -202,7 +202,7 @@ def test_d3_several_that_live_beside_a_silent_one_are_alone_still(conn: Connecti
     assert [job(conn, job_id)["claimed_together"] for job_id in alive] == [1, 1]
 
 
-def test_d3_killer_that_never_is_alone_dies_all_the_same(conn: Connection) -> None:
+def test_poison_job_that_never_crashes_alone_is_refunded_only_five_times(conn: Connection) -> None:
     """It kills late, when others have started: spared five times, then charged until it is dead."""
     killer = enqueue(conn, priority=1, max_attempts=2)
     crashes = 0
@@ -219,7 +219,9 @@ def test_d3_killer_that_never_is_alone_dies_all_the_same(conn: Connection) -> No
     assert "no sign of life from host/1/a" in job(conn, killer)["last_error"]
 
 
-def test_d3_company_that_is_just_finishing_is_left_to_it(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_recovery_skips_a_finishing_job_and_refunds_its_neighbour(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
     dead, held = (running_by(conn, "host/1/a") for _ in "ab")
     lease_no = job(conn, held)["lease_no"]
     age(conn, dead, held)
@@ -230,7 +232,7 @@ def test_d3_company_that_is_just_finishing_is_left_to_it(conn: Connection, conne
     assert (status(conn, held), charged(conn, dead)) == ("done", [(0, True)])
 
 
-def test_b14_death_by_recovery_is_audited_with_a_reason(conn: Connection) -> None:
+def test_job_that_recovery_sends_to_the_dlq_is_audited_with_a_reason(conn: Connection) -> None:
     tenant_id = make_tenant(conn)
     claimed = make_job(conn, "running", tenant_id=tenant_id, max_attempts=1)
     age(conn, claimed["id"])
@@ -244,7 +246,7 @@ def test_b14_death_by_recovery_is_audited_with_a_reason(conn: Connection) -> Non
     }
 
 
-def test_d15_recovery_to_pending_is_not_audited(conn: Connection) -> None:
+def test_recovery_to_pending_is_not_audited(conn: Connection) -> None:
     claimed = make_job(conn, "running")
     age(conn, claimed["id"])
     recover(conn)
@@ -263,7 +265,7 @@ def test_recovered_job_keeps_its_place(conn: Connection) -> None:
 # ---- the note (S8.1, D9)
 
 
-def test_d9_note_stands_once_behind_the_error_and_counts(conn: Connection) -> None:
+def test_repeated_recoveries_append_one_note_with_a_count(conn: Connection) -> None:
     claimed = make_job(conn, "running", max_attempts=9)
     fail(conn, claimed, "first error")
     texts = []
@@ -276,7 +278,7 @@ def test_d9_note_stands_once_behind_the_error_and_counts(conn: Connection) -> No
     assert texts == [f"first error {NOTE}", f"first error {NOTE} x2", f"first error {NOTE} x3"]
 
 
-def test_d9_long_error_is_cut_for_the_note(conn: Connection) -> None:
+def test_long_error_is_truncated_to_fit_the_recovery_note(conn: Connection) -> None:
     claimed = make_job(conn, "running")
     fail(conn, claimed, "é" * 9000)
     make_due(conn, claimed["id"])
@@ -291,7 +293,7 @@ def test_d9_long_error_is_cut_for_the_note(conn: Connection) -> None:
 # ---- one bad row never stops the others (invariant 5)
 
 
-def test_b10_superseded_job_does_not_stop_the_sweep(conn: Connection) -> None:
+def test_recovery_completes_a_superseded_job_and_continues(conn: Connection) -> None:
     first = make_job(conn, "running", idempotency_key="k")
     newer = enqueue(conn, idempotency_key="k", on_conflict="update", available_at="2090-01-01 00:00+00")
     third = make_job(conn, "running")
@@ -302,14 +304,14 @@ def test_b10_superseded_job_does_not_stop_the_sweep(conn: Connection) -> None:
     assert actions(conn, first["id"]) == ["job_enqueued", "job_done"]
 
 
-def test_b10_superseded_killer_is_done_not_dead(conn: Connection) -> None:
+def test_superseded_job_without_attempts_left_is_done_not_dead(conn: Connection) -> None:
     first = make_job(conn, "running", idempotency_key="k", max_attempts=1)
     enqueue(conn, idempotency_key="k", on_conflict="update")
     age(conn, first["id"])
     assert recover(conn) == {first["id"]: "done"}
 
 
-def test_row_that_cannot_be_recovered_is_passed_over(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_row_that_cannot_be_recovered_is_skipped(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     """The platform's audit log refuses one of the dead; the sweep goes on row by row and warns."""
     conn = connect(dsn=fresh_dsn)
     made = [job(conn, running_by(conn, worker, max_attempts=1)) for worker in ("w1", "w2", "w3")]
@@ -327,7 +329,7 @@ def test_row_that_cannot_be_recovered_is_passed_over(fresh_dsn: str, connect: Ca
     ]
 
 
-def test_d3_row_that_cannot_be_written_leaves_its_company_their_attempts(
+def test_unwritable_row_does_not_cost_its_neighbours_their_refund(
     fresh_dsn: str, connect: Callable[..., Connection]
 ) -> None:
     conn = connect(dsn=fresh_dsn)
@@ -358,7 +360,7 @@ def test_recoveries_stop_counting_at_the_greatest_int(conn: Connection) -> None:
     assert value(conn, "select min(recoveries) from mdm.aa_job") == 2147483647
 
 
-def test_d7_age_is_measured_by_the_clock_not_by_the_transaction(
+def test_staleness_is_measured_by_the_clock_not_the_transaction_start(
     conn: Connection, connect: Callable[..., Connection]
 ) -> None:
     heartbeat = connect(autocommit=False)
@@ -372,7 +374,7 @@ def test_d7_age_is_measured_by_the_clock_not_by_the_transaction(
 
 
 @pytest.mark.parametrize("kind", ["cleanup_jobs", "index_sync", "gin_backfill", "outbox_dispatch"])
-def test_b12_every_kind_is_recovered_the_healers_own_too(conn: Connection, kind: Any) -> None:
+def test_every_kind_is_recovered_including_cleanup_jobs(conn: Connection, kind: Any) -> None:
     claimed = make_job(conn, "running", kind, idempotency_key="singleton")
     age(conn, claimed["id"])
     assert recover(conn) == {claimed["id"]: "pending"}
@@ -389,7 +391,9 @@ def test_recover_stale_jobs_dead_job_has_a_reason_after_earlier_recoveries(conn:
     assert job(conn, job_id)["last_error"] == f"no sign of life from w1 {NOTE} x2"
 
 
-def test_recovery_in_a_session_with_old_fashioned_strings(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_recovery_works_without_standard_conforming_strings(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
     """With standard_conforming_strings off a backslash in a pattern would be taken away."""
     session = connect(options="-c standard_conforming_strings=off -c escape_string_warning=off")
     make_kind(conn, "reindex", max_attempts=3)

@@ -34,12 +34,12 @@ def note(conn: Connection, text: str | None) -> str:
     ],
     ids=ascii,
 )
-def test_d9_recovery_note_is_kept_once_and_counts(conn: Connection, text: str | None, noted: str) -> None:
+def test_recovery_note_appears_once_with_a_count(conn: Connection, text: str | None, noted: str) -> None:
     assert note(conn, text) == noted
 
 
 @pytest.mark.parametrize("text", ["x" * 8192, "x" * 8168, "x" * 8169, "é" * 4096, f"{'é' * 4083} {NOTE} x9"])
-def test_d9_older_text_is_cut_for_the_note(conn: Connection, text: str) -> None:
+def test_earlier_text_is_truncated_to_fit_the_note(conn: Connection, text: str) -> None:
     noted = note(conn, text)
     assert 8190 <= len(noted.encode()) <= 8192
     assert noted.startswith(text[0] * 4000)

@@ -9,7 +9,7 @@ def release_claims(conn: Connection, worker_id: str, **parameters: object) -> li
     return sorted(row["release_claims"] for row in call(conn, "release_claims", worker_id=worker_id, **parameters))
 
 
-def test_release_claims_gives_back_what_the_worker_does_not_know(conn: Connection) -> None:
+def test_release_claims_releases_what_the_worker_does_not_know(conn: Connection) -> None:
     for _ in range(4):
         enqueue(conn)
     known, lost = claim(conn, worker_id="w1", limit=1), claim(conn, worker_id="w1", limit=2)
@@ -20,7 +20,7 @@ def test_release_claims_gives_back_what_the_worker_does_not_know(conn: Connectio
     assert (back["attempts"], back["releases"], back["available_at"]) == (0, 1, lost[0]["available_at"])
 
 
-def test_release_claims_of_a_dead_machine_gives_back_all(conn: Connection) -> None:
+def test_release_claims_of_a_dead_machine_releases_all(conn: Connection) -> None:
     for _ in range(3):
         enqueue(conn)
     held = claim(conn, worker_id="gone/1/x", limit=3)

@@ -39,7 +39,7 @@ def test_release_job_keeps_the_place(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize(("given", "expected"), CLAMPED_DELAYS)
-def test_b22_release_job_clamps_the_delay(conn: Connection, given: str, expected: timedelta) -> None:
+def test_release_job_clamps_the_delay(conn: Connection, given: str, expected: timedelta) -> None:
     claimed = make_job(conn, "running")
     before = value(conn, "select clock_timestamp()")
     release(conn, claimed, retry_after=given)
@@ -48,7 +48,7 @@ def test_b22_release_job_clamps_the_delay(conn: Connection, given: str, expected
     assert status(conn, claimed["id"]) == "pending"
 
 
-def test_b83_releases_use_up_no_attempt(conn: Connection) -> None:
+def test_release_uses_no_attempt(conn: Connection) -> None:
     job_id = enqueue(conn, max_attempts=1)
     for count in range(1, 13):
         release(conn, claim_one(conn))
@@ -58,7 +58,7 @@ def test_b83_releases_use_up_no_attempt(conn: Connection) -> None:
     assert actions(conn, job_id) == ["job_enqueued"]
 
 
-def test_b83_first_real_failure_of_a_throttled_job_is_retried(conn: Connection) -> None:
+def test_first_failure_after_many_releases_is_retried(conn: Connection) -> None:
     enqueue(conn, max_attempts=2)
     for _ in range(10):
         release(conn, claim_one(conn))
@@ -81,7 +81,7 @@ def test_release_job_notes_its_reason(conn: Connection, reason: str | None, stor
     assert job(conn, claimed["id"])["last_error"] == stored
 
 
-def test_d9_long_reason_is_cut(conn: Connection) -> None:
+def test_long_release_reason_is_truncated(conn: Connection) -> None:
     claimed = make_job(conn, "running")
     release(conn, claimed, reason="é" * 9000)
     assert len(job(conn, claimed["id"])["last_error"].encode()) in (8191, 8192)

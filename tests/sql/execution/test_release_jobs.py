@@ -56,7 +56,7 @@ def test_release_jobs_without_delays_keeps_the_order(conn: Connection) -> None:
     assert ids(claim(conn, limit=5)) == job_ids
 
 
-def test_release_jobs_passes_over_lost_leases(conn: Connection) -> None:
+def test_release_jobs_skips_lost_leases(conn: Connection) -> None:
     job_ids, leases = claim_many(conn, 3)
     age(conn, job_ids[1])
     recover(conn)
@@ -115,7 +115,7 @@ def test_release_jobs_refuses_delays_of_another_number(conn: Connection, delays:
     assert status(conn, claimed["id"]) == "running"
 
 
-def test_d23_throttled_backlog_is_spread_in_one_call(conn: Connection) -> None:
+def test_one_call_spreads_a_throttled_backlog_over_time(conn: Connection) -> None:
     """The k-th refused job waits k / rps."""
     job_ids, leases = claim_many(conn, 100)
     delays = [timedelta(seconds=number / 2) for number in range(1, 101)]

@@ -64,9 +64,7 @@ def test_late_worker_neither_writes_nor_reads(conn: Connection) -> None:
         save(conn, now, given=1)
 
 
-def test_recovery_passes_over_a_job_whose_step_is_being_saved(
-    conn: Connection, connect: Callable[..., Connection]
-) -> None:
+def test_recovery_skips_a_job_whose_step_is_being_saved(conn: Connection, connect: Callable[..., Connection]) -> None:
     claimed = make_job(conn, "running")
     age(conn, claimed["id"])
     worker = connect(autocommit=False)
@@ -80,7 +78,7 @@ def test_recovery_passes_over_a_job_whose_step_is_being_saved(
 @pytest.mark.parametrize(
     ("name", "given"), [("", 1), (None, 1), ("x" * 201, 1), ("attempt 1", 1), ("upload", "x" * 2**22)]
 )
-def test_save_step_refuses(conn: Connection, name: str, given: Any) -> None:
+def test_save_step_refuses_invalid_arguments(conn: Connection, name: str, given: Any) -> None:
     claimed = make_job(conn, "running")
     with refused("MJ005", match="cannot be stored"):
         save(conn, claimed, name, given)

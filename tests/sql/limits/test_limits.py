@@ -199,7 +199,7 @@ def test_waiting_jobs_show_since_when_they_are_due(conn: Connection) -> None:
     assert conn.execute("select event from mdm.v_job_history where job_id = %s", (second,)).fetchall()
 
 
-def test_cleanup_wakes_what_nobody_else_has_woken(conn: Connection) -> None:
+def test_cleanup_repairs_missed_wakeups(conn: Connection) -> None:
     """As a server that went down between the end of a run and the next claim would leave it."""
     make_kind(conn, KIND, max_running_per_tenant=1)
     enqueue_many(conn, KIND, 2)

@@ -245,7 +245,7 @@ def test_enqueue_jobs_takes_lock_keys(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("key", ["", "x" * 256])
-def test_lock_key_that_is_empty_or_too_long_is_mj005(conn: Connection, key: str) -> None:
+def test_empty_or_overlong_lock_key_is_refused(conn: Connection, key: str) -> None:
     with refused("MJ005", match="lock key of"):
         enqueue(conn, lock_key=key)
     with refused("MJ005", match="element 2"):

@@ -68,7 +68,7 @@ def test_check_job_invariants_samples_ten_ids(conn: Connection) -> None:
     assert row["sample"] == ", ".join(map(str, made[:10]))
 
 
-def test_invariants_hold_after_a_life_of_many_turns(conn: Connection) -> None:
+def test_invariants_hold_after_a_varied_job_lifecycle(conn: Connection) -> None:
     for number in range(20):
         enqueue(conn, idempotency_key=f"k{number % 6}", on_conflict="update", max_attempts=2)
         for claimed in claim(conn, limit=2):

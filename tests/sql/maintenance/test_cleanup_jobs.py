@@ -40,7 +40,7 @@ def test_cleanup_twice_changes_nothing_more(conn: Connection) -> None:
     assert done(conn, work) == ("pending", "gone", 0)
 
 
-def test_b71_cleanup_beside_another_does_nothing_and_waits_for_nobody(
+def test_cleanup_skips_its_work_while_another_cleanup_runs(
     conn: Connection, connect: Callable[..., Connection]
 ) -> None:
     work = make_work(conn)
@@ -73,7 +73,7 @@ def test_cleanup_works_off_more_than_one_batch(conn: Connection) -> None:
     assert conn.execute("select status::text, count(*) from mdm.aa_job group by 1").fetchall() == [("pending", 1100)]
 
 
-def test_invariant_5_part_that_fails_stops_no_other(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_failing_cleanup_part_does_not_stop_the_others(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     conn = connect(dsn=fresh_dsn)
     work = make_work(conn)
     dead = make_job(conn, "dlq")["id"]

@@ -64,7 +64,7 @@ def break_part(conn: Connection, function: str) -> None:
     conn.execute(made["made"])
 
 
-def test_invariant_5_each_part_is_guarded(conn: Connection) -> None:
+def test_each_cleanup_part_runs_although_the_others_fail(conn: Connection) -> None:
     warnings: list[str] = []
     conn.add_notice_handler(lambda notice: warnings.append((notice.message_primary or "").split()[1]))
     for part, function in PARTS.items():

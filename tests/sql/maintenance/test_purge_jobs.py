@@ -90,7 +90,7 @@ ENDED = ("done", "dlq", "failed")
         (dict.fromkeys(RETENTION), set()),
     ],
 )
-def test_b68_purge_takes_what_its_retention_says(conn: Connection, settings: Any, purged: set[str]) -> None:
+def test_purge_follows_the_retention_of_each_state(conn: Connection, settings: Any, purged: set[str]) -> None:
     made = {f"old {state}": job_id for state, job_id in one_of_each(conn, 200).items()}
     made |= {f"new {state}": job_id for state, job_id in one_of_each(conn, 0).items()}
     make_kind(conn, "reindex", **settings)
@@ -99,13 +99,13 @@ def test_b68_purge_takes_what_its_retention_says(conn: Connection, settings: Any
     assert purge(conn) == 0
 
 
-def test_d22_default_keeps_dead_and_stopped_jobs_for_ever(conn: Connection) -> None:
+def test_dead_and_stopped_jobs_are_kept_forever_by_default(conn: Connection) -> None:
     made = one_of_each(conn, 100000)
     assert purge(conn) == 1
     assert {state for state, job_id in made.items() if status(conn, job_id) == "gone"} == {"done"}
 
 
-def test_b68_audit_survives(conn: Connection) -> None:
+def test_purge_keeps_the_audit_log(conn: Connection) -> None:
     done = make_job(conn, "done")["id"]
     set_back(conn, done)
     purge(conn)
@@ -113,7 +113,7 @@ def test_b68_audit_survives(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("state", ["dlq", "failed"])
-def test_d22_purge_of_a_dead_job_is_a_discard(conn: Connection, state: str) -> None:
+def test_purge_of_a_dead_job_is_audited_as_a_discard(conn: Connection, state: str) -> None:
     make_kind(conn, "reindex", redact=["secret"], **dict.fromkeys(RETENTION, "168 hours"))
     row = make_job(conn, state, payload={"a": 1, "secret": "s"})
     set_back(conn, row["id"])
@@ -146,12 +146,12 @@ def test_purge_counts_its_limit_over_kinds_and_states(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("limit", [0, -1, 10001])
-def test_d13_purge_refuses_other_limits(conn: Connection, limit: int) -> None:
+def test_purge_refuses_a_limit_out_of_range(conn: Connection, limit: int) -> None:
     with refused("MJ005", match=f"p_limit must be between 1 and 10000, got {limit}"):
         purge(conn, limit=limit)
 
 
-def test_d13_null_limit_is_1000(conn: Connection) -> None:
+def test_purge_treats_a_null_limit_as_the_default(conn: Connection) -> None:
     claimed = [make_job(conn, "running") for _ in range(3)]
     for row in claimed:
         finish(conn, row)
@@ -159,7 +159,7 @@ def test_d13_null_limit_is_1000(conn: Connection) -> None:
     assert purge(conn, limit=None) == 3
 
 
-def test_b68_second_purge_beside_the_first_is_harmless(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_concurrent_purges_do_not_delete_a_job_twice(conn: Connection, connect: Callable[..., Connection]) -> None:
     made = [make_job(conn, "done")["id"] for _ in range(4)]
     set_back(conn, *made)
     other = connect(autocommit=False)
@@ -182,7 +182,7 @@ def test_one_kind_with_an_absurd_retention_stops_no_other(conn: Connection, rete
     assert purge(conn) == 1
 
 
-def test_what_a_dead_job_left_and_somebody_holds_keeps_no_other_job(
+def test_locked_data_of_one_dead_job_does_not_block_the_purge(
     conn: Connection, connect: Callable[..., Connection]
 ) -> None:
     """Invariant 5: one row that cannot go now does not stop the retention of all kinds."""

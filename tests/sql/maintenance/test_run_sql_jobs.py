@@ -46,7 +46,7 @@ def test_run_sql_jobs_reindexes_in_chunks(conn: Connection, tenant: UUID) -> Non
     assert violations(conn) == {}
 
 
-def test_d13_run_sql_jobs_takes_null_as_default(conn: Connection) -> None:
+def test_run_sql_jobs_treats_null_as_the_default(conn: Connection) -> None:
     job_id = enqueue(conn, "cleanup_jobs")
     run(conn, None, None)
     assert status(conn, job_id) == "done"
@@ -85,7 +85,7 @@ def test_run_sql_jobs_retries_what_may_work_later(conn: Connection, tenant: UUID
     assert "broken" in row["last_error"]
 
 
-def test_run_sql_jobs_gives_back_what_others_block(
+def test_run_sql_jobs_releases_a_blocked_job(
     conn: Connection, connect: Callable[..., Connection], tenant: UUID
 ) -> None:
     writer = connect(autocommit=False)

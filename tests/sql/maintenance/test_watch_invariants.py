@@ -65,7 +65,7 @@ def metric(conn: Connection) -> float:
     return float(value(conn, "select value from mdm.job_metrics() where metric = 'mdm_jobs_violations'"))
 
 
-def test_cleanup_of_a_life_of_many_turns_finds_nothing(conn: Connection) -> None:
+def test_cleanup_finds_no_violation_after_a_varied_job_lifecycle(conn: Connection) -> None:
     for state in ("running", "done", "dlq", "failed", "pending"):
         make_job(conn, state)
         with warnings(conn) as heard:
@@ -86,7 +86,7 @@ def test_a_broken_invariant_stops_no_recovery_and_nothing_is_repaired(conn: Conn
     assert violations(conn) == {"unregistered_kind": 1}
 
 
-def test_a_find_is_shown_for_a_day(conn: Connection) -> None:
+def test_violation_is_shown_for_a_day(conn: Connection) -> None:
     enqueue(conn)
     conn.execute("update mdm.aa_job set job_kind = 'nope'")
     assert watch(conn) == 1

@@ -41,6 +41,6 @@ def test_count_jobs_counts_up_to_a_limit(conn: Connection, place: str) -> None:
 
 
 @pytest.mark.parametrize("place", ["pending", "", None])
-def test_count_jobs_of_another_place_is_mj005(conn: Connection, place: str | None) -> None:
+def test_count_jobs_refuses_an_unknown_place(conn: Connection, place: str | None) -> None:
     with refused("MJ005"):
         call(conn, "count_jobs", job_kind="reindex", place=place)

@@ -95,6 +95,6 @@ def test_explain_job_tells_of_every_other_state(conn: Connection, state: str, re
     ] in detail
 
 
-def test_explain_job_of_nothing_is_mj002(conn: Connection) -> None:
+def test_explain_job_refuses_an_unknown_job(conn: Connection) -> None:
     with refused("MJ002"):
         call(conn, "explain_job", job_id=0)

@@ -42,7 +42,7 @@ def test_find_entries_are_searched_in_the_time_of_the_job(conn: Connection) -> N
     assert entries(conn, job_id) == ["job_enqueued"]
 
 
-def test_find_entries_bears_a_clock_that_was_set_back(conn: Connection) -> None:
+def test_find_entries_tolerates_a_clock_that_was_set_back(conn: Connection) -> None:
     job_id = make_job(conn, "done")["id"]
     shift(conn, "aa_job", "completed_at", "-3 hours")
     conn.execute("update mdm.aa_audit_log set occurred_at = occurred_at - interval '3 hours' where action = 'job_done'")

@@ -64,7 +64,7 @@ def test_job_metrics_counts_live_runners_by_kind(conn: Connection) -> None:
     assert (live["reindex"], live["index_sync"], live["email_send"]) == (2, 1, 0)
 
 
-def test_b72_job_metrics_tells_how_old_the_upkeep_is(conn: Connection) -> None:
+def test_job_metrics_reports_the_time_since_maintenance(conn: Connection) -> None:
     assert [row for row in call(conn, "job_metrics") if row["metric"].endswith("age_seconds")] == []
     conn.execute("call mdm.cleanup_jobs()")
     conn.execute("update mdm.aa_job_upkeep set last_at = last_at - interval '1000 s'")
@@ -74,7 +74,7 @@ def test_b72_job_metrics_tells_how_old_the_upkeep_is(conn: Connection) -> None:
 
 
 @pytest.mark.slow
-def test_b97_job_metrics_reads_partial_indexes_only(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_job_metrics_does_not_scan_done_jobs(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     conn = connect(dsn=fresh_dsn)
     conn.execute(
         "insert into mdm.aa_job (job_kind, priority, max_attempts, status, completed_at)"

@@ -90,7 +90,7 @@ def ended(conn: Connection, minutes_ago: int) -> None:
     )
 
 
-def test_job_minutes_are_written_by_the_upkeep_and_survive_the_purge(conn: Connection) -> None:
+def test_job_minutes_are_written_by_maintenance_and_survive_the_purge(conn: Connection) -> None:
     ended(conn, 10)
     ended(conn, 3)
     assert minutes(conn) == [("reindex", 2, 1)] * 2, "nothing is written yet"

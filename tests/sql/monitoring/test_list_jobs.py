@@ -138,7 +138,7 @@ def test_list_jobs_ends_where_the_time_ends(conn: Connection) -> None:
         ({"filter": {}, "before": Jsonb(["x"])}, "invalid p_before"),
     ],
 )
-def test_list_jobs_refuses_what_is_not_clear(conn: Connection, parameters: dict[str, Any], message: str) -> None:
+def test_list_jobs_refuses_an_ambiguous_filter(conn: Connection, parameters: dict[str, Any], message: str) -> None:
     enqueue(conn)  # on an empty table the plan may never read p_before
     with refused("MJ005", match=message):
         call(conn, "list_jobs", **parameters)

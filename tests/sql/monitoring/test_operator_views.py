@@ -112,7 +112,7 @@ def test_v_job_health_warns(conn: Connection, connect: Callable[..., Connection]
 
 
 @pytest.mark.parametrize("part", ["recover", "purge", "compact", "invariants"])
-def test_v_job_health_knows_of_upkeep(conn: Connection, part: str) -> None:
+def test_v_job_health_knows_of_maintenance(conn: Connection, part: str) -> None:
     conn.execute("call mdm.cleanup_jobs()")
     assert health(conn)["(upkeep)", part][1] is None
     conn.execute("update mdm.aa_job_upkeep set last_at = clock_timestamp() - interval '16 minutes'")
@@ -130,7 +130,9 @@ def test_v_job_health_gives_a_new_installation_time_for_maintenance(conn: Connec
     assert "overdue. Start a runner" in str(health(conn)["(upkeep)", "purge"][1])
 
 
-def test_b71_upkeep_is_noted_without_waiting(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_recording_maintenance_does_not_wait_for_another_session(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
     call(conn, "recover_stale_jobs")
     other = connect(autocommit=False)
     call(other, "recover_stale_jobs")
@@ -142,7 +144,9 @@ def test_b71_upkeep_is_noted_without_waiting(conn: Connection, connect: Callable
 
 @pytest.mark.parametrize("view", ["v_job_running", "v_job_stale", "v_job_history", "v_job_health"])
 @pytest.mark.parametrize("role", ["mdm_monitor", "mdm_admin"])
-def test_views_are_for_watchers(conn: Connection, connect: Callable[..., Connection], view: str, role: str) -> None:
+def test_views_are_readable_by_monitoring_roles(
+    conn: Connection, connect: Callable[..., Connection], view: str, role: str
+) -> None:
     make_job(conn, "running")
     watcher = connect(role=role)
     watcher.execute(f"select * from mdm.{view}".encode())

@@ -18,7 +18,7 @@ def test_show_job_in_every_state_without_its_secrets(conn: Connection) -> None:
     assert call(conn, "show_job", job_id=0) == []
 
 
-def test_group_dead_jobs_makes_decisions_of_jobs(conn: Connection) -> None:
+def test_group_dead_jobs_groups_by_error(conn: Connection) -> None:
     dead = [make_job(conn, "dlq")["id"] for _ in range(5)]
     other = make_job(conn, "dlq", "index_sync")["id"]
     make_job(conn, "failed")

@@ -16,7 +16,7 @@ def counts(conn: Connection) -> dict[str, tuple[int, ...]]:
     return {row["job_kind"]: tuple(row[name] for name in NUMBERS) for row in found}
 
 
-def test_v_job_counts_has_a_row_for_every_kind(conn: Connection) -> None:
+def test_v_job_counts_has_a_row_forevery_kind(conn: Connection) -> None:
     assert len(counts(conn)) == 8
     assert set(counts(conn).values()) == {(0,) * 6}
 

@@ -136,7 +136,7 @@ def test_a_time_that_is_skipped_or_doubled_comes_once(
         ("0 0 31 feb,apr,jun *", "never matches"),
     ],
 )
-def test_next_time_refuses(conn: Connection, text: str, match: str) -> None:
+def test_next_time_refuses_an_invalid_expression(conn: Connection, text: str, match: str) -> None:
     with refused("MJ005", match=match):
         conn.execute("select mdm.next_time(%s)", (text,))
 

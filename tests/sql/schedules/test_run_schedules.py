@@ -112,7 +112,9 @@ def test_a_schedule_that_cannot_run_stops_no_other_and_is_tried_again(conn: Conn
     assert value(conn, problem) is None
 
 
-def test_an_open_tick_is_not_waited_for_and_may_die(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_uncommitted_schedule_run_blocks_nobody_and_may_roll_back(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
     schedule(conn, cron="0 0 1 1 *")
     other = connect(autocommit=False)
     assert run(other) == 1
@@ -123,7 +125,9 @@ def test_an_open_tick_is_not_waited_for_and_may_die(conn: Connection, connect: C
     assert run(conn) == 0
 
 
-def test_many_ticks_at_once_give_one_job_a_time(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_concurrent_runs_enqueue_one_job_per_scheduled_time(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
     sessions = [connect() for _ in range(6)]
     for number in range(20):
         schedule(conn, f"s{number}", cron="0 0 1 1 *", late=timedelta(minutes=number))

@@ -56,7 +56,7 @@ def test_set_schedule_again_changes_nothing_and_what_is_due_stays_due(conn: Conn
     assert actions(conn, "nightly") == ["job_schedule_changed"] * 3
 
 
-def test_set_schedule_again_sets_right_what_a_clock_that_was_ahead_has_set(conn: Connection) -> None:
+def test_set_schedule_corrects_a_next_run_from_a_clock_that_was_ahead(conn: Connection) -> None:
     at = set_schedule(conn)
     conn.execute("update mdm.aa_job_schedule set next_at = '2100-01-01Z', due_at = '2100-01-01Z'")
     assert set_schedule(conn) == at == shown(conn)[0]["next_at"]
@@ -80,7 +80,9 @@ def test_set_schedule_again_sets_right_what_a_clock_that_was_ahead_has_set(conn:
         ({"tenant_id": uuid4()}, "MJ005", "unknown tenant"),
     ],
 )
-def test_set_schedule_refuses(conn: Connection, change: dict[str, Any], sqlstate: str, match: str) -> None:
+def test_set_schedule_refuses_invalid_arguments(
+    conn: Connection, change: dict[str, Any], sqlstate: str, match: str
+) -> None:
     with refused(sqlstate, match=match) as raised:
         set_schedule(conn, **change)
     assert "p_jobs" not in str(raised.value)
@@ -127,7 +129,9 @@ def bound(conn: Connection, connect: Callable[..., Connection]) -> tuple[Connect
     return connect(role="mdm_admin"), tenant
 
 
-def test_bound_administrator_has_the_schedules_of_his_tenant(conn: Connection, bound: tuple[Connection, UUID]) -> None:
+def test_bound_administrator_manages_only_its_tenants_schedules(
+    conn: Connection, bound: tuple[Connection, UUID]
+) -> None:
     """Names are the tenant's own: what others call theirs is neither seen nor in the way."""
     admin, tenant = bound
     other = make_tenant(conn)

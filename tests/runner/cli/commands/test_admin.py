@@ -186,7 +186,7 @@ def test_dlq_asks_on_a_terminal(fresh_dsn: str, verb: str, which: str, becomes: 
 
 
 @pytest.mark.parametrize("number", ["0", "-1", "x", str(2**63)])
-def test_id_that_is_none_is_refused(dsn: str, number: str) -> None:
+def test_invalid_job_id_is_refused(dsn: str, number: str) -> None:
     assert run(dsn, "stop", "--yes", "--", number)[0] == 2
 
 
@@ -263,7 +263,7 @@ COMPLETIONS = [("jobrunner dl", "dlq"), ("jobrunner dlq re", "replay"), ("jobrun
 @pytest.mark.any_version
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 @pytest.mark.parametrize(("words", "completed"), COMPLETIONS)
-def test_completion(shell: str, words: str, completed: str) -> None:
+def test_shell_completion_works(shell: str, words: str, completed: str) -> None:
     """What the script that --show-completion prints asks for."""
     asked = {
         "bash": {"COMP_WORDS": words, "COMP_CWORD": str(len(words.split()) - 1)},

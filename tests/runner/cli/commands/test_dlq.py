@@ -64,7 +64,7 @@ def test_dlq_list_in_a_pipe_is_one_line_a_job(conn: Connection, dsn: str) -> Non
     assert line.endswith("one two three")
 
 
-def test_dlq_show_tells_the_whole_story(conn: Connection, dsn: str) -> None:
+def test_dlq_show_prints_the_job_and_its_history(conn: Connection, dsn: str) -> None:
     job_id = dead(conn, "out of paper", payload={"entity_type": "airport"})
     code, out, _ = run(dsn, "dlq", "show", str(job_id), "--json")
     found = json.loads(out)
@@ -126,7 +126,7 @@ def test_dlq_names_a_job_in_the_wrong_state_before_it_asks(conn: Connection, dsn
 
 
 @pytest.mark.parametrize("verb", ["replay", "discard"])
-def test_dlq_all_must_be_said(conn: Connection, dsn: str, verb: str) -> None:
+def test_dlq_action_on_all_jobs_needs_an_explicit_option(conn: Connection, dsn: str, verb: str) -> None:
     job_id = dead(conn)
     code, out, log = run(dsn, "dlq", verb, "--yes")
     assert (code, out) == (2, "")

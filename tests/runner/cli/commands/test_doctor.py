@@ -44,7 +44,7 @@ def test_doctor_finds_a_fresh_schema_in_order(conn: Connection, dsn: str) -> Non
     }
 
 
-def test_doctor_on_a_terminal_less_pipe_is_a_line_a_check(conn: Connection, dsn: str) -> None:
+def test_doctor_prints_one_line_per_check_in_a_pipe(conn: Connection, dsn: str) -> None:
     code, out, _ = run(dsn, "doctor")
     assert code == 0
     assert out.splitlines()[0].split() == ["check", "state", "found", "remedy"]
@@ -162,7 +162,7 @@ def test_doctor_warns_where_a_renamed_login_would_be_free(conn: Connection, dsn:
     assert "bind the principal unknown" in str(found["remedy"])
 
 
-def test_b72_doctor_fails_when_the_upkeep_is_overdue(conn: Connection, dsn: str) -> None:
+def test_doctor_fails_when_maintenance_is_overdue(conn: Connection, dsn: str) -> None:
     assert examined(dsn)[1]["upkeep recover"]["state"] == "ok", "a new installation has nothing to maintain"
     conn.execute("select mdm.enqueue_job('reindex'); update mdm.aa_job set created_at = now() - interval '16 minutes'")
     assert examined(dsn)[1]["upkeep recover"]["state"] == "warn"
@@ -271,7 +271,7 @@ def test_doctor_of_a_login_that_may_not_look_into_pg_cron(cron: Connection, cron
         (LOGIN._replace(encoding="SQL_ASCII"), "warn"),
     ],
 )
-def test_server_version_judges(login: Login, state: str) -> None:
+def test_server_version_check_grades_each_version(login: Login, state: str) -> None:
     assert server_version(login).state == state
 
 
@@ -284,7 +284,7 @@ def test_connection_path_detects_a_pooler_by_its_pid(told: int, pooler: bool, st
     ("ahead_seconds", "state", "side"),
     [(0, "ok", ""), (1.9, "ok", ""), (60, "warn", "ahead of"), (-60, "warn", "behind")],
 )
-def test_clock_skew_judges(ahead_seconds: float, state: str, side: str) -> None:
+def test_clock_skew_check_grades_each_offset(ahead_seconds: float, state: str, side: str) -> None:
     found = clock_skew(NOW + timedelta(seconds=ahead_seconds), NOW, NOW)
     assert found.state == state
     assert side in found.found

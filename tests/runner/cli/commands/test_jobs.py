@@ -115,7 +115,7 @@ def test_jobs_stop_a_flood(conn: Connection, dsn: str) -> None:
     assert (code, "--all" in log) == (2, True)
 
 
-def test_dlq_groups_are_decisions(conn: Connection, dsn: str) -> None:
+def test_dlq_groups_jobs_by_error(conn: Connection, dsn: str) -> None:
     jobs = [dead(conn, f"451 user{n}@example.org: try later") for n in range(3)]
     dead(conn, "no such name")
     [first, _] = json.loads(run(dsn, "dlq", "list", "--group", "--json")[1])
@@ -181,13 +181,13 @@ def test_top_shows_the_queue_until_ctrl_c(conn: Connection, dsn: str) -> None:
     ],
     ids=str,
 )
-def test_words_of_others_are_answered_with_ours(dsn: str, words: tuple[str, ...], ours: str) -> None:
+def test_commands_of_other_queues_suggest_ours(dsn: str, words: tuple[str, ...], ours: str) -> None:
     code, out, log = run(dsn, *words)
     assert (code, out) == (2, "")
     assert log.endswith(f"use `jobrunner {ours}`\n")
 
 
-def test_times_can_be_distances(conn: Connection, dsn: str) -> None:
+def test_times_can_be_relative(conn: Connection, dsn: str) -> None:
     job_id = int(run(dsn, "enqueue", "reindex", "--at", "2h")[1])
     assert value(
         conn,

@@ -20,7 +20,7 @@ def save(path: Path, text: str) -> None:
     scratch.rename(path)
 
 
-def test_reload_begins_anew_with_the_changed_handlers(
+def test_reload_restarts_with_the_changed_handlers(
     conn: Connection, dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     make_kind(conn, "greet")

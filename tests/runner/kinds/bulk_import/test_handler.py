@@ -10,18 +10,13 @@ import psycopg
 import pytest
 
 from factories.entities import make_type, stale
-from factories.jobs import Connection, Row, actions, age, claim_one, enqueue, job, make_due, make_tenant, recover
+from factories.jobs import Connection, Row, actions, age, claim_one, enqueue, job, make_due, recover
 from factories.uploads import add_attribute, entities, outcomes, the_import, upload, upload_many
 from handlers.context import LeaseLost, run
 from jobrunner.errors import PermanentError
 from jobrunner.kinds.bulk_import.handler import CHUNK_SECONDS, MAX_ROWS, bulk_import, next_rows
 
 Connect = Callable[..., Connection]
-
-
-@pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
 
 
 @pytest.fixture
@@ -131,7 +126,7 @@ def test_bulk_import_rejects_a_row_whatever_the_database_has_against_it(
     assert "maximum size" in (outcomes(conn, import_id)[3][1] or "")
 
 
-def test_b118_bulk_import_of_bad_rows_alone_is_done_with_a_report(conn: Connection, tenant: UUID, thing: UUID) -> None:
+def test_import_with_only_invalid_rows_finishes_with_a_report(conn: Connection, tenant: UUID, thing: UUID) -> None:
     add_attribute(conn, thing, "height", "number", required=True)
     import_id = upload_many(conn, tenant, thing, 30)
     claimed = claimed_import(conn)
@@ -150,7 +145,7 @@ def test_bulk_import_with_a_bad_payload_is_permanent(conn: Connection, tenant: U
 
 
 @pytest.mark.parametrize(("attempts", "status"), [(1, "running"), (5, "failed")])
-def test_bulk_import_says_at_the_upload_that_it_gives_up(
+def test_bulk_import_marks_the_upload_when_it_gives_up(
     conn: Connection, connect: Connect, tenant: UUID, thing: UUID, attempts: int, status: str
 ) -> None:
     import_id = upload_many(conn, tenant, thing, 3)

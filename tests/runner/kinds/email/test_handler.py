@@ -39,11 +39,6 @@ STAGES_OF_A_SESSION = 2
 
 
 @pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
-
-
-@pytest.fixture
 def use(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     """Point the handler to a server."""
 
@@ -132,7 +127,7 @@ def crash_at(number: int, conn: Connection, claimed: Row) -> None:
         run(email_send, conn, claimed, before_commit=die)
 
 
-def test_b105_email_send_after_a_lost_commit_sends_once_more_with_the_same_id(
+def test_email_is_resent_with_the_same_message_id_after_a_lost_commit(
     conn: Connection, tenant: UUID, box: Postbox
 ) -> None:
     claimed = claimed_email(conn, tenant)
@@ -144,7 +139,7 @@ def test_b105_email_send_after_a_lost_commit_sends_once_more_with_the_same_id(
     assert sent_audits(conn, claimed["id"]) == 1
 
 
-def test_b105_email_send_never_sends_a_third_time(conn: Connection, tenant: UUID, box: Postbox) -> None:
+def test_email_with_an_unknown_outcome_is_not_sent_a_third_time(conn: Connection, tenant: UUID, box: Postbox) -> None:
     claimed = claimed_email(conn, tenant)
     crash_at(2, conn, claimed)
     second = again(conn, claimed, crashed=True)
@@ -157,14 +152,14 @@ def test_b105_email_send_never_sends_a_third_time(conn: Connection, tenant: UUID
     assert "may have been sent" in log(conn, claimed["id"])["a@example.org"]["error"]
 
 
-def test_b105_email_send_keeps_what_was_recorded_before_the_crash(conn: Connection, tenant: UUID, box: Postbox) -> None:
+def test_recipient_recorded_before_a_crash_is_not_mailed_again(conn: Connection, tenant: UUID, box: Postbox) -> None:
     claimed = claimed_email(conn, tenant, "a@example.org", "b@example.org")
     crash_at(3, conn, claimed)  # the mark of the second
     run(email_send, conn, again(conn, claimed, crashed=True))
     assert box.addressees == ["a@example.org", "b@example.org"]
 
 
-def test_b105_email_send_of_a_zombie_records_nothing(conn: Connection, tenant: UUID, box: Postbox) -> None:
+def test_email_send_with_a_lost_lease_records_nothing(conn: Connection, tenant: UUID, box: Postbox) -> None:
     claimed = claimed_email(conn, tenant)
     box.on_data = lambda address: (age(conn2, claimed["id"]), recover(conn2), None)[-1]
     with psycopg.connect(conn.info.dsn, autocommit=True) as conn2, pytest.raises(LeaseLost):
@@ -201,9 +196,7 @@ def test_b105_email_send_of_a_zombie_records_nothing(conn: Connection, tenant: U
     ],
     ids=lambda payload: repr(payload)[:40],
 )
-def test_b106_email_send_refuses_what_can_never_be_sent(
-    conn: Connection, tenant: UUID, box: Postbox, payload: dict[str, Any]
-) -> None:
+def test_invalid_email_fails_permanently(conn: Connection, tenant: UUID, box: Postbox, payload: dict[str, Any]) -> None:
     bad = claimed_email(conn, tenant, **payload)
     with pytest.raises(PermanentError):
         run(email_send, conn, bad)
@@ -212,7 +205,7 @@ def test_b106_email_send_refuses_what_can_never_be_sent(
     assert log(conn, bad["id"]) == {}
 
 
-def test_b106_email_send_takes_odd_but_legal_input(conn: Connection, tenant: UUID, box: Postbox) -> None:
+def test_unusual_but_valid_email_is_sent_unchanged(conn: Connection, tenant: UUID, box: Postbox) -> None:
     claimed = claimed_email(
         conn, tenant, {"address": "o'neil+x_1@mail.example.org", "name": "Bcc: x@example.net"},
         subject="Bcc: x@example.net " + "ö" * 800, text=".\r.\n..\r\nFrom x\n.",
@@ -232,7 +225,7 @@ STAGES = ("banner", "EHLO", "MAIL", "RCPT", "DATA", "in DATA", "dot")
     ("stage", "how"),
     [("connect", "silent"), *((stage, how) for stage in STAGES for how in ("silent", "drip", "hang up"))],
 )
-def test_b107_email_send_ends_within_its_limit(
+def test_email_send_gives_up_on_a_stalled_server_at_any_stage(
     conn: Connection,
     tenant: UUID,
     use: Callable[..., None],
@@ -253,7 +246,7 @@ def test_b107_email_send_ends_within_its_limit(
     assert states(conn, claimed["id"]) == expected
 
 
-def test_b107_email_send_after_an_answer_lost_once_sends_again(
+def test_email_is_resent_after_one_lost_reply(
     conn: Connection, tenant: UUID, use: Callable[..., None], box: Postbox
 ) -> None:
     with staller("dot") as (_, port), pytest.MonkeyPatch.context() as patch:
@@ -269,7 +262,7 @@ def test_b107_email_send_after_an_answer_lost_once_sends_again(
 
 @pytest.mark.parametrize("code", ["421 busy", "450 later", "451 later", "452 full"])
 @pytest.mark.parametrize("at", ["on_rcpt", "on_data"])
-def test_b109_email_send_tries_a_4xx_again(conn: Connection, tenant: UUID, box: Postbox, code: str, at: str) -> None:
+def test_temporary_smtp_error_is_retried(conn: Connection, tenant: UUID, box: Postbox, code: str, at: str) -> None:
     setattr(box, at, lambda address: code)
     claimed = claimed_email(conn, tenant)
     with pytest.raises(MailUnavailable, match=code):
@@ -283,7 +276,7 @@ def test_b109_email_send_tries_a_4xx_again(conn: Connection, tenant: UUID, box: 
 
 @pytest.mark.parametrize("code", ["550 no such user", "552 too large", "554 no"])
 @pytest.mark.parametrize("at", ["on_rcpt", "on_data"])
-def test_b109_email_send_gives_up_at_a_5xx(conn: Connection, tenant: UUID, box: Postbox, code: str, at: str) -> None:
+def test_permanent_smtp_error_is_not_retried(conn: Connection, tenant: UUID, box: Postbox, code: str, at: str) -> None:
     setattr(box, at, lambda address: code)
     claimed = claimed_email(conn, tenant)
     with pytest.raises(PermanentError, match=code):
@@ -293,7 +286,7 @@ def test_b109_email_send_gives_up_at_a_5xx(conn: Connection, tenant: UUID, box: 
     assert code in kept["error"]
 
 
-def test_b109_email_send_does_not_mail_the_accepted_twice(conn: Connection, tenant: UUID, box: Postbox) -> None:
+def test_retry_does_not_mail_accepted_recipients_again(conn: Connection, tenant: UUID, box: Postbox) -> None:
     answers = {"b@example.org": "450 later", "c@example.org": "550 never"}
     box.on_rcpt = answers.get
     claimed = claimed_email(conn, tenant, "a@example.org", "b@example.org", "c@example.org", "d@example.org")
@@ -312,7 +305,7 @@ def test_b109_email_send_does_not_mail_the_accepted_twice(conn: Connection, tena
     assert sent_audits(conn, claimed["id"]) == 4
 
 
-def test_b109_email_send_asks_for_suppression_when_it_sends(conn: Connection, tenant: UUID, box: Postbox) -> None:
+def test_suppression_list_is_checked_at_send_time(conn: Connection, tenant: UUID, box: Postbox) -> None:
     claimed = claimed_email(conn, tenant, "A@Example.org", "b@example.org", "c@example.org")
     other = make_tenant(conn, "other")
     for tenant_id, address in ((None, "a@example.org"), (tenant, "b@example.org"), (other, "c@example.org")):
@@ -326,7 +319,7 @@ def test_b109_email_send_asks_for_suppression_when_it_sends(conn: Connection, te
     assert job(conn, claimed["id"])["status"] == "done"
 
 
-def test_email_send_without_settings_gives_the_job_back(
+def test_email_send_without_settings_releases_the_job(
     conn: Connection, tenant: UUID, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("JOBRUNNER_SMTP_HOST", raising=False)

@@ -208,7 +208,7 @@ def test_second_job_of_the_same_attribute_finds_nothing_to_do(own: Connection, w
 
 
 @pytest.mark.slow
-def test_b99_cancelled_build_leaves_no_invalid_index_and_the_third_failure_is_final(
+def test_cancelled_build_leaves_no_invalid_index_and_fails_after_three_attempts(
     own: Connection, worker: Connection, connect: Connect, fresh_dsn: str, thing: UUID, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JOBRUNNER_DDL_STATEMENT_TIMEOUT_SECONDS", "0.5")
@@ -231,7 +231,7 @@ def test_b99_cancelled_build_leaves_no_invalid_index_and_the_third_failure_is_fi
     assert (indexes(own), attribute(own)) == ([], ("none", None))
 
 
-def test_b99_after_the_third_failure_no_invalid_index_is_left(own: Connection, worker: Connection, thing: UUID) -> None:
+def test_final_failure_leaves_no_invalid_index(own: Connection, worker: Connection, thing: UUID) -> None:
     own.execute("delete from mdm.aa_job")  # that of the attribute as it was
     own.execute(
         "update mdm.ddm_entity_type_attribute set sortable = true, data_type = 'number' where attribute_key = 'name'"
@@ -253,7 +253,7 @@ def test_b99_after_the_third_failure_no_invalid_index_is_left(own: Connection, w
     assert (indexes(own), attribute(own)) == ([True], ("active", None))
 
 
-def test_b99_leftover_of_a_killed_build_is_replaced(own: Connection, worker: Connection, thing: UUID) -> None:
+def test_invalid_index_of_a_killed_build_is_replaced(own: Connection, worker: Connection, thing: UUID) -> None:
     """The server was killed in the middle: the index is there, invalid, and nobody tidied up."""
     claimed = claimed_sync(own)
     run(build_index, worker, claimed)
@@ -266,7 +266,7 @@ def test_b99_leftover_of_a_killed_build_is_replaced(own: Connection, worker: Con
     assert (indexes(own), attribute(own)) == ([True], ("active", None))
 
 
-def test_b101_crash_between_build_and_finish_only_finishes(own: Connection, worker: Connection, thing: UUID) -> None:
+def test_index_built_before_a_crash_is_not_built_again(own: Connection, worker: Connection, thing: UUID) -> None:
     claimed = claimed_sync(own)
 
     def crash(number: int) -> None:
@@ -285,7 +285,7 @@ def test_b101_crash_between_build_and_finish_only_finishes(own: Connection, work
     assert (attribute(own), status(own, claimed["id"])) == (("active", None), "done")
 
 
-def test_b104_own_limits_outlive_a_short_lock_timeout_of_the_role(
+def test_build_ignores_a_short_lock_timeout_of_the_role(
     own: Connection, worker: Connection, connect: Connect, fresh_dsn: str, thing: UUID
 ) -> None:
     own.execute(f"alter role test_mdm_indexer in database {own.info.dbname} set lock_timeout = '100ms'".encode())
@@ -301,7 +301,7 @@ def test_b104_own_limits_outlive_a_short_lock_timeout_of_the_role(
     assert (indexes(own), attribute(own)) == ([True], ("active", None))
 
 
-def test_b104_lock_timeout_of_our_own_fails_as_transient(
+def test_build_that_exceeds_its_lock_timeout_can_be_retried(
     own: Connection, worker: Connection, connect: Connect, fresh_dsn: str, thing: UUID, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JOBRUNNER_DDL_LOCK_TIMEOUT_SECONDS", "0.3")
@@ -313,7 +313,7 @@ def test_b104_lock_timeout_of_our_own_fails_as_transient(
     assert (indexes(own), attribute(own)) == ([True], ("active", None))
 
 
-def test_b104_toggle_off_ends_a_build_under_way(
+def test_toggle_off_cancels_a_running_build(
     own: Connection, worker: Connection, connect: Connect, fresh_dsn: str, thing: UUID
 ) -> None:
     claimed = claimed_sync(own)
@@ -363,7 +363,7 @@ def test_lost_lease_ends_the_build(
 # -- several at once
 
 
-def test_b100_second_build_on_the_table_gives_its_job_back(
+def test_second_build_on_the_same_table_is_snoozed(
     own: Connection, worker: Connection, connect: Connect, ddl_dsn: str, thing: UUID
 ) -> None:
     assert value(connect(dsn=ddl_dsn), "select mdm.lock_index_builds()") is True
@@ -372,7 +372,9 @@ def test_b100_second_build_on_the_table_gives_its_job_back(
     assert (indexes(own), attribute(own)) == ([], ("none", None))
 
 
-def test_b100_four_at_once_are_all_valid_and_cost_no_attempt(own: Connection, fresh_dsn: str, thing: UUID) -> None:
+def test_four_concurrent_builds_succeed_without_using_extra_attempts(
+    own: Connection, fresh_dsn: str, thing: UUID
+) -> None:
     own.execute("update mdm.ddm_entity_type_attribute set searchable = true")
     own.execute("update mdm.ddm_entity_type set is_external_source_target = true")
     make_type(own, "other", searchable=["a"])
@@ -383,7 +385,7 @@ def test_b100_four_at_once_are_all_valid_and_cost_no_attempt(own: Connection, fr
     assert rows(own, "select distinct status::text, attempts, releases from mdm.aa_job") == [expected], "one waited"
 
 
-def test_b100_table_is_free_before_the_job_is_done(
+def test_build_lock_is_released_before_the_job_commits(
     own: Connection, worker: Connection, thing: UUID, ddl_dsn: str
 ) -> None:
     """The next job can be claimed as soon as the last chunk commits, while this DDL session is still open."""
@@ -425,7 +427,7 @@ class Failing:
         self.between()
 
 
-def test_b100_deadlock_with_others_costs_no_attempt(own: Connection, worker: Connection, thing: UUID) -> None:
+def test_build_that_deadlocks_is_snoozed(own: Connection, worker: Connection, thing: UUID) -> None:
     claimed = claimed_sync(own)
     ddl = Failing(own, psycopg.errors.DeadlockDetected("deadlock detected"))
     with pytest.raises(Snooze, match="deadlock"):
@@ -457,7 +459,7 @@ def test_leftover_that_cannot_be_dropped_does_not_hide_why_the_build_failed(
     assert (indexes(own), attribute(own)) == ([True], ("active", None))
 
 
-def test_toggled_all_the_time_is_tried_again_later(own: Connection, worker: Connection, thing: UUID) -> None:
+def test_constantly_toggled_index_is_retried_later(own: Connection, worker: Connection, thing: UUID) -> None:
     claimed = claimed_sync(own)
     ddl = Failing(own)
 
@@ -486,7 +488,7 @@ def test_index_made_by_hand_in_the_way_is_shown_to_the_steward(
 # -- settings
 
 
-def test_runner_without_settings_gives_the_job_back(
+def test_runner_without_settings_releases_the_job(
     own: Connection, worker: Connection, thing: UUID, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("JOBRUNNER_DDL_DSN")

@@ -46,11 +46,6 @@ from runnerkit import eventually, jobrunner
 
 
 @pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
-
-
-@pytest.fixture
 def consumer(monkeypatch: pytest.MonkeyPatch) -> Iterator[Hooks]:
     monkeypatch.setenv("JOBRUNNER_WEBHOOK_ALLOW", "127.0.0.0/8")
     monkeypatch.setenv("JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS", "20")
@@ -117,7 +112,7 @@ def test_outbox_dispatch_enqueues_the_next_run_for_what_failed(conn: Connection,
     assert states(conn) == ["delivered"]
 
 
-def test_b110_outbox_dispatch_counts_a_redirect_as_failed(conn: Connection, tenant: UUID, consumer: Hooks) -> None:
+def test_redirect_counts_as_a_failed_delivery(conn: Connection, tenant: UUID, consumer: Hooks) -> None:
     with hooks() as canary:
         consumer.answers["/ok"] = answer(302, location=canary.url())
         make_endpoint(conn, tenant, consumer.url())
@@ -127,7 +122,7 @@ def test_b110_outbox_dispatch_counts_a_redirect_as_failed(conn: Connection, tena
     assert states(conn) == ["failed"]
 
 
-def test_b113_outbox_dispatch_reaches_no_private_address(
+def test_dispatch_does_not_post_to_a_private_address(
     conn: Connection, tenant: UUID, consumer: Hooks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("JOBRUNNER_WEBHOOK_ALLOW")
@@ -175,7 +170,7 @@ def test_outbox_dispatch_that_crashes_repeats_nothing_that_was_recorded(
     assert (set(states(conn)), endpoint(conn, made)["failures"]) == ({"delivered"}, 0)
 
 
-def test_outbox_dispatch_of_a_zombie_records_nothing(conn: Connection, tenant: UUID, consumer: Hooks) -> None:
+def test_outbox_dispatch_with_a_lost_lease_records_nothing(conn: Connection, tenant: UUID, consumer: Hooks) -> None:
     make_endpoint(conn, tenant, consumer.url())
     make_event(conn, tenant)
     claimed = claimed_dispatch(conn)
@@ -212,7 +207,7 @@ def test_outbox_dispatch_takes_over_from_one_that_has_lost_its_lease(
 
 
 @pytest.mark.parametrize("path", ["/silent", "/closed"])
-def test_b111_outbox_dispatch_pauses_an_endpoint_without_an_answer(
+def test_dispatch_pauses_an_unresponsive_endpoint(
     conn: Connection, tenant: UUID, consumer: Hooks, path: str, unused: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS", "1.5")
@@ -229,7 +224,7 @@ def test_b111_outbox_dispatch_pauses_an_endpoint_without_an_answer(
 
 
 @pytest.mark.parametrize("wrong", [{"ALLOW": "here"}, {"PER_ENDPOINT": "none"}, {"CA_FILE": __file__}])
-def test_outbox_dispatch_with_wrong_settings_gives_the_job_back(
+def test_outbox_dispatch_with_wrong_settings_releases_the_job(
     conn: Connection, monkeypatch: pytest.MonkeyPatch, wrong: dict[str, Any]
 ) -> None:
     for name, value in wrong.items():

@@ -70,7 +70,7 @@ def post(url: str, *allowed: str, **options: Any) -> Answer:
     return result
 
 
-def test_signed_is_what_the_package_of_the_convention_says() -> None:
+def test_signature_matches_the_standardwebhooks_package() -> None:
     content = '{"a": "ä"}'.encode()
     headers = signed("evt_1", int(time()), content, SECRET)
     assert Webhook(SECRET).verify(content, headers) == {"a": "ä"}
@@ -170,7 +170,7 @@ def test_post_does_not_take_what_came_before_it_for_its_answer(later: bool) -> N
 
 
 @pytest.mark.parametrize("part", [b"HTTP/1.1 100 Continue\r\n\r\n", b"1;" + b"x" * 9000 + b"\r\ny\r\n"])
-def test_post_reads_little_of_an_answer_that_does_not_get_on(consumer: Hooks, part: bytes) -> None:
+def test_post_stops_reading_a_slow_response_body(consumer: Hooks, part: bytes) -> None:
     """Its head never comes, or its body a byte at a time: others have the event loop too."""
     sent = []
 
@@ -212,7 +212,7 @@ def test_post_counts_everything_but_2xx_as_failed(consumer: Hooks, status: int) 
 
 
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
-def test_b110_post_follows_no_redirect(consumer: Hooks, status: int) -> None:
+def test_post_does_not_follow_redirects(consumer: Hooks, status: int) -> None:
     with hooks() as canary:
         for target in (canary.url("/canary"), "/canary"):
             consumer.answers["/ok"] = answer(status, location=target)
@@ -221,7 +221,7 @@ def test_b110_post_follows_no_redirect(consumer: Hooks, status: int) -> None:
     assert consumer.ids("/canary") == []
 
 
-def test_b110_post_reads_little_of_an_answer(consumer: Hooks) -> None:
+def test_post_reads_only_the_start_of_a_huge_response(consumer: Hooks) -> None:
     sent = []
 
     def flood(request: object) -> None:
@@ -240,7 +240,7 @@ def test_b110_post_reads_little_of_an_answer(consumer: Hooks) -> None:
 
 
 @pytest.mark.parametrize("how", ["silent", "drip head"])
-def test_b77_post_ends_at_its_deadline(consumer: Hooks, how: str) -> None:
+def test_post_times_out_on_a_stalled_response(consumer: Hooks, how: str) -> None:
     def stall(request: object) -> None:
         write = request.wfile.write  # type: ignore[attr-defined]
         if how == "drip head":
@@ -268,7 +268,7 @@ def test_post_goes_by_the_status_whatever_happens_to_the_body(consumer: Hooks, b
     assert len(consumer.received) == 1
 
 
-def test_post_reports_a_closed_port_and_rubbish() -> None:
+def test_post_reports_a_closed_port_and_a_malformed_response() -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         port = closed.getsockname()[1]
@@ -298,24 +298,24 @@ PRIVATE = [
 
 
 @pytest.mark.parametrize("address", PRIVATE)
-def test_b113_no_private_address_is_allowed(address: str) -> None:
+def test_private_addresses_are_refused(address: str) -> None:
     assert not is_allowed(address, ())
 
 
 @pytest.mark.parametrize("address", ["1.1.1.1", "93.184.216.34", "2606:4700:4700::1111", "64:ff9b::101:101"])
-def test_b113_public_addresses_are_allowed(address: str) -> None:
+def test_public_addresses_are_allowed(address: str) -> None:
     assert is_allowed(address, ())
 
 
 @hypothesis_settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(integers(0, 2**32 - 1).map(IPv4Address) | integers(0, 2**128 - 1).map(IPv6Address))
-def test_b113_what_python_calls_private_is_never_allowed(address: IPv4Address | IPv6Address) -> None:
+def test_every_address_that_python_considers_private_is_refused(address: IPv4Address | IPv6Address) -> None:
     """Our list is one of our own, and leaves out nothing that others know."""
     assert address.is_global or not is_allowed(str(address), ())
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "127.9.9.9", "::ffff:127.0.0.1", "::1"])
-def test_b113_configuration_allows_networks(address: str) -> None:
+def test_configured_networks_are_allowed(address: str) -> None:
     assert is_allowed(address, (*LOOPBACK, ip_network("::1")))
     assert not is_allowed("10.0.0.1", LOOPBACK)
 
@@ -325,7 +325,7 @@ def test_b113_configuration_allows_networks(address: str) -> None:
     ["127.0.0.1", "2130706433", "0x7f000001", "0177.0.0.1", "0x7f.1", "127.1", "[::ffff:127.0.0.1]", "0.0.0.0",
      "localhost", "localhost.", "user@127.0.0.1", "user:pass@127.0.0.1", "１２７.0.0.1"],
 )  # fmt: skip
-def test_b113_post_to_loopback_in_any_spelling_connects_to_nothing(consumer: Hooks, host: str) -> None:
+def test_post_refuses_loopback_in_any_spelling(consumer: Hooks, host: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as canary:
         canary.setblocking(False)
         result = post(f"http://{host}:{canary.getsockname()[1]}/ok")
@@ -335,7 +335,7 @@ def test_b113_post_to_loopback_in_any_spelling_connects_to_nothing(consumer: Hoo
             canary.accept()
 
 
-def test_b113_what_was_checked_is_what_is_connected_to(consumer: Hooks) -> None:
+def test_dns_rebinding_cannot_bypass_the_address_check(consumer: Hooks) -> None:
     """A name that has an allowed address at first, and a forbidden one at the next lookup."""
     asked: list[str] = []
 
@@ -351,14 +351,14 @@ def test_b113_what_was_checked_is_what_is_connected_to(consumer: Hooks) -> None:
     assert asked == ["rebinding.example"] * 2
 
 
-def test_b113_one_private_address_among_allowed_ones_is_enough(consumer: Hooks) -> None:
+def test_host_with_one_private_address_among_allowed_ones_is_refused(consumer: Hooks) -> None:
     with socket.create_server(("127.0.0.2", consumer.port)):
         result = post(consumer.url(host="mixed.example"), "127.0.0.1", resolve=lambda *_: ["127.0.0.1", "127.0.0.2"])
     assert "not a public address" in (result.error or "")
     assert consumer.received == []
 
 
-def test_name_servers_that_do_not_answer_hold_up_nobody_else(consumer: Hooks) -> None:
+def test_unresponsive_name_server_does_not_delay_other_posts(consumer: Hooks) -> None:
     """Those of ten endpoints, of one tenant maybe."""
     over = Event()
 

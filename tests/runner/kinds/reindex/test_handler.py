@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from factories.entities import add_entities, make_stale, make_type, progress, stale
-from factories.jobs import Connection, actions, age, enqueue, job, make_tenant, recover, status
+from factories.jobs import Connection, actions, age, enqueue, job, recover, status
 from jobrunner.db.call import send
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.errors import Cancelled, PermanentError, Snooze
@@ -69,11 +69,6 @@ class LentContext:
 def worker(connect: Connect) -> Connection:
     """A session with the rights of a runner and no more."""
     return connect(role="mdm_worker")
-
-
-@pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn)
 
 
 @pytest.fixture

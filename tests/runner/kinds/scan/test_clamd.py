@@ -76,17 +76,17 @@ def test_clamd_looks_into_an_archive(clamd: Path) -> None:
 
 
 @pytest.mark.parametrize("more", [1, 10 * STREAM_BYTES])
-def test_b116_larger_than_clamds_stream_limit_is_never_clean(clamd: Path, more: int) -> None:
+def test_content_over_the_clamd_stream_limit_is_never_clean(clamd: Path, more: int) -> None:
     with pytest.raises((ScanRefused, ScannerUnavailable)):
         scan(clamd, b"x" * (STREAM_BYTES + more))
 
 
-def test_b116_larger_than_our_own_limit_is_refused_without_a_connection(tmp_path: Path) -> None:
+def test_content_over_the_configured_limit_is_refused_without_connecting(tmp_path: Path) -> None:
     with pytest.raises(ScanRefused, match="JOBRUNNER_CLAMD_MAX_BYTES is 3"):
         scan(tmp_path / "nobody", b"four", max_bytes=3)
 
 
-def test_b116_beyond_clamds_other_limits_is_refused_with_alert_exceeds_max() -> None:
+def test_content_over_the_clamd_file_limit_is_refused_with_alert_exceeds_max() -> None:
     """Without that option clamd says OK of what it has not looked at: see the how-to."""
     with running_clamd(MaxFileSize="1000", AlertExceedsMax="yes") as path:
         with pytest.raises(ScanRefused, match=r"Heuristics\.Limits\.Exceeded"):
@@ -150,7 +150,7 @@ def test_stub_gets_the_content_as_it_is(tmp_path: Path) -> None:
      b"stream: OK\0stream: Eicar FOUND\0", b"stream: OK\0x", b"stream: OK\n\0"],
     ids=lambda answer: repr(answer[:40]),
 )  # fmt: skip
-def test_only_the_word_of_clamd_is_clean(answer: bytes) -> None:
+def test_only_an_explicit_ok_from_clamd_is_clean(answer: bytes) -> None:
     def serve(client: socket.socket, over: Event) -> None:
         take(client)
         client.sendall(answer)
@@ -159,7 +159,7 @@ def test_only_the_word_of_clamd_is_clean(answer: bytes) -> None:
         scan(address, b"content")
 
 
-def test_b116_size_limit_said_in_mid_stream_is_refused() -> None:
+def test_size_limit_error_in_mid_stream_refuses_the_scan() -> None:
     answered = Event()
 
     def serve(client: socket.socket, over: Event) -> None:
@@ -177,7 +177,7 @@ def test_b116_size_limit_said_in_mid_stream_is_refused() -> None:
         Clamd(ClamdSettings(address, max_bytes=1 << 30)).scan(pieces(), 50_000_001)
 
 
-def test_b116_size_limit_said_while_the_client_waits_to_send_is_refused() -> None:
+def test_size_limit_error_during_a_blocked_send_refuses_the_scan() -> None:
     def serve(client: socket.socket, over: Event) -> None:
         with client.makefile("rb") as stream:
             stream.read(1000)  # the client has begun its only piece, which no buffer can hold
@@ -189,7 +189,7 @@ def test_b116_size_limit_said_while_the_client_waits_to_send_is_refused() -> Non
 
 
 @pytest.mark.parametrize("how", ["reset", "close", "reset before the answer", "OK in mid-stream"])
-def test_b116_broken_off_is_never_clean(how: str) -> None:
+def test_interrupted_scan_is_never_clean(how: str) -> None:
     def serve(client: socket.socket, over: Event) -> None:
         if how == "reset before the answer":
             take(client)
@@ -206,7 +206,7 @@ def test_b116_broken_off_is_never_clean(how: str) -> None:
 
 
 @pytest.mark.parametrize("stage", ["takes nothing", "silent", "drip"])
-def test_b77_stalled_server_ends_within_its_limit(stage: str) -> None:
+def test_scan_times_out_on_a_stalled_server(stage: str) -> None:
     def serve(client: socket.socket, over: Event) -> None:
         if stage != "takes nothing":
             take(client)
@@ -218,7 +218,7 @@ def test_b77_stalled_server_ends_within_its_limit(stage: str) -> None:
         scan(address, b"x" * (50_000_000 if stage == "takes nothing" else 50_000), stage_seconds=2 * SECONDS)
 
 
-def test_b77_connect_without_an_answer_ends_within_its_limit() -> None:
+def test_scan_times_out_on_an_unanswered_connect() -> None:
     listener = socket.create_server(("127.0.0.1", 0), backlog=1)
     fillers = [socket.socket() for _ in range(4)]
     try:

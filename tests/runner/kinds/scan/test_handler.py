@@ -23,7 +23,6 @@ from factories.jobs import (
     fail,
     job,
     make_due,
-    make_tenant,
     recover,
     refused,
     status,
@@ -41,11 +40,6 @@ from runnerkit import drain
 def clamd() -> Iterator[Path]:
     with running_clamd() as path:
         yield path
-
-
-@pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
 
 
 @pytest.fixture
@@ -117,9 +111,7 @@ def test_virus_scan_records_what_clamd_says(
 
 
 @pytest.mark.parametrize("length", [0, 7, 9, 200_000])
-def test_b116_content_of_another_length_is_never_clean(
-    conn: Connection, tenant: UUID, files: Path, length: int
-) -> None:
+def test_content_of_the_wrong_length_is_never_clean(conn: Connection, tenant: UUID, files: Path, length: int) -> None:
     (files / "a").write_bytes(b"x" * length)
     attachment_id, claimed = upload(conn, tenant, 8)
     for attempt in range(1, claimed["max_attempts"] + 1):
@@ -135,14 +127,16 @@ def test_b116_content_of_another_length_is_never_clean(
 
 
 @pytest.mark.parametrize("key", ["../a", "/etc/passwd"])
-def test_virus_scan_of_a_key_that_leads_out_is_permanent(conn: Connection, tenant: UUID, files: Path, key: str) -> None:
+def test_key_outside_the_storage_directory_fails_permanently(
+    conn: Connection, tenant: UUID, files: Path, key: str
+) -> None:
     attachment_id, claimed = upload(conn, tenant, 1, key)
     with pytest.raises(PermanentError, match="leads out"):
         run(virus_scan, conn, claimed)
     assert attachment(conn, attachment_id)["virus_scan_status"] == "failed"
 
 
-def test_b116_too_large_is_permanent_and_failed(
+def test_oversized_attachment_fails_permanently(
     conn: Connection, tenant: UUID, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JOBRUNNER_CLAMD_MAX_BYTES", "100")
@@ -172,7 +166,7 @@ def test_virus_scan_without_clamd_is_pending_and_tried_again(
 
 
 @pytest.mark.parametrize("missing", ["JOBRUNNER_CLAMD", "JOBRUNNER_STORAGE_DIR"])
-def test_virus_scan_without_settings_gives_the_job_back(
+def test_virus_scan_without_settings_releases_the_job(
     conn: Connection, tenant: UUID, files: Path, monkeypatch: pytest.MonkeyPatch, missing: str
 ) -> None:
     monkeypatch.delenv(missing)
@@ -195,7 +189,7 @@ def test_virus_scan_twice_says_the_same(conn: Connection, tenant: UUID) -> None:
     assert attachment(conn, attachment_id)["virus_scan_status"] == "infected"
 
 
-def test_virus_scan_of_a_zombie_writes_nothing(
+def test_virus_scan_with_a_lost_lease_writes_nothing(
     conn: Connection, connect: Callable[..., Connection], tenant: UUID
 ) -> None:
     attachment_id, claimed = upload(conn, tenant, 3)
@@ -291,7 +285,7 @@ def test_cancelled_scan_stops_between_two_pieces(conn: Connection, tenant: UUID)
     assert job(conn, claimed["id"])["status"] == "running"
 
 
-def test_b77_silent_clamd_gives_its_workers_back(
+def test_unresponsive_clamd_does_not_block_the_workers(
     conn: Connection, dsn: str, tenant: UUID, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     silent = iter([True] * 4)

@@ -31,7 +31,7 @@ def test_open_reads_a_file_below(storage: DirectoryStorage) -> None:
 @pytest.mark.parametrize(
     "key", ["../secret", "below/../../secret", "/etc/passwd", "", ".", "..", "a\0b", "below/..", "x/../../secret"]
 )
-def test_open_refuses_what_leads_out(storage: DirectoryStorage, key: str) -> None:
+def test_open_refuses_a_path_outside_the_directory(storage: DirectoryStorage, key: str) -> None:
     with pytest.raises(ContentRefused):
         storage.open(key)
 

@@ -18,7 +18,6 @@ from factories.jobs import (
     claim_one,
     fail,
     job,
-    make_tenant,
     recover,
     refused,
     rows,
@@ -27,11 +26,6 @@ from factories.jobs import (
 
 Connect = Callable[..., Connection]
 GOOD: dict[str, Any] = {"to": ["a@example.org"], "subject": "Hello", "text": "Text"}
-
-
-@pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
 
 
 def send_email(conn: Connection, tenant: UUID | None, **changed: Any) -> int:
@@ -89,14 +83,12 @@ def test_send_email_passes_the_key_on(conn: Connection, tenant: UUID) -> None:
     ],
     ids=lambda changed: repr(changed)[:40],
 )  # fmt: skip
-def test_b106_send_email_refuses_what_never_can_be_sent(
-    conn: Connection, tenant: UUID, changed: dict[str, Any]
-) -> None:
+def test_send_email_refuses_an_invalid_message(conn: Connection, tenant: UUID, changed: dict[str, Any]) -> None:
     with refused("MJ005"):
         send_email(conn, tenant, **changed)
 
 
-def test_b106_send_email_refuses_a_backslash_whatever_the_sessions_strings(connect: Connect, tenant: UUID) -> None:
+def test_address_check_does_not_depend_on_standard_conforming_strings(connect: Connect, tenant: UUID) -> None:
     session = connect(options="-c standard_conforming_strings=off -c escape_string_warning=off")
     for bad in ("a\\b@example.org", "\u00e4@example.org"):
         with refused("MJ005"):
@@ -204,7 +196,7 @@ def test_mark_of_a_job_that_ended_without_an_answer_is_taken_back(
         assert [mark(conn, replayed)["decision"] for _ in range(2)] == ["send", "unknown"]
 
 
-def test_upkeep_that_saw_the_job_dead_leaves_the_mark_of_its_replay(conn: Connection, tenant: UUID) -> None:
+def test_maintenance_that_saw_the_job_dead_leaves_the_mark_of_its_replay(conn: Connection, tenant: UUID) -> None:
     """It knows the job as dead, which was replayed, claimed and marked meanwhile: the answer is still to come."""
     send_email(conn, tenant)
     fail(conn, claim_one(conn, "email_send"), retryable=False)

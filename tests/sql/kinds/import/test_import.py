@@ -36,11 +36,6 @@ Connect = Callable[..., Connection]
 
 
 @pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
-
-
-@pytest.fixture
 def thing(conn: Connection) -> UUID:
     return make_type(conn, "thing", searchable=["name"], other=["note"])
 
@@ -204,7 +199,7 @@ def test_import_chunk_checks_references_within_the_upload(conn: Connection, tena
     assert outcomes(conn, import_id)[2][1] == "parent: there is no entity gone"
 
 
-def test_b118_of_rows_with_the_same_key_the_last_counts(conn: Connection, tenant: UUID, thing: UUID) -> None:
+def test_last_row_with_a_duplicate_key_wins(conn: Connection, tenant: UUID, thing: UUID) -> None:
     given = [
         ("a", {"name": "1"}),
         ("b", {"name": "2"}),
@@ -223,7 +218,7 @@ def test_b118_of_rows_with_the_same_key_the_last_counts(conn: Connection, tenant
     assert value(conn, "select status from mdm.aa_job where job_kind = 'bulk_import'") == "done"
 
 
-def test_b119_a_key_that_somebody_else_makes_takes_the_upload(
+def test_import_updates_an_entity_that_another_session_inserts_meanwhile(
     conn: Connection, connect: Connect, tenant: UUID, thing: UUID
 ) -> None:
     import_id = upload_many(conn, tenant, thing, 100)

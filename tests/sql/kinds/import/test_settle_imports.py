@@ -29,11 +29,6 @@ SETTLE = "select mdm.settle_imports()"
 
 
 @pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
-
-
-@pytest.fixture
 def thing(conn: Connection) -> UUID:
     return make_type(conn, "thing", searchable=["name"])
 
@@ -152,9 +147,7 @@ def test_import_that_is_done_or_another_tenants_is_left_alone_by_a_discard(
     assert state(conn, import_id) == "done"
 
 
-def test_upload_that_somebody_holds_is_passed_over(
-    conn: Connection, connect: Connect, tenant: UUID, thing: UUID
-) -> None:
+def test_upload_that_somebody_holds_is_skipped(conn: Connection, connect: Connect, tenant: UUID, thing: UUID) -> None:
     import_id = upload_many(conn, tenant, thing, 1)
     call(conn, "stop_job", job_id=claim_one(conn, "bulk_import")["id"])
     holder = connect(autocommit=False)

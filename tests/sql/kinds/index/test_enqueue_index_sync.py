@@ -73,7 +73,7 @@ def test_attribute_that_goes_away_with_its_type_gives_its_index_a_job(conn: Conn
     assert jobs_of(conn) == [("index_sync", thing, "name")]
 
 
-def test_steward_needs_no_right_of_a_producer(conn: Connection, connect: Any, thing: UUID) -> None:
+def test_steward_needs_no_privilege_of_a_producer(conn: Connection, connect: Any, thing: UUID) -> None:
     conn.execute("grant update on mdm.ddm_entity_type_attribute to test_mdm_monitor")
     try:
         connect(role="mdm_monitor").execute("update mdm.ddm_entity_type_attribute set sortable = true")

@@ -37,7 +37,7 @@ def states(conn: Connection) -> tuple[str, str]:
     )
 
 
-def test_build_under_way_or_to_be_retried_is_left_alone(conn: Connection, thing: UUID) -> None:
+def test_build_in_progress_or_to_be_retried_is_left_alone(conn: Connection, thing: UUID) -> None:
     begin(conn)
     assert value(conn, "select mdm.settle_index_status()") == 0
     conn.execute("update mdm.aa_job set available_at = clock_timestamp() + interval '1 hour'")
@@ -91,7 +91,7 @@ def test_login_that_is_bound_to_tenants_does_not_see_the_jobs_and_changes_nothin
     assert states(conn) == ("building", "building")
 
 
-def test_row_that_a_steward_holds_is_passed_over(conn: Connection, connect: Connect, thing: UUID) -> None:
+def test_row_that_a_steward_holds_is_skipped(conn: Connection, connect: Connect, thing: UUID) -> None:
     begin(conn)
     conn.execute("delete from mdm.aa_job")
     steward = connect(autocommit=False)

@@ -147,7 +147,7 @@ def test_sync_index_marks_building_before_and_active_after(own: Connection) -> N
     assert attribute(own, "name")["index_status"] == "active"
 
 
-def test_b99_invalid_leftover_is_dropped_and_never_taken_for_the_index(own: Connection) -> None:
+def test_invalid_index_is_dropped_and_rebuilt(own: Connection) -> None:
     thing = make_type(own, "thing", searchable=["name"])
     claimed = claimed_sync(own, thing, "name")
     settle(own, claimed)
@@ -298,7 +298,7 @@ def test_fail_index_is_failed_with_the_last_attempt_only(conn: Connection) -> No
         {"entity_type_id": "00000000-0000-0000-0000-000000000000", "attribute_key": ""},
     ],
 )
-def test_bad_payload_is_mj005(conn: Connection, payload: dict[str, Any]) -> None:
+def test_invalid_payload_is_refused(conn: Connection, payload: dict[str, Any]) -> None:
     enqueue(conn, "index_sync", payload)
     claimed = take(conn, "index_sync")
     with refused("MJ005"):
@@ -315,7 +315,7 @@ def test_job_of_another_kind_and_lost_lease_are_refused(conn: Connection) -> Non
             call(conn, function, job_id=claimed["id"], lease_no=claimed["lease_no"] ^ 1, **more)
 
 
-def test_worker_has_the_right_and_a_stranger_has_not(conn: Connection, connect: Connect) -> None:
+def test_worker_has_the_privilege_and_other_logins_do_not(conn: Connection, connect: Connect) -> None:
     thing = make_type(conn, "thing", searchable=["name"])
     claimed = claimed_sync(conn, thing, "name")
     assert steps(connect(role="mdm_worker"), claimed)
@@ -332,7 +332,7 @@ def test_steward_who_holds_the_row_is_not_waited_for(conn: Connection, connect: 
         steps(conn, claimed)
 
 
-def test_b100_lock_index_builds_is_for_one_session(connect: Connect) -> None:
+def test_only_one_session_gets_the_index_build_lock(connect: Connect) -> None:
     first, second = connect(role="mdm_indexer"), connect(role="mdm_indexer")
     assert value(first, "select mdm.lock_index_builds()") is True
     assert value(second, "select mdm.lock_index_builds()") is False

@@ -47,7 +47,7 @@ def test_compact_outbox_takes_the_oldest_first(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("retention", [None, "-1 hours"])
-def test_d22_no_retention_keeps_for_ever(conn: Connection, retention: str | None) -> None:
+def test_outbox_without_a_retention_keeps_events_forever(conn: Connection, retention: str | None) -> None:
     make_events(conn, 2, "100000 hours")
     make_kind(conn, "outbox_dispatch", retention_done=retention)
     assert (compact(conn), left(conn)) == (0, 2)
@@ -62,6 +62,6 @@ def test_compact_outbox_skips_events_that_others_hold(conn: Connection, connect:
 
 
 @pytest.mark.parametrize("limit", [0, -1, 10001])
-def test_d13_compact_outbox_refuses_other_limits(conn: Connection, limit: int) -> None:
+def test_compact_outbox_refuses_a_limit_out_of_range(conn: Connection, limit: int) -> None:
     with refused("MJ005", match="p_limit must be between 1 and 10000"):
         compact(conn, limit=limit)

@@ -45,11 +45,6 @@ from factories.outbox import (
 Connect = Callable[..., Connection]
 
 
-@pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
-
-
 def claimed_dispatch(conn: Connection, worker_id: str = "w1") -> Row:
     """Enqueue an outbox_dispatch of its own and claim it."""
     enqueue(conn, "outbox_dispatch", priority=1)
@@ -82,7 +77,7 @@ def test_events_that_are_rolled_back_leave_no_job(conn: Connection, connect: Con
     assert (due_jobs(conn), undispatched(conn)) == (0, 0)
 
 
-def test_the_trigger_needs_no_right_to_enqueue(conn: Connection, connect: Connect, tenant: UUID) -> None:
+def test_the_trigger_needs_no_privilege_to_enqueue(conn: Connection, connect: Connect, tenant: UUID) -> None:
     make_event(connect(role="mdm_platform"), tenant)
     assert due_jobs(conn) == 1
 
@@ -121,7 +116,7 @@ def test_claim_deliveries_gives_what_is_to_be_posted(conn: Connection, connect: 
     assert '"type": "entity.updated"' in one["body"]
 
 
-def test_b112_events_that_commit_late_are_not_skipped(conn: Connection, connect: Connect, tenant: UUID) -> None:
+def test_events_that_commit_late_are_not_skipped(conn: Connection, connect: Connect, tenant: UUID) -> None:
     make_endpoint(conn, tenant)
     late = connect(autocommit=False)
     first = make_event(late, tenant)
@@ -144,7 +139,7 @@ def test_claim_deliveries_plans_more_than_a_thousand_events(conn: Connection, te
     assert undispatched(conn) == 1000  # the others are wanted by nobody now
 
 
-def test_b111_claim_deliveries_caps_what_is_under_way_to_an_endpoint(conn: Connection, tenant: UUID) -> None:
+def test_deliveries_in_flight_are_limited_per_endpoint(conn: Connection, tenant: UUID) -> None:
     slow, quick = make_endpoint(conn, tenant), make_endpoint(conn, tenant)
     make_events(conn, tenant, 10)
     one, two = claimed_dispatch(conn), claimed_dispatch(conn, "w2")
@@ -292,7 +287,7 @@ def test_record_deliveries_backs_off_and_gives_up(conn: Connection, tenant: UUID
     assert (dead["attempts"], dead["response_status"], dead["last_error"]) == (3, 500, "HTTP 500: no")
 
 
-def test_b111_an_endpoint_that_does_not_answer_is_left_alone(conn: Connection, tenant: UUID) -> None:
+def test_unresponsive_endpoint_is_paused_until_it_answers_a_probe(conn: Connection, tenant: UUID) -> None:
     dead = make_endpoint(conn, tenant)
     make_events(conn, tenant, 10)
     claimed = claimed_dispatch(conn)
@@ -411,7 +406,7 @@ def test_enqueue_next_dispatch_waits_for_a_pause(conn: Connection, tenant: UUID)
     assert next_run(conn, claimed) > value(conn, "select clock_timestamp() + interval '59 minutes'")
 
 
-def test_enqueue_next_dispatch_leaves_what_others_have_under_way(conn: Connection, tenant: UUID) -> None:
+def test_enqueue_next_dispatch_leaves_what_others_have_in_progress(conn: Connection, tenant: UUID) -> None:
     make_endpoint(conn, tenant)
     make_event(conn, tenant)
     one, two = claimed_dispatch(conn), claimed_dispatch(conn, "w2")
@@ -516,7 +511,7 @@ def silent_endpoint(conn: Connection, tenant: UUID, failures: int = 10) -> UUID:
     return made
 
 
-def test_b111_deliveries_to_an_endpoint_that_never_answers_are_dead_in_the_end(
+def test_deliveries_to_an_endpoint_that_never_answers_eventually_die(
     conn: Connection, connect: Connect, tenant: UUID
 ) -> None:
     silent = silent_endpoint(conn, tenant)

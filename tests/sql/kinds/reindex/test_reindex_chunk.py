@@ -42,11 +42,6 @@ def thing(conn: Connection) -> UUID:
 
 
 @pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
-
-
-@pytest.fixture
 def worker(connect: Connect) -> Connection:
     """A session with the rights of a runner and no more."""
     return connect(role="mdm_worker")
@@ -213,7 +208,7 @@ def test_reindex_chunk_is_for_workers_only(connect: Connect) -> None:
 # -- lease, crash, retry
 
 
-def test_reindex_chunk_of_a_zombie_writes_nothing(conn: Connection, tenant: UUID, thing: UUID) -> None:
+def test_reindex_chunk_with_a_lost_lease_writes_nothing(conn: Connection, tenant: UUID, thing: UUID) -> None:
     add_entities(conn, tenant, thing, numbered(5))
     make_stale(conn)
     zombie = claimed_reindex(conn, tenant)
@@ -274,7 +269,7 @@ def test_reindex_chunk_resumes_after_a_retry(conn: Connection, tenant: UUID, thi
     assert done["rows_rebuilt"] == 2
 
 
-def test_reindex_chunk_starts_anew_when_a_steward_changes_the_attributes(
+def test_reindex_chunk_starts_again_when_a_steward_changes_the_attributes(
     conn: Connection, tenant: UUID, thing: UUID
 ) -> None:
     add_entities(conn, tenant, thing, numbered(6))
@@ -286,7 +281,7 @@ def test_reindex_chunk_starts_anew_when_a_steward_changes_the_attributes(
     assert stale(conn) == 0
 
 
-def test_reindex_chunk_starts_anew_when_an_update_changes_what_is_asked(
+def test_reindex_chunk_starts_again_when_an_update_changes_what_is_asked(
     conn: Connection, tenant: UUID, thing: UUID
 ) -> None:
     other = make_type(conn, "other", searchable=["name"])

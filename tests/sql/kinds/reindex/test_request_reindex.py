@@ -20,16 +20,10 @@ from factories.jobs import (
     finish,
     job,
     make_due,
-    make_tenant,
     refused,
 )
 
 Connect = Callable[..., Connection]
-
-
-@pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
 
 
 @pytest.fixture

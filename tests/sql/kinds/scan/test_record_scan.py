@@ -14,11 +14,6 @@ from factories.jobs import Connection, Row, call, claim_one, enqueue, fail, make
 Connect = Callable[..., Connection]
 
 
-@pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
-
-
 def record(conn: Connection, claimed: Row, found: str | None, key: str = "a.txt", size: int = 3) -> bool:
     [row] = call(
         conn,
@@ -120,7 +115,7 @@ def test_attachment_of_another_tenant_is_not_given_out(conn: Connection, tenant:
 
 
 @pytest.mark.parametrize("payload", [{}, {"attachment_id": "x"}, {"attachment_id": [1]}])
-def test_bad_payload_is_mj005(conn: Connection, tenant: UUID, payload: dict[str, Any]) -> None:
+def test_payload_without_an_attachment_is_refused(conn: Connection, tenant: UUID, payload: dict[str, Any]) -> None:
     enqueue(conn, "virus_scan", payload, tenant_id=tenant)
     claimed = claim_one(conn, "virus_scan")
     with refused("MJ005", match="names no attachment"):
@@ -140,7 +135,7 @@ def test_job_of_another_kind_and_lost_lease_are_refused(conn: Connection, tenant
             step(conn, lost, "x")
 
 
-def test_worker_has_the_right_and_a_stranger_has_not(conn: Connection, connect: Connect, tenant: UUID) -> None:
+def test_worker_has_the_privilege_and_other_logins_do_not(conn: Connection, connect: Connect, tenant: UUID) -> None:
     attach(conn, tenant, "a.txt", 3)
     claimed = claim_one(conn, "virus_scan")
     assert record(connect(role="mdm_worker"), claimed, None)

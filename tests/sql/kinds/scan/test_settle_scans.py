@@ -28,11 +28,6 @@ Connect = Callable[..., Connection]
 SETTLE = "select mdm.settle_scans()"
 
 
-@pytest.fixture
-def tenant(conn: Connection) -> UUID:
-    return make_tenant(conn, "one")
-
-
 def state(conn: Connection, attachment_id: UUID) -> str:
     return str(attachment(conn, attachment_id)["virus_scan_status"])
 
@@ -143,7 +138,7 @@ def test_discard_gives_up_soon_where_somebody_holds_the_attachment(
     assert state(conn, attachment_id) == "failed"
 
 
-def test_attachment_that_somebody_holds_stops_neither_the_others_nor_the_upkeep(
+def test_attachment_that_somebody_holds_stops_neither_the_others_nor_maintenance(
     conn: Connection, connect: Connect, tenant: UUID
 ) -> None:
     held, other = attach(conn, tenant, "a.txt", 3), attach(conn, tenant, "b.txt", 3)
