@@ -1,6 +1,6 @@
 -- Locking, replaying and cancelling jobs for an administrator.
 
--- Locks a job for an administrator's act; MJ002 when it is gone, MJ004 when its state does not allow the act.
+-- Locks a job for an administrator's action, which p_act and p_hint describe in the error for a wrong status.
 create or replace function mdm._lock_for_admin(p_job_id bigint, p_states mdm.job_status[], p_act text, p_hint text)
 returns mdm.aa_job
 language plpgsql
@@ -17,10 +17,12 @@ begin
   for update;
   if not found then
     perform mdm._raise('MJ002', format('no job %s', coalesce(p_job_id::text, 'NULL')),
-      'It never existed, was discarded, or was purged after its retention.', 'Search the audit log for its id in object_id.');
+      'It never existed, was discarded, or was purged after its retention.',
+      'Search the audit log for its id in object_id.');
   end if;
   if v_job.status <> all (p_states) then
-    perform mdm._raise('MJ004', format('job %s is %s and cannot be %s', p_job_id, v_job.status, p_act), null, p_hint);
+    perform mdm._raise('MJ004', format('job %s is %s and cannot be %s', p_job_id, v_job.status, p_act),
+      null, p_hint);
   end if;
   return v_job;
 end
@@ -29,8 +31,8 @@ $$;
 comment on function mdm._lock_for_admin(bigint, mdm.job_status[], text, text) is
   'Locks and returns a job. Raises MJ002 if it does not exist, and MJ004 unless its status is in p_states. Private.';
 
--- The dead jobs that a filter of replay_jobs and discard_jobs names, in the order of id, at most p_limit. Rows that another session
--- holds are passed over: two administrators at work do not wait for each other.
+-- Locks up to p_limit dead jobs for replay_jobs and discard_jobs, in id order. Locked rows are skipped, so that two
+-- administrators do not wait for each other.
 create or replace function mdm._lock_dead(p_filter jsonb, p_limit int)
 returns setof mdm.aa_job
 language plpgsql
@@ -59,7 +61,7 @@ comment on function mdm._lock_dead(jsonb, int) is
   'Locks the dead jobs that match a filter, skipping locked ones. Raises MJ005 for an invalid filter and MJ006 for an '
   'empty one. Private.';
 
--- Puts a locked dead or stopped job back to pending (S9.2), unless a newer job of its key exists (D6). The caller says what that means.
+-- Makes a locked dead or cancelled job pending again. The caller has checked that no newer job has the same key.
 create or replace function mdm._replay_locked(p_job mdm.aa_job, p_reason text, p_actor_principal_id uuid)
 returns void
 language plpgsql
@@ -71,8 +73,7 @@ begin
   update mdm.aa_job j
   set status = 'pending',
     attempts = 0,
-    -- the closing job of a batch sleeps until that has ended
-    available_at = case when exists (select from mdm.aa_job_batch b where b.job_id = j.id) then j.available_at else clock_timestamp() end,
+    available_at = case when mdm._waits_for_batch(j.id) then j.available_at else clock_timestamp() end,
     due_at = null,
     lease_no = null,
     claimed_by = null,
@@ -81,20 +82,23 @@ begin
     completed_at = null
   where j.id = p_job.id;
   perform mdm.write_audit('job_replay', p_actor_principal_id, p_job.tenant_id, 'job', p_job.id::text,
-    jsonb_build_object('job_kind', p_job.job_kind, 'status', p_job.status, 'last_error', p_job.last_error, 'reason', p_reason));
+    jsonb_build_object(
+      'job_kind', p_job.job_kind, 'status', p_job.status, 'last_error', p_job.last_error, 'reason', p_reason));
 end
 $$;
 
 comment on function mdm._replay_locked(mdm.aa_job, text, uuid) is
   'Makes a locked job pending again with its attempts reset, and audits job_replay. Private.';
 
--- Moves a locked job to failed (S5.4). The caller wakes those whose turn comes with it.
+-- Cancels a locked job. Its status becomes failed.
 create or replace function mdm._stop_locked(p_job mdm.aa_job, p_reason text, p_actor_principal_id uuid)
 returns void
 language plpgsql
 set enable_seqscan = off
 set jit = off
 as $$
+declare
+  c_max_notify_bytes constant int := 7999;
 begin
   if p_job.status = 'running' then
     perform mdm._add_holds(p_job.claimed_by, array[p_job.id]);
@@ -104,13 +108,14 @@ begin
     completed_at = clock_timestamp(),
     available_at = coalesce(j.due_at, j.available_at),
     due_at = null,
-    last_error = coalesce(mdm.cut_bytes('stopped: ' || p_reason, 8192), j.last_error)
+    last_error = coalesce(mdm.cut_bytes('stopped: ' || p_reason, mdm._max_error_bytes()), j.last_error)
   where j.id = p_job.id;
   perform mdm.write_audit('job_stop', p_actor_principal_id, p_job.tenant_id, 'job', p_job.id::text,
-    jsonb_build_object('job_kind', p_job.job_kind, 'status', p_job.status, 'last_error', p_job.last_error, 'reason', p_reason));
+    jsonb_build_object(
+      'job_kind', p_job.job_kind, 'status', p_job.status, 'last_error', p_job.last_error, 'reason', p_reason));
   if p_job.status = 'running' then
-    -- the runner that has it cancels its handler at once, not with the next heartbeat
-    perform mdm._notify(mdm.cut_bytes('stop ' || p_job.claimed_by, 7999));
+    -- Lets the runner cancel the handler now, instead of at its next heartbeat.
+    perform mdm._notify(mdm.cut_bytes('stop ' || p_job.claimed_by, c_max_notify_bytes));
   end if;
 end
 $$;

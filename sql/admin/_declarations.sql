@@ -1,6 +1,6 @@
 -- Merging the declaration of a kind in application code with its stored settings and schedule.
 
--- The part of one JSON object that differs from another.
+-- Compares two JSON objects by their top-level keys.
 create or replace function mdm._changed_keys(p_new jsonb, p_old jsonb)
 returns jsonb
 language plpgsql
@@ -33,7 +33,8 @@ declare
 begin
   -- A setting that the code no longer mentions returns to its column default, unless an operator has changed it.
   -- The defaults are constants, such as 10 or '00:00:30'::interval.
-  select v_changes || coalesce(jsonb_object_agg(a.attname, btrim(split_part(pg_get_expr(d.adbin, d.adrelid), '::', 1), '''')), '{}')
+  select v_changes || coalesce(
+    jsonb_object_agg(a.attname, btrim(split_part(pg_get_expr(d.adbin, d.adrelid), '::', 1), '''')), '{}')
   into v_changes
   from pg_attribute a
   left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
@@ -56,7 +57,7 @@ end
 $$;
 
 comment on function mdm._declare_settings(mdm.aa_job_kind, jsonb, jsonb, uuid) is
-  'The settings half of mdm.declare_job_kind. Private.';
+  'Applies the declared settings for mdm.declare_job_kind, and returns the outcomes. Private.';
 
 -- Applies the difference between two declarations of the schedule that is named after a kind.
 create or replace function mdm._declare_schedule(
@@ -71,7 +72,8 @@ as $$
 declare
   v_stored jsonb := (
     select to_jsonb(s) from mdm.aa_job_schedule s where s.tenant_id is null and s.name = p_job_kind for update);
-  v_changes jsonb := mdm._changed_keys(case when not p_keep_existing then mdm._changed_keys(p_new, p_old) end, v_stored);
+  v_changes jsonb := mdm._changed_keys(
+    case when not p_keep_existing then mdm._changed_keys(p_new, p_old) end, v_stored);
 begin
   if p_new is null then
     if p_old is not null and v_stored ->> 'job_kind' = p_job_kind then
@@ -101,4 +103,4 @@ end
 $$;
 
 comment on function mdm._declare_schedule(text, jsonb, jsonb, boolean, uuid) is
-  'The schedule half of mdm.declare_job_kind. Private.';
+  'Applies the declared schedule for mdm.declare_job_kind, and returns the outcomes. Private.';

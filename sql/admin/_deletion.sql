@@ -1,14 +1,14 @@
 -- Deleting jobs, and cleaning up the work that they leave unfinished.
 
--- What jobs were to work on must not stay under way when they are deleted, or begin anew: nobody would find it afterwards. Their kinds know
--- what that is.
+-- When an unfinished job is deleted or replayed, whatever it was working on must not stay in progress, because nothing
+-- would finish it. Only the kind knows what that is, so this calls its cleanup_function.
 create or replace function mdm._run_cleanup_hooks(p_job_ids bigint[])
 returns void
 language plpgsql
 set enable_seqscan = off
--- an empty list would prove the predicate of every partial index, and one of them would be walked
+-- In a custom plan, an empty array would satisfy the predicate of any partial index, and one of them would be scanned.
 set plan_cache_mode = force_generic_plan
--- below deadlock_timeout: whoever holds a row of the kind may wait for its job, which the caller holds
+-- Shorter than deadlock_timeout: a session that has locked a row of the kind may be waiting for the caller's job.
 set lock_timeout = '500ms'
 set jit = off
 as $$
@@ -24,7 +24,8 @@ begin
     group by k.job_kind, k.cleanup_function
     order by k.job_kind
   loop
-    execute format('select %s($1)', mdm._find_hook(v_kind.cleanup_function, 'bigint[]', 'int')) using v_kind.job_ids;
+    execute format('select %s($1)', mdm._find_hook(v_kind.cleanup_function, 'bigint[]', 'int'))
+    using v_kind.job_ids;
   end loop;
 end
 $$;
@@ -68,7 +69,7 @@ $$;
 comment on function mdm._erase_jobs(bigint[]) is
   'Deletes jobs with their steps and batches, after calling the cleanup functions of their kinds. Private.';
 
--- Deletes locked jobs (S9.3, D22): what was not done leaves a snapshot in the audit, redacted as the kind says.
+-- Deletes locked jobs. Each one that was not done leaves a snapshot in the audit log, redacted as its kind requires.
 create or replace function mdm._delete_jobs(p_job_ids bigint[], p_reason text, p_actor_principal_id uuid)
 returns void
 language plpgsql
@@ -76,8 +77,10 @@ set enable_seqscan = off
 set jit = off
 as $$
 begin
-  insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-  select clock_timestamp(), 'job_discard', mdm._actor(p_actor_principal_id), session_user, g.tenant_id, 'job', g.id::text,
+  insert into mdm.aa_audit_log (
+    occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+  select clock_timestamp(), 'job_discard', mdm._actor(p_actor_principal_id), session_user, g.tenant_id, 'job',
+    g.id::text,
     jsonb_strip_nulls(jsonb_build_object(
       'job_kind', g.job_kind,
       'status', g.status,

@@ -1,6 +1,6 @@
 -- Selecting jobs by a JSON filter, for the bulk actions here and the listings in monitoring/.
 
--- A filter of jobs: its keys are known, its values can be read, and a tenant has become its id.
+-- Checks that a filter has only the keys in p_keys and valid values, and replaces a tenant name with its id.
 create or replace function mdm._parse_filter(p_filter jsonb, p_keys text[])
 returns jsonb
 language plpgsql
@@ -11,7 +11,8 @@ declare
   v_key text;
 begin
   if jsonb_typeof(p_filter) is distinct from 'object' then
-    perform mdm._raise('MJ005', 'p_filter is not a JSON object', null, 'Pass an object such as {"job_kind": "<kind>"}.');
+    perform mdm._raise('MJ005', 'p_filter is not a JSON object', null,
+      'Pass an object such as {"job_kind": "<kind>"}.');
   end if;
   select string_agg(quote_literal(f.key), ', ' order by f.key)
   into v_unknown
@@ -43,7 +44,7 @@ $$;
 comment on function mdm._parse_filter(jsonb, text[]) is
   'Validates a filter, and resolves its tenant name and times. Raises MJ005 if it is invalid. Private.';
 
--- The filter of a function that changes many jobs: an empty one has to say that it means them all.
+-- Parses the filter of a function that changes many jobs. To select all jobs, the filter must say so.
 create or replace function mdm._parse_bulk_filter(p_filter jsonb, p_keys text[])
 returns jsonb
 language plpgsql
@@ -51,9 +52,12 @@ as $$
 declare
   v_filter jsonb := mdm._parse_filter(p_filter, p_keys || '{all}');
 begin
-  -- every text contains the empty one, and a state alone is half of the table
-  if v_filter - '{all,status}'::text[] in ('{}', '{"last_error": ""}') and v_filter -> 'all' is distinct from 'true' then
-    perform mdm._raise('MJ006', 'the filter is empty', 'It would match every job.', 'Pass {"all": true} to select all jobs.');
+  -- Every error contains the empty string, and a status alone can match most of the table.
+  if v_filter - '{all,status}'::text[] in ('{}', '{"last_error": ""}')
+    and v_filter -> 'all' is distinct from 'true'
+  then
+    perform mdm._raise('MJ006', 'the filter is empty', 'It would match every job.',
+      'Pass {"all": true} to select all jobs.');
   end if;
   return v_filter;
 end
@@ -62,7 +66,7 @@ $$;
 comment on function mdm._parse_bulk_filter(jsonb, text[]) is
   'Like _parse_filter, but raises MJ006 for an empty filter without {"all": true}. Private.';
 
--- Whether a job is one that a filter of _parse_filter names. Plain SQL, so that the planner puts it into the query that asks.
+-- Applies a filter from _parse_filter. It is plain SQL, so that the planner inlines it.
 create or replace function mdm._matches_filter(p_job mdm.aa_job, p_filter jsonb)
 returns boolean
 language sql
@@ -71,20 +75,29 @@ parallel safe
 as $$
   select (p_filter -> 'job_kind' is null or (p_job).job_kind = p_filter ->> 'job_kind')
     and (p_filter -> 'status' is null or (p_job).status::text = p_filter ->> 'status')
-    and (p_filter -> 'tenant_id' is null or (p_job).tenant_id is not distinct from (p_filter ->> 'tenant_id')::uuid)
-    and (p_filter -> 'completed_after' is null or (p_job).completed_at >= (p_filter ->> 'completed_after')::timestamptz)
-    and (p_filter -> 'completed_before' is null or (p_job).completed_at < (p_filter ->> 'completed_before')::timestamptz)
+    and (p_filter -> 'tenant_id' is null
+      or (p_job).tenant_id is not distinct from (p_filter ->> 'tenant_id')::uuid)
+    and (p_filter -> 'completed_after' is null
+      or (p_job).completed_at >= (p_filter ->> 'completed_after')::timestamptz)
+    and (p_filter -> 'completed_before' is null
+      or (p_job).completed_at < (p_filter ->> 'completed_before')::timestamptz)
     and (p_filter -> 'last_error' is null or strpos((p_job).last_error, p_filter ->> 'last_error') > 0)
-    and (p_filter -> 'similar_error' is null or mdm._error_fingerprint((p_job).last_error) = mdm._error_fingerprint(p_filter ->> 'similar_error'));
+    and (p_filter -> 'similar_error' is null
+      or mdm._error_fingerprint((p_job).last_error) = mdm._error_fingerprint(p_filter ->> 'similar_error'));
 $$;
 
 comment on function mdm._matches_filter(mdm.aa_job, jsonb) is
   'Returns whether a job matches a filter. Private.';
 
--- The jobs of a state in the order in which people look at them: pending ones as they will be claimed, running ones from the longest on, ended ones
--- from the last one back; without a state the newest first. Each kind's are read from the end of its index where the order begins, so that a page
--- costs as much in a large table as in a small one.
-create or replace function mdm._page_job_ids(p_status mdm.job_status, p_job_kind text, p_tenant_id uuid, p_before jsonb, p_rows int)
+-- Reads a page of job ids in listing order: pending jobs in claim order, running jobs oldest first, and finished jobs
+-- latest first. Without a status the newest job comes first. Each kind is read from its index in that order, so a page
+-- costs the same in a table of any size.
+create or replace function mdm._page_job_ids(
+  p_status mdm.job_status,
+  p_job_kind text,
+  p_tenant_id uuid,
+  p_before jsonb,
+  p_rows int)
 returns setof bigint
 language plpgsql
 stable
@@ -96,11 +109,15 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  v_kinds text[] := case when p_job_kind is null then array(select k.job_kind from mdm.aa_job_kind k) else array[p_job_kind] end;
+  v_kinds text[] := case
+    when p_job_kind is null then array(select k.job_kind from mdm.aa_job_kind k)
+    else array[p_job_kind]
+  end;
   v_backwards boolean := coalesce(p_status not in ('pending', 'running'), true);
-  -- variables, since a COALESCE is no index condition under row-level security
+  -- The cursor is held in variables, because under row-level security COALESCE cannot be an index condition.
   v_priority int := coalesce((p_before ->> 0)::int, -2147483648);
-  v_at timestamptz := coalesce((p_before ->> 1)::timestamptz, case when v_backwards then 'infinity' else '-infinity' end::timestamptz);
+  v_at timestamptz := coalesce((p_before ->> 1)::timestamptz,
+    case when v_backwards then 'infinity' else '-infinity' end::timestamptz);
   v_id bigint := coalesce((p_before ->> 2)::bigint, case when v_backwards then 9223372036854775807 else 0 end);
 begin
   if p_status is null then
@@ -162,7 +179,8 @@ begin
       cross join lateral (
         select j.id, j.completed_at
         from mdm.aa_job j
-        where j.status in ('dlq', 'failed') and j.status = p_status and j.job_kind = k.job_kind and (j.completed_at, j.id) < (v_at, v_id)
+        where j.status in ('dlq', 'failed') and j.status = p_status and j.job_kind = k.job_kind
+          and (j.completed_at, j.id) < (v_at, v_id)
         order by j.completed_at desc, j.id desc
         limit p_rows) w
       order by w.completed_at desc, w.id desc

@@ -1,6 +1,7 @@
 -- Guarding and parsing changes to job kinds.
 
--- What all tenants share is not for a login that is bound to some of them: a shorter retention, for instance, would delete the jobs of the others.
+-- All tenants share the kinds, so a login that is bound to tenants may not change them. A shorter retention, for
+-- example, would delete other tenants' jobs.
 create or replace function mdm._refuse_bound_login()
 returns void
 language plpgsql
@@ -8,7 +9,8 @@ as $$
 begin
   if mdm.bound_tenants() is not null then
     perform mdm._raise('MJ007', format('%s may not change a job kind', session_user),
-      'The login is bound to tenants, and kinds are shared by all tenants.', 'Use a login that is not bound to tenants.');
+      'The login is bound to tenants, and kinds are shared by all tenants.',
+      'Use a login that is not bound to tenants.');
   end if;
 end
 $$;

@@ -15,6 +15,7 @@ declare
   v_settings jsonb := mdm._parse_settings(p_job_kind, p_settings);
   v_schedule jsonb := '{"timezone": "UTC", "missed": "once", "overlap": true}' || nullif(p_schedule, 'null');
   v_declaration jsonb := jsonb_build_array(v_settings, v_schedule);
+  v_is_new boolean;
   v_kind mdm.aa_job_kind;
   v_old mdm.aa_job_declaration;
 begin
@@ -24,12 +25,13 @@ begin
   if v_schedule is not null and v_schedule ->> 'cron' is null then
     perform mdm._raise('MJ005', 'p_schedule has no cron', null, 'Pass {"cron": "@daily"}, or NULL for no schedule.');
   end if;
-  if mdm.register_job_kind(p_job_kind, v_settings, p_actor_principal_id) is null then
-    -- left over if the kind was deleted
+  v_is_new := mdm.register_job_kind(p_job_kind, v_settings, p_actor_principal_id) is null;
+  if v_is_new then
+    -- A deleted kind may have left its declaration behind.
     delete from mdm.aa_job_declaration d where d.job_kind = p_job_kind;
     return query select 'registered', null, null;
   end if;
-  -- serializes deployments, starting runners and operators
+  -- This lock serializes deployments, starting runners and operators.
   select k.* into v_kind from mdm.aa_job_kind k where k.job_kind = p_job_kind for no key update;
   select d.* into v_old from mdm.aa_job_declaration d where d.job_kind = p_job_kind;
   if p_mode = 'start' and v_declaration = any (v_old.superseded) then
@@ -38,15 +40,17 @@ begin
   end if;
 
   if p_mode = 'overwrite' then
-    -- forget what was declared before, so that everything counts as changed
+    -- Forget the previous declaration, so that everything counts as changed.
     v_old.settings := coalesce(v_old.settings, '{}') - array(select jsonb_object_keys(v_settings));
     v_old.schedule := case when v_schedule is null then v_old.schedule end;
   end if;
   -- Without a previous declaration, any stored value may be an operator's, and stays.
   return query
-    select d.* from mdm._declare_settings(v_kind, coalesce(v_old.settings, v_settings), v_settings, p_actor_principal_id) d;
+    select d.*
+    from mdm._declare_settings(v_kind, coalesce(v_old.settings, v_settings), v_settings, p_actor_principal_id) d;
   return query
-    select d.* from mdm._declare_schedule(p_job_kind, v_old.schedule, v_schedule, v_old.settings is null, p_actor_principal_id) d;
+    select d.*
+    from mdm._declare_schedule(p_job_kind, v_old.schedule, v_schedule, v_old.settings is null, p_actor_principal_id) d;
 
   insert into mdm.aa_job_declaration as d (job_kind, settings, schedule)
   values (p_job_kind, v_settings, v_schedule)

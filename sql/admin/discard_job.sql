@@ -1,5 +1,8 @@
--- Deletes a job that is not running and not done (S9.3).
-create or replace function mdm.discard_job(p_job_id bigint, p_reason text default null, p_actor_principal_id uuid default null)
+-- Deletes a pending, dead or cancelled job.
+create or replace function mdm.discard_job(
+  p_job_id bigint,
+  p_reason text default null,
+  p_actor_principal_id uuid default null)
 returns text
 language plpgsql
 security definer

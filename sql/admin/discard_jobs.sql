@@ -1,4 +1,4 @@
--- Deletes many dead jobs (S9.3): by filter, with a dry run unless told otherwise.
+-- Deletes the dead jobs that match a filter. It is a dry run by default.
 create or replace function mdm.discard_jobs(
   p_filter jsonb,
   p_limit int default 1000,

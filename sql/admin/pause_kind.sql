@@ -1,4 +1,4 @@
--- Stops claiming jobs of a kind; enqueue goes on.
+-- Stops claims of a kind. Its jobs can still be enqueued.
 create or replace function mdm.pause_kind(
   p_job_kind text,
   p_until timestamptz default 'infinity',

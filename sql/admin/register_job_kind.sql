@@ -1,4 +1,5 @@
--- Registers a kind as the code of its handler wants it. One that exists stays as it is: its settings are the operator's.
+-- Registers a kind with the settings from its handler's code. An existing kind is left alone, because an operator may
+-- have tuned it.
 create or replace function mdm.register_job_kind(
   p_job_kind text,
   p_settings jsonb default '{}',
@@ -12,7 +13,7 @@ declare
   v_kind mdm.aa_job_kind;
 begin
   perform mdm._refuse_bound_login();
-  -- whoever registers the same kind in this moment waits here for the first to commit, and then finds it
+  -- A concurrent registration of the same kind waits here for the first to commit, and then finds the kind.
   insert into mdm.aa_job_kind (job_kind) values (p_job_kind) on conflict (job_kind) do nothing;
   if found then
     perform mdm.set_job_kind(p_job_kind, p_settings, p_actor_principal_id);
@@ -22,11 +23,13 @@ begin
   return (
     select coalesce(jsonb_object_agg(o.key, o.value), '{}')
     from jsonb_each(to_jsonb(v_kind)) o
-    join jsonb_each(to_jsonb(jsonb_populate_record(v_kind, mdm._parse_settings(p_job_kind, p_settings)))) n on n.key = o.key
+    join jsonb_each(to_jsonb(jsonb_populate_record(v_kind, mdm._parse_settings(p_job_kind, p_settings)))) n
+      on n.key = o.key
     where n.value <> o.value);
 exception
   when data_exception or check_violation or not_null_violation then
-    perform mdm._raise('MJ005', format('kind %s cannot be registered: %s', coalesce(p_job_kind, 'NULL'), sqlerrm), null,
+    perform mdm._raise('MJ005',
+      format('kind %s cannot be registered: %s', coalesce(p_job_kind, 'NULL'), sqlerrm), null,
       'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_". '
       'The settings are those of set_job_kind.');
     return null;

@@ -1,5 +1,8 @@
--- Puts a dead or stopped job back to pending (S9.2).
-create or replace function mdm.replay_job(p_job_id bigint, p_reason text default null, p_actor_principal_id uuid default null)
+-- Makes a dead or cancelled job pending again.
+create or replace function mdm.replay_job(
+  p_job_id bigint,
+  p_reason text default null,
+  p_actor_principal_id uuid default null)
 returns text
 language plpgsql
 security definer

@@ -1,4 +1,4 @@
--- Replays many dead jobs (S9.2): by filter, with a dry run unless told otherwise, each with an outcome of its own.
+-- Replays the dead jobs that match a filter, and reports the outcome of each. It is a dry run by default.
 create or replace function mdm.replay_jobs(
   p_filter jsonb,
   p_limit int default 1000,

@@ -11,12 +11,10 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  -- where mdm.enqueue_batch parks a callback
-  c_waits_for_batch constant timestamptz := timestamptz '9999-12-30 00:00:00+00';
   v_job mdm.aa_job := mdm._lock_for_admin(p_job_id, array['pending']::mdm.job_status[], 'run now',
     'Only a pending job can be run now. For a dead or cancelled job, use mdm.replay_job.');
 begin
-  if v_job.available_at = c_waits_for_batch then
+  if mdm._waits_for_batch(p_job_id) then
     perform mdm._raise('MJ004', format('job %s is waiting for its batch', p_job_id), null,
       'It starts when all jobs of the batch have finished or been cancelled.');
   end if;

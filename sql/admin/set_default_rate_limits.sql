@@ -1,4 +1,4 @@
--- The set of rate limits that a tenant gets at its onboarding (S7.2): the platform calls it when it makes a tenant.
+-- Gives a tenant its initial rate limits. The platform calls it when it creates the tenant.
 create or replace function mdm.set_default_rate_limits(
   p_tenant_id uuid,
   p_kinds text[] default null,
@@ -12,7 +12,8 @@ as $$
 declare
   v_rps numeric := round(coalesce(p_rps, 10)::numeric, 9);
   v_burst int := coalesce(p_burst, 20);
-  v_kinds text[] := coalesce(p_kinds, array(select k.job_kind from mdm.aa_job_kind k where k.tenant_required and k.enabled));
+  v_kinds text[] := coalesce(p_kinds,
+    array(select k.job_kind from mdm.aa_job_kind k where k.tenant_required and k.enabled));
   v_metadata jsonb;
   v_unknown text;
   v_set jsonb;
@@ -35,7 +36,8 @@ begin
   end if;
   select coalesce(t.metadata, '{}') into v_metadata from mdm.aa_tenant t where t.id = p_tenant_id for no key update;
   if not found or jsonb_typeof(v_metadata) <> 'object' then
-    perform mdm._raise('MJ005', format('no tenant %s whose metadata is a JSON object', coalesce(p_tenant_id::text, 'NULL')), null,
+    perform mdm._raise('MJ005',
+      format('no tenant %s whose metadata is a JSON object', coalesce(p_tenant_id::text, 'NULL')), null,
       'Insert the tenant into mdm.aa_tenant first.');
   end if;
 

@@ -1,5 +1,8 @@
--- Registers a kind or changes its settings while everything runs (D14, D15).
-create or replace function mdm.set_job_kind(p_job_kind text, p_settings jsonb default '{}', p_actor_principal_id uuid default null)
+-- Creates a kind or changes its settings. Runners need no restart.
+create or replace function mdm.set_job_kind(
+  p_job_kind text,
+  p_settings jsonb default '{}',
+  p_actor_principal_id uuid default null)
 returns void
 language plpgsql
 security definer
@@ -18,19 +21,22 @@ begin
   v_new := jsonb_populate_record(v_old, v_settings);
   if (v_new.step_function, v_new.cleanup_function) is distinct from (v_old.step_function, v_old.cleanup_function) then
     if not pg_has_role(session_user, mdm._owner(), 'member') then
-      perform mdm._raise('MJ007', format('%I may not set the functions of a kind', session_user), 'They run with the privileges of mdm_owner.',
+      perform mdm._raise('MJ007', format('%I may not set the functions of a kind', session_user),
+        'They run with the privileges of mdm_owner.',
         'Ask a member of mdm_owner, or omit step_function and cleanup_function.');
     end if;
-    -- a function that cannot be used is an error now, not when it is needed
-    perform mdm._find_hook(v_new.step_function, 'mdm.aa_job', 'boolean') where v_new.step_function <> coalesce(v_old.step_function, '');
-    perform mdm._find_hook(v_new.cleanup_function, 'bigint[]', 'int') where v_new.cleanup_function <> coalesce(v_old.cleanup_function, '');
+    -- Report an unusable function now, rather than when a job needs it.
+    perform mdm._find_hook(v_new.step_function, 'mdm.aa_job', 'boolean')
+    where v_new.step_function <> coalesce(v_old.step_function, '');
+    perform mdm._find_hook(v_new.cleanup_function, 'bigint[]', 'int')
+    where v_new.cleanup_function <> coalesce(v_old.cleanup_function, '');
   end if;
   update mdm.aa_job_kind k
   set description = v_new.description,
-    -- hours and seconds, never days (D7)
+    -- Durations are stored without days, whose length would depend on the session's time zone.
     base_delay = make_interval(secs => extract(epoch from v_new.base_delay)),
     max_delay = make_interval(secs => extract(epoch from v_new.max_delay)),
-    -- a product of absurdly small numbers is an error (22003)
+    -- Rounded, because a tiny jitter would underflow in backoff (22003).
     jitter = round(v_new.jitter::numeric, 6),
     max_attempts = v_new.max_attempts,
     priority = v_new.priority,
@@ -47,14 +53,15 @@ begin
     max_running = v_new.max_running,
     max_running_per_tenant = v_new.max_running_per_tenant,
     limits_set_at = case
-      when (v_new.max_running, v_new.max_running_per_tenant) is distinct from (v_old.max_running, v_old.max_running_per_tenant)
+      when (v_new.max_running, v_new.max_running_per_tenant)
+          is distinct from (v_old.max_running, v_old.max_running_per_tenant)
         then clock_timestamp()
       else v_old.limits_set_at
     end,
     step_function = v_new.step_function,
     cleanup_function = v_new.cleanup_function
   where k.job_kind = p_job_kind;
-  -- a setting taken away shows as the word null: an audit row has no null members
+  -- write_audit strips JSON nulls, so a removed setting is recorded as the string "null".
   perform mdm.write_audit('job_kind_changed', p_actor_principal_id, null, 'job_kind', p_job_kind, (
     select coalesce(jsonb_object_agg(s.key, case when s.value = 'null' then '"null"' else s.value end), '{}')
     from jsonb_each(coalesce(p_settings, '{}')) s));
@@ -63,7 +70,8 @@ begin
   end if;
 exception
   when data_exception or check_violation or not_null_violation then
-    perform mdm._raise('MJ005', format('bad setting for kind %s: %s', coalesce(p_job_kind, 'NULL'), sqlerrm), null,
+    perform mdm._raise('MJ005',
+      format('bad setting for kind %s: %s', coalesce(p_job_kind, 'NULL'), sqlerrm), null,
       'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_". '
       'Required: max_attempts >= 1, 0 < base_delay <= max_delay, 0 <= jitter <= 1, stale_ttl >= 15 seconds, '
       'max_running and max_running_per_tenant >= 1, retention at most 876000 hours, audit_level full or exceptions. '

@@ -1,5 +1,5 @@
--- What a tenant may have of a kind: how many jobs run at once, and how many begin each second (S7.2). An administrator tames a flood with it
--- without a right on the platform's table.
+-- Sets a tenant's concurrency and rate limits for a kind. An administrator can throttle a tenant this way without
+-- privileges on the platform's aa_tenant.
 create or replace function mdm.set_tenant_limit(
   p_tenant_id uuid,
   p_job_kind text,
@@ -27,17 +27,21 @@ begin
       else s.value::numeric not between 0 and 1000000
     end;
   if v_bad is not null or jsonb_typeof(p_settings) is distinct from 'object' then
-    perform mdm._raise('MJ005', format('invalid tenant limit: %s', coalesce(v_bad, p_settings::text, 'NULL')), null,
-      'Use max_running (0 holds all jobs), rps (jobs per second) or burst (at least 1), up to 1000000. null removes a limit.');
+    perform mdm._raise('MJ005',
+      format('invalid tenant limit: %s', coalesce(v_bad, p_settings::text, 'NULL')), null,
+      'Use max_running (0 holds all jobs), rps (jobs per second) or burst (at least 1), up to 1000000. '
+      'null removes a limit.');
   end if;
   select t.metadata into v_metadata from mdm.aa_tenant t where t.id = p_tenant_id for no key update;
   if not found then
-    perform mdm._raise('MJ005', format('no tenant %s', coalesce(p_tenant_id::text, 'NULL')), null, 'Check the id in mdm.aa_tenant.');
+    perform mdm._raise('MJ005', format('no tenant %s', coalesce(p_tenant_id::text, 'NULL')), null,
+      'Check the id in mdm.aa_tenant.');
   end if;
 
   if p_settings ? 'max_running' then
     update mdm.aa_job_kind k
-    set tenant_max_running = jsonb_strip_nulls(k.tenant_max_running || jsonb_build_object(p_tenant_id, p_settings -> 'max_running')),
+    set tenant_max_running = jsonb_strip_nulls(
+        k.tenant_max_running || jsonb_build_object(p_tenant_id, p_settings -> 'max_running')),
       limits_set_at = clock_timestamp()
     where k.job_kind = p_job_kind;
   else
@@ -50,7 +54,10 @@ begin
 
   if p_settings ?| array['rps', 'burst'] then
     v_metadata := case when jsonb_typeof(v_metadata) = 'object' then v_metadata else '{}' end;
-    v_rate := case when jsonb_typeof(v_metadata -> 'rate_limit') = 'object' then v_metadata -> 'rate_limit' else '{}' end;
+    v_rate := case
+      when jsonb_typeof(v_metadata -> 'rate_limit') = 'object' then v_metadata -> 'rate_limit'
+      else '{}'
+    end;
     v_rate := case
       when p_settings -> 'rps' = 'null' then v_rate - p_job_kind
       else v_rate || jsonb_build_object(p_job_kind, '{"rps": 10, "burst": 20}'

@@ -1,5 +1,8 @@
--- Marks a job as broken for good (S5.4). A running one loses its lease: its handler's writes will abort.
-create or replace function mdm.stop_job(p_job_id bigint, p_reason text default null, p_actor_principal_id uuid default null)
+-- Cancels a job. A running job loses its lease, so its handler's transaction cannot commit.
+create or replace function mdm.stop_job(
+  p_job_id bigint,
+  p_reason text default null,
+  p_actor_principal_id uuid default null)
 returns text
 language plpgsql
 security definer
@@ -8,8 +11,8 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  v_job mdm.aa_job := mdm._lock_for_admin(p_job_id, array['pending', 'running', 'dlq']::mdm.job_status[], 'stopped',
-    'It has already finished.');
+  v_job mdm.aa_job := mdm._lock_for_admin(p_job_id, array['pending', 'running', 'dlq']::mdm.job_status[],
+    'stopped', 'It has already finished.');
 begin
   perform mdm._stop_locked(v_job, p_reason, p_actor_principal_id);
   if v_job.limited_by is not null or v_job.lock_key is not null then

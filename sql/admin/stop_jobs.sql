@@ -1,4 +1,4 @@
--- Stops many jobs (S5.4): by filter, with a dry run unless told otherwise. For a flood that should not have come.
+-- Cancels the jobs that match a filter, for example a flood that was enqueued by mistake. It is a dry run by default.
 create or replace function mdm.stop_jobs(
   p_filter jsonb,
   p_limit int default 1000,
@@ -15,17 +15,20 @@ as $$
 declare
   c_indexed constant text[] := array['job_kind', 'status', 'all'];
   v_limit int := coalesce(p_limit, 1000);
-  v_filter jsonb := mdm._parse_bulk_filter(p_filter, array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error']);
+  v_filter jsonb := mdm._parse_bulk_filter(p_filter,
+    array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error']);
   v_tenant_id uuid := (v_filter ->> 'tenant_id')::uuid;
-  -- more than the limit, since others may hold the first
-  v_rows int := case when v_filter - c_indexed - case when v_tenant_id is null then '' else 'tenant_id' end = '{}' then 20000 else 1000000 end;
+  v_unindexed jsonb := v_filter - c_indexed - case when v_tenant_id is null then '' else 'tenant_id' end;
+  -- Read more candidates than the limit, because some may be locked, and far more if the index cannot apply the filter.
+  v_rows int := case when v_unindexed = '{}' then 20000 else 1000000 end;
   v_job mdm.aa_job;
   v_limited bigint[] := array[]::bigint[];
   v_ended boolean := false;
 begin
   perform mdm._check_limit(p_limit);
   if v_filter ->> 'status' not in ('pending', 'running') then
-    perform mdm._raise('MJ005', format('jobs with status %s cannot be stopped by filter', v_filter ->> 'status'), null, 'Use pending or running.');
+    perform mdm._raise('MJ005', format('jobs with status %s cannot be stopped by filter', v_filter ->> 'status'),
+      null, 'Use pending or running.');
   end if;
 
   for v_job in

@@ -13,12 +13,16 @@ declare
 begin
   -- Version 0.1.0 included the application's columns.
   if exists (
-    select from pg_catalog.pg_attribute a where a.attrelid = to_regclass('mdm._all_jobs') and a.attname <> all (c_columns))
+    select
+    from pg_catalog.pg_attribute a
+    where a.attrelid = to_regclass('mdm._all_jobs')
+      and a.attname <> all (c_columns))
   then
     drop view mdm._all_jobs;
   end if;
   if to_regclass('mdm._all_jobs') is null then
-    execute format('create view mdm._all_jobs as select %s from mdm.aa_job j %s', array_to_string(c_columns, ', '), c_filter);
+    execute format('create view mdm._all_jobs as select %s from mdm.aa_job j %s',
+      array_to_string(c_columns, ', '), c_filter);
   end if;
   -- Running calls of 0.1.0 rely on the columns of _all_jobs, so the whole row needs a second view.
   if to_regclass('mdm._all_jobs_whole') is null then

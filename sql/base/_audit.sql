@@ -1,7 +1,7 @@
 -- What goes into an audit row: the acting principal, and payloads without their secrets.
 
--- Who acts (D11): the given principal, else the one mapped to the login, else "unknown". Never a session setting, never an error, also
--- where a platform's own table maps a login to two.
+-- The actor is the given principal, else the one mapped to the login, else "unknown". It never comes from a session
+-- setting, which anybody could set. LIMIT 1 avoids an error if a platform's own table maps a login to two principals.
 create or replace function mdm._actor(p_actor_principal_id uuid)
 returns uuid
 language plpgsql
@@ -19,8 +19,9 @@ $$;
 comment on function mdm._actor(uuid) is
   'Returns the principal to record in an audit row. Private.';
 
--- Hides the values that a kind lists (aa_job_kind.redact) in views and audit snapshots: at any depth, whatever the case of the key. The path is
--- pinned, since a view calls it with its reader's: an operator of his own could show what is hidden.
+-- Hides the values of the keys in aa_job_kind.redact from views and audit snapshots, at any depth and ignoring case.
+-- The search path is pinned, because views call this with the reader's path, where a custom operator could reveal the
+-- values.
 create or replace function mdm._redact(p_value jsonb, p_keys text[], p_level int)
 returns jsonb
 language plpgsql
@@ -29,7 +30,8 @@ parallel safe
 set search_path = pg_catalog, pg_temp
 as $$
 begin
-  -- 9,000 numbers such as 1e100000 are stored in 2 kB, and are more text than PostgreSQL can hold: a view would show no job at all
+  -- Numbers such as 1e100000 are small when stored, but as text 9,000 of them exceed PostgreSQL's size limit. One such
+  -- payload would make a whole view fail.
   if p_level = 0 and pg_column_size(p_value || '{}') > 65536 and exists (
     select
     from jsonb_path_query(p_value, '$.** ? (@.type() == "number")') n (value)
@@ -38,7 +40,7 @@ begin
     return '"[numbers of more than 1,000 digits]"'::jsonb;
   elsif p_keys = '{}' or jsonb_typeof(p_value) not in ('object', 'array') then
     return p_value;
-  -- the stack ends before the depth that jsonb allows
+  -- jsonb can be nested more deeply than this function can recurse.
   elsif p_level > 30 then
     return '"[redacted]"'::jsonb;
   elsif jsonb_typeof(p_value) = 'array' then

@@ -1,6 +1,7 @@
 -- Raising errors, checking common arguments, and grouping similar error texts.
 
--- The one place that raises: every error of this schema has a SQLSTATE and a hint that names the remedy.
+-- Raises the engine's errors for callers, so that each has a SQLSTATE and a hint that names the remedy. Warnings, and
+-- errors that a function catches itself, use RAISE directly. The built-in kinds have their own _refuse.
 create or replace function mdm._raise(p_sqlstate text, p_message text, p_detail text, p_hint text)
 returns void
 language plpgsql
@@ -8,7 +9,7 @@ parallel safe
 set search_path = pg_catalog, pg_temp
 as $$
 begin
-  -- "detail = null" would be an error of its own, and an empty one prints an empty line
+  -- RAISE rejects a NULL detail, and prints a blank line for an empty one.
   if p_detail is null then
     raise exception using errcode = p_sqlstate, message = p_message, hint = p_hint;
   end if;
@@ -19,8 +20,9 @@ $$;
 comment on function mdm._raise(text, text, text, text) is
   'Raises p_sqlstate (MJnnn) with message, detail (NULL = none) and hint. Private.';
 
--- What the errors of many jobs have in common: the first line, with addresses, ids and numbers blanked. The first code such as 451 or 503 stays where it
--- begins a text: it tells one problem from another. No backslash, since a session may read it as an escape.
+-- Reduces an error to what it shares with similar ones: its first line, with addresses, ids and numbers masked. The
+-- first status code, such as 451 or 503, stays if it starts a message, because it tells problems apart. The patterns
+-- have no backslash, which a session with standard_conforming_strings off would read as an escape.
 create or replace function mdm._error_fingerprint(p_error text)
 returns text
 language plpgsql

@@ -1,6 +1,7 @@
 -- Finding the registered runners, and notifying them.
 
--- The registry of runners for people. A standby knows nothing of an unlogged table: a query that names it gets an error there, so this function does.
+-- The registry is an unlogged table, so a query that names it fails on a standby. Reading it through this function is
+-- safe there.
 create or replace function mdm._live_runners()
 returns setof mdm.aa_job_runner
 language plpgsql
@@ -15,10 +16,11 @@ begin
 end
 $$;
 
-comment on function mdm._live_runners() is 'Returns the runners that reported within the last 90 seconds. Empty on a standby. Private.';
+comment on function mdm._live_runners() is
+  'Returns the runners that reported within the last 90 seconds. Empty on a standby. Private.';
 
--- Wakes the runners. A session that sets mdm.notify to off does without: PostgreSQL cannot prepare a transaction that has notified
--- (two-phase commit), and nothing tells before the PREPARE that there will be one. Runners also look for jobs by themselves.
+-- A session can turn notifications off with mdm.notify, for two-phase commit: PostgreSQL cannot prepare a transaction
+-- that has notified, and we cannot know that a PREPARE will follow. Runners also poll, so no job is missed.
 create or replace function mdm._notify(p_payload text)
 returns void
 language plpgsql
@@ -30,7 +32,8 @@ begin
 end
 $$;
 
-comment on function mdm._notify(text) is 'Notifies the runners on channel mdm_jobs, unless the setting mdm.notify is off. Private.';
+comment on function mdm._notify(text) is
+  'Notifies the runners on channel mdm_jobs, unless the setting mdm.notify is off. Private.';
 
 -- Tells idle runners that a job of this kind can be claimed.
 create or replace function mdm._notify_runners(p_job_kind text)
@@ -38,14 +41,30 @@ returns void
 language plpgsql
 as $$
 begin
-  perform mdm._notify(p_job_kind)
-  where exists (
+  if exists (
     select
     from mdm.aa_job_runner r
     where r.hungry
       and r.expires_at > clock_timestamp()
-      and p_job_kind = any (r.kinds));
+      and p_job_kind = any (r.kinds))
+  then
+    perform mdm._notify(p_job_kind);
+  end if;
 end
 $$;
 
-comment on function mdm._notify_runners(text) is 'Notifies on channel mdm_jobs when a runner for the kind waits for work. Private.';
+comment on function mdm._notify_runners(text) is
+  'Notifies on channel mdm_jobs if a runner of the kind is waiting for work. Private.';
+
+-- Tells runners to call run_schedules and close_batches now, instead of at the time that those last returned.
+create or replace function mdm._notify_schedules()
+returns void
+language plpgsql
+as $$
+begin
+  perform mdm._notify('schedules');
+end
+$$;
+
+comment on function mdm._notify_schedules() is
+  'Notifies the runners that a schedule has changed or a batch has opened. Private.';

@@ -25,7 +25,7 @@ begin
   v_match := regexp_match(v_terms, format('^p((?:%1$s[ymwd])*)(?:t((?:%1$s[hms])+))?$', c_number));
   v_terms := case
     when v_match is not null then concat(replace(v_match[1], 'm', 'mon'), v_match[2])
-    -- minutes to some people, months to others
+    -- a capital M could mean minutes or months
     when v_text ~ '[0-9] ?M(?![A-Za-z])' then ''
     else regexp_replace(v_terms, '(^| )([0-9]+):([0-5][0-9])(?::([0-5][0-9](?:[.][0-9]+)?))?$', E'\\1\\2h\\3m0\\4s')
   end;
@@ -96,7 +96,7 @@ declare
   v_iso text[];
   v_distance interval;
 begin
-  -- what programs send, possibly for every job of a large batch
+  -- A fast path for the form that programs send, possibly for every job of a large batch.
   if p_text is null or p_text ~ '^[0-9]{4}-..-..[T ]..:..:..(?:[.][0-9]{1,6})?(?:Z|[+-][0-9:]{2,5})$' then
     return p_text::timestamptz;
   end if;
@@ -111,7 +111,9 @@ begin
   end if;
 
   -- '12:00' looks like a time of day, and a sign could point either way
-  v_distance := case when v_text !~ '[:+-]' then mdm._parse_duration(regexp_replace(v_text, '^in | ago$', '', 'i')) end;
+  if v_text !~ '[:+-]' then
+    v_distance := mdm._parse_duration(regexp_replace(v_text, '^in | ago$', '', 'i'));
+  end if;
   if v_distance is not null then
     return statement_timestamp()
       + case when v_text ~* ' ago$' or (p_past and v_text !~* '^in ') then -v_distance else v_distance end;

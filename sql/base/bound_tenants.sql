@@ -1,12 +1,15 @@
--- The tenants that the login is bound to, NULL when it is bound to none and so sees all (the policy of aa_job says the same in place). A login that
--- no principal is mapped to acts as `unknown`, and has its tenants: so a platform can see to it that one which is renamed, or new, is not free.
--- Volatile, though it only reads: a stable function keeps the snapshot of its caller, for which the table is empty when it waited here for a TRUNCATE.
+-- Returns the tenants that the login is bound to, or NULL if it is bound to none and so sees all. The tenant policies
+-- and enqueue_job repeat this rule inline. A login without a principal gets the tenants of the principal "unknown",
+-- which lets a platform restrict new and renamed logins.
+--
+-- It is volatile although it only reads. A stable function would keep its caller's snapshot, to which the table looks
+-- empty after waiting for a TRUNCATE.
 create or replace function mdm.bound_tenants()
 returns uuid[]
 language plpgsql
 as $$
 begin
-  -- most installations bind nobody, and every claim asks
+  -- A fast path: every claim calls this, and most installations bind no login.
   if not exists (select from mdm.aa_principal_tenant) then
     return null;
   end if;

@@ -1,4 +1,4 @@
--- The first p_bytes bytes of a text, on a character boundary (D9).
+-- Truncates text to a number of bytes, on a character boundary.
 create or replace function mdm.cut_bytes(p_text text, p_bytes int)
 returns text
 language plpgsql

@@ -1,4 +1,4 @@
--- Lets people name a tenant: by its name, or by its id. A login that is bound to tenants finds its own only.
+-- Finds a tenant by name or id. A login that is bound to tenants finds only those.
 create or replace function mdm.find_tenant(p_tenant text)
 returns uuid
 language plpgsql

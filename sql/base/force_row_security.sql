@@ -11,12 +11,15 @@ as $$
 declare
   c_deadline constant timestamptz := clock_timestamp() + interval '1 minute';
   -- row_security_active sees the current catalog, whatever the transaction's snapshot.
-  c_tables constant regclass[] := array(select t.id from mdm._tenant_tables() t (id) where not row_security_active(t.id));
+  c_tables constant regclass[] := array(
+    select t.id from mdm._tenant_tables() t (id) where not row_security_active(t.id));
   v_table regclass;
 begin
   if (select r.rolsuper or r.rolbypassrls from pg_roles r where r.rolname = current_user) then
-    perform mdm._raise('MJ007', format('tenants cannot be isolated, because %I bypasses row-level security', current_user),
-      'The functions of mdm jobs run as that role.', 'Install with roles, or as a login without SUPERUSER and BYPASSRLS.');
+    perform mdm._raise('MJ007',
+      format('tenants cannot be isolated, because %I bypasses row-level security', current_user),
+      'The functions of mdm jobs run as that role.',
+      'Install with roles, or as a login without SUPERUSER and BYPASSRLS.');
   end if;
   loop
     begin

@@ -1,5 +1,5 @@
--- Who else holds an advisory lock of ours. Any login of the database can take one and keep it: those that may not call the function that takes
--- it do not count.
+-- Finds the other holders of one of our advisory locks. Any login can take such a lock and keep it, so only logins that
+-- may call p_function, which takes the lock, are counted.
 create or replace function mdm.lock_holders(p_function regproc, p_class int, p_key int)
 returns text[]
 language sql

@@ -1,4 +1,4 @@
--- Writes one audit row, in the transaction of the act (S11).
+-- Writes one audit row, in the same transaction as the change that it records.
 create or replace function mdm.write_audit(
   p_action mdm.audit_action,
   p_actor_principal_id uuid,
@@ -10,9 +10,10 @@ returns void
 language plpgsql
 as $$
 begin
-  insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-  values (clock_timestamp(), p_action, mdm._actor(p_actor_principal_id), session_user, p_tenant_id, p_object_type, p_object_id,
-    jsonb_strip_nulls(p_payload));
+  insert into mdm.aa_audit_log (
+    occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+  values (clock_timestamp(), p_action, mdm._actor(p_actor_principal_id), session_user, p_tenant_id, p_object_type,
+    p_object_id, jsonb_strip_nulls(p_payload));
 end
 $$;
 

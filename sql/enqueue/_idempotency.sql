@@ -1,8 +1,10 @@
 -- Idempotency keys. The jobs that share a key are its generations, numbered by key_no. Only the newest may run.
 
--- The newest generation of an idempotency key (D6). Two statements, since "is not distinct from" is no index condition.
--- Pinned here, since some callers are not: a plan that one of them cached while the table was empty would serve the claim as well.
--- jit off wherever a path is disabled: its price tag would switch it on, at half a second a statement.
+-- Finds the newest generation of a key. There are two statements, because IS NOT DISTINCT FROM cannot use an index.
+--
+-- The planner settings are pinned here because some callers do not pin them, and all callers in a session share the
+-- cached plan, even one made while the table was empty. JIT is off because the cost penalty of a disabled scan type
+-- would trigger it.
 create or replace function mdm._newest_of_key(
   p_tenant_id uuid,
   p_job_kind text,
@@ -41,10 +43,12 @@ begin
 end
 $$;
 
-comment on function mdm._newest_of_key(uuid, text, text) is 'The newest generation of a key, NULLs when there is none. Private.';
+comment on function mdm._newest_of_key(uuid, text, text) is
+  'Returns the newest job with an idempotency key, or NULLs if there is none. Private.';
 
--- Ends jobs whose key has a newer generation as done, "superseded by <id>", with an audit row that says so (D6): their work will be
--- done with the newer payload. The caller has locked the rows. One statement looks for all of them: a look for each took half of a claim.
+-- Marks jobs done, with an audit row and the note "superseded by <id>", if their key has a newer generation: that job
+-- will do the work, with the newer payload. The caller has locked the rows. One query checks them all, because claims
+-- call this.
 create or replace function mdm._retire_superseded(p_job_ids bigint[], p_actor_principal_id uuid)
 returns setof bigint
 language plpgsql
@@ -53,14 +57,14 @@ declare
   v_job record;
 begin
   for v_job in
-    -- materialized, since a condition on the key would lure the planner into a walk over the index of all keys
+    -- Materialized, or the condition on the key could make the planner scan the whole index of keys.
     with given as materialized (
       select j.id, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no
       from mdm.aa_job j
       where j.id = any (p_job_ids))
     select g.id, g.tenant_id, g.job_kind, n.id as newest_id
     from given g
-    -- in two parts, as mdm._newest_of_key
+    -- One branch with a tenant and one without, as in _newest_of_key.
     cross join lateral (
       (select o.id
       from mdm.aa_job o
@@ -96,12 +100,15 @@ end
 $$;
 
 comment on function mdm._retire_superseded(bigint[], uuid) is
-  'Ends those of the locked jobs whose key has a newer generation as done and returns their ids. Private.';
+  'Marks the locked jobs whose key has a newer generation as done, and returns their ids. Private.';
 
--- Gives a pending job a new payload, priority and, before its first attempt, time (D6). NULL keeps what the row has. A row that turns
--- out to be claimed is neither written nor left locked: the lock waited for the claim's, and would now let the worker's finish wait for
--- the producer. Rolling back the subtransaction lets go of it. The row is reached by id alone: with status in the condition the planner
--- would walk the claim index and its dead entries. A job that waits for its lock key or a limit is let go: the next claim sees where it stands now.
+-- Updates a pending job. NULL keeps the stored value, and available_at changes only before the first attempt. A parked
+-- job is unparked, so that the next claim checks its lock key and limits again.
+--
+-- The lock may have waited for a claim. The job is then running, and keeping the lock would make its worker wait for
+-- the producer's commit. Rolling back the subtransaction, with the internal error MJ000, releases it.
+--
+-- The row is read by id alone: a condition on status would let the planner scan the claim index and its dead entries.
 create or replace function mdm._update_pending(
   p_job_id bigint,
   p_payload jsonb,
@@ -126,7 +133,7 @@ begin
   for no key update;
   if not found
     or v_job.status <> 'pending'
-    -- it ran meanwhile, another producer made the next generation, and it was put back: what is written here would never run
+    -- It ran and was requeued meanwhile, and another producer added a generation. An update here would never run.
     or (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_key_no > v_job.key_no
   then
     raise exception using errcode = 'MJ000', message = 'not pending any more, or not the newest';
@@ -139,12 +146,13 @@ begin
   update mdm.aa_job j
   set payload = coalesce(p_payload, j.payload),
     priority = coalesce(p_priority, j.priority),
-    -- the closing job of a batch sleeps until that has ended
-    available_at = coalesce(
-      case when j.attempts = 0 and j.available_at <> '9999-12-30 00:00:00+00' then p_available_at end, j.due_at, j.available_at),
+    available_at = case
+      when p_available_at is not null and j.attempts = 0 and not mdm._waits_for_batch(j.id) then p_available_at
+      else coalesce(j.due_at, j.available_at)
+    end,
     due_at = null,
-    -- a pending job has an attempt before it, whatever the new limit
-    max_attempts = greatest(p_max_attempts, least(j.attempts, 2147483646) + 1, case when p_max_attempts is null then j.max_attempts end),
+    -- A pending job always has an attempt left, whatever the new limit.
+    max_attempts = greatest(coalesce(p_max_attempts, j.max_attempts), mdm._increment(j.attempts)),
     context = coalesce(p_context, j.context),
     lock_key = coalesce(p_lock_key, j.lock_key)
   where j.id = p_job_id;
@@ -152,8 +160,10 @@ begin
     -- others may go first now
     perform mdm._wake_waiting(array[p_job_id], false);
   end if;
-  insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-  select clock_timestamp(), 'job_enqueued', mdm._actor(p_actor_principal_id), session_user, v_job.tenant_id, 'job', p_job_id::text,
+  insert into mdm.aa_audit_log (
+    occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+  select clock_timestamp(), 'job_enqueued', mdm._actor(p_actor_principal_id), session_user, v_job.tenant_id, 'job',
+    p_job_id::text,
     jsonb_build_object('job_kind', v_job.job_kind, 'idempotency_key', v_job.idempotency_key, 'updated', true)
   from mdm.aa_job_kind k
   where k.job_kind = v_job.job_kind
@@ -169,8 +179,8 @@ comment on function mdm._update_pending(bigint, jsonb, int, timestamptz, int, js
   'Updates a job if it is still pending and the newest with its key. Otherwise returns false and leaves nothing '
   'locked. Private.';
 
--- Enqueue with an idempotency key (S10.1, D6): finds the newest job of the key, and keeps it, changes it or makes the next
--- generation. Every round looks with a new snapshot: whoever loses a race against another producer, a claim or a purge looks again.
+-- Finds the newest job with the key, and returns it, updates it or inserts the next generation. After losing a race
+-- against another producer, a claim or a purge, it tries again with a new snapshot.
 create or replace function mdm._enqueue_keyed(
   p_job_kind text,
   p_payload jsonb,
@@ -190,6 +200,7 @@ language plpgsql
 as $$
 declare
   v_newest record;
+  v_updated boolean;
 begin
   loop
     v_newest := mdm._newest_of_key(p_tenant_id, p_job_kind, p_idempotency_key);
@@ -198,20 +209,20 @@ begin
       o_outcome := 'existing';
       return;
     elsif v_newest.o_status = 'pending' then
-      if mdm._update_pending(o_job_id, p_payload, p_priority, p_available_at, p_max_attempts, p_context, p_lock_key,
-        p_actor_principal_id)
-      then
+      v_updated := mdm._update_pending(o_job_id, p_payload, p_priority, p_available_at, p_max_attempts, p_context,
+        p_lock_key, p_actor_principal_id);
+      if v_updated then
         o_outcome := 'updated';
         return;
       end if;
     else
       with job as (
         insert into mdm.aa_job (
-          tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of, idempotency_key, key_no)
+          tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of,
+          idempotency_key, key_no)
         select p_tenant_id, k.job_kind, coalesce(p_priority, k.priority), coalesce(p_available_at, clock_timestamp()),
           coalesce(p_payload, '{}'), p_context, coalesce(p_max_attempts, k.max_attempts), p_lock_key,
-          case when k.fair then coalesce(p_tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff') end, p_idempotency_key,
-          coalesce(v_newest.o_key_no + 1, 0)
+          mdm._turn_of(k.fair, p_tenant_id), p_idempotency_key, coalesce(v_newest.o_key_no + 1, 0)
         from mdm.aa_job_kind k
         where k.job_kind = p_job_kind
         on conflict (tenant_id, job_kind, idempotency_key, key_no) where idempotency_key is not null do nothing
@@ -219,8 +230,8 @@ begin
       audit as (
         insert into mdm.aa_audit_log (
           occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-        select clock_timestamp(), 'job_enqueued', mdm._actor(p_actor_principal_id), session_user, p_tenant_id, 'job', j.id::text,
-          jsonb_build_object('job_kind', p_job_kind, 'idempotency_key', p_idempotency_key)
+        select clock_timestamp(), 'job_enqueued', mdm._actor(p_actor_principal_id), session_user, p_tenant_id, 'job',
+          j.id::text, jsonb_build_object('job_kind', p_job_kind, 'idempotency_key', p_idempotency_key)
         from job j
         join mdm.aa_job_kind k on k.job_kind = p_job_kind
         where k.audit_level = 'full')

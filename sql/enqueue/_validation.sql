@@ -1,9 +1,13 @@
 -- Parsing and validating the jobs that are to be enqueued.
 
--- Says why a job cannot be enqueued. Called only when it cannot: the hot path tests, this explains.
-create or replace function mdm._refuse_enqueue(
-  p_where text,
-  p_job_kind text,
+-- The rules for a new job. The caller looks up the kind and the tenant; p_kind_enabled is NULL for an unknown kind.
+-- This is a single expression without subqueries, so that the planner inlines it. The messages are in
+-- _raise_invalid_job, which keeps them off the hot path.
+create or replace function mdm._job_problem(
+  p_kind_enabled boolean,
+  p_tenant_required boolean,
+  p_tenant_allowed boolean,
+  p_tenant_known boolean,
   p_payload jsonb,
   p_tenant_id uuid,
   p_idempotency_key text,
@@ -12,85 +16,133 @@ create or replace function mdm._refuse_enqueue(
   p_available_at timestamptz,
   p_context jsonb,
   p_lock_key text)
+returns text
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when p_kind_enabled is null then 'unknown_kind'
+    when not p_kind_enabled then 'disabled_kind'
+    when jsonb_typeof(p_payload) <> 'object' then 'payload_type'
+    -- The concatenation gives the full size of a value that was read compressed from a table.
+    when pg_column_size(p_payload || '{}') > 16 * 1024 * 1024 then 'payload_size'
+    when pg_column_size(p_context || '{}') > 64 * 1024 or octet_length(p_context::text) > 64 * 1024 then 'context_size'
+    when p_tenant_required and p_tenant_id is null then 'missing_tenant'
+    -- This comes before the next rule, so that a bound login cannot find out which other tenants exist.
+    when not p_tenant_allowed then 'forbidden_tenant'
+    when not p_tenant_known then 'unknown_tenant'
+    when octet_length(p_idempotency_key) not between 1 and 255 then 'idempotency_key'
+    when octet_length(p_lock_key) not between 1 and 255 then 'lock_key'
+    when p_on_conflict not in ('ignore', 'update') then 'on_conflict'
+    when p_max_attempts < 1 then 'max_attempts'
+    when p_available_at < timestamptz '1970-01-01 00:00:00+00' or p_available_at >= mdm._callback_time()
+      then 'available_at'
+  end;
+$$;
+
+comment on function mdm._job_problem(
+  boolean, boolean, boolean, boolean, jsonb, uuid, text, text, int, timestamptz, jsonb, text) is
+  'Returns the name of the first rule that a new job breaks, or NULL if it is valid. Private.';
+
+-- Turns a result of _job_problem into an error. p_where names the job's position in a list, or is empty.
+create or replace function mdm._raise_invalid_job(
+  p_problem text,
+  p_where text,
+  p_job_kind text,
+  p_payload jsonb,
+  p_tenant_id uuid,
+  p_idempotency_key text,
+  p_on_conflict text,
+  p_max_attempts int,
+  p_available_at timestamptz,
+  p_lock_key text)
 returns void
 language plpgsql
 as $$
-declare
-  v_kind mdm.aa_job_kind;
-  v_payload_bytes int := pg_column_size(p_payload || '{}');
 begin
-  select k.* into v_kind from mdm.aa_job_kind k where k.job_kind = p_job_kind;
-  if v_kind.job_kind is null then
-    perform mdm._raise('MJ003', format('unknown job kind %s%s', coalesce(quote_literal(p_job_kind), 'NULL'), p_where),
-      'No row of mdm.aa_job_kind has this name.',
-      'Check the spelling, or register the kind: select mdm.set_job_kind(''name'', ''{}''); or, with its handler, jobrunner kinds --register.');
-  elsif not v_kind.enabled then
-    perform mdm._raise('MJ003', format('job kind %s is disabled%s', p_job_kind, p_where),
-      'Queued jobs still run, but new ones are refused.',
-      format('Enable it: select mdm.set_job_kind(%L, ''{"enabled": true}'');', p_job_kind));
-  elsif jsonb_typeof(p_payload) <> 'object' then
-    perform mdm._raise('MJ005', format('payload is a JSON %s, not an object%s', jsonb_typeof(p_payload), p_where),
-      null, 'Wrap it: {"items": [...]}.');
-  elsif v_payload_bytes > 16777216 then
-    perform mdm._raise('MJ005', format('payload of %s bytes is too large%s', v_payload_bytes, p_where),
-      'The limit is 16 MiB.', 'Store the data elsewhere and pass a reference to it.');
-  elsif pg_column_size(p_context || '{}') > 65536 or octet_length(p_context::text) > 65536 then
-    perform mdm._raise('MJ005', format('context is larger than 64 KiB%s', p_where),
-      null, 'Put data in the payload. The context is for metadata such as traceparent.');
-  elsif p_tenant_id is null and v_kind.tenant_required then
-    perform mdm._raise('MJ005', format('job kind %s needs a tenant%s', p_job_kind, p_where),
-      null, 'Pass p_tenant_id.');
-  -- before the next: whether other tenants exist is none of a bound login's business
-  elsif coalesce(p_tenant_id, '00000000-0000-0000-0000-000000000000'::uuid) <> all (mdm.bound_tenants()) then
-    perform mdm._raise('MJ007', format('%s may not enqueue for %s%s', session_user, coalesce('tenant ' || p_tenant_id, 'the platform'), p_where),
-      'mdm.aa_principal_tenant binds its principal to tenants. A login without a principal uses the one named unknown.',
-      'Pass one of its tenants as p_tenant_id, or use another login.');
-  elsif p_tenant_id is not null and not exists (select from mdm.aa_tenant t where t.id = p_tenant_id) then
-    perform mdm._raise('MJ005', format('unknown tenant %s%s', p_tenant_id, p_where),
-      'No row of mdm.aa_tenant has this id.', 'Check the id, or create the tenant first.');
-  elsif octet_length(p_idempotency_key) not between 1 and 255 then
-    perform mdm._raise('MJ005', format('idempotency key of %s bytes%s', octet_length(p_idempotency_key), p_where),
-      'A key must have 1 to 255 bytes.', 'Hash a longer key, or pass NULL for no key.');
-  elsif octet_length(p_lock_key) not between 1 and 255 then
-    perform mdm._raise('MJ005', format('lock key of %s bytes%s', octet_length(p_lock_key), p_where),
-      'A key must have 1 to 255 bytes.', 'Hash a longer key, or pass NULL for no key.');
-  elsif p_on_conflict not in ('ignore', 'update') then
-    perform mdm._raise('MJ005', format('on_conflict is %L%s', p_on_conflict, p_where),
-      null, 'Use ignore or update.');
-  elsif p_max_attempts < 1 then
-    perform mdm._raise('MJ005', format('max_attempts is %s%s', p_max_attempts, p_where),
-      null, 'Use 1 or more, or NULL for the default of the kind.');
-  else
-    perform mdm._raise('MJ005', format('available_at %s is out of range%s', p_available_at, p_where),
-      'It must be between the years 1970 and 9999.', 'Pass NULL for "now".');
-  end if;
+  case p_problem
+    when 'unknown_kind' then
+      perform mdm._raise('MJ003', format('unknown job kind %L%s', p_job_kind, p_where),
+        'No row of mdm.aa_job_kind has this name.',
+        'Check the spelling, or register the kind: select mdm.set_job_kind(''name'', ''{}''); '
+        'or, with its handler, jobrunner kinds --register.');
+    when 'disabled_kind' then
+      perform mdm._raise('MJ003', format('job kind %s is disabled%s', p_job_kind, p_where),
+        'Queued jobs still run, but new ones are refused.',
+        format('Enable it: select mdm.set_job_kind(%L, ''{"enabled": true}'');', p_job_kind));
+    when 'payload_type' then
+      perform mdm._raise('MJ005', format('payload is a JSON %s, not an object%s', jsonb_typeof(p_payload), p_where),
+        null, 'Wrap it: {"items": [...]}.');
+    when 'payload_size' then
+      perform mdm._raise('MJ005',
+        format('payload of %s bytes is too large%s', pg_column_size(p_payload || '{}'), p_where),
+        'The limit is 16 MiB.', 'Store the data elsewhere and pass a reference to it.');
+    when 'context_size' then
+      perform mdm._raise('MJ005', format('context is larger than 64 KiB%s', p_where),
+        null, 'Put data in the payload. The context is for metadata such as traceparent.');
+    when 'missing_tenant' then
+      perform mdm._raise('MJ005', format('job kind %s needs a tenant%s', p_job_kind, p_where),
+        null, 'Pass p_tenant_id.');
+    when 'forbidden_tenant' then
+      perform mdm._raise('MJ007',
+        format('%s may not enqueue for %s%s',
+          session_user, coalesce('tenant ' || p_tenant_id, 'the platform'), p_where),
+        'mdm.aa_principal_tenant binds its principal to tenants. '
+        'A login without a principal uses the one named unknown.',
+        'Pass one of its tenants as p_tenant_id, or use another login.');
+    when 'unknown_tenant' then
+      perform mdm._raise('MJ005', format('unknown tenant %s%s', p_tenant_id, p_where),
+        'No row of mdm.aa_tenant has this id.', 'Check the id, or create the tenant first.');
+    when 'idempotency_key' then
+      perform mdm._raise('MJ005', format('idempotency key of %s bytes%s', octet_length(p_idempotency_key), p_where),
+        'A key must have 1 to 255 bytes.', 'Hash a longer key, or pass NULL for no key.');
+    when 'lock_key' then
+      perform mdm._raise('MJ005', format('lock key of %s bytes%s', octet_length(p_lock_key), p_where),
+        'A key must have 1 to 255 bytes.', 'Hash a longer key, or pass NULL for no key.');
+    when 'on_conflict' then
+      perform mdm._raise('MJ005', format('on_conflict is %L%s', p_on_conflict, p_where),
+        null, 'Use ignore or update.');
+    when 'max_attempts' then
+      perform mdm._raise('MJ005', format('max_attempts is %s%s', p_max_attempts, p_where),
+        null, 'Use 1 or more, or NULL for the default of the kind.');
+    when 'available_at' then
+      perform mdm._raise('MJ005', format('available_at %s is out of range%s', p_available_at, p_where),
+        'It must be between the years 1970 and 9999.', 'Pass NULL for "now".');
+  end case;
 end
 $$;
 
-comment on function mdm._refuse_enqueue(text, text, jsonb, uuid, text, text, int, timestamptz, jsonb, text) is
-  'Raises MJ003, MJ005 or MJ007 that says why a job cannot be enqueued. Private.';
+comment on function mdm._raise_invalid_job(text, text, text, jsonb, uuid, text, text, int, timestamptz, text) is
+  'Raises the MJ003, MJ005 or MJ007 error for a problem that _job_problem found. Private.';
 
--- Parses and checks the array of enqueue_jobs; raises at the first element that is wrong, naming its place.
+-- Parses and validates a JSON array of jobs. An error names the position of the first invalid one.
 create or replace function mdm._parse_jobs(
-  p_jobs jsonb, p_where text default ' (element %s of p_jobs)', out o_jobs mdm._job_request[], out o_lock_keys text[])
+  p_jobs jsonb,
+  p_where text default ' (element %s of p_jobs)',
+  out o_jobs mdm._job_request[],
+  out o_lock_keys text[])
 returns record
 language plpgsql
 as $$
 declare
   c_max_jobs constant int := 500000;
-  v_bad record;
+  v_malformed record;
+  v_invalid record;
   v_bound_tenants uuid[] := mdm.bound_tenants();
 begin
   if jsonb_typeof(p_jobs) is distinct from 'array' then
-    perform mdm._raise('MJ005', 'p_jobs is not a JSON array', format('It is %s.', coalesce('a JSON ' || jsonb_typeof(p_jobs), 'NULL')),
+    perform mdm._raise('MJ005', 'p_jobs is not a JSON array',
+      format('It is %s.', coalesce('a JSON ' || jsonb_typeof(p_jobs), 'NULL')),
       'Pass [{"job_kind": "...", "payload": {...}}, ...].');
   end if;
   if jsonb_array_length(p_jobs) > c_max_jobs then
-    perform mdm._raise('MJ005', format('p_jobs has %s jobs, the limit is %s', jsonb_array_length(p_jobs), c_max_jobs),
+    perform mdm._raise('MJ005',
+      format('p_jobs has %s jobs, the limit is %s', jsonb_array_length(p_jobs), c_max_jobs),
       null, 'Split them into several calls of about 10000 jobs; the calls can share a transaction.');
   end if;
   select e.ord, e.value, k.key
-  into v_bad
+  into v_malformed
   from jsonb_array_elements(p_jobs) with ordinality e (value, ord)
   left join lateral jsonb_object_keys(case when jsonb_typeof(e.value) = 'object' then e.value else '{}' end) k (key)
     on k.key not in ('job_kind', 'payload', 'tenant_id', 'idempotency_key', 'on_conflict', 'priority', 'available_at',
@@ -101,15 +153,16 @@ begin
   limit 1;
   if found then
     perform mdm._raise('MJ005',
-      case when v_bad.key is null then 'a job is not an object' else format('unknown key %L', v_bad.key) end
-        || format(p_where, v_bad.ord),
+      case when v_malformed.key is null then 'a job is not an object' else format('unknown key %L', v_malformed.key) end
+        || format(p_where, v_malformed.ord),
       null, 'The keys are the parameters of mdm.enqueue_job without p_.');
   end if;
 
   begin
     select coalesce(array_agg(
-      -- as with the parameters: left out is the default, null in an update keeps what the row has (D6)
-      (e.ord, r.job_kind, case when e.value ? 'payload' then r.payload else '{}' end, r.tenant_id, r.idempotency_key, coalesce(r.on_conflict, 'ignore'), r.priority,
+      -- As in enqueue_job, an omitted payload is empty, whereas null lets an update keep the stored one.
+      (e.ord, r.job_kind, case when e.value ? 'payload' then r.payload else '{}' end, r.tenant_id, r.idempotency_key,
+        coalesce(r.on_conflict, 'ignore'), r.priority,
         case when r.available_at is not null
           then mdm._parse_time(r.available_at, 'available_at' || format(p_where, e.ord), false) end,
         r.max_attempts, r.context)::mdm._job_request
@@ -118,39 +171,32 @@ begin
     into o_jobs, o_lock_keys
     from jsonb_array_elements(p_jobs) with ordinality e (value, ord)
     cross join lateral jsonb_to_record(e.value) as r (
-      job_kind text, payload jsonb, tenant_id uuid, idempotency_key text, on_conflict text, priority int, available_at text,
-      max_attempts int, context jsonb, lock_key text);
+      job_kind text, payload jsonb, tenant_id uuid, idempotency_key text, on_conflict text, priority int,
+      available_at text, max_attempts int, context jsonb, lock_key text);
   exception
     when data_exception then
       perform mdm._raise('MJ005', format('a value in p_jobs has the wrong type: %s', sqlerrm), null,
         'priority and max_attempts must be integers, tenant_id a UUID, and available_at ISO 8601 with an offset.');
   end;
 
-  select r.*
-  into v_bad
-  -- unnested side by side: a subscript would walk the array from its start for every job
-  from (select (u.job).*, u.lock_key from (select unnest(o_jobs) as job, unnest(o_lock_keys) as lock_key) u) r
-  left join mdm.aa_job_kind k on k.job_kind = r.job_kind
-  where k.job_kind is null
-    or not k.enabled
-    or (k.tenant_required and r.tenant_id is null)
-    or coalesce(r.tenant_id, '00000000-0000-0000-0000-000000000000'::uuid) <> all (v_bound_tenants)
-    or (r.tenant_id is not null and not exists (select from mdm.aa_tenant t where t.id = r.tenant_id))
-    or jsonb_typeof(r.payload) <> 'object'
-    or pg_column_size(r.payload || '{}') > 16777216
-    or pg_column_size(r.context || '{}') > 65536
-    or octet_length(r.context::text) > 65536
-    or octet_length(r.idempotency_key) not between 1 and 255
-    or octet_length(r.lock_key) not between 1 and 255
-    or r.on_conflict not in ('ignore', 'update')
-    or r.max_attempts < 1
-    or r.available_at < '1970-01-01 00:00:00+00'
-    or r.available_at >= '9999-12-31 00:00:00+00'
-  order by r.ord
+  select c.*
+  into v_invalid
+  from (
+    select r.*, mdm._job_problem(k.enabled, k.tenant_required,
+        coalesce(mdm._tenant_or_nil(r.tenant_id) = any (v_bound_tenants), true),
+        r.tenant_id is null or exists (select from mdm.aa_tenant t where t.id = r.tenant_id),
+        r.payload, r.tenant_id, r.idempotency_key, r.on_conflict, r.max_attempts, r.available_at, r.context,
+        r.lock_key) as problem
+    -- The arrays are unnested side by side, because a subscript would scan from the start for every job.
+    from (select (u.job).*, u.lock_key from (select unnest(o_jobs) as job, unnest(o_lock_keys) as lock_key) u) r
+    left join mdm.aa_job_kind k on k.job_kind = r.job_kind) c
+  where c.problem is not null
+  order by c.ord
   limit 1;
   if found then
-    perform mdm._refuse_enqueue(format(p_where, v_bad.ord), v_bad.job_kind, v_bad.payload, v_bad.tenant_id, v_bad.idempotency_key,
-      v_bad.on_conflict, v_bad.max_attempts, v_bad.available_at, v_bad.context, v_bad.lock_key);
+    perform mdm._raise_invalid_job(v_invalid.problem, format(p_where, v_invalid.ord), v_invalid.job_kind,
+      v_invalid.payload, v_invalid.tenant_id, v_invalid.idempotency_key, v_invalid.on_conflict, v_invalid.max_attempts,
+      v_invalid.available_at, v_invalid.lock_key);
   end if;
 end
 $$;

@@ -1,4 +1,5 @@
--- Wakes the closing jobs of batches whose jobs have all ended, waiting for nobody. Runners look every second while there are any: no end of a job has to care.
+-- Makes the callbacks of finished batches due, without waiting for locks. Runners call it every second while a batch is
+-- open, so finishing a job involves no work for its batch.
 create or replace function mdm.close_batches()
 returns int
 language plpgsql
@@ -17,15 +18,20 @@ begin
   for v_batch in
     select b.*
     from mdm.aa_job_batch b
-    -- no join: each job is reached by its key, whatever the planner believes
-    where coalesce((select j.status::text from mdm.aa_job j where j.id = b.waits_for), '') not in ('pending', 'running')
+    -- A subquery instead of a join, so that each job is read by primary key whatever the statistics say.
+    where coalesce((select j.status::text from mdm.aa_job j where j.id = b.waits_for), '')
+      not in ('pending', 'running')
   loop
-    -- somebody else may be at it, or see the tenant
+    -- Skip a callback that another session has locked, or whose tenant this login cannot see.
     select c.job_kind into v_kind from mdm.aa_job c where c.id = v_batch.job_id for no key update skip locked;
     continue when not found;
-    select jsonb_build_object('done', count(*) filter (where j.status = 'done'), 'dlq', count(*) filter (where j.status = 'dlq'),
-        'failed', count(*) filter (where j.status = 'failed'), 'deleted', cardinality(v_batch.member_ids) - count(*)) as counts,
-      -- the last of them, which most likely ends last
+    select
+      jsonb_build_object(
+        'done', count(*) filter (where j.status = 'done'),
+        'dlq', count(*) filter (where j.status = 'dlq'),
+        'failed', count(*) filter (where j.status = 'failed'),
+        'deleted', cardinality(v_batch.member_ids) - count(*)) as counts,
+      -- The newest unfinished member is likely to finish last.
       max(j.id) filter (where j.status in ('pending', 'running')) as open_id
     into v_ended
     from mdm.aa_job j
@@ -36,12 +42,12 @@ begin
     end if;
     delete from mdm.aa_job_batch b where b.job_id = v_batch.job_id;
     continue when not found;
-    -- dead and cancelled members can be replayed, so a replayed callback has to count again
+    -- Dead and cancelled members can be replayed, so a replayed callback has to count them again.
     if not v_ended.counts @> '{"dlq": 0, "failed": 0}' then
       insert into mdm.aa_job_batch_closed (job_id, member_ids)
       values (v_batch.job_id, v_batch.member_ids);
     end if;
-    -- a cancelled callback gets the counts too, for its replay
+    -- A cancelled callback gets the counts too, in case it is replayed.
     update mdm.aa_job j
     set available_at = clock_timestamp(),
       payload = j.payload || jsonb_build_object('batch', v_ended.counts)

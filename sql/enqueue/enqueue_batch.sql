@@ -1,4 +1,5 @@
--- Enqueues many jobs, and one that starts when all of them have ended. That one is stored at once, so nothing can refuse it later.
+-- Enqueues many jobs, and a callback that starts when all of them have finished. The callback is stored at once, so
+-- that it cannot be refused later.
 create or replace function mdm.enqueue_batch(p_jobs jsonb, p_then jsonb, p_actor_principal_id uuid default null)
 returns bigint
 language plpgsql
@@ -6,36 +7,34 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
-  v_closing record;
+  v_callback record;
   v_member_ids bigint[];
   v_problem text;
 begin
   perform mdm._parse_jobs(jsonb_build_array(p_then), ' (p_then)');
   select e.job_id, e.outcome
-  into v_closing
-  from mdm.enqueue_jobs(jsonb_build_array(p_then || '{"available_at": "9999-12-30T00:00:00Z"}'), p_actor_principal_id) e;
-  -- by its key: this batch has been enqueued before
-  if v_closing.outcome = 'existing' then
-    return v_closing.job_id;
+  into v_callback
+  from mdm.enqueue_jobs(jsonb_build_array(p_then), p_actor_principal_id) e;
+  -- The callback's idempotency key shows that this batch was enqueued before.
+  if v_callback.outcome = 'existing' then
+    return v_callback.job_id;
   end if;
   v_member_ids := array(select distinct e.job_id from mdm.enqueue_jobs(p_jobs, p_actor_principal_id) e);
   v_problem := case
     when v_member_ids = '{}' then 'the batch has no jobs'
     when p_then ?| '{available_at,on_conflict}' then 'p_then has available_at or on_conflict'
-    when v_closing.job_id = any (v_member_ids) then 'p_then has the idempotency key of a member'
-    -- whoever closes the batch has to see all of it
+    when v_callback.job_id = any (v_member_ids) then 'p_then has the idempotency key of a member'
+    -- A login that sees the callback may close the batch, so it must see all members.
     when (p_then ->> 'tenant_id')::uuid <> any (
-      select coalesce((e.job ->> 'tenant_id')::uuid, '00000000-0000-0000-0000-000000000000') from jsonb_array_elements(p_jobs) e (job))
+      select mdm._tenant_or_nil((e.job ->> 'tenant_id')::uuid) from jsonb_array_elements(p_jobs) e (job))
     then 'all members must have the tenant of p_then'
   end;
   if v_problem is not null then
     perform mdm._raise('MJ005', v_problem, 'p_then is the callback, which runs when all of p_jobs have finished.',
       'Pass at least one job, and a separate callback that has their tenant or no tenant.');
   end if;
-  insert into mdm.aa_job_batch (job_id, member_ids, waits_for)
-  values (v_closing.job_id, v_member_ids, (select max(m.id) from unnest(v_member_ids) m (id)));
-  perform mdm._notify('schedules');
-  return v_closing.job_id;
+  perform mdm._open_batch(v_callback.job_id, v_member_ids);
+  return v_callback.job_id;
 end
 $$;
 

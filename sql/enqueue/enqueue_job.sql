@@ -1,4 +1,6 @@
--- Enqueues one job in the caller's transaction (S2, S10.1). The hot path is two statements: one look-up, both inserts.
+-- Enqueues one job in the caller's transaction. Without an idempotency key it takes two statements: one reads
+-- everything, and one inserts the job and its audit row. For speed, the first repeats the queries of bound_tenants and
+-- _actor instead of calling them.
 create or replace function mdm.enqueue_job(
   p_job_kind text,
   p_payload jsonb default '{}',
@@ -20,14 +22,14 @@ as $$
 declare
   v_now timestamptz := clock_timestamp();
   v_kind record;
+  v_problem text;
   v_outcome text := 'inserted';
   v_job_id bigint;
 begin
-  -- The sizes below are those of a concatenation, since a value out of a table may be compressed.
   select k.priority, k.max_attempts, k.enabled, k.tenant_required, k.audit_level, k.fair,
     p_tenant_id is null or exists (select from mdm.aa_tenant t where t.id = p_tenant_id) as tenant_known,
     coalesce(
-      coalesce(p_tenant_id, '00000000-0000-0000-0000-000000000000'::uuid) = any (nullif(array(
+      mdm._tenant_or_nil(p_tenant_id) = any (nullif(array(
         select pt.tenant_id
         from mdm.aa_principal_tenant pt
         where pt.principal_id = any (coalesce(
@@ -49,35 +51,24 @@ begin
   from mdm.aa_job_kind k
   where k.job_kind = p_job_kind;
 
-  if not found
-    or not v_kind.enabled
-    or not v_kind.tenant_known
-    or not v_kind.tenant_allowed
-    or (v_kind.tenant_required and p_tenant_id is null)
-    or jsonb_typeof(p_payload) <> 'object'
-    or pg_column_size(p_payload || '{}') > 16777216
-    or pg_column_size(p_context || '{}') > 65536
-    or octet_length(p_context::text) > 65536
-    or octet_length(p_idempotency_key) not between 1 and 255
-    or octet_length(p_lock_key) not between 1 and 255
-    or p_on_conflict not in ('ignore', 'update')
-    or p_max_attempts < 1
-    or p_available_at < '1970-01-01 00:00:00+00'
-    or p_available_at >= '9999-12-31 00:00:00+00'
-  then
-    perform mdm._refuse_enqueue('', p_job_kind, p_payload, p_tenant_id, p_idempotency_key, p_on_conflict, p_max_attempts, p_available_at,
-      p_context, p_lock_key);
+  v_problem := mdm._job_problem(v_kind.enabled, v_kind.tenant_required, v_kind.tenant_allowed, v_kind.tenant_known,
+    p_payload, p_tenant_id, p_idempotency_key, p_on_conflict, p_max_attempts, p_available_at, p_context, p_lock_key);
+  if v_problem is not null then
+    perform mdm._raise_invalid_job(v_problem, '', p_job_kind, p_payload, p_tenant_id, p_idempotency_key, p_on_conflict,
+      p_max_attempts, p_available_at, p_lock_key);
   end if;
 
   if p_idempotency_key is null then
     with job as (
-      insert into mdm._all_jobs (tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of, created_at)
+      insert into mdm._all_jobs (
+        tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of, created_at)
       values (p_tenant_id, p_job_kind, coalesce(p_priority, v_kind.priority), coalesce(p_available_at, v_now),
         coalesce(p_payload, '{}'), p_context, coalesce(p_max_attempts, v_kind.max_attempts), p_lock_key,
-        case when v_kind.fair then coalesce(p_tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff') end, v_now)
+        mdm._turn_of(v_kind.fair, p_tenant_id), v_now)
       returning id),
     audit as (
-      insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+      insert into mdm.aa_audit_log (
+        occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
       select v_now, 'job_enqueued', v_kind.actor, session_user, p_tenant_id, 'job', j.id::text,
         jsonb_build_object('job_kind', p_job_kind)
       from job j
@@ -86,8 +77,9 @@ begin
   else
     select e.o_job_id, e.o_outcome
     into v_job_id, v_outcome
-    from mdm._enqueue_keyed(p_job_kind, p_payload, p_tenant_id, p_idempotency_key, coalesce(p_on_conflict = 'update', false), p_priority,
-      p_available_at, p_max_attempts, p_context, p_lock_key, v_kind.actor) e;
+    from mdm._enqueue_keyed(p_job_kind, p_payload, p_tenant_id, p_idempotency_key,
+      coalesce(p_on_conflict = 'update', false), p_priority, p_available_at, p_max_attempts, p_context, p_lock_key,
+      v_kind.actor) e;
   end if;
 
   if v_kind.hungry and v_outcome <> 'existing' and coalesce(p_available_at <= v_now, true) then

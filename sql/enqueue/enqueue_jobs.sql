@@ -1,5 +1,6 @@
--- Enqueues many jobs in the caller's transaction. Jobs without a key go in with one statement, in the order given; jobs with a key
--- one by one in the order of tenant, kind and key, so that two callers meet each other's keys in the same order and do not deadlock.
+-- Enqueues many jobs in the caller's transaction. Jobs without an idempotency key are inserted by one statement, in the
+-- order given. Jobs with a key follow one by one, sorted by tenant, kind and key, so that two callers with the same
+-- keys cannot deadlock.
 create or replace function mdm.enqueue_jobs(p_jobs jsonb, p_actor_principal_id uuid default null)
 returns table (ord int, job_id bigint, outcome text)
 language plpgsql
@@ -23,19 +24,22 @@ begin
       join mdm.aa_job_kind k on k.job_kind = r.job_kind
       where r.idempotency_key is null),
     job as (
-      insert into mdm.aa_job (tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of)
-      select r.tenant_id, r.job_kind, coalesce(r.priority, r.kind_priority), coalesce(r.available_at, clock_timestamp()),
-        coalesce(r.payload, '{}'), r.context, coalesce(r.max_attempts, r.kind_max_attempts), r.lock_key,
-        case when r.fair then coalesce(r.tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff') end
+      insert into mdm.aa_job (
+        tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of)
+      select r.tenant_id, r.job_kind, coalesce(r.priority, r.kind_priority),
+        coalesce(r.available_at, clock_timestamp()), coalesce(r.payload, '{}'), r.context,
+        coalesce(r.max_attempts, r.kind_max_attempts), r.lock_key, mdm._turn_of(r.fair, r.tenant_id)
       from request r
       order by r.place
       returning id),
-    -- ids are drawn in the order of the insert; an array, since a join of two lists of unknown length becomes a nested loop
+    -- Ids ascend in the order of insertion. They go into an array, because the planner would join two lists of unknown
+    -- length with a nested loop.
     drawn as (
       select array_agg(j.id order by j.id) as ids
       from job j),
     audit as (
-      insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+      insert into mdm.aa_audit_log (
+        occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
       select clock_timestamp(), 'job_enqueued', v_actor, session_user, r.tenant_id, 'job', d.ids[r.place]::text,
         jsonb_build_object('job_kind', r.job_kind)
       from request r
@@ -54,8 +58,9 @@ begin
   loop
     return query
       select v_job.ord, e.o_job_id, e.o_outcome
-      from mdm._enqueue_keyed(v_job.job_kind, v_job.payload, v_job.tenant_id, v_job.idempotency_key, v_job.on_conflict = 'update',
-        v_job.priority, v_job.available_at, v_job.max_attempts, v_job.context, v_job.lock_key, v_actor) e;
+      from mdm._enqueue_keyed(v_job.job_kind, v_job.payload, v_job.tenant_id, v_job.idempotency_key,
+        v_job.on_conflict = 'update', v_job.priority, v_job.available_at, v_job.max_attempts, v_job.context,
+        v_job.lock_key, v_actor) e;
   end loop;
 
   perform mdm._notify_runners(k.job_kind)

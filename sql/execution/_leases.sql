@@ -1,6 +1,6 @@
 -- Locking jobs for the worker that holds their lease.
 
--- Raises MJ001 and tells in the detail what became of the lease (D2).
+-- The detail of the error says what happened to the lease.
 create or replace function mdm._raise_lease_lost(p_job_id bigint, p_lease_no bigint)
 returns void
 language plpgsql
@@ -9,18 +9,21 @@ declare
   v_state text := mdm.lease_state(p_job_id, p_lease_no);
 begin
   perform mdm._raise('MJ001', format('lease lost on job %s', coalesce(p_job_id::text, 'NULL')),
-    case when v_state in ('gone', 'recovered', 'claimed again', 'stopped') then v_state else 'already ended by this lease' end,
+    case
+      when v_state in ('gone', 'recovered', 'claimed again', 'stopped') then v_state
+      else 'already ended by this lease'
+    end,
     'Roll back and do not repeat the call: this worker no longer holds the job.');
 end
 $$;
 
 comment on function mdm._raise_lease_lost(bigint, bigint) is
-  'Raises MJ001; detail: gone, recovered, claimed again, stopped or already ended by this lease. Private.';
+  'Raises MJ001, with the detail gone, recovered, claimed again, stopped or already ended by this lease. Private.';
 
--- Locks a job for the end of its run and returns it; MJ001 unless it is running under this lease (D2). The row is reached by id
--- alone: with status in the condition the planner would walk the index of running rows and its dead entries. The lease,
--- which is in no index, stands there: a lease that is lost never comes back, so the late worker neither waits for a producer who is
--- changing its pending job nor deadlocks with one.
+-- Locks a job in order to end its run. The status is checked afterwards, because as a condition it would let the
+-- planner scan the index of running jobs and its dead entries. The lease is in no index, so it can be a condition. A
+-- lost lease never comes back, so a late worker takes no lock, and cannot wait for or deadlock with a producer that is
+-- updating the job.
 create or replace function mdm._lock_leased(p_job_id bigint, p_lease_no bigint)
 returns mdm.aa_job
 language plpgsql
@@ -41,12 +44,12 @@ begin
 end
 $$;
 
-comment on function mdm._lock_leased(bigint, bigint) is 'The job, locked, or MJ001 when it is not running under this lease. Private.';
+comment on function mdm._lock_leased(bigint, bigint) is
+  'Locks and returns a job. Raises MJ001 unless it is running under this lease. Private.';
 
--- Locks, in the order of id, those of the jobs that are running under the lease given for them; the others are passed over (D2). A
--- lease that is lost never comes back, so what is not under it at a first look is not locked at all: a late worker neither waits for a
--- producer who is changing its pending job nor deadlocks with one (enqueue_jobs goes by key). Hash joins: in nested loops over the
--- arrays 5,000 jobs took 3 s.
+-- Locks, in id order, the jobs that are running under the given leases, and skips the others. It reads before it locks,
+-- so a late worker takes no lock, and cannot wait for or deadlock with enqueue_jobs, which locks in key order. Nested
+-- loops are off because they take quadratic time on the arrays.
 create or replace function mdm._lock_leased_many(
   p_job_ids bigint[],
   p_lease_nos bigint[],
@@ -61,7 +64,8 @@ set jit = off
 as $$
 begin
   if cardinality(p_job_ids) <> cardinality(p_lease_nos) then
-    perform mdm._raise('MJ005', format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
+    perform mdm._raise('MJ005',
+      format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
       'Pass one lease number for each job id.');
   end if;
   with given as materialized (
@@ -91,4 +95,4 @@ end
 $$;
 
 comment on function mdm._lock_leased_many(bigint[], bigint[], interval[]) is
-  'Those of the jobs, locked, that are running under the lease given, each with its delay. Private.';
+  'Locks the jobs that are running under the given leases, and returns their ids and delays in id order. Private.';

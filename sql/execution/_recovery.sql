@@ -1,6 +1,6 @@
 -- Recovering the jobs of workers that died, and deciding which job to blame.
 
--- Appends the note of S8.1 to an error text, once: from the second time on it counts (D9).
+-- Appends a note to the error of a recovered job. Further recoveries add to a count instead of repeating the note.
 create or replace function mdm._recovery_note(p_last_error text)
 returns text
 language plpgsql
@@ -10,18 +10,16 @@ as $$
 declare
   c_note constant text := '[stale-claim recovered]';
   v_match text[] := regexp_match(p_last_error, '^(.*?) ?[[]stale-claim recovered[]](?: x([0-9]{1,9}))?$');
-  v_note text;
+  v_note text := ' ' || c_note || case when v_match is null then '' else ' x' || (coalesce(v_match[2]::int, 1) + 1) end;
 begin
-  v_note := case
-    when v_match is null then c_note
-    else c_note || ' x' || (coalesce(v_match[2]::int, 1) + 1)
-  end;
-  return ltrim(mdm.cut_bytes(coalesce(v_match[1], p_last_error, ''), 8191 - octet_length(v_note)) || ' ' || v_note);
+  return ltrim(
+    mdm.cut_bytes(coalesce(v_match[1], p_last_error, ''), mdm._max_error_bytes() - octet_length(v_note)) || v_note);
 end
 $$;
 
 comment on function mdm._recovery_note(text) is
-  'The error text with " [stale-claim recovered]" at its end, " x2", " x3" from the second on, at most 8,192 bytes. Private.';
+  'Returns the error text ending in " [stale-claim recovered]", then " x2", " x3" and so on, within 8,192 bytes. '
+  'Private.';
 
 -- Whether a running job was claimed on a former primary, and so gets its attempt back if the run fails.
 --
@@ -46,12 +44,15 @@ end
 $$;
 
 comment on function mdm._interrupted_by_failover(timestamptz, int) is
-  'Whether a run began before this server was promoted, and its job has been recovered fewer than five times. Private.';
+  'Returns whether a run began before this server was promoted, and its job has been recovered fewer than five times. '
+  'Private.';
 
--- The running jobs that were alone in their claim, and yet went silent together with one of these: claimed_by is the process that had them.
--- Nobody can tell which of them killed it. The recovery of some is still to come, because their kind has a longer stale_ttl.
--- A worker shows itself every third of the stale_ttl: it was dead half a stale_ttl after its last sign at the latest. Two jobs belong
--- together when both can have died at one moment.
+-- Finds jobs that were claimed alone, but whose process (claimed_by) had another job when it died, so that either could
+-- have caused the crash. One of the two is in p_job_ids. The other may not be stale yet, if its kind has a longer
+-- stale_ttl.
+--
+-- Workers send a heartbeat every third of the stale_ttl, so the process died within half a stale_ttl of a job's last
+-- one. Two jobs crashed together if these periods overlap.
 create or replace function mdm._crashed_together(p_job_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -86,17 +87,25 @@ end
 $$;
 
 comment on function mdm._crashed_together(bigint[]) is
-  'Running jobs, these and others, that were claimed alone and went silent in the same process at the same time as one of these. Private.';
+  'Returns the running jobs that were claimed alone, but lost their heartbeat together with another job of the same '
+  'process. Private.';
 
--- What recovery does to locked stale jobs (S8.1, D3). A crash charges only who was alone in it: a job that went silent together with
--- others gets its attempt back and runs alone from then on; a job that was alone and has used up its attempts is dead. A job that runs
--- alone and nevertheless always has company, because it kills late, is spared five times.
-create or replace function mdm._recover_locked(p_job_ids bigint[], p_together bigint[], out o_job_id bigint, out o_outcome text)
+-- Recovers locked stale jobs. A job that was alone in its process loses the attempt, and is dead if that was its last.
+-- If the process held several jobs, any of them could have caused the crash, so each gets its attempt refunded and runs
+-- in isolation from then on.
+--
+-- An isolated job can still share its process with others at every crash, if it crashes late in its run. Its refunds
+-- therefore stop after five recoveries.
+create or replace function mdm._recover_locked(
+  p_job_ids bigint[],
+  p_together bigint[],
+  out o_job_id bigint,
+  out o_outcome text)
 returns setof record
 language plpgsql
 as $$
 declare
-  c_spared constant int := 5;
+  c_max_refunds constant int := 5;
   v_now timestamptz := clock_timestamp();
   v_retired bigint[];
   v_limited bigint[] := array(
@@ -105,31 +114,35 @@ declare
     where j.id = any (p_job_ids)
       and j.limited_by is not null);
 begin
-  perform mdm._record_failed_attempt(j, 'no sign of life from ' || j.claimed_by) from mdm.aa_job j where j.id = any (p_job_ids);
+  perform mdm._record_failed_attempt(j, 'no sign of life from ' || j.claimed_by)
+  from mdm.aa_job j
+  where j.id = any (p_job_ids);
   v_retired := array(select r.id from mdm._retire_superseded(p_job_ids, null) r (id));
   update mdm.aa_job j
   set lease_no = null,
-    recoveries = least(j.recoveries, 2147483646) + 1
+    recoveries = mdm._increment(j.recoveries)
   where j.id = any (v_retired);
 
   return query
     with stale as materialized (
-      select j.id, c.spared, c.interrupted, not (c.spared or c.interrupted) and j.attempts >= j.max_attempts as dead
+      select j.id, c.shares_blame, c.interrupted,
+        not (c.shares_blame or c.interrupted) and j.attempts >= j.max_attempts as dead
       from mdm.aa_job j
       cross join lateral (
-        select (j.claimed_together > 1 or j.id = any (p_together)) and not (j.run_alone and j.recoveries >= c_spared) as spared,
+        select (j.claimed_together > 1 or j.id = any (p_together))
+            and not (j.run_alone and j.recoveries >= c_max_refunds) as shares_blame,
           mdm._interrupted_by_failover(j.claimed_at, j.recoveries) as interrupted) c
       where j.id = any (p_job_ids)
         and j.id <> all (v_retired)),
     recovered as (
       update mdm.aa_job j
       set status = case when s.dead then 'dlq' else 'pending' end::mdm.job_status,
-        attempts = case when s.spared or s.interrupted then greatest(j.attempts - 1, 0) else j.attempts end,
-        run_alone = j.run_alone or s.spared,
-        recoveries = least(j.recoveries, 2147483646) + 1,
+        attempts = case when s.shares_blame or s.interrupted then greatest(j.attempts - 1, 0) else j.attempts end,
+        run_alone = j.run_alone or s.shares_blame,
+        recoveries = mdm._increment(j.recoveries),
         lease_no = null,
         last_error = mdm._recovery_note(
-          -- no error but notes of earlier recoveries: whoever finds it dead needs a reason
+          -- A dead job needs a reason, and this one has at most the notes of earlier recoveries.
           case
             when s.dead and coalesce(j.last_error, '') ~ '^([[]stale-claim recovered[]]( x[0-9]+)?)?$'
               then concat_ws(' ', 'no sign of life from ' || j.claimed_by, nullif(j.last_error, ''))
@@ -143,11 +156,12 @@ begin
         completed_at = case when s.dead then v_now end
       from stale s
       where j.id = s.id
-        -- says the same; without it a plan of the empty table walks over all of a large one
+        -- Redundant, but without it a plan cached for an empty table would scan all of a large one.
         and j.id = any (p_job_ids)
       returning j.id, j.status, j.tenant_id, j.job_kind, j.last_error, j.attempts),
     audit as (
-      insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+      insert into mdm.aa_audit_log (
+        occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
       select v_now, 'job_dlq', mdm._actor(null), session_user, r.tenant_id, 'job', r.id::text,
         jsonb_build_object('job_kind', r.job_kind, 'last_error', r.last_error, 'attempts', r.attempts)
       from recovered r
@@ -164,4 +178,5 @@ end
 $$;
 
 comment on function mdm._recover_locked(bigint[], bigint[]) is
-  'Recovers locked stale jobs; p_together: those of them that were not alone, though claimed alone; outcome pending, dlq or done. Private.';
+  'Recovers locked stale jobs, and returns the outcome of each: pending, dlq or done. p_together comes from '
+  '_crashed_together. Private.';

@@ -1,6 +1,7 @@
 -- Returning running jobs to the queue without using an attempt.
 
--- A delay that a caller asked for, within 0 and the cap of the kind (D8). NULL stays NULL: greatest() would make it 0.
+-- Limits a requested delay to the range from 0 to the kind's maximum. The CASE keeps NULL, which GREATEST would turn
+-- into 0.
 create or replace function mdm._clamp_delay(p_delay interval, p_max_delay interval)
 returns interval
 language sql
@@ -8,15 +9,18 @@ immutable
 parallel safe
 as $$
   select case
-    -- in seconds: a calendar day of the caller is not always 24 hours (D7)
-    when p_delay is not null then make_interval(secs => extract(epoch from least(greatest(p_delay, interval '0'), p_max_delay)))
+    -- Converted to seconds, because a day in the caller's time zone is not always 24 hours.
+    when p_delay is not null
+      then make_interval(secs => extract(epoch from least(greatest(p_delay, interval '0'), p_max_delay)))
   end;
 $$;
 
-comment on function mdm._clamp_delay(interval, interval) is 'p_delay within 0 .. p_max_delay, NULL when it is NULL. Private.';
+comment on function mdm._clamp_delay(interval, interval) is
+  'Returns p_delay limited to between 0 and p_max_delay, or NULL for NULL. Private.';
 
--- Puts locked running jobs back to pending (D4), or ends those that a newer job of their key supersedes (D6). The ids are sorted, and each
--- row finds its delay by its place among them: a join with the list gets a plan that was good for the table as it was.
+-- Makes locked running jobs pending and refunds their attempt, unless a newer job with the same key supersedes them.
+-- The ids must be sorted: width_bucket finds each job's delay by binary search. A join could reuse a plan cached for a
+-- much smaller table.
 create or replace function mdm._release_locked(p_job_ids bigint[], p_retry_afters interval[], p_reason text)
 returns void
 language plpgsql
@@ -30,7 +34,7 @@ begin
     update mdm.aa_job j
     set status = 'pending',
       attempts = greatest(j.attempts - 1, 0),
-      releases = least(j.releases, 2147483646) + 1,
+      releases = mdm._increment(j.releases),
       available_at = coalesce(
         v_now + mdm._clamp_delay(p_retry_afters[width_bucket(j.id, p_job_ids)], (
           select k.max_delay
@@ -39,7 +43,7 @@ begin
         j.due_at,
         j.available_at),
       due_at = null,
-      last_error = coalesce(mdm.cut_bytes('released: ' || p_reason, 8192), j.last_error),
+      last_error = coalesce(mdm.cut_bytes('released: ' || p_reason, mdm._max_error_bytes()), j.last_error),
       claimed_by = null,
       claimed_at = null,
       heartbeat_at = null
@@ -58,4 +62,5 @@ end
 $$;
 
 comment on function mdm._release_locked(bigint[], interval[], text) is
-  'Puts locked running jobs back, attempt and place given back; the ids are in ascending order, with a delay for each. Private.';
+  'Releases locked running jobs. The ids are ascending, with one delay each; with a NULL delay the job keeps its '
+  'place. Private.';

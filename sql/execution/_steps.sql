@@ -1,6 +1,6 @@
 -- Steps: the values that a job saves, and the errors of its failed attempts.
 
--- Validates a step. Names that begin with "attempt " are reserved for _record_failed_attempt.
+-- Validates a step that a handler wants to save.
 create or replace function mdm._checked_step(p_name text, p_value jsonb)
 returns jsonb
 language plpgsql
@@ -9,10 +9,14 @@ declare
   c_name_bytes constant int := 200;
   c_value_bytes constant int := 4194304;
 begin
-  if coalesce(octet_length(p_name), 0) not between 1 and c_name_bytes or p_name like 'attempt %' or octet_length(p_value::text) > c_value_bytes then
+  if coalesce(octet_length(p_name), 0) not between 1 and c_name_bytes
+    or mdm._is_attempt_step(p_name)
+    or octet_length(p_value::text) > c_value_bytes
+  then
     perform mdm._raise('MJ005', format('step %L cannot be stored: its name has %s bytes, its value %s',
       left(p_name, 50), coalesce(octet_length(p_name), 0), octet_length(p_value::text)), null,
-      'Use a name of 1 to 200 bytes that does not begin with "attempt ". Store values over 4 MiB elsewhere and save a reference.');
+      'Use a name of 1 to 200 bytes that does not begin with "attempt ". '
+      'Store values over 4 MiB elsewhere and save a reference.');
   end if;
   return p_value;
 end
@@ -30,15 +34,20 @@ declare
   c_kept constant int := 100;
 begin
   insert into mdm.aa_job_step (job_id, name, value)
-  values (p_job.id, 'attempt ' || p_job.lease_no, jsonb_build_object('attempt', p_job.attempts, 'error', p_error))
+  values (p_job.id, mdm._attempt_step(p_job.lease_no),
+    jsonb_build_object('attempt', p_job.attempts, 'error', p_error))
   on conflict do nothing;
   delete from mdm.aa_job_step s
   where s.job_id = p_job.id
     and s.name = any (array(
+      -- Materialized, so that the planner cannot choose the index of all jobs' attempts.
+      with own as materialized (
+        select o.name, o.saved_at
+        from mdm.aa_job_step o
+        where o.job_id = p_job.id)
       select o.name
-      from mdm.aa_job_step o
-      where o.job_id = p_job.id
-        and starts_with(o.name, 'attempt ')
+      from own o
+      where mdm._is_attempt_step(o.name)
       order by o.saved_at desc
       offset c_kept));
 end

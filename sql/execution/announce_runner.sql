@@ -1,5 +1,6 @@
--- A runner process says that it lives, what it serves and whether it waits for work: enqueue notifies only where one does. Runners that have
--- expired are cleared away. A login that is bound to tenants leaves the runners alone that serve others too.
+-- Registers a runner, with what it serves and whether it is waiting for work: enqueue notifies only if some runner is.
+-- Also deletes expired registrations. A login that is bound to tenants cannot change the registration of a runner that
+-- serves other tenants too.
 create or replace function mdm.announce_runner(
   p_runner_id text,
   p_kinds text[],
@@ -18,12 +19,14 @@ declare
   v_tenant_ids uuid[] := p_tenant_ids;
 begin
   if p_runner_id is null or p_kinds is null then
-    perform mdm._raise('MJ005', 'p_runner_id or p_kinds is NULL', null, 'Pass the runner ID and its kinds. An empty list unregisters it.');
+    perform mdm._raise('MJ005', 'p_runner_id or p_kinds is NULL', null,
+      'Pass the runner ID and its kinds. An empty list unregisters it.');
   end if;
 
-  -- what claim_job gives it
+  -- Register only the tenants whose jobs claim_job would give to this login.
   if v_bound is not null then
-    v_tenant_ids := array(select b.id from unnest(v_bound) b (id) where p_tenant_ids is null or b.id = any (p_tenant_ids));
+    v_tenant_ids := array(
+      select b.id from unnest(v_bound) b (id) where p_tenant_ids is null or b.id = any (p_tenant_ids));
   end if;
 
   delete from mdm.aa_job_runner r
@@ -35,9 +38,10 @@ begin
     for update skip locked);
 
   if cardinality(p_kinds) > 0 then
-    insert into mdm.aa_job_runner as r (runner_id, kinds, tenant_ids, hungry, free, stuck, busy_since, seen_at, expires_at)
-    values (p_runner_id, p_kinds, v_tenant_ids, coalesce(p_hungry, true), p_free, p_stuck, case when p_free = 0 then v_now end,
-      v_now, v_now + interval '90 seconds')
+    insert into mdm.aa_job_runner as r (
+      runner_id, kinds, tenant_ids, hungry, free, stuck, busy_since, seen_at, expires_at)
+    values (p_runner_id, p_kinds, v_tenant_ids, coalesce(p_hungry, true), p_free, p_stuck,
+      case when p_free = 0 then v_now end, v_now, v_now + interval '90 seconds')
     on conflict (runner_id) do update
     set kinds = excluded.kinds,
       tenant_ids = excluded.tenant_ids,

@@ -1,5 +1,5 @@
--- The fence of every transaction of a handler that commits more than once (D24). The key-share lock makes recovery skip the row
--- until this transaction ends, and lets heartbeats and its own finish pass.
+-- Fences each transaction of a handler that commits more than once. The key-share lock makes recovery skip the job
+-- until this transaction ends, but does not block heartbeats or the job's own completion.
 create or replace function mdm.check_lease(p_job_id bigint, p_lease_no bigint)
 returns void
 language plpgsql
@@ -24,4 +24,5 @@ end
 $$;
 
 comment on function mdm.check_lease(bigint, bigint) is
-  'Raises MJ001, which aborts the caller''s transaction, unless the job is running under this lease. A handler that commits more than once should begin each transaction with it.';
+  'Raises MJ001, which aborts the caller''s transaction, unless the job is running under this lease. A handler that '
+  'commits more than once should begin each transaction with it.';

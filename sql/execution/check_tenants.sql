@@ -1,4 +1,5 @@
--- Which of the tenants that a runner was told to serve it gets no jobs of, as things stand: it would wait for them without a word.
+-- Lets a runner report the tenants that it was told to serve but cannot. Otherwise it would silently wait for their
+-- jobs.
 create or replace function mdm.check_tenants(p_tenant_ids uuid[])
 returns table (tenant_id uuid, problem text)
 language sql
@@ -8,7 +9,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
   select distinct u.tenant_id,
-    -- whether other tenants exist is none of a bound login's business
+    -- A bound login must not find out which other tenants exist.
     case when b.tenant_ids is null then 'there is no such tenant' else 'the login is not bound to it' end
   from unnest(p_tenant_ids) u (tenant_id)
   cross join (select mdm.bound_tenants() as tenant_ids) b

@@ -1,8 +1,9 @@
--- Heartbeat (D5). A row that another session holds (its own finish, a release) is not waited for: it counts as alive if what is
--- visible of it still carries the lease. Locks in the order of id, as finish_jobs does: both at once deadlocked otherwise.
--- The arrays are joined by hash: in nested loops 5,000 jobs took 3 s.
--- Rows are never waited for, the table is for 5 s at most, so that the call needs no transaction around it: a worker that computes in
--- all its threads has few moments to speak in.
+-- The heartbeat. It skips rows that another session has locked, for example to finish or release the job. Such a job
+-- counts as alive if its visible version still has the lease. Rows are locked in id order, as in finish_jobs, so that
+-- the two cannot deadlock.
+--
+-- It sets its own lock timeout, so that a heartbeat is one round trip even when handlers saturate the CPU. Nested loops
+-- are off because they take quadratic time on the arrays.
 create or replace function mdm.extend_jobs(p_job_ids bigint[], p_lease_nos bigint[])
 returns table (job_id bigint, alive boolean)
 language plpgsql
@@ -17,7 +18,8 @@ as $$
 #variable_conflict use_column
 begin
   if cardinality(p_job_ids) <> cardinality(p_lease_nos) then
-    perform mdm._raise('MJ005', format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
+    perform mdm._raise('MJ005',
+      format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
       'Pass one lease number for each job id.');
   end if;
 
@@ -39,7 +41,7 @@ begin
     when lock_not_available or transaction_rollback or insufficient_resources or operator_intervention then
       raise;
     when others then
-      -- a trigger or a constraint refuses a row: the others live on, and that one is left to recovery
+      -- A trigger or constraint rejected a row. Extend the jobs one by one, and leave that one to recovery.
       if cardinality(p_job_ids) = 1 then
         raise warning 'job % gets no heartbeat: %', p_job_ids[1], sqlerrm using errcode = sqlstate;
       else
@@ -61,4 +63,6 @@ end
 $$;
 
 comment on function mdm.extend_jobs(bigint[], bigint[]) is
-  'Sends a heartbeat for running jobs. Call it at least three times per stale_ttl. Returns one row per job; alive = false means that the lease is lost and the handler must stop. A row that refuses the update causes only a warning. Raises 55P03 if the table is locked for more than 5 seconds, MJ005 if the arrays differ in length.';
+  'Sends a heartbeat for running jobs. Call it at least three times per stale_ttl. Returns one row per job; alive = '
+  'false means that the lease is lost and the handler must stop. A row that refuses the update causes only a warning. '
+  'Raises 55P03 if the table is locked for more than 5 seconds, MJ005 if the arrays differ in length.';

@@ -1,4 +1,5 @@
--- A run that ended in an error: again later (S5.2, S6), or dead (S5.3, D10), or superseded by a newer job of its key (D6).
+-- Records a failed run. The job is retried later, moves to the dead letter queue, or is superseded by a newer job with
+-- its key.
 create or replace function mdm.fail_job(
   p_job_id bigint,
   p_lease_no bigint,
@@ -19,13 +20,17 @@ declare
   v_job mdm.aa_job := mdm._lock_leased(p_job_id, p_lease_no);
   v_now timestamptz := clock_timestamp();
   v_kind mdm.aa_job_kind;
-  v_error text := mdm.cut_bytes(coalesce(p_error, 'no error text'), 8192);
+  v_error text := mdm.cut_bytes(coalesce(p_error, 'no error text'), mdm._max_error_bytes());
+  v_superseded boolean := false;
 begin
   perform mdm._record_failed_attempt(v_job, v_error);
-  if v_job.idempotency_key is not null
-    and exists (select from mdm._retire_superseded(array[p_job_id], p_actor_principal_id))
-  then
-    null;
+  if v_job.idempotency_key is not null then
+    perform mdm._retire_superseded(array[p_job_id], p_actor_principal_id);
+    v_superseded := found;
+  end if;
+
+  if v_superseded then
+    null;  -- The job is done: the newer one will do its work.
   elsif coalesce(p_retryable, true) and mdm._interrupted_by_failover(v_job.claimed_at, v_job.recoveries) then
     -- The job keeps its attempt, and its place among the jobs of its lock key.
     perform mdm._release_locked(array[p_job_id], array[p_retry_after], 'interrupted by a failover: ' || v_error);

@@ -1,5 +1,5 @@
--- Fails many jobs with one round trip and one commit. The rules stay in fail_job. All rows and limits are locked first, in the same
--- order as in finish_jobs, so that two batches cannot deadlock.
+-- Fails many jobs with one round trip and one commit. The rules stay in fail_job. All rows and limits are locked first,
+-- in the same order as in finish_jobs, so that two batches cannot deadlock.
 create or replace function mdm.fail_jobs(
   p_job_ids bigint[],
   p_lease_nos bigint[],
@@ -18,15 +18,19 @@ as $$
 declare
   v_ids bigint[];
 begin
-  if cardinality(p_job_ids) <> any (array[cardinality(p_errors), cardinality(p_retryables), cardinality(p_retry_afters)]) then
-    perform mdm._raise('MJ005', 'the arrays differ in length', null, 'Pass one element for each job id, or NULL instead of an array.');
+  if cardinality(p_job_ids)
+    <> any (array[cardinality(p_errors), cardinality(p_retryables), cardinality(p_retry_afters)])
+  then
+    perform mdm._raise('MJ005', 'the arrays differ in length', null,
+      'Pass one element for each job id, or NULL instead of an array.');
   end if;
   v_ids := (mdm._lock_leased_many(p_job_ids, p_lease_nos, null)).o_ids;
   perform mdm._lock_limits((mdm._limits_among(v_ids)).o_lock_nos, true);
   return query
     with leased as materialized (
       select distinct on (g.id) g.id, g.lease_no, g.error, g.retryable, g.retry_after
-      from unnest(p_job_ids, p_lease_nos, p_errors, p_retryables, p_retry_afters) g (id, lease_no, error, retryable, retry_after)
+      from unnest(p_job_ids, p_lease_nos, p_errors, p_retryables, p_retry_afters)
+        g (id, lease_no, error, retryable, retry_after)
       where g.id = v_ids[width_bucket(g.id, v_ids)]
         and g.lease_no = (select j.lease_no from mdm.aa_job j where j.id = g.id)
       order by g.id)
@@ -37,4 +41,5 @@ end
 $$;
 
 comment on function mdm.fail_jobs(bigint[], bigint[], text[], boolean[], interval[], uuid) is
-  'Applies fail_job to many jobs and returns the new status of each; a job whose lease is lost is skipped. The arrays have one element per job. Raises MJ005 if they differ in length.';
+  'Applies fail_job to many jobs and returns the new status of each; a job whose lease is lost is skipped. The arrays '
+  'have one element per job. Raises MJ005 if they differ in length.';

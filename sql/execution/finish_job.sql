@@ -1,5 +1,6 @@
--- Success (S5.1): the last statement of the handler's transaction, so that its writes and the status commit together. The row is
--- reached by id alone, and not locked unless it runs under this lease: a late worker waits for nobody (status as text: finish_jobs).
+-- Marks a job done. It is the last statement of the handler's transaction, so that the handler's writes and the status
+-- commit together. The row is locked only if it is running under this lease, so a late worker never waits. The status
+-- is compared as text to keep the planner on the primary key, as in finish_jobs.
 create or replace function mdm.finish_job(p_job_id bigint, p_lease_no bigint, p_actor_principal_id uuid default null)
 returns void
 language plpgsql
@@ -24,9 +25,10 @@ begin
       and (v_tenant_ids is null or j.tenant_id = any (v_tenant_ids))
     returning j.id, j.tenant_id, j.job_kind, j.completed_at, j.limited_by),
   audit as (
-    insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-    select d.completed_at, 'job_done', mdm._actor(p_actor_principal_id), session_user, d.tenant_id, 'job', d.id::text,
-      jsonb_build_object('job_kind', d.job_kind)
+    insert into mdm.aa_audit_log (
+      occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+    select d.completed_at, 'job_done', mdm._actor(p_actor_principal_id), session_user, d.tenant_id, 'job',
+      d.id::text, jsonb_build_object('job_kind', d.job_kind)
     from done d
     join mdm.aa_job_kind k on k.job_kind = d.job_kind
     where k.audit_level = 'full')
@@ -40,4 +42,5 @@ end
 $$;
 
 comment on function mdm.finish_job(bigint, bigint, uuid) is
-  'Marks a job done. Call it in the transaction of the handler''s writes: if the lease is lost, it raises MJ001 and those writes are rolled back.';
+  'Marks a job done. Call it in the transaction of the handler''s writes: if the lease is lost, it raises MJ001 and '
+  'those writes are rolled back.';

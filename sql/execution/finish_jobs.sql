@@ -1,8 +1,13 @@
--- Success of many jobs at once, for handlers that wrote nothing here: a lost lease is passed over, so it could not abort their writes.
--- One statement finds, locks and ends them, in the order of id. Each row is reached by its key and its lease is looked up in a sorted
--- array: a join with the arrays gets a plan that was good for the table as it was (with the lock in a statement of its own a job took
--- 26 µs instead of 20). The status is compared as text, since no index of running rows may be taken: it is full of dead entries.
-create or replace function mdm.finish_jobs(p_job_ids bigint[], p_lease_nos bigint[], p_actor_principal_id uuid default null)
+-- Marks many jobs done. A lost lease is skipped instead of aborting the transaction, so this is only for handlers that
+-- wrote nothing to this database.
+--
+-- One statement finds, locks and updates the jobs through the primary key, and so in id order. width_bucket does a
+-- binary search of the sorted leases: a join could reuse a plan cached for a much smaller table. The status is compared
+-- as text so that the planner cannot use the index of running jobs, which is full of dead entries.
+create or replace function mdm.finish_jobs(
+  p_job_ids bigint[],
+  p_lease_nos bigint[],
+  p_actor_principal_id uuid default null)
 returns setof bigint
 language plpgsql
 security definer
@@ -22,7 +27,8 @@ declare
   v_limited bigint[];
 begin
   if cardinality(p_job_ids) <> cardinality(p_lease_nos) then
-    perform mdm._raise('MJ005', format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
+    perform mdm._raise('MJ005',
+      format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
       'Pass one lease number for each job id.');
   end if;
 
@@ -41,15 +47,17 @@ begin
       and (v_tenant_ids is null or j.tenant_id = any (v_tenant_ids))
       and j.lease_no = v_leases[width_bucket(j.lease_no, v_leases)]
       and (j.id = v_ids[width_bucket(j.lease_no, v_leases)]
-        -- a caller gave this number for other jobs as well
-        or exists (select from unnest(p_job_ids, p_lease_nos) g (id, lease_no) where g.id = j.id and g.lease_no = j.lease_no))
+        -- The search finds only one job if the caller passed the same lease number for several.
+        or exists (
+          select from unnest(p_job_ids, p_lease_nos) g (id, lease_no) where g.id = j.id and g.lease_no = j.lease_no))
     returning j.id, j.tenant_id, j.job_kind, j.limited_by),
   entry as materialized (
     select k.job_kind, jsonb_build_object('job_kind', k.job_kind) as payload
     from mdm.aa_job_kind k
     where k.audit_level = 'full'),
   audit as (
-    insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+    insert into mdm.aa_audit_log (
+      occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
     select v_now, 'job_done', v_actor, session_user, d.tenant_id, 'job', d.id::text, e.payload
     from done d
     join entry e on e.job_kind = d.job_kind)
@@ -66,4 +74,5 @@ end
 $$;
 
 comment on function mdm.finish_jobs(bigint[], bigint[], uuid) is
-  'Marks many jobs done and returns the ids accepted; a job whose lease is lost is skipped. Use it only for handlers that wrote nothing to this database. Raises MJ005 if the arrays differ in length.';
+  'Marks many jobs done and returns the ids accepted; a job whose lease is lost is skipped. Use it only for handlers '
+  'that wrote nothing to this database. Raises MJ005 if the arrays differ in length.';

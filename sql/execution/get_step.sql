@@ -12,4 +12,5 @@ end
 $$;
 
 comment on function mdm.get_step(bigint, bigint, text) is
-  'Returns the value that this or an earlier attempt saved with save_step, or NULL if there is none. Raises MJ001 if the lease is lost.';
+  'Returns the value that this or an earlier attempt saved with save_step, or NULL if there is none. Raises MJ001 if '
+  'the lease is lost.';

@@ -1,4 +1,4 @@
--- What a runner needs to know of its kinds.
+-- The settings that a runner needs for its kinds.
 create or replace function mdm.job_kind_settings(p_kinds text[])
 returns table (job_kind text, stale_ttl interval, handler_timeout interval, paused boolean)
 language sql

@@ -1,4 +1,5 @@
--- What a claim has come to (D2). A worker asks when somebody else may have ended its job; the answer is no error, which the server would log.
+-- Tells a worker what happened to its lease when another session may have ended the job. Unlike check_lease it raises
+-- no error, which the server would log.
 create or replace function mdm.lease_state(p_job_id bigint, p_lease_no bigint)
 returns text
 language plpgsql
@@ -30,4 +31,5 @@ end
 $$;
 
 comment on function mdm.lease_state(bigint, bigint) is
-  'Returns running while the lease is valid, and done, dlq or pending after its holder has ended the run. For a lost lease it returns gone, recovered, claimed again or stopped.';
+  'Returns running while the lease is valid, and done, dlq or pending after its holder has ended the run. For a lost '
+  'lease it returns gone, recovered, claimed again or stopped.';

@@ -1,5 +1,4 @@
--- The token buckets that a runner fills (S7.1, S7.2): one per tenant and kind that has a setting. A login that is bound to tenants gets
--- theirs only.
+-- The settings of a runner's token buckets, one per tenant and kind that has a rate limit.
 create or replace function mdm.rate_limits(p_kinds text[])
 returns table (tenant_id uuid, job_kind text, rps double precision, burst int, problem text)
 language sql
@@ -9,13 +8,14 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
   select t.id, l.job_kind,
-    -- rounded: a number too small for a double would be an error, and stop all tenants
+    -- Rounded, because a number too small for a double would raise an error and stop all tenants.
     case when c.problem is null then round((l.setting ->> 'rps')::numeric, 9)::double precision end,
     case when c.problem is null then (l.setting ->> 'burst')::numeric::int end,
     c.problem
   from mdm.aa_tenant t
   cross join lateral jsonb_each(
-    case when jsonb_typeof(t.metadata -> 'rate_limit') = 'object' then t.metadata -> 'rate_limit' else '{}' end) as l (job_kind, setting)
+    case when jsonb_typeof(t.metadata -> 'rate_limit') = 'object' then t.metadata -> 'rate_limit' else '{}' end)
+    as l (job_kind, setting)
   cross join lateral (
     select case
       when jsonb_typeof(l.setting) <> 'object' then 'not an object'

@@ -8,10 +8,10 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  c_patience constant interval := interval '2 seconds';
+  c_max_wait constant interval := interval '2 seconds';
   v_held bigint[];
   v_locked bigint[];
-  v_deadline timestamptz := clock_timestamp() + c_patience;
+  v_deadline timestamptz := clock_timestamp() + c_max_wait;
 begin
   if p_worker_id is null or p_crashed is null then
     perform mdm._raise('MJ005', 'p_worker_id and p_crashed must not be NULL', null,
@@ -40,7 +40,7 @@ begin
   if cardinality(v_held) > 1 or not p_crashed then
     -- Also marks the jobs that are left to recover_stale_jobs, so that it does not blame them.
     update mdm.aa_job j
-    set claimed_together = 2
+    set claimed_together = mdm._not_to_blame()
     where j.id = any (array(
       select l.id
       from mdm.aa_job l
@@ -68,6 +68,6 @@ end
 $$;
 
 comment on function mdm.recover_runner(text, boolean) is
-  'Recovers the running jobs of a process that you know to be dead, and unregisters it. Returns each job''s new status. '
-  'With p_crashed, the poison-job rules of recover_stale_jobs apply; otherwise no job loses an attempt. Jobs that stay '
-  'locked for two seconds are left to recover_stale_jobs. Raises MJ005 if an argument is NULL.';
+  'Recovers the running jobs of a process that you know to be dead, and unregisters it. Returns each job''s new '
+  'status. With p_crashed, the poison-job rules of recover_stale_jobs apply; otherwise no job loses an attempt. Jobs '
+  'that stay locked for two seconds are left to recover_stale_jobs. Raises MJ005 if an argument is NULL.';

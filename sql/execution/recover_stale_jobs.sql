@@ -1,5 +1,6 @@
--- Takes jobs from workers that gave no sign of life for the kind's stale_ttl (S8, D3, D5). The age is tested per kind before the limit,
--- so that long jobs whose kind allows it hide nothing. One bad row does not stop the sweep: it falls back to row by row and passes it over.
+-- Recovers running jobs that have had no heartbeat for their kind's stale_ttl. Each kind is searched with its own
+-- cutoff, so that long jobs of one kind cannot fill the limit and hide stale jobs of another. If a row cannot be
+-- updated, the jobs are recovered one by one and that row is skipped.
 create or replace function mdm.recover_stale_jobs(p_limit int default 500)
 returns table (job_id bigint, outcome text)
 language plpgsql
@@ -14,6 +15,7 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
+  v_limit int := coalesce(p_limit, 500);
   v_kind record;
   v_ids bigint[] := array[]::bigint[];
   v_together bigint[];
@@ -34,16 +36,17 @@ begin
         and j.claimed_at < v_kind.stale_before
         and coalesce(j.heartbeat_at, j.claimed_at) < v_kind.stale_before
       order by j.claimed_at
-      limit coalesce(p_limit, 500) - cardinality(v_ids)
+      limit v_limit - cardinality(v_ids)
       for update skip locked);
-    exit when cardinality(v_ids) >= coalesce(p_limit, 500);
+    exit when cardinality(v_ids) >= v_limit;
   end loop;
 
   v_together := mdm._crashed_together(v_ids);
   begin
-    -- first, since what is returned stays so when this block fails: those whose own recovery is still to come
+    -- Mark the jobs of the same crash that are not stale yet. This comes first, because an error would not take back
+    -- the rows that RETURN QUERY has produced.
     update mdm.aa_job j
-    set claimed_together = 2
+    set claimed_together = mdm._not_to_blame()
     where j.id = any (array(
       select l.id
       from mdm.aa_job l

@@ -1,5 +1,6 @@
--- Gives back what a worker has claimed and does not know of: the answer to its claim got lost. Nobody else would before the stale TTL.
--- The server may still be at work on that claim: it is waited for.
+-- Releases the jobs that a worker claimed without knowing it, because the answer to its claim was lost. They would
+-- otherwise wait for the stale_ttl. The server may still be executing that claim, so this first waits for the advisory
+-- lock that claim_job holds for the worker.
 create or replace function mdm.release_claims(p_worker_id text, p_known_ids bigint[] default '{}')
 returns setof bigint
 language plpgsql
@@ -10,9 +11,13 @@ set jit = off
 as $$
 declare
   c_lock_class constant int := 1835298147;  -- "mdmc": the advisory locks shared with claim_job
+  v_locked boolean;
   v_ids bigint[];
 begin
-  while not pg_try_advisory_xact_lock(c_lock_class, hashtext(p_worker_id)) loop
+  loop
+    v_locked := pg_try_advisory_xact_lock(c_lock_class, hashtext(p_worker_id));
+    exit when v_locked is not false;  -- NULL if p_worker_id is NULL
+    -- Any login can hold the lock, but only one that may claim is worth waiting for.
     exit when mdm.lock_holders('mdm.claim_job', c_lock_class, hashtext(p_worker_id)) = '{}';
     perform pg_sleep(0.01);
   end loop;
@@ -36,4 +41,5 @@ end
 $$;
 
 comment on function mdm.release_claims(text, bigint[]) is
-  'Releases the running jobs of p_worker_id, except p_known_ids, and returns their ids. They keep their place and use no attempt. Call it after the answer to a claim was lost, or for a worker that is known to be dead.';
+  'Releases the running jobs of p_worker_id, except p_known_ids, and returns their ids. They keep their place and use '
+  'no attempt. Call it after the answer to a claim was lost, or for a worker that is known to be dead.';

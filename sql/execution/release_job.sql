@@ -1,4 +1,4 @@
--- Gives a job back that was not run to an end (S7.4, D4): the attempt is given back too.
+-- Returns an unfinished job to the queue, and refunds its attempt.
 create or replace function mdm.release_job(
   p_job_id bigint,
   p_lease_no bigint,
@@ -21,4 +21,5 @@ end
 $$;
 
 comment on function mdm.release_job(bigint, bigint, interval, text) is
-  'Returns a claimed job to the queue without using an attempt. p_retry_after delays it, by at most the kind''s max_delay; with NULL it keeps its place. p_reason is stored in last_error. Raises MJ001 if the lease is lost.';
+  'Returns a claimed job to the queue without using an attempt. p_retry_after delays it, by at most the kind''s '
+  'max_delay; with NULL it keeps its place. p_reason is stored in last_error. Raises MJ001 if the lease is lost.';

@@ -1,5 +1,8 @@
--- Gives many jobs back at once: a throttled backlog, or what a stopping worker has not started (D4, D23).
-create or replace function mdm.release_jobs(p_job_ids bigint[], p_lease_nos bigint[], p_retry_afters interval[] default null)
+-- Releases many jobs at once, such as rate-limited jobs or those that a stopping worker has not started.
+create or replace function mdm.release_jobs(
+  p_job_ids bigint[],
+  p_lease_nos bigint[],
+  p_retry_afters interval[] default null)
 returns setof bigint
 language plpgsql
 security definer
@@ -14,7 +17,8 @@ declare
   v_locked record;
 begin
   if cardinality(p_retry_afters) <> cardinality(p_job_ids) then
-    perform mdm._raise('MJ005', format('%s job ids but %s delays', cardinality(p_job_ids), cardinality(p_retry_afters)), null,
+    perform mdm._raise('MJ005',
+      format('%s job ids but %s delays', cardinality(p_job_ids), cardinality(p_retry_afters)), null,
       'Pass one delay for each job id, or NULL for none.');
   end if;
   v_locked := mdm._lock_leased_many(p_job_ids, p_lease_nos, p_retry_afters);
@@ -26,4 +30,5 @@ end
 $$;
 
 comment on function mdm.release_jobs(bigint[], bigint[], interval[]) is
-  'Applies release_job to many jobs and returns the ids accepted; a job whose lease is lost is skipped. p_retry_afters has one delay per job. Raises MJ005 if the arrays differ in length.';
+  'Applies release_job to many jobs and returns the ids accepted; a job whose lease is lost is skipped. '
+  'p_retry_afters has one delay per job. Raises MJ005 if the arrays differ in length.';

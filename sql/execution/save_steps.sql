@@ -1,5 +1,5 @@
--- Saves the steps of many jobs. It locks the jobs as finish_jobs and fail_jobs do, in the order of id, so either can follow in the same
--- transaction. The status is compared as text to keep the planner on the primary key.
+-- Saves the steps of many jobs. It locks the jobs in id order, as finish_jobs and fail_jobs do, so either can follow in
+-- the same transaction. The status is compared as text to keep the planner on the primary key.
 create or replace function mdm.save_steps(p_job_ids bigint[], p_lease_nos bigint[], p_steps jsonb[])
 returns setof bigint
 language plpgsql
@@ -43,4 +43,6 @@ end
 $$;
 
 comment on function mdm.save_steps(bigint[], bigint[], jsonb[]) is
-  'Saves steps of many running jobs and returns the ids accepted; a job whose lease is lost is skipped. p_steps has one object per job, such as {"result": 42}. To store results, call it before finish_jobs in the same transaction. Raises MJ005 if the arrays differ in length or a step is invalid (see save_step).';
+  'Saves steps of many running jobs and returns the ids accepted; a job whose lease is lost is skipped. p_steps has '
+  'one object per job, such as {"result": 42}. To store results, call it before finish_jobs in the same transaction. '
+  'Raises MJ005 if the arrays differ in length or a step is invalid (see save_step).';

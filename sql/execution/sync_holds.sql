@@ -1,6 +1,9 @@
--- Cancelling a job changes its status at once, but only its runner knows when the handler has stopped. The runner names what has stopped
--- rather than what is active, because a job can be cancelled before the answer to its claim arrives.
-create or replace function mdm.sync_holds(p_runner_id text, p_stopped_lease_nos bigint[], p_stuck_job_ids bigint[] default '{}')
+-- Cancelling a job changes its status at once, but only its runner knows when the handler has stopped. The runner names
+-- what has stopped rather than what is active, because a job can be cancelled before the answer to its claim arrives.
+create or replace function mdm.sync_holds(
+  p_runner_id text,
+  p_stopped_lease_nos bigint[],
+  p_stuck_job_ids bigint[] default '{}')
 returns bigint[]
 language plpgsql
 security definer
@@ -11,7 +14,8 @@ declare
   v_freed bigint[];
 begin
   if p_runner_id is null or p_stopped_lease_nos is null then
-    perform mdm._raise('MJ005', 'p_runner_id and p_stopped_lease_nos must not be NULL', null, 'Pass an empty array to end no hold.');
+    perform mdm._raise('MJ005', 'p_runner_id and p_stopped_lease_nos must not be NULL', null,
+      'Pass an empty array to end no hold.');
   end if;
 
   insert into mdm.aa_job_hold_runner (runner_id)
@@ -45,7 +49,8 @@ end
 $$;
 
 comment on function mdm.sync_holds(text, bigint[], bigint[]) is
-  'Optional for workers; call it after each announce_runner. From then on, a job of this runner that is cancelled while running keeps its '
-  'lock key and limits (a hold) until a call names its lease in p_stopped_lease_nos, or the runner leaves the registry. p_stuck_job_ids are '
-  'running jobs that get a hold now, because the runner is about to end them and exit. Returns the lease numbers of the runner''s holds. '
-  'Raises MJ005 if p_runner_id or p_stopped_lease_nos is NULL.';
+  'Optional for workers; call it after each announce_runner. From then on, a job of this runner that is cancelled '
+  'while running keeps its lock key and limits (a hold) until a call names its lease in p_stopped_lease_nos, or the '
+  'runner leaves the registry. p_stuck_job_ids are running jobs that get a hold now, because the runner is about to '
+  'end them and exit. Returns the lease numbers of the runner''s holds. Raises MJ005 if p_runner_id or '
+  'p_stopped_lease_nos is NULL.';

@@ -32,7 +32,7 @@ begin
       case when j.available_at = 'infinity' and j.status = 'pending' and (j.due_at is null or j.limited_by is null)
         then 'asleep_in_vain' end,
       -- the time of a closing job that sleeps
-      case when j.status = 'pending' and j.available_at = '9999-12-30 00:00:00+00'
+      case when j.status = 'pending' and j.available_at = mdm._callback_time()
           and not exists (select from mdm.aa_job_batch b where b.job_id = j.id)
         then 'closing_job_without_batch' end,
       case when k.job_kind is null

@@ -40,7 +40,7 @@ begin
       select f.job_kind, s.saved_at, 0, 0, 1, null, null
       from mdm.aa_job_step s
       cross join lateral (select j.job_kind from mdm.aa_job j where j.id = s.job_id offset 0) f
-      where s.name like 'attempt %'
+      where mdm._is_attempt_step(s.name)
         and s.saved_at >= p_from
         and s.saved_at < p_to) e
     group by 1, 2;

@@ -18,7 +18,7 @@ as $$
       select coalesce(jsonb_agg(jsonb_build_object('name', s.name, 'value', s.value) order by s.saved_at), '[]')
       from mdm.aa_job_step s
       where s.job_id = j.id
-        and (s.name = 'result' or s.name like 'attempt %' or s.name like 'django.%')))
+        and (s.name = 'result' or mdm._is_attempt_step(s.name) or s.name like 'django.%')))
   from mdm.aa_job j
   join mdm.aa_job_kind k on k.job_kind = j.job_kind
   where j.id = p_job_id

@@ -57,7 +57,7 @@ begin
         select from mdm.aa_job j where j.status = 'done' and j.job_kind = k.job_kind and j.completed_at >= v_jobs_from
         offset 0) d
       union all
-      select from mdm.aa_job_step s where s.name like 'attempt %' and s.saved_at >= v_jobs_from
+      select from mdm.aa_job_step s where mdm._is_attempt_step(s.name) and s.saved_at >= v_jobs_from
       offset c_unrecorded);
   end if;
 

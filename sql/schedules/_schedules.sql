@@ -60,7 +60,8 @@ begin
     and s.tenant_id is not distinct from p_tenant_id
   for update;
   if not found then
-    perform mdm._raise('MJ005', format('no schedule %L of %s', p_name, coalesce('tenant ' || p_tenant_id, 'the platform')),
+    perform mdm._raise('MJ005',
+      format('no schedule %L of %s', p_name, coalesce('tenant ' || p_tenant_id, 'the platform')),
       null, 'Check its name and tenant in mdm.v_job_schedule.');
   end if;
   return v_schedule;

@@ -8,6 +8,7 @@ immutable
 parallel safe
 as $$
 declare
+  c_last_day constant int := -1;
   v_field text := coalesce(nullif(lower(p_field), ''), '-');
   v_part text;
   v_match text[];
@@ -22,7 +23,7 @@ begin
   end loop;
   foreach v_part in array string_to_array(v_field, ',') loop
     if p_what = 'day of the month' and v_part in ('l', '$') then
-      v_numbers := v_numbers || -1;
+      v_numbers := v_numbers || c_last_day;
       continue;
     end if;
     v_match := regexp_match(v_part, '^(?:[*]|([0-9]{1,2})(?:-([0-9]{1,2}))?)(?:/([0-9]{1,2}))?$');
@@ -56,6 +57,7 @@ stable
 parallel safe
 as $$
 declare
+  c_last_day constant int := -1;  -- as _cron_field returns it
   v_fields text[] := regexp_split_to_array(btrim(left(p_cron, 200), E' \t\r\n'), '\s+');
   v_minutes int[] := mdm._cron_field(v_fields[1], 'minute', 0, 59, '{}');
   v_hours int[] := mdm._cron_field(v_fields[2], 'hour', 0, 23, '{}');
@@ -71,16 +73,21 @@ declare
   v_next timestamptz;
 begin
   if cardinality(v_fields) > 5 or length(p_cron) > 200 then
-    perform mdm._raise('MJ005', format('%L has more than the five fields of a cron expression', left(p_cron, 50)), null,
+    perform mdm._raise('MJ005',
+      format('%L has more than the five fields of a cron expression', left(p_cron, 50)), null,
       'The fields are minute, hour, day of the month, month and weekday. For seconds, use an interval such as 30s.');
   end if;
   -- leap days are at most eight years apart
   for i in 0 .. 3000 loop
-    v_on_date := extract(day from v_day) = any (v_dates) or (-1 = any (v_dates) and extract(day from v_day + 1) = 1);
+    v_on_date := extract(day from v_day) = any (v_dates)
+      or (c_last_day = any (v_dates) and extract(day from v_day + 1) = 1);
     v_on_weekday := extract(dow from v_day) = any (v_weekdays) or extract(isodow from v_day) = any (v_weekdays);
     -- as in cron: if both day fields are restricted, either one may match
     if extract(month from v_day) = any (v_months)
-      and (case when v_fields[3] ~ '^\*' or v_fields[5] ~ '^\*' then v_on_date and v_on_weekday else v_on_date or v_on_weekday end)
+      and (case
+        when v_fields[3] ~ '^\*' or v_fields[5] ~ '^\*' then v_on_date and v_on_weekday
+        else v_on_date or v_on_weekday
+      end)
     then
       select min(t.at)
       into v_next
@@ -94,7 +101,8 @@ begin
         limit 400) w
       -- a skipped time moves forward with the clock; early and late are the two occurrences of a repeated time
       cross join lateral (
-        select w.wall at time zone p_timezone as late, (w.wall - interval '1 day') at time zone p_timezone + interval '24 hours' as early) l
+        select w.wall at time zone p_timezone as late,
+          (w.wall - interval '1 day') at time zone p_timezone + interval '24 hours' as early) l
       cross join lateral (values
         (case when l.early at time zone p_timezone = w.wall then l.early else l.late end),
         -- a schedule that matches every hour also runs in the repeated hour
@@ -131,7 +139,8 @@ begin
     v_every < interval '1 second' or extract(epoch from v_every) % 1 <> 0 or p_cron ~* ':|mon|[0-9 ]y|p[^t]*m')
   then
     perform mdm._raise('MJ005', format('%L is not a valid interval for a schedule', p_cron), null,
-      'Use a whole number of seconds, such as 30s or 1h30m. For a time of day, months or years, use a cron expression.');
+      'Use a whole number of seconds, such as 30s or 1h30m. '
+      'For a time of day, months or years, use a cron expression.');
   end if;
   return v_every;
 end

@@ -10,7 +10,8 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
-  c_types constant jsonb := '{"cron": "string", "timezone": "string", "missed": "string", "overlap": "boolean"}'::jsonb;
+  c_types constant jsonb :=
+    '{"cron": "string", "timezone": "string", "missed": "string", "overlap": "boolean"}'::jsonb;
   c_hint constant text := 'Pass any of {"cron": "@daily", "timezone": "UTC", "missed": "once", "overlap": false}.';
   v_old mdm.aa_job_schedule := mdm._lock_schedule(p_name, p_tenant_id);
   v_new mdm.aa_job_schedule;
@@ -20,9 +21,13 @@ begin
   if jsonb_typeof(p_settings) is distinct from 'object' then
     perform mdm._raise('MJ005', 'p_settings is not a JSON object', null, c_hint);
   end if;
-  select min(s.key) into v_invalid from jsonb_each(p_settings) s where jsonb_typeof(s.value) is distinct from c_types ->> s.key;
+  select min(s.key)
+  into v_invalid
+  from jsonb_each(p_settings) s
+  where jsonb_typeof(s.value) is distinct from c_types ->> s.key;
   if v_invalid is not null then
-    perform mdm._raise('MJ005', format('the schedule setting %L is unknown or has the wrong type', v_invalid), null, c_hint);
+    perform mdm._raise('MJ005', format('the schedule setting %L is unknown or has the wrong type', v_invalid),
+      null, c_hint);
   end if;
   v_new := jsonb_populate_record(v_old, p_settings);
   if v_new is not distinct from v_old then
@@ -39,8 +44,9 @@ begin
     due_at = case when s.paused then s.due_at else v_next_at end,
     problem = null
   where s.id = v_old.id;
-  perform mdm._notify('schedules');
-  perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name, p_settings);
+  perform mdm._notify_schedules();
+  perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,
+    p_settings);
   return v_next_at;
 end
 $$;

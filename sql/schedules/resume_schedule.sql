@@ -1,4 +1,4 @@
--- Resumes a paused schedule. Runs that fell into the pause were left out on purpose, so none is made up.
+-- Resumes a paused schedule. Runs during the pause were skipped on purpose, so it does not catch up on them.
 create or replace function mdm.resume_schedule(
   p_name text,
   p_tenant_id uuid default null,
@@ -18,7 +18,7 @@ begin
   update mdm.aa_job_schedule s
   set (paused, next_at, due_at) = (false, v_next_at, v_next_at)
   where s.id = v_schedule.id;
-  perform mdm._notify('schedules');
+  perform mdm._notify_schedules();
   perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,
     '{"paused": false}');
 end

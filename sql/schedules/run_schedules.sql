@@ -23,12 +23,14 @@ begin
     order by s.due_at
     for no key update skip locked
   loop
-    -- the calling runner also has jobs to claim; its next call continues
+    -- The calling runner also has jobs to claim. Its next call continues here.
     exit when clock_timestamp() > v_now + interval '1 second';
     begin
       v_at := case v_schedule.missed when 'all' then v_schedule.next_at else mdm._latest_time(v_schedule, v_now) end;
-      v_job_id := case when v_schedule.missed <> 'skip' or v_at > v_now - interval '1 minute'
-        then mdm._enqueue_scheduled(v_schedule, v_at, null) end;
+      v_job_id := null;
+      if v_schedule.missed <> 'skip' or v_at > v_now - interval '1 minute' then
+        v_job_id := mdm._enqueue_scheduled(v_schedule, v_at, null);
+      end if;
       if v_job_id is null and v_schedule.missed = 'all' then
         -- every run time must get its job, so this one waits for the previous job
         update mdm.aa_job_schedule s set due_at = v_now + interval '1 second' where s.id = v_schedule.id;
@@ -45,7 +47,7 @@ begin
       -- for example a disabled kind: retry later, without holding up other schedules
       when others then
         update mdm.aa_job_schedule s
-        set (problem, due_at) = (mdm.cut_bytes(sqlerrm, 8192), v_now + interval '1 minute')
+        set (problem, due_at) = (mdm.cut_bytes(sqlerrm, mdm._max_error_bytes()), v_now + interval '1 minute')
         where s.id = v_schedule.id;
     end;
   end loop;

@@ -9,29 +9,39 @@ set search_path = pg_catalog, pg_temp
 as $$
 declare
   v_next_at timestamptz;
+  v_stored_next_at timestamptz;
 begin
   if coalesce(octet_length(p_name), 0) not between 1 and 200 then
-    perform mdm._raise('MJ005', format('the name of a schedule has %s bytes', coalesce(octet_length(p_name), 0)), null,
+    perform mdm._raise('MJ005',
+      format('the name of a schedule has %s bytes', coalesce(octet_length(p_name), 0)), null,
       'Use a name of 1 to 200 bytes.');
   end if;
   perform mdm._parse_jobs(
-    jsonb_build_array(jsonb_build_object('job_kind', p_job_kind, 'payload', coalesce(p_payload, '{}'), 'tenant_id', p_tenant_id)), '');
-  -- a run that is due stays due; a time too far ahead came from a wrong clock and is corrected
-  v_next_at := least(mdm._check_schedule(p_cron, p_timezone, p_missed), (
-    select s.next_at
-    from mdm.aa_job_schedule s
-    where s.name = p_name and s.tenant_id is not distinct from p_tenant_id and (s.cron, s.timezone) = (p_cron, p_timezone)
-    for no key update));
+    jsonb_build_array(
+      jsonb_build_object('job_kind', p_job_kind, 'payload', coalesce(p_payload, '{}'), 'tenant_id', p_tenant_id)),
+    '');
+  v_next_at := mdm._check_schedule(p_cron, p_timezone, p_missed);
+  select s.next_at
+  into v_stored_next_at
+  from mdm.aa_job_schedule s
+  where s.name = p_name
+    and s.tenant_id is not distinct from p_tenant_id
+    and (s.cron, s.timezone) = (p_cron, p_timezone)
+  for no key update;
+  -- A run that is due stays due. A stored time that is too far ahead came from a wrong clock, and is corrected.
+  v_next_at := least(v_next_at, v_stored_next_at);
   insert into mdm.aa_job_schedule as s (tenant_id, name, job_kind, payload, cron, timezone, missed, next_at, due_at)
-  values (p_tenant_id, p_name, p_job_kind, coalesce(p_payload, '{}'), p_cron, p_timezone, p_missed, v_next_at, v_next_at)
+  values (p_tenant_id, p_name, p_job_kind, coalesce(p_payload, '{}'), p_cron, p_timezone, p_missed,
+    v_next_at, v_next_at)
   on conflict (tenant_id, name) do update
-  set (job_kind, payload, cron, timezone, missed, next_at, due_at, problem) = (excluded.job_kind, excluded.payload, excluded.cron,
-    excluded.timezone, excluded.missed, excluded.next_at, case when s.paused then s.due_at else excluded.due_at end, null)
+  set (job_kind, payload, cron, timezone, missed, next_at, due_at, problem) = (
+    excluded.job_kind, excluded.payload, excluded.cron, excluded.timezone, excluded.missed, excluded.next_at,
+    case when s.paused then s.due_at else excluded.due_at end, null)
   where (s.job_kind, s.payload, s.cron, s.timezone, s.missed)
       is distinct from (excluded.job_kind, excluded.payload, excluded.cron, excluded.timezone, excluded.missed)
     or s.next_at > excluded.next_at and excluded.next_at > clock_timestamp();
   if found then
-    perform mdm._notify('schedules');
+    perform mdm._notify_schedules();
     perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,
       jsonb_build_object('job_kind', p_job_kind, 'cron', p_cron, 'timezone', p_timezone, 'missed', p_missed));
   end if;

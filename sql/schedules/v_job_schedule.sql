@@ -1,7 +1,8 @@
 -- Schedules with their next run and the outcome of their last one.
 create or replace view mdm.v_job_schedule with (security_barrier) as
-select s.name, s.tenant_id, s.job_kind, s.cron, s.timezone, s.missed, case when not s.paused then s.next_at end as next_at,
-  s.last_at, s.last_job_id, j.status as last_status, coalesce(s.problem, j.last_error) as problem, s.overlap, s.paused
+select s.name, s.tenant_id, s.job_kind, s.cron, s.timezone, s.missed,
+  case when not s.paused then s.next_at end as next_at, s.last_at, s.last_job_id, j.status as last_status,
+  coalesce(s.problem, j.last_error) as problem, s.overlap, s.paused
 from mdm.aa_job_schedule s
 left join mdm.aa_job j on j.id = s.last_job_id
 order by s.paused, s.next_at, s.name;

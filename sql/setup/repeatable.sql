@@ -10,6 +10,7 @@
 \ir changed_results.sql
 
 -- [base]
+\ir ../base/_special_values.sql
 \ir ../base/_errors.sql
 \ir ../base/cut_bytes.sql
 \ir ../base/_times.sql
@@ -22,6 +23,8 @@
 \ir ../base/write_audit.sql
 \ir ../base/lock_holders.sql
 \ir ../base/_runners.sql
+\ir ../base/_try_lock_maintenance.sql
+\ir ../base/note_upkeep.sql
 
 -- [limits]
 \ir ../limits/_without.sql
@@ -72,7 +75,6 @@
 \ir ../claim/_cut_before_alone.sql
 \ir ../claim/_pick_jobs.sql
 \ir ../claim/claim_job.sql
-\ir ../claim/get_payload.sql
 
 -- [execution]
 \ir ../execution/_leases.sql
@@ -82,6 +84,7 @@
 \ir ../execution/lease_state.sql
 \ir ../execution/backoff.sql
 \ir ../execution/check_lease.sql
+\ir ../execution/get_payload.sql
 \ir ../execution/extend_jobs.sql
 \ir ../execution/finish_job.sql
 \ir ../execution/finish_jobs.sql
@@ -120,6 +123,7 @@
 \ir ../admin/_deletion.sql
 \ir ../admin/_actions.sql
 \ir ../admin/_declarations.sql
+\ir ../admin/find_jobs.sql
 \ir ../admin/replay_job.sql
 \ir ../admin/replay_jobs.sql
 \ir ../admin/discard_job.sql
@@ -148,7 +152,6 @@
 \ir ../monitoring/get_job.sql
 \ir ../monitoring/count_jobs.sql
 \ir ../monitoring/count_runners.sql
-\ir ../monitoring/find_jobs.sql
 \ir ../monitoring/find_entries.sql
 \ir ../monitoring/find_holders.sql
 \ir ../monitoring/oldest_due.sql
@@ -176,11 +179,9 @@
 \ir ../monitoring/v_job_health.sql
 
 -- [maintenance]
-\ir ../maintenance/_try_lock_maintenance.sql
 \ir ../maintenance/_invariants.sql
 \ir ../maintenance/_cron.sql
 \ir ../maintenance/_retention.sql
-\ir ../maintenance/note_upkeep.sql
 \ir ../maintenance/check_job_invariants.sql
 \ir ../maintenance/watch_invariants.sql
 \ir ../maintenance/purge_jobs.sql

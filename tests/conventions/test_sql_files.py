@@ -80,11 +80,30 @@ def test_repeatable_ends_as_the_installer(name: str) -> None:
     assert schema.listed_files(name)[-1] == "setup/as_installer.sql"
 
 
-def test_repeatable_goes_one_way() -> None:
-    paths = schema.listed_files("setup/repeatable.sql")
-    tops = [path.split("/")[0] for path in paths if path in ROUTINES]
-    order = [LAYERS.index(top) for top in tops if top in LAYERS]
-    assert order == sorted(order)
+def upward_calls(code_by_path: dict[str, str]) -> set[tuple[str, str]]:
+    """Each file with a function, procedure or view that it uses from a later folder."""
+    layer_of = {path: LAYERS.index(path.split("/")[0]) for path in code_by_path}
+    defined_in = {
+        name: layer_of[path]
+        for path, code in code_by_path.items()
+        for name in re.findall(r"^create or replace \w+ mdm\.(\w+)", code, flags=re.MULTILINE)
+    }
+    return {
+        (path, name)
+        for path, code in code_by_path.items()
+        for name in re.findall(r"\bmdm\.(\w+)", code)
+        if defined_in.get(name, 0) > layer_of[path]
+    }
+
+
+def test_calls_go_to_the_same_folder_or_an_earlier_one() -> None:
+    code_by_path = {path: code_of(path) for path in FILES if path.split("/")[0] in LAYERS}
+    assert upward_calls(code_by_path) == set()
+    assert upward_calls({**code_by_path, "base/new.sql": "perform mdm.stop_job(1);"}) == {("base/new.sql", "stop_job")}
+
+
+def test_every_routine_of_the_engine_is_in_a_layer() -> None:
+    assert {path.split("/")[0] for path in ROUTINES} == {*LAYERS, "kinds"}
 
 
 @for_each_file([path for path in FILES if path not in (*LISTS, *BY_PSQL)])

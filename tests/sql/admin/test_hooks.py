@@ -216,3 +216,16 @@ def test_function_is_not_called_after_its_owner_changes(thumbs: Connection) -> N
     thumbs.execute("call mdm.run_sql_jobs()")
     assert (status(thumbs, job_id), job(thumbs, job_id)["last_error"][:5]) == ("pending", "MJ007")
     assert value(thumbs, "select count(*) from thumbs.picture") == 0
+
+
+def test_hook_is_found_without_reading_all_functions(thumbs: Connection) -> None:
+    find = "select mdm._find_hook('Thumbs.\"make\"', 'mdm.aa_job', 'boolean')::text"
+    rows_read = """
+        select pg_stat_get_xact_tuples_returned('pg_proc'::regclass) + sum(pg_stat_get_xact_tuples_returned(indexrelid))
+        from pg_index where indrelid = 'pg_proc'::regclass"""
+    with thumbs.transaction():
+        value(thumbs, find)  # fills the catalog caches
+        value(thumbs, rows_read)
+        before = value(thumbs, rows_read)
+        assert value(thumbs, find) == "thumbs.make"
+        assert 0 < value(thumbs, rows_read) - before < 100

@@ -241,6 +241,46 @@ def test_callback_waits_for_its_batch_whatever_is_done_with_it(conn: Connection,
     assert violations(conn) == {}
 
 
+OLD_CALLBACK_TIME = "9999-12-30 00:00+00"  # where callbacks waited before version 0.3.0
+
+
+@pytest.mark.parametrize("how", ["run now", "updated", "replayed"])
+def test_job_for_the_last_allowed_day_is_no_callback(conn: Connection, how: str) -> None:
+    job_id = enqueue(conn, "last", idempotency_key="late", available_at=OLD_CALLBACK_TIME)
+    assert (violations(conn), claim(conn, "last")) == ({}, [])
+    assert call(conn, "explain_job", job_id=job_id)[0]["reason"] == "not due"
+    if how == "run now":
+        assert call(conn, "run_job_now", job_id=job_id) == [{"run_job_now": "due"}]
+    elif how == "updated":
+        enqueue(conn, "last", idempotency_key="late", on_conflict="update", available_at="2000-01-01")
+    else:
+        call(conn, "stop_job", job_id=job_id)
+        call(conn, "replay_job", job_id=job_id)
+    assert claim_one(conn, "last")["id"] == job_id
+
+
+def test_callback_of_an_earlier_release_still_waits_for_its_batch(conn: Connection) -> None:
+    callback = enqueue_batch(conn, {}, then={**THEN, "idempotency_key": "night"})
+    conn.execute("update mdm.aa_job set available_at = %s where id = %s", (OLD_CALLBACK_TIME, callback))
+    with refused("MJ004", match="is waiting for its batch"):
+        call(conn, "run_job_now", job_id=callback)
+    enqueue(conn, "last", idempotency_key="night", on_conflict="update", available_at="2000-01-01")
+    call(conn, "stop_job", job_id=callback)
+    call(conn, "replay_job", job_id=callback)
+    assert (close(conn), claim(conn, "last"), violations(conn)) == (0, [], {})
+    finish(conn, claim_one(conn))
+    assert close(conn) == 1
+    assert claim_one(conn, "last")["id"] == callback
+
+
+def test_callback_that_lost_its_batch_is_reported_and_can_be_run(conn: Connection) -> None:
+    callback = enqueue_batch(conn, {})
+    conn.execute("delete from mdm.aa_job_batch")
+    assert violations(conn) == {"closing_job_without_batch": 1}
+    call(conn, "run_job_now", job_id=callback)
+    assert (claim_one(conn, "last")["id"], violations(conn)) == (callback, {})
+
+
 def test_batch_whose_last_job_was_deleted_by_hand_is_a_violation(conn: Connection) -> None:
     closing = enqueue_batch(conn, {})
     conn.execute("delete from mdm.aa_job where id = %s", (closing,))

@@ -1,0 +1,110 @@
+-- Names for the values that have a special meaning in a column. Each function is a single SQL expression without a
+-- SET clause, so the planner inlines it: a call costs nothing, and still matches the indexes.
+
+-- A batch callback waits at this available_at, so that no claim finds it. It is the first time that enqueue refuses,
+-- so no ordinary job has it. Callbacks enqueued before version 0.3.0 wait one day earlier, where ordinary jobs can be
+-- too. To ask whether a job is a waiting callback, use _waits_for_batch.
+create or replace function mdm._callback_time()
+returns timestamptz
+language sql
+immutable
+parallel safe
+as $$
+  select timestamptz '9999-12-31 00:00:00+00';
+$$;
+
+comment on function mdm._callback_time() is
+  'Returns the available_at of a callback whose batch is open. Private.';
+
+-- claimed_together counts the jobs of a claim, and recovery blames a job for a crash only if the count is 1. It sets
+-- this value when a job that was claimed alone turns out to have shared its process, or the process did not crash.
+create or replace function mdm._not_to_blame()
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select 2;
+$$;
+
+comment on function mdm._not_to_blame() is
+  'Returns a claimed_together with which recovery refunds the attempt. Private.';
+
+-- The errors of failed attempts are stored as steps, under names that handlers may not use.
+create or replace function mdm._attempt_step(p_lease_no bigint)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select 'attempt ' || p_lease_no::text;
+$$;
+
+comment on function mdm._attempt_step(bigint) is
+  'Returns the name of the step that keeps the error of the attempt with this lease. Private.';
+
+-- This must stay the predicate of ix_aa_job_step_attempt.
+create or replace function mdm._is_attempt_step(p_name text)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_name like 'attempt %';
+$$;
+
+comment on function mdm._is_attempt_step(text) is
+  'Returns whether a step name is reserved for the error of a failed attempt. Private.';
+
+-- Tenant policies and the index of lock keys compare "no tenant" as the nil UUID, because NULL equals nothing.
+create or replace function mdm._tenant_or_nil(p_tenant_id uuid)
+returns uuid
+language sql
+immutable
+parallel safe
+as $$
+  select coalesce(p_tenant_id, uuid '00000000-0000-0000-0000-000000000000');
+$$;
+
+comment on function mdm._tenant_or_nil(uuid) is
+  'Returns the tenant, or the nil UUID for NULL. Private.';
+
+-- In a fair kind the tenants take turns. Jobs without a tenant share the last turn, the highest UUID, because NULL in
+-- turn_of means that the kind was not fair at enqueue.
+create or replace function mdm._turn_of(p_fair boolean, p_tenant_id uuid)
+returns uuid
+language sql
+immutable
+parallel safe
+as $$
+  select case when p_fair then coalesce(p_tenant_id, uuid 'ffffffff-ffff-ffff-ffff-ffffffffffff') end;
+$$;
+
+comment on function mdm._turn_of(boolean, uuid) is
+  'Returns the turn_of of a new job. Private.';
+
+-- Counters stop at the largest integer, so that an overflow never keeps a job from being released or recovered.
+create or replace function mdm._increment(p_count int)
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select least(p_count, 2147483646) + 1;
+$$;
+
+comment on function mdm._increment(int) is
+  'Returns p_count + 1, but at most the largest integer. Private.';
+
+-- Longer error texts are truncated.
+create or replace function mdm._max_error_bytes()
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select 8192;
+$$;
+
+comment on function mdm._max_error_bytes() is
+  'Returns the maximum size of a stored error text. Private.';
