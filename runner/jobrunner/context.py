@@ -94,11 +94,13 @@ class Context(Protocol):
         In an async handler, write `await ctx.step(...)`; the function may then be async too.
 
         Args:
-            name: Identifies the step within the job. In a loop, use a different name for each item.
+            name: Identifies the step within the job. In a loop, use a different name for each item. It has 1 to 200
+                bytes, is not `progress`, `result` or `traceback`, and does not begin with "attempt ".
             function: Called without arguments.
 
         Raises:
-            PermanentError: The result is not JSON, or is larger than 64 KiB.
+            PermanentError: The name is invalid, and the function was not called. Or its result is not JSON, or is
+                larger than 64 KiB.
             RuntimeError: `connection()` or a chunk is open.
 
         Example:

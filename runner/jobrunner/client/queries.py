@@ -16,3 +16,17 @@ MAY_USE_ROLES: Final = """
     select r.rolsuper or r.rolcreaterole or coalesce(pg_has_role(to_regrole('mdm_owner'), 'member'), false)
     from pg_catalog.pg_roles r
     where r.rolname = current_user"""
+
+SAVEPOINT: Final = "savepoint mdm_completion"
+ROLLBACK_TO_SAVEPOINT: Final = f"rollback to {SAVEPOINT}"
+JOB: Final = " from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (id bigint, lease_no bigint, steps jsonb)"
+FINISH: Final = "select cast(mdm.finish_job(j.id, j.lease_no) as text)" + JOB
+# The steps are saved while the argument is computed, and so before the lease ends.
+SAVE_AND_FINISH: Final = (
+    """
+    select cast(mdm.finish_job(j.id, (
+      select j.lease_no
+      from jsonb_each_text(j.steps) s
+      having count(mdm.save_step(j.id, j.lease_no, s.key, cast(s.value as jsonb))) >= 0)) as text)"""
+    + JOB
+)

@@ -2,28 +2,19 @@
 
 from __future__ import annotations
 
-import re
-from collections import namedtuple
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from functools import cache, partial
-from itertools import count
-from typing import Any, Final, Generic, LiteralString, NamedTuple, TypeVar
+from functools import cache
+from typing import Any, Final, Generic, LiteralString, TypeVar
 
 import psycopg
-from psycopg import abc, errors, generators
-from psycopg.adapt import PyFormat, Transformer
-from psycopg.pq import ExecStatus, Format
-from psycopg.pq.abc import PGresult
+from psycopg.pq import Format
 from psycopg.rows import namedtuple_row, tuple_row
 
 from jobrunner.errors import LeaseLost
 
 T_co = TypeVar("T_co", covariant=True)
 Rows = list[tuple[Any, ...]]
-
-NUMBERS: Final = count()  # of prepared statements
-PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 
 # SQLSTATE -> what to do, for errors of the server that have no hint
 REMEDIES: Final = {
@@ -65,100 +56,6 @@ def _function_sql(function: LiteralString, columns: LiteralString, names: tuple[
     return f"select {columns} from {called}" if columns else f"select {called}"
 
 
-class Prepared(NamedTuple):
-    """A prepared statement, with the transformer that caches its dumpers and loaders."""
-
-    name: bytes
-    transformer: abc.Transformer
-
-
-def run(conn: psycopg.Connection[Any], call: Call[T_co], prepared: dict[bytes, Prepared]) -> T_co:
-    """Run a call in a transaction of its own; `prepared` has the statements that the connection knows.
-
-    Without a cursor: after a pause that takes half of the time.
-    """
-    statement, names = _numbered(call.sql)
-    with conn.lock:
-        if statement not in prepared:
-            name = b"call_%d" % next(NUMBERS)
-            conn.pgconn.send_prepare(name, statement)
-            _result(conn)
-            prepared[statement] = Prepared(name, Transformer(conn))
-        name, transformer = prepared[statement]
-        conn.pgconn.send_query_prepared(name, _dump(transformer, call, names), result_format=call.result_format)
-        result = _result(conn)
-    return load(transformer, call, result)
-
-
-def run_pipeline(conn: psycopg.Connection[Any], calls: Sequence[Call[Any]]) -> list[PGresult]:
-    """Run calls in one round trip without preparing them. Returns their results, or raises the first error.
-
-    It avoids conn.pipeline(), which sends a Flush after its final Sync. If that reaches PgBouncer after the server's
-    answer, the idle client is given a server connection and keeps it until its next statement.
-    """
-    transformer = Transformer(conn)
-    queries = []
-    for call in calls:
-        statement, names = _numbered(call.sql)
-        queries.append((statement, _dump(transformer, call, names), call.result_format))
-    results: list[PGresult] = []
-    with conn.lock:
-        conn.pgconn.enter_pipeline_mode()
-        for statement, values, result_format in queries:
-            conn.pgconn.send_query_params(statement, values, result_format=result_format)
-        conn.pgconn.pipeline_sync()
-        try:
-            for _ in calls:
-                results += conn.wait(generators.execute(conn.pgconn))
-            conn.wait(generators.fetch_many(conn.pgconn))  # the answer to the Sync
-            conn.pgconn.exit_pipeline_mode()
-        finally:  # if the server closed the connection, its error says why
-            for result in results:
-                check(result)
-    return results
-
-
-def _dump(transformer: abc.Transformer, call: Call[Any], names: Sequence[str]) -> Sequence[abc.Buffer | None]:
-    return transformer.dump_sequence([call.params[name] for name in names], [PyFormat.TEXT] * len(names))
-
-
-def load(transformer: abc.Transformer, call: Call[T_co], result: PGresult) -> T_co:
-    """Read the result of a call that ran without a cursor."""
-    transformer.set_pgresult(result)
-    make = _named(tuple(result.fname(i) for i in range(result.nfields))) if call.named else tuple
-    try:
-        return call.read(transformer.load_rows(0, result.ntuples, make))
-    finally:
-        transformer.set_pgresult(None)  # the result may be large
-
-
-@cache
-def _numbered(sql: LiteralString) -> tuple[bytes, tuple[str, ...]]:
-    """Write a statement as the server has it, with $1 for a parameter; and give the names of these."""
-    names = tuple(dict.fromkeys(PARAMETER.findall(sql)))
-    return PARAMETER.sub(lambda found: f"${names.index(found[1]) + 1}", sql).encode(), names
-
-
-@cache
-def _named(columns: tuple[bytes, ...]) -> Callable[..., tuple[Any, ...]]:
-    """Return what makes a named tuple of a row."""
-    return partial(tuple.__new__, namedtuple("Row", [column.decode() for column in columns], rename=True))
-
-
-def _result(conn: psycopg.Connection[Any]) -> PGresult:
-    """Wait for the answer; raises psycopg.Error for an error, which may come after the rows: the commit's."""
-    results: list[PGresult] = conn.wait(generators.execute(conn.pgconn))
-    for result in results:
-        check(result)
-    return results[0]
-
-
-def check(result: PGresult) -> None:
-    """Raise psycopg.Error when the result is an error."""
-    if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
-        raise errors.error_from_result(result)
-
-
 def send(conn: psycopg.Connection[Any], call: Call[Any]) -> psycopg.Cursor[tuple[Any, ...]]:
     """Execute the call in the open transaction, or in one of its own if there is none, without reading its rows.
 
@@ -188,7 +85,7 @@ def ids(rows: Rows) -> set[int]:
 
 
 def outcomes(rows: Rows) -> list[tuple[int, str]]:
-    """Read the ids of jobs, each with what became of it."""
+    """Read pairs of job ID and outcome."""
     return [(job_id, outcome) for job_id, outcome in rows]
 
 

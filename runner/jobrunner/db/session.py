@@ -9,31 +9,32 @@ import contextlib
 import os
 import socket
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from time import monotonic
 from typing import Any, Final, TypeVar
 
 import psycopg
 from psycopg import errors
-from psycopg.adapt import Transformer
 from psycopg.pq import PGnotify, PipelineStatus, TransactionStatus
 
-from jobrunner.client.completion import SAVEPOINT
+from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from jobrunner.client.server_error import server_error
+from jobrunner.db import libpq
 from jobrunner.db.backoff import is_transient
-from jobrunner.db.call import Call, Prepared, check, lease_lost, load, nothing, read, run, run_pipeline, send
+from jobrunner.db.call import Call, lease_lost, nothing, read, send
 from jobrunner.db.connect import JobConnection, Target, connect
-from jobrunner.db.libpq import CancelRequest
+from jobrunner.db.libpq import CancelRequest, Prepared
 from jobrunner.errors import LEASE_LOST
+from jobrunner.execution.refusals import Refusals
 
 T = TypeVar("T")
 
 BEGIN: Final = Call("begin isolation level read committed", nothing)
 COMMIT: Final = Call("commit", nothing)
 ROLLBACK: Final = Call("rollback", nothing)
-READ_ONLY: Final = "25006"  # after a failover the session may be on what is a standby now: the next one looks again
-# What was prepared is gone: psycopg deallocates all after a rollback, and so may a handler. Or an upgrade has replaced
-# the function by one with other types.
+READ_ONLY: Final = "25006"  # after a failover this server may be a standby, so connect again to find the primary
+# A prepared statement is gone or outdated: psycopg deallocates all after a rollback, a handler may do so too, and an
+# upgrade may change a function's types.
 STALE: Final = (errors.InvalidSqlStatementName, errors.UndefinedFunction, errors.FeatureNotSupported)
 # Without it, the statement of a killed runner would go on and keep its locks.
 CLIENT_CHECK: Final = "set local client_connection_check_interval = '1s'"
@@ -58,7 +59,7 @@ class Session:
         self._lock_seconds = lock_seconds  # lock_timeout of a call; 0 = none
         self._lock = threading.Lock()  # another thread may sever while the owner opens or closes
         self._conn: JobConnection | None = None
-        self._prepared: dict[bytes, Prepared] = {}  # what the connection has prepared
+        self._prepared: dict[bytes, Prepared] = {}  # by statement text
         self._notified: list[PGnotify] = []
         self._severed = False
         self._client_check = [CLIENT_CHECK]
@@ -87,16 +88,14 @@ class Session:
         return self._conn
 
     def listen(self, call: Call[None]) -> None:
-        """Run a LISTEN, and keep what comes for `notifications`."""
+        """Run a LISTEN, and collect notifications from then on."""
         self._notified.clear()
-        self.connection().pgconn.notify_handler = self._notified.append
+        libpq.collect_notifications(self.connection(), self._notified)
         self.run(call)
 
     def notifications(self) -> set[str]:
-        """Return the payloads that have come since the last time, without waiting."""
-        pgconn = self.connection().pgconn
-        pgconn.consume_input()
-        self._notified.extend(iter(pgconn.notifies, None))
+        """Return the payloads received since the last call, without waiting."""
+        self._notified.extend(libpq.poll_notifications(self.connection()))
         payloads = {each.extra.decode() for each in self._notified}
         self._notified.clear()
         return payloads
@@ -145,10 +144,10 @@ class Session:
             if self._target.pooler:
                 return _in_transaction(conn, call, self._lock_seconds)
             try:
-                return run(conn, call, self._prepared)
+                return libpq.run_prepared(conn, call, self._prepared)
             except STALE:
                 self._prepared.clear()
-                return run(conn, call, self._prepared)
+                return libpq.run_prepared(conn, call, self._prepared)
 
     def run_procedure(self, call: Call[T]) -> T:
         """Run a procedure that commits by itself, and so cannot run in a transaction block."""
@@ -201,36 +200,36 @@ class Session:
             _script(conn, COMMIT.sql)
 
     def commit_with_retries(
-        self, calls: Sequence[Call[Any]], last: Call[Any], idle_seconds: float, retry: Callable[[psycopg.Error], bool]
+        self, calls: Sequence[Call[Any]], last: Call[Any], idle_seconds: float, refusals: Refusals
     ) -> None:
-        """Clean the session, run the calls and `last`, and commit. A refusal repeats them while `retry` returns True.
+        """Clean the session, run the calls and `last`, and commit. Without calls, that is one round trip.
 
         The cleaning comes first: after a handler's SET ROLE the calls might lack their privileges, and the role's
         timeouts are not for them.
 
-        A savepoint keeps the earlier writes. All calls run under it: locking a row outside a savepoint and updating it
-        inside would create a multixact for every job. A finishing chunk, which has locked the row, pays that cost.
+        A savepoint keeps the earlier writes while a refusal is retried. All calls run under it: locking a row outside a
+        savepoint and updating it inside would create a multixact for every job. A finishing chunk, which has locked
+        the row, pays that cost.
         """
         self._require_transaction()
         with self._own_call(self._conn) as conn:
-            opening = [CLEAN, SAVEPOINT]
-            if calls:
-                _script(conn, *opening)
-                opening = []
-            while True:
+
+            def complete(is_repeat: bool) -> None:
+                opening = [] if is_repeat else [CLEAN, SAVEPOINT]
+                if calls and opening:
+                    _script(conn, *opening)
+                    opening = []
                 try:
                     for call in calls:
                         send(conn, call)
                     _script(conn, *opening, last, COMMIT.sql)
-                    return
                 except psycopg.Error as error:
-                    is_refusal = server_error(error).is_refusal and not is_transient(error)
-                    if self.status is not TransactionStatus.INERROR or not is_refusal:
-                        raise
-                    _script(conn, f"rollback to {SAVEPOINT}", _idle_limit(idle_seconds))
-                    opening = []
-                    if not retry(error):
-                        raise
+                    if self.status is TransactionStatus.INERROR and _is_refusal(error):
+                        _script(conn, ROLLBACK_TO_SAVEPOINT, _idle_limit(idle_seconds))
+                    raise
+
+            # An error of the commit itself has ended the transaction.
+            refusals.retry(complete, can_repeat=lambda error: self.status is TransactionStatus.INTRANS)
 
     def rollback(self) -> None:
         """Roll back and clean the session, or close it if that fails; never raises."""
@@ -246,9 +245,9 @@ class Session:
 
     @contextlib.contextmanager
     def _own_call(self, conn: psycopg.Connection[Any] | None = None) -> Iterator[psycopg.Connection[Any]]:
-        """Keep the time of a call, translate its errors, and end its transaction after an error.
+        """Time a call, translate its errors, and roll back after an error.
 
-        What ends a transaction says on which connection that is: a new one would have nothing to commit.
+        A caller that ends a transaction passes its connection, because a new one would have nothing to commit.
         """
         self._busy_since = monotonic()
         try:
@@ -278,6 +277,10 @@ class Session:
             self.close()
 
 
+def _is_refusal(error: psycopg.Error) -> bool:
+    return server_error(error).is_refusal and not is_transient(error)
+
+
 def _idle_limit(seconds: float) -> str:
     milliseconds = max(1, min(int(seconds * 1000), 2_147_483_647))  # 0 would switch the timeout off
     return f"set local idle_in_transaction_session_timeout = {milliseconds}"
@@ -286,27 +289,18 @@ def _idle_limit(seconds: float) -> str:
 def _in_transaction(conn: psycopg.Connection[Any], call: Call[T], lock_seconds: float) -> T:
     """Run the call in a transaction that sets its isolation and lock_timeout itself, in one round trip."""
     limit = [Call(LOCK_TIMEOUT, nothing, {"ms": f"{lock_seconds * 1000:.0f}"})] if lock_seconds else []
-    *_, result, end = run_pipeline(conn, [BEGIN, *limit, call, COMMIT])
-    if end.command_status != b"COMMIT":
-        raise CommitLost("the transaction was rolled back instead of committed")
-    return load(Transformer(conn), call, result)
+    value, status = libpq.run_pipeline(conn, [BEGIN, *limit, call, COMMIT], call)
+    _require_commit(status)
+    return value
 
 
 def _script(conn: psycopg.Connection[Any], *parts: str | Call[Any]) -> None:
-    """Send statements as one message, without reading rows. Parameters must be numbers, which need no quotes.
+    status = libpq.run_script(conn, parts)
+    if parts[-1] == COMMIT.sql:
+        _require_commit(status)
 
-    It calls libpq directly: a cursor would cost each job with a transaction 0.2 ms more.
-    """
-    texts = [part if isinstance(part, str) else part.sql % _numbers(part.params) for part in parts]
-    with conn.lock:  # a thread that the handler left behind may be using the connection
-        result = conn.pgconn.exec_("; ".join(texts).encode())
-    check(result)
-    if parts[-1] == COMMIT.sql and result.command_status != b"COMMIT":
+
+def _require_commit(command_status: bytes | None) -> None:
+    """The server answers the COMMIT of an aborted transaction with ROLLBACK instead of an error."""
+    if command_status != b"COMMIT":
         raise CommitLost("the transaction was rolled back instead of committed")
-
-
-def _numbers(params: Mapping[str, Any]) -> Mapping[str, int]:
-    """Check that all parameters are integers, which can be written into SQL as they are."""
-    if not all(type(value) is int for value in params.values()):
-        raise TypeError(f"only numbers can be written into a script: {params}")
-    return params

@@ -1,4 +1,4 @@
-"""Runs a handler, and turns whatever it does into an outcome. Pure, but for the handler."""
+"""Runs a handler, and turns what it returns or raises into an outcome."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from jobrunner.payload.encoding import dump
 
 ERROR_BYTES: Final = 8192
 VALUE_BYTES: Final = 65536  # of a result or a step, as JSON
-TRACEBACK_CHARACTERS: Final = 8000  # the last ones: there the error is
+TRACEBACK_CHARACTERS: Final = 8000  # the end is kept, because it has the error
 
 _encode: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
@@ -35,7 +35,7 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How a run ended, and what the database is to be told."""
+    """How a run ended, with the details that are stored and logged."""
 
     verdict: Verdict
     text: str = ""
@@ -62,7 +62,7 @@ def run_handler(
         result = handler(job(), context)
         if result is not None and inspect.isawaitable(result):
             return wait_for(await_outcome(result, context))
-        return _unless_forked(pid, _returned(result, context))
+        return _unless_forked(pid, outcome_of_result(result, context))
     except BaseException as error:
         return _unless_forked(pid, _raised(error))
 
@@ -71,12 +71,17 @@ async def await_outcome(handler: Awaitable[object], context: Context) -> Outcome
     """Await an async handler; never raises."""
     pid = os.getpid()
     try:
-        result = await handler
-        while inspect.iscoroutine(result):  # `return work()` without await: the work is still to be done
-            result = await result
-        return _unless_forked(pid, _returned(result, context))
+        return _unless_forked(pid, outcome_of_result(await await_result(handler), context))
     except BaseException as error:
         return _unless_forked(pid, _raised(error))
+
+
+async def await_result(handler: Awaitable[object]) -> object:
+    """Await an async handler, and any coroutine that it returns: after `return work()`, the work is yet to be done."""
+    result = await handler
+    while inspect.iscoroutine(result):
+        result = await result
+    return result
 
 
 def _unless_forked(pid: int, outcome: Outcome) -> Outcome:
@@ -87,16 +92,22 @@ def _unless_forked(pid: int, outcome: Outcome) -> Outcome:
     return outcome
 
 
-def _returned(result: object, context: Context) -> Outcome:
+def outcome_of_result(result: object, context: Context) -> Outcome:
+    """Return the outcome of a handler that has returned this value. Raises TypeError for a generator."""
     if result is None:
         return DONE
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError("the handler returned a generator, so its code never ran: use return instead of yield")
+    refuse_generator(result)
     try:
         return Outcome(Verdict.DONE, result=to_json(result, "the result"))
-    except PermanentError as error:
+    except PermanentError as error:  # context.logger is built on demand, so only this path reads it
         _warn_of_dropped_result(error, context.logger)
         return DONE
+
+
+def refuse_generator(result: object) -> None:
+    """Raise TypeError if a handler has returned a generator."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler returned a generator, so its code never ran: use return instead of yield")
 
 
 def _raised(error: BaseException) -> Outcome:
@@ -109,20 +120,20 @@ def _raised(error: BaseException) -> Outcome:
 
 
 def outcome_of(error: BaseException) -> Outcome:
-    """Say what an error of a handler means."""
+    """Return the outcome of a handler that has raised this error."""
     if isinstance(error, Snooze):
         return released(error.reason, error.seconds)
-    told = traceback.TracebackException(type(error), error, handler_part(error.__traceback__), compact=True)
-    # An error that was raised on purpose says all, unless another one was the reason.
+    details = traceback.TracebackException(type(error), error, handler_part(error.__traceback__), compact=True)
+    # An error that was raised on purpose needs no traceback, unless another error caused it.
     on_purpose = isinstance(error, PermanentError | RetryLater) and not (error.__cause__ or error.__context__)
     return Outcome(
         Verdict.FAILED,
-        clean(f"{type(error).__name__}: {told}"),  # this has a text even when str(error) raises
+        clean(f"{type(error).__name__}: {details}"),  # this has a text even when str(error) raises
         retryable=isinstance(error, PayloadError) or not isinstance(error, PermanentError),
         after_seconds=error.seconds if isinstance(error, RetryLater) else None,
         where=place(traceback.walk_tb(error.__traceback__)),
-        traceback=clean("".join(told.format()).rstrip()[-TRACEBACK_CHARACTERS:])
-        if told.stack and not on_purpose
+        traceback=clean("".join(details.format()).rstrip()[-TRACEBACK_CHARACTERS:])
+        if details.stack and not on_purpose
         else None,
         error=error,
     )
@@ -165,12 +176,12 @@ def _encode_any(value: object) -> str:
 
 
 def failed(text: str) -> Outcome:
-    """The outcome of a run that the runner itself finds fault with."""
+    """Return the outcome of a run that the runner itself fails."""
     return Outcome(Verdict.FAILED, clean(text))
 
 
 def released(text: str, after_seconds: float | None = None) -> Outcome:
-    """The outcome of a job that is given back with its attempt."""
+    """Return the outcome of a job that is released without using an attempt."""
     return Outcome(Verdict.RELEASED, clean(text), after_seconds=after_seconds)
 
 

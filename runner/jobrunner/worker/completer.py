@@ -5,12 +5,12 @@ A worker commits only a job whose handler wrote in the job's transaction. Every 
 
 from __future__ import annotations
 
-import json
 import logging
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from math import inf
 from queue import Empty, SimpleQueue
@@ -23,6 +23,8 @@ from jobrunner.db.backoff import OutageTracker, is_transient
 from jobrunner.db.call import first_line
 from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, release_job, release_jobs
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released
+from jobrunner.execution.refusals import Refusals
+from jobrunner.execution.steps import final_steps
 from jobrunner.logs import job_event
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases, keys
@@ -35,7 +37,6 @@ GATHERED_ENOUGH: Final = 100  # waiting for more outcomes than this saves little
 MAX_BATCH: Final = 1000  # keeps a batch of the largest results well below the size limit of jsonb
 LOCK_SECONDS: Final = 0.2  # how long a report waits for a locked row, and so holds up the others
 RETRY_SECONDS: Final = 1.0
-REFUSED_SECONDS: Final = 60.0  # how long an outcome is retried after an error that is not known to be transient
 SLOW: Final = ("55P03", "57014")  # a lock, or a statement_timeout that is too short for the batch
 
 Batch = dict[Lease, Outcome]
@@ -47,8 +48,8 @@ class Retry:
     """An outcome that is reported alone, usually because its batch was refused."""
 
     outcome: Outcome
+    refusals: Refusals
     due_at: float = 0.0
-    refused_at: float | None = None
     is_last: bool = False
 
 
@@ -108,15 +109,20 @@ class Completer(Service):
             if outcome is DONE:
                 done[lease] = outcome
             elif outcome.verdict is Verdict.RELEASED and lease.started_at:  # only release_job stores a reason
-                self._retries[lease] = Retry(self._fresh.pop(lease))
+                self._report_alone(lease, self._fresh.pop(lease))
             else:
                 batches.setdefault(self._sender(lease, outcome), {})[lease] = outcome
         for send, batch in batches.items():
             error = self._attempt(send, batch) if batch else None
             if error is not None:  # one bad row must not hold up the others
-                self._retries.update((lease, Retry(outcome)) for lease, outcome in batch.items())
+                for lease, outcome in batch.items():
+                    self._report_alone(lease, outcome)
             for lease in batch:
                 del self._fresh[lease]
+
+    def _report_alone(self, lease: Lease, outcome: Outcome) -> None:
+        refusals = Refusals(partial(note_refused, lease), self._hurried, holds_transaction=False)
+        self._retries[lease] = Retry(outcome, refusals)
 
     def _report_retries(self) -> None:
         """Report due retries one by one, but only briefly, because fresh outcomes are waiting."""
@@ -133,7 +139,7 @@ class Completer(Service):
                 self._refused(lease, retry, error)
 
     def _due_at(self, retry: Retry) -> float:
-        hurried = retry.refused_at is not None and self._hurried.is_set()
+        hurried = retry.refusals.first_at is not None and self._hurried.is_set()
         return retry.due_at - RETRY_SECONDS if hurried else retry.due_at
 
     def _attempt(self, send: Send, batch: Batch) -> psycopg.Error | None:
@@ -149,7 +155,6 @@ class Completer(Service):
 
     def _refused(self, lease: Lease, retry: Retry, error: psycopg.Error) -> None:
         """Retry for a while rather than repeat finished work. Then fail the job, or else leave it to recovery."""
-        now = monotonic()
         outcome = retry.outcome
         if _is_unreadable_value(error) and _steps(lease, outcome):
             if outcome.result is not None:
@@ -157,15 +162,13 @@ class Completer(Service):
             lease.progress = None
             retry.outcome = replace(outcome, result=None, traceback=None)
             return
-        if retry.refused_at is None:
-            retry.refused_at = now
-            note_refused(lease, error)
+        retry.refusals.record(error)
         if retry.is_last:
             del self._retries[lease]
             note_left([lease.row])
             self._leases.forget([lease])  # its heartbeat stops
-        elif now - retry.refused_at < REFUSED_SECONDS and not self._hurried.is_set():
-            retry.due_at = now + RETRY_SECONDS
+        elif not retry.refusals.is_exhausted:
+            retry.due_at = monotonic() + RETRY_SECONDS
         else:
             if outcome.verdict is Verdict.DONE:
                 outcome = failed(f"{type(error).__name__} while completing the job: {first_line(error)}")
@@ -225,14 +228,10 @@ class Completer(Service):
 
 def _steps(lease: Lease, outcome: Outcome) -> str:
     """Return what is stored with an outcome, as the members of a JSON object."""
-    members = []
-    if lease.progress is not None:
-        members.append(f'"progress":{lease.progress}')
-    if outcome.result is not None:
-        members.append(f'"result":{outcome.result}')
-    if outcome.traceback is not None:
-        members.append(f'"traceback":{json.dumps(outcome.traceback)}')
-    return ",".join(members)
+    if outcome is DONE and lease.progress is None:  # the usual case
+        return ""
+    steps = final_steps(lease.progress, outcome.result, outcome.traceback)
+    return ",".join(f'"{name}":{text}' for name, text in steps.items())
 
 
 def _steps_of(batch: Batch) -> str | None:

@@ -2,27 +2,29 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from inspect import isawaitable, iscoroutinefunction
-from time import monotonic
+from functools import partial
+from inspect import iscoroutinefunction
 from typing import Any, Final, TypeVar
 
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from jobrunner.client.completion import Completion
 from jobrunner.db.backoff import Backoff, OutageTracker, is_login_refused, is_transient
 from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries.worker import check_lease, finish_job, get_payload, get_step, save_step
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.db.shared import SharedSessions
 from jobrunner.errors import Cancelled, LeaseLost, PermanentError
-from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed, released, to_json
+from jobrunner.execution.completion import Completion
+from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed, released
+from jobrunner.execution.refusals import Refusals
+from jobrunner.execution.steps import UNAWAITED, Steps, encode_progress, final_steps
+from jobrunner.execution.transactions import JobChunk, require_no_transaction, require_thread
 from jobrunner.job import Job
 from jobrunner.logs import job_event, job_logger
 from jobrunner.worker.event_loop import EventLoop
@@ -31,21 +33,12 @@ from jobrunner.worker.reporter import note_late_error, note_refused
 
 T = TypeVar("T")
 
-RESERVED_STEPS: Final = ("progress", "result", "traceback")
-RETRY_SECONDS: Final = 0.5
-REFUSED_SECONDS: Final = 15.0  # shorter than the completer's limit, because the job keeps its worker and row locks
-
 ABORTED: Final = "the handler left its transaction aborted: it swallowed the error of an SQL statement"
 UNUSABLE: Final = "the connection of the job's transaction is closed or busy: its writes are lost"
 UNCOMMITTED: Final = "the last transaction of the handler was not committed: its writes are lost"
-UNAWAITED: Final = "a step was never awaited, so it did not run: write `await ctx.step(...)` in an async handler"
 LATE_RESULT: Final = (
     "the result was returned after the job had finished, and is lost: "
     "give it to chunk.finish() or ctx.finish(session, result)"
-)
-BLOCKING: Final = (
-    "the job's transaction would block the event loop: use it in a plain function, "
-    "and call that with `await asyncio.to_thread(function, ctx)`"
 )
 
 
@@ -61,22 +54,8 @@ class Runtime:
     stopped: threading.Event = field(default_factory=threading.Event)  # and the grace period is over
 
 
-@dataclass(slots=True)
-class JobChunk:
-    """One transaction of a handler that commits more than once; see `job.Chunk`."""
-
-    connection: psycopg.Connection[Any]
-    logger: logging.LoggerAdapter[logging.Logger]
-    finishes: bool = False
-    result: str | None = None
-
-    def finish(self, result: object = None) -> None:
-        self.result = encode_result(result, self.logger)
-        self.finishes = True
-
-
 class JobContext:
-    """Serves one run of one job. `job.Context` documents the methods that handlers call."""
+    """Serves one run of one job. `Context` documents the methods that handlers call."""
 
     def __init__(self, lease: Lease, session: Session, runtime: Runtime, ttl_seconds: float) -> None:
         self.has_used_connection = False  # if not, `settle` and `rollback` never block
@@ -89,9 +68,8 @@ class JobContext:
         self._finish_attempted = False  # with finish(): returning no longer suffices to complete the job
         self._closed = False
         self._login_error: str | None = None
-        self._steps: dict[str, int] = {}  # how often each has returned in this run
-        self._unawaited_steps = 0
-        self._refused_at: float | None = None
+        self._steps: Steps | None = None  # these two are created on demand, because most jobs need neither
+        self._refusals: Refusals | None = None
 
     # -- for the handler
 
@@ -127,24 +105,18 @@ class JobContext:
         lease = self._lease
         lease.finish_sent = False  # the application may have rolled back in order to try again
         self._require_no_transaction("finish()")
-        steps = self._final_steps(encode_result(result, self.logger))
-        completion = Completion(session, lease.key, steps, self._retry_seconds)
-        return completion.run(self._note_finish, may_block=not self._runtime.event_loop.is_current)
+        steps = final_steps(lease.progress, encode_result(result, self.logger))
+        completion = Completion(session, lease.key, steps, self._note_finish)
+        return completion.run(self._get_refusals(), may_block=not self._runtime.event_loop.is_current)
 
     def step(self, name: str, function: Callable[[], object]) -> Any:
-        if name in RESERVED_STEPS:
-            raise PermanentError(f"a step cannot be called {name!r}: that is where the runner keeps the {name}")
+        self._steps = self._steps or Steps(self.logger)
         if self._runtime.event_loop.is_current or iscoroutinefunction(function):
-            self._unawaited_steps += 1
-            return self._step_async(name, function)
-        stored = self._query(self._step_call(name))
-        if stored is None:
-            stored = to_json(function(), f"the value of step {name!r}")
-            self._query(self._step_call(name, stored))
-        return self._step_value(name, stored)
+            return self._steps.run_async(name, function, self._store_step_async)
+        return self._steps.run(name, function, self._store_step)
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
-        self._lease.progress = to_json({"done": done, "total": total, "note": note}, "the progress")
+        self._lease.progress = encode_progress(done, total, note)
 
     @property
     def cancelled(self) -> bool:
@@ -218,7 +190,7 @@ class JobContext:
         """Correct the handler's outcome with what only the context knows."""
         if self._login_error is not None and outcome.verdict is Verdict.FAILED:
             return released(self._login_error)
-        if self._unawaited_steps and outcome.verdict is Verdict.DONE:
+        if self._steps is not None and self._steps.unawaited and outcome.verdict is Verdict.DONE:
             return failed(UNAWAITED)
         if outcome.result is not None and (self._lease.finished or self._lease.finish_sent):
             note_late_error(self._lease.row, failed(LATE_RESULT))
@@ -251,21 +223,13 @@ class JobContext:
         self._finish_attempted = True
         self._lease.finish_sent = accepted
 
-    def _retry_seconds(self, error: Exception) -> float | None:
-        """Return the pause before a refused completion is tried again, or None to give up."""
-        if self._refused_at is None:
-            self._refused_at = monotonic()
-            note_refused(self._lease, error)
-        if self.stopping or self.cancelled or monotonic() - self._refused_at >= REFUSED_SECONDS:
-            return None
-        return RETRY_SECONDS
-
-    def _wait_after_refusal(self, error: psycopg.Error) -> bool:
-        """Pause before the completion is tried again. False if it is given up."""
-        seconds = self._retry_seconds(error)
-        if seconds is not None:
-            self._runtime.stopping.wait(seconds)
-        return seconds is not None
+    def _get_refusals(self) -> Refusals:
+        lease = self._lease
+        if self._refusals is None:
+            self._refusals = Refusals(
+                partial(note_refused, lease), self._runtime.stopping, lambda: lease.cancelled_at > 0
+            )
+        return self._refusals
 
     def _finish_chunk(self, result: str | None) -> None:
         """Commit the open transaction with the last progress, the result and the job's completion."""
@@ -275,12 +239,9 @@ class JobContext:
 
     def _commit_and_finish(self, result: str | None) -> None:
         key = self._lease.key
-        saves = [save_step(*key, name=name, value=value) for name, value in self._final_steps(result).items()]
-        self._session.commit_with_retries(saves, finish_job(*key), self._ttl_seconds, self._wait_after_refusal)
-
-    def _final_steps(self, result: str | None) -> dict[str, str]:
-        steps = {"progress": self._lease.progress, "result": result}
-        return {name: value for name, value in steps.items() if value is not None}
+        steps = final_steps(self._lease.progress, result)
+        saves = [save_step(*key, name=name, value=value) for name, value in steps.items()]
+        self._session.commit_with_retries(saves, finish_job(*key), self._ttl_seconds, self._get_refusals())
 
     def _commit_early(self) -> None:
         """Serve `connection.commit()`: commit only while the lease is valid, then begin a new transaction."""
@@ -289,28 +250,18 @@ class JobContext:
 
     # -- steps
 
-    async def _step_async(self, name: str, function: Callable[[], object]) -> Any:
-        self._unawaited_steps -= 1
-        stored = await self._query_async(self._step_call(name))
-        if stored is None:
-            value = function()
-            stored = to_json(await value if isawaitable(value) else value, f"the value of step {name!r}")
-            await self._query_async(self._step_call(name, stored))
-        return self._step_value(name, stored)
+    def _store_step(self, name: str, value: str | None) -> str | None:
+        return self._query(self._step_call(name, value))
 
-    def _step_call(self, name: str, value: str | None = None) -> Call[str | None]:
+    async def _store_step_async(self, name: str, value: str | None) -> str | None:
+        return await self._query_async(self._step_call(name, value))
+
+    def _step_call(self, name: str, value: str | None) -> Call[str | None]:
         """Return the call that saves a step or, without a value, reads it."""
         self._require_no_transaction("step()")
         if value is None:
             return get_step(*self._lease.key, name=name)
         return save_step(*self._lease.key, name=name, value=value)
-
-    def _step_value(self, name: str, stored: str) -> Any:
-        self._steps[name] = self._steps.get(name, 0) + 1
-        if self._steps[name] == 2:
-            remedy = "a repeated name returns the saved value without running; give each step its own name"
-            job_event(logging.WARNING, "step_repeated", self._lease.row, step=name, remedy=remedy)
-        return json.loads(stored)
 
     # -- connections
 
@@ -331,17 +282,13 @@ class JobContext:
 
     def _borrow_connection(self, what: str) -> None:
         self._require_no_transaction(what)
-        if self._runtime.event_loop.is_current:
-            raise RuntimeError(BLOCKING)
+        require_thread(is_on_event_loop=self._runtime.event_loop.is_current)
         self.has_used_connection = True
 
     def _require_no_transaction(self, what: str) -> None:
-        """Refuse a second transaction beside an open one, or after the one that finished the job."""
         self._require_running(what)
-        if self._connection is not None or self._in_chunk:
-            raise RuntimeError(f"{what} inside another transaction of the job: use one at a time")
-        if self._lease.finish_sent:
-            raise RuntimeError(f"{what} after the transaction that finished the job")
+        is_open = self._connection is not None or self._in_chunk
+        require_no_transaction(what, is_open=is_open, has_finished=self._lease.finish_sent)
         self.raise_if_cancelled()
 
     def _require_running(self, what: str) -> None:

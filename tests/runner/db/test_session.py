@@ -19,6 +19,7 @@ from jobrunner.db.queries.operator import stop_job
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.errors import LeaseLost
+from jobrunner.execution.refusals import Refusals
 from runnerkit import eventually, said
 
 Open = Callable[..., Session]
@@ -226,7 +227,9 @@ def test_session_commit_runs_its_calls_in_the_open_transaction(conn: Connection,
     row = claim_one(conn)
     session = opened()
     session.begin(10).execute("update mdm.aa_tenant set name = name")
-    session.commit_with_retries([], finish_job(job_id=job_id, lease_no=row["lease_no"]), 10, lambda error: False)
+    session.commit_with_retries(
+        [], finish_job(job_id=job_id, lease_no=row["lease_no"]), 10, Refusals(pytest.fail, threading.Event())
+    )
     assert job(conn, job_id)["status"] == "done"
 
 
@@ -257,7 +260,7 @@ def test_session_resets_the_state_that_a_handler_left(conn: Connection, opened: 
     if way == "handler commits":
         given.execute("commit")
     if way == "commit":
-        session.commit_with_retries([], ask("select 1"), 10, lambda error: False)
+        session.commit_with_retries([], ask("select 1"), 10, Refusals(pytest.fail, threading.Event()))
     else:
         session.rollback()
     after = session.connection()
@@ -348,7 +351,7 @@ def test_session_logs_server_warnings_but_not_notices(
 
     session.run(Call(SAY.format("warning"), nothing))
     session.begin(10).execute(SAY.format("warning").encode())
-    session.commit_with_retries([], Call(SAY.format("warning"), nothing), 10, lambda error: False)
+    session.commit_with_retries([], Call(SAY.format("warning"), nothing), 10, Refusals(pytest.fail, threading.Event()))
     line = {"session": "test", "sqlstate": "MJ999", "message": "no ink left", "detail": "two", "hint": "buy some"}
     assert said(lines, "server_warning") == [line] * 3
     assert {record.levelname for record in lines.records} == {"WARNING"}

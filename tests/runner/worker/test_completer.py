@@ -90,7 +90,7 @@ def test_outcome_that_is_refused_for_a_while_is_stored_later(claimed: Claimed, o
 
 
 def test_completion_that_stays_refused_fails_the_job(claimed: Claimed, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completer, "REFUSED_SECONDS", 0.1)
+    monkeypatch.setattr("jobrunner.execution.refusals.COMPLETER_SECONDS", 0.1)
     claimed.conn.execute(REFUSE.format(claimed.middle).encode())
     claimed.report(*[RESULT] * 5)
     assert statuses(claimed.conn) == {"done": 4, "pending": 1}

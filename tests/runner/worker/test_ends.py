@@ -384,7 +384,7 @@ def test_worker_leaves_to_recovery_what_the_database_refuses_to_end(
     fresh_dsn: str, connect: Any, lines: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, writes: bool
 ) -> None:
     """It names that job, takes it for no outage, and ends what stands beside it."""
-    monkeypatch.setattr("jobrunner.worker.context.REFUSED_SECONDS", 0.1)
+    monkeypatch.setattr("jobrunner.execution.refusals.TRANSACTION_SECONDS", 0.1)
     db = connect(dsn=fresh_dsn)
     make_kind(db, KIND)
     db.execute(REFUSAL)

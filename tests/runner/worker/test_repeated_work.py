@@ -13,8 +13,9 @@ from drivers import ASYNC, SYNC, by_asyncpg, by_psycopg
 from factories.jobs import Connection, call, enqueue, job, make_kind, status, value
 from handlers.held import Held
 from jobrunner.client.transaction import query
+from jobrunner.execution import refusals
 from jobrunner.job import Context, Job
-from jobrunner.worker import context, watchdog
+from jobrunner.worker import watchdog
 from runnerkit import drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version
@@ -54,8 +55,8 @@ def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
     end: str,
     in_chunk: bool,
 ) -> None:
-    monkeypatch.setattr(context, "RETRY_SECONDS", 0.02)
-    monkeypatch.setattr(context, "REFUSED_SECONDS", 3600)
+    monkeypatch.setattr(refusals, "PAUSE_SECONDS", 0.02)
+    monkeypatch.setattr(refusals, "TRANSACTION_SECONDS", 3600)
     db = connect(dsn=fresh_dsn)
     make_kind(db, KIND, base_delay="1 hour")
     job_id = enqueue(db, KIND)
@@ -75,7 +76,7 @@ def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
         if then == "accepted":
             db.execute("drop trigger refuse on mdm.aa_audit_log")
         elif then == "time is up":
-            monkeypatch.setattr(context, "REFUSED_SECONDS", 0)
+            monkeypatch.setattr(refusals, "TRANSACTION_SECONDS", 0)
         elif then == "shutdown":
             served.signal()
         else:
@@ -92,8 +93,8 @@ def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
 @pytest.fixture
 def refusing(fresh_dsn, connect, monkeypatch):
     """A database that refuses to complete its one job. The application's login has only direct grants."""
-    monkeypatch.setattr(context, "RETRY_SECONDS", 0.02)
-    monkeypatch.setattr(context, "REFUSED_SECONDS", 3600)
+    monkeypatch.setattr(refusals, "PAUSE_SECONDS", 0.02)
+    monkeypatch.setattr(refusals, "TRANSACTION_SECONDS", 3600)
     db = connect(dsn=fresh_dsn)
     make_kind(db, KIND, base_delay="1 hour")
     enqueue(db, KIND)
@@ -140,7 +141,7 @@ def test_refused_finish_is_given_up(refusing, fresh_dsn, monkeypatch, opened, th
     with serving(fresh_dsn, {KIND: finishing(opened, fresh_dsn)}) as served:
         eventually(lambda: value(refusing, "select last_value from public.refusals") > 2)
         if then == "time is up":
-            monkeypatch.setattr(context, "REFUSED_SECONDS", 0)
+            monkeypatch.setattr(refusals, "TRANSACTION_SECONDS", 0)
         elif then == "shutdown":
             served.signal()
         else:
@@ -201,7 +202,7 @@ def test_finish_in_a_pipeline_needs_a_transaction(conn, dsn, style):
 def test_swallowed_error_of_finish_does_not_complete_the_job_without_its_writes(
     refusing, fresh_dsn, monkeypatch, written
 ):
-    monkeypatch.setattr(context, "REFUSED_SECONDS", 0)
+    monkeypatch.setattr(refusals, "TRANSACTION_SECONDS", 0)
 
     def handler(job, ctx):
         with by_psycopg(fresh_dsn) as session, suppress(psycopg.Error):

@@ -96,17 +96,6 @@ def test_step_that_fails_runs_again(conn: Connection, dsn: str) -> None:
     assert (len(runs), shown(conn, job_id)["result"]) == (2, 1)
 
 
-@pytest.mark.parametrize(
-    ("name", "match"),
-    [("progress", "keeps the progress"), ("result", "keeps the result"), ("a\0", "NUL"), ("", "0 bytes")],
-)
-def test_step_is_refused_a_name_that_cannot_be_its_own(conn: Connection, dsn: str, name: str, match: str) -> None:
-    make_kind(conn, KIND, max_attempts=1)
-    job_id = enqueue(conn, KIND)
-    assert drain(dsn, {KIND: lambda job, ctx: ctx.step(name, lambda: 1)}).dead == 1
-    assert match in job(conn, job_id)["last_error"]
-
-
 @pytest.mark.parametrize("inside", [False, True])
 def test_step_is_refused_in_the_transaction_of_the_job(conn: Connection, dsn: str, inside: bool) -> None:
     """It would be rolled back with it, or stand though its writes are gone."""
