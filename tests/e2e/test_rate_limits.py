@@ -106,8 +106,8 @@ def test_zero_rate_holds_back_jobs_after_the_burst_and_is_explained(conn: Connec
     assert code == 0
     assert "released 4" in out.splitlines()[-1], "the burst passes, the rest waits"
     assert sorted(job(conn, each)["status"] for each in jobs) == ["done"] + ["pending"] * 4
-    reasons = conn.execute("select reason from mdm.explain_job(%s)", (jobs[-1],)).fetchall()
-    assert reasons, "nothing explains why it waits"
+    explained = conn.execute("select * from mdm.explain_job(%s)", (jobs[-1],)).fetchall()
+    assert "rate limit" in str(explained)
 
 
 @pytest.mark.parametrize("way", ["option", "environment"])

@@ -1,4 +1,4 @@
-"""Journeys of a real `jobrunner` process: it drains, is killed, is told to stop, loses its server, and meets poison."""
+"""A real `jobrunner` process: draining, kills, shutdown, server outages and poison jobs."""
 
 from __future__ import annotations
 
@@ -34,7 +34,8 @@ from factories.jobs import (
 )
 from handlers.basic import TABLE
 from jobrunner import schema
-from runnerkit import COMMAND, INT, KILL, PATH, TERM, cpu_seconds, eventually, jobrunner, options, rss_mib, run
+from procfs import proc_path, rss_mib
+from runnerkit import COMMAND, INT, KILL, PATH, TERM, eventually, jobrunner, options, run
 from watched import SESSIONS, looked, sessions
 
 pytestmark = pytest.mark.any_version
@@ -264,7 +265,9 @@ def test_terminated_sessions_lose_no_worker_and_no_job(db: Connection, fresh_dsn
     assert effects(db, "start") == dict.fromkeys(jobs, 1)
 
 
-def test_idle_runner_asks_at_most_one_and_a_half_queries_a_second(own_server: Server, connect: Connect) -> None:
+def test_idle_runner_asks_at_most_one_and_a_half_queries_a_second(
+    own_server: Server, connect: Connect, calls: Any
+) -> None:
     db = migrated(own_server, connect)
     db.execute("alter system set log_statement = 'all'")
     db.execute("alter system set log_line_prefix = '%a|'")
@@ -275,19 +278,21 @@ def test_idle_runner_asks_at_most_one_and_a_half_queries_a_second(own_server: Se
     def statements() -> int:
         return len(re.findall(r"jobrunner [^|]*\|LOG:  (?:statement|execute)", log.read_text(errors="replace")))
 
-    with jobrunner(own_server.dsn(), *options(["noop"])) as command:
+    with jobrunner(own_server.dsn(), *options(["noop"]), **calls.environ) as command:
         looked(db)
-        wait(3)
+        looked(db)  # by now the statements of its start are over
         began = monotonic()
-        before, cpu = statements(), cpu_seconds(command.pid)
-        wait(10)
-        asked, burnt = statements() - before, cpu_seconds(command.pid) - cpu
+        before = statements()
+        with calls.no_spinning():
+            wait(10)
+        eventually(lambda: statements() - before >= 5)
+        asked = statements() - before
         seconds = monotonic() - began
         opened = sessions(db)
         command.signal(TERM)
         assert command.end() == 0
-    assert 5 <= asked <= 1.5 * seconds, f"{asked} statements in {seconds:.1f} s"
-    assert burnt < 0.5, f"{burnt} s of CPU in 10 s"
+    # A slow machine only stretches the time, and so lowers the rate.
+    assert asked <= 1.5 * seconds, f"{asked} statements in {seconds:.1f} s"
     assert opened <= 4 + 2
 
 
@@ -298,14 +303,14 @@ def test_memory_and_threads_do_not_grow_with_the_number_of_jobs(db: Connection, 
         db.execute(fill, (2000,))
         db.execute(fail, (200,))
         eventually(lambda: statuses(db) == {"done": 2000, "dlq": 200}, seconds=180)
-        before, threads = rss_mib(command.pid), os.listdir(f"/proc/{command.pid}/task")
-        files = len(os.listdir(f"/proc/{command.pid}/fd"))
+        before, threads = rss_mib(command.pid), os.listdir(proc_path(command.pid, "task"))
+        files = len(os.listdir(proc_path(command.pid, "fd")))
         db.execute(fill, (18_000,))
         db.execute(fail, (1000,))
         eventually(lambda: statuses(db) == {"done": 20_000, "dlq": 1200}, seconds=300)
         assert rss_mib(command.pid) - before < 10
-        assert os.listdir(f"/proc/{command.pid}/task") == threads
-        eventually(lambda: len(os.listdir(f"/proc/{command.pid}/fd")) <= files)  # maintenance connects for a moment
+        assert os.listdir(proc_path(command.pid, "task")) == threads
+        eventually(lambda: len(os.listdir(proc_path(command.pid, "fd"))) <= files)  # maintenance connects for a moment
         command.signal(TERM)
         assert command.end() == 0
 
@@ -364,14 +369,16 @@ def test_running_jobs_survive_a_server_restart(restartable: tuple[Server, Connec
         assert "Traceback" not in command.log
 
 
-def test_runner_waits_out_an_outage_without_flooding_the_log(restartable: tuple[Server, Connection]) -> None:
+def test_runner_waits_out_an_outage_without_flooding_the_log(
+    restartable: tuple[Server, Connection], calls: Any
+) -> None:
     server, db = restartable
-    with jobrunner(server.dsn(), *options(["noop"], "--grace", "600")) as command:
+    with jobrunner(server.dsn(), *options(["noop"], "--grace", "600"), **calls.environ) as command:
         ready(db)
         stop_server(server, "fast")
-        lines, cpu = len(command.log.splitlines()), cpu_seconds(command.pid)
-        wait(3)
-        assert cpu_seconds(command.pid) - cpu < 0.5
+        lines = len(command.log.splitlines())
+        with calls.no_spinning():
+            wait(3)
         assert len(command.log.splitlines()) - lines < 15
         with again(server) as db:
             job_id = enqueue(db, "noop")
@@ -422,9 +429,9 @@ def test_runner_exits_although_its_backends_are_frozen(restartable: tuple[Server
                 os.kill(pid, signal.SIGCONT)
 
 
-def test_runner_waits_until_a_read_only_server_is_writable(restartable: tuple[Server, Connection]) -> None:
+def test_runner_waits_until_a_read_only_server_is_writable(restartable: tuple[Server, Connection], calls: Any) -> None:
     server, db = restartable
-    with jobrunner(server.dsn(), *options(["noop"])) as command:
+    with jobrunner(server.dsn(), *options(["noop"]), **calls.environ) as command:
         ready(db)
         db.execute("alter system set default_transaction_read_only = on")
         db.execute("select pg_reload_conf()")
@@ -432,9 +439,8 @@ def test_runner_waits_until_a_read_only_server_is_writable(restartable: tuple[Se
         job_id = enqueue(db, "noop")
         [line] = eventually(lambda: command.events("database_lost"))
         assert "sqlstate=25006" in line
-        cpu = cpu_seconds(command.pid)
-        wait(3)
-        assert cpu_seconds(command.pid) - cpu < 0.3
+        with calls.no_spinning():
+            wait(3)
         db.execute("alter system reset default_transaction_read_only")
         db.execute("select pg_reload_conf()")
         eventually(lambda: status(db, job_id) == "done")

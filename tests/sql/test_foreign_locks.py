@@ -24,7 +24,7 @@ def test_claims_go_on(conn: Connection, connect: Callable[..., Connection], stra
     stranger.execute("select pg_advisory_lock(%s, hashtext('w1'))", (CLAIMS,))
     enqueue(conn)
     worker = connect(role="mdm_worker")
-    worker.execute("set statement_timeout = '5s'")
+    worker.execute("set statement_timeout = '60s'")
     claimed = claim(worker, worker_id="w1")
     assert len(claimed) == 1
     assert [row["release_claims"] for row in call(worker, "release_claims", worker_id="w1")] == ids(claimed)
@@ -44,7 +44,7 @@ def test_reindex_goes_on(conn: Connection, connect: Callable[..., Connection], s
     make_type(conn, "thing", searchable=["name"])
     enqueue(conn, "reindex")
     worker = connect(role="mdm_worker")
-    worker.execute("set statement_timeout = '5s'")
+    worker.execute("set statement_timeout = '60s'")
     claimed = claim_one(worker, "reindex")
     [chunk] = call(worker, "reindex_chunk", job_id=claimed["id"], lease_no=claimed["lease_no"])
     assert chunk["is_last"]

@@ -160,7 +160,9 @@ class Command:
 
 
 def _text(file: Any) -> str:
-    return Path(f"/proc/self/fd/{file.fileno()}").read_text(encoding="utf-8", errors="replace")
+    """Read the whole file without moving the offset, which the writing process shares."""
+    written = os.pread(file.fileno(), os.fstat(file.fileno()).st_size, 0)
+    return written.decode(errors="replace").replace("\r\n", "\n")
 
 
 @contextmanager
@@ -197,17 +199,6 @@ def faults(log: str) -> str:
     """What a log says from the first fault of the runner itself on; the tracebacks of handlers are indented."""
     found = re.search(r"^(Traceback|\S+ \w+ thread_died)", log, re.MULTILINE)
     return log[max(0, found.start() - 200) :][:3000] if found else ""
-
-
-def cpu_seconds(pid: int) -> float:
-    """User and system time of a process."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def rss_mib(pid: int) -> float:
-    """Resident memory of a process."""
-    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
 def options(kinds: Sequence[str], *more: str) -> list[str]:

@@ -10,7 +10,7 @@ import pytest
 
 from jobrunner.db import backoff as module
 from jobrunner.db.backoff import TRUSTED_SECONDS, Backoff, OutageTracker, is_transient
-from runnerkit import said
+from runnerkit import eventually, said
 
 pytestmark = pytest.mark.any_version
 
@@ -39,11 +39,18 @@ def test_backoff_resets_after_a_success() -> None:
     assert waiting.seconds_after(psycopg.OperationalError()) == pytest.approx(0.1)
 
 
-def test_backoff_pause_ends_when_the_event_is_set() -> None:
+def test_backoff_pause_ends_when_the_event_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "FIRST_PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(module, "LONGEST_PAUSE_SECONDS", 3600)
     waiting, stop = backoff(), threading.Event()
+    thread = threading.Thread(target=waiting.wait, args=(psycopg.OperationalError(), stop), daemon=True)
+    thread.start()
+    eventually(lambda: waiting.failing)
+    thread.join(0.05)
+    assert thread.is_alive(), "it did not pause"
     stop.set()
-    for _ in range(20):
-        waiting.wait(psycopg.OperationalError(), stop)  # 17 seconds, were it not for the event
+    thread.join(60)
+    assert not thread.is_alive()
 
 
 def test_outage_is_logged_once_for_all_threads(lines: pytest.LogCaptureFixture) -> None:

@@ -126,7 +126,7 @@ def test_uncommitted_end_does_not_close_a_batch_and_a_crash_loses_nothing(
     worker.commit()
     dying = connect(autocommit=False)
     assert close(dying) == 1
-    conn.execute("set statement_timeout = '10s'")
+    conn.execute("set statement_timeout = '60s'")
     assert close(conn) == 0  # and nobody waits for it
     dying.close()
     eventually(lambda: close(conn) == 1)

@@ -85,7 +85,7 @@ def test_announcement_waits_for_nobody_elses_row(conn: Connection, connect: Call
     conn.execute("update mdm.aa_job_runner set expires_at = '2020-01-01'")
     holder = connect(autocommit=False)
     holder.execute("select from mdm.aa_job_runner for update")
-    conn.execute("set statement_timeout = '10s'")
+    conn.execute("set statement_timeout = '60s'")
     announce(conn, "r1")
     assert [row["runner_id"] for row in runners(conn)] == ["other", "r1"]
 

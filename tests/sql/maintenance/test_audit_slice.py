@@ -8,23 +8,25 @@ import pytest
 
 from factories.jobs import Connection, make_job, make_kind, rows, value
 
+NOW = datetime(2020, 1, 1, tzinfo=UTC)  # all times are relative to this, not to the clock
+
 
 def audit_slice(conn: Connection, jobs: int = 10_000, entries: int = 50_000) -> tuple[float | None, int]:
-    """Ask for the last hour; how many seconds ago it begins (None = never), and how far its audit ids go back."""
+    """Ask for the last hour. Return how many seconds ago the slice begins (None if empty), and its span of ids."""
     query = """
-        select extract(epoch from clock_timestamp() - nullif(s.o_since, 'infinity')) as seconds,
+        select extract(epoch from %s - nullif(s.o_since, 'infinity')) as seconds,
           (select max(a.id) from mdm.aa_audit_log a) - s.o_entry as ids
         from mdm._audit_slice(%s, %s, %s) s
     """
-    [found] = rows(conn, query, datetime.now(UTC) - timedelta(hours=1), jobs, entries)
+    [found] = rows(conn, query, NOW, NOW - timedelta(hours=1), jobs, entries)
     return found["seconds"], found["ids"]
 
 
 def write_audit(conn: Connection, rows: int, seconds_ago: float, object_type: str = "job") -> None:
     conn.execute(
         "insert into mdm.aa_audit_log (action, object_type, occurred_at)"
-        " select 'job_enqueued', %s, clock_timestamp() - make_interval(secs => %s) from generate_series(1, %s)",
-        (object_type, seconds_ago, rows),
+        " select 'job_enqueued', %s, %s from generate_series(1, %s)",
+        (object_type, NOW - timedelta(seconds=seconds_ago), rows),
     )
 
 
@@ -36,7 +38,7 @@ def seconds_of(conn: Connection, **bounds: int) -> float:
 
 def test_audit_slice_is_what_was_asked_for_where_all_audit_rows_are_in_it(conn: Connection) -> None:
     write_audit(conn, 10, 1800)
-    assert 3600 <= seconds_of(conn, entries=10) < 3660
+    assert seconds_of(conn, entries=10) == 3600
     assert audit_slice(conn, entries=10)[1] == 9
 
 
@@ -45,8 +47,8 @@ def test_audit_slice_begins_five_seconds_after_its_first_rows(conn: Connection) 
     write_audit(conn, 50, 4000, "other")
     write_audit(conn, 1000, 1800)
     write_audit(conn, 150, 60)
-    assert 1794 < seconds_of(conn, entries=1200) < 1800, "other rows tell no time"
-    assert 54 < seconds_of(conn, entries=140) < 60
+    assert seconds_of(conn, entries=1200) == 1795, "rows of other object types are ignored"
+    assert seconds_of(conn, entries=140) == 55
 
 
 def test_audit_slice_is_nothing_where_too_much_is_written(conn: Connection) -> None:
@@ -54,7 +56,7 @@ def test_audit_slice_is_nothing_where_too_much_is_written(conn: Connection) -> N
     write_audit(conn, 10, 1800, "other")
     assert audit_slice(conn, entries=10)[0] is None, "nothing of ours in reach"
     write_audit(conn, 10, -60)
-    assert seconds_of(conn, entries=10) < 0
+    assert seconds_of(conn, entries=10) == -65
 
 
 @pytest.mark.parametrize("state", ["done", "dlq", "failed"])
@@ -63,11 +65,12 @@ def test_audit_slice_leaves_each_kind_its_newest_jobs(conn: Connection, state: s
     for _ in range(5):
         make_job(conn, state)
     conn.execute(
-        "update mdm.aa_job j set completed_at = clock_timestamp() - r.place * interval '1 minute'"
-        " from (select id, row_number() over (order by id) as place from mdm.aa_job) r where r.id = j.id"
+        "update mdm.aa_job j set completed_at = %s - r.place * interval '1 minute'"
+        " from (select id, row_number() over (order by id) as place from mdm.aa_job) r where r.id = j.id",
+        (NOW,),
     )
-    assert 180 <= seconds_of(conn, jobs=2 * kinds) < 200
-    assert 3600 <= seconds_of(conn, jobs=5 * kinds) < 3660
+    assert seconds_of(conn, jobs=2 * kinds) == 180
+    assert seconds_of(conn, jobs=5 * kinds) == 3600
     make_kind(conn, "reindex", audit_level="exceptions")
     assert (seconds_of(conn, jobs=2 * kinds) >= 3600) is (state == "done"), "these leave no audit row"
 

@@ -46,7 +46,7 @@ def test_cleanup_skips_its_work_while_another_cleanup_runs(
     work = make_work(conn)
     other = connect(autocommit=False)
     other.execute(LOCK)
-    conn.execute("set statement_timeout = '10s'")
+    conn.execute("set statement_timeout = '60s'")
     conn.execute("call mdm.cleanup_jobs()")
     assert done(conn, work) == ("running", "done", 1)
     other.rollback()

@@ -13,8 +13,6 @@ from factories.jobs import (
     audit,
     call,
     fail,
-    finish,
-    ids,
     job,
     make_job,
     make_kind,
@@ -152,11 +150,11 @@ def test_purge_refuses_a_limit_out_of_range(conn: Connection, limit: int) -> Non
 
 
 def test_purge_treats_a_null_limit_as_the_default(conn: Connection) -> None:
-    claimed = [make_job(conn, "running") for _ in range(3)]
-    for row in claimed:
-        finish(conn, row)
-    set_back(conn, *ids(claimed))
-    assert purge(conn, limit=None) == 3
+    conn.execute(
+        "insert into mdm.aa_job (job_kind, priority, max_attempts, status, completed_at)"
+        " select 'reindex', 1, 1, 'done', '2020-01-01' from generate_series(1, 1001)"
+    )
+    assert purge(conn, limit=None) == 1000
 
 
 def test_concurrent_purges_do_not_delete_a_job_twice(conn: Connection, connect: Callable[..., Connection]) -> None:

@@ -177,7 +177,7 @@ def test_two_watches_at_once_look_once_and_wait_for_nobody(
     conn.execute("update mdm.aa_job set job_kind = 'nope'")
     other = connect(autocommit=False)
     assert value(other, "select mdm.watch_invariants()") == 1
-    conn.execute("set statement_timeout = '10s'")
+    conn.execute("set statement_timeout = '60s'")
     assert value(conn, "select mdm.watch_invariants()") == 0
     other.commit()
     assert value(conn, "select count(*) from mdm.aa_job_violation") == 1

@@ -147,9 +147,9 @@ def test_recording_maintenance_does_not_wait_for_another_session(
 def test_views_are_readable_by_monitoring_roles(
     conn: Connection, connect: Callable[..., Connection], view: str, role: str
 ) -> None:
-    make_job(conn, "running")
-    watcher = connect(role=role)
-    watcher.execute(f"select * from mdm.{view}".encode())
+    age(conn, make_job(conn, "running")["id"])
+    query = f"select * from mdm.{view}".encode()
+    assert len(connect(role=role).execute(query).fetchall()) == len(conn.execute(query).fetchall()) > 0
 
 
 @pytest.mark.slow

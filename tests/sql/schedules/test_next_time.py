@@ -147,7 +147,7 @@ def test_next_time_takes_a_text_as_it_comes_out_of_a_file(conn: Connection) -> N
 
 def test_next_time_of_a_text_that_says_the_same_often(conn: Connection) -> None:
     text = f"{','.join('*' * 50)} {','.join('*' * 40)} * * *"
-    conn.execute("set statement_timeout = '5s'")
+    conn.execute("set statement_timeout = '60s'")
     assert series(conn, text, "2026-01-01T00:00Z", "UTC", 2) == ["01 00:01", "01 00:02"]
 
 

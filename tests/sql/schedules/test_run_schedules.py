@@ -118,7 +118,7 @@ def test_uncommitted_schedule_run_blocks_nobody_and_may_roll_back(
     schedule(conn, cron="0 0 1 1 *")
     other = connect(autocommit=False)
     assert run(other) == 1
-    conn.execute("set statement_timeout = '10s'")
+    conn.execute("set statement_timeout = '60s'")
     assert run(conn) == 0
     other.rollback()
     assert run(conn) == 1

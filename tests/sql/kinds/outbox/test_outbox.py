@@ -277,11 +277,12 @@ def test_record_deliveries_backs_off_and_gives_up(conn: Connection, tenant: UUID
         before = value(conn, "select clock_timestamp()")
         store(conn, claimed, taken, 500, "HTTP 500: no")
         [row] = deliveries(conn)
-        waits.append(row["available_at"] - before)
+        waits.append((row["available_at"] - value(conn, "select clock_timestamp()"), row["available_at"] - before))
         assert take(conn, claimed) == []
         all_due(conn)
-    assert timedelta(seconds=10) <= waits[0] < timedelta(seconds=19)
-    assert timedelta(seconds=20) <= waits[1] < timedelta(seconds=39)
+    for (least, most), seconds in zip(waits[:2], (10, 20), strict=True):
+        assert most >= timedelta(seconds=seconds)
+        assert least <= timedelta(seconds=seconds * 1.1)  # with jitter
     assert (states(conn), undispatched(conn)) == (["dlq"], 0)
     [dead] = rows(conn, "select * from mdm.v_webhook_dlq")
     assert (dead["attempts"], dead["response_status"], dead["last_error"]) == (3, 500, "HTTP 500: no")

@@ -76,7 +76,9 @@ def test_build_uses_the_operators_of_postgresql(fresh_dsn: str, connect: Callabl
     assert "trap" not in made.lower()
 
 
-def test_everybody_else_is_free(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_other_roles_and_temporary_tables_are_not_restricted(
+    fresh_dsn: str, connect: Callable[..., Connection]
+) -> None:
     owner = connect(dsn=fresh_dsn)
     owner.execute("set role mdm_entity_owner; create index mine on mdm.ddm_entity (created_at); reset role")
     connect(dsn=fresh_dsn, role="mdm_worker").execute("create temporary table mine (a int); create index on mine (a)")
