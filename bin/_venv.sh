@@ -46,7 +46,7 @@ install_venv() {
   echo "installing into .venv (first time, or pyproject.toml changed) ..." >&2
   "$py" -m pip install -qq --disable-pip-version-check --no-input -e "$root[$extras]" ||
     die "pip install failed: see above; is a package index reachable?"
-  { venv_mark; printf '%s\n' "${extras//,/$'\n'}" | sort -u; } >"$stamp"
+  { venv_mark; printf '%s\n' "$extras" | tr ',' '\n' | sort -u; } >"$stamp"
 }
 
 ensure_venv() {

@@ -13,6 +13,7 @@ import pytest
 from devkit import devserver
 from devkit.devserver import Server
 from devkit.leftovers import identity, prefix, sweep
+from procfs import require_proc
 from runnerkit import PATH, eventually
 
 pytestmark = pytest.mark.any_version
@@ -27,6 +28,11 @@ child = subprocess.Popen(["sleep", "60"])
 print(devserver.start(make_base()).base, child.pid, flush=True)
 sys.stdin.read()
 """
+
+
+@pytest.fixture(autouse=True)
+def needs_proc() -> None:
+    require_proc()
 
 
 @pytest.fixture

@@ -16,6 +16,7 @@ from psycopg.conninfo import conninfo_to_dict
 from devkit import devbinaries, devdb, devserver
 from devkit.devserver import DevServerError, Server
 from jobrunner.db.dsn import resolve_dsn
+from procfs import require_proc
 from servers.cluster import ROOT, make_base
 
 # What does not depend on which server it is: the other leg starts servers enough.
@@ -61,6 +62,7 @@ def test_start_keeps_the_data_and_forgets_earlier_options(base: Path) -> None:
 
 @any_server
 def test_start_after_a_crash_whose_pid_another_program_has_now(base: Path) -> None:
+    require_proc()
     server = devserver.start(base)
     pid_file = server.data / "postmaster.pid"
     content = pid_file.read_text().splitlines()

@@ -8,13 +8,14 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from time import monotonic, sleep
 
 import httpx
 import pytest
 
+from procfs import is_running
+from runnerkit import eventually
 from servers.cluster import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
@@ -47,13 +48,6 @@ def server_is_up(tree: Path) -> bool:
     return call(tree, "bin/dev-db", "url").returncode == 0
 
 
-def wait_for(condition: Callable[[], bool], seconds: float = 60) -> None:
-    deadline = monotonic() + seconds
-    while not condition():
-        assert monotonic() < deadline, "it did not happen in time"
-        sleep(0.1)
-
-
 def sums(said: str) -> list[int]:
     """Return the sums of registered, rebuilt, changed and right rows."""
     found = re.search(r"^ +all +([\d,]+) +([\d,]+) +([\d,]+) +([\d,]+) ", said, re.MULTILINE)
@@ -80,24 +74,20 @@ def test_demo_runs_twice_and_keep_leaves_it_running(tree: Path) -> None:
 
 
 def look_around(tree: Path, said: str) -> None:
-    """Do what --keep proposes: the desk, psql, a job for the runner, the end."""
+    """Do what --keep proposes: the dashboard, psql, a job for the runner, the end."""
     psql = next(line for line in said.splitlines() if "psql '" in line).strip()
     ask = next(line for line in said.splitlines() if "request_reindex" in line).strip()
-    desk = next(line for line in said.splitlines() if "http://" in line).strip()
+    dashboard = next(line for line in said.splitlines() if "http://" in line).strip()
     pids = [int(pid) for pid in re.search(r"kill (\d+ \d+);", said)[1].split()]  # type: ignore[index] # None fails as it should
     try:
-        assert httpx.post(f"{desk}/login", data={"user": "anna"}, headers={"origin": desk}).status_code == 303
+        assert httpx.post(f"{dashboard}/login", data={"user": "anna"}, headers={"origin": dashboard}).status_code == 303
         job_id = call(tree, "sh", "-c", f'{psql} -XAtc "$0"', ask).stdout.strip()
         query = f"select status from mdm.get_job({job_id})"
-        wait_for(lambda: call(tree, "sh", "-c", f'{psql} -XAtc "$0"', query).stdout.strip() == "done")
+        eventually(lambda: call(tree, "sh", "-c", f'{psql} -XAtc "$0"', query).stdout.strip() == "done")
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGTERM)
-    wait_for(lambda: not any(is_running(pid) for pid in pids))
-
-
-def is_running(pid: int) -> bool:
-    return Path(f"/proc/{pid}").exists() and Path(f"/proc/{pid}/stat").read_text().split()[2] != "Z"
+    eventually(lambda: not any(is_running(pid) for pid in pids))
 
 
 @pytest.mark.parametrize("arguments", [["--bogus"], ["--all", "--keep", "x"], ["x"], [""]])

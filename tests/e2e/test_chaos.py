@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from chaos.world import PATHS
+from procfs import require_proc
 
 
 def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -36,6 +37,8 @@ def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
     ids="-".join,
 )
 def test_chaos_loses_nothing(chapters: tuple[str, ...]) -> None:
+    if {"supervisor", "patroni"} & set(chapters):
+        require_proc()
     done = chaos("--quick", *chapters)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "NOTHING LOST" in done.stdout

@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 from factories.jobs import Connection, age, enqueue, job, make_kind, recover, status, value, violations
+from procfs import proc_path
 from runnerkit import TERM, Command, eventually, faults, jobrunner
 from watched import sessions
 
@@ -60,8 +61,7 @@ def arguments(*more: str) -> tuple[str, ...]:
 
 def bound(command: Command) -> None:
     """Let the process have so much address space more than it has now."""
-    with open(f"/proc/{command.pid}/statm") as statm:
-        pages = int(statm.read().split()[0])
+    pages = int(proc_path(command.pid, "statm").read_text().split()[0])
     limit = pages * resource.getpagesize() + MEMORY_BYTES
     resource.prlimit(command.pid, resource.RLIMIT_AS, (limit, limit))
 
@@ -159,7 +159,7 @@ def test_job_that_blocks_signals_does_not_prevent_shutdown(
 
 
 def test_more_hung_jobs_than_workers_end_the_process_and_go_to_the_dlq(db: Connection, fresh_dsn: str) -> None:
-    """Design 4: with more stuck threads than workers the process exits (70); good jobs are done by the next one."""
+    """With more stuck threads than workers the process exits (70); good jobs are done by the next one."""
     hanging = [enqueue(db, "poison", {"harm": "hangs"}) for _ in range(4)]
     good = [enqueue(db, "poison") for _ in range(5)]
     codes = []

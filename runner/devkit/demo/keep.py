@@ -46,6 +46,12 @@ def keep_desk(dsn: str, directory: Path) -> tuple[int, str] | None:
     return None if pid is None else (pid, f"http://{address()}")
 
 
+def _command_line(pid: int) -> bytes:
+    if Path("/proc/self").exists():  # small Linux images have no ps
+        return Path(f"/proc/{pid}/cmdline").read_bytes()
+    return subprocess.run(["ps", "-ww", "-o", "command=", "-p", str(pid)], capture_output=True, check=False).stdout
+
+
 def _keep(
     name: str, arguments: Sequence[str], settings: Mapping[str, str], directory: Path, is_up: Callable[[int], bool]
 ) -> int | None:
@@ -53,7 +59,7 @@ def _keep(
     pid_file = directory / f"{name}.pid"
     try:
         pid = int(pid_file.read_text())
-        if b"jobrunner" in Path(f"/proc/{pid}/cmdline").read_bytes():
+        if b"jobrunner" in _command_line(pid):
             return pid
     except (OSError, ValueError):
         pass

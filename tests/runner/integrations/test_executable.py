@@ -15,6 +15,7 @@ import pytest
 from factories.jobs import Connection, call, enqueue, job, make_kind, status, value
 from jobrunner.integrations import executable
 from jobrunner.integrations.executable import program
+from procfs import is_running
 from runnerkit import KILL, TERM, drain, eventually, jobrunner, run, said, serving
 
 pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
@@ -25,14 +26,6 @@ KIND = "resize"
 def shell(script: str, *arguments: object) -> Any:
     """A handler that runs a script; its arguments are $0, $1 ..."""
     return program(["sh", "-c", script, *map(str, arguments)])
-
-
-def lives(pid: str) -> bool:
-    """Whether a process is there, and no zombie."""
-    try:
-        return Path(f"/proc/{pid.strip()}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 def test_program_gets_the_job_on_stdin(conn: Connection, dsn: str, tmp_path: Path) -> None:
@@ -125,7 +118,7 @@ def test_program_is_stopped_with_its_job(conn: Connection, dsn: str, place: Path
         eventually(lambda: pid.exists() and pid.read_text())
         call(conn, "stop_job", job_id=job_id)
         eventually(lambda: place.exists() and "stopped" in place.read_text())
-        eventually(lambda: not lives(pid.read_text()))
+        eventually(lambda: not is_running(pid.read_text()))
     assert status(conn, job_id) == "failed"
 
 
@@ -134,7 +127,7 @@ def test_program_does_not_outlive_the_runner_that_ends(conn: Connection, dsn: st
     job_id = enqueue(conn, KIND)
     with serving(dsn, {KIND: shell(HANGS, place)}, grace_seconds=0.1):
         eventually(lambda: pid.exists() and pid.read_text())
-    eventually(lambda: not lives(pid.read_text()))
+    eventually(lambda: not is_running(pid.read_text()))
     assert "stopped" in place.read_text()
     assert (status(conn, job_id), value(conn, "select attempts from mdm.aa_job")) == ("pending", 0)
 
@@ -147,9 +140,9 @@ def test_program_does_not_outlive_the_runner_that_is_killed(conn: Connection, ds
     enqueue(conn, KIND)
     with jobrunner(dsn, "--exec", f"{KIND}=sh -c 'sh {script} | cat'", "--kinds", KIND) as command:
         eventually(lambda: pid.exists() and pid.read_text())
-        assert lives(pid.read_text())
+        assert is_running(pid.read_text())
         command.signal(KILL)
-        eventually(lambda: not lives(pid.read_text()))
+        eventually(lambda: not is_running(pid.read_text()))
 
 
 @pytest.mark.slow
@@ -159,9 +152,9 @@ def test_guard_finds_the_program_if_the_runner_dies_before_naming_it():
     with open(reader) as stderr, open(writer, "w"), executable._guard(writer) as guard:
         with subprocess.Popen(argv, stderr=writer, start_new_session=True) as process:
             child = stderr.readline()
-            assert lives(child)
+            assert is_running(child)
             guard.close()
-            eventually(lambda: not lives(child))
+            eventually(lambda: not is_running(child))
         assert process.returncode == -KILL
 
 

@@ -6,7 +6,6 @@ import re
 import socket
 from contextlib import closing
 from http.client import HTTPConnection
-from pathlib import Path
 
 import pytest
 
@@ -15,6 +14,7 @@ from devkit.devserver import Server
 from factories.jobs import Connection, enqueue, make_kind
 from jobrunner import schema
 from jobrunner.metrics.exporter import Health, make_registry, served
+from procfs import proc_path
 from runnerkit import TERM, Command, eventually, jobrunner, options, run
 from scraped import get, value
 
@@ -55,7 +55,7 @@ def test_exporter_listens_on_the_loopback_only(conn: Connection, dsn: str) -> No
     with jobrunner(dsn, *serving()) as command:
         port = port_of(command)
         wanted = f":{port:04X}"
-        lines = Path(f"/proc/{command.pid}/net/tcp").read_text().splitlines()[1:]
+        lines = proc_path(command.pid, "net/tcp").read_text().splitlines()[1:]
         listening = [line.split()[1] for line in lines if line.split()[3] == "0A" and line.split()[1].endswith(wanted)]
         assert listening == [f"0100007F{wanted}"]
 

@@ -15,6 +15,7 @@ from devkit import devserver
 from devkit.devserver import Server
 from factories.jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_tenant, status, statuses, value
 from jobrunner import schema
+from procfs import is_running, require_proc
 from runnerkit import INT, KILL, TERM, Command, eventually, faults, jobrunner
 from scraped import get
 from scraped import value as metric
@@ -61,13 +62,6 @@ def stage(conn: Connection, dsn: str, tmp_path: Path) -> Iterator[Stage]:
             assert faults(command.log) == ""
 
 
-def is_gone(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return True
-
-
 def port_of(command: Command) -> int:
     return int(eventually(lambda: re.search(r"metrics_served.*port\W+(\d+)", command.log))[1])
 
@@ -103,7 +97,7 @@ def test_timeout_kills_the_process_and_spares_its_other_jobs(stage: Stage, conn:
     pid = stage.pid_of(innocent)
     guilty = enqueue(conn, "timed", {"then": misbehaviour})
     eventually(lambda: state(conn, guilty) == ("dlq", 1))
-    assert is_gone(pid)
+    assert not is_running(pid)
     stage.open()
     assert command.end() == 1
     assert job(conn, guilty)["last_error"] == "HandlerTimeout: ran longer than 1 s"
@@ -151,11 +145,12 @@ def test_program_does_not_outlive_a_killed_supervisor(stage: Stage, conn: Connec
     command = stage.start(f"--processes 1 --exec act={script}")
     pid = int(eventually((stage.marks / "spawning").read_text))
     command.signal(KILL)
-    eventually(lambda: is_gone(pid))
+    eventually(lambda: not is_running(pid))
 
 
 @slow
 def test_job_that_is_late_only_because_another_holds_the_gil_keeps_its_attempt(stage: Stage, conn: Connection) -> None:
+    require_proc()  # the supervisor finds the busy thread there
     make_kind(conn, "timed", handler_timeout="3 seconds")
     innocent = enqueue(conn, "timed", {"wait": "go"})
     guilty = enqueue(conn, "timed", {"wait": "freeze", "then": "hold the GIL"})
@@ -177,7 +172,7 @@ def test_cancellation_kills_the_process_and_frees_the_key(stage: Stage, conn: Co
     pid = stage.pid_of(cancelled)
     call(conn, "stop_job", job_id=cancelled)
     assert stage.pid_of(following) != pid
-    assert is_gone(pid)
+    assert not is_running(pid)
     assert status(conn, cancelled) == "failed"
 
 
@@ -310,7 +305,7 @@ def test_second_signal_releases_running_jobs(stage: Stage, conn: Connection, mis
     command.signal(TERM)
     command.signal(INT)
     assert command.end() == 5
-    assert is_gone(pid)
+    assert not is_running(pid)
     assert state(conn, running) == ("pending", 0)
 
 
@@ -319,7 +314,7 @@ def test_nothing_outlives_a_killed_supervisor(stage: Stage, conn: Connection) ->
     command = stage.start("--processes 1")
     pids = [stage.pid_of(frozen), int((stage.marks / "spawning").read_text())]
     command.signal(KILL)
-    eventually(lambda: all(map(is_gone, pids)))
+    eventually(lambda: not any(map(is_running, pids)))
 
 
 @slow

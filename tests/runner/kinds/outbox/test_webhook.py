@@ -25,11 +25,21 @@ from jobrunner.kinds.outbox.guard import Resolve, is_allowed
 from jobrunner.kinds.outbox.http import HttpPoster
 from jobrunner.kinds.outbox.webhook import Answer, WebhookSettings, retry_after_seconds, signed
 from servers.certificates import self_signed
+from servers.cluster import missing
 
 pytestmark = pytest.mark.any_version
 
 LOOPBACK = (ip_network("127.0.0.0/8"),)
 Pause = Callable[[float], Awaitable[None]]
+
+
+@pytest.fixture
+def second_loopback() -> None:
+    """macOS has only 127.0.0.1, unless an alias was added."""
+    try:
+        socket.create_server(("127.0.0.2", 0)).close()
+    except OSError:
+        missing("second_loopback", "127.0.0.2 is not an address of this machine")
 
 
 @pytest.fixture
@@ -335,6 +345,7 @@ def test_post_refuses_loopback_in_any_spelling(consumer: Hooks, host: str) -> No
             canary.accept()
 
 
+@pytest.mark.usefixtures("second_loopback")
 def test_dns_rebinding_cannot_bypass_the_address_check(consumer: Hooks) -> None:
     """A name that has an allowed address at first, and a forbidden one at the next lookup."""
     asked: list[str] = []
@@ -351,6 +362,7 @@ def test_dns_rebinding_cannot_bypass_the_address_check(consumer: Hooks) -> None:
     assert asked == ["rebinding.example"] * 2
 
 
+@pytest.mark.usefixtures("second_loopback")
 def test_host_with_one_private_address_among_allowed_ones_is_refused(consumer: Hooks) -> None:
     with socket.create_server(("127.0.0.2", consumer.port)):
         result = post(consumer.url(host="mixed.example"), "127.0.0.1", resolve=lambda *_: ["127.0.0.1", "127.0.0.2"])
@@ -383,6 +395,7 @@ def test_unresponsive_name_server_does_not_delay_other_posts(consumer: Hooks) ->
 
 
 @pytest.mark.parametrize("first", ["refuses", "drops packets"])
+@pytest.mark.usefixtures("second_loopback")
 def test_post_goes_on_to_the_next_address(consumer: Hooks, first: str) -> None:
     with socket.socket() as broken, socket.socket() as filler:
         broken.bind(("127.0.0.2", consumer.port))
