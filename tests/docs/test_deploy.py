@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from devkit.demo.ports import free_port
+from doclogins import as_login
 from docpages import blocks
 from factories.jobs import Connection, make_kind
 from runnerkit import TERM, eventually, jobrunner
@@ -28,7 +29,7 @@ def test_probes_of_the_deployment_are_answered(conn: Connection, dsn: str, tmp_p
     (tmp_path / "shop.py").write_text("HANDLERS = {'ship': lambda job, ctx: None}\n")
     port = free_port()
     environ |= {"JOBRUNNER_METRICS_PORT": str(port), "JOBRUNNER_HANDLERS": "shop", "PYTHONPATH": str(tmp_path)}
-    with jobrunner(dsn, **environ) as runner:
+    with jobrunner(as_login(dsn, "test_mdm_worker"), **environ) as runner:
         eventually(lambda: runner.events("runner_started"))
         for path, _ in probes:
             eventually(lambda path=path: get(port, path) == (200, "ok\n"))

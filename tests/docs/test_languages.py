@@ -76,7 +76,7 @@ def test_example_enqueues_and_gets_the_id(
     [example] = [block.text for block in blocks(PAGE) if block.language == language]
     (tmp_path / name).write_text(frame % example)
     make_kind(conn, "greet")
-    where = conninfo_to_dict(dsn)
+    where = conninfo_to_dict(dsn, user="test_mdm_producer")
     with pgbouncer(pg_server.server) as port:  # JDBC knows no sockets but those of TCP
         url = f"jdbc:postgresql://127.0.0.1:{port}/{where['dbname']}?user={where['user']}"
         names = {"PGHOST": "host", "PGPORT": "port", "PGUSER": "user", "PGDATABASE": "dbname"}

@@ -17,7 +17,7 @@ from servers.cluster import ROOT, missing
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
-Node = Callable[[str], str]
+Node = Callable[[str, str], str]
 HOW_TO = ROOT / "docs" / "how-to"
 
 
@@ -39,13 +39,14 @@ def modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def node(modules: Path, dsn: str) -> Node:
-    """Run a program; returns what it prints."""
+    """Run a program as a member of a role, and return what it prints."""
     where = conninfo_to_dict(dsn)
-    names = {"PGHOST": "host", "PGPORT": "port", "PGUSER": "user", "PGDATABASE": "dbname"}
+    names = {"PGHOST": "host", "PGPORT": "port", "PGDATABASE": "dbname"}
     environ = {**os.environ, **{name: str(where[key]) for name, key in names.items()}, "NODE_PATH": str(modules)}
 
-    def run(program: str) -> str:
-        done = subprocess.run(["node", "-"], input=program, env=environ, capture_output=True, text=True, timeout=60)
+    def run(role: str, program: str) -> str:
+        env = {**environ, "PGUSER": f"test_{role}"}
+        done = subprocess.run(["node", "-"], input=program, env=env, capture_output=True, text=True, timeout=60)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -55,10 +56,11 @@ def node(modules: Path, dsn: str) -> Node:
 def test_worker_does_its_jobs_and_fails_what_it_cannot_do(conn: Connection, node: Node) -> None:
     conn.execute("create table public.greeting (words text not null check (words <> 'Hello null'))")
     try:
+        conn.execute("grant insert on public.greeting to test_mdm_worker")
         make_kind(conn, "greet")
         for name in ("Ada", None, "Bob"):
             enqueue(conn, "greet", {"name": name})
-        assert node(script("worker-in-any-language.md")) == ""
+        assert node("mdm_worker", script("worker-in-any-language.md")) == ""
         assert conn.execute("select words from public.greeting").fetchall() == [("Hello Ada",), ("Hello Bob",)]
     finally:
         conn.execute("drop table public.greeting")
@@ -70,8 +72,9 @@ def test_producer_gets_the_id(conn: Connection, node: Node) -> None:
     make_kind(conn, "greet")
     body = script("enqueue-from-any-language.md")
     out = node(
+        "mdm_producer",
         "const { Client } = require('pg');"
-        f"(async () => {{ const client = new Client(); await client.connect(); {body}; await client.end(); }})()"
+        f"(async () => {{ const client = new Client(); await client.connect(); {body}; await client.end(); }})()",
     )
     [row] = rows(conn, "select id, payload from mdm.aa_job")
     assert (out, row["payload"]) == (f"job {row['id']}\n", {"name": "Ada"})

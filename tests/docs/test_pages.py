@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
-import psycopg
 import pytest
-from psycopg import sql
-from psycopg.conninfo import conninfo_to_dict
 
-from docpages import Session, blocks, commands, environment, matches, normalised, pages
+from doclogins import INSTALLER, installed_server, page_database
+from docpages import PRODUCER, ROLES, Session, blocks, commands, matches, normalised, pages
 from servers.cluster import ROOT, PgServer, missing
 
 pytestmark = pytest.mark.any_version
@@ -19,7 +18,7 @@ pytestmark = pytest.mark.any_version
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 WORDS = (
     "async", "cancel", "celery", "chain", "django", "docker", "fastapi", "kubernetes", "probe", "sidekiq", "sqlalchemy",
-    "systemd", "traceback",
+    "systemd", "traceback", "troubleshoot", "unique", "vacuum",
 )  # fmt: skip
 RUNNABLE = ("console", "sql", "python")
 
@@ -28,32 +27,60 @@ def name(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-@pytest.fixture
-def page_dsn(fresh_dsn: str) -> Iterator[str]:
-    """A migrated database for one page; roles that the page makes are dropped again, they belong to the cluster."""
-    roles = "select rolname from pg_roles"
-    with psycopg.connect(fresh_dsn, autocommit=True) as conn:
-        before = set(conn.execute(roles))
-        yield fresh_dsn
-        for (role,) in set(conn.execute(roles)) - before:
-            conn.execute(sql.SQL("drop owned by {0}; drop role {0}").format(sql.Identifier(role)))
+@pytest.fixture(scope="module")
+def server() -> Iterator[PgServer]:
+    with installed_server() as installed:
+        if not (installed.server.bin / "psql").exists():
+            missing("psql", f"{installed.server.bin} has none")
+        yield installed
+
+
+def run_page(path: Path, server: PgServer, folder: Path) -> None:
+    """Run a page on the engine alone, unless the index lists it under the built-in kinds."""
+    section = (ROOT / "docs/README.md").read_text(encoding="utf-8").split("## Built-in kinds")[1].split("##")[0]
+    (folder / "sql").symlink_to(ROOT / "sql")  # pages are read in the checkout
+    with (
+        page_database(server, built_in_kinds=f"/{path.name})" in section) as logins,
+        closing(Session(logins, server.server.bin, folder)) as session,
+    ):
+        for block in blocks(path):
+            session.run(block)
 
 
 @pytest.mark.parametrize(
     "path", [path for path in pages() if any(b.language in RUNNABLE for b in blocks(path))], ids=name
 )
-def test_page_runs_as_written(path: Path, page_dsn: str, pg_server: PgServer, tmp_path: Path) -> None:
-    psql_dir = pg_server.server.bin
-    if not (psql_dir / "psql").exists():
-        missing("psql", f"{psql_dir} has none")
-    parts = {key: str(value) for key, value in conninfo_to_dict(page_dsn).items()}
-    (tmp_path / "sql").symlink_to(ROOT / "sql")  # pages are read in the checkout
-    session = Session(environment(parts, page_dsn, psql_dir), tmp_path)
-    try:
-        for block in blocks(path):
-            session.run(block)
-    finally:
-        session.close()
+def test_page_runs_as_written(path: Path, server: PgServer, tmp_path: Path) -> None:
+    run_page(path, server, tmp_path)
+
+
+@pytest.mark.parametrize(
+    "example",
+    [
+        "```sql\nselect mdm.set_job_kind('greet');\n```",
+        "<!-- as mdm_admin -->\n```sql\nselect from mdm.aa_job;\n```",
+        "<!-- as mdm_monitor -->\n```console\n$ psql -c 'call mdm.cleanup_jobs()'\n```",
+        "```python\nimport psycopg\npsycopg.connect().execute('table mdm.v_job_dlq')\n```",
+        "<!-- as installer -->\n```sql\nselect from pg_authid;\n```",
+    ],
+    ids=["producer", "admin", "shell", "python", "installer"],
+)
+def test_example_that_lacks_a_privilege_fails(example: str, server: PgServer, tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(example)
+    with pytest.raises(AssertionError, match="permission denied"):
+        run_page(page, server, tmp_path)
+
+
+def test_pages_name_the_roles_that_their_examples_need() -> None:
+    unnamed = []
+    for path in pages():
+        text = "\n".join(line for line in path.read_text(encoding="utf-8").splitlines() if not ROLES.match(line))
+        for role in {role for block in blocks(path) for role in block.roles} - set(PRODUCER):
+            # A reader who installs the schema on this page is the installer.
+            if not re.search(r"installer|migrate|jobs\.install|install\.sql" if role == INSTALLER else role, text):
+                unnamed.append((name(path), role))
+    assert unnamed == []
 
 
 @pytest.mark.parametrize("path", pages(), ids=name)

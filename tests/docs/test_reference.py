@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from devkit.manual import catalog, error_codes, generate
+from devkit.manual import catalog, error_codes, generate, sql_functions, sql_index
 from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
@@ -32,7 +32,7 @@ def test_reference_notices_a_page_that_differs(tmp_path: Path) -> None:
 
 
 def test_every_public_object_is_in_the_reference(conn: Connection) -> None:
-    functions = (generate.REFERENCE / "functions.md").read_text()
+    functions = "".join(page.read_text() for page in generate.REFERENCE.glob("*functions.md"))
     tables = (generate.REFERENCE / "tables.md").read_text()
     names = conn.execute(
         "select proname from pg_proc where pronamespace = 'mdm'::regnamespace and proname not like '\\_%'"
@@ -43,6 +43,36 @@ def test_every_public_object_is_in_the_reference(conn: Connection) -> None:
         " and relname !~ '^_|yoyo'"
     )
     assert [name for (name,) in relations if f"\n### {name}\n" not in tables] == []
+
+
+def test_public_function_in_no_group_is_refused(conn):
+    with conn.transaction(force_rollback=True):
+        conn.execute("create function mdm.count_sheep() returns int return 1")
+        with pytest.raises(ValueError, match=r"^count_sheep is in no group: "):
+            generate.render(conn)
+
+
+def test_group_with_a_removed_function_is_refused(conn):
+    with pytest.raises(ValueError, match=r"^get_job does not exist: "):
+        sql_functions.check_groups([f for f in catalog.functions(conn) if f.name != "get_job"])
+
+
+def test_functions_of_the_built_in_kinds_have_their_own_page():
+    sources = "".join(path.read_text() for path in (ROOT / "sql" / "kinds").rglob("*.sql"))
+    defined = re.findall(r"^create or replace (?:function|procedure) mdm\.([a-z]\w+)", sources, re.MULTILINE)
+    assert set(defined) == set(" ".join(sql_index.KINDS.values()).split())
+
+
+def test_reference_lists_every_parameter_in_order(conn):
+    found = conn.execute(
+        "select proname, coalesce(proargnames[1:pronargs], '{}') from pg_proc"
+        " where pronamespace = 'mdm'::regnamespace and proname !~ '^_'"
+    )
+    for name, parameters in found:
+        page = (generate.REFERENCE / sql_functions.page_of(name)).read_text()
+        entry = page.split(f"\n### {name}\n")[1].split("\n##")[0]
+        assert re.findall(r"^\| `(\w+)` \|", entry, re.MULTILINE) == parameters
+        assert name not in sql_index.ESSENTIALS or "|  |" not in entry, "a parameter has no meaning"
 
 
 def test_comment_of_a_function_names_every_sqlstate_that_it_raises(conn: Connection) -> None:

@@ -9,6 +9,9 @@ How a block is read:
 - A command that ends with & runs until the page ends.
 - Everything else is not run.
 
+Blocks run as a member of mdm_producer, until a line such as `<!-- as mdm_admin -->` names other roles or the installer.
+Runners always get mdm_worker alone, and `jobrunner kinds --register` mdm_admin, unless the block is the installer's.
+
 Two outputs are equal when they are after `normalised`: what differs from run to run (times, uuids, lease numbers,
 seconds) and the width of columns is evened out. A line `...` stands for any lines, `...` within a line for any words.
 """
@@ -25,12 +28,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from psycopg.conninfo import conninfo_to_dict
+
+from doclogins import INSTALLER, Logins, as_login
 from servers.cluster import ROOT
 
 FENCE: Final = re.compile(r"^```(\S*)\s*$")
 PSQL_PROMPT: Final = re.compile(r"^mdm[=\-('\"*]+[#>] ?(.*)$")
 SHELL_PROMPT: Final = re.compile(r"^\$ (.*)$")
 FILE_NAME: Final = re.compile(r"^# ([\w/]+\.py)(, at the end)?$")
+ROLES: Final = re.compile(r"^<!-- as (.+) -->$")
+PRODUCER: Final = ("mdm_producer",)
+ROLES_OF_COMMANDS: Final = (
+    (re.compile(r"^(\w+=\S+ )*jobrunner --"), ("mdm_worker",)),
+    (re.compile(r"^jobrunner kinds --register"), ("mdm_admin",)),
+)
 END: Final = "-- end of output --"
 SECONDS: Final = 120
 
@@ -58,6 +70,7 @@ class Block:
     language: str
     line: int
     lines: tuple[str, ...]
+    roles: tuple[str, ...]
 
     @property
     def text(self) -> str:
@@ -84,16 +97,19 @@ def blocks(path: Path) -> list[Block]:
     found = []
     language: str | None = None
     start = 0
+    roles: tuple[str, ...] = PRODUCER
     body: list[str] = []
     for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1):
         fence = FENCE.match(line)
         if language is None and fence:
             language, start, body = fence[1], number + 1, []
         elif language is not None and fence and not fence[1]:
-            found.append(Block(language, start, tuple(body)))
+            found.append(Block(language, start, tuple(body), roles))
             language = None
         elif language is not None:
             body.append(line)
+        elif named := ROLES.match(line):
+            roles = tuple(named[1].split(", "))
     assert language is None, f"{path}:{start}: the block has no end"
     return found
 
@@ -182,39 +198,54 @@ class Psql:
 class Session:
     """Runs the blocks of one page."""
 
-    def __init__(self, environ: Mapping[str, str], cwd: Path) -> None:
-        self._environ = environ
+    def __init__(self, logins: Logins, psql_dir: Path, cwd: Path) -> None:
+        self._logins = logins
+        self._psql_dir = psql_dir
+        self._psql_login = INSTALLER
         self._cwd = cwd
         self._printed: tuple[str, ...] = ()
         self._servers: list[subprocess.Popen[bytes]] = []
-        self.psql = Psql(environ, cwd)
+        self._psql = Psql(self._environ((INSTALLER,)), cwd)
 
     def close(self) -> None:
         """End what the page has started."""
         for server in self._servers:
             server.terminate()
             server.wait(SECONDS)
-        self.psql.close()
+        self._psql.close()
 
     def run(self, block: Block) -> None:
         match block.language:
             case "console":
                 for command in commands(block):
-                    self._command(command)
+                    self._command(command, block.roles)
             case "sql":
-                self._check(block.line, block.text, self.psql.run(block.text), ())
+                self._check(block.line, block.text, self._sql(block.text, block.roles), ())
             case "python" if block.lines and (name := FILE_NAME.match(block.lines[0])):
                 with (self._cwd / name[1]).open("a" if name[2] else "w", encoding="utf-8") as file:
                     file.write(block.text)
             case "python":
-                self._printed = self._program([sys.executable, "-"], block.text, block.line)
+                self._printed = self._program([sys.executable, "-"], block.text, block.line, block.roles)
             case "text" if self._printed:
                 self._check(block.line, "the program above", self._printed, block.lines)
                 self._printed = ()
 
-    def _command(self, command: Command) -> None:
+    def _environ(self, roles: tuple[str, ...]) -> dict[str, str]:
+        return environment(as_login(self._logins.uri, self._logins.name(roles)), self._psql_dir)
+
+    def _sql(self, text: str, roles: tuple[str, ...]) -> tuple[str, ...]:
+        self._logins.create_grantees(text)
+        login = self._logins.name(roles)
+        if login != self._psql_login:
+            self._psql.run(f"\\connect - {login}")  # psql exits if this fails, and keeps its variables otherwise
+            self._psql_login = login
+        return self._psql.run(text)
+
+    def _command(self, command: Command, roles: tuple[str, ...]) -> None:
+        if roles != (INSTALLER,):
+            roles = next((needed for pattern, needed in ROLES_OF_COMMANDS if pattern.match(command.text)), roles)
         if command.tool == "psql":
-            real = self.psql.run(command.text)
+            real = self._sql(command.text, roles)
         elif NOT_RUN.match(command.text):
             program = next(word for word in command.text.split() if "=" not in word)
             assert not program.startswith("bin/") or os.access(ROOT / program, os.X_OK), (
@@ -224,18 +255,22 @@ class Session:
         elif command.text.endswith(" &"):
             log = subprocess.DEVNULL
             argv = ["bash", "-c", f"exec {command.text[:-2]}"]
-            self._servers.append(subprocess.Popen(argv, env=dict(self._environ), cwd=self._cwd, stdout=log, stderr=log))
+            self._servers.append(
+                subprocess.Popen(argv, env=self._environ(roles), cwd=self._cwd, stdout=log, stderr=log)
+            )
             return
         else:
             expect_failure = any(line.startswith(("error:", "Error:", "jobrunner:")) for line in command.output)
-            real = self._program(["bash", "-c", command.text], None, command.line, check=not expect_failure)
+            real = self._program(["bash", "-c", command.text], None, command.line, roles, check=not expect_failure)
         self._check(command.line, command.text, real, command.output)
 
-    def _program(self, argv: list[str], text: str | None, line: int, check: bool = True) -> tuple[str, ...]:
+    def _program(
+        self, argv: list[str], text: str | None, line: int, roles: tuple[str, ...], check: bool = True
+    ) -> tuple[str, ...]:
         done = subprocess.run(
             argv,
             input=text or "",
-            env=dict(self._environ),
+            env=self._environ(roles),
             cwd=self._cwd,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -258,8 +293,9 @@ class Session:
         )
 
 
-def environment(dsn: Mapping[str, str], url: str, psql_dir: Path) -> dict[str, str]:
+def environment(url: str, psql_dir: Path) -> dict[str, str]:
     """Return the environment of a page: the database in JOBRUNNER_DSN and PG*, our programs and psql on the path."""
+    dsn = {key: str(value) for key, value in conninfo_to_dict(url).items()}
     keep = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ}
     return {
         **keep,

@@ -1,74 +1,137 @@
-"""Render the reference of the public SQL functions."""
+"""Render the public SQL functions by task, from their signatures and comments."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from devkit.manual.catalog import Connection, Function, documented, functions
-from devkit.manual.markup import prose
+from devkit.manual.catalog import Function
+from devkit.manual.markup import cell, prose, short_types
+from devkit.manual.sql_index import ENGINE, ESSENTIALS, KINDS, PARAMETERS
 
-# Heading, roles that make a function belong to it (the first that fits), what it is about.
-AUDIENCES: Final = (
-    ("For producers", {"mdm_producer"}, "Enqueue jobs and look them up."),
-    ("For workers", {"mdm_worker"}, "Claim and complete jobs, and run maintenance."),
-    ("For administrators", {"mdm_admin"}, "Manage jobs, kinds and schedules, and monitor the queue."),
-    ("For every login", {"PUBLIC"}, "These need no role."),
-)
+SENTENCE_END: Final = re.compile(r"(?<=\.) (?=[A-Za-z\"])")
+PARAMETER: Final = re.compile(r"(p_\w+) (.+?)(?: DEFAULT (.+?))?(?=, (?:IN )?p_|$)")
+# A sentence that opens with parameters describes them, and moves to their rows.
+SUBJECT: Final = re.compile(r"(?:A lower )?p_\w+(?: and p_\w+)?")
+IDENTIFIER: Final = re.compile(r"(?<![\w.\"])(?:mdm\.)?[a-z]+(?:_[a-z]+)+\b(?![.\"]\w|\")")
 
 
-def render(conn: Connection) -> str:
-    """Render the public functions, by who may call them."""
-    every = functions(conn)
-    codes = documented(every)
-    public = [f for f in every if not f.name.startswith("_")]
+def page_of(name: str) -> str:
+    """Return the file that documents a function."""
+    return "kind-functions.md" if name in _names(KINDS) else "functions.md"
+
+
+def check_groups(functions: Sequence[Function]) -> None:
+    """Raise ValueError unless the groups list each public function once, and nothing else."""
+    public = {function.name for function in functions if not function.name.startswith("_")}
+    listed = [*_names(ENGINE), *_names(KINDS)]
+    problems = [f"{name} is in no group" for name in sorted(public - set(listed))]
+    problems += [f"{name} does not exist" for name in listed if name not in public]
+    problems += [f"{name} is listed twice" for name in sorted(public) if listed.count(name) > 1]
+    if problems:
+        raise ValueError(f"{'; '.join(problems)}: edit runner/devkit/manual/sql_index.py")
+
+
+def render_engine(functions: Sequence[Function]) -> str:
+    """Render the engine's functions, starting with those that most programs need."""
     parts = [
         "# SQL functions\n",
-        "The public functions of schema `mdm`. Optional parameters come last, and NULL selects their default. "
-        "A released function keeps its parameters and result columns.\n",
-        "See also [error codes](sqlstates.md) and [tables and views](tables.md).\n",
+        "Most programs need only these functions of schema `mdm`:\n",
+        "| Function | Purpose |\n| --- | --- |",
+        *(f"| {_link(name)} | {purpose} |" for name, purpose in ESSENTIALS.items()),
+        "\nOptional parameters come last, and NULL selects their default. A released function keeps its parameters and "
+        "result columns. See also the [functions of the built-in kinds](kind-functions.md), "
+        "[error codes](sqlstates.md) and [tables and views](tables.md).\n",
+        *_groups(ENGINE, functions),
     ]
-    left = [f for f in public if f.result != "trigger"]
-    for heading, roles, about in AUDIENCES:
-        here = [f for f in left if roles & set(f.roles)]
-        left = [f for f in left if f not in here]
-        parts += [f"## {heading}\n", f"{about}\n", *(_function(f, codes[f.name]) for f in here)]
-    if left:
-        about = "SQL handlers and hooks run as `mdm_owner` and can also call these."
-        parts += ["## For job kinds\n", f"{about}\n", *(_function(f, codes[f.name]) for f in left)]
-    triggers = [f for f in public if f.result == "trigger"]
-    if triggers:
-        parts += ["## Trigger functions\n", *(_function(f, codes[f.name]) for f in triggers)]
     return "\n".join(parts)
 
 
-def _function(f: Function, codes: set[str]) -> str:
-    arguments = _cut_types(f.arguments).replace(", p_", ",\n  p_")
-    arguments = f"\n  {arguments}" if "\n" in arguments else arguments
-    result = f" returns {_lower_table(f.result)}" if f.kind == "f" and f.result else ""
-    verb = "call" if f.kind == "p" else "function"
-    lines = [
-        f"### {f.name}\n",
-        "```text",
-        f"{verb} mdm.{f.name}({arguments}){result}",
-        "```\n",
-        f"{prose(f.comment)}\n",
+def render_kinds(functions: Sequence[Function]) -> str:
+    """Render the functions of the built-in kinds."""
+    parts = [
+        "# SQL functions of the built-in kinds\n",
+        "These exist unless you installed with `--engine`. Each section starts with the functions for applications; "
+        "those that take a lease are for the kind's handler. See also the [queue's own functions](functions.md).\n",
+        *_groups(KINDS, functions),
     ]
-    if codes:
-        states = ", ".join(f"[{code}](sqlstates.md#{code.lower()})" for code in sorted(codes))
-        lines.append(f"May raise: {states}.\n")
-    lines.append(f"Granted to: {', '.join(f'`{role}`' for role in f.roles) or 'the owner only'}.\n")
-    return "\n".join(lines)
+    return "\n".join(parts)
 
 
-def _cut_types(arguments: str) -> str:
-    """Write defaults as a person would: default '{}' instead of DEFAULT '{}'::jsonb."""
-    text = re.sub(r"DEFAULT NULL::[\w ]+(\[\])?", "default null", arguments)
-    text = re.sub(r"DEFAULT ('[^']*')::[\w ]+", r"default \1", text)
-    text = text.replace("DEFAULT ", "default ").replace("timestamp with time zone", "timestamptz")
-    return re.sub(r"^IN |(?<=, )IN ", "", text).replace("double precision", "float8")
+def _names(groups: Mapping[str, str]) -> list[str]:
+    return " ".join(groups.values()).split()
 
 
-def _lower_table(result: str) -> str:
-    text = result.replace("TABLE(", "table (").replace("SETOF ", "setof ")
-    return text.replace("timestamp with time zone", "timestamptz").replace("double precision", "float8")
+def _link(name: str) -> str:
+    return f"[`{name}`](#{name})"
+
+
+def _groups(groups: Mapping[str, str], functions: Sequence[Function]) -> Iterator[str]:
+    for heading, names in groups.items():
+        yield f"## {heading}\n"
+        yield ", ".join(map(_link, names.split())) + "\n"
+        for name in names.split():
+            for overload in (function for function in functions if function.name == name):
+                yield from _function(overload)
+
+
+def _function(function: Function) -> Iterator[str]:
+    parameters = PARAMETER.findall(function.arguments)
+    meanings = {name: [PARAMETERS.get(name, "")] for name, _, _ in parameters}
+    description: list[str] = []
+    errors: list[str] = []
+    for sentence in SENTENCE_END.split(function.comment):
+        subject = SUBJECT.match(sentence)
+        if subject:
+            for name in re.findall(r"p_\w+", subject[0]):
+                meanings[name].append(_about(name, sentence))
+        elif description and sentence.startswith(("Errors: ", "Raises ")):
+            errors.append(sentence)
+        else:
+            description.append(sentence)
+
+    yield f"### {function.name}\n"
+    yield f"{_text(description)}\n"
+    if parameters:
+        yield "| Parameter | Type | Default | Meaning |\n| --- | --- | --- | --- |"
+        for name, kind, default in parameters:
+            yield f"| `{name}` | {short_types(kind)} | {_default(default)} | {' '.join(meanings[name]).strip()} |"
+        yield ""
+    yield f"- {_result(function)}"
+    if errors:
+        yield f"- {_text(errors)}"
+    yield f"- Granted to: {', '.join(f'`{role}`' for role in function.roles) or 'the owner only'}.\n"
+
+
+def _about(parameter: str, sentence: str) -> str:
+    """Return a sentence for the parameter's row, where it need not repeat the name."""
+    rest = re.sub(rf"^{parameter}(?::| is| are)? (?!and )", "", sentence)
+    if rest != sentence:
+        rest = rest[0].upper() + rest[1:]
+    return _code_names(cell(rest))
+
+
+def _text(sentences: Sequence[str]) -> str:
+    text = _code_names(prose(" ".join(sentences)))
+    return re.sub(r"\bMJ\d{3}\b", lambda code: f"[{code[0]}](sqlstates.md#{code[0].lower()})", text)
+
+
+def _code_names(text: str) -> str:
+    return IDENTIFIER.sub(r"`\g<0>`", text)
+
+
+def _default(expression: str) -> str:
+    """Drop the cast: '{}' instead of '{}'::jsonb."""
+    value = expression.partition("::")[0].replace("NULL", "null")
+    return f"`{value}`" if value else "required"
+
+
+def _result(function: Function) -> str:
+    if function.result is None:
+        return f"A procedure: use `call mdm.{function.name}(...)`."
+    result = short_types(function.result)
+    if result.startswith("TABLE("):
+        columns = result.removeprefix("TABLE(").removesuffix(")").split(", ")
+        return f"Returns rows of {', '.join(f'`{column}`' for column in columns)}."
+    return f"Returns `{result.replace('SETOF', 'setof')}`."

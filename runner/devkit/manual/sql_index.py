@@ -1,0 +1,102 @@
+"""The outline of the SQL reference: the functions for each task, and what the recurring parameters mean."""
+
+from __future__ import annotations
+
+from typing import Final
+
+ESSENTIALS: Final = {
+    "set_job_kind": "Register a kind, or change its settings",
+    "enqueue_job": "Enqueue a job",
+    "get_job": "Read its status and result",
+    "claim_job": "Take a job, in a worker of your own",
+    "finish_job": "Mark it done",
+    "fail_job": "Retry or dead-letter it",
+}
+
+# Each heading with the names of its functions, the most used first.
+ENGINE: Final = {
+    "Enqueue jobs": "enqueue_job enqueue_jobs enqueue_batch get_job find_tenant",
+    "Write a worker": "claim_job finish_job fail_job release_job extend_jobs check_lease lease_state announce_runner",
+    "Report many jobs at once": "finish_jobs fail_jobs release_jobs",
+    "Save steps and results": "save_step get_step save_steps",
+    "Configure kinds and limits": (
+        "set_job_kind pause_kind resume_kind set_tenant_limit set_default_rate_limits declare_job_kind "
+        "register_job_kind"
+    ),
+    "Schedule jobs": "set_schedule alter_schedule pause_schedule resume_schedule run_schedule drop_schedule next_time",
+    "Cancel, replay and delete jobs": (
+        "cancel_job stop_job stop_jobs replay_job replay_jobs run_job_now discard_job discard_jobs purge_tenant"
+    ),
+    "Find and inspect jobs": "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch",
+    "Monitor the queue": (
+        "job_overview job_backlog job_runners job_tenants job_stats job_minutes job_metrics count_jobs count_runners "
+        "oldest_due check_job_invariants"
+    ),
+    "Run maintenance": (
+        "cleanup_jobs schedule_cleanup unschedule_cleanup cleanup_step recover_stale_jobs purge_jobs run_schedules "
+        "close_batches watch_invariants"
+    ),
+    "Write jobs in SQL": (
+        "run_sql_jobs run_sql_job_step sql_job_kinds write_audit bound_tenants backoff cut_bytes lock_holders "
+        "note_upkeep"
+    ),
+    "Used by the runner": (
+        "job_schema_version job_schema_revision job_kind_settings rate_limits check_tenants get_payload "
+        "release_claims recover_runner sync_holds get_django_task"
+    ),
+    "Used by views and triggers": "find_jobs find_entries find_holders first_job_at force_row_security isolate_tenants",
+}
+
+KINDS: Final = {
+    "Email": "send_email mark_email record_email record_email_sent settle_emails",
+    "Webhooks": (
+        "replay_deliveries enqueue_outbox_dispatch claim_deliveries record_deliveries enqueue_next_dispatch "
+        "settle_outbox give_up_deliveries compact_outbox wake_outbox"
+    ),
+    "Imports": (
+        "create_import check_import submit_import import_progress import_rejects import_attributes "
+        "enqueue_bulk_import import_chunk fail_import settle_imports"
+    ),
+    "Virus scans": "enqueue_virus_scan attachment_to_scan record_scan fail_scan settle_scans",
+    "Search vectors": "request_reindex reindex_chunk reindex_step forget_progress",
+    "Indexes": (
+        "enqueue_index_sync enqueue_gin_backfill lock_index_builds sync_index wants_index fail_index "
+        "settle_index_status"
+    ),
+}
+
+# Names that mean the same in every function. A function's comment adds the details.
+PARAMETERS: Final = {
+    "p_actor_principal_id": "Who acts, for the audit log; by default the login's principal.",
+    "p_available_at": "The earliest start.",
+    "p_before": "The `key` of the previous page's last row.",
+    "p_context": "JSON that travels with the job.",
+    "p_dry_run": "Only report what would change.",
+    "p_error": "The error message.",
+    "p_filter": "A JSON object that selects jobs.",
+    "p_idempotency_key": "Makes the job [unique](../how-to/unique-jobs.md).",
+    "p_import_id": "The import's ID.",
+    "p_job_id": "The job's ID.",
+    "p_job_ids": "The jobs' IDs.",
+    "p_job_kind": "The kind's name.",
+    "p_jobs": "A JSON array of jobs.",
+    "p_kinds": "Names of kinds.",
+    "p_lease_no": "The `lease_no` that `claim_job` returned.",
+    "p_lease_nos": "Their lease numbers, in the same order.",
+    "p_limit": "The maximum for this call.",
+    "p_lock_key": "Jobs with the same key run one at a time.",
+    "p_max_attempts": "Attempts before the job is dead-lettered.",
+    "p_on_conflict": "`ignore` or `update`, if the key exists.",
+    "p_payload": "The job's arguments.",
+    "p_priority": "The job's priority.",
+    "p_reason": "Why, for operators.",
+    "p_retry_after": "The delay before the next run.",
+    "p_retryable": "Whether another attempt could succeed.",
+    "p_runner_id": "The `p_worker_id` that the runner claims with.",
+    "p_settings": "A JSON object of settings.",
+    "p_tenant": "The tenant's name or ID.",
+    "p_tenant_id": "The tenant's ID.",
+    "p_tenant_ids": "Tenant IDs.",
+    "p_then": "The callback job.",
+    "p_worker_id": "Identifies the worker's process.",
+}

@@ -1,0 +1,86 @@
+"""The logins that run the manual's examples. None is a superuser, so an example fails if it lacks a grant."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import psycopg
+from psycopg import sql
+
+from jobrunner import schema
+from servers.cluster import PgServer, database, running_server
+
+INSTALLER = "installer"
+# The grants in the manual use these names, which the installation guide introduces.
+NAMES = {("mdm_producer",): "shop", ("mdm_worker",): "runner", ("mdm_admin",): "ops"}
+# Stands for the privileges that a reader's logins have on the application's own tables.
+APPLICATION = "application"
+
+
+@contextmanager
+def installed_server() -> Iterator[PgServer]:
+    """Start a server on which a database owner with CREATEROLE has installed the databases `engine` and `kinds`."""
+    with running_server() as running:
+        server = PgServer(running, str(running.socket_dir), running.port, running.superuser)
+        with psycopg.connect(server.dsn("postgres"), autocommit=True) as conn:
+            conn.execute(f"create role {INSTALLER} login createrole createdb")
+            for name in ("engine", "kinds"):
+                conn.execute(f"create database {name} owner {INSTALLER}")
+                schema.migrate(as_login(server.dsn(name), INSTALLER), engine_only=name == "engine")
+        yield server
+
+
+def as_login(uri: str, login: str) -> str:
+    """Return the URI with another user."""
+    return f"postgresql://{login}@{uri.partition('@')[2]}"
+
+
+class Logins:
+    """Creates the logins of one page when it first needs them."""
+
+    def __init__(self, conn: psycopg.Connection, uri: str) -> None:
+        self._conn = conn
+        self._names = {(INSTALLER,): INSTALLER}
+        self.uri = uri
+        conn.execute(f"alter database {conn.info.dbname} owner to {INSTALLER}")
+        conn.execute(f"create role {APPLICATION} role {INSTALLER}")
+        conn.execute(f"grant create on schema public to {APPLICATION}")
+        self._share_tables(INSTALLER)
+
+    def name(self, roles: tuple[str, ...]) -> str:
+        """Return a login that has exactly these roles."""
+        if roles not in self._names:
+            name = NAMES.get(roles) or "_".join(("has", *roles))
+            self._conn.execute(f"create role {name} login in role {APPLICATION}, {', '.join(roles)}")
+            self._share_tables(name)
+            self._names[roles] = name
+        return self._names[roles]
+
+    def create_grantees(self, statements: str) -> None:
+        """Create the logins that an example grants privileges to."""
+        for roles, name in NAMES.items():
+            if f" to {name};" in statements:
+                self.name(roles)
+
+    def _share_tables(self, owner: str) -> None:
+        self._conn.execute(
+            f"alter default privileges for role {owner} in schema public grant all on tables to {APPLICATION}"
+        )
+
+
+@contextmanager
+def page_database(server: PgServer, *, built_in_kinds: bool) -> Iterator[Logins]:
+    """Make a database for one page. Roles belong to the server, so those created meanwhile are dropped at the end."""
+    roles = "select rolname from pg_roles"
+    with psycopg.connect(server.dsn("postgres"), autocommit=True) as admin:
+        before = set(admin.execute(roles))
+        try:
+            with (
+                database(server, "kinds" if built_in_kinds else "engine") as uri,
+                psycopg.connect(uri, autocommit=True) as conn,
+            ):
+                yield Logins(conn, uri)
+        finally:
+            for (role,) in set(admin.execute(roles)) - before:
+                admin.execute(sql.SQL("drop role {}").format(sql.Identifier(role)))
