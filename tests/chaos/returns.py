@@ -10,7 +10,7 @@ from factories.jobs import enqueue, value
 from runnerkit import TERM, eventually
 
 AIM_SECONDS = 2.0
-LIMIT_SECONDS = 12.0  # pauses grow up to 5 s (B75); a busy machine takes longer for the rest
+LIMIT_SECONDS = 12.0  # pauses grow up to 5 s; a busy machine takes longer for the rest
 
 
 def run(world: World, conn: Connection) -> None:

@@ -1,4 +1,4 @@
-"""The half-open connection: nothing is forwarded and nothing is closed (B51)."""
+"""The half-open connection: nothing is forwarded and nothing is closed."""
 
 from __future__ import annotations
 

@@ -149,7 +149,7 @@ def run(world: World, conn: Connection) -> None:
 
 
 def _rage(world: World, storm: Storm, seconds: float) -> Counter[str]:
-    """Do every deed in turn, in an order that is drawn anew each round."""
+    """Cause every fault in turn, in a new random order each round."""
     deeds: list[Callable[[], None]] = [
         storm.kill,
         storm.terminate,

@@ -1,4 +1,4 @@
-"""What every chapter needs: a server that can be stopped, runners that can be killed, questions to the database."""
+"""What every fault test needs: a server that can be stopped, runners that can be killed, and common queries."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ TABLE: Final = """
 
 @dataclass(slots=True)
 class World:
-    """One run of the chapters."""
+    """One run of the fault tests."""
 
     quick: bool
     server: Server

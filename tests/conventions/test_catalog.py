@@ -1,4 +1,4 @@
-"""The rules of the house for what is installed: comments, rights, overloads, indexes."""
+"""Rules for the installed schema: comments, privileges, overloads and indexes."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ RULES: dict[str, LiteralString] = {
         from pg_proc f
         cross join lateral aclexplode(coalesce(f.proacl, acldefault('f', f.proowner))) a
         where f.pronamespace = 'mdm'::regnamespace and a.grantee = 0 and f.proname <> 'job_schema_version'""",
-    # Nobody gains anything by these: _redact is pure and a view calls it with the rights of its reader; the others are
-    # called by schedule_cleanup, which is an invoker, with the rights of its caller.
+    # These grant nothing: _redact is pure and a view calls it with the privileges of its reader; the others are
+    # called by schedule_cleanup, which is an invoker, with the privileges of its caller.
     "private functions are granted to nobody": """
         select f.oid::regprocedure::text
         from pg_proc f

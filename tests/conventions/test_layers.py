@@ -1,4 +1,4 @@
-"""The engine stands alone, and the kinds of a master data platform stand on it as a stranger's would.
+"""The engine stands alone, and the kinds of a master data platform stand on it as any application's would.
 
 What is the kinds' is what an installation has more than one of the engine alone. Neither the names of it may stand in a
 file of the engine, nor may a file of the kinds call a private function of the engine.

@@ -1,4 +1,4 @@
-"""The rules of the house for the Python files: SQL stands in db/ only, and nothing else knows a table."""
+"""Rules for the Python files: where SQL may appear, and which modules may name a table."""
 
 from __future__ import annotations
 

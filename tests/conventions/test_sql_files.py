@@ -1,4 +1,4 @@
-"""The rules of the house for the files below sql/: what a machine can check of layout and style."""
+"""Layout and style rules for the files in sql/."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LISTS = ("setup/session.sql", *(f"{layer}setup/{phase}.sql" for phase in PHASES 
 BY_PSQL = ("install.sql", "engine.sql")
 FILES = sorted(str(path.relative_to(SQL)) for path in SQL.rglob("*.sql"))
 SWITCHES = {"setup/as_owner.sql", "setup/as_platform.sql", "setup/as_installer.sql"}
-# what each part needs anew
+# what each part needs again
 REPEATED = SWITCHES | {"platform/needs.sql", "kinds/platform/needs.sql", "setup/overloads.sql", "setup/forwarders.sql"}
 APART = re.compile(r"(kinds/)?(migrations|platform|setup)/|.*/(v|aa)_\w+\.sql$|base/_all_jobs")
 ROUTINES = [

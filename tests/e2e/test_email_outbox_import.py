@@ -1,4 +1,4 @@
-"""email_send, outbox_dispatch and bulk_import through the real command, from action to result (S2.1, S2.2, S2.4)."""
+"""email_send, outbox_dispatch and bulk_import through the real command, from action to result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""index_sync, gin_backfill and virus_scan through the real command, from the action to the result (S2.6-S2.8)."""
+"""index_sync, gin_backfill and virus_scan through the real command, from the action to the result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Journeys through pgbouncer in transaction mode (D19, B57, B59)."""
+"""The runner, the commands and the dashboard through PgBouncer in transaction mode."""
 
 from __future__ import annotations
 

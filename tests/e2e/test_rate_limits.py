@@ -1,4 +1,4 @@
-"""Rate limits of a real runner (S7, D23): throttled jobs keep their attempts, and nobody else waits for them."""
+"""Rate limits of a real runner: throttled jobs keep their attempts, and nobody else waits for them."""
 
 from __future__ import annotations
 
@@ -112,7 +112,6 @@ def test_zero_rate_holds_back_jobs_after_the_burst_and_is_explained(conn: Connec
 
 @pytest.mark.parametrize("way", ["option", "environment"])
 def test_cap_of_a_provider_holds_over_all_tenants(conn: Connection, dsn: str, way: str) -> None:
-    """S7.3"""
     jobs = [enqueue(conn, KIND, tenant_id=make_tenant(conn)) for _ in range(4)] + [enqueue(conn, KIND)]
     arguments = options([KIND], "--drain", *(["--cap", f"{KIND}=0.01/2"] if way == "option" else []))
     environ = {} if way == "option" else {"JOBRUNNER_CAPS": f"email_send=50,{KIND}=0.01/2"}

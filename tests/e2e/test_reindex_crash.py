@@ -1,4 +1,4 @@
-"""A real runner on real airports, killed in the middle, beside a writer that never rests (S2.3, S8, D24)."""
+"""A real runner on real airports, killed in the middle, beside a writer that never rests."""
 
 from __future__ import annotations
 

@@ -153,7 +153,7 @@ def test_job_that_kills_its_runner_is_dead_after_max_attempts(db: Connection, fr
 
 
 def test_poison_job_in_a_batch_of_50_is_the_only_one_to_die(db: Connection, fresh_dsn: str, patient: Patient) -> None:
-    """D3: the killer alone is dead, its 49 neighbours are done, whatever was claimed together with it."""
+    """Only the poison job dies. The other 49 are done, whichever were claimed with it."""
     # The size of a claim follows the measured speed, which depends on the machine.
     fast = patient("prefetch.Throughput.measure = lambda self, *_: setattr(self, 'per_second', 1000.0)")
     jobs = [enqueue(db, "killer", {"kill": number == 25}) for number in range(50)]
@@ -245,7 +245,7 @@ def test_terminated_sessions_lose_no_worker_and_no_job(db: Connection, fresh_dsn
         """End all sessions of the runner; look after a while whether all is done."""
         db.execute(f"select pg_terminate_backend(pid) {SESSIONS}")
         wait(0.2)
-        # Claims whose answer was lost with the session are recovered when their time has come (design 4).
+        # Claims whose answer was lost with the session are recovered when their time has come.
         unheard = (
             "select id from mdm.aa_job where status = 'running' and claimed_at < clock_timestamp() - interval '6 s'"
             " and id not in (select job_id from public.effect)"  # those that have run only wait for a connection

@@ -1,4 +1,4 @@
-"""Installing into a schema that a platform has already (D20): its tables are used, and what they miss is said."""
+"""Installing into a schema that a platform has already: its tables are used, and what they miss is said."""
 
 from __future__ import annotations
 

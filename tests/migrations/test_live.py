@@ -113,7 +113,7 @@ def test_function_with_a_new_parameter_leaves_no_overload(
     assert dump(pg_server.server, fresh_dsn) == before
 
 
-# a function whose list of rights is gone is everybody's: so a dump without privileges is restored
+# a function whose list of privileges is gone is everybody's: so a dump without privileges is restored
 RIGHTS = """
     grant execute on function mdm.discard_job to public, mdm_producer;
     revoke execute on function mdm.send_email from mdm_producer;

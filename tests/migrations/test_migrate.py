@@ -205,7 +205,7 @@ def test_migrate_extends_the_existing_audit_enum_of_a_platform(empty_dsn: str) -
 
 
 def plain_owner(server: Server, dbname: str) -> str:
-    """A database whose owner may make roles and nothing more; PUBLIC has no rights on schema public (B64)."""
+    """A database whose owner may make roles and nothing more; PUBLIC has no privileges on schema public."""
     with psycopg.connect(server.dsn("postgres"), autocommit=True) as conn:
         if not conn.execute("select 1 from pg_roles where rolname = 'plain'").fetchone():
             conn.execute("create role plain login nosuperuser createrole")

@@ -1,4 +1,4 @@
-"""A producer in another driver: pg8000, native interface, server-side parameter types (B17, B24, B86)."""
+"""A producer in another driver: pg8000, native interface, server-side parameter types."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def producer(producers: Callable[..., pg8000.native.Connection]) -> pg8000.nativ
 
 
 def enqueue(producer: pg8000.native.Connection, **parameters: Any) -> int:
-    """Call enqueue_job with every parameter named; those not given are None, which means their default (D13)."""
+    """Call enqueue_job with every parameter named; those not given are None, which means their default."""
     given = {**dict.fromkeys(NAMES), "job_kind": "reindex", **parameters}
     [[job_id]] = producer.run(ENQUEUE, **given)
     return int(job_id)

@@ -1,4 +1,4 @@
-"""Backoff and delays over the whole range of every argument (S6, D8, B19)."""
+"""Backoff and delays over the whole range of every argument."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def backoff(pure: Pure, n: int, base: timedelta, cap: timedelta, jitter: float, 
 
 
 def expected(n: int, base: timedelta, cap: timedelta) -> float:
-    """The formula of S6.1 in whole microseconds, without jitter; 2**60 of them are beyond every cap."""
+    """The backoff formula in whole microseconds, without jitter; 2**60 of them are beyond every cap."""
     microsecond = timedelta(microseconds=1)
     return min(base // microsecond * 2 ** min(max(n, 1) - 1, 60), cap // microsecond) / 1e6
 
@@ -77,7 +77,7 @@ def test_clamped_delay_is_between_zero_and_the_cap(pure: Pure, delay: timedelta 
 def test_set_job_kind_stores_what_backoff_can_use(
     conn: Any, pure: Pure, base: timedelta, cap: timedelta, jitter: float
 ) -> None:
-    """Settings that are accepted come out of the table unchanged, in hours and seconds (D7)."""
+    """Settings that are accepted come out of the table unchanged, in hours and seconds."""
     assume(base <= cap)
     settings = {
         "base_delay": f"{base.total_seconds():f} s",

@@ -1,4 +1,4 @@
-"""Error texts: any text comes out shorter, whole in its characters, and with one recovery note (S8.1, D9)."""
+"""Error texts: any text comes out shorter, whole in its characters, and with one recovery note."""
 
 from __future__ import annotations
 

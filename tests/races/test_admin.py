@@ -1,4 +1,4 @@
-"""Two administrators, and maintenance from several sides, at the same moment (S9, D17)."""
+"""Two administrators, and maintenance from several sides, at the same moment."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def act(conn: Connection, function: str, job_id: int) -> str:
     return str(row[function])
 
 
-# -- replay and discard (B66)
+# -- replay and discard
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_claim_skips_what_is_being_discarded_stopped_or_replayed(conn: Connectio
     assert ids(claim(worker, limit=5)) == [dead]
 
 
-# -- upkeep
+# -- maintenance
 
 
 def stale_jobs(conn: Connection, jobs: int) -> list[int]:

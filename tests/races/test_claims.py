@@ -1,4 +1,4 @@
-"""Claims of several sessions at once, and claims in transactions that began long ago (S4)."""
+"""Claims of several sessions at once, and claims in transactions that began long ago."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_concurrent_claims_take_no_job_twice(conn: Connection, session: Session,
 @pytest.mark.parametrize("kinds", [[KIND], [KIND, "outbox_dispatch", "cleanup_jobs"]], ids=["one-lane", "lanes"])
 @pytest.mark.parametrize("limit", [1, 5])
 def test_concurrent_claims_keep_the_order(conn: Connection, session: Session, kinds: list[str], limit: int) -> None:
-    """In rounds of one claim each: no claim reaches further ahead than claimers x n x 2 places (D16)."""
+    """In rounds of one claim each: no claim reaches further ahead than claimers x n x 2 places."""
     fill(conn, kinds, 300, priorities=1 if len(kinds) == 1 else 2)
     place = {id: n for n, id in enumerate(ids(rows(conn, ORDER)), start=1)}
     rounds = 300 // (CLAIMERS * limit)
@@ -107,7 +107,7 @@ def test_claim_skips_what_another_claim_holds(conn: Connection, session: Session
 
 
 def test_claim_of_several_lanes_skips_a_lane_that_is_held(conn: Connection, session: Session) -> None:
-    """The look without locks counts jobs that another claim holds; the lanes are looked at again without them."""
+    """The unlocked peek counts jobs that another claim holds, so the lanes are read again without them."""
     kinds = [KIND, "outbox_dispatch"]
     fill(conn, kinds, 8)
     first, second = session(), session(patient=False)
@@ -157,7 +157,7 @@ def test_claim_stops_before_an_isolated_job_without_locking_it(
 def test_claim_keeps_priority_order_past_a_locked_isolated_job(
     conn: Connection, session: Session, floored: bool
 ) -> None:
-    """The look finds a head that runs alone, the lock passes over it: what stands behind it still goes first."""
+    """The peek finds an isolated job, which is locked and skipped. The jobs behind it still go first."""
     fill(conn, [KIND], 6, priorities=2)
     in_order = ids(rows(conn, ORDER))
     conn.execute("update mdm.aa_job set run_alone = true where id = %s", (in_order[0],))
@@ -184,7 +184,7 @@ def test_claim_of_several_lanes_keeps_priority_order_past_a_locked_isolated_job(
 
 
 def test_claim_reaches_the_next_priority_past_one_that_is_held(conn: Connection, session: Session) -> None:
-    """Also when all that is held runs alone: only no row means that there is nothing to take (D3)."""
+    """Also when all that is held runs alone: only no row means that there is nothing to take."""
     fill(conn, [KIND], 2, priorities=2)
     conn.execute(ALONE, (0,))
     first, second = session(), session(patient=False)
@@ -315,7 +315,7 @@ def test_claim_supersedes_an_older_generation_released_beside_an_uncommitted_new
 
 @pytest.mark.parametrize("limit", [1, 5])
 def test_claim_that_supersedes_an_isolated_job_is_not_empty(conn: Connection, session: Session, limit: int) -> None:
-    """Only no row means an empty queue (D3): the retired head must not end the claim."""
+    """Only no row means an empty queue: the retired head must not end the claim."""
     older, newer = make_superseded(conn, session, end_by_recovery)
     conn.execute("update mdm.aa_job set run_alone = true where id = %s", (older,))
     assert ids(claim(conn, limit=limit)) == [newer]

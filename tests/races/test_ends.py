@@ -1,4 +1,4 @@
-"""Ends of a claim against each other: finish, fail, release, heartbeat, recovery, stop (S5, S8, D2, D24)."""
+"""Ends of a claim against each other: finish, fail, release, heartbeat, recovery, stop."""
 
 from __future__ import annotations
 
@@ -243,7 +243,7 @@ def test_recover_leaves_a_job_whose_heartbeat_came_between_look_and_lock(conn: C
     assert status(conn, claimed["id"]) == "running"
 
 
-# -- chunks (D24)
+# -- chunks
 
 
 def test_check_lease_held_open_stops_recovery_but_neither_heartbeat_nor_finish(

@@ -1,4 +1,4 @@
-"""One key, several producers, claims and purges at the same moment (S10.1, D6)."""
+"""One key, several producers, claims and purges at the same moment."""
 
 from __future__ import annotations
 

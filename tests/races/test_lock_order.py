@@ -1,4 +1,4 @@
-"""Calls that lock many rows, in opposite order: nobody deadlocks (design 3, B41)."""
+"""Calls that lock many rows, in opposite order: nobody deadlocks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recovery among other things: time limits per kind, bad rows, restarts of the server (S8, D3, D17)."""
+"""Recovery among other things: time limits per kind, bad rows, restarts of the server."""
 
 from __future__ import annotations
 

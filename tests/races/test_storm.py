@@ -1,4 +1,4 @@
-"""Everything at once: claimers, producers, random failures, and recovery that takes jobs from living workers (B69)."""
+"""Everything at once: claimers, producers, random failures, and recovery that takes jobs from living workers."""
 
 from __future__ import annotations
 

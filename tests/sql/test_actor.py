@@ -1,4 +1,4 @@
-"""Who is said to have acted (D11): given, mapped to the login, or unknown; the login itself is stored beside it."""
+"""Who is said to have acted: given, mapped to the login, or unknown; the login itself is stored beside it."""
 
 from __future__ import annotations
 
@@ -166,7 +166,7 @@ def test_audit_works_without_the_unknown_principal(conn: Connection) -> None:
 
 
 def test_audit_works_with_two_principals_for_one_login(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
-    """A platform's own table of principals may have no unique names (D20)."""
+    """A platform's own table of principals may have no unique names."""
     conn = connect(dsn=fresh_dsn)
     conn.execute("alter table mdm.aa_principal drop constraint aa_principal_role_name_key")
     conn.execute("alter table mdm.aa_principal drop constraint aa_principal_name_key")

@@ -1,4 +1,4 @@
-"""Who may do what (B61, B62, B64): roles, functions, tables, views, hostile search paths."""
+"""Who may do what: roles, functions, tables, views, hostile search paths."""
 
 from __future__ import annotations
 
@@ -262,7 +262,7 @@ def test_direct_table_access_is_refused(
 def test_documented_roles_suffice_for_the_whole_job_lifecycle(
     conn: Connection, as_role: Callable[[str], Connection]
 ) -> None:
-    """The roles alone carry a job through its life: nothing needs the installer (B64)."""
+    """The roles alone carry a job through its life: nothing needs the installer."""
     producer, worker, admin, monitor = map(as_role, ("mdm_producer", "mdm_worker", "mdm_admin", "mdm_monitor"))
     job_id = enqueue(producer, payload={"a": 1}, idempotency_key="k")
     claimed = claim_one(worker)
@@ -289,7 +289,7 @@ def test_worker_enqueues_what_follows_in_the_transaction_that_ends_its_job(
     assert (status(conn, first), status(conn, follows)) == ("done", "pending")
 
 
-# ---- hostile search paths (B62)
+# ---- hostile search paths
 
 
 @pytest.fixture
@@ -320,7 +320,7 @@ def test_search_path_traps_fire_when_used(trapped: Callable[..., Connection]) ->
 
 
 def test_functions_never_use_objects_from_the_callers_search_path(trapped: Callable[..., Connection]) -> None:
-    """A whole life of jobs by every function, called by logins whose search path leads to traps."""
+    """Logins with traps on their search path call every function of the job lifecycle."""
     conn = trapped()
     producer, worker, admin = map(trapped, ("mdm_producer", "mdm_worker", "mdm_admin"))
     tenant_id = make_tenant(conn, metadata={"rate_limit": {"reindex": {"rps": 1, "burst": 1}}})
@@ -395,7 +395,7 @@ def test_functions_never_use_objects_from_the_callers_search_path(trapped: Calla
 
 
 def test_search_path_cannot_bypass_redaction(trapped: Callable[..., Connection]) -> None:
-    """_redact runs with the rights of the reader, but not with his operators."""
+    """_redact runs with the reader's privileges, but not with the reader's operators."""
     conn, monitor = trapped(), trapped("mdm_monitor")
     call(conn, "set_job_kind", job_kind="reindex", settings={"redact": ["secret"]})
     make_job(conn, "dlq", payload={"secret": "s"})
@@ -411,7 +411,7 @@ def test_cleanup_ignores_the_callers_search_path(trapped: Callable[..., Connecti
     assert status(conn, claimed["id"]) == "pending"
 
 
-# ---- B64: nothing relies on the schema public
+# ---- Nothing relies on the schema public
 
 
 def test_jobs_run_without_privileges_on_the_public_schema(fresh_dsn: str, connect: Callable[..., Connection]) -> None:

@@ -1,4 +1,4 @@
-"""Every cell of the table state x action of the design (S5, S8, S9, D2, D3, D6), with own, foreign and old leases."""
+"""Every cell of the table state x action of the design, with own, foreign and old leases."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Some:
 SOME = Some()
 
 
-# ---- leases that do not hold: a job, the lease that is shown, and what MJ001 says became of it (D2)
+# ---- leases that do not hold: a job, the lease that is shown, and what MJ001 says became of it
 
 
 def pending_never_claimed(conn: Connection) -> tuple[int, int | None]:

@@ -119,7 +119,7 @@ def test_key_and_generation_are_unique_null_tenants_too(conn: Connection) -> Non
 
 
 def test_nothing_else_writes_to_the_jobs(conn: Connection) -> None:
-    """No trigger, no foreign key in either direction (D14)."""
+    """No trigger, no foreign key in either direction."""
     assert rows(conn, "select tgname from pg_trigger where tgrelid = 'mdm.aa_job'::regclass") == []
     query = "select conname from pg_constraint where contype = 'f' and 'mdm.aa_job'::regclass in (conrelid, confrelid)"
     assert rows(conn, query) == []

@@ -502,7 +502,7 @@ def test_bound_worker_is_told_its_tenants_rate_limits_only(world: World) -> None
 
 
 def test_maintenance_by_a_bound_login_does_not_count_for_all_tenants(world: World) -> None:
-    """Nobody looks after the jobs of the others: whoever watches must see it (B12)."""
+    """Nobody looks after the jobs of the others: whoever watches must see it."""
     worker = world.bound("mdm_worker")
     for upkeep in ("recover_stale_jobs", "purge_jobs"):
         call(worker, upkeep)
@@ -556,7 +556,7 @@ def test_bound_monitor_sees_only_its_tenant_in_every_dashboard_query(world: Worl
 
 
 def test_bound_login_gets_no_figures_of_all_tenants(world: World) -> None:
-    """What the upkeep has written counts everybody's jobs; its own upkeep writes nothing."""
+    """The statistics count the jobs of all tenants, so maintenance by a bound login writes none."""
     make_job(world.conn, "done", tenant_id=world.theirs)
     world.conn.execute("update mdm.aa_job set completed_at = completed_at - interval '2 minutes'")
     world.bound("mdm_admin").execute("select mdm.cleanup_step()")

@@ -24,7 +24,7 @@ def program(server: Server, name: str) -> Path:
 
 
 def dump(server: Server, dsn: str, *, seed: bool = True) -> str:
-    """The structure of schema mdm with owners and rights, and the seed, as pg_dump tells it."""
+    """The structure of schema mdm with owners and privileges, and the seed, as pg_dump tells it."""
     flags = ["--schema=mdm", "--exclude-table=mdm.*yoyo*"]
     parts = [[*flags, "--schema-only"], ["--data-only", "--table=mdm.aa_job_kind", "--table=mdm.aa_principal"]]
     texts = [

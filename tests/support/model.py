@@ -1,4 +1,4 @@
-"""A small model of the life of jobs (S4-S10, D2-D6): what the database must come to, in plain Python, without a clock.
+"""A small model of the job lifecycle: what the database must come to, in plain Python, without a clock.
 
 Times are the database's; the model says within which window a new available_at must lie.
 """
@@ -17,7 +17,7 @@ Window = tuple[datetime, datetime]
 # What the clocks of two statements may differ by.
 SLACK = timedelta(milliseconds=1)
 ENDED = ("done", "dlq", "failed")
-SPARED = 5  # so many crashes in company are not charged to a job that is to run alone
+SPARED = 5  # an isolated job is refunded for this many shared crashes
 
 
 @dataclass
@@ -109,7 +109,7 @@ class Model:
         return job is not None and job.status == "running" and job.lease_no == lease[1]
 
     def lost(self, lease: Lease) -> str:
-        """What became of a lease, in the words of MJ001 (D2)."""
+        """What became of a lease, in the words of MJ001."""
         job = self.jobs.get(lease[0])
         if job is None:
             return "gone"
@@ -122,7 +122,7 @@ class Model:
     def due(
         self, kinds: Sequence[str], tenants: Sequence[str] | None, floor: dict[str, dict[int, datetime]], now: datetime
     ) -> list[Job]:
-        """The jobs that a claim looks at, in order (S4.1)."""
+        """The jobs that a claim looks at, in order."""
 
         def looked_at(job: Job) -> bool:
             lanes = floor.get(job.job_kind)
@@ -138,7 +138,7 @@ class Model:
         return sorted(filter(looked_at, self.jobs.values()), key=lambda job: job.place)
 
     def batch(self, due: list[Job], limit: int) -> list[Job]:
-        """The jobs that a claim takes: up to the first that runs alone, or that one by itself (D3)."""
+        """The jobs that a claim takes: up to the first that runs alone, or that one by itself."""
         batch = [job for job in due if not self.superseded(job)][:limit]
         alone = next((n for n, job in enumerate(batch) if job.run_alone), limit)
         return batch[: max(alone, 1)]
@@ -146,7 +146,7 @@ class Model:
     # -- transitions
 
     def enqueue(self, request: Request, job_id: int, window: Window) -> str:
-        """Enqueue; `job_id` is what the database gave. Returns the outcome (S10.1, D6)."""
+        """Enqueue; `job_id` is what the database gave. Returns the outcome."""
         kind = self.kinds[request.job_kind]
         newest = self.newest((request.tenant_id, request.job_kind, request.key))
         if newest is not None and not request.update:
@@ -194,7 +194,7 @@ class Model:
         job.attempts += 1
 
     def retire(self, job: Job) -> None:
-        """A newer job of the key does the work (D6); audited whatever the kind's level."""
+        """A newer job of the key does the work; audited whatever the kind's level."""
         job.status = "done"
         self.audit[job.id, "job_done"] += 1
 
@@ -233,7 +233,7 @@ class Model:
             self.windows[job.id] = window[0] + delay, window[1] + delay
 
     def recover(self, jobs: Sequence[Job]) -> dict[int, str]:
-        """Take jobs from workers that went silent together; returns the outcomes (S8, D3)."""
+        """Take jobs from workers that went silent together; returns the outcomes."""
         alone = {job.id for job in jobs if not any(self.in_company(job, other) for other in jobs)}
         return {job.id: self.recover_one(job, job.id in alone and job.claimed_together == 1) for job in jobs}
 
@@ -282,7 +282,7 @@ class Model:
             self.windows[job_id] = window
 
     def purge(self, old: Iterable[int]) -> int:
-        """Delete ended jobs whose retention has passed; what was not done leaves a trace (D22)."""
+        """Delete ended jobs whose retention has passed; what was not done leaves a trace."""
         gone = [job for job in map(self.jobs.__getitem__, old) if job.status in self.kinds[job.job_kind].purges]
         gone = [job for job in gone if not self.has_older(job)]
         for job in gone:

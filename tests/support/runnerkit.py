@@ -1,4 +1,4 @@
-"""Runs the pool: in this process with handlers of the test, or as the real command with handlers of a module."""
+"""Starts runners: in this process with a test's handlers, or as the real command with those of a module."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def nobody(tally: Reporter) -> None:
 
 
 def drain(dsn: str, handlers: Mapping[str, Handler], *, meter: Meter | None = None, **plan: Any) -> Reporter:
-    """Run a pool in this process until nothing is due; its plan may say otherwise."""
+    """Run a runner in this process until nothing is due, unless the options say otherwise."""
     options: dict[str, Any] = {"concurrency": 1, "mode": Mode.DRAIN, **plan}
     pool = Runner(RunnerConfig(target=Target(dsn), handlers=handlers, **options), meter)
     pool.prepare()
@@ -62,7 +62,7 @@ def drain(dsn: str, handlers: Mapping[str, Handler], *, meter: Meter | None = No
 
 
 class Serving:
-    """A pool that serves in a thread of this process."""
+    """A runner that serves in a thread of this process."""
 
     def __init__(self, pool: Runner) -> None:
         self.pool = pool
@@ -100,7 +100,7 @@ class Serving:
 
 @contextmanager
 def serving(dsn: str, handlers: Mapping[str, Handler], **plan: Any) -> Iterator[Serving]:
-    """A pool that serves in this process for the time of a with block."""
+    """A runner that serves in this process during a with block."""
     where = Target(dsn)
     options: dict[str, Any] = {"target": where, "concurrency": 1, "grace_seconds": 5.0, "listen": where, **plan}
     pool = Runner(RunnerConfig(handlers=handlers, **options))

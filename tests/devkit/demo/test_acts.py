@@ -1,4 +1,4 @@
-"""What bin/run --all lets the platform do: in every run anew, so that each run has something to do for each kind."""
+"""bin/run --all changes the platform's data in every run, so that each kind has work to do."""
 
 from __future__ import annotations
 

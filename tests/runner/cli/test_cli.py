@@ -179,7 +179,7 @@ def test_cli_help_documents_the_exit_codes(dsn: str) -> None:
         assert expected in text
 
 
-# -- the pool's options
+# -- the runner's options
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Pauses and reports while the database is away (B75)."""
+"""Pauses and reports while the database is away."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which handlers a runner takes: those that have what they need of it, told at its start (S3.3)."""
+"""Which handlers a runner takes: those that have what they need of it, told at its start."""
 
 from __future__ import annotations
 

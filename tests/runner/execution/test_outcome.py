@@ -1,4 +1,4 @@
-"""What a handler does, as an outcome (D9, D10, B17)."""
+"""What a handler does, as an outcome."""
 
 from __future__ import annotations
 

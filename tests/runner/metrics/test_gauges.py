@@ -1,4 +1,4 @@
-"""The gauges: read seldom, shown at once, bounded, 0 when drained (S12.1, D18, B95, B97)."""
+"""The gauges: read seldom, shown at once, bounded, 0 when drained."""
 
 from __future__ import annotations
 
@@ -247,4 +247,4 @@ def test_exporters_agree_on_a_table_of_a_million_jobs(fresh_dsn: str, connect: C
             scrapes = [found for _ in range(10) for found in pool.map(scrape, exporters)]
     pending = [{key: found for key, found in series(shown).items() if key[0] == PENDING} for shown in scrapes]
     assert all(sum(each.values()) == 2000 for each in pending)
-    assert all(each == pending[0] for each in pending), "every exporter shows the same: max by, not sum (D18)"
+    assert all(each == pending[0] for each in pending), "every exporter shows the same: max by, not sum"

@@ -1,4 +1,4 @@
-"""The meter: what a run counts for, once the database has accepted its end (S12, B95, B96)."""
+"""The meter: what a run counts for, once the database has accepted its end."""
 
 from __future__ import annotations
 

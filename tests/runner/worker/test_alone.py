@@ -1,4 +1,4 @@
-"""Jobs that may have killed their process run alone: nothing else is new at work for ten seconds (D3)."""
+"""Jobs that may have killed their process run alone: nothing else is new at work for ten seconds."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def let(conn: Connection, label: str) -> None:
 
 
 def test_isolation_ends_after_ten_seconds(conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A job that has run for longer is no company, and a suspect that has survived as long gets company."""
+    """A suspect does not wait for an older job, and others may join it once it has survived that long."""
     now = monotonic() + 9
     turns = []
     advance = isolation.Isolation.advance

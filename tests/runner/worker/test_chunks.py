@@ -1,4 +1,4 @@
-"""Handlers that commit more than once: each chunk checks the lease, the last one ends the job (D24)."""
+"""Handlers that commit more than once: each chunk checks the lease, the last one ends the job."""
 
 from __future__ import annotations
 

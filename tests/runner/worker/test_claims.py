@@ -303,7 +303,7 @@ def test_runner_picks_up_a_retry_when_it_becomes_due(conn: Connection, dsn: str)
 
 
 def test_runner_finds_a_job_that_sorts_before_those_already_claimed(conn: Connection, dsn: str) -> None:
-    """A new priority and an old available_at are found by a look at everything, a second later at most."""
+    """A full scan finds a new priority or an old available_at within a second."""
     with serving(dsn, {KIND: noop}):
         enqueue(conn, KIND)
         eventually(lambda: statuses(conn) == {"done": 1})

@@ -1,4 +1,4 @@
-"""Heartbeats keep the leases of a runner that lives, and tell it which it has lost (D5).
+"""Heartbeats keep the leases of a runner that lives, and tell it which it has lost.
 
 They come each third of the stale_ttl; most tests here make them more frequent, so that nobody has to wait for them.
 """

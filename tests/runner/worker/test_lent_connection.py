@@ -1,4 +1,4 @@
-"""The connection that a handler borrows: its transactions belong to the job, also under an ORM (S5.1)."""
+"""The connection that a handler borrows: its transactions belong to the job, also under an ORM."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What becomes of jobs when a runner dies, or loses the database for good (S8, B74)."""
+"""What becomes of jobs when a runner dies, or loses the database for good."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runners enqueue what schedules have due, at the moment when it is due, and start the closing jobs of batches."""
+"""Runners enqueue scheduled jobs when they are due, and start the callbacks of batches."""
 
 from __future__ import annotations
 

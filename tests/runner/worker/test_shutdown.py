@@ -1,4 +1,4 @@
-"""The end of a runner: one signal lets what runs end within the grace, a second one gives it back at once."""
+"""Shutdown: one signal lets running jobs finish within the grace period, and a second releases them at once."""
 
 from __future__ import annotations
 

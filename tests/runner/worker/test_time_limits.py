@@ -1,4 +1,4 @@
-"""handler_timeout: a handler that hangs has failed, its worker is replaced, and nothing waits for it (D5)."""
+"""handler_timeout: a handler that hangs has failed, its worker is replaced, and nothing waits for it."""
 
 from __future__ import annotations
 

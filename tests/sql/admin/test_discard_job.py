@@ -1,4 +1,4 @@
-"""discard_job (S9.3, D12, D22). States are tested in test_states."""
+"""discard_job. States are tested in test_states."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ from factories.jobs import (
 Connect = Callable[..., Connection]
 KIND = "thumbnail"
 
-# A stranger's kind: everything of its own is in a schema of its own.
+# An application's kind, with all its objects in its own schema.
 THUMBS = """
     create schema thumbs authorization mdm_owner;
     set role mdm_owner;
@@ -51,7 +51,7 @@ THUMBS = """
 
 @pytest.fixture
 def thumbs(conn: Connection) -> Iterator[Connection]:
-    """The stranger's schema, and his kind."""
+    """An application's own schema and kind."""
     conn.execute(THUMBS)
     make_kind(conn, KIND, step_function="thumbs.make", cleanup_function="thumbs.clean_up")
     yield conn

@@ -1,4 +1,4 @@
-"""pause_kind (D15): a paused kind is no error, claim gives nothing of it, enqueue works."""
+"""pause_kind: a paused kind is no error, claim gives nothing of it, enqueue works."""
 
 from __future__ import annotations
 

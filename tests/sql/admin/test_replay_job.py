@@ -1,4 +1,4 @@
-"""replay_job (S9.2, D2, D6). States and superseding are tested in test_states."""
+"""replay_job. States and superseding are tested in test_states."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""replay_jobs: many dead jobs by filter, dry run by default (S9.2)."""
+"""replay_jobs: many dead jobs by filter, dry run by default."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_replay_jobs_is_a_dry_run_unless_told_otherwise(conn: Connection) -> Non
 
 
 def test_replay_jobs_takes_dlq_alone(conn: Connection) -> None:
-    """A stopped job was stopped by somebody: it is replayed by name only (S5.4)."""
+    """A stopped job was stopped by somebody: it is replayed by name only."""
     others = {state: make_job(conn, state)["id"] for state in ("failed", "done")}
     dead = make_job(conn, "dlq")["id"]
 

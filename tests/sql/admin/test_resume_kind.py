@@ -1,4 +1,4 @@
-"""resume_kind (D15): ends a pause, by whatever it was made."""
+"""resume_kind: ends a pause, by whatever it was made."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rate limits of a new tenant (S7.2)."""
+"""The rate limits of a new tenant."""
 
 from __future__ import annotations
 

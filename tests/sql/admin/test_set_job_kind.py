@@ -1,4 +1,4 @@
-"""set_job_kind (S2.9, S6.2, D5, D7, D8, D14, D15): registering, changing, validating."""
+"""set_job_kind: registering, changing, validating."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""stop_job (S5.4, D10). States are tested in test_states."""
+"""stop_job. States are tested in test_states."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""stop_jobs: many open jobs by filter, dry run by default (S5.4): the answer to a flood."""
+"""stop_jobs: many open jobs by filter, dry run by default: the answer to a flood."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""cut_bytes (D9): the first bytes of a text, never half a character."""
+"""cut_bytes: the first bytes of a text, never half a character."""
 
 from __future__ import annotations
 

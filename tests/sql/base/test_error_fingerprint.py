@@ -39,7 +39,7 @@ def test_error_fingerprint_keeps_what_errors_have_in_common(conn: Connection, er
 
 
 def test_error_fingerprint_does_not_depend_on_the_session(connect: Callable[..., Connection]) -> None:
-    """With standard_conforming_strings off a backslash in a pattern would be taken away."""
+    """With standard_conforming_strings off a backslash in a pattern would be dropped."""
     session = connect(options="-c standard_conforming_strings=off -c escape_string_warning=off")
     assert blanked(session, "no order 4711\nx") == "no order …"
 

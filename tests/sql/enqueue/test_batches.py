@@ -42,7 +42,7 @@ def kind(conn: Connection) -> str:
 
 
 def enqueue_batch(conn: Connection, *jobs: dict[str, Any], then: Any = THEN) -> int:
-    """Enqueue a batch and give the id of its closing job."""
+    """Enqueue a batch, and return the id of its callback."""
     given = Jsonb([{"job_kind": "reindex", **each} for each in jobs])
     return int(call(conn, "enqueue_batch", jobs=given, then=Jsonb(then))[0]["enqueue_batch"])
 

@@ -1,4 +1,4 @@
-"""enqueue_job (S2, S10.1, D6, D11, D13, D14, D15)."""
+"""enqueue_job."""
 
 from __future__ import annotations
 
@@ -245,7 +245,7 @@ def test_payload_with_nul_is_refused_and_stores_nothing(
     assert value(conn, "select count(*) from mdm.aa_tenant") == 0
 
 
-# ---- idempotency keys (S10.1, D6)
+# ---- idempotency keys
 
 NFC, NFD = unicodedata.normalize("NFC", "café"), unicodedata.normalize("NFD", "café")
 
@@ -411,7 +411,7 @@ def test_key_of_a_purged_job_is_free(conn: Connection) -> None:
     assert enqueue(conn, idempotency_key="k") != old["id"]
 
 
-# ---- audit (S11, D11, D15)
+# ---- audit
 
 
 def test_enqueue_job_is_audited_once(conn: Connection) -> None:
@@ -441,7 +441,7 @@ def test_enqueue_is_not_audited_at_audit_level_exceptions(conn: Connection, key:
     assert audit(conn, job_id) == []
 
 
-# ---- registry (D14)
+# ---- registry
 
 
 def test_disabled_kind_refuses_new_jobs_but_runs_queued_ones(conn: Connection) -> None:
@@ -468,7 +468,7 @@ def test_enqueue_job_into_a_paused_kind_works(conn: Connection) -> None:
     assert claim_one(conn)["id"] == job_id
 
 
-# ---- wake-ups (design 5.5)
+# ---- wake-ups
 
 
 @pytest.fixture
@@ -525,7 +525,7 @@ def test_enqueue_job_notifies_not_for_later_and_not_for_existing_jobs(conn: Conn
     assert heard(conn, listener) == []
 
 
-# ---- subtransactions (B121) and ids (B88)
+# ---- subtransactions and ids
 
 
 def test_enqueues_use_no_subtransactions(conn: Connection, connect: Callable[..., Connection]) -> None:

@@ -1,4 +1,4 @@
-"""enqueue_jobs (S10.1, D6, D14, D15): ord, outcomes, twins, errors that name the element, all or nothing."""
+"""enqueue_jobs: ord, outcomes, twins, errors that name the element, all or nothing."""
 
 from __future__ import annotations
 

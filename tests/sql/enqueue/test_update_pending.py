@@ -1,4 +1,4 @@
-"""_update_pending (D6): a row that is not pending is neither written nor left locked."""
+"""_update_pending: a row that is not pending is neither written nor left locked."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""announce_runner (design 5.5): the registry of live runners. What enqueue makes of it is tested with enqueue_job."""
+"""announce_runner: the registry of live runners. What enqueue makes of it is tested with enqueue_job."""
 
 from __future__ import annotations
 

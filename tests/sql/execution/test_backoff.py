@@ -1,4 +1,4 @@
-"""backoff (S6, D8, B19, B21, B23): pure; any number of attempts gives a delay within the cap and its jitter."""
+"""backoff: pure; any number of attempts gives a delay within the cap and its jitter."""
 
 from __future__ import annotations
 

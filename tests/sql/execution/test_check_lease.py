@@ -1,4 +1,4 @@
-"""check_lease (D2, D24): the fence of handlers that commit in chunks. Lost leases are tested in test_states."""
+"""check_lease: the fence of handlers that commit in chunks. Lost leases are tested in test_states."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""check_tenants: which tenants a runner would wait for in vain (S3.3)."""
+"""check_tenants: the tenants whose jobs a runner could never claim."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""_clamp_delay (D7, D8, B22): what a caller asks for, within 0 and the cap, in seconds; NULL stays NULL."""
+"""_clamp_delay: what a caller asks for, within 0 and the cap, in seconds; NULL stays NULL."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""extend_jobs (D5): the heartbeat. Lost leases are tested in test_states."""
+"""extend_jobs: the heartbeat. Lost leases are tested in test_states."""
 
 from __future__ import annotations
 

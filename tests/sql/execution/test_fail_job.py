@@ -1,4 +1,4 @@
-"""fail_job (S5.2, S5.3, S6, D6, D8, D9, D10): retry, dead, clamps. Superseding is tested in test_states."""
+"""fail_job: retry, dead, clamps. Superseding is tested in test_states."""
 
 from __future__ import annotations
 
@@ -200,7 +200,7 @@ def test_retry_after_grants_no_extra_attempt(conn: Connection) -> None:
     assert fail(conn, claimed, retry_after="1 hour")["status"] == "dlq"
 
 
-# ---- the error text (D9)
+# ---- the error text
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""finish_job (S5.1, S11, D2, D11, D15). The lease is tested in test_states."""
+"""finish_job. The lease is tested in test_states."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""finish_jobs (S5.1, D2): many at once, row by row, never an error for a lost lease."""
+"""finish_jobs: many at once, row by row, never an error for a lost lease."""
 
 from __future__ import annotations
 

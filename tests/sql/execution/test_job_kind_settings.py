@@ -1,4 +1,4 @@
-"""job_kind_settings (S2.9, D5): what a runner applies."""
+"""job_kind_settings: what a runner applies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""rate_limits (S7.1, S7.2, B85): the settings of tenants, malformed ones with their problem."""
+"""rate_limits: the settings of tenants, malformed ones with their problem."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""recover_stale_jobs (S8, D3, D5, D6, D9, D13): who is stale, what becomes of it, what never stops the sweep."""
+"""recover_stale_jobs: who is stale, what becomes of it, what never stops the sweep."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_recovery_refuses_a_limit_out_of_range(conn: Connection, limit: int) -> 
         recover(conn, limit=limit)
 
 
-# ---- attempts (S8.3, D3, B14)
+# ---- attempts
 
 
 def test_recovery_uses_no_extra_attempt(conn: Connection) -> None:
@@ -125,7 +125,7 @@ def test_isolated_job_stays_isolated_after_another_crash(conn: Connection) -> No
     assert job(conn, claimed["id"])["run_alone"] is True
 
 
-# ---- company: other jobs of the same process (D3)
+# ---- other jobs of the crashed process
 
 
 def running_by(conn: Connection, worker_id: str, **parameters: Any) -> int:
@@ -262,7 +262,7 @@ def test_recovered_job_keeps_its_place(conn: Connection) -> None:
     assert ids(claim(conn, limit=2)) == [first, second]
 
 
-# ---- the note (S8.1, D9)
+# ---- the note
 
 
 def test_repeated_recoveries_append_one_note_with_a_count(conn: Connection) -> None:
@@ -290,7 +290,7 @@ def test_long_error_is_truncated_to_fit_the_recovery_note(conn: Connection) -> N
     assert 8190 <= len(text.encode()) <= 8192
 
 
-# ---- one bad row never stops the others (invariant 5)
+# ---- one bad row never stops the others
 
 
 def test_recovery_completes_a_superseded_job_and_continues(conn: Connection) -> None:
@@ -394,7 +394,7 @@ def test_recover_stale_jobs_dead_job_has_a_reason_after_earlier_recoveries(conn:
 def test_recovery_works_without_standard_conforming_strings(
     conn: Connection, connect: Callable[..., Connection]
 ) -> None:
-    """With standard_conforming_strings off a backslash in a pattern would be taken away."""
+    """With standard_conforming_strings off a backslash in a pattern would be dropped."""
     session = connect(options="-c standard_conforming_strings=off -c escape_string_warning=off")
     make_kind(conn, "reindex", max_attempts=3)
     job_id = enqueue(conn)

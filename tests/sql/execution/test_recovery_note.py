@@ -1,4 +1,4 @@
-"""_recovery_note (S8.1, D9): one note at the end of the error text, counted, within 8,192 bytes."""
+"""_recovery_note: one note at the end of the error text, counted, within 8,192 bytes."""
 
 from __future__ import annotations
 

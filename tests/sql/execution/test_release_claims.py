@@ -1,4 +1,4 @@
-"""release_claims (D4): what a worker has claimed and does not know of."""
+"""release_claims: what a worker has claimed and does not know of."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""release_job (S7.4, D4, D8, B22, B83): the attempt is given back, the place is kept or moved."""
+"""release_job: the attempt is refunded, and the job keeps its place unless it is delayed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""release_jobs (D4, D23): many at once, each with a delay of its own."""
+"""release_jobs: many at once, each with a delay of its own."""
 
 from __future__ import annotations
 

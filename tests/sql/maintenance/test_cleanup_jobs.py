@@ -1,4 +1,4 @@
-"""cleanup_jobs (S2.5, D17): recovery, retention and compaction in committed batches, each part on its own."""
+"""cleanup_jobs: recovery, retention and compaction in committed batches, each part on its own."""
 
 from __future__ import annotations
 

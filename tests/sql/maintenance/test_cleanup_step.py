@@ -1,4 +1,4 @@
-"""cleanup_step: one batch of every part of the upkeep (S2.5, D17); what the parts do is tested with each of them."""
+"""cleanup_step: one batch of every part of maintenance; what the parts do is tested with each of them."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ PARTS = {
 
 
 def break_part(conn: Connection, function: str) -> None:
-    """Let a function of the upkeep fail."""
+    """Let a function of maintenance fail."""
     [made] = rows(
         conn,
         """select format('create or replace function mdm.%%I(%%s) returns %%s language plpgsql

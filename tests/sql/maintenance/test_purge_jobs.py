@@ -1,4 +1,4 @@
-"""purge_jobs (S2.5, S9.3, D22, B68): old ended jobs only, per kind and state."""
+"""purge_jobs: old ended jobs only, per kind and state."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def one_of_each(conn: Connection, hours: int) -> dict[str, int]:
 @pytest.mark.parametrize("bound", [False, True])
 @pytest.mark.parametrize("waits", [False, True])
 def test_newest_of_a_key_stays_while_an_older_one_could_run(conn: Connection, bound: bool, waits: bool) -> None:
-    """Without it the old payload could be replayed over the newer one (D6)."""
+    """Without it the old payload could be replayed over the newer one."""
     key = {"idempotency_key": "k", "on_conflict": "update", "tenant_id": make_tenant(conn) if bound else None}
     old = make_job(conn, "running" if waits else "dlq", **key)
     newest = make_job(conn, "done", **key)["id"]
@@ -183,7 +183,7 @@ def test_one_kind_with_an_absurd_retention_stops_no_other(conn: Connection, rete
 def test_locked_data_of_one_dead_job_does_not_block_the_purge(
     conn: Connection, connect: Callable[..., Connection]
 ) -> None:
-    """Invariant 5: one row that cannot go now does not stop the retention of all kinds."""
+    """One row that cannot go now does not stop the retention of all kinds."""
     make_kind(conn, "email_send", retention_dlq="1 hour")
     tenant = make_tenant(conn)
     dead = make_job(conn, "dlq", "email_send", tenant_id=tenant)["id"]

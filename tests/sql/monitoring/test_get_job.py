@@ -1,4 +1,4 @@
-"""get_job (B37): the state of a job without its payload."""
+"""get_job: the state of a job without its payload."""
 
 from __future__ import annotations
 

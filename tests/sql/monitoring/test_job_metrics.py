@@ -1,4 +1,4 @@
-"""job_metrics: the gauges of S12.1 from one read."""
+"""job_metrics: all gauges from one query."""
 
 from __future__ import annotations
 

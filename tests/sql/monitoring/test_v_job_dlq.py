@@ -1,4 +1,4 @@
-"""v_job_dlq (S9.1): the dead jobs, newest first, redacted as their kind says."""
+"""v_job_dlq: the dead jobs, newest first, redacted as their kind says."""
 
 from __future__ import annotations
 

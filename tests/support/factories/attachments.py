@@ -1,4 +1,4 @@
-"""Small steps that tests of virus_scan take: an attachment, and a clamd with a signature database of our own."""
+"""Attachments, and a clamd with a signature database for tests."""
 
 from __future__ import annotations
 

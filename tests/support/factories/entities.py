@@ -1,4 +1,4 @@
-"""Small steps that tests of master data take: make a type, add entities, look at their vectors."""
+"""Creates entity types and entities, and reads their search vectors."""
 
 from __future__ import annotations
 

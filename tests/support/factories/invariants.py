@@ -41,7 +41,7 @@ PLANTED = {
 
 
 def allow_impossible_rows(conn: Connection) -> None:
-    """Take away the checks that keep rows of impossible states out."""
+    """Drop the checks that prevent impossible states."""
     for constraint in ("running", "pending", "completed_at"):
         conn.execute(f"alter table mdm.aa_job drop constraint aa_job_{constraint}_check".encode())
 

@@ -1,4 +1,4 @@
-"""Small steps that tests of jobs take: enqueue, claim, age, look. Each calls the public function of the same name."""
+"""Enqueues, claims, ages and reads jobs. Most helpers call the public function of the same name."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Row = dict[str, Any]
 STATES = ("pending", "running", "done", "failed", "dlq")
 KIND = "reindex"
 NAME: LiteralString = "update mdm.aa_tenant set name = %s where id = %s"
-# What p_retry_after becomes for a kind with max_delay 6 h, as reindex has (D8)
+# What p_retry_after becomes for a kind with max_delay 6 h, as reindex has
 CLAMPED_DELAYS = [
     ("0", timedelta(0)),
     ("-1 hour", timedelta(0)),

@@ -1,4 +1,4 @@
-"""Small steps that tests of the outbox take: register endpoints, write events, look at deliveries."""
+"""Registers webhook endpoints, writes events and reads deliveries."""
 
 from __future__ import annotations
 

@@ -121,7 +121,7 @@ def test_doctor_finds_wrong_grants(fresh_dsn: str, connect: Callable[..., Connec
 
 @pytest.mark.slow
 def test_doctor_finds_who_could_act_as_the_owner(own_server: Server) -> None:
-    """The rights that earlier versions gave to the indexer, and a function that can be taken for one of ours."""
+    """The privileges that earlier versions gave to the indexer, and a function that can be taken for one of ours."""
     dsn = own_server.dsn()
     schema.migrate(dsn)
     assert "owners" not in examined(dsn)[1]
@@ -204,7 +204,7 @@ def test_doctor_names_who_holds_the_oldest_snapshot(
 
 @pytest.fixture
 def cron(cron_dsn: str, connect: Callable[..., Connection]) -> Connection:
-    """A session of the database that pg_cron runs in, where the upkeep is scheduled but never really runs."""
+    """A session of the database that pg_cron runs in, where maintenance is scheduled but never really runs."""
     owner = connect(dsn=cron_dsn)
     with owner.transaction():
         owner.execute("select mdm.schedule_cleanup()")

@@ -1,4 +1,4 @@
-"""--reload: the runner begins anew with changed handlers, waits after an error, and ends as a runner does."""
+"""--reload restarts with changed handlers, waits after an error, and shuts down like any runner."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_reload_restarts_with_the_changed_handlers(
         eventually(lambda: statuses(conn) == {"running": 1})
         save(module, "def greet(")
         eventually(lambda: "correct that line" in command.log)
-        assert statuses(conn) == {"pending": 1}  # the hung job was given back
+        assert statuses(conn) == {"pending": 1}  # the hung job was released
         save(module, text.replace("threading.Event().wait()", "pass"))
         eventually(lambda: statuses(conn) == {"done": 1})
         assert conn.execute("select attempts from mdm.aa_job").fetchall() == [(1,)]

@@ -1,4 +1,4 @@
-"""The kind cleanup_jobs: the upkeep in batches, the last of which finishes the job (S2.5)."""
+"""The kind cleanup_jobs: maintenance in batches, the last of which finishes the job."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kind email_send against a real mail server and stalling ones (S2.1, S10.2, S11.2; faults B105 to B107, B109)."""
+"""The kind email_send against a real mail server and stalling ones."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def claimed_email(conn: Connection, tenant: UUID, *to: Any, **more: Any) -> Row:
 
 
 def again(conn: Connection, claimed: Row, crashed: bool = False) -> Row:
-    """Fail the run, or recover it after its worker died, and claim the job anew."""
+    """Fail the run, or recover it after its worker died, and claim the job again."""
     if crashed:
         age(conn, claimed["id"])
         assert recover(conn) == {claimed["id"]: "pending"}

@@ -1,4 +1,4 @@
-"""The connection that builds indexes: its settings, its rights, its limits (S2.7)."""
+"""The connection that builds indexes: its settings, its privileges, its limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kinds index_sync and gin_backfill on a real server: builds, leftovers, locks, toggles (S2.7, S2.8; B99-B104)."""
+"""The kinds index_sync and gin_backfill on a real server: builds, leftovers, locks, toggles."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def own(connect: Connect, fresh_dsn: str) -> Connection:
 
 @pytest.fixture
 def worker(connect: Connect, fresh_dsn: str) -> Connection:
-    """The connection of a worker: the rights of mdm_worker and no more."""
+    """The connection of a worker: the privileges of mdm_worker and no more."""
     return connect(dsn=fresh_dsn, role="mdm_worker")
 
 
@@ -80,7 +80,7 @@ def claimed_sync(conn: Connection) -> Row:
 
 
 def again(conn: Connection, claimed: Row) -> Row:
-    """Fail the run and claim the job anew."""
+    """Fail the run and claim the job again."""
     fail(conn, claimed)
     make_due(conn, claimed["id"])
     return claimed_sync(conn)

@@ -1,4 +1,4 @@
-"""The kind outbox_dispatch against a real HTTP server (S2.4; faults B110 to B112)."""
+"""The kind outbox_dispatch against a real HTTP server."""
 
 from __future__ import annotations
 

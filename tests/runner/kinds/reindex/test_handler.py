@@ -67,7 +67,7 @@ class LentContext:
 
 @pytest.fixture
 def worker(connect: Connect) -> Connection:
-    """A session with the rights of a runner and no more."""
+    """A session with the privileges of a runner and no more."""
     return connect(role="mdm_worker")
 
 

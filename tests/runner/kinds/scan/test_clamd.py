@@ -1,4 +1,4 @@
-"""The clamd client against a real clamd, and against servers that stall, break off and lie (S2.6; faults B77, B116)."""
+"""The clamd client against a real clamd, and against servers that stall, break off and lie."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kind virus_scan against a real clamd, from the committed upload to the status (S2.6, S5.1, S10.2; B77, B116)."""
+"""The kind virus_scan against a real clamd, from the committed upload to the status."""
 
 from __future__ import annotations
 

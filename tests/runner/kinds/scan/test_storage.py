@@ -1,4 +1,4 @@
-"""The directory storage: content below its directory, and nothing else (S2.6)."""
+"""The directory storage: content below its directory, and nothing else."""
 
 from __future__ import annotations
 

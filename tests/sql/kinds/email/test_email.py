@@ -1,4 +1,4 @@
-"""send_email, mark_email, record_email: the database half of email_send (S2.1, S10.2, S11.2)."""
+"""send_email, mark_email, record_email: the database half of email_send."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The trigger that enqueues gin_backfill (S2.8)."""
+"""The trigger that enqueues gin_backfill."""
 
 from __future__ import annotations
 

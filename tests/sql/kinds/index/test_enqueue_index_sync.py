@@ -1,4 +1,4 @@
-"""The trigger that enqueues index_sync (S2.7): in the toggle's transaction, only when another index is wanted."""
+"""The trigger that enqueues index_sync: in the toggle's transaction, only when another index is wanted."""
 
 from __future__ import annotations
 

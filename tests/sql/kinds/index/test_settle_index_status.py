@@ -1,4 +1,4 @@
-"""mdm.settle_index_status: a build whose job died without a word is failed in the end (S2.7, S2.8)."""
+"""mdm.settle_index_status: a build whose job died without a word is failed in the end."""
 
 from __future__ import annotations
 

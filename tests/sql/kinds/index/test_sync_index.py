@@ -1,4 +1,4 @@
-"""mdm.sync_index, wants_index, fail_index, lock_index_builds: which DDL is due, and what is written (S2.7, S2.8)."""
+"""mdm.sync_index, wants_index, fail_index, lock_index_builds: which DDL is due, and what is written."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""compact_outbox (S2.5): dispatched events go once they are older than outbox_dispatch keeps its jobs."""
+"""compact_outbox: dispatched events go once they are older than outbox_dispatch keeps its jobs."""
 
 from __future__ import annotations
 

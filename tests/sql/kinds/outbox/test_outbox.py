@@ -1,4 +1,4 @@
-"""The database half of outbox_dispatch (S2.4): trigger, deliveries, caps, replay, wake-up (faults B111, B112)."""
+"""The database half of outbox_dispatch: trigger, deliveries, caps, replay, wake-up."""
 
 from __future__ import annotations
 
@@ -317,7 +317,7 @@ def test_an_endpoint_that_answers_badly_is_not_paused(conn: Connection, tenant: 
 
 
 def test_writes_and_runs_go_on_while_the_kind_is_disabled(conn: Connection, tenant: UUID) -> None:
-    """The events wait, and the upkeep finds them when the kind is enabled again."""
+    """The events wait, and maintenance finds them when the kind is enabled again."""
     make_endpoint(conn, tenant)
     make_event(conn, tenant)
     claimed = claim_one(conn, "outbox_dispatch")
@@ -467,7 +467,7 @@ def test_replay_deliveries_refuses_bad_arguments(conn: Connection, tenant: UUID)
             call(conn, "replay_deliveries", endpoint_id=made, limit=limit)
 
 
-# -- upkeep
+# -- maintenance
 
 
 def test_wake_outbox_enqueues_one_for_an_overdue_event(conn: Connection, tenant: UUID) -> None:

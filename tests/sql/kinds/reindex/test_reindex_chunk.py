@@ -1,4 +1,4 @@
-"""mdm.reindex_chunk: rows of one tenant and type, chunk by chunk, beside writers (S2.3, D24)."""
+"""mdm.reindex_chunk: rows of one tenant and type, chunk by chunk, beside writers."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def thing(conn: Connection) -> UUID:
 
 @pytest.fixture
 def worker(connect: Connect) -> Connection:
-    """A session with the rights of a runner and no more."""
+    """A session with the privileges of a runner and no more."""
     return connect(role="mdm_worker")
 
 

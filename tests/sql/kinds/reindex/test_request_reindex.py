@@ -1,4 +1,4 @@
-"""mdm.request_reindex: a steward's reindex, one a tenant and type while it waits (S2.3, D6)."""
+"""mdm.request_reindex: a steward's reindex, one a tenant and type while it waits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""v_reindex_progress (S2.3): an operator sees how far a reindex has come."""
+"""v_reindex_progress: an operator sees how far a reindex has come."""
 
 from __future__ import annotations
 

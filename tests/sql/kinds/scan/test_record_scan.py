@@ -1,4 +1,4 @@
-"""The trigger of attachments, attachment_to_scan, record_scan and fail_scan: the database half of virus_scan (S2.6)."""
+"""The trigger of attachments, attachment_to_scan, record_scan and fail_scan: the database half of virus_scan."""
 
 from __future__ import annotations
 

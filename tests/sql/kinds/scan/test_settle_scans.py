@@ -1,4 +1,4 @@
-"""mdm.settle_scans: an attachment whose scan died without a word is failed in the end, never clean (S2.6)."""
+"""mdm.settle_scans: an attachment whose scan died without a word is failed in the end, never clean."""
 
 from __future__ import annotations
 
