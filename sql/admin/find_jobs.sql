@@ -1,5 +1,5 @@
--- The ids of the jobs in a state that few are in. The views of running and dead jobs begin here, for the reason of count_jobs: under
--- row-level security the planner takes half of the table for every status, and would read it whole.
+-- The views of running and dead jobs start from these IDs, because a view cannot pin its plan: under row-level security
+-- the planner expects every status to match half of the table, and would scan all of it.
 create or replace function mdm.find_jobs(p_status mdm.job_status)
 returns setof bigint
 language plpgsql
@@ -18,11 +18,12 @@ begin
     when 'dlq' then
       return query select j.id from mdm.aa_job j where j.status in ('dlq', 'failed') and j.status = 'dlq';
     else
-      perform mdm._raise('MJ005', format('p_status must be running or dlq, got %s', coalesce(p_status::text, 'NULL')), null,
-        'Use mdm.list_jobs for jobs in other states.');
+      perform mdm._raise('MJ005', format('p_status must be running or dlq, got %s', coalesce(p_status::text, 'NULL')),
+        null, 'Use mdm.list_jobs for jobs in other states.');
   end case;
 end
 $$;
 
 comment on function mdm.find_jobs(mdm.job_status) is
-  'Returns the IDs of all running or all dead (dlq) jobs, unordered. Used by v_job_running and v_job_dlq. Raises MJ005 for any other status.';
+  'Returns the IDs of all running or all dead (dlq) jobs, unordered. Used by v_job_running and v_job_dlq. Raises MJ005 '
+  'for any other status.';

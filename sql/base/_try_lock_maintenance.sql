@@ -1,5 +1,5 @@
--- Whether this transaction may do the upkeep: one at a time does, and nobody waits. The lock is the row of the kind cleanup_jobs, since an
--- advisory lock could be taken, and kept, by any login of the database.
+-- One transaction at a time does maintenance, and the others do not wait. The lock is the row of the kind cleanup_jobs,
+-- because any login could take an advisory lock and keep it.
 create or replace function mdm._try_lock_maintenance()
 returns boolean
 language plpgsql

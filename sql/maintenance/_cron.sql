@@ -1,6 +1,6 @@
 -- Running maintenance from pg_cron.
 
--- Whether the calling role can have pg_cron drive the upkeep of this database; MJ007 says what is in the way.
+-- Checks up front what would otherwise make the pg_cron jobs fail later, unnoticed.
 create or replace function mdm._check_cron()
 returns void
 language plpgsql
@@ -13,14 +13,17 @@ begin
       'Runners do maintenance without it. To use it, run: create extension pg_cron.');
   end if;
   if not has_schema_privilege(current_user, 'cron', 'usage') then
-    perform mdm._raise('MJ007', format('role %s may not use schema cron', current_user), null, format('grant usage on schema cron to %I;', current_user));
+    perform mdm._raise('MJ007', format('role %s may not use schema cron', current_user), null,
+      format('grant usage on schema cron to %I;', current_user));
   end if;
   if not (select r.rolcanlogin from pg_catalog.pg_roles r where r.rolname = current_user) then
-    perform mdm._raise('MJ007', format('role %s cannot log in', current_user), 'pg_cron runs a job as the role that scheduled it.',
+    perform mdm._raise('MJ007', format('role %s cannot log in', current_user),
+      'pg_cron runs a job as the role that scheduled it.',
       'Call it as a login role that is a member of mdm_admin.');
   end if;
   if to_regprocedure('mdm._no_roles()') is null and not pg_has_role(current_user, to_regrole('mdm_admin'), 'usage') then
-    perform mdm._raise('MJ007', format('role %s is not a member of mdm_admin', current_user), 'Maintenance needs that role.',
+    perform mdm._raise('MJ007', format('role %s is not a member of mdm_admin', current_user),
+      'Maintenance needs that role.',
       format('grant mdm_admin to %I;', current_user));
   end if;
 end
@@ -30,7 +33,7 @@ comment on function mdm._check_cron() is
   'Raises MJ007 unless pg_cron is installed and the role may run maintenance with it. Runs with the caller''s '
   'privileges.';
 
--- What pg_cron is to run: single statements, since a command of several runs in one transaction.
+-- Each command is a single statement. Several would run in one transaction, where a procedure cannot commit.
 create or replace function mdm._cron_entries()
 returns table (job_name text, schedule text, command text)
 language plpgsql
@@ -45,7 +48,8 @@ begin
       ('mdm_recover', '* * * * *', 'select count(*) from mdm.recover_stale_jobs()'),
       ('mdm_schedules', '* * * * *', 'select mdm.close_batches() from mdm.run_schedules()'),
       ('mdm_cleanup', '*/5 * * * *', 'call mdm.cleanup_jobs()'),
-      ('mdm_trim_cron', '23 3 * * *', 'delete from cron.job_run_details where end_time < now() - interval ''168 hours''')
+      ('mdm_trim_cron', '23 3 * * *',
+        'delete from cron.job_run_details where end_time < now() - interval ''168 hours''')
     ) e (job_name, schedule, command);
 end
 $$;

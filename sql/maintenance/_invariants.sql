@@ -1,7 +1,7 @@
 -- The checks behind check_job_invariants, and the sample of the audit log that maintenance checks.
 
--- The rules about single rows, for jobs of a range of ids; NULL = no bound. Each row is reached by its key, so that a short range costs
--- as little in a large table as in a small one; the bounds are variables, since a COALESCE is no index condition under row-level security.
+-- Jobs are read by primary key, so a short range is cheap in a table of any size. The bounds are variables because
+-- COALESCE cannot be an index condition under row-level security. NULL means no bound.
 create or replace function mdm._row_violations(p_from bigint, p_to bigint)
 returns table (name text, job_id bigint)
 language plpgsql
@@ -20,18 +20,19 @@ begin
     select unnest(array_remove(array[
       case when j.status = 'running' and (j.lease_no is null or j.claimed_by is null or j.claimed_at is null)
         then 'running_without_lease' end,
-      case when j.status = 'pending' and (j.claimed_by is not null or j.claimed_at is not null or j.heartbeat_at is not null)
+      case when j.status = 'pending'
+          and (j.claimed_by is not null or j.claimed_at is not null or j.heartbeat_at is not null)
         then 'pending_but_claimed' end,
       case when (j.completed_at is not null) <> (j.status in ('done', 'dlq', 'failed'))
         then 'completed_at_wrong' end,
-      -- a pending job has an attempt before it (S5.3)
+      -- A pending job must have an attempt left.
       case when j.status = 'pending' and j.attempts >= j.max_attempts and j.recoveries = 0
         then 'pending_without_attempts_left' end,
       case when j.attempts > j.max_attempts and j.recoveries = 0
         then 'more_attempts_than_allowed' end,
       case when j.available_at = 'infinity' and j.status = 'pending' and (j.due_at is null or j.limited_by is null)
         then 'asleep_in_vain' end,
-      -- the time of a closing job that sleeps
+      -- A batch callback that waits must have a batch to wait for.
       case when j.status = 'pending' and j.available_at = mdm._callback_time()
           and not exists (select from mdm.aa_job_batch b where b.job_id = j.id)
         then 'closing_job_without_batch' end,
@@ -41,7 +42,7 @@ begin
     left join mdm.aa_job_kind k on k.job_kind = j.job_kind
     where j.id between v_from and v_to
     union all
-    -- whoever does not see all jobs cannot tell
+    -- A tenant-bound login cannot tell a missing job from a hidden one.
     select 'step_without_job', s.job_id
     from (select o.job_id from mdm.aa_job_step o union all select b.job_id from mdm.aa_job_batch b) s
     where s.job_id between v_from and v_to
@@ -53,8 +54,8 @@ $$;
 comment on function mdm._row_violations(bigint, bigint) is
   'Returns the per-row invariants that jobs in a range of ids violate. Private.';
 
--- The newest audit rows about the ends of jobs and the settings of kinds: those with ids from p_entry on, by their key. NULL = none: not
--- every platform's audit has such ids, and then nothing here is planned.
+-- A separate function, so that its query is not even planned if p_entry is NULL: a platform's audit log may have no id
+-- column.
 create or replace function mdm._audit_entries(p_entry bigint)
 returns table (object_type text, object_id text, action mdm.audit_action, occurred_at timestamptz)
 language plpgsql
@@ -80,8 +81,8 @@ $$;
 comment on function mdm._audit_entries(bigint) is
   'Returns the audit rows about finished jobs and kind settings, starting at an id. Private.';
 
--- The rules about jobs and their audit rows (D15, S11), for jobs that ended after p_since (NULL = all, infinity = none) and audit rows
--- with ids from p_entry on (NULL = all). Ended jobs and audit rows are counted together: no join that could be planned for an empty table.
+-- Compares jobs that finished after p_since (NULL: all, infinity: none) with audit rows from p_entry on (NULL: all).
+-- Both are counted in one aggregate, because a join might reuse a plan that was made for an empty table.
 create or replace function mdm._audit_violations(p_since timestamptz, p_entry bigint)
 returns table (name text, job_id bigint)
 language plpgsql
@@ -107,8 +108,8 @@ begin
       union all
       select e.object_type, e.object_id, e.action, e.occurred_at
       from mdm._audit_entries(p_entry) e),
-    -- whether a job that was done before its kind's settings changed had to leave a row is not known any more; at the moment of the
-    -- change it may have been ending
+    -- The audit level before a kind's settings changed is unknown, so skip the jobs that were done by then. The extra
+    -- second covers jobs that were finishing during the change.
     changed as materialized (
       select c.object_id as job_kind, max(c.occurred_at) + interval '1 second' as at
       from entry c
@@ -121,7 +122,7 @@ begin
         select d.id::text as object_id, d.action, 1 as jobs, 0 as entries, null::timestamptz as occurred_at
         from mdm.aa_job_kind k
         left join changed c on c.job_kind = k.job_kind
-        -- offset 0: a probe for each kind, never one walk over the whole index
+        -- offset 0 makes this one index probe per kind instead of a scan of the whole index.
         cross join lateral (
           select j.id, 'job_done'::mdm.audit_action as action
           from mdm.aa_job j
@@ -150,10 +151,15 @@ comment on function mdm._audit_violations(timestamptz, bigint) is
   'Returns jobs finished after p_since that lack an audit row, or were audited as done twice. NULL means no bound. '
   'Private.';
 
--- What of the audit can be checked without reading much: its newest p_entries ids, and the jobs that ended after p_since or later, so that
--- the audit rows of all of them are among these, and each kind has at most its share of p_jobs done ones and dead ones. o_since is infinity
--- where there is nothing that can be checked: the platform's audit has no such ids, or is written to faster than that.
-create or replace function mdm._audit_slice(p_since timestamptz, p_jobs int, p_entries int, out o_since timestamptz, out o_entry bigint)
+-- Picks the newest p_entries audit IDs, and a time from p_since on such that all jobs that finished later have their
+-- audit rows among them. Each kind contributes at most its share of p_jobs done jobs, and as many dead or stopped ones.
+-- o_since is infinity if nothing can be checked: the platform's audit log has no indexed id, or it grows too fast.
+create or replace function mdm._audit_slice(
+  p_since timestamptz,
+  p_jobs int,
+  p_entries int,
+  out o_since timestamptz,
+  out o_entry bigint)
 returns record
 language plpgsql
 stable
@@ -165,9 +171,9 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  -- the clock is read before the id is drawn, a batch may have waited for a lock in between
-  c_statement constant interval := interval '5 seconds';
-  c_batches constant int := 1000;
+  -- An audit row reads the clock before it draws its ID, and a bulk statement may wait for a lock in between.
+  c_margin constant interval := interval '5 seconds';
+  c_oldest_entries constant int := 1000;
   v_share int := p_jobs / (select greatest(count(*), 1) from mdm.aa_job_kind k);
 begin
   o_since := 'infinity';
@@ -203,8 +209,8 @@ begin
         order by j.completed_at desc
         limit 1 offset v_share)) e));
   if exists (select from mdm.aa_audit_log a where a.id < o_entry order by a.id desc limit 1) then
-    -- only ours are known to be stamped with the clock
-    o_since := greatest(o_since, c_statement + coalesce((
+    -- Use only rows about jobs: the platform's own rows may not be stamped with the wall clock.
+    o_since := greatest(o_since, c_margin + coalesce((
       select max(e.occurred_at)
       from (
         select a.occurred_at
@@ -212,7 +218,7 @@ begin
         where a.id >= o_entry
           and a.object_type = 'job'
         order by a.id
-        limit c_batches) e), 'infinity'));
+        limit c_oldest_entries) e), 'infinity'));
   end if;
 end
 $$;

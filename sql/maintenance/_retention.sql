@@ -1,6 +1,7 @@
 -- Helpers of retention: what is recorded before jobs are purged, and which jobs must stay.
 
--- Records statistics before the purge deletes the jobs. A tenant-bound login sees only some jobs, so it records nothing.
+-- Records statistics before the purge deletes the jobs. A tenant-bound login sees only some jobs, so it records
+-- nothing.
 create or replace function mdm._record_statistics()
 returns int
 language plpgsql
@@ -54,17 +55,22 @@ end
 $$;
 
 comment on function mdm._record_statistics() is
-  'Records the statistics of the minutes and quarter hours that ended since the last call, and deletes those older than a week. Returns the number of new per-minute rows. Does nothing for a tenant-bound login. Private.';
+  'Records the statistics of the minutes and quarter hours that ended since the last call, and deletes those older '
+  'than a week. Returns the number of new per-minute rows. Does nothing for a tenant-bound login. Private.';
 
--- Whether an older generation of a key is left that may run again (D6): it waits, or it is dead and could be replayed.
-create or replace function mdm._has_older_generation(p_tenant_id uuid, p_job_kind text, p_idempotency_key text, p_key_no int)
+-- An older job with the same idempotency key may still run: it is unfinished, or it could be replayed.
+create or replace function mdm._has_older_generation(
+  p_tenant_id uuid,
+  p_job_kind text,
+  p_idempotency_key text,
+  p_key_no int)
 returns boolean
 language plpgsql
 stable
 parallel safe
 as $$
 begin
-  -- in two parts, as mdm._newest_of_key
+  -- Two queries, because IS NOT DISTINCT FROM cannot use the index.
   if p_tenant_id is null then
     return exists (
       select
@@ -86,4 +92,5 @@ begin
 end
 $$;
 
-comment on function mdm._has_older_generation(uuid, text, text, int) is 'Whether a job of this key, older than generation p_key_no, is not done. Private.';
+comment on function mdm._has_older_generation(uuid, text, text, int) is
+  'Returns whether a job with this key, of a generation before p_key_no, is not done. Private.';

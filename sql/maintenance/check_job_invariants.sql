@@ -1,4 +1,5 @@
--- What must always hold of the stored jobs. Run by tests, by the cleanup (a slice at a time: watch_invariants), and by people.
+-- The invariants of the stored jobs. Tests and operators check them all; maintenance checks a sample at a time, through
+-- watch_invariants.
 create or replace function mdm.check_job_invariants(
   p_since timestamptz default null,
   p_from bigint default null,
@@ -17,7 +18,7 @@ as $$
     union all
     select a.name, a.job_id
     from mdm._audit_violations(p_since, p_entry) a
-    -- the audit is everybody's: a login that is bound to tenants hears of the jobs that it sees
+    -- The audit log covers all tenants. Report only the jobs that this login can see.
     where (select mdm.bound_tenants()) is null
       or exists (select from mdm.aa_job j where j.id = a.job_id)
     union all
@@ -28,9 +29,10 @@ as $$
     select c.name, (
       select max(t.job_id)
       from (select v.job_id from violation v where v.name = c.name order by v.job_id limit 10) t) as tenth
-    from unnest(array['running_without_lease', 'pending_but_claimed', 'completed_at_wrong', 'pending_without_attempts_left',
-      'more_attempts_than_allowed', 'unregistered_kind', 'audit_row_missing', 'done_twice', 'lock_key_held_twice', 'limit_exceeded', 'asleep_in_vain',
-      'closing_job_without_batch', 'step_without_job']) c (name)) n
+    from unnest(array[
+      'running_without_lease', 'pending_but_claimed', 'completed_at_wrong', 'pending_without_attempts_left',
+      'more_attempts_than_allowed', 'unregistered_kind', 'audit_row_missing', 'done_twice', 'lock_key_held_twice',
+      'limit_exceeded', 'asleep_in_vain', 'closing_job_without_batch', 'step_without_job']) c (name)) n
   left join violation v on v.name = n.name
   group by n.name
   order by n.name;

@@ -1,21 +1,22 @@
--- The upkeep (S2.5, D17) in committed batches within a time budget. Called by every runner, by pg_cron and by hand. An invoker with every
--- name and operator qualified, since a procedure that commits may have no SET clause in PostgreSQL.
+-- Runs maintenance in short transactions, within a time budget. Runners, pg_cron and operators call it. A procedure
+-- that commits can have neither SECURITY DEFINER nor a SET clause, so every name and operator is schema-qualified.
 create or replace procedure mdm.cleanup_jobs(p_budget interval default '60 seconds')
 language plpgsql
 as $$
 declare
-  v_until pg_catalog.timestamptz := pg_catalog.clock_timestamp() operator(pg_catalog.+) coalesce(p_budget, '60 seconds'::pg_catalog.interval);
+  v_until pg_catalog.timestamptz := pg_catalog.clock_timestamp()
+    operator(pg_catalog.+) coalesce(p_budget, '60 seconds'::pg_catalog.interval);
   v_began pg_catalog.timestamptz;
   v_more boolean;
 begin
   loop
     v_began := pg_catalog.clock_timestamp();
-    -- claims and finishes wait for the disk, the upkeep need not: what a crash takes back is done again
+    -- Maintenance need not wait for the disk: whatever a crash undoes is done again.
     set local synchronous_commit = off;
     v_more := mdm.cleanup_step();
     commit;
     exit when not v_more or pg_catalog.clock_timestamp() operator(pg_catalog.>=) v_until;
-    -- the queue goes first: a long purge works half of the time
+    -- Pause as long as the step took, up to a second, so that a long purge leaves capacity for jobs.
     perform pg_catalog.pg_sleep_for(least(
       pg_catalog.clock_timestamp() operator(pg_catalog.-) v_began, '1 second'::pg_catalog.interval));
   end loop;

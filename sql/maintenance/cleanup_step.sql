@@ -1,5 +1,5 @@
--- One batch of every part of the upkeep (S2.5, D17): recovery, figures, retention, what the kinds have to tidy up, and a look at the invariants. A part
--- that fails is reported and does not stop the others. One session at a time does it, and the others have nothing to do.
+-- One round of every maintenance task. A task that fails raises a warning and does not stop the others. If another
+-- session holds the maintenance lock, there is nothing to do.
 create or replace function mdm.cleanup_step(p_limit int default 500)
 returns boolean
 language plpgsql
@@ -8,12 +8,14 @@ set search_path = pg_catalog, pg_temp
 as $$
 declare
   v_limit int := coalesce(p_limit, 500);
+  v_locked boolean;
   v_part record;
   v_count int;
   v_more boolean := false;
 begin
   perform mdm._check_limit(p_limit);
-  if not mdm._try_lock_maintenance() then
+  v_locked := mdm._try_lock_maintenance();
+  if not v_locked then
     return false;
   end if;
   for v_part in
@@ -29,7 +31,8 @@ begin
   loop
     begin
       if v_part.cleanup_function is not null then
-        execute format('select %s(null::bigint[])', mdm._find_hook(v_part.cleanup_function, 'bigint[]', 'int')) into v_count;
+        execute format('select %s(null::bigint[])', mdm._find_hook(v_part.cleanup_function, 'bigint[]', 'int'))
+        into v_count;
       else
         v_count := case v_part.name
           when 'recover' then (select count(*) from mdm.recover_stale_jobs(v_limit))
@@ -37,8 +40,9 @@ begin
           when 'purge' then mdm.purge_jobs(v_limit)
           when 'wake' then mdm._wake_jobs()
           when 'batches' then mdm.close_batches()
-          -- a schedule that is catching up gets one job per call, so ask for another round
-          when 'schedules' then (select v_limit from mdm.run_schedules() s where s.jobs > 0 and s.next_at <= clock_timestamp())
+          -- A schedule that is catching up gets one job per call, so ask for another round.
+          when 'schedules'
+            then (select v_limit from mdm.run_schedules() s where s.jobs > 0 and s.next_at <= clock_timestamp())
           else mdm.watch_invariants()
         end;
       end if;

@@ -9,4 +9,6 @@ as $$
   select 5;
 $$;
 
-comment on function mdm.job_schema_revision() is 'Revision of the schema. It rises with each release that changes the SQL. A runner needs the revision of its own release or a later one.';
+comment on function mdm.job_schema_revision() is
+  'Revision of the schema. It rises with each release that changes the SQL. A runner needs the revision of its own '
+  'release or a later one.';

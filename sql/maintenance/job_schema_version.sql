@@ -9,4 +9,5 @@ as $$
   select 2;
 $$;
 
-comment on function mdm.job_schema_version() is 'Version of the runner protocol. It stays 2 as long as released runners work with the schema.';
+comment on function mdm.job_schema_version() is
+  'Version of the runner protocol. It stays 2 as long as released runners work with the schema.';

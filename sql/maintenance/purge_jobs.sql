@@ -1,6 +1,7 @@
--- Retention (D22): deletes ended jobs that are older than their kind keeps them, at most p_limit, oldest first per kind. Negative or no
--- retention keeps for ever. A dead or stopped job that goes this way leaves its snapshot in the audit, as a discard does. The newest job of a
--- key stays for as long as an older one could still run: without it nobody would know that its data is old (D6).
+-- Deletes finished jobs that are past their kind's retention, oldest first within each kind. A NULL or negative
+-- retention keeps them forever. A dead or stopped job leaves a snapshot in the audit log, as when it is discarded. The
+-- newest job of an idempotency key stays as long as an older one could still run, since it is the only evidence that
+-- the older one is superseded.
 create or replace function mdm.purge_jobs(p_limit int default 1000)
 returns int
 language plpgsql
@@ -15,7 +16,7 @@ as $$
 declare
   v_kind record;
   v_ids bigint[] := array[]::bigint[];
-  v_whole boolean := true;
+  v_all_deleted boolean := true;
 begin
   perform mdm._check_limit(p_limit);
 
@@ -27,7 +28,7 @@ begin
       ('dlq', k.retention_dlq),
       ('failed', k.retention_failed)) s (status, retention)
     where s.retention >= '0'
-    -- done before dead: these may have to wait, see below
+    -- Done jobs first: dead ones may be held up by their kind's cleanup function, and must not use up the limit.
     order by s.status
   loop
     v_ids := v_ids || case v_kind.status
@@ -60,7 +61,8 @@ begin
     perform mdm._delete_jobs(v_ids, 'retention', null);
   exception
     when others then
-      -- a kind cannot end what its dead jobs have left under way, perhaps since somebody holds it: these wait, the others for nobody
+      -- A kind's cleanup function failed for its dead jobs, perhaps on a lock. Retry in groups, so that only those jobs
+      -- stay.
       for v_kind in
         select j.job_kind, array_agg(j.id order by j.id) as ids
         from mdm.aa_job j
@@ -72,12 +74,12 @@ begin
         exception
           when others then
             raise warning 'jobs of kind % cannot be purged: %', v_kind.job_kind, sqlerrm using errcode = sqlstate;
-            v_whole := false;
+            v_all_deleted := false;
             v_ids := array(select i.id from unnest(v_ids) i (id) where i.id <> all (v_kind.ids));
         end;
       end loop;
   end;
-  if v_whole then
+  if v_all_deleted then
     perform mdm.note_upkeep('purge', cardinality(v_ids));
   end if;
   return cardinality(v_ids);

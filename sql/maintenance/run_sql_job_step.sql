@@ -1,4 +1,5 @@
--- One transaction's worth of a job whose work is SQL; the last one carries finish_job (D24).
+-- Runs one transaction of a SQL job. The last step also finishes the job, so its work and the completion commit
+-- together.
 create or replace function mdm.run_sql_job_step(p_job_id bigint, p_lease_no bigint)
 returns boolean
 language plpgsql
@@ -13,7 +14,7 @@ declare
   v_done boolean;
 begin
   perform mdm.check_lease(p_job_id, p_lease_no);
-  -- a step is short: its beginning is the heartbeat (D5)
+  -- Steps are short, so one heartbeat at the start of each is enough.
   perform mdm.extend_jobs(array[p_job_id], array[p_lease_no]);
   select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
   select k.step_function into v_function from mdm.aa_job_kind k where k.job_kind = v_job.job_kind;
@@ -26,7 +27,7 @@ begin
   if v_done then
     perform mdm.finish_job(p_job_id, p_lease_no);
   end if;
-  -- a step may also have given the job back
+  -- The step may also have released the job.
   return not exists (
     select
     from mdm.aa_job j

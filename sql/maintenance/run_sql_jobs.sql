@@ -1,5 +1,6 @@
--- Runs jobs whose work is SQL without a runner: claims one, works it off in the transactions of its kind, takes the next. Driven by hand or by
--- pg_cron. A failure goes the way of every failure (S5.2). An invoker, since a procedure that commits may not be security definer.
+-- Runs SQL jobs without a runner, by hand or from pg_cron: claims one, commits each of its steps, and takes the next.
+-- An error goes to fail_job like any other. It runs as the caller, because a procedure that commits cannot be SECURITY
+-- DEFINER.
 create or replace procedure mdm.run_sql_jobs(p_kinds text[] default null, p_limit int default 100)
 language plpgsql
 as $$
@@ -26,7 +27,7 @@ begin
           v_error := pg_catalog.format('%s: %s', sqlstate, sqlerrm);
       end;
       if v_error is not null then
-        -- MJ001 means that somebody else has it now; MJ005 that it can never work
+        -- MJ001: the lease is lost, so the job is no longer ours to fail. MJ005: a retry cannot succeed.
         if v_error operator(pg_catalog.!~~) 'MJ001%' then
           perform mdm.fail_job(v_job.id, v_job.lease_no, v_error, v_error operator(pg_catalog.!~~) 'MJ005%');
         end if;

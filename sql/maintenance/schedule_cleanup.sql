@@ -1,5 +1,5 @@
--- Lets pg_cron drive the upkeep (S13.4, D17). Invoker: pg_cron runs a job as the role that scheduled it. The statements are built at run
--- time, since the extension may be absent.
+-- Schedules maintenance with pg_cron. It runs as the caller, because pg_cron runs a job as the role that scheduled it.
+-- The SQL is dynamic because the extension may be absent.
 create or replace function mdm.schedule_cleanup()
 returns table (job_name text, schedule text, command text)
 language plpgsql

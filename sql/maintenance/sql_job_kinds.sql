@@ -1,4 +1,4 @@
--- Which kinds need no runner. A function, since mdm.run_sql_jobs works with the rights of its caller.
+-- The kinds that need no runner. mdm.run_sql_jobs runs as its caller, who may not read the table of kinds.
 create or replace function mdm.sql_job_kinds()
 returns setof text
 language sql

@@ -1,4 +1,4 @@
--- Takes the upkeep off pg_cron; the runners go on with it (D17).
+-- Removes maintenance from pg_cron. Runners continue to do it.
 create or replace function mdm.unschedule_cleanup()
 returns int
 language plpgsql
@@ -8,7 +8,8 @@ declare
   v_count int;
 begin
   perform mdm._check_cron();
-  execute 'select count(cron.unschedule(j.jobid)) from cron.job j where j.username = current_user and j.jobname = any ($1)'
+  execute 'select count(cron.unschedule(j.jobid)) from cron.job j '
+    'where j.username = current_user and j.jobname = any ($1)'
   into v_count
   using array(select e.job_name from mdm._cron_entries() e);
   return v_count;

@@ -1,6 +1,7 @@
--- The cleanup's share of mdm.check_job_invariants: a slice that is as small in a large table as in a small one. The rows are gone through
--- by id, round after round; the audit of the jobs that ended since the last time. Finds are warnings and stand in aa_job_violation; nothing
--- is repaired here. A login that is bound to tenants would walk over what it may not see, and leaves it to others.
+-- Checks a sample of the invariants, at a cost that does not grow with the table. Successive calls cycle through the
+-- jobs by ID, and compare the audit log with the jobs that finished since the last call. Violations are reported and
+-- stored, never repaired. A tenant-bound login would skip the jobs that it cannot see, so it leaves the check to
+-- others.
 create or replace function mdm.watch_invariants()
 returns int
 language plpgsql
@@ -15,19 +16,24 @@ declare
   c_rows constant int := 10000;
   c_jobs constant int := 20000;
   c_entries constant int := 25000;
-  -- who ended a job may commit later than the job says
+  -- A job's transaction may commit some time after its completed_at.
   c_overlap constant interval := interval '1 minute';
   v_now timestamptz := clock_timestamp();
+  v_locked boolean;
   v_last mdm.aa_job_upkeep;
   v_since timestamptz;
   v_audit record;
   v_after bigint;
   v_to bigint;
-  v_full boolean;
+  v_has_more boolean;
   v_found record;
   v_count int := 0;
 begin
-  if mdm.bound_tenants() is not null or not mdm._try_lock_maintenance() then
+  if mdm.bound_tenants() is not null then
+    return 0;
+  end if;
+  v_locked := mdm._try_lock_maintenance();
+  if not v_locked then
     return 0;
   end if;
   select u.* into v_last from mdm.aa_job_upkeep u where u.part = 'invariants';
@@ -37,7 +43,7 @@ begin
 
   v_after := coalesce(v_last.last_id, -9223372036854775808);
   select max(i.id), count(*) = c_rows
-  into v_to, v_full
+  into v_to, v_has_more
   from (
     select j.id
     from mdm.aa_job j
@@ -51,8 +57,8 @@ begin
 
   for v_found in
     select c.name, c.violations, c.sample
-    -- with the ids between them, of which jobs that are gone may have left something
-    from mdm.check_job_invariants(v_audit.o_since, v_after + 1, case when v_full then v_to end, v_audit.o_entry) c
+    -- The range includes the gaps between IDs, where deleted jobs may have left steps behind.
+    from mdm.check_job_invariants(v_audit.o_since, v_after + 1, case when v_has_more then v_to end, v_audit.o_entry) c
     where c.violations > 0
   loop
     raise warning 'invariant % does not hold: % jobs, %', v_found.name, v_found.violations, v_found.sample
@@ -66,9 +72,9 @@ begin
     v_count := v_count + v_found.violations;
   end loop;
 
-  -- not often, and never for more than a hundredth of the time, whatever it has to read
+  -- Run at most once a minute, and for at most 1% of the time.
   insert into mdm.aa_job_upkeep as u (part, last_at, last_jobs, last_id, next_at)
-  values ('invariants', v_now, v_count, case when v_full then v_to end,
+  values ('invariants', v_now, v_count, case when v_has_more then v_to end,
     clock_timestamp() + greatest(interval '1 minute', 100 * (clock_timestamp() - v_now)))
   on conflict (part) do update
   set last_at = excluded.last_at,

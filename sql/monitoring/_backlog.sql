@@ -1,6 +1,6 @@
 -- Helpers that size a kind's backlog at a bounded cost.
 
--- The first 1,000 priorities of the pending jobs of a kind, with one probe each. Beyond those, a scan is cheaper than more probes.
+-- One index probe per priority. Beyond 1,000 priorities, a scan is cheaper than more probes.
 create or replace function mdm._pending_priorities(p_job_kind text)
 returns setof int
 language plpgsql
@@ -29,7 +29,8 @@ begin
 end
 $$;
 
-comment on function mdm._pending_priorities(text) is 'The first 1,000 priorities of the pending jobs of a kind, the smallest first. Private.';
+comment on function mdm._pending_priorities(text) is
+  'Returns the lowest 1,000 priority values among a kind''s pending jobs, in ascending order. Private.';
 
 -- Recent throughput of a kind. A busy kind is measured over its latest jobs only, which bounds the cost.
 create or replace function mdm._completion_rate(p_job_kind text, p_since timestamptz)

@@ -1,6 +1,6 @@
 -- Helpers of explain_job.
 
--- Why no runner takes a job, in words; no row = one could. A standby knows of no runners.
+-- Runners are recorded in an unlogged table, so a standby cannot tell and returns no row.
 create or replace function mdm._explain_runners(p_job mdm.aa_job)
 returns table (reason text, detail text)
 language plpgsql
@@ -18,7 +18,8 @@ begin
           p_job.job_kind, date_trunc('second', s.busy_since))
       end
     from (
-      select count(*) as live, count(*) filter (where r.serves) as serving, count(r.busy_since) filter (where r.serves) as busy,
+      select count(*) as live, count(*) filter (where r.serves) as serving,
+        count(r.busy_since) filter (where r.serves) as busy,
         max(r.busy_since) filter (where r.serves) as busy_since
       from (
         select a.busy_since, a.tenant_ids is null or coalesce(p_job.tenant_id = any (a.tenant_ids), false) as serves
@@ -30,9 +31,10 @@ end
 $$;
 
 comment on function mdm._explain_runners(mdm.aa_job) is
-  'Explains why no runner can claim a pending job: none serves its kind or tenant, or all workers are busy. Returns no row if one can. Private.';
+  'Explains why no runner can claim a pending job: none serves its kind or tenant, or all workers are busy. Returns no '
+  'row if one can. Private.';
 
--- How many due jobs of the same kind go before this one, counted to 1,000.
+-- The count is capped so that its cost does not grow with the backlog.
 create or replace function mdm._jobs_ahead(p_job mdm.aa_job, p_now timestamptz)
 returns int
 language plpgsql
@@ -52,4 +54,5 @@ begin
 end
 $$;
 
-comment on function mdm._jobs_ahead(mdm.aa_job, timestamptz) is 'Counts the due jobs of the same kind that are ahead of a job, up to 1,000. Private.';
+comment on function mdm._jobs_ahead(mdm.aa_job, timestamptz) is
+  'Counts the due jobs of the same kind that are ahead of a job, up to 1,000. Private.';

@@ -1,7 +1,7 @@
 -- The job scan behind list_jobs and search_jobs: filters, candidates and payload matching.
 
 -- Rejects a malformed search before it starts, so that a typo is not mistaken for "no such job".
-create or replace function mdm._read_search(p_filter jsonb)
+create or replace function mdm._parse_search(p_filter jsonb)
 returns jsonb
 language plpgsql
 as $$
@@ -33,7 +33,8 @@ begin
 end
 $$;
 
-comment on function mdm._read_search(jsonb) is 'Validates a filter of search_jobs. Raises MJ005 if it is invalid. Private.';
+comment on function mdm._parse_search(jsonb) is
+  'Validates a filter of search_jobs. Raises MJ005 if it is invalid. Private.';
 
 -- A redacted value is never compared, so a search cannot be used to confirm a guess.
 create or replace function mdm._payload_has_field(p_payload jsonb, p_path text[], p_value text, p_redact text[])
@@ -55,7 +56,8 @@ begin
     end loop;
   end loop;
   -- The text of an object or array could contain redacted values.
-  return coalesce(jsonb_typeof(p_payload #> p_path) not in ('object', 'array') and p_payload #>> p_path = p_value, false);
+  return coalesce(
+    jsonb_typeof(p_payload #> p_path) not in ('object', 'array') and p_payload #>> p_path = p_value, false);
 end
 $$;
 
@@ -102,9 +104,10 @@ begin
 end
 $$;
 
-comment on function mdm._payload_preview(jsonb, text[]) is 'Returns the first 200 characters of a redacted payload. Private.';
+comment on function mdm._payload_preview(jsonb, text[]) is
+  'Returns the first 200 characters of a redacted payload. Private.';
 
--- The next jobs for search_jobs to examine. An idempotency key or a batch leads straight to its jobs.
+-- The next jobs for the scan to examine. An idempotency key or a batch leads straight to its jobs.
 create or replace function mdm._search_candidates(p_filter jsonb, p_before jsonb, p_rows int)
 returns bigint[]
 language plpgsql
@@ -180,3 +183,126 @@ $$;
 
 comment on function mdm._search_candidates(jsonb, jsonb, int) is
   'Returns the IDs of up to p_rows jobs after the key p_before that could match a search, in result order. Private.';
+
+-- An index on payloads or errors would slow down every enqueue and claim, so jobs are examined in chunks until
+-- p_limit match. If p_max_jobs or p_deadline (NULL for no bound) is reached first, a last row without job_id gives the
+-- position from which to continue. The function is stable so that all chunks share a snapshot: otherwise a job that is
+-- claimed during the scan would move that position.
+create or replace function mdm._scan_jobs(
+  p_filter jsonb,
+  p_limit int,
+  p_before jsonb,
+  p_max_jobs int,
+  p_deadline timestamptz,
+  p_with_arguments boolean)
+returns table (
+  job_id bigint,
+  job_kind text,
+  tenant_id uuid,
+  tenant_name text,
+  status mdm.job_status,
+  at timestamptz,
+  duration interval,
+  attempts int,
+  max_attempts int,
+  idempotency_key text,
+  lock_key text,
+  arguments text,
+  last_error text,
+  key jsonb)
+language plpgsql
+stable
+set enable_seqscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set jit = off
+as $$
+declare
+  c_chunk_rows constant int := 1000;
+  c_overrun constant interval := interval '1 second';  -- after this, a chunk of large payloads is cut short
+  v_text text := p_filter ->> 'text';
+  v_values jsonb := jsonb_build_object('text', v_text, 'number',
+    case when v_text ~ '^-?(0|[1-9][0-9]{0,99})([.][0-9]{1,99})?$' then v_text::jsonb else to_jsonb(v_text) end);
+  v_by_completion boolean := p_filter ->> 'status' in ('done', 'dlq', 'failed')
+    and not p_filter ?| '{batch,idempotency_key}';
+  v_oldest timestamptz := case when v_by_completion then (p_filter ->> 'completed_after')::timestamptz end;
+  v_before jsonb := p_before;
+  v_rows int := least(p_limit, c_chunk_rows);  -- if every candidate matches, the first chunk is enough
+  v_examined int := 0;
+  v_found int := 0;
+  v_ids bigint[];
+  v_job record;
+begin
+  if v_by_completion and p_filter ->> 'completed_before' is not null then
+    v_before := coalesce(p_before, jsonb_build_array(0, p_filter -> 'completed_before', 0));
+  end if;
+
+  <<chunks>>
+  loop
+    v_ids := mdm._search_candidates(p_filter, v_before, v_rows);
+    for v_job in
+      select j.id, j.job_kind, j.tenant_id, j.status, j.priority, j.due_at, j.claimed_at, j.completed_at, j.attempts,
+        j.max_attempts, j.idempotency_key, j.lock_key, j.payload, j.last_error, k.redact,
+        coalesce(j.completed_at, j.claimed_at, j.available_at) as sorted_at,
+        j.matches_filter
+          and (not p_filter ? 'idempotency_key'
+            or j.idempotency_key is not distinct from p_filter ->> 'idempotency_key')
+          and (not p_filter ? 'delayed'
+            or (j.status = 'pending' and j.available_at > statement_timestamp() and j.available_at < 'infinity'))
+          and (not p_filter ? 'lock_key' or j.lock_key is not distinct from p_filter ->> 'lock_key')
+          and (not p_filter ? 'payload' or not exists (
+            select
+            from jsonb_each_text(p_filter -> 'payload') f
+            where not mdm._payload_has_field(j.payload, string_to_array(f.key, '.'), f.value, k.redact)))
+          and (v_text is null
+            or strpos(j.idempotency_key, v_text) > 0
+            or strpos(j.lock_key, v_text) > 0
+            or mdm._payload_has_value(j.payload, v_values, k.redact)) as matches
+      from unnest(v_ids) with ordinality c (id, place)
+      -- Outer joins keep the candidates' order without a sort, so the loop can stop early.
+      left join lateral (
+        select j.*, mdm._matches_filter(j, p_filter) as matches_filter
+        from mdm.aa_job j
+        where j.id = c.id
+        offset 0) j on true  -- one probe each, whatever the statistics say
+      left join mdm.aa_job_kind k on k.job_kind = j.job_kind
+      order by c.place
+    loop
+      continue when v_job.id is null;
+      v_before := jsonb_build_array(v_job.priority, v_job.sorted_at, v_job.id);
+      at := coalesce(case when v_job.status = 'pending' then v_job.due_at end, v_job.sorted_at);
+      if v_job.matches then
+        return query
+          select v_job.id, v_job.job_kind, v_job.tenant_id,
+            (select t.name from mdm.aa_tenant t where t.id = v_job.tenant_id), v_job.status, at,
+            coalesce(v_job.completed_at, clock_timestamp()) - v_job.claimed_at, v_job.attempts, v_job.max_attempts,
+            v_job.idempotency_key, v_job.lock_key,
+            case when p_with_arguments then mdm._payload_preview(v_job.payload, v_job.redact) end,
+            v_job.last_error, v_before;
+        v_found := v_found + 1;
+      end if;
+      if v_found = p_limit or v_job.sorted_at < v_oldest then
+        return;
+      end if;
+      exit chunks when clock_timestamp() > p_deadline + c_overrun;
+    end loop;
+    if cardinality(v_ids) < v_rows then
+      return;
+    elsif p_filter ? 'batch' then
+      v_before := jsonb_build_array(0, null, v_ids[v_rows]);  -- a batch still lists its deleted jobs
+    end if;
+    v_examined := v_examined + v_rows;
+    exit when v_examined >= p_max_jobs or (v_rows = c_chunk_rows and clock_timestamp() > p_deadline);
+    v_rows := least(c_chunk_rows, p_max_jobs - v_examined);
+  end loop;
+  key := v_before;
+  return next;
+exception
+  when data_exception then
+    perform mdm._raise('MJ005', format('invalid p_before: %s', sqlerrm), null,
+      'Pass the key of the previous page''s last row.');
+end
+$$;
+
+comment on function mdm._scan_jobs(jsonb, int, jsonb, int, timestamptz, boolean) is
+  'Returns up to p_limit jobs after the key p_before that match a validated filter. Private.';

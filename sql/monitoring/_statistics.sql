@@ -1,4 +1,5 @@
--- Statistics are computed afterwards from the retention indexes, so completing a job writes nothing extra.
+-- Per-minute statistics. They are computed afterwards from the retention indexes, so completing a job writes nothing
+-- extra.
 create or replace function mdm._measure_minutes(p_from timestamptz, p_to timestamptz)
 returns setof mdm.aa_job_minute
 language plpgsql

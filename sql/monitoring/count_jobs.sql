@@ -1,5 +1,5 @@
--- How many jobs of a kind stand where. A function because its plans have to be pinned: under row-level security the planner takes
--- half of the table for every status, and would read it whole for each kind.
+-- Counts a kind's jobs in one state. This is a function so that it can pin its plans: under row-level security the
+-- planner expects every status to match half of the table, and would scan all of it for each kind.
 create or replace function mdm.count_jobs(p_job_kind text, p_place text, p_limit int default null)
 returns bigint
 language plpgsql
@@ -11,13 +11,18 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  v_now timestamptz := clock_timestamp();  -- an index can be asked for a value, not for a volatile function
+  v_now timestamptz := clock_timestamp();  -- a volatile function cannot be an index condition
   v_count bigint;
 begin
   case p_place
     when 'due' then
-      v_count := mdm.count_jobs(p_job_kind, 'waiting', p_limit)
-        + (select count(*) from (select from mdm.aa_job j where j.status = 'pending' and j.job_kind = p_job_kind and j.available_at <= v_now limit p_limit) n);
+      v_count := mdm.count_jobs(p_job_kind, 'waiting', p_limit) + (
+        select count(*)
+        from (
+          select
+          from mdm.aa_job j
+          where j.status = 'pending' and j.job_kind = p_job_kind and j.available_at <= v_now
+          limit p_limit) n);
     when 'waiting' then
       v_count := (
         select count(*)
@@ -33,15 +38,31 @@ begin
     when 'later' then
       v_count := (select count(*) from (select from mdm.aa_job j where j.status = 'pending' and j.job_kind = p_job_kind and j.available_at > v_now and j.available_at < 'infinity' limit p_limit) n);
     when 'running' then
-      v_count := (select count(*) from (select from mdm.aa_job j where j.status = 'running' and j.job_kind = p_job_kind limit p_limit) n);
+      v_count := (
+        select count(*)
+        from (select from mdm.aa_job j where j.status = 'running' and j.job_kind = p_job_kind limit p_limit) n);
     when 'done' then
-      v_count := (select count(*) from (select from mdm.aa_job j where j.status = 'done' and j.job_kind = p_job_kind limit p_limit) n);
+      v_count := (
+        select count(*)
+        from (select from mdm.aa_job j where j.status = 'done' and j.job_kind = p_job_kind limit p_limit) n);
     when 'failed' then
-      v_count := (select count(*) from (select from mdm.aa_job j where j.status in ('dlq', 'failed') and j.status = 'failed' and j.job_kind = p_job_kind limit p_limit) n);
+      v_count := (
+        select count(*)
+        from (
+          select
+          from mdm.aa_job j
+          where j.status in ('dlq', 'failed') and j.status = 'failed' and j.job_kind = p_job_kind
+          limit p_limit) n);
     when 'dlq' then
-      v_count := (select count(*) from (select from mdm.aa_job j where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = p_job_kind limit p_limit) n);
+      v_count := (
+        select count(*)
+        from (
+          select
+          from mdm.aa_job j
+          where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = p_job_kind
+          limit p_limit) n);
     when 'restless' then
-      -- their number is in no index: a backlog is not read to its end for it
+      -- No index covers releases, so check only the start of the backlog.
       v_count := (
         select count(*)
         from (select j.releases from mdm.aa_job j where j.status = 'pending' and j.job_kind = p_job_kind limit 1000) n
@@ -55,4 +76,6 @@ end
 $$;
 
 comment on function mdm.count_jobs(text, text, int) is
-  'Counts the jobs of a kind, up to p_limit (NULL means no limit). p_place is due, waiting (due, but blocked by a lock key or concurrency limit), later, running, done, failed, dlq, or restless (released more than ten times, among the first 1,000 pending jobs). Raises MJ005 for any other value.';
+  'Counts the jobs of a kind, up to p_limit (NULL means no limit). p_place is due, waiting (due, but blocked by a lock '
+  'key or concurrency limit), later, running, done, failed, dlq, or restless (released more than ten times, among the '
+  'first 1,000 pending jobs). Raises MJ005 for any other value.';

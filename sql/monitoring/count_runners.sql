@@ -1,4 +1,4 @@
--- How many runners live.
+-- Counts live runners. A standby has no record of them, so it answers NULL rather than 0.
 create or replace function mdm.count_runners(p_job_kind text default null)
 returns bigint
 language plpgsql

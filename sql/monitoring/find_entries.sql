@@ -1,7 +1,12 @@
--- The audit rows of a job, searched between its birth and its end; the view v_job_history calls it. The bounds are looked up first and
--- passed as parameters: in a join the planner takes a ninth of the audit for what lies between them and reads the whole of it.
+-- Finds a job's audit rows by scanning the time between its creation and completion. The bounds are looked up first and
+-- passed as parameters: in a join the planner expects the range to hold a ninth of the audit log, and scans all of it.
 create or replace function mdm.find_entries(p_job_id bigint)
-returns table (occurred_at timestamptz, action mdm.audit_action, actor_principal_id uuid, session_role name, payload jsonb)
+returns table (
+  occurred_at timestamptz,
+  action mdm.audit_action,
+  actor_principal_id uuid,
+  session_role name,
+  payload jsonb)
 language plpgsql
 stable
 parallel safe
@@ -14,15 +19,15 @@ set max_parallel_workers_per_gather = 0
 as $$
 #variable_conflict use_column
 declare
-  -- the clock is read for the row and for its audit one after the other, and may be set
-  c_apart constant interval := interval '1 minute';
-  -- cast once, not for each row
+  -- A job and its audit row read the clock separately, and the clock may be adjusted in between.
+  c_margin constant interval := interval '1 minute';
+  -- Cast once, not for each row.
   v_object text := p_job_id::text;
   v_from timestamptz;
   v_to timestamptz;
 begin
-  select least(j.created_at, j.completed_at) - c_apart,
-    case when j.completed_at is null then 'infinity' else greatest(j.created_at, j.completed_at) + c_apart end
+  select least(j.created_at, j.completed_at) - c_margin,
+    case when j.completed_at is null then 'infinity' else greatest(j.created_at, j.completed_at) + c_margin end
   into v_from, v_to
   from mdm.aa_job j
   where j.id = p_job_id;
@@ -37,4 +42,5 @@ end
 $$;
 
 comment on function mdm.find_entries(bigint) is
-  'Returns the audit rows of an existing job, unordered. Used by v_job_history. Scans the part of the audit log that was written between the job''s creation and completion, which needs an index on occurred_at (BRIN is enough).';
+  'Returns the audit rows of an existing job, unordered. Used by v_job_history. Scans the part of the audit log that '
+  'was written between the job''s creation and completion, which needs an index on occurred_at (BRIN is enough).';

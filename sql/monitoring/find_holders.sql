@@ -1,5 +1,6 @@
--- Who holds a row, by its xmax: one transaction, or the members of a multixact, as when a chunk has checked its lease and heartbeats have
--- written since. Nothing says which of the two a number is, so both are looked up; of either only what still runs has a lock.
+-- Finds the backends that lock a row. Its xmax is either a transaction ID or a multixact ID, as when a handler has
+-- checked its lease and a heartbeat has updated the row since. The number does not say which, so both are looked up.
+-- Only transactions that are still open appear in pg_locks.
 create or replace function mdm.find_holders(p_xmax xid)
 returns setof int
 language plpgsql
@@ -13,7 +14,7 @@ begin
     v_xids := v_xids || array(select m.xid from pg_get_multixact_members(p_xmax) m);
   exception
     when internal_error or invalid_parameter_value then
-      null;  -- there is no multixact of this number
+      null;  -- no multixact has this ID
   end;
   return query
     select distinct l.pid
@@ -25,4 +26,5 @@ begin
 end
 $$;
 
-comment on function mdm.find_holders(xid) is 'Returns the process IDs of the backends that lock a row, given its xmax. Used by v_job_stale.';
+comment on function mdm.find_holders(xid) is
+  'Returns the process IDs of the backends that lock a row, given its xmax. Used by v_job_stale.';

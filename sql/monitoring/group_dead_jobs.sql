@@ -1,6 +1,13 @@
--- Thousands of dead jobs are a few decisions: one for each kind and sort of error.
+-- Groups dead jobs by kind and error, so that an operator can replay or discard each group at once.
 create or replace function mdm.group_dead_jobs(p_filter jsonb default '{}')
-returns table (jobs bigint, job_kind text, similar_error text, tenants bigint, first_at timestamptz, last_at timestamptz, last_job_id bigint)
+returns table (
+  jobs bigint,
+  job_kind text,
+  similar_error text,
+  tenants bigint,
+  first_at timestamptz,
+  last_at timestamptz,
+  last_job_id bigint)
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
@@ -18,7 +25,8 @@ declare
   v_kinds text[] := array(select distinct coalesce(v_filter ->> 'job_kind', k.job_kind) from mdm.aa_job_kind k);
 begin
   return query
-    select sum(g.jobs)::bigint, g.job_kind, g.error, count(distinct g.tenant_id), min(g.first_at), max(g.last_at), max(g.id)
+    select sum(g.jobs)::bigint, g.job_kind, g.error, count(distinct g.tenant_id), min(g.first_at), max(g.last_at),
+      max(g.id)
     from (
       select d.job_kind, d.tenant_id, mdm._error_fingerprint(d.error) as error, count(*) as jobs,
         min(d.completed_at) as first_at, max(d.completed_at) as last_at, max(d.id) as id
@@ -47,4 +55,6 @@ end
 $$;
 
 comment on function mdm.group_dead_jobs(jsonb) is
-  'Groups the latest 10,000 dead jobs by kind and error, ignoring addresses, IDs and numbers in the error. p_filter takes the keys of replay_jobs, except "all". Pass a group''s job_kind and similar_error to replay_jobs or discard_jobs to act on it. Raises MJ005 for an invalid filter.';
+  'Groups the latest 10,000 dead jobs by kind and error, ignoring addresses, IDs and numbers in the error. p_filter '
+  'takes the keys of replay_jobs, except "all". Pass a group''s job_kind and similar_error to replay_jobs or '
+  'discard_jobs to act on it. Raises MJ005 for an invalid filter.';

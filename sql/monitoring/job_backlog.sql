@@ -38,7 +38,8 @@ begin
     capped as materialized (
       select o.job_kind, c.place, c.jobs
       from overview o
-      cross join lateral (values ('due', o.due), ('later', o.later), ('running', o.running), ('dlq', o.dlq)) c (place, jobs)
+      cross join lateral (values ('due', o.due), ('later', o.later), ('running', o.running), ('dlq', o.dlq))
+        c (place, jobs)
       where c.jobs = case c.place when 'dlq' then c_counted_dead else c_counted end),
     sample as materialized (
       select j.job_kind,
@@ -65,7 +66,8 @@ begin
       cross join (select c_recounted / greatest(count(*), 1)::int from guess r where r.rough) b (cap)),
     large as (
       select r.job_kind,
-        jsonb_object_agg(r.place, case when r.counted < r.cap then r.counted else greatest(r.jobs, r.counted) end) as jobs,
+        jsonb_object_agg(r.place,
+          case when r.counted < r.cap then r.counted else greatest(r.jobs, r.counted) end) as jobs,
         array_agg(r.place order by r.place) filter (where v_share < 1 and (r.counted < r.cap) is not true) as estimated
       from recount r
       group by r.job_kind)
@@ -84,4 +86,6 @@ end
 $$;
 
 comment on function mdm.job_backlog() is
-  'Like job_overview, but large counts are estimated from a sample instead of capped; "estimated" names those columns. drain_seconds is how long the jobs that are due now will take at the recent throughput (at most the last 15 minutes), ignoring new arrivals. It is NULL if nothing is due, the kind is paused, or no job was done in that time.';
+  'Like job_overview, but large counts are estimated from a sample instead of capped; "estimated" names those columns. '
+  'drain_seconds is how long the jobs that are due now will take at the recent throughput (at most the last 15 '
+  'minutes), ignoring new arrivals. It is NULL if nothing is due, the kind is paused, or no job was done in that time.';

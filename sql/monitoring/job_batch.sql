@@ -18,7 +18,8 @@ begin
   select n.job_id, n.member_ids
   into callback_id, v_member_ids
   from (
-    (select b.job_id, b.member_ids from mdm._batches() b where b.job_id <= p_job_id order by b.job_id desc limit c_nearest)
+    (select b.job_id, b.member_ids from mdm._batches() b where b.job_id <= p_job_id
+      order by b.job_id desc limit c_nearest)
     union all
     (select b.job_id, b.member_ids from mdm._batches() b where b.job_id > p_job_id order by b.job_id limit c_nearest)) n
   where (n.job_id = p_job_id or p_job_id = any (n.member_ids))
@@ -32,7 +33,8 @@ begin
   jobs := cardinality(v_member_ids);
   v_stride := ceil(jobs / c_sample)::int;
   estimated := v_stride > 1;
-  v_member_ids := array(select m.id from unnest(v_member_ids) with ordinality m (id, place) where m.place % v_stride = 0);
+  v_member_ids := array(
+    select m.id from unnest(v_member_ids) with ordinality m (id, place) where m.place % v_stride = 0);
   select v_stride * count(*) filter (where j.status = 'pending')::int,
     v_stride * count(*) filter (where j.status = 'running')::int,
     v_stride * count(*) filter (where j.status = 'done')::int,
@@ -46,4 +48,6 @@ end
 $$;
 
 comment on function mdm.job_batch(bigint) is
-  'Returns the batch that a job belongs to or is the callback of, with its job counts by status. Counts are estimated for batches of more than 10,000 jobs. Only the 200 batches nearest to the job''s ID are searched. Returns no row once every job of the batch has succeeded; the callback''s payload then holds the counts.';
+  'Returns the batch that a job belongs to or is the callback of, with its job counts by status. Counts are estimated '
+  'for batches of more than 10,000 jobs. Only the 200 batches nearest to the job''s ID are searched. Returns no row '
+  'once every job of the batch has succeeded; the callback''s payload then holds the counts.';

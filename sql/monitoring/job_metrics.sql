@@ -1,4 +1,5 @@
--- The gauges of S12.1, from one read that a runner caches (D18): every instance exports the same values.
+-- All gauges in one query, which a runner caches. They describe the whole queue, so every runner exports the same
+-- values.
 create or replace function mdm.job_metrics()
 returns table (metric text, tenant_id uuid, job_kind text, value double precision)
 language sql
@@ -8,7 +9,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
 set jit = off
--- starting a worker takes longer than reading what there is
+-- Starting a parallel worker takes longer than the scan.
 set max_parallel_workers_per_gather = 0
 as $$
   select 'mdm_jobs_pending', j.tenant_id, j.job_kind, count(*)::double precision
@@ -48,4 +49,8 @@ as $$
 $$;
 
 comment on function mdm.job_metrics() is
-  'Returns gauges for metrics exporters. Per tenant and kind, omitting zeros: mdm_jobs_pending, mdm_jobs_running and mdm_jobs_dlq. Per kind: mdm_jobs_oldest_due_seconds (0 if nothing is due) and mdm_jobs_live_runners (omitted on a standby). Per maintenance task that has run: its age, such as mdm_jobs_recover_age_seconds. mdm_jobs_violations counts the invariant violations found in the last 24 hours. Every exporter reports the same values, so aggregate them with max.';
+  'Returns gauges for metrics exporters. Per tenant and kind, omitting zeros: mdm_jobs_pending, mdm_jobs_running and '
+  'mdm_jobs_dlq. Per kind: mdm_jobs_oldest_due_seconds (0 if nothing is due) and mdm_jobs_live_runners (omitted on a '
+  'standby). Per maintenance task that has run: its age, such as mdm_jobs_recover_age_seconds. mdm_jobs_violations '
+  'counts the invariant violations found in the last 24 hours. Every exporter reports the same values, so aggregate '
+  'them with max.';

@@ -1,4 +1,4 @@
--- What happened last night, or in the last hour: the minutes that the upkeep has written, and those since, counted now.
+-- Throughput per minute: the minutes that maintenance has recorded, followed by newer ones counted from the jobs.
 create or replace function mdm.job_minutes(p_since timestamptz default null)
 returns table (minute timestamptz, job_kind text, done int, dead int)
 language plpgsql
@@ -10,9 +10,9 @@ as $$
 declare
   v_now timestamptz := clock_timestamp();
   v_since timestamptz := date_trunc('minute', coalesce(p_since, v_now - interval '1 hour'));
-  v_written timestamptz := (select max(m.minute) + interval '1 minute' from mdm.aa_job_minute m);
+  v_recorded_until timestamptz := (select max(m.minute) + interval '1 minute' from mdm.aa_job_minute m);
 begin
-  -- what is written is about all tenants
+  -- The recorded statistics cover all tenants, so a tenant-bound login may not see them.
   if mdm.bound_tenants() is null then
     return query
       select m.minute, m.job_kind, m.done, m.dead
@@ -20,14 +20,16 @@ begin
       where m.minute >= v_since
         and m.done + m.dead > 0;
   else
-    v_written := null;
+    v_recorded_until := null;
   end if;
   return query
     select c.minute, c.job_kind, c.done, c.dead
-    from mdm._measure_minutes(greatest(v_since, v_written, v_now - interval '1 hour'), 'infinity') c
+    from mdm._measure_minutes(greatest(v_since, v_recorded_until, v_now - interval '1 hour'), 'infinity') c
     where c.done + c.dead > 0;
 end
 $$;
 
 comment on function mdm.job_minutes(timestamptz) is
-  'Counts done and dead jobs per minute and kind since p_since (default one hour ago; history is kept for a week). Rows are unordered, and minutes without such jobs are omitted. A tenant-bound login gets its own jobs of the last hour.';
+  'Counts done and dead jobs per minute and kind since p_since (default one hour ago; history is kept for a week). '
+  'Rows are unordered, and minutes without such jobs are omitted. A tenant-bound login gets its own jobs of the last '
+  'hour.';

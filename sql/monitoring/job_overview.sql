@@ -1,5 +1,5 @@
--- The first look of an operator, quick however many jobs there are: nobody needs to know a backlog to the last job. v_job_counts counts them all.
--- The inner limits keep the planner from beginning with the jobs instead of the priorities.
+-- A summary whose cost does not grow with the backlog, because every count is capped. v_job_counts has exact counts.
+-- The inner limits keep the planner from starting with the jobs instead of the priorities.
 create or replace function mdm.job_overview(p_limit int default 10000)
 returns table (
   job_kind text,
@@ -27,11 +27,15 @@ declare
   v_now timestamptz := clock_timestamp();
 begin
   return query
-    select k.job_kind, least(c.due + c.waiting, p_limit), c.waiting, c.later, c.running, c.dlq, case when c.due > 0 then mdm.oldest_due(k.job_kind) end,
+    select k.job_kind, least(c.due + c.waiting, p_limit), c.waiting, c.later, c.running, c.dlq,
+      case when c.due > 0 then mdm.oldest_due(k.job_kind) end,
       case when not k.enabled then 'disabled' when k.paused_until > v_now then 'paused' else 'open' end,
-      case when k.paused_until > v_now then nullif(k.paused_until, 'infinity') end, case when k.paused_until > v_now then k.paused_reason end
+      case when k.paused_until > v_now then nullif(k.paused_until, 'infinity') end,
+      case when k.paused_until > v_now then k.paused_reason end
     from mdm.aa_job_kind k
-    cross join lateral (select array(select l.priority from mdm._pending_priorities(k.job_kind) l (priority)) as priorities offset 0) l
+    cross join lateral (
+      select array(select l.priority from mdm._pending_priorities(k.job_kind) l (priority)) as priorities
+      offset 0) l
     cross join lateral (
       select (
           select count(*)
@@ -41,12 +45,14 @@ begin
             cross join lateral (
               select
               from mdm.aa_job j
-              where j.status = 'pending' and j.job_kind = k.job_kind and j.priority = p.priority and j.available_at <= v_now
+              where j.status = 'pending' and j.job_kind = k.job_kind and j.priority = p.priority
+                and j.available_at <= v_now
               limit p_limit) j
             union all
             select
             from mdm.aa_job j
-            where j.status = 'pending' and j.job_kind = k.job_kind and j.priority > l.priorities[cardinality(l.priorities)]
+            where j.status = 'pending' and j.job_kind = k.job_kind
+              and j.priority > l.priorities[cardinality(l.priorities)]
               and j.available_at <= v_now
             limit p_limit) d) as due,
         (
@@ -69,10 +75,17 @@ begin
             union all
             select
             from mdm.aa_job j
-            where j.status = 'pending' and j.job_kind = k.job_kind and j.priority > l.priorities[cardinality(l.priorities)]
+            where j.status = 'pending' and j.job_kind = k.job_kind
+              and j.priority > l.priorities[cardinality(l.priorities)]
               and j.available_at > v_now and j.available_at < 'infinity'
             limit p_limit) d) as later,
-        (select count(*) from (select from mdm.aa_job j where j.status = 'running' and j.job_kind = k.job_kind limit p_limit) d) as running,
+        (
+          select count(*)
+          from (
+            select
+            from mdm.aa_job j
+            where j.status = 'running' and j.job_kind = k.job_kind
+            limit p_limit) d) as running,
         (
           select count(*)
           from (
@@ -80,11 +93,13 @@ begin
             from mdm.aa_job j
             where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = k.job_kind
             limit 10000) d) as dlq
-      -- else each count is done once more where it is used
+      -- Without the offset, each count would be evaluated again wherever it is used.
       offset 0) c
     order by k.job_kind;
 end
 $$;
 
 comment on function mdm.job_overview(int) is
-  'Summarizes each kind: the number of due, waiting (due, but blocked by a lock key or concurrency limit), later and running jobs, each capped at p_limit; dead jobs, capped at 10,000; the time at which the oldest job became due; and whether the kind is open, paused or disabled.';
+  'Summarizes each kind: the number of due, waiting (due, but blocked by a lock key or concurrency limit), later and '
+  'running jobs, each capped at p_limit; dead jobs, capped at 10,000; the time at which the oldest job became due; and '
+  'whether the kind is open, paused or disabled.';

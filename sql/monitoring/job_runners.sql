@@ -1,4 +1,4 @@
--- The runners that live, and those that have gone silent with jobs in their hands.
+-- Lists live runners, and unresponsive ones that still hold jobs.
 create or replace function mdm.job_runners()
 returns table (
   runner_id text,
@@ -22,7 +22,8 @@ declare
 begin
   return query
     select coalesce(r.runner_id, j.claimed_by), r.kinds,
-      (select array_agg(coalesce(nullif(t.name, ''), t.id::text) order by t.name) from mdm.aa_tenant t where t.id = any (r.tenant_ids)),
+      (select array_agg(coalesce(nullif(t.name, ''), t.id::text) order by t.name) from mdm.aa_tenant t
+        where t.id = any (r.tenant_ids)),
       coalesce(j.jobs, 0), date_trunc('second', v_now - j.since), r.seen_at, r.free, r.stuck, r.busy_since
     from (
       select a.runner_id, a.kinds, a.tenant_ids, a.seen_at, a.free, a.stuck, a.busy_since
@@ -40,4 +41,8 @@ end
 $$;
 
 comment on function mdm.job_runners() is
-  'Lists runner processes with their kinds, tenants (NULL means all), number of running jobs and longest run time. free counts idle workers and stuck counts handlers still running after cancellation; both are NULL if not reported. busy_since is when the last idle worker became busy. A runner without seen_at has stopped reporting, and its jobs will be recovered. A tenant-bound login sees the runners that serve only its tenants or are running one of its jobs.';
+  'Lists runner processes with their kinds, tenants (NULL means all), number of running jobs and longest run time. '
+  'free counts idle workers and stuck counts handlers still running after cancellation; both are NULL if not reported. '
+  'busy_since is when the last idle worker became busy. A runner without seen_at has stopped reporting, and its jobs '
+  'will be recovered. A tenant-bound login sees the runners that serve only its tenants or are running one of its '
+  'jobs.';

@@ -35,7 +35,8 @@ declare
 begin
   select p.step, date_bin(p.step, v_now, 'epoch') - p.step * (p.buckets - 1)
   into v_step, v_since
-  from (values ('hour', interval '1 minute', 60), ('day', '15 minutes', 96), ('week', '2 hours', 84)) p (name, step, buckets)
+  from (values ('hour', interval '1 minute', 60), ('day', '15 minutes', 96), ('week', '2 hours', 84))
+    p (name, step, buckets)
   where p.name = p_period;
   if not found then
     perform mdm._raise('MJ005', format('invalid p_period %L', p_period), null, 'Use hour, day or week.');
@@ -43,7 +44,8 @@ begin
 
   -- The recorded statistics cover all tenants, so a bound login's jobs have to be counted.
   if v_bound and p_period <> 'hour' then
-    perform mdm._raise('MJ007', 'a tenant-bound login has statistics for the last hour only', null, 'Use the period hour.');
+    perform mdm._raise('MJ007', 'a tenant-bound login has statistics for the last hour only', null,
+      'Use the period hour.');
   elsif v_bound then
     v_jobs_from := v_since;
   else
@@ -79,4 +81,9 @@ end
 $$;
 
 comment on function mdm.job_stats(text) is
-  'Returns statistics by time bucket and kind, unordered, for the last "hour" (1-minute buckets), "day" (15 minutes) or "week" (2 hours). errors counts failed attempts. wait_seconds (due to claimed) and run_seconds (claimed to done) are sums over "timed" successful attempts. Empty buckets are omitted. If more than 20,000 attempts ended since maintenance last ran, they are not counted yet, and a row without job_kind gives the time at which the statistics end. A tenant-bound login sees only its own jobs, and gets MJ007 for a day or a week. Raises MJ005 for an unknown period.';
+  'Returns statistics by time bucket and kind, unordered, for the last "hour" (1-minute buckets), "day" (15 minutes) '
+  'or "week" (2 hours). errors counts failed attempts. wait_seconds (due to claimed) and run_seconds (claimed to done) '
+  'are sums over "timed" successful attempts. Empty buckets are omitted. If more than 20,000 attempts ended since '
+  'maintenance last ran, they are not counted yet, and a row without job_kind gives the time at which the statistics '
+  'end. A tenant-bound login sees only its own jobs, and gets MJ007 for a day or a week. Raises MJ005 for an unknown '
+  'period.';

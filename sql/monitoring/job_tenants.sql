@@ -1,5 +1,5 @@
--- Who fills the queue: open and dead jobs by tenant. Counting a million pending jobs takes half a second, so where there are many, a sample of the
--- table's pages tells how many each tenant has.
+-- Shows which tenants fill the queue. Counting a large backlog is slow, so it is estimated from a sample of the table's
+-- pages.
 create or replace function mdm.job_tenants(p_limit int default 100)
 returns table (tenant_id uuid, tenant_name text, job_kind text, pending bigint, running bigint, dlq bigint)
 language plpgsql
@@ -16,12 +16,13 @@ as $$
 declare
   c_first constant uuid := uuid '00000000-0000-0000-0000-000000000000';
   c_last constant uuid := uuid 'ffffffff-ffff-ffff-ffff-ffffffffffff';
-  c_most constant int := 10000;
+  c_max_jobs constant int := 10000;
   c_pages constant int := 1000;
-  v_share float8 := least(1, c_pages * current_setting('block_size')::float8 / greatest(pg_relation_size('mdm.aa_job'), 1));
-  -- as many as leave 1,000 in the sample: they may stand side by side in a dozen pages
+  v_share float8 := least(1,
+    c_pages * current_setting('block_size')::float8 / greatest(pg_relation_size('mdm.aa_job'), 1));
+  -- Count exactly until the sample would hold 1,000 jobs. Fewer might all sit in a dozen adjacent pages.
   v_counted bigint := 1000 / v_share;
-  -- a bound login sees no other jobs, but would read through them
+  -- Used as index bounds. Row-level security alone would read the other tenants' jobs and then discard them.
   v_bound uuid[] := mdm.bound_tenants();
 begin
   return query
@@ -50,14 +51,15 @@ begin
       select j.tenant_id, k.job_kind, 0, (j.status = 'running')::int, (j.status = 'dlq')::int
       from mdm.aa_job_kind k
       cross join lateral (
-        (select j.tenant_id, j.status from mdm.aa_job j where j.status = 'running' and j.job_kind = k.job_kind limit c_most)
+        (select j.tenant_id, j.status from mdm.aa_job j where j.status = 'running' and j.job_kind = k.job_kind
+          limit c_max_jobs)
         union all
         (
           select j.tenant_id, j.status
           from mdm.aa_job j
           where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = k.job_kind
           order by j.completed_at desc
-          limit c_most)) j
+          limit c_max_jobs)) j
       where j.tenant_id is not null) c
     group by c.tenant_id, c.job_kind
     having exists (select from mdm.aa_tenant t where t.id = c.tenant_id)
@@ -67,4 +69,6 @@ end
 $$;
 
 comment on function mdm.job_tenants(int) is
-  'Counts pending, running and dead jobs by tenant and kind, and returns the p_limit largest backlogs. Large backlogs are estimated from a sample. Only the latest 10,000 dead jobs of each kind are counted. Jobs without a tenant are omitted.';
+  'Counts pending, running and dead jobs by tenant and kind, and returns the p_limit largest backlogs. Large backlogs '
+  'are estimated from a sample. Only the latest 10,000 dead jobs of each kind are counted. Jobs without a tenant are '
+  'omitted.';

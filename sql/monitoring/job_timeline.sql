@@ -88,4 +88,8 @@ end
 $$;
 
 comment on function mdm.job_timeline(bigint, boolean) is
-  'Returns the events of a job in order: enqueued, updated, made_due, started (latest attempt only), step (detail is its name), failed (detail is the error), done, dead, stopped, replayed, and any other audited action. actor is the login or worker. If more than 100,000 audit rows were written during the job''s life, earlier replays and stops may be missing and the last event is "partial"; pass p_full_audit to read them all. Returns no rows if the job does not exist.';
+  'Returns the events of a job in order: enqueued, updated, made_due, started (latest attempt only), step (detail is '
+  'its name), failed (detail is the error), done, dead, stopped, replayed, and any other audited action. actor is the '
+  'login or worker. If more than 100,000 audit rows were written during the job''s life, earlier replays and stops may '
+  'be missing and the last event is "partial"; pass p_full_audit to read them all. Returns no rows if the job does not '
+  'exist.';

@@ -1,4 +1,4 @@
--- Since when the oldest pending job of a kind is available: the first of each of its lanes, found by one probe a priority.
+-- Takes the earliest job of each lane (one kind at one priority), with one index probe per lane.
 create or replace function mdm.oldest_due(p_job_kind text)
 returns timestamptz
 language plpgsql
@@ -28,7 +28,7 @@ begin
         order by j.available_at
         limit 1) f
       union all
-      -- the priorities beyond those that are probed
+      -- Scan the priorities beyond those that were probed.
       (select j.available_at
       from mdm.aa_job j
       where j.status = 'pending'
@@ -39,4 +39,5 @@ end
 $$;
 
 comment on function mdm.oldest_due(text) is
-  'Returns the earliest available_at among a kind''s pending jobs, which may be in the future. Returns NULL if no job is pending, or all are blocked by a lock key or concurrency limit.';
+  'Returns the earliest available_at among a kind''s pending jobs, which may be in the future. Returns NULL if no job '
+  'is pending, or all are blocked by a lock key or concurrency limit.';

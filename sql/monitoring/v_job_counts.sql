@@ -1,4 +1,4 @@
--- How many jobs of each kind stand where: the first look of an operator. Each count reads a partial index.
+-- Exact job counts by kind and state. Each count reads a partial index.
 create or replace view mdm.v_job_counts with (security_barrier = true) as
 select k.job_kind,
   mdm.count_jobs(k.job_kind, 'due', null) as due,
@@ -24,5 +24,6 @@ comment on column mdm.v_job_counts.running is 'Claimed by a worker.';
 comment on column mdm.v_job_counts.done is 'Done and not yet purged.';
 comment on column mdm.v_job_counts.failed is 'Stopped (cancelled) jobs.';
 comment on column mdm.v_job_counts.dlq is 'Dead jobs; see mdm.v_job_dlq.';
-comment on column mdm.v_job_counts.state is 'open, paused (jobs are not claimed) or disabled (jobs cannot be enqueued).';
+comment on column mdm.v_job_counts.state is
+  'open, paused (jobs are not claimed) or disabled (jobs cannot be enqueued).';
 comment on column mdm.v_job_counts.waiting is 'Due jobs that are blocked by a lock key or concurrency limit.';

@@ -1,4 +1,4 @@
--- The dead letter queue (S9.1), newest first.
+-- The dead letter queue, newest first.
 create or replace view mdm.v_job_dlq with (security_barrier = true) as
 select j.id, j.job_kind, j.tenant_id, j.attempts, j.max_attempts, j.completed_at, j.last_error,
   mdm._redact(j.payload, coalesce(k.redact, '{}'), 0) as payload,
@@ -9,7 +9,8 @@ left join mdm.aa_job_kind k on k.job_kind = j.job_kind
 where j.id = any (array(select f.id from mdm.find_jobs('dlq') f (id)))
 order by j.completed_at desc, j.id desc;
 
-comment on view mdm.v_job_dlq is 'The dead letter queue, newest first. Retry a job with mdm.replay_job(id), or delete it with mdm.discard_job(id).';
+comment on view mdm.v_job_dlq is
+  'The dead letter queue, newest first. Retry a job with mdm.replay_job(id), or delete it with mdm.discard_job(id).';
 comment on column mdm.v_job_dlq.id is 'Job ID.';
 comment on column mdm.v_job_dlq.job_kind is 'Job kind.';
 comment on column mdm.v_job_dlq.tenant_id is 'Tenant, or NULL if the job has none.';

@@ -1,7 +1,8 @@
--- The health of the queue at a glance: per kind what waits too long or dies, and once what the server and the upkeep do.
+-- Health checks: first for each kind, then for the runners, maintenance, schedules and the server.
 create or replace view mdm.v_job_health with (security_barrier = true) as
 with kind as (
-  select o.job_kind, o.due, o.waiting, o.running, o.dlq, o.state, o.oldest_due, mdm.count_jobs(o.job_kind, 'restless', null) as released_often
+  select o.job_kind, o.due, o.waiting, o.running, o.dlq, o.state, o.oldest_due,
+    mdm.count_jobs(o.job_kind, 'restless', null) as released_often
   from mdm.job_overview(1000) o),
 snapshot as (
   select a.pid, date_trunc('second', clock_timestamp() - a.xact_start) as age
@@ -12,7 +13,8 @@ snapshot as (
   order by age(a.backend_xmin) desc
   limit 1),
 item as (
-  select 1 as place, k.job_kind as subject, 'due' as item, concat(k.due, case when k.due = 1000 then ' or more' end) as value, null as warning
+  select 1 as place, k.job_kind as subject, 'due' as item,
+    concat(k.due, case when k.due = 1000 then ' or more' end) as value, null as warning
   from kind k
   where k.due > 0
   union all
@@ -46,7 +48,8 @@ item as (
   where k.state <> 'open'
   union all
   select 6, '(runners)', 'live', r.live::text,
-    case when r.live = 0 and (select sum(k.due) from kind k) > 0 then 'Jobs are due, but no runner is alive. Start one.' end
+    case when r.live = 0 and (select sum(k.due) from kind k) > 0
+      then 'Jobs are due, but no runner is alive. Start one.' end
   from (select mdm.count_runners() as live) r
   where r.live is not null
   union all
@@ -56,7 +59,8 @@ item as (
   from mdm.job_runners() r
   having sum(r.free) is not null
   union all
-  select 7, '(upkeep)', coalesce(p.part, u.part), coalesce(date_trunc('second', clock_timestamp() - u.last_at)::text || ' ago', 'never'),
+  select 7, '(upkeep)', coalesce(p.part, u.part),
+    coalesce(date_trunc('second', clock_timestamp() - u.last_at)::text || ' ago', 'never'),
     -- A new installation has nothing to maintain, so a task that has never run is timed from the first job.
     case when coalesce(u.last_at, (select mdm.first_job_at())) < clock_timestamp() - interval '15 minutes'
       then case when mdm.count_runners() > 0
@@ -64,7 +68,7 @@ item as (
         else 'Maintenance is overdue. Start a runner, or call mdm.schedule_cleanup().' end
     end
   from unnest(array['recover', 'purge', 'invariants']) p (part)
-  -- and what the kinds' own upkeep has noted
+  -- The full join adds the tasks that the kinds' cleanup functions have recorded.
   full join mdm.aa_job_upkeep u on u.part = p.part
   union all
   select 7, '(schedules)', s.name, coalesce(s.problem, format('due since %s', date_trunc('second', s.next_at))),
@@ -73,11 +77,12 @@ item as (
   where s.problem is not null
     or s.due_at < clock_timestamp() - interval '5 minutes'
   union all
-  select 7, '(invariants)', v.name, format('%s jobs, %s ago: %s', v.violations, date_trunc('second', clock_timestamp() - v.found_at), v.sample),
+  select 7, '(invariants)', v.name,
+    format('%s jobs, %s ago: %s', v.violations, date_trunc('second', clock_timestamp() - v.found_at), v.sample),
     'These jobs failed a consistency check. Repeat it with mdm.check_job_invariants().'
   from mdm.aa_job_violation v
   where v.found_at > clock_timestamp() - interval '24 hours'
-    -- they may be of any tenant
+    -- The violations may concern any tenant, so hide them from a tenant-bound login.
     and not exists (
       select
       from mdm.aa_principal_tenant pt
@@ -108,7 +113,8 @@ from item i
 order by i.warning is null, i.place, i.subject, i.item;
 
 comment on view mdm.v_job_health is 'Health checks of the queue, warnings first.';
-comment on column mdm.v_job_health.subject is 'A job kind, or (runners), (upkeep), (schedules), (invariants), (tenants), (server).';
+comment on column mdm.v_job_health.subject is
+  'A job kind, or (runners), (upkeep), (schedules), (invariants), (tenants), (server).';
 comment on column mdm.v_job_health.item is 'Name of the check.';
 comment on column mdm.v_job_health.value is 'Current value.';
 comment on column mdm.v_job_health.warning is 'The problem and its remedy, or NULL if the check passed.';

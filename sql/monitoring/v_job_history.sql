@@ -1,4 +1,5 @@
--- One job's life as a timeline: its audit rows, and what its row says now. Ask with a job_id: the audit is searched anew for each job.
+-- A job's audit rows, followed by its current state. Filter by job_id: the audit log is searched separately for each
+-- job.
 create or replace view mdm.v_job_history with (security_barrier = true) as
 select h.job_id, date_trunc('second', h.at) as at, h.event, h.actor, h.session_role, h.detail
 from (
@@ -8,7 +9,8 @@ from (
   cross join lateral mdm.find_entries(j.id) a
   left join mdm.aa_principal p on p.id = a.actor_principal_id
   union all
-  select j.id, coalesce(j.completed_at, j.heartbeat_at, j.claimed_at, j.due_at, j.available_at), 'is ' || j.status, null, null,
+  select j.id, coalesce(j.completed_at, j.heartbeat_at, j.claimed_at, j.due_at, j.available_at), 'is ' || j.status,
+    null, null,
     concat_ws(', ',
       format('attempt %s of %s', j.attempts, j.max_attempts),
       'worker ' || j.claimed_by,
@@ -18,9 +20,12 @@ from (
   from mdm.aa_job j) h
 order by h.job_id, h.place, h.at;
 
-comment on view mdm.v_job_history is 'A job''s audit rows in order, followed by its current state. Always filter by job_id. For a discarded or purged job, query the audit log instead.';
+comment on view mdm.v_job_history is
+  'A job''s audit rows in order, followed by its current state. Always filter by job_id. For a discarded or purged '
+  'job, query the audit log instead.';
 comment on column mdm.v_job_history.job_id is 'Job ID.';
-comment on column mdm.v_job_history.at is 'Time of the event, to the second. For the current state: the completion time, last heartbeat or due time.';
+comment on column mdm.v_job_history.at is
+  'Time of the event, to the second. For the current state: the completion time, last heartbeat or due time.';
 comment on column mdm.v_job_history.event is 'The audit action, or "is <status>" for the current state.';
 comment on column mdm.v_job_history.actor is 'Principal that the action was attributed to.';
 comment on column mdm.v_job_history.session_role is 'Database login that performed the action.';

@@ -1,12 +1,13 @@
--- The settings of every kind, and what follows from them.
+-- The settings of every kind, and the retry delays that they produce.
 create or replace view mdm.v_job_kind with (security_barrier) as
 select k.job_kind, k.description, k.priority, k.max_attempts, k.base_delay, k.max_delay,
   array(
     select least(k.base_delay * (2 ^ (n - 1)), k.max_delay)
     from generate_series(1, least(k.max_attempts - 1, 20)) n
     order by n) as delays,
-  k.jitter, k.stale_ttl, k.handler_timeout, k.retention_done, k.retention_dlq, k.retention_failed, k.audit_level, k.tenant_required, k.redact,
-  k.enabled, k.paused_until, k.paused_reason, k.fair, k.max_running, k.max_running_per_tenant
+  k.jitter, k.stale_ttl, k.handler_timeout, k.retention_done, k.retention_dlq, k.retention_failed, k.audit_level,
+  k.tenant_required, k.redact, k.enabled, k.paused_until, k.paused_reason, k.fair, k.max_running,
+  k.max_running_per_tenant
 from mdm.aa_job_kind k
 order by k.job_kind;
 
@@ -24,7 +25,8 @@ comment on column mdm.v_job_kind.handler_timeout is 'Maximum run time of a handl
 comment on column mdm.v_job_kind.retention_done is 'How long done jobs are kept; NULL means forever.';
 comment on column mdm.v_job_kind.retention_dlq is 'How long dead jobs are kept; NULL means forever.';
 comment on column mdm.v_job_kind.retention_failed is 'How long stopped jobs are kept; NULL means forever.';
-comment on column mdm.v_job_kind.audit_level is '"full", or "exceptions" to omit the audit rows for enqueueing and success.';
+comment on column mdm.v_job_kind.audit_level is
+  '"full", or "exceptions" to omit the audit rows for enqueueing and success.';
 comment on column mdm.v_job_kind.tenant_required is 'Whether a job of this kind must name a tenant.';
 comment on column mdm.v_job_kind.redact is 'Payload keys whose values are hidden.';
 comment on column mdm.v_job_kind.enabled is 'Whether new jobs can be enqueued.';

@@ -1,4 +1,4 @@
--- What runs now, longest first.
+-- Running jobs, longest-running first.
 create or replace view mdm.v_job_running with (security_barrier = true) as
 select j.id, j.job_kind, j.tenant_id, j.attempts, j.claimed_by,
   date_trunc('second', clock_timestamp() - j.claimed_at) as running_for,

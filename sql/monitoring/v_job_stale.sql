@@ -1,4 +1,4 @@
--- Running jobs that recovery should have taken, and who stands in its way: recovery skips a row that a session holds.
+-- Running jobs that are overdue for recovery, with the sessions that block it: recovery skips locked rows.
 create or replace view mdm.v_job_stale with (security_barrier = true) as
 select r.id, r.job_kind, r.tenant_id, r.claimed_by, r.silent_for, r.stale_ttl,
   h.pid as held_by_pid,
@@ -12,14 +12,17 @@ left join pg_catalog.pg_stat_activity a on a.pid = h.pid
 where r.silent_for > r.stale_ttl
 order by r.silent_for desc;
 
-comment on view mdm.v_job_stale is 'Running jobs whose heartbeat is older than stale_ttl, with one row for each session whose lock blocks recovery. End such a session with pg_terminate_backend(held_by_pid).';
+comment on view mdm.v_job_stale is
+  'Running jobs whose heartbeat is older than stale_ttl, with one row for each session whose lock blocks recovery. End '
+  'such a session with pg_terminate_backend(held_by_pid).';
 comment on column mdm.v_job_stale.id is 'Job ID.';
 comment on column mdm.v_job_stale.job_kind is 'Job kind.';
 comment on column mdm.v_job_stale.tenant_id is 'Tenant, or NULL if the job has none.';
 comment on column mdm.v_job_stale.claimed_by is 'The unresponsive worker.';
 comment on column mdm.v_job_stale.silent_for is 'Time since the last heartbeat.';
 comment on column mdm.v_job_stale.stale_ttl is 'Longest time without a heartbeat that the kind allows.';
-comment on column mdm.v_job_stale.held_by_pid is 'Backend that locks the job''s row. If NULL, the next recovery will pick the job up.';
+comment on column mdm.v_job_stale.held_by_pid is
+  'Backend that locks the job''s row. If NULL, the next recovery will pick the job up.';
 comment on column mdm.v_job_stale.held_state is 'State of that backend, such as "idle in transaction".';
 comment on column mdm.v_job_stale.held_for is 'How long its transaction has been open.';
 comment on column mdm.v_job_stale.tenant_name is 'Name of the tenant.';

@@ -1,4 +1,5 @@
--- What the engine needs of the platform's tables (D20); metadata for the default rate limits of a new tenant (S7.2).
+-- The columns and privileges that the engine needs on the platform's tables. A tenant's default rate limits are written
+-- to its metadata.
 do $$
 begin
   perform pg_temp.need('mdm_owner', '{
@@ -6,8 +7,8 @@ begin
     "aa_principal": {"select": ["id uuid", "name text", "role_name name"]},
     "aa_principal_tenant": {"select": ["principal_id uuid", "tenant_id uuid"]},
     "aa_audit_log": {
-      "select": ["occurred_at timestamptz", "action mdm.audit_action", "actor_principal_id uuid", "session_role name", "tenant_id uuid",
-        "object_type text", "object_id text", "payload jsonb"],
+      "select": ["occurred_at timestamptz", "action mdm.audit_action", "actor_principal_id uuid", "session_role name",
+        "tenant_id uuid", "object_type text", "object_id text", "payload jsonb"],
       "insert": []}}');
   -- For mdm.purge_tenant. If the platform has its own audit log, this grant is left to its owner.
   perform pg_temp.need('mdm_owner', '{"aa_audit_log": {"update": ["payload jsonb"]}}')

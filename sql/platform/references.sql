@@ -1,5 +1,5 @@
--- The stand-ins refer to each other. Where a platform brings some of the tables itself, mdm_platform, who owns the stand-ins, needs the
--- right to refer to those (D20).
+-- The stand-ins have foreign keys to each other. If a platform brings some of the tables itself, mdm_platform, which
+-- owns the stand-ins, needs the REFERENCES privilege on those.
 do $$
 begin
   perform pg_temp.need('mdm_platform', '{"aa_tenant": {"references": []}, "aa_principal": {"references": []}}');

@@ -4,6 +4,7 @@ drop function if exists
   mdm._lock_limit(text, boolean),
   mdm._has_older(uuid, text, text, int),
   mdm._lock_upkeep(),
+  mdm._read_search(jsonb),
   mdm._note_minutes(),
   mdm._next_jobs(mdm.aa_job, text, int, bigint[]),
   mdm._priority(int),

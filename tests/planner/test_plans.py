@@ -40,8 +40,8 @@ ELSEWHERE = {
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview", "job_runners"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
-    *("_measure_minutes", "_record_statistics", "job_stats", "search_jobs"),
-    *("job_tenants", "list_jobs", "show_job", "stop_jobs"),
+    *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs"),
+    *("job_tenants", "show_job", "stop_jobs"),
     *("_jobs_of_key", "_waiting_jobs"),  # inlined, so their calls are not counted
     *("_cut_before_alone", "lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }

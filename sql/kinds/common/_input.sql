@@ -1,13 +1,14 @@
 -- Validating input in the built-in kinds.
 
--- The one place where the kinds raise: a SQLSTATE of the engine's, and a hint that names the remedy.
+-- Raises an error with one of the engine's SQLSTATEs and a hint. The kinds may not call the engine's private functions,
+-- so they have their own.
 create or replace function mdm._refuse(p_sqlstate text, p_message text, p_detail text, p_hint text)
 returns void
 language plpgsql
 parallel safe
 as $$
 begin
-  -- "detail = null" would be an error of its own
+  -- RAISE rejects a NULL option.
   if p_detail is null then
     raise exception using errcode = p_sqlstate, message = p_message, hint = p_hint;
   end if;
@@ -15,9 +16,10 @@ begin
 end
 $$;
 
-comment on function mdm._refuse(text, text, text, text) is 'Raises p_sqlstate (MJnnn) with message, detail (NULL = none) and hint. Private.';
+comment on function mdm._refuse(text, text, text, text) is
+  'Raises p_sqlstate with a message, an optional detail and a hint. Private.';
 
--- A uuid out of a payload, where anything may stand.
+-- A payload can hold anything, so a plain cast could raise.
 create or replace function mdm._uuid_of(p_text text)
 returns uuid
 language sql

@@ -1,7 +1,7 @@
 -- How the built-in kinds look up their jobs.
 
--- Whether jobs of a kind are enqueued at all. Triggers and the upkeep ask first: the platform's own writes go on while a kind is switched off,
--- and what they ask for waits.
+-- Triggers and maintenance check this before they enqueue, so that the platform's own writes succeed while a kind is
+-- disabled. The work that they ask for waits.
 create or replace function mdm._is_enabled(p_job_kind text)
 returns boolean
 language sql
@@ -15,9 +15,10 @@ as $$
       and k.enabled);
 $$;
 
-comment on function mdm._is_enabled(text) is 'Whether the kind is registered and enabled. Private.';
+comment on function mdm._is_enabled(text) is 'Returns whether a kind is registered and enabled. Private.';
 
--- The job that a handler works on. Whoever holds the lease of one kind gets nothing of another: neither its secrets nor its marks.
+-- Locks the job as check_lease does. It also checks the kind, so that a lease on one kind gives no access to another
+-- kind's secrets or state.
 create or replace function mdm._claimed_job(p_job_id bigint, p_lease_no bigint, p_kinds text[])
 returns mdm.aa_job
 language plpgsql
@@ -34,7 +35,8 @@ begin
   where j.id = p_job_id;
   if v_job.job_kind <> all (p_kinds) then
     perform mdm._refuse('MJ005', format('job %s must be of kind %s', p_job_id, array_to_string(p_kinds, ' or ')),
-      format('job_kind: %s', v_job.job_kind), format('Pass a claimed job of kind %s.', array_to_string(p_kinds, ' or ')));
+      format('job_kind: %s', v_job.job_kind),
+      format('Pass a claimed job of kind %s.', array_to_string(p_kinds, ' or ')));
   end if;
   return v_job;
 end
@@ -43,8 +45,8 @@ $$;
 comment on function mdm._claimed_job(bigint, bigint, text[]) is
   'Returns the job that holds this lease. Errors: MJ001 lease lost, MJ005 wrong job kind. Private.';
 
--- The dead and the stopped jobs of a kind: few, so what they left behind is looked for from here. A function because its plan has to be
--- pinned, as that of find_jobs: the upkeep must not read the whole table for them.
+-- Dead and stopped jobs are few, so cleanup functions start from them to find abandoned work. The plan is pinned, as in
+-- find_jobs, so that maintenance does not scan the whole table.
 create or replace function mdm._dead_jobs(p_job_kind text)
 returns bigint[]
 language plpgsql
@@ -62,9 +64,9 @@ begin
 end
 $$;
 
-comment on function mdm._dead_jobs(text) is 'Ids of the jobs of a kind that are dlq or failed and that the login may see. Private.';
+comment on function mdm._dead_jobs(text) is 'Returns the IDs of a kind''s visible dead and stopped jobs. Private.';
 
--- The payloads of a kind's jobs that wait or run. Two probes, since one with "status in" uses none of the partial indexes.
+-- Two queries, because "status in (...)" matches none of the partial indexes.
 create or replace function mdm._open_payloads(p_job_kind text, p_without bigint[])
 returns setof jsonb
 language sql

@@ -1,17 +1,18 @@
 -- Validating an email, and recording its outcome for each recipient.
 
--- What mdm.send_email refuses at the producer: an email that could never be sent. The handler checks again, since a job can be
--- enqueued without send_email.
+-- Rejects at enqueue an email that could never be sent. The handler checks again, because a job can be enqueued without
+-- send_email.
 create or replace function mdm._check_email(p_to text[], p_subject text, p_text text, p_html text, p_reply_to text)
 returns void
 language plpgsql
--- the backslashes below mean what they say, whatever the session's setting
+-- The patterns below contain backslashes, which the session's setting must not change.
 set standard_conforming_strings = on
 as $$
 declare
   -- The same rule as in the runner's email/message.py. "=?" would start an encoded word.
   c_atom constant text := '[A-Za-z0-9!#$%&''*+/=?^_`{|}~-]+';
-  c_address constant text := format('^(?=[^@]{1,64}@[^@]{1,189}$)(?!.*=[?])%1$s([.]%1$s)*@[A-Za-z0-9-]+([.][A-Za-z0-9-]+)*$', c_atom);
+  c_address constant text := format(
+    '^(?=[^@]{1,64}@[^@]{1,189}$)(?!.*=[?])%1$s([.]%1$s)*@[A-Za-z0-9-]+([.][A-Za-z0-9-]+)*$', c_atom);
   v_bad text;
 begin
   select coalesce(quote_literal(left(a.address, 100)), 'NULL')
@@ -20,11 +21,12 @@ begin
   where a.address is null or a.address !~ c_address
   limit 1;
   if coalesce(cardinality(p_to), 0) not between 1 and 100 then
-    perform mdm._refuse('MJ005', format('an email needs 1 to 100 recipients, got %s', coalesce(cardinality(p_to), 0)), null,
-      'Pass at least one address, and split longer lists.');
+    perform mdm._refuse('MJ005', format('an email needs 1 to 100 recipients, got %s', coalesce(cardinality(p_to), 0)),
+      null, 'Pass at least one address, and split longer lists.');
   elsif v_bad is not null then
     perform mdm._refuse('MJ005', 'not an email address', format('address: %s', v_bad),
-      'Write user@example.org: ASCII only, with no name, spaces or stray dots. Write an international domain in its xn-- (Punycode) form.');
+      'Write user@example.org: ASCII only, with no name, spaces or stray dots. '
+      'Write an international domain in its xn-- (Punycode) form.');
   elsif p_subject is null or char_length(p_subject) > 900 or p_subject ~ '[\u0001-\u001f\u007f-\u009f\u2028\u2029]' then
     perform mdm._refuse('MJ005', 'subject is missing, too long or has control characters', null,
       'Pass one line of at most 900 characters.');
@@ -34,9 +36,10 @@ begin
 end
 $$;
 
-comment on function mdm._check_email(text[], text, text, text, text) is 'Raises MJ005 for an email that could never be sent. Private.';
+comment on function mdm._check_email(text[], text, text, text, text) is
+  'Raises MJ005 for an email that could never be sent. Private.';
 
--- Whether an address gets no email (S2.1): asked when it would be sent, not when it was enqueued.
+-- Suppression is checked when the email is sent, not when it is enqueued.
 create or replace function mdm._email_suppressed(p_tenant_id uuid, p_address text)
 returns boolean
 language sql
@@ -50,10 +53,17 @@ as $$
       and (s.tenant_id is null or s.tenant_id = p_tenant_id));
 $$;
 
-comment on function mdm._email_suppressed(uuid, text) is 'Whether the address is suppressed for this tenant or for everybody. Private.';
+comment on function mdm._email_suppressed(uuid, text) is
+  'Returns whether an address is suppressed for this tenant or for all tenants. Private.';
 
 -- A sent email is audited in the same transaction.
-create or replace function mdm._record_email(p_job_id bigint, p_lease_no bigint, p_recipient text, p_outcome text, p_error text, p_reply text)
+create or replace function mdm._record_email(
+  p_job_id bigint,
+  p_lease_no bigint,
+  p_recipient text,
+  p_outcome text,
+  p_error text,
+  p_reply text)
 returns void
 language plpgsql
 as $$
@@ -75,15 +85,18 @@ begin
     and l.status = 'sending'
   returning l.* into v_log;
   if not found then
-    perform mdm._refuse('MJ004', 'this recipient is not marked as sending', format('job %s, recipient %s', p_job_id, p_recipient),
+    perform mdm._refuse('MJ004', 'this recipient is not marked as sending',
+      format('job %s, recipient %s', p_job_id, p_recipient),
       'Call mdm.mark_email first, and record once.');
   end if;
   if p_outcome = 'sent' then
     perform mdm.write_audit('email_sent', null, v_log.tenant_id, 'job', p_job_id::text,
-      jsonb_build_object('email_log_id', v_log.id, 'provider', v_log.provider, 'provider_message_id', v_log.provider_message_id)
+      jsonb_build_object('email_log_id', v_log.id, 'provider', v_log.provider,
+        'provider_message_id', v_log.provider_message_id)
         || jsonb_strip_nulls(jsonb_build_object('provider_reply', mdm.cut_bytes(p_reply, 1000))));
   end if;
 end
 $$;
 
-comment on function mdm._record_email(bigint, bigint, text, text, text, text) is 'Records the outcome for one marked recipient. Private.';
+comment on function mdm._record_email(bigint, bigint, text, text, text, text) is
+  'Records the outcome for one marked recipient. Private.';

@@ -1,5 +1,5 @@
--- The mark before an email is handed to the provider (S2.1, S10.2): committed first, so that the next run knows that this one may
--- have sent it. The policy for what a crash left open: once more with the same Message-ID, then never again.
+-- Marks a recipient before the email goes to the provider. The caller commits first, so that a later attempt knows that
+-- it may have been sent. After one unknown outcome it is sent again with the same Message-ID; after two, never again.
 create or replace function mdm.mark_email(
   p_job_id bigint,
   p_lease_no bigint,
@@ -30,11 +30,11 @@ begin
     when v_log.status = 'sent' then 'sent'
     when v_log.unknown_sends >= 2 then 'unknown'
     when mdm._email_suppressed(v_job.tenant_id, p_recipient) then 'suppressed'
-    -- a replay begins at the first attempt again and asks the provider once more
+    -- A replay starts again at attempt 1, and asks the provider once more.
     when v_log.refused and v_job.attempts > 1 then 'refused'
     else 'send'
   end;
-  -- the same for every run of the job, and no other's even where an id comes back after a point-in-time restore
+  -- The same for every attempt, and unique even if a job ID is reused after a point-in-time restore.
   message_id := coalesce(v_log.provider_message_id, format('<%s.%s@%s>', p_job_id,
     md5(concat_ws('|', p_job_id, extract(epoch from v_job.created_at), p_recipient)), p_domain));
   if decision in ('sent', 'refused') then
@@ -42,12 +42,13 @@ begin
     return;
   end if;
 
-  insert into mdm.aa_email_log as l (tenant_id, job_id, recipient, subject, status, provider, provider_message_id, error, refused,
-    unknown_sends)
+  insert into mdm.aa_email_log as l (
+    tenant_id, job_id, recipient, subject, status, provider, provider_message_id, error, refused, unknown_sends)
   values (v_job.tenant_id, p_job_id, p_recipient, p_subject,
     case decision when 'send' then 'sending' when 'suppressed' then 'suppressed' else 'failed' end::mdm.email_status,
     p_provider, message_id,
-    case decision when 'unknown' then 'the provider''s reply was lost twice: it may have been sent, and is not sent again' end,
+    case decision when 'unknown'
+      then 'the provider''s reply was lost twice: it may have been sent, and is not sent again' end,
     decision = 'unknown', v_log.unknown_sends)
   on conflict (job_id, recipient) where job_id is not null do update
   set status = excluded.status,
@@ -59,6 +60,6 @@ end
 $$;
 
 comment on function mdm.mark_email(bigint, bigint, text, text, text, text) is
-  'Marks a recipient of a claimed email_send as sending, and returns a decision: send (with this Message-ID), sent, suppressed, refused '
-  '(in an earlier attempt) or unknown (two replies were lost, so do not send). Commit before you call the provider. Errors: MJ001 lease '
-  'lost, MJ005 wrong job kind.';
+  'Marks a recipient of a claimed email_send as sending, and returns a decision: send (with this Message-ID), sent, '
+  'suppressed, refused (in an earlier attempt) or unknown (two replies were lost, so do not send). Commit before you '
+  'call the provider. Errors: MJ001 lease lost, MJ005 wrong job kind.';

@@ -1,5 +1,10 @@
--- What the provider said about one email (S2.1); an email that was sent is audited in the same transaction (S11.2).
-create or replace function mdm.record_email(p_job_id bigint, p_lease_no bigint, p_recipient text, p_outcome text, p_error text default null)
+-- Records the provider's response for one recipient. A sent email is audited in the same transaction.
+create or replace function mdm.record_email(
+  p_job_id bigint,
+  p_lease_no bigint,
+  p_recipient text,
+  p_outcome text,
+  p_error text default null)
 returns void
 language plpgsql
 security definer
@@ -11,5 +16,6 @@ end
 $$;
 
 comment on function mdm.record_email(bigint, bigint, text, text, text) is
-  'Records the outcome for a marked recipient: sent (audited as email_sent), failed (not sent, will be retried) or refused '
-  '(permanently). Errors: MJ001 lease lost, MJ005 invalid outcome or wrong job kind, MJ004 recipient not marked.';
+  'Records the outcome for a marked recipient: sent (audited as email_sent), failed (not sent, will be retried) or '
+  'refused (permanently). Errors: MJ001 lease lost, MJ005 invalid outcome or wrong job kind, MJ004 recipient not '
+  'marked.';

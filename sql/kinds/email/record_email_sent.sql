@@ -1,4 +1,5 @@
--- Some providers replace the Message-ID and name their own in the reply, which is then the only link to their logs and bounces.
+-- Some providers replace the Message-ID and give their own in the reply, which is then the only link to their logs and
+-- bounces.
 create or replace function mdm.record_email_sent(p_job_id bigint, p_lease_no bigint, p_recipient text, p_reply text)
 returns void
 language plpgsql
@@ -11,5 +12,5 @@ end
 $$;
 
 comment on function mdm.record_email_sent(bigint, bigint, text, text) is
-  'Like mdm.record_email with the outcome sent. Also stores the first 1,000 bytes of p_reply as provider_reply in the email_sent audit entry. '
-  'Errors: MJ001 lease lost, MJ004 recipient not marked, MJ005 wrong job kind.';
+  'Like mdm.record_email with the outcome sent. Also stores the first 1,000 bytes of p_reply as provider_reply in the '
+  'email_sent audit entry. Errors: MJ001 lease lost, MJ004 recipient not marked, MJ005 wrong job kind.';

@@ -1,5 +1,4 @@
--- How the service layer sends an email (S2.1): the job is enqueued in the transaction of the business action, so there is an email
--- exactly when the action was committed.
+-- Enqueues an email in the application's transaction, so that it is sent only if that transaction commits.
 create or replace function mdm.send_email(
   p_tenant_id uuid,
   p_to text[],
@@ -33,6 +32,6 @@ end
 $$;
 
 comment on function mdm.send_email(uuid, text[], text, text, text, text, text, text, timestamptz, jsonb, uuid) is
-  'Enqueues an email in the caller''s transaction and returns the job id. Each of the 1 to 100 addresses in p_to gets its own message. '
-  'Pass p_text, p_html or both. The remaining parameters are those of enqueue_job. Suppression is checked at send time. Errors: MJ005 '
-  'invalid argument, MJ003 kind disabled.';
+  'Enqueues an email in the caller''s transaction and returns the job id. Each of the 1 to 100 addresses in p_to gets '
+  'its own message. Pass p_text, p_html or both. The remaining parameters are those of enqueue_job. Suppression is '
+  'checked at send time. Errors: MJ005 invalid argument, MJ003 kind disabled.';

@@ -1,12 +1,13 @@
--- The marks of runs that never said what the provider answered (S2.1): no run is left that finds them, so the log says that nobody
--- knows. Counted as mdm.mark_email would have: a replay sends at most as often as a retry. Driven by the jobs: dead ones are few, mails many.
+-- Resolves the marks of dead jobs that never recorded the provider's response. No later attempt will find them, so the
+-- log records that the outcome is unknown. They are counted as in mdm.mark_email, so a replay sends no more often than
+-- a retry would. The search starts from the dead jobs, which are far fewer than the emails.
 create or replace function mdm.settle_emails(p_job_ids bigint[] default null)
 returns int
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
--- an empty list would prove the predicate of every partial index, and one of them would be walked
+-- With a custom plan, an empty list would imply the predicate of every partial index, and one of them would be scanned.
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
@@ -17,7 +18,7 @@ declare
     from mdm.aa_email_log l
     where l.job_id = any (v_job_ids)
       and l.status = 'sending'
-      -- only jobs that the login may see
+      -- Only the jobs that this login can see.
       and exists (select from mdm.aa_job j where j.id = l.job_id));
   v_count int;
 begin
@@ -30,7 +31,8 @@ begin
     error = 'the provider''s answer was lost: it may have been sent'
   where l.id = any (v_ids)
     and l.status = 'sending'
-    -- replayed and marked again since the dead were looked for: the row is locked, so what runs now is seen
+    -- Skip a job that has been replayed and has marked the row again. The row is locked, so that attempt is visible
+    -- here.
     and not exists (
       select
       from mdm.aa_job j
@@ -43,5 +45,5 @@ end
 $$;
 
 comment on function mdm.settle_emails(bigint[]) is
-  'Cleanup function of email_send. Marks emails that these jobs (NULL: all dead jobs) were still sending as failed, and returns their '
-  'number. They may have been sent. A replay sends once more, unless two replies were lost.';
+  'Cleanup function of email_send. Marks emails that these jobs (NULL: all dead jobs) were still sending as failed, '
+  'and returns their number. They may have been sent. A replay sends once more, unless two replies were lost.';

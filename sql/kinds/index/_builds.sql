@@ -1,7 +1,7 @@
 -- From a claimed index job to its DDL and status.
 
--- A claimed index_sync or gin_backfill (S2.7, S2.8): what it is about, and which index is wanted there now. The payload only names
--- the place; what is wanted is read from the platform's tables each time, so that a toggle back and forth needs no order of jobs.
+-- The payload only names the attribute or type. The desired index is read from the platform's tables each time, so jobs
+-- can run in any order when a setting is toggled back and forth.
 create or replace function mdm._index_job(
   p_job_id bigint,
   p_lease_no bigint,
@@ -39,15 +39,17 @@ end
 $$;
 
 comment on function mdm._index_job(bigint, bigint) is
-  'Checks lease and payload of a claimed index job and says which index is wanted (definition NULL = none) and whether this is the last attempt. MJ001, MJ005. Private.';
+  'Checks the lease and payload of an index job. Returns the desired index (a NULL definition means none), and whether '
+  'this is the last attempt. Errors: MJ001 lease lost, MJ005 invalid payload. Private.';
 
--- The next DDL that brings an index to what is wanted (S2.7, S2.8): the drift check before a build. What is there counts only when
--- it is valid and defined as wanted; an index of ours in the way is dropped first. Ours are marked by a comment: what somebody made by hand is never
--- dropped. Runs under the lock of mdm.lock_index_builds, so that an invalid index is the leftover of a build that failed, and no build of ours in progress.
+-- Compares the existing index with the desired one. It counts only if it is valid and has the same definition;
+-- otherwise ours is dropped first. Ours carry a comment, so that a valid index made by hand is never dropped. The
+-- caller holds mdm.lock_index_builds, so an invalid index is left over from a failed build, and not one of ours in
+-- progress.
 create or replace function mdm._index_ddl(p_index_name text, p_definition text, p_is_building boolean)
 returns table (statement text, is_build boolean)
 language plpgsql
--- pg_get_indexdef prints names and strings as these say
+-- These settings affect how pg_get_indexdef prints names and strings.
 set search_path = pg_catalog, pg_temp
 set standard_conforming_strings = on
 set quote_all_identifiers = off
@@ -66,7 +68,7 @@ begin
     and c.relname = p_index_name
     and i.indrelid = 'mdm.ddm_entity'::regclass;
   if not found and p_definition is not null then
-    -- without statistics of the expression the planner would guess
+    -- ANALYZE collects statistics on the expression, without which the planner would guess.
     return query values
       (regexp_replace(p_definition, '^CREATE INDEX ', 'create index concurrently '), true),
       (v_mark, false),
@@ -77,23 +79,25 @@ begin
     where b.datname = current_database()
       and coalesce(b.relid, 'mdm.ddm_entity'::regclass) = 'mdm.ddm_entity'::regclass)
   then
-    perform mdm._refuse('55P03', format('somebody is building mdm.%I by hand', p_index_name), null, 'Try again when it is built.');
+    perform mdm._refuse('55P03', format('somebody is building mdm.%I by hand', p_index_name), null,
+      'Try again when it is built.');
   elsif not v_index.is_valid or (v_index.is_ours and v_index.fits is not true) then
     return query values (format('drop index concurrently if exists mdm.%I', p_index_name), false);
   elsif v_index.fits and not v_index.is_ours and p_is_building then
-    -- the runner died between the build and the mark
+    -- The runner died after the build, before it added the comment.
     return query values (v_mark, false);
   elsif not v_index.fits then
-    perform mdm._refuse('MJ004', format('there is another index mdm.%I, made by hand', p_index_name), null, 'Drop or rename it, then replay the job.');
+    perform mdm._refuse('MJ004', format('there is another index mdm.%I, made by hand', p_index_name), null,
+      'Drop or rename it, then replay the job.');
   end if;
 end
 $$;
 
 comment on function mdm._index_ddl(text, text, boolean) is
-  'Returns the next statements that make an index match p_definition (NULL: drop it). Errors: MJ004 a manually created index has the '
-  'name, 55P03 manual build in progress. Private.';
+  'Returns the next statements that make an index match p_definition (NULL: drop it). Errors: MJ004 a manually created '
+  'index has the name, 55P03 manual build in progress. Private.';
 
--- Writes where an index stands onto the attribute (S2.7) or the type (S2.8); nothing where that is gone or says so already.
+-- Does nothing if the attribute or type is deleted, or already has this status.
 create or replace function mdm._set_index_status(
   p_job_kind text,
   p_entity_type_id uuid,

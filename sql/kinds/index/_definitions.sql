@@ -1,7 +1,7 @@
 -- The name and definition of the index that an attribute or entity type should have.
 
--- Name of the expression index of an attribute (S2.7). Built from the id of the type, so that it can still be told when the type or
--- the attribute is gone; the hash keeps keys apart that look the same once they are cut.
+-- The name uses the type's ID, so it can still be computed after the type or attribute is deleted. The hash
+-- distinguishes keys that are equal once truncated.
 create or replace function mdm._attribute_index_name(p_entity_type_id uuid, p_attribute_key text)
 returns text
 language sql
@@ -13,9 +13,10 @@ as $$
 $$;
 
 comment on function mdm._attribute_index_name(uuid, text) is
-  'ix_entity_attribute_<key, at most 28 bytes>_<12 hex digits of a hash of type and key>, at most 61 bytes; not quoted. Private.';
+  'Returns the unquoted name of an attribute''s index, at most 61 bytes: ix_entity_attribute_<first 28 bytes of the '
+  'key>_<hash of type and key>. Private.';
 
--- Name of the partial GIN index of an entity type (S2.8). The prefix leaves 38 bytes: a longer type key is cut and gets a hash.
+-- The prefix leaves 38 of a name's 63 bytes. A longer type key is truncated and gets a hash.
 create or replace function mdm._gin_index_name(p_type_key text)
 returns text
 language sql
@@ -29,9 +30,9 @@ as $$
 $$;
 
 comment on function mdm._gin_index_name(text) is
-  'ix_entity_attributes_gin_<type_key>, with a cut key and a hash where that would have more than 63 bytes; not quoted. Private.';
+  'Returns the unquoted name of an entity type''s GIN index: ix_entity_attributes_gin_<type_key>. Private.';
 
--- A string constant as pg_get_indexdef prints it: never E'...', so that a wanted definition compares equal to the stored one.
+-- Quotes a string as pg_get_indexdef does, never as E'...', so that definitions can be compared as text.
 create or replace function mdm._index_literal(p_text text)
 returns text
 language sql
@@ -42,10 +43,10 @@ as $$
 $$;
 
 comment on function mdm._index_literal(text) is
-  'Quotes a text for an index definition; right where standard_conforming_strings is on. Private.';
+  'Quotes a string for an index definition. Assumes that standard_conforming_strings is on. Private.';
 
--- The expression index that an attribute wants now (S2.7): one that is searchable or sortable has one, on the text of its value; a
--- number that is to be sorted is cast, else 10 would stand before 9. Written as pg_get_indexdef prints it.
+-- A searchable or sortable attribute gets an expression index on the text of its value. A sortable number is cast, or
+-- 10 would sort before 9. The definition is written as pg_get_indexdef prints it.
 create or replace function mdm._attribute_index(
   p_entity_type_id uuid,
   p_attribute_key text,
@@ -55,7 +56,7 @@ returns record
 language plpgsql
 stable
 parallel safe
--- the definition is compared as text in mdm._index_ddl
+-- mdm._index_ddl compares the definition as text.
 set quote_all_identifiers = off
 as $$
 declare
@@ -79,16 +80,17 @@ end
 $$;
 
 comment on function mdm._attribute_index(uuid, text) is
-  'Name of an attribute''s index and its definition; definition NULL = none is wanted: neither searchable nor sortable, or gone. Private.';
+  'Returns the name and definition of an attribute''s index. The definition is NULL if the attribute is deleted, or '
+  'neither searchable nor sortable. Private.';
 
--- The GIN index that the entity type of this key wants now (S2.8), written as pg_get_indexdef prints it. Found by the key alone, since
--- the index is named after it.
+-- The type is looked up by its key, because the index is named after that. The definition is written as pg_get_indexdef
+-- prints it.
 create or replace function mdm._gin_index(p_type_key text, out index_name text, out definition text)
 returns record
 language plpgsql
 stable
 parallel safe
--- the definition is compared as text in mdm._index_ddl
+-- mdm._index_ddl compares the definition as text.
 set quote_all_identifiers = off
 as $$
 declare
@@ -101,11 +103,13 @@ begin
   where t.type_key = p_type_key
     and t.is_external_source_target;
   if found then
-    definition := format('CREATE INDEX %I ON mdm.ddm_entity USING gin (attributes jsonb_path_ops) WHERE (entity_type_id = %L::uuid)',
+    definition := format(
+      'CREATE INDEX %I ON mdm.ddm_entity USING gin (attributes jsonb_path_ops) WHERE (entity_type_id = %L::uuid)',
       index_name, v_type_id);
   end if;
 end
 $$;
 
 comment on function mdm._gin_index(text) is
-  'Name of a type''s GIN index and its definition; definition NULL = none is wanted. Private.';
+  'Returns the name and definition of an entity type''s GIN index. The definition is NULL if it should have none. '
+  'Private.';

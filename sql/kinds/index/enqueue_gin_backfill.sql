@@ -1,5 +1,5 @@
--- Trigger function for the registry of entity types (S2.8): setting is_external_source_target enqueues gin_backfill in the same
--- transaction; taking it back, or the type, enqueues one as well, which then drops the index.
+-- Setting is_external_source_target enqueues gin_backfill in the same transaction. Clearing it or deleting the type
+-- enqueues one too, which drops the index.
 create or replace function mdm.enqueue_gin_backfill()
 returns trigger
 language plpgsql
@@ -9,15 +9,17 @@ as $$
 declare
   v_old_key text := case when tg_op <> 'INSERT' and old.is_external_source_target then old.type_key end;
   v_new_key text := case when tg_op <> 'DELETE' and new.is_external_source_target then new.type_key end;
-  -- the platform's, but a login that is bound to tenants may enqueue for these only
+  -- The job needs no tenant, but a tenant-bound login may enqueue only for its own.
   v_tenant_id uuid := (mdm.bound_tenants())[1];
 begin
   if v_old_key is distinct from v_new_key and mdm._is_enabled('gin_backfill') then
     if v_old_key is not null then
-      perform mdm.enqueue_job('gin_backfill', jsonb_build_object('type_key', v_old_key), v_tenant_id, p_lock_key => 'ddm_entity');
+      perform mdm.enqueue_job('gin_backfill', jsonb_build_object('type_key', v_old_key), v_tenant_id,
+        p_lock_key => 'ddm_entity');
     end if;
     if v_new_key is not null then
-      perform mdm.enqueue_job('gin_backfill', jsonb_build_object('type_key', v_new_key), v_tenant_id, p_lock_key => 'ddm_entity');
+      perform mdm.enqueue_job('gin_backfill', jsonb_build_object('type_key', v_new_key), v_tenant_id,
+        p_lock_key => 'ddm_entity');
     end if;
   end if;
   return null;
@@ -25,5 +27,5 @@ end
 $$;
 
 comment on function mdm.enqueue_gin_backfill() is
-  'Row trigger for ddm_entity_type, after insert, update or delete. Enqueues gin_backfill when the type''s GIN index must be built or '
-  'dropped. Does nothing while the kind is disabled. Runs as the schema owner.';
+  'Row trigger for ddm_entity_type, after insert, update or delete. Enqueues gin_backfill when the type''s GIN index '
+  'must be built or dropped. Does nothing while the kind is disabled. Runs as the schema owner.';

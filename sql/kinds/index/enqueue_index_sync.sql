@@ -1,7 +1,6 @@
--- Trigger function for the registry of attributes (S2.7): a toggle of searchable or sortable, and whatever else changes which index
--- is wanted, enqueues index_sync in the same transaction. Without an idempotency key: each toggle has its attempts and runs at once,
--- also while an older job waits for its retry; jobs look at what is wanted now, so a second one for the same attribute is a cheap done.
--- One index at a time is built on the table, hence the lock key.
+-- Any change to the index that an attribute should have enqueues index_sync in the same transaction. There is no
+-- idempotency key, so each change gets its own attempts and runs at once, even while an older job waits to retry. Jobs
+-- read the current settings, so a redundant one is cheap. The lock key allows one build at a time on the table.
 create or replace function mdm.enqueue_index_sync()
 returns trigger
 language plpgsql
@@ -13,7 +12,7 @@ declare
     and (old.entity_type_id, old.attribute_key) is distinct from (new.entity_type_id, new.attribute_key);
   v_had_index boolean := tg_op <> 'INSERT' and (old.searchable or old.sortable);
   v_wants_index boolean := tg_op <> 'DELETE' and (new.searchable or new.sortable);
-  -- the platform's, but a login that is bound to tenants may enqueue for these only
+  -- The job needs no tenant, but a tenant-bound login may enqueue only for its own.
   v_tenant_id uuid := (mdm.bound_tenants())[1];
 begin
   if not mdm._is_enabled('index_sync') then
@@ -39,5 +38,5 @@ end
 $$;
 
 comment on function mdm.enqueue_index_sync() is
-  'Row trigger for ddm_entity_type_attribute, after insert, update or delete. Enqueues index_sync when the attribute''s index may have '
-  'to change. Does nothing while the kind is disabled. Runs as the schema owner.';
+  'Row trigger for ddm_entity_type_attribute, after insert, update or delete. Enqueues index_sync when the '
+  'attribute''s index may have to change. Does nothing while the kind is disabled. Runs as the schema owner.';

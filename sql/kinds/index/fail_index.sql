@@ -1,4 +1,4 @@
--- Writes that a build failed where stewards look (S2.7): with the last attempt the status is failed, before it only the error shows.
+-- Shows a build error on the attribute, where data stewards see it. The status becomes failed only on the last attempt.
 create or replace function mdm.fail_index(p_job_id bigint, p_lease_no bigint, p_error text)
 returns boolean
 language plpgsql
@@ -17,5 +17,5 @@ end
 $$;
 
 comment on function mdm.fail_index(bigint, bigint, text) is
-  'Stores the first 1,000 bytes of p_error in index_error. On the last attempt, sets index_status to failed and returns true. Call '
-  'fail_job afterwards. Errors: MJ001 lease lost, MJ005 invalid payload, 55P03 row locked.';
+  'Stores the first 1,000 bytes of p_error in index_error. On the last attempt, sets index_status to failed and '
+  'returns true. Call fail_job afterwards. Errors: MJ001 lease lost, MJ005 invalid payload, 55P03 row locked.';

@@ -1,5 +1,5 @@
--- One index at a time on a table: two concurrent builds wait for each other and deadlock. A lock of the session, since the
--- builds run in autocommit; only tried, since waiting in a statement would hold a snapshot that the build waits for.
+-- Allows one build at a time, because two concurrent builds on a table deadlock. It is a session lock, because builds
+-- run in autocommit. It never waits: a waiting statement would hold a snapshot that the running build waits for.
 create or replace function mdm.lock_index_builds()
 returns boolean
 language plpgsql
@@ -7,6 +7,9 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
+  c_lock_class constant int := 1835298153;  -- "mdmi"
+  v_table int := 'mdm.ddm_entity'::regclass::oid::int;
+  v_locked boolean;
   v_owner oid := (select c.relowner from pg_catalog.pg_class c where c.oid = 'mdm.ddm_entity'::regclass);
 begin
   if not pg_has_role(session_user, v_owner, 'usage') then
@@ -15,12 +18,12 @@ begin
       format('Run: grant mdm_indexer to %I; and, if your platform owns the table: grant %s to mdm_indexer;',
         session_user, v_owner::regrole));
   end if;
-  -- "mdmi" and the table
-  return pg_try_advisory_lock(1835298153, 'mdm.ddm_entity'::regclass::oid::int)
-    or mdm.lock_holders('mdm.lock_index_builds', 1835298153, 'mdm.ddm_entity'::regclass::oid::int) = '{}';
+  v_locked := pg_try_advisory_lock(c_lock_class, v_table);
+  -- Any login can take an advisory lock. Ignore holders that may not build indexes.
+  return v_locked or mdm.lock_holders('mdm.lock_index_builds', c_lock_class, v_table) = '{}';
 end
 $$;
 
 comment on function mdm.lock_index_builds() is
-  'Takes the session lock for index builds on ddm_entity, or returns false if another session holds it. Call it on the DDL connection, '
-  'and disconnect to release it. Errors: MJ007 the login lacks the table owner''s privileges.';
+  'Takes the session lock for index builds on ddm_entity, or returns false if another session holds it. Call it on the '
+  'DDL connection, and disconnect to release it. Errors: MJ007 the login lacks the table owner''s privileges.';

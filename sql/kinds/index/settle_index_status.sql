@@ -1,5 +1,5 @@
--- Upkeep of index_status (S2.7): a job that died without a word (its runner was killed with the last attempt, it was stopped or
--- discarded) leaves "building" behind, which nobody builds any more.
+-- A job that was stopped or discarded, or whose runner died on the last attempt, leaves the status at "building". This
+-- sets it to failed.
 create or replace function mdm.settle_index_status(p_job_ids bigint[] default null)
 returns int
 language plpgsql
@@ -10,7 +10,8 @@ declare
   v_attributes int;
   v_types int;
 begin
-  -- a login that is bound to tenants does not see the platform's jobs, and must not take them for gone; deleted ones are found by the next cleanup
+  -- A tenant-bound login cannot see jobs without a tenant, and must not assume that they are gone. Jobs that are being
+  -- deleted are handled by the next maintenance round.
   if p_job_ids is not null or mdm.bound_tenants() is not null then
     return 0;
   end if;
@@ -24,7 +25,7 @@ begin
       from mdm._open_payloads('index_sync', '{}') o (payload)
       where o.payload ->> 'entity_type_id' = a.entity_type_id::text
         and o.payload ->> 'attribute_key' = a.attribute_key)
-    -- a row that a steward holds waits for the next tick
+    -- A locked row waits for the next round.
     and (a.entity_type_id, a.attribute_key) in (
       select h.entity_type_id, h.attribute_key
       from mdm.ddm_entity_type_attribute h
@@ -50,5 +51,5 @@ end
 $$;
 
 comment on function mdm.settle_index_status(bigint[]) is
-  'Cleanup function of index_sync and gin_backfill. Marks indexes that are building without a job as failed, and returns their number. '
-  'Does nothing for a login bound to tenants.';
+  'Cleanup function of index_sync and gin_backfill. Marks indexes that are building without a job as failed, and '
+  'returns their number. Does nothing for a login bound to tenants.';

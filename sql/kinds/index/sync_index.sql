@@ -1,11 +1,12 @@
--- The database half of index_sync and gin_backfill (S2.7, S2.8): looks, says what DDL is due next, and writes where the index stands.
--- The DDL itself cannot run in a function (25001): the caller runs it on a connection of its own, in autocommit, and asks again.
+-- The database half of index_sync and gin_backfill: returns the next DDL and updates the status. Concurrent index
+-- builds cannot run inside a function, so the caller runs the DDL on its own connection, in autocommit, and calls
+-- again.
 create or replace function mdm.sync_index(p_job_id bigint, p_lease_no bigint)
 returns table (statement text, is_build boolean)
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
--- a steward's open transaction may hold the row whose status is written: do not wait for him for long
+-- A user's open transaction may have locked the row whose status is updated.
 set lock_timeout = '2s'
 as $$
 declare
@@ -36,6 +37,7 @@ end
 $$;
 
 comment on function mdm.sync_index(bigint, bigint) is
-  'Returns the next DDL statements for a claimed index_sync or gin_backfill, and updates index_status. Run them in order in autocommit '
-  'while holding lock_index_builds, then call it again. When it returns no rows, finish the job in the same transaction. Errors: MJ001 '
-  'lease lost, MJ005 invalid payload, MJ004 a manually created index has the name, 55P03 row locked or manual build in progress.';
+  'Returns the next DDL statements for a claimed index_sync or gin_backfill, and updates index_status. Run them in '
+  'order in autocommit while holding lock_index_builds, then call it again. When it returns no rows, finish the job in '
+  'the same transaction. Errors: MJ001 lease lost, MJ005 invalid payload, MJ004 a manually created index has the name, '
+  '55P03 row locked or manual build in progress.';

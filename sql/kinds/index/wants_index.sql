@@ -1,4 +1,4 @@
--- Asked while an index is being built: a toggle back ends the build early (S2.7, S2.8).
+-- Polled during a build, so that reverting the setting cancels it early.
 create or replace function mdm.wants_index(p_job_id bigint, p_lease_no bigint, p_statement text)
 returns boolean
 language plpgsql
@@ -9,10 +9,11 @@ declare
   v_job record;
 begin
   v_job := mdm._index_job(p_job_id, p_lease_no);
-  return coalesce(regexp_replace(v_job.definition, '^CREATE INDEX ', 'create index concurrently ') = p_statement, false);
+  return coalesce(
+    regexp_replace(v_job.definition, '^CREATE INDEX ', 'create index concurrently ') = p_statement, false);
 end
 $$;
 
 comment on function mdm.wants_index(bigint, bigint, text) is
-  'Returns whether a build statement from sync_index still matches the settings of its attribute or type. Errors: MJ001 lease lost, '
-  'MJ005 invalid payload.';
+  'Returns whether a build statement from sync_index still matches the settings of its attribute or type. Errors: '
+  'MJ001 lease lost, MJ005 invalid payload.';

@@ -1,9 +1,8 @@
 -- The life of a delivery, which is one event for one endpoint.
 
--- Whether a job runs under a lease: what it has taken is its own for so long, and free again when it ended or was recovered.
--- A login that is bound to tenants does not see the jobs of others, and must not take their leases for gone.
--- Not "status = 'running'": that would lure the planner into the partial index over all running rows, which is
--- full of dead entries.
+-- A delivery belongs to the lease that claimed it, and is free again once that job finishes or is recovered. A
+-- tenant-bound login cannot see other tenants' jobs, so it must assume that their leases hold. Testing status =
+-- 'running' would attract the planner to the partial index of running jobs, which is full of dead entries.
 create or replace function mdm._holds_lease(p_job_id bigint, p_lease_no bigint)
 returns boolean
 language sql
@@ -22,10 +21,12 @@ as $$
       and not exists (select from mdm.aa_job j where j.id = p_job_id));
 $$;
 
-comment on function mdm._holds_lease(bigint, bigint) is 'Whether the job runs under this lease, or may do so as one that the login does not see; false for NULL. Private.';
+comment on function mdm._holds_lease(bigint, bigint) is
+  'Returns whether a job runs under this lease, or may do so because it is hidden from this login. Returns false for '
+  'NULL. Private.';
 
--- Makes the deliveries of new outbox events (S2.4): one an endpoint that wants the event. Each event has a state of its own; a cursor
--- over ids would skip what commits late.
+-- Creates a delivery for each endpoint that subscribes to a new event. Each event has its own planned_at, because a
+-- cursor over IDs would skip events that commit late.
 create or replace function mdm._create_deliveries(p_limit int)
 returns int
 language plpgsql
@@ -51,7 +52,7 @@ begin
       and (w.event_types = '{}' or e.event_type = any (w.event_types))
     returning event_id
   ),
-  -- what nobody wants has come to its end
+  -- An event without subscribers is dispatched at once.
   noted as (
     update mdm.aa_outbox_event o
     set planned_at = clock_timestamp(),
@@ -67,9 +68,9 @@ end
 $$;
 
 comment on function mdm._create_deliveries(int) is
-  'Makes the deliveries of up to p_limit new events and returns how many events there were. Private.';
+  'Creates the deliveries of up to p_limit new events, and returns the number of events. Private.';
 
--- Stores the outcome of posts (S2.4). Only what was taken under this lease: whatever was freed meanwhile is somebody else's.
+-- Updates only the deliveries that this lease still holds. Others may belong to another job by now.
 create or replace function mdm._store_deliveries(p_job_id bigint, p_lease_no bigint, p_results jsonb)
 returns table (event_id bigint, endpoint_id uuid, answered boolean)
 language plpgsql
@@ -79,7 +80,8 @@ begin
   return query
   with results as materialized (
     select r.event_id, r.endpoint_id, r.status, mdm.cut_bytes(r.error, 2000) as error, r.retry_after
-    from jsonb_to_recordset(p_results) as r (event_id bigint, endpoint_id uuid, status int, error text, retry_after double precision)
+    from jsonb_to_recordset(p_results) as r (
+      event_id bigint, endpoint_id uuid, status int, error text, retry_after double precision)
     where r.status is not null or r.error is not null
   )
   update mdm.aa_webhook_delivery d
@@ -94,7 +96,8 @@ begin
     job_id = null,
     lease_no = null,
     available_at = clock_timestamp()
-      + greatest(mdm.backoff(d.attempts + 1, k.base_delay, k.max_delay, k.jitter, random()), mdm._retry_after(r.retry_after)),
+      + greatest(mdm.backoff(d.attempts + 1, k.base_delay, k.max_delay, k.jitter, random()),
+        mdm._retry_after(r.retry_after)),
     completed_at = case when r.error is null or d.attempts + 1 >= k.max_attempts then clock_timestamp() end
   from results r
   join mdm.aa_job_kind k on k.job_kind = 'outbox_dispatch'
@@ -107,9 +110,11 @@ end
 $$;
 
 comment on function mdm._store_deliveries(bigint, bigint, jsonb) is
-  'Stores posts taken under a lease: delivered, failed (available_at = backoff of the kind) or dlq; returns them. Private.';
+  'Stores the results of posts as delivered, failed (retried with the kind''s backoff) or dlq, and returns the updated '
+  'deliveries. Private.';
 
--- The last delivery of an event ends it (S2.4); locked, since two sessions may end the last two.
+-- An event is dispatched when its last delivery completes. The events are locked first, because two sessions may
+-- complete the last two deliveries at once.
 create or replace function mdm._mark_events_dispatched(p_event_ids bigint[])
 returns void
 language plpgsql

@@ -10,7 +10,8 @@ as $$
   select case when p_seconds is not null then make_interval(secs => least(greatest(p_seconds, 1), 86400)) end;
 $$;
 
-comment on function mdm._retry_after(double precision) is 'A Retry-After value, clamped to between a second and a day; NULL for NULL. Private.';
+comment on function mdm._retry_after(double precision) is
+  'Clamps a Retry-After value to between a second and a day. Returns NULL for NULL. Private.';
 
 -- Pauses endpoints that are silent or overloaded, resumes those that answer, and disables those that are gone.
 create or replace function mdm._update_endpoints(p_endpoint_ids uuid[], p_results jsonb)
@@ -21,7 +22,7 @@ declare
   v_now timestamptz := clock_timestamp();
   v_endpoint record;
 begin
-  -- in order, because several jobs may record for the same endpoints
+  -- Lock in ID order, because several jobs may update the same endpoints.
   for v_endpoint in
     select r.endpoint_id as id, bool_or(r.status = 410) as is_gone, bool_and(r.status is null) as is_silent,
       bool_or(r.status in (429, 502, 504) or (r.status = 503 and r.retry_after is not null)) as is_overloaded,
@@ -37,18 +38,19 @@ begin
       set enabled = false
       where w.id = v_endpoint.id;
     elsif v_endpoint.is_silent or v_endpoint.is_overloaded then
-      -- posts that were in flight when a pause began belong to the same failure
+      -- Posts that were in flight when a pause began count as the same failure.
       update mdm.aa_webhook_endpoint w
       set failures = case when w.paused_until > v_now then w.failures else w.failures + 1 end,
         paused_until = case
           when w.paused_until > v_now then greatest(w.paused_until, v_now + v_endpoint.retry_after)
-          else v_now + coalesce(v_endpoint.retry_after, mdm.backoff(w.failures + 1, k.base_delay, k.max_delay, k.jitter, random()))
+          else v_now + coalesce(v_endpoint.retry_after,
+            mdm.backoff(w.failures + 1, k.base_delay, k.max_delay, k.jitter, random()))
         end
       from mdm.aa_job_kind k
       where w.id = v_endpoint.id
         and k.job_kind = 'outbox_dispatch';
     else
-      -- a late success disproves silence, but does not lift a pause that the endpoint asked for
+      -- A late success shows that the endpoint responds, but does not lift a pause that it asked for.
       update mdm.aa_webhook_endpoint w
       set failures = 0,
         paused_until = case
@@ -68,4 +70,5 @@ begin
 end
 $$;
 
-comment on function mdm._update_endpoints(uuid[], jsonb) is 'Pauses, resumes or disables endpoints according to the results of their posts. Private.';
+comment on function mdm._update_endpoints(uuid[], jsonb) is
+  'Pauses, resumes or disables endpoints according to the results of their posts. Private.';

@@ -1,11 +1,16 @@
--- Takes deliveries to post (S2.4), in a transaction of the handler's own: nothing is locked while it posts. What is taken belongs to
--- the job's lease: a job that dies loses it with its claim. A login that is bound to tenants takes those of their endpoints only.
-create or replace function mdm.claim_deliveries(p_job_id bigint, p_lease_no bigint, p_limit int default 8, p_per_endpoint int default 4)
+-- Claims deliveries in a short transaction of their own, so that nothing is locked while the handler posts. They belong
+-- to the job's lease, and are free again if the job loses it. A tenant-bound login claims only for its tenants'
+-- endpoints.
+create or replace function mdm.claim_deliveries(
+  p_job_id bigint,
+  p_lease_no bigint,
+  p_limit int default 8,
+  p_per_endpoint int default 4)
 returns table (event_id bigint, endpoint_id uuid, url text, secret text, webhook_id text, body text)
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
--- a plan made while the tables were empty must not read them whole
+-- A plan that was cached while the tables were empty must not scan them.
 set enable_seqscan = off
 set enable_hashjoin = off
 set enable_mergejoin = off
@@ -20,18 +25,19 @@ declare
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   if coalesce(p_limit, 8) not between 1 and 1000 or coalesce(p_per_endpoint, 4) not between 1 and 1000 then
-    perform mdm._refuse('MJ005', 'p_limit or p_per_endpoint is out of range', format('p_limit: %s, p_per_endpoint: %s', p_limit,
-      p_per_endpoint), 'Use 1 to 1,000, or NULL for the default.');
+    perform mdm._refuse('MJ005', 'p_limit or p_per_endpoint is out of range',
+      format('p_limit: %s, p_per_endpoint: %s', p_limit, p_per_endpoint), 'Use 1 to 1,000, or NULL for the default.');
   end if;
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
-  -- one at a time, so that the count of each endpoint holds, and whoever finds nothing knows that others have it
+  -- Serialize claims. That keeps each endpoint's count accurate, and an empty result then means that other jobs hold
+  -- whatever is due.
   perform from mdm.aa_job_kind k where k.job_kind = 'outbox_dispatch' for no key update;
   -- Set by the first claim rather than by the migration, since runners keep posting during an upgrade.
   select c.cutover_at into v_cutover from mdm.aa_webhook_id_cutover c;
   if not found then
     insert into mdm.aa_webhook_id_cutover default values returning cutover_at into v_cutover;
   end if;
-  -- a large backlog is planned bit by bit, for as long as there is something to post
+  -- Create deliveries for 1,000 events at a time, until there is something to post.
   loop
     v_planned := mdm._create_deliveries(1000);
     v_now := clock_timestamp();
@@ -41,14 +47,19 @@ begin
       select d.event_id, d.endpoint_id, d.available_at
       from mdm.aa_webhook_endpoint w
       cross join lateral (
-        -- one job at a time posts to an endpoint; one that did not answer is tried with one post
-        select case when bool_or(p.job_id <> p_job_id) then 0 when w.failures > 0 then 1 else coalesce(p_per_endpoint, 4) end
-          - count(*) as posts
+        -- One job at a time posts to an endpoint. After a failure, the endpoint is probed with a single post.
+        select case
+            when bool_or(p.job_id <> p_job_id) then 0
+            when w.failures > 0 then 1
+            else coalesce(p_per_endpoint, 4)
+          end - count(*) as posts
         from mdm.aa_webhook_delivery p
-        left join lateral (select j.id, j.lease_no, j.claimed_at, j.completed_at from mdm.aa_job j where j.id = p.job_id offset 0) j on true
+        left join lateral (
+          select j.id, j.lease_no, j.claimed_at, j.completed_at from mdm.aa_job j where j.id = p.job_id
+          offset 0) j on true
         where p.endpoint_id = w.id
           and p.job_id is not null
-          -- as mdm._holds_lease, which would be called for each row
+          -- The same test as mdm._holds_lease, without a function call for each row.
           and case when j.id is null then v_tenant_ids is not null
             else j.lease_no = p.lease_no and j.claimed_at is not null and j.completed_at is null end
       ) room
@@ -76,10 +87,11 @@ begin
       order by d.available_at, d.event_id
       limit coalesce(p_limit, 8)
     ),
-    -- large bodies a few at a time: the runner holds them all
+    -- Limit the total size, because the runner keeps all bodies in memory.
     sized as materialized (
       select d.event_id, d.endpoint_id,
-        sum(pg_column_size(o.payload)) over (order by d.available_at, d.event_id, d.endpoint_id) - pg_column_size(o.payload) as bytes_before
+        sum(pg_column_size(o.payload)) over (order by d.available_at, d.event_id, d.endpoint_id)
+          - pg_column_size(o.payload) as bytes_before
       from due d
       cross join lateral (select e.payload from mdm.aa_outbox_event e where e.id = d.event_id offset 0) o
     ),
@@ -88,13 +100,15 @@ begin
       set job_id = p_job_id,
         lease_no = p_lease_no
       where d.event_id = any (array(select s.event_id from sized s))
-        -- "is true" makes this a hash lookup
-        and ((d.event_id, d.endpoint_id) in (select s.event_id, s.endpoint_id from sized s where s.bytes_before < 8388608)) is true
+        -- "is true" makes this a hash lookup.
+        and ((d.event_id, d.endpoint_id) in (
+          select s.event_id, s.endpoint_id from sized s where s.bytes_before < 8388608)) is true
       returning d.event_id, d.endpoint_id, d.available_at
     )
     select t.event_id, t.endpoint_id, w.url, w.secret, i.webhook_id,
       jsonb_build_object(
-        'id', i.webhook_id, 'type', o.event_type, 'tenant_id', o.tenant_id, 'object_type', o.object_type, 'object_id', o.object_id,
+        'id', i.webhook_id, 'type', o.event_type, 'tenant_id', o.tenant_id,
+        'object_type', o.object_type, 'object_id', o.object_id,
         'timestamp', to_char(o.created_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'), 'data', o.payload)::text
     from (select event_id, endpoint_id from taken order by available_at, event_id, endpoint_id) t
     cross join lateral (select e.url, e.secret from mdm.aa_webhook_endpoint e where e.id = t.endpoint_id offset 0) w
@@ -103,10 +117,12 @@ begin
       from mdm.aa_outbox_event e
       where e.id = t.event_id
       offset 0) o
-    -- Event numbers repeat after a point-in-time restore, and consumers drop ids they have seen, so the id includes the time.
+    -- Event numbers repeat after a point-in-time restore, and consumers drop IDs that they have seen, so the ID
+    -- includes the time.
     cross join lateral (
       select 'evt_' || o.id
-        || case when o.planned_at >= v_cutover then to_char(o.created_at at time zone 'UTC', '_YYYYMMDDHH24MISSUS') else '' end
+        || case when o.planned_at >= v_cutover then to_char(o.created_at at time zone 'UTC', '_YYYYMMDDHH24MISSUS')
+          else '' end
     ) i (webhook_id);
     exit when found or v_planned < 1000;
   end loop;
@@ -114,6 +130,7 @@ end
 $$;
 
 comment on function mdm.claim_deliveries(bigint, bigint, int, int) is
-  'Creates deliveries for new events and claims up to p_limit due ones under the job''s lease. The job holds at most p_per_endpoint per '
-  'endpoint, or one after a pause. Skips endpoints that another job serves, and tenants that the login may not see. Sign and post body '
-  'unchanged. Errors: MJ001 lease lost, MJ005 limit outside 1 to 1,000 or wrong job kind.';
+  'Creates deliveries for new events and claims up to p_limit due ones under the job''s lease. The job holds at most '
+  'p_per_endpoint per endpoint, or one after a pause. Skips endpoints that another job serves, and tenants that the '
+  'login may not see. Sign and post body unchanged. Errors: MJ001 lease lost, MJ005 limit outside 1 to 1,000 or wrong '
+  'job kind.';

@@ -1,5 +1,5 @@
--- Outbox compaction (S2.5): deletes events all of whose deliveries are recorded, once they are older than the outbox kind keeps jobs;
--- negative or no retention keeps for ever (D22).
+-- Deletes dispatched events that are older than the retention of outbox_dispatch. A NULL or negative retention keeps
+-- them forever.
 create or replace function mdm.compact_outbox(p_limit int default 1000)
 returns int
 language plpgsql
@@ -10,17 +10,18 @@ declare
   v_deleted int;
 begin
   if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null, 'Call it repeatedly for more rows.');
+    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
+      'Call it repeatedly for more rows.');
   end if;
   delete from mdm.aa_outbox_event e
-  -- an array: a plan that ran the subselect twice would lock and delete more than the limit
+  -- An array, because a plan that ran the subquery twice would lock and delete more than the limit.
   where e.id = any (array(
     select o.id
     from mdm.aa_outbox_event o
     join mdm.aa_job_kind k on k.job_kind = 'outbox_dispatch'
     where k.retention_done >= '0'
       and o.dispatched_at < clock_timestamp() - k.retention_done
-      -- an event with a dead delivery stays for as long as dead jobs do: it can be replayed
+      -- An event with a dead delivery can be replayed, so it is kept as long as dead jobs are.
       and ((k.retention_dlq >= '0' and o.dispatched_at < clock_timestamp() - k.retention_dlq)
         or not exists (select from mdm.aa_webhook_delivery d where d.event_id = o.id and d.status <> 'delivered'))
     order by o.dispatched_at
@@ -33,5 +34,5 @@ end
 $$;
 
 comment on function mdm.compact_outbox(int) is
-  'Deletes up to p_limit (1 to 10,000) dispatched events older than the retention_done of outbox_dispatch, or its retention_dlq if a '
-  'delivery is dead. Returns their number. Errors: MJ005 invalid limit.';
+  'Deletes up to p_limit (1 to 10,000) dispatched events older than the retention_done of outbox_dispatch, or its '
+  'retention_dlq if a delivery is dead. Returns their number. Errors: MJ005 invalid limit.';

@@ -1,5 +1,5 @@
--- Sees to it that what is left is tried in time (S2.4). Deliveries have a backoff of their own and jobs have none to wait with, so the
--- run that finds nothing due enqueues the next one, in slots of five seconds that all runs share.
+-- Each delivery has its own backoff, and no job waits for it. So a run that finds nothing due enqueues the next run.
+-- Times are rounded up to five-second slots, so that concurrent runs enqueue the same job.
 create or replace function mdm.enqueue_next_dispatch(p_job_id bigint, p_lease_no bigint)
 returns timestamptz
 language plpgsql
@@ -30,13 +30,14 @@ begin
     return null;
   end if;
   v_slot := 5 * ceil(extract(epoch from greatest(v_due, clock_timestamp() + interval '1 second')) / 5);
-  -- update: after the clock was set back, the job of that slot may be done already, or be this one
-  perform mdm.enqueue_job('outbox_dispatch', p_tenant_id => v_tenant_ids[1], p_idempotency_key => 'at-' || v_slot, p_on_conflict => 'update',
-    p_available_at => to_timestamp(v_slot));
+  -- On conflict, update: if the clock was set back, that slot's job may already be done, or may be this one.
+  perform mdm.enqueue_job('outbox_dispatch', p_tenant_id => v_tenant_ids[1], p_idempotency_key => 'at-' || v_slot,
+    p_on_conflict => 'update', p_available_at => to_timestamp(v_slot));
   return to_timestamp(v_slot);
 end
 $$;
 
 comment on function mdm.enqueue_next_dispatch(bigint, bigint) is
-  'Ensures that an outbox_dispatch runs when the next unclaimed delivery is due, and returns that time. Returns NULL if none is left or '
-  'the kind is disabled. Call it at the end of a run. Errors: MJ001 lease lost, MJ005 wrong job kind.';
+  'Ensures that an outbox_dispatch runs when the next unclaimed delivery is due, and returns that time. Returns NULL '
+  'if none is left or the kind is disabled. Call it at the end of a run. Errors: MJ001 lease lost, MJ005 wrong job '
+  'kind.';

@@ -1,6 +1,6 @@
--- Trigger function for the outbox (S2.4): the statement that writes events enqueues one outbox_dispatch in its own transaction, so a
--- run after their commit exists by construction. No key: transactions would wait for each other's commit. The job is the platform's, or of
--- one of the tenants that the login is bound to, which may enqueue for these only.
+-- Each statement that writes events enqueues an outbox_dispatch in the same transaction, so a run always follows their
+-- commit. It has no idempotency key, which would make the writers wait for each other. The job has no tenant, unless
+-- the login is bound to tenants and may enqueue only for those.
 create or replace function mdm.enqueue_outbox_dispatch()
 returns trigger
 language plpgsql
@@ -16,5 +16,5 @@ end
 $$;
 
 comment on function mdm.enqueue_outbox_dispatch() is
-  'Statement trigger for aa_outbox_event, after insert. Enqueues outbox_dispatch. Does nothing while the kind is disabled. Runs as the '
-  'schema owner.';
+  'Statement trigger for aa_outbox_event, after insert. Enqueues outbox_dispatch. Does nothing while the kind is '
+  'disabled. Runs as the schema owner.';

@@ -1,11 +1,12 @@
--- Upkeep of the deliveries (S2.4): an endpoint that does not answer is tried with one post at a time, so that what waits behind it would
--- never have its turn. What was due for as long as all tries at their longest distance take is given up: visible, and replayable.
+-- An unresponsive endpoint is probed with one post at a time, so the deliveries behind that one would never use up
+-- their attempts. Those that have been due for max_attempts times max_delay are dead-lettered, where they can be seen
+-- and replayed.
 create or replace function mdm.give_up_deliveries(p_limit int default 1000)
 returns int
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
--- a plan made while the tables were empty must not read them whole
+-- A plan that was cached while the tables were empty must not scan them.
 set enable_seqscan = off
 set enable_hashjoin = off
 set enable_mergejoin = off
@@ -19,12 +20,14 @@ declare
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null, 'Call it repeatedly for more rows.');
+    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
+      'Call it repeatedly for more rows.');
   end if;
   with silent as materialized (
     select w.id,
-      -- a year, where somebody wants tries without end
-      make_interval(secs => least(k.max_attempts * extract(epoch from k.max_delay), 31536000)::double precision) as patience
+      -- At most a year, in case the attempts are practically unlimited.
+      make_interval(
+        secs => least(k.max_attempts * extract(epoch from k.max_delay), 31536000)::double precision) as max_wait
     from mdm.aa_job_kind k
     join mdm.aa_webhook_endpoint w on w.failures >= k.max_attempts
     where k.job_kind = 'outbox_dispatch'
@@ -32,14 +35,14 @@ begin
       and (v_tenant_ids is null or w.tenant_id = any (v_tenant_ids))
   ),
   waiting as materialized (
-    select d.event_id, d.endpoint_id, s.patience
+    select d.event_id, d.endpoint_id, s.max_wait
     from silent s
     cross join lateral (
       select c.event_id, c.endpoint_id
       from mdm.aa_webhook_delivery c
       where c.endpoint_id = s.id
         and c.status in ('pending', 'failed')
-        and c.available_at < v_now - s.patience
+        and c.available_at < v_now - s.max_wait
         and not mdm._holds_lease(c.job_id, c.lease_no)
       order by c.available_at, c.event_id
       limit coalesce(p_limit, 1000)
@@ -50,8 +53,8 @@ begin
   given_up as (
     update mdm.aa_webhook_delivery d
     set status = 'dlq',
-      last_error = mdm.cut_bytes(concat_ws('; ', 'given up after ' || w.patience || ' behind an endpoint that does not answer',
-        d.last_error), 2000),
+      last_error = mdm.cut_bytes(concat_ws('; ',
+        'given up after ' || w.max_wait || ' behind an endpoint that does not answer', d.last_error), 2000),
       job_id = null,
       lease_no = null,
       completed_at = v_now
@@ -68,5 +71,6 @@ end
 $$;
 
 comment on function mdm.give_up_deliveries(int) is
-  'Dead-letters up to p_limit (1 to 10,000) deliveries that have waited max_attempts times max_delay for an endpoint that was paused '
-  'max_attempts times in a row. Returns their number. Maintenance calls it. Errors: MJ005 invalid limit.';
+  'Dead-letters up to p_limit (1 to 10,000) deliveries that have waited max_attempts times max_delay for an endpoint '
+  'that was paused max_attempts times in a row. Returns their number. Maintenance calls it. Errors: MJ005 invalid '
+  'limit.';

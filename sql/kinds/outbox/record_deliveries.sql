@@ -4,7 +4,7 @@ returns int
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
--- a plan made while the tables were empty must not read them whole
+-- A plan that was cached while the tables were empty must not scan them.
 set enable_seqscan = off
 set enable_hashjoin = off
 set enable_mergejoin = off
@@ -19,13 +19,14 @@ begin
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
   if jsonb_typeof(p_results) is distinct from 'array' then
     perform mdm._refuse('MJ005', 'p_results must be a JSON array', null,
-      'Pass [{"event_id": 1, "endpoint_id": "...", "status": 200, "error": null}]; status null = no answer, error null = delivered.');
+      'Pass [{"event_id": 1, "endpoint_id": "...", "status": 200, "error": null}]; '
+      'status null = no answer, error null = delivered.');
   end if;
   select count(*), array_agg(distinct s.event_id), array_agg(distinct s.endpoint_id)
   into v_count, v_events, v_endpoints
   from mdm._store_deliveries(p_job_id, p_lease_no, p_results) s;
 
-  -- what was not posted after all is free again
+  -- Release the deliveries that were not posted.
   update mdm.aa_webhook_delivery d
   set job_id = null,
     lease_no = null
@@ -44,7 +45,8 @@ end
 $$;
 
 comment on function mdm.record_deliveries(bigint, bigint, jsonb) is
-  'Records the results of deliveries claimed under this lease, and returns their number. p_results is an array of {event_id, '
-  'endpoint_id, status, error}, optionally with retry_after in seconds. A null status means no response, a null error delivered, and '
-  'both not posted. Failures follow the retry settings of outbox_dispatch. No response, 429, 502, 504, or 503 with retry_after pauses '
-  'the endpoint; 410 disables it. Errors: MJ001 lease lost, MJ005 not an array or wrong job kind.';
+  'Records the results of deliveries claimed under this lease, and returns their number. p_results is an array of '
+  '{event_id, endpoint_id, status, error}, optionally with retry_after in seconds. A null status means no response, a '
+  'null error delivered, and both not posted. Failures follow the retry settings of outbox_dispatch. No response, 429, '
+  '502, 504, or 503 with retry_after pauses the endpoint; 410 disables it. Errors: MJ001 lease lost, MJ005 not an '
+  'array or wrong job kind.';

@@ -1,5 +1,5 @@
--- Brings deliveries back that were given up (S2.4), for instance when the consumer is well again. The events are locked before their
--- deliveries, as compact_outbox does which deletes both.
+-- Requeues dead deliveries, for example after the consumer has recovered. Events are locked before their deliveries, in
+-- the same order as in compact_outbox.
 create or replace function mdm.replay_deliveries(
   p_endpoint_id uuid,
   p_event_id bigint default null,
@@ -17,7 +17,8 @@ declare
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null, 'Call it repeatedly for more rows.');
+    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
+      'Call it repeatedly for more rows.');
   end if;
   select w.tenant_id
   into v_tenant_id
@@ -41,7 +42,7 @@ begin
   where o.id = any (v_events)
   order by o.id
   for no key update;
-  with back as (
+  with requeued as (
     update mdm.aa_webhook_delivery d
     set status = 'pending',
       attempts = 0,
@@ -51,9 +52,9 @@ begin
       and d.event_id = any (v_events)
       and d.status = 'dlq'
     returning d.event_id)
-  select array_agg(b.event_id order by b.event_id)
+  select array_agg(r.event_id order by r.event_id)
   into v_events
-  from back b;
+  from requeued r;
   if v_events is null then
     return 0;
   end if;
@@ -68,5 +69,5 @@ end
 $$;
 
 comment on function mdm.replay_deliveries(uuid, bigint, int, text, uuid) is
-  'Requeues up to p_limit (1 to 10,000) dead deliveries of an endpoint, or only that of p_event_id, and returns their number. Audited '
-  'as job_replay. Errors: MJ002 unknown endpoint, MJ005 invalid limit.';
+  'Requeues up to p_limit (1 to 10,000) dead deliveries of an endpoint, or only that of p_event_id, and returns their '
+  'number. Audited as job_replay. Errors: MJ002 unknown endpoint, MJ005 invalid limit.';

@@ -1,8 +1,8 @@
--- Deliveries that were given up (S2.4), newest first. The secret is not shown. A login that is bound to tenants sees theirs only, as the
--- policy of aa_job has it.
+-- Dead deliveries, newest first, without the endpoint's secret. A tenant-bound login sees only its own, by the same
+-- rule as the policy on aa_job.
 create or replace view mdm.v_webhook_dlq with (security_barrier = true) as
-select d.event_id, d.endpoint_id, o.tenant_id, o.event_type, w.url, w.enabled, d.attempts, d.response_status, d.last_error, d.completed_at,
-  o.created_at
+select d.event_id, d.endpoint_id, o.tenant_id, o.event_type, w.url, w.enabled, d.attempts, d.response_status,
+  d.last_error, d.completed_at, o.created_at
 from mdm.aa_webhook_delivery d
 join mdm.aa_outbox_event o on o.id = d.event_id
 join mdm.aa_webhook_endpoint w on w.id = d.endpoint_id

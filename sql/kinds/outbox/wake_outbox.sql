@@ -1,5 +1,5 @@
--- The upkeep's look at the outbox (S2.4): should an event or a delivery wait for 30 s although nothing stands in its way, whatever the
--- reason (a disabled trigger, a discarded job), one outbox_dispatch is enqueued.
+-- A safety net for a disabled trigger or a discarded job: enqueues an outbox_dispatch if an event or delivery has been
+-- due for 30 seconds.
 create or replace function mdm.wake_outbox()
 returns int
 language plpgsql
@@ -40,7 +40,7 @@ begin
   then
     return 0;
   end if;
-  -- one that is due already does it
+  -- A job that is already due will handle it.
   if exists (
     select
     from mdm.aa_job j
@@ -56,5 +56,5 @@ end
 $$;
 
 comment on function mdm.wake_outbox() is
-  'Enqueues outbox_dispatch if an event or delivery has been due for 30 seconds and no such job is due. Returns 1 if it did, otherwise '
-  '0.';
+  'Enqueues outbox_dispatch if an event or delivery has been due for 30 seconds and no such job is due. Returns 1 if '
+  'it did, otherwise 0.';

@@ -1,4 +1,5 @@
--- Enqueues outbox_dispatch when events are written (S2.4). Made on our stand-in; on a platform's own table by its owner's choice.
+-- Enqueues outbox_dispatch when events are written. The trigger is created only on our stand-in; a platform may add it
+-- to its own table.
 do $$
 begin
   if exists (
@@ -6,7 +7,8 @@ begin
     from pg_catalog.pg_class c
     where c.oid = 'mdm.aa_outbox_event'::regclass
       and c.relowner = 'mdm_platform'::regrole
-      and not exists (select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'aa_outbox_event_dispatch'))
+      and not exists (
+        select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'aa_outbox_event_dispatch'))
   then
     create trigger aa_outbox_event_dispatch
       after insert on mdm.aa_outbox_event

@@ -1,5 +1,6 @@
--- New secrets have at least 24 random bytes. A trigger and no CHECK: that would refuse every update of an endpoint with a short one from before, and
--- with it the record of its deliveries. Made on our stand-in; on a platform's own table by its owner's choice.
+-- Requires new secrets to have at least 24 random bytes. A CHECK constraint would reject every update of an endpoint
+-- with an older, shorter secret, and so keep its deliveries from being recorded. The trigger is created only on our
+-- stand-in; a platform may add it to its own table.
 create or replace function mdm._refuse_webhook_secret()
 returns trigger
 language plpgsql
@@ -8,7 +9,8 @@ as $$
 begin
   raise exception 'the secret of webhook endpoint % is too short or malformed', new.id
     using errcode = 'MJ005',
-      hint = 'Use whsec_ and the base64 of at least 24 random bytes. To rotate, separate the new and the old secret with a space.';
+      hint = 'Use whsec_ and the base64 of at least 24 random bytes. To rotate, separate the new and the old secret '
+        'with a space.';
 end
 $$;
 
@@ -22,7 +24,8 @@ begin
     from pg_catalog.pg_class c
     where c.oid = 'mdm.aa_webhook_endpoint'::regclass
       and c.relowner = 'mdm_platform'::regrole
-      and not exists (select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'aa_webhook_endpoint_secret'))
+      and not exists (
+        select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'aa_webhook_endpoint_secret'))
   then
     create trigger aa_webhook_endpoint_secret
       before insert or update of secret on mdm.aa_webhook_endpoint

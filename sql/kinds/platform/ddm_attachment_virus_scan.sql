@@ -1,5 +1,5 @@
--- Enqueues virus_scan when an upload is committed (S2.6), and takes the result of the last scan away when the content is another one:
--- what was said of the old content does not hold for the new. Made on our stand-in; on a platform's own table by its owner's choice.
+-- Enqueues virus_scan for an upload, and clears the last verdict when the content is replaced. The triggers are created
+-- only on our stand-in; a platform may add them to its own table.
 create or replace function mdm._forget_virus_scan()
 returns trigger
 language plpgsql
@@ -25,7 +25,8 @@ begin
     from pg_catalog.pg_class c
     where c.oid = 'mdm.ddm_attachment'::regclass
       and c.relowner = 'mdm_platform'::regrole
-      and not exists (select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'ddm_attachment_virus_scan'))
+      and not exists (
+        select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'ddm_attachment_virus_scan'))
   then
     create trigger ddm_attachment_forget_virus_scan
       before update of storage_key, size_bytes on mdm.ddm_attachment

@@ -1,22 +1,23 @@
--- Who builds indexes has the rights of the table's owner: a trigger, a policy or a default of his would run with the rights of mdm_owner when our functions
--- touch the table, and so would a function that is taken for one of ours. So these logins run the DDL of index builds, and no other. They make tables of
--- their own, but none in this schema and none that inherits: its rows would be rows of ddm_entity, and its checks would run as whoever updates these.
--- An event trigger usually takes a superuser, and its function runs as whoever runs DDL: both belong to the installer. Without it, `jobrunner doctor` warns.
--- The caller's search path holds until it is set here; no backslash, since he chooses how strings are read.
+-- Restricts the DDL of logins that build indexes. They have the privileges of ddm_entity's owner, so they could add a
+-- trigger, policy or default that runs as mdm_owner when our functions touch the table, or a function that is mistaken
+-- for one of ours. They may therefore only build indexes and create their own tables. Such a table may not be in this
+-- schema, and may not inherit: its rows would count as rows of ddm_entity, and its checks would run as whoever updates
+-- them.
+-- An event trigger usually needs a superuser, and its function runs as whoever runs DDL, so the installer owns both. If
+-- it is missing, `jobrunner doctor` warns.
+-- The caller controls search_path until it is set below, and also how strings are parsed, so use no backslashes.
 do $do$
 begin
   create or replace function mdm._refuse_other_ddl()
   returns event_trigger
   language plpgsql
-  volatile
-  parallel unsafe
-  security invoker
   as $$
   begin
     if pg_catalog.pg_has_role(session_user, pg_catalog.to_regrole('mdm_entity_owner'), 'member') is not true
       or pg_catalog.pg_has_role(session_user, pg_catalog.to_regrole('mdm_owner'), 'member')
       or (tg_event operator(pg_catalog.=) 'ddl_command_start'
-        and tg_tag operator(pg_catalog.=) any (array['DROP INDEX', 'COMMENT', 'CREATE TABLE', 'CREATE TABLE AS', 'SELECT INTO', 'DROP TABLE']))
+        and tg_tag operator(pg_catalog.=) any (
+          array['DROP INDEX', 'COMMENT', 'CREATE TABLE', 'CREATE TABLE AS', 'SELECT INTO', 'DROP TABLE']))
     then
       return;
     end if;
@@ -30,7 +31,7 @@ begin
       return;
     end if;
     perform pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
-    -- as mdm._attribute_index and mdm._gin_index write it: no function but those of PostgreSQL
+    -- Only the forms that mdm._attribute_index and mdm._gin_index produce, which call nothing but built-in functions.
     if tg_tag = 'CREATE INDEX'
       and current_setting('standard_conforming_strings') = 'on'
       and current_query() ~ ('^create index concurrently ([a-z0-9_]+|"([^"]|"")+") ON mdm[.]ddm_entity USING '
@@ -47,7 +48,7 @@ begin
   comment on function mdm._refuse_other_ddl() is
     'Event trigger that limits index logins to index builds and their own tables. Private.';
   revoke all on function mdm._refuse_other_ddl() from public;
-  -- whoever had made one of this name before could replace it, and act as every superuser who runs DDL
+  -- If another role had created this function first, it could replace it and act as any superuser who runs DDL.
   alter function mdm._refuse_other_ddl() owner to current_user;
 
   if not exists (select from pg_catalog.pg_event_trigger e where e.evtname = 'mdm_refuse_other_ddl') then
@@ -60,7 +61,8 @@ begin
       when tag in ('CREATE TABLE', 'CREATE TABLE AS', 'SELECT INTO')
       execute function mdm._refuse_other_ddl();
     alter event trigger mdm_refuse_other_tables enable always;
-    comment on event trigger mdm_refuse_other_tables is 'Logins that build indexes make no tables in schema mdm, and none that inherit (mdm jobs).';
+    comment on event trigger mdm_refuse_other_tables is
+      'Logins that build indexes make no tables in schema mdm, and none that inherit (mdm jobs).';
   end if;
 exception
   -- Some hosts let their main login create event triggers, so try instead of asking for a superuser.

@@ -1,5 +1,6 @@
--- Keeps ddm_entity.search_vector while rows change, so that a reindex only has to catch up with what a steward changed. Only on our
--- stand-in: a platform that brings its own ddm_entity keeps its vectors in its own way (D20).
+-- Keeps ddm_entity.search_vector current as rows change, so that a reindex is needed only when the searchable
+-- attributes change. The trigger is created only on our stand-in: a platform with its own ddm_entity maintains the
+-- vectors itself.
 create or replace function mdm._set_search_vector()
 returns trigger
 language plpgsql
@@ -15,7 +16,7 @@ end
 $$;
 
 comment on function mdm._set_search_vector() is
-  'Trigger of ddm_entity: computes search_vector from the attributes that are searchable now. Runs with the rights of the writer.';
+  'Trigger for ddm_entity. Computes search_vector from the currently searchable attributes. Runs as the writer.';
 
 do $$
 begin
@@ -24,9 +25,10 @@ begin
     from pg_catalog.pg_class c
     where c.oid = 'mdm.ddm_entity'::regclass
       and c.relowner = 'mdm_entity_owner'::regrole
-      and not exists (select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'ddm_entity_search_vector'))
+      and not exists (
+        select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'ddm_entity_search_vector'))
   then
-    -- reindex writes search_vector alone and does not fire it
+    -- A reindex updates only search_vector, so it does not fire the trigger.
     create trigger ddm_entity_search_vector
       before insert or update of attributes, entity_type_id on mdm.ddm_entity
       for each row

@@ -1,5 +1,5 @@
--- Enqueues index_sync when a steward toggles searchable or sortable (S2.7). Made on our stand-in; on a platform's own table by its
--- owner's choice: the same statement, once.
+-- Enqueues index_sync when an attribute's index settings change. The trigger is created only on our stand-in; a
+-- platform may add it to its own table.
 do $$
 begin
   if exists (
@@ -7,7 +7,9 @@ begin
     from pg_catalog.pg_class c
     where c.oid = 'mdm.ddm_entity_type_attribute'::regclass
       and c.relowner = 'mdm_platform'::regrole
-      and not exists (select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'ddm_entity_type_attribute_index_sync'))
+      and not exists (
+        select from pg_catalog.pg_trigger t
+        where t.tgrelid = c.oid and t.tgname = 'ddm_entity_type_attribute_index_sync'))
   then
     create trigger ddm_entity_type_attribute_index_sync
       after insert or delete or update of searchable, sortable, data_type, attribute_key, entity_type_id

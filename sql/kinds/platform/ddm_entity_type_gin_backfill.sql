@@ -1,5 +1,5 @@
--- Enqueues gin_backfill when a type becomes the target of external sources (S2.8). Made on our stand-in; on a platform's own table by
--- its owner's choice: the same statement, once.
+-- Enqueues gin_backfill when a type becomes the target of external sources. The trigger is created only on our
+-- stand-in; a platform may add it to its own table.
 do $$
 begin
   if exists (
@@ -7,7 +7,8 @@ begin
     from pg_catalog.pg_class c
     where c.oid = 'mdm.ddm_entity_type'::regclass
       and c.relowner = 'mdm_platform'::regrole
-      and not exists (select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'ddm_entity_type_gin_backfill'))
+      and not exists (
+        select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'ddm_entity_type_gin_backfill'))
   then
     create trigger ddm_entity_type_gin_backfill
       after insert or delete or update of is_external_source_target, type_key

@@ -1,12 +1,13 @@
--- What the kinds need of the platform's tables (D20).
+-- The columns and privileges that the built-in kinds need on the platform's tables.
 do $$
 begin
   perform pg_temp.need('mdm_owner', '{
     "ddm_entity_type": {
-      "select": ["id uuid", "type_key text", "is_external_source_target boolean"], "update": ["gin_index_status mdm.index_status"]},
+      "select": ["id uuid", "type_key text", "is_external_source_target boolean"],
+      "update": ["gin_index_status mdm.index_status"]},
     "ddm_entity_type_attribute": {
-      "select": ["entity_type_id uuid", "attribute_key text", "searchable boolean", "sortable boolean", "data_type text",
-        "required boolean", "reference_type_id uuid"],
+      "select": ["entity_type_id uuid", "attribute_key text", "searchable boolean", "sortable boolean",
+        "data_type text", "required boolean", "reference_type_id uuid"],
       "update": ["index_status mdm.index_status", "index_error text"]},
     "ddm_attachment": {
       "select": ["id uuid", "tenant_id uuid", "storage_key text", "size_bytes bigint"],
@@ -16,21 +17,24 @@ begin
       "insert": [],
       "update": ["search_vector tsvector", "attributes jsonb", "updated_at timestamptz"]},
     "aa_email_log": {
-      "select": ["id bigint", "tenant_id uuid", "job_id bigint", "recipient text", "subject text", "status mdm.email_status",
-        "provider text", "provider_message_id text", "error text", "refused boolean", "unknown_sends int", "sent_at timestamptz"],
+      "select": ["id bigint", "tenant_id uuid", "job_id bigint", "recipient text", "subject text",
+        "status mdm.email_status", "provider text", "provider_message_id text", "error text", "refused boolean",
+        "unknown_sends int", "sent_at timestamptz"],
       "insert": [],
       "update": []},
     "aa_email_suppression": {"select": ["tenant_id uuid", "address text"]},
     "aa_import": {
-      "select": ["id uuid", "tenant_id uuid", "entity_type_id uuid", "status mdm.import_status", "error text", "rows_total int",
-        "rows_imported int", "rows_rejected int", "last_row_no int", "report jsonb", "completed_at timestamptz"],
+      "select": ["id uuid", "tenant_id uuid", "entity_type_id uuid", "status mdm.import_status", "error text",
+        "rows_total int", "rows_imported int", "rows_rejected int", "last_row_no int", "report jsonb",
+        "completed_at timestamptz"],
       "update": []},
     "aa_import_row": {
-      "select": ["import_id uuid", "row_no int", "entity_key text", "attributes jsonb", "status mdm.import_row_status", "error text",
-        "entity_id uuid"], "update": []},
+      "select": ["import_id uuid", "row_no int", "entity_key text", "attributes jsonb", "status mdm.import_row_status",
+        "error text", "entity_id uuid"],
+      "update": []},
     "aa_outbox_event": {
-      "select": ["id bigint", "tenant_id uuid", "event_type text", "object_type text", "object_id text", "payload jsonb",
-        "created_at timestamptz", "planned_at timestamptz", "dispatched_at timestamptz"],
+      "select": ["id bigint", "tenant_id uuid", "event_type text", "object_type text", "object_id text",
+        "payload jsonb", "created_at timestamptz", "planned_at timestamptz", "dispatched_at timestamptz"],
       "update": [],
       "delete": []},
     "aa_webhook_endpoint": {

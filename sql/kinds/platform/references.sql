@@ -1,4 +1,4 @@
--- As sql/platform/references.sql, for the stand-ins of the kinds.
+-- Like sql/platform/references.sql, for the stand-ins of the built-in kinds.
 do $$
 begin
   perform pg_temp.need('mdm_platform', '{

@@ -1,8 +1,8 @@
 -- The scope of a reindex, and its position within that scope.
 
--- Who writes to ddm_entity at this moment. The trigger of such a writer may have read the searchable attributes before a steward's
--- change was committed, and what it inserts is invisible until it commits: a reindex waits for it (as CREATE INDEX CONCURRENTLY does).
--- Chunks of other reindexes insert nothing; the shared advisory lock that they take (it stops nobody) tells them from the others.
+-- A writer's trigger may have read the searchable attributes before a change to them committed, and the writer's new
+-- rows are invisible until it commits. So a reindex waits for open writers, as CREATE INDEX CONCURRENTLY does. Other
+-- reindexes insert nothing. They are recognized by a shared advisory lock, which blocks nobody.
 create or replace function mdm._entity_writers()
 returns text[]
 language sql
@@ -21,9 +21,9 @@ as $$
 $$;
 
 comment on function mdm._entity_writers() is
-  'Other transactions that have written to ddm_entity and are still open, chunks of reindexes left out. Private.';
+  'Returns the other open transactions that have written to ddm_entity, except those of reindexes. Private.';
 
--- Checks the payload of a reindex (S2.3) and says which type it asks for.
+-- Validates the payload of a reindex.
 create or replace function mdm._reindex_type(p_payload jsonb)
 returns uuid
 language plpgsql
@@ -34,7 +34,7 @@ declare
   v_key text := p_payload ->> 'entity_type';
   v_type_id uuid;
 begin
-  -- batch: how the jobs before it have ended, where it closes a batch
+  -- A reindex that is a batch callback gets the batch's counts under the key "batch".
   if p_payload - '{entity_type,batch}'::text[] <> '{}' then
     perform mdm._refuse('MJ005', 'the reindex payload has an unknown key',
       format('payload: %s', left(p_payload::text, 200)),
@@ -61,10 +61,11 @@ end
 $$;
 
 comment on function mdm._reindex_type(jsonb) is
-  'Id of the entity type that a reindex payload names, NULL = all types; MJ005 when the payload is not as it should be. Private.';
+  'Returns the ID of the entity type in a reindex payload, or NULL for all types. Errors: MJ005 invalid payload. '
+  'Private.';
 
--- What a reindex rebuilds, as one text to compare: when a steward marks another attribute while it runs or waits for a retry, the
--- rows rebuilt so far are out of date and the pass has to start anew.
+-- If the searchable attributes change while a reindex runs or waits to retry, the rows that it has rebuilt are out of
+-- date. The digest detects that.
 create or replace function mdm._reindex_digest(p_tenant_id uuid, p_entity_type_id uuid)
 returns text
 language sql
@@ -79,32 +80,35 @@ as $$
 $$;
 
 comment on function mdm._reindex_digest(uuid, uuid) is
-  'Digest of a reindex'' tenant, type and searchable attributes; NULL = all tenants, all types. Private.';
+  'Returns a digest of a reindex''s tenant, type and searchable attributes. NULL means all tenants or all types. '
+  'Private.';
 
--- Where a reindex stands, a step of its job: each chunk stores it in the transaction that rebuilds its rows, so that a crash resumes behind
--- the last chunk that was committed. It begins anew when what is rebuilt has changed.
+-- The position is a step of the job. Each chunk saves it in the transaction that rebuilds its rows, so after a crash
+-- the job resumes from the last committed chunk. If the digest has changed, it starts over.
 create or replace function mdm._start_or_resume_reindex(p_job mdm.aa_job, p_entity_type_id uuid)
 returns jsonb
 language plpgsql
 as $$
 declare
-  v_place jsonb := mdm.save_step(p_job.id, p_job.lease_no, 'reindex');
-  -- the digest first, then the writers: whoever wrote with older attributes holds its lock by now
+  v_position jsonb := mdm.save_step(p_job.id, p_job.lease_no, 'reindex');
+  -- Read the digest before the writers: any writer that used older attributes holds its lock by then.
   v_digest text := mdm._reindex_digest(p_job.tenant_id, p_entity_type_id);
 begin
-  if v_place ->> 'digest' = v_digest then
-    return v_place;
+  if v_position ->> 'digest' = v_digest then
+    return v_position;
   end if;
-  return mdm.save_step(p_job.id, p_job.lease_no, 'reindex', jsonb_build_object('digest', v_digest, 'waits_for', mdm._entity_writers(),
+  return mdm.save_step(p_job.id, p_job.lease_no, 'reindex', jsonb_build_object(
+    'digest', v_digest, 'waits_for', mdm._entity_writers(),
     'rows_rebuilt', 0, 'rows_changed', 0, 'chunks', 0, 'started_at', clock_timestamp()));
 end
 $$;
 
 comment on function mdm._start_or_resume_reindex(mdm.aa_job, uuid) is
-  'Returns the saved position of a reindex: its counts, its last row, and the transactions it waits for. Private.';
+  'Returns the position of a reindex: its counts, its last row, and the transactions that it waits for. Saves a new '
+  'one when a pass starts. Private.';
 
--- The next rows of a reindex. Both bounds are row comparisons, so that one statement walks the index on (tenant, type, id) whatever
--- the job restricts; the last row of the chunk before is read again and left out (an id has no successor to start from).
+-- Both bounds are row comparisons, so that one query can use the index on (tenant, type, id) for any scope. A UUID has
+-- no successor to start from, so the previous chunk's last row is read again and filtered out.
 create or replace function mdm._reindex_rows(
   p_tenant_id uuid,
   p_entity_type_id uuid,
@@ -142,4 +146,5 @@ end
 $$;
 
 comment on function mdm._reindex_rows(uuid, uuid, jsonb, int) is
-  'The next p_limit rows behind a position, in the order of (tenant, type, id); NULL = all tenants, all types. Private.';
+  'Returns the next p_limit rows after a position, ordered by (tenant, type, id). NULL means all tenants or all types. '
+  'Private.';

@@ -1,6 +1,6 @@
 -- Computing search vectors, and updating a chunk of them.
 
--- The words of an entity's searchable attributes: the one definition that the trigger on ddm_entity and reindex share (S2.3).
+-- The one definition of the search vector, shared by reindex and the trigger on ddm_entity.
 create or replace function mdm._entity_search_vector(p_attributes jsonb, p_keys text[])
 returns tsvector
 language plpgsql
@@ -14,7 +14,7 @@ begin
   if jsonb_typeof(p_attributes) is distinct from 'object' then
     return ''::tsvector;
   end if;
-  -- taken away instead of gathered: jsonb_object_agg takes seconds for a value with many elements
+  -- Remove the other keys instead of collecting these: jsonb_object_agg is very slow on a value with many elements.
   v_found := p_attributes - array(
     select k.key
     from jsonb_object_keys(p_attributes) as k (key)
@@ -22,8 +22,8 @@ begin
   if length(v_found::text) <= 100000 then
     return jsonb_to_tsvector('pg_catalog.simple', v_found, '["string", "numeric"]');
   end if;
-  -- A tsvector holds 1 MB of words and positions, at most about 7 bytes a character of text: what goes beyond is left out, so that
-  -- one monstrous entity costs its tail and not the chunk it is in.
+  -- A tsvector holds at most 1 MB, and a character of text can take about 7 bytes. Truncate the text, so that one huge
+  -- entity does not fail its whole chunk.
   return (
     select to_tsvector('pg_catalog.simple', left(string_agg(v.value, ' '), 100000))
     from jsonb_array_elements_text(
@@ -32,11 +32,11 @@ end
 $$;
 
 comment on function mdm._entity_search_vector(jsonb, text[]) is
-  'Search vector of the attributes p_keys (configuration simple; strings and numbers at any depth; null, booleans and missing keys give '
-  'nothing). Of more than 100,000 characters only the first 100,000 are searchable. Never NULL.';
+  'Returns the search vector of the attributes in p_keys, never NULL. It uses the configuration "simple", and covers '
+  'the first 100,000 characters of the strings and numbers at any depth. Private.';
 
--- Locks the rows of a chunk without ever waiting, so that a reindex can neither block a writer through a wait of its own nor be part
--- of a deadlock. A row that somebody else holds ends the chunk before it.
+-- Never waits for a lock, so a reindex can neither deadlock nor hold up writers while it waits. The chunk ends before
+-- the first row that another transaction has locked.
 create or replace function mdm._lock_entities(p_ids uuid[], out locked uuid[], out blocked_at uuid)
 returns record
 language plpgsql
@@ -49,12 +49,12 @@ begin
     from mdm.ddm_entity e
     where e.id = any(p_ids)
     for no key update skip locked);
-  -- the usual case: all of them
+  -- Usually all rows are locked.
   if cardinality(locked) = cardinality(p_ids) then
     locked := p_ids;
     return;
   end if;
-  -- not locked and still there = somebody holds it; not there = deleted meanwhile
+  -- A skipped row that still exists is locked by another transaction. The others have been deleted.
   select w.ord, w.id
   into v_until, blocked_at
   from unnest(p_ids) with ordinality as w (id, ord)
@@ -73,9 +73,10 @@ end
 $$;
 
 comment on function mdm._lock_entities(uuid[]) is
-  'Locks ddm_entity rows in the given order up to the first that another transaction holds (blocked_at); deleted ones are left out. Private.';
+  'Locks ddm_entity rows, and returns those before the first that another transaction holds (blocked_at). Deleted rows '
+  'are omitted. Private.';
 
--- Rebuilds the search vectors of locked rows in one statement; a vector that is right already is not written again.
+-- The caller has locked the rows. Vectors that are already correct are not written.
 create or replace function mdm._update_search_vectors(p_ids uuid[])
 returns int
 language sql
@@ -106,4 +107,5 @@ as $$
 $$;
 
 comment on function mdm._update_search_vectors(uuid[]) is
-  'Rebuilds search_vector of these ddm_entity rows from the attributes that are searchable now; the number that changed. Private.';
+  'Rebuilds search_vector for these entities from the currently searchable attributes, and returns how many changed. '
+  'Private.';

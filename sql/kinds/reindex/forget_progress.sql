@@ -1,4 +1,4 @@
--- Lets reindexes start from the beginning: those that are replayed, and one that is asked for again.
+-- Makes a reindex start from the beginning when it is replayed or requested again.
 create or replace function mdm.forget_progress(p_job_ids bigint[])
 returns int
 language sql
@@ -11,4 +11,5 @@ as $$
   select count(*)::int from gone;
 $$;
 
-comment on function mdm.forget_progress(bigint[]) is 'Cleanup function of reindex: deletes the progress of these jobs and returns how many had one.';
+comment on function mdm.forget_progress(bigint[]) is
+  'Cleanup function of reindex: deletes the progress of these jobs and returns how many had one.';

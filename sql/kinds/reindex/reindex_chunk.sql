@@ -1,39 +1,41 @@
--- One chunk of a reindex (S2.3): the next rows of the job's tenant and type, in the order of (tenant, type, id) from the stored
--- position. Caller commits; the last chunk's transaction carries finish_job (D24).
+-- Rebuilds the next rows of the job's tenant and type, in (tenant, type, id) order from the saved position. The caller
+-- commits each chunk, and finishes the job in the transaction of the last.
 create or replace function mdm.reindex_chunk(p_job_id bigint, p_lease_no bigint, p_limit int default 1000)
 returns table (rows_rebuilt int, rows_changed int, is_last boolean, blocked_by text)
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
--- the bounds below are worth a plan of their own: one made for an empty table would sort everything
+-- Plan for the actual bounds: a generic plan made for an empty table would sort all rows.
 set plan_cache_mode = force_custom_plan
--- words longer than 2 kB are left out with a notice each
+-- Each word longer than 2 kB is skipped with a notice.
 set client_min_messages = warning
 as $$
 declare
   v_limit int := coalesce(p_limit, 1000);
   v_job mdm.aa_job;
   v_type_id uuid;
-  v_place jsonb;
+  v_position jsonb;
   v_rows record;
   v_locked uuid[];
   v_blocked_at uuid;
   v_last int;
 begin
   if v_limit not between 1 and 10000 then
-    perform mdm._refuse('MJ005', 'p_limit is out of range', format('p_limit: %s', p_limit), 'Use 1 to 10,000 rows, or NULL for 1,000.');
+    perform mdm._refuse('MJ005', 'p_limit is out of range', format('p_limit: %s', p_limit),
+      'Use 1 to 10,000 rows, or NULL for 1,000.');
   end if;
   v_job := mdm._claimed_job(p_job_id, p_lease_no, '{reindex}');
-  -- says to mdm._entity_writers what this transaction is; where somebody keeps the lock, other reindexes wait for this transaction as for any
+  -- Marks this transaction as a reindex for mdm._entity_writers. If the lock is unavailable, other reindexes just wait
+  -- for it as for any writer.
   perform pg_try_advisory_xact_lock_shared(1835298162, 0);
   v_type_id := mdm._reindex_type(v_job.payload);
-  v_place := mdm._start_or_resume_reindex(v_job, v_type_id);
-  if v_place -> 'waits_for' <> '[]' and v_place -> 'waits_for' ?| mdm._entity_writers() then
+  v_position := mdm._start_or_resume_reindex(v_job, v_type_id);
+  if v_position -> 'waits_for' <> '[]' and v_position -> 'waits_for' ?| mdm._entity_writers() then
     return query select 0, 0, false, 'transactions that write to ddm_entity since before this pass'::text;
     return;
   end if;
 
-  v_rows := mdm._reindex_rows(v_job.tenant_id, v_type_id, v_place, v_limit);
+  v_rows := mdm._reindex_rows(v_job.tenant_id, v_type_id, v_position, v_limit);
   select l.locked, l.blocked_at
   into v_locked, v_blocked_at
   from mdm._lock_entities(v_rows.ids) l;
@@ -41,20 +43,23 @@ begin
   rows_changed := mdm._update_search_vectors(v_locked);
   is_last := v_blocked_at is null and cardinality(v_rows.ids) < v_limit;
   blocked_by := 'a transaction that holds entity ' || v_blocked_at;
-  -- the place where the rows were found, not where a writer may have moved the last one
+  -- Save where the last row was found, since a writer may have moved it before it was locked.
   v_last := array_position(v_rows.ids, v_locked[rows_rebuilt]);
   if v_last is not null then
-    v_place := v_place || jsonb_build_object('after', array[v_rows.tenant_ids[v_last], v_rows.entity_type_ids[v_last], v_rows.ids[v_last]]);
+    v_position := v_position || jsonb_build_object(
+      'after', array[v_rows.tenant_ids[v_last], v_rows.entity_type_ids[v_last], v_rows.ids[v_last]]);
   end if;
-  perform mdm.save_step(p_job_id, p_lease_no, 'reindex', v_place || jsonb_build_object('waits_for', '{}'::text[],
-    'rows_rebuilt', (v_place -> 'rows_rebuilt')::bigint + rows_rebuilt, 'rows_changed', (v_place -> 'rows_changed')::bigint + rows_changed,
-    'chunks', (v_place -> 'chunks')::int + 1));
+  perform mdm.save_step(p_job_id, p_lease_no, 'reindex', v_position || jsonb_build_object(
+    'waits_for', '{}'::text[],
+    'rows_rebuilt', (v_position -> 'rows_rebuilt')::bigint + rows_rebuilt,
+    'rows_changed', (v_position -> 'rows_changed')::bigint + rows_changed,
+    'chunks', (v_position -> 'chunks')::int + 1));
   return next;
 end
 $$;
 
 comment on function mdm.reindex_chunk(bigint, bigint, int) is
-  'Rebuilds the next p_limit (1 to 10,000) search vectors of a claimed reindex and saves its position. rows_rebuilt counts the rows '
-  'visited, rows_changed those written. When is_last is true, finish the job in the same transaction. It never waits for a lock: if '
-  'blocked_by is set, commit and call again later. Starts over if the searchable attributes change. Errors: MJ001 lease lost, MJ005 '
-  'invalid payload, type or limit.';
+  'Rebuilds the next p_limit (1 to 10,000) search vectors of a claimed reindex and saves its position. rows_rebuilt '
+  'counts the rows visited, rows_changed those written. When is_last is true, finish the job in the same transaction. '
+  'It never waits for a lock: if blocked_by is set, commit and call again later. Starts over if the searchable '
+  'attributes change. Errors: MJ001 lease lost, MJ005 invalid payload, type or limit.';

@@ -1,6 +1,6 @@
--- How a steward has search vectors rebuilt (S2.3): the job is enqueued in the transaction of what makes it necessary. One key a tenant
--- and type, on conflict update (D6): asked for again while it waits it is one job, which no worker takes before this transaction ends;
--- asked for while it runs it is one more, since the one under way may have passed the rows already.
+-- Enqueues a reindex in the transaction that makes it necessary, with one idempotency key per tenant and type. A
+-- pending job is reused, and cannot be claimed until this transaction ends. A running job may already have passed the
+-- affected rows, so another is enqueued.
 create or replace function mdm.request_reindex(
   p_tenant_id uuid,
   p_entity_type text default null,
@@ -22,12 +22,13 @@ begin
     p_idempotency_key => 'reindex/' || coalesce(v_type_id::text, 'all'),
     p_on_conflict => 'update',
     p_actor_principal_id => p_actor_principal_id);
-  -- one that waits for its retry begins again: what it has rebuilt already was before this request
+  -- A job that waits to retry starts over, because its progress predates this request.
   perform mdm.forget_progress(array[v_job_id]);
   return v_job_id;
 end
 $$;
 
 comment on function mdm.request_reindex(uuid, text, uuid) is
-  'Enqueues a reindex of a tenant and entity type (NULL: all) in the caller''s transaction, and returns the job id. Reuses a pending job '
-  'with the same scope. Errors: MJ005 unknown type or tenant, MJ003 kind disabled, MJ007 tenant not allowed for this login.';
+  'Enqueues a reindex of a tenant and entity type (NULL: all) in the caller''s transaction, and returns the job id. '
+  'Reuses a pending job with the same scope. Errors: MJ005 unknown type or tenant, MJ003 kind disabled, MJ007 tenant '
+  'not allowed for this login.';

@@ -1,23 +1,25 @@
--- How far each reindex has come that is not done (S2.3). What is registered is counted when somebody looks: about 0.2 s for a million
--- rows.
+-- The progress of each unfinished reindex. The entities are counted on every read, so its cost grows with their number.
 create or replace view mdm.v_reindex_progress with (security_barrier = true) as
 select j.id, j.status, j.tenant_id, t.type_key,
   p.rows_rebuilt, r.rows_registered,
-  -- a row that was added behind the position is right already, and never rebuilt
-  case when r.rows_registered = 0 then 100 else least(round(100.0 * p.rows_rebuilt / r.rows_registered, 1), 100) end as percent,
+  -- A row that was added before the position is already correct, and is never visited.
+  case when r.rows_registered = 0 then 100
+    else least(round(100.0 * p.rows_rebuilt / r.rows_registered, 1), 100) end as percent,
   p.rows_changed, p.started_at, s.saved_at as last_chunk_at
 from mdm.aa_job_step s
 cross join lateral jsonb_to_record(s.value) p (rows_rebuilt bigint, rows_changed bigint, started_at timestamptz)
 join mdm.aa_job j on j.id = s.job_id
 left join mdm.ddm_entity_type t on t.type_key = j.payload ->> 'entity_type'
 cross join lateral (
-  -- row comparisons, as in mdm._reindex_rows: the index on (tenant, type, id) serves every scope
+  -- Row comparisons, as in mdm._reindex_rows, let the index on (tenant, type, id) serve every scope.
   select count(*) as rows_registered
   from mdm.ddm_entity e
   where (e.tenant_id, e.entity_type_id) >= (
-      coalesce(j.tenant_id, '00000000-0000-0000-0000-000000000000'), coalesce(t.id, '00000000-0000-0000-0000-000000000000'))
+      coalesce(j.tenant_id, '00000000-0000-0000-0000-000000000000'),
+      coalesce(t.id, '00000000-0000-0000-0000-000000000000'))
     and (e.tenant_id, e.entity_type_id) <= (
-      coalesce(j.tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff'), coalesce(t.id, 'ffffffff-ffff-ffff-ffff-ffffffffffff'))
+      coalesce(j.tenant_id, 'ffffffff-ffff-ffff-ffff-ffffffffffff'),
+      coalesce(t.id, 'ffffffff-ffff-ffff-ffff-ffffffffffff'))
     and (t.id is null or e.entity_type_id = t.id)
 ) r
 where s.name = 'reindex'
@@ -33,5 +35,6 @@ comment on column mdm.v_reindex_progress.rows_rebuilt is 'Rows visited in this p
 comment on column mdm.v_reindex_progress.rows_registered is 'Entities of that tenant and type now.';
 comment on column mdm.v_reindex_progress.percent is 'rows_rebuilt of rows_registered, at most 100.';
 comment on column mdm.v_reindex_progress.rows_changed is 'Rows whose vector changed.';
-comment on column mdm.v_reindex_progress.started_at is 'When this pass began; it restarts when the searchable attributes change.';
+comment on column mdm.v_reindex_progress.started_at is
+  'When this pass began; it restarts when the searchable attributes change.';
 comment on column mdm.v_reindex_progress.last_chunk_at is 'When the last chunk was written.';

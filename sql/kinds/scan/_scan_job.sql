@@ -1,4 +1,4 @@
--- A claimed virus_scan (S2.6): checks lease and payload and names the attachment and its tenant.
+-- The first step of every function that a virus_scan handler calls: checks the lease and the payload.
 create or replace function mdm._scan_job(
   p_job_id bigint,
   p_lease_no bigint,
@@ -15,7 +15,8 @@ declare
 begin
   attachment_id := mdm._uuid_of(v_job.payload ->> 'attachment_id');
   if attachment_id is null then
-    perform mdm._refuse('MJ005', 'the payload of virus_scan names no attachment', format('payload: %s', left(v_job.payload::text, 200)),
+    perform mdm._refuse('MJ005', 'the payload of virus_scan names no attachment',
+      format('payload: %s', left(v_job.payload::text, 200)),
       'Pass {"attachment_id": "<uuid>"}.');
   end if;
   tenant_id := v_job.tenant_id;
@@ -24,4 +25,5 @@ end
 $$;
 
 comment on function mdm._scan_job(bigint, bigint) is
-  'The attachment that a claimed virus_scan is about, its tenant, and whether this is the last attempt. MJ001, MJ005. Private.';
+  'Returns the attachment and tenant of a claimed virus_scan, and whether this is its last attempt. Errors: MJ001 '
+  'lease lost, MJ005 invalid payload. Private.';

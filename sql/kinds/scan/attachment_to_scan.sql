@@ -1,4 +1,4 @@
--- What a claimed virus_scan has to look at (S2.6). The content itself lies in the object store.
+-- Tells a virus_scan handler what to fetch from the object store.
 create or replace function mdm.attachment_to_scan(p_job_id bigint, p_lease_no bigint)
 returns table (storage_key text, size_bytes bigint)
 language plpgsql
@@ -18,5 +18,5 @@ end
 $$;
 
 comment on function mdm.attachment_to_scan(bigint, bigint) is
-  'Returns the storage key and size for a claimed virus_scan, or no row if the attachment was deleted or belongs to another tenant. '
-  'Errors: MJ001 lease lost, MJ005 invalid payload.';
+  'Returns the storage key and size for a claimed virus_scan, or no row if the attachment was deleted or belongs to '
+  'another tenant. Errors: MJ001 lease lost, MJ005 invalid payload.';

@@ -1,5 +1,5 @@
--- Trigger function for the attachments (S2.6): the commit of an upload, other content, and a status that is put back to pending enqueue
--- virus_scan in the same transaction. An update that leaves all three as they are does not: virus_scan itself writes such ones.
+-- Enqueues virus_scan in the transaction that adds an attachment, replaces its content or resets its status to pending.
+-- Other updates do not, since virus_scan makes such updates itself.
 create or replace function mdm.enqueue_virus_scan()
 returns trigger
 language plpgsql
@@ -20,5 +20,5 @@ end
 $$;
 
 comment on function mdm.enqueue_virus_scan() is
-  'Row trigger for ddm_attachment, after insert or update. Enqueues virus_scan when the status becomes pending or pending content is '
-  'replaced. Does nothing while the kind is disabled. Runs as the schema owner.';
+  'Row trigger for ddm_attachment, after insert or update. Enqueues virus_scan when the status becomes pending or '
+  'pending content is replaced. Does nothing while the kind is disabled. Runs as the schema owner.';

@@ -1,4 +1,4 @@
--- Writes that content could not be scanned (S2.6): failed for good, or why the scan is still pending. Never clean.
+-- Records a scan error. The attachment stays pending or becomes failed, never clean.
 create or replace function mdm.fail_scan(
   p_job_id bigint,
   p_lease_no bigint,
@@ -25,12 +25,12 @@ begin
     and a.tenant_id = v_job.tenant_id
     and a.storage_key = p_storage_key
     and a.size_bytes = p_size_bytes
-    -- a scan that is repeated takes an older result away only when it has failed for good
+    -- A repeated scan replaces an earlier result only if it has failed permanently.
     and (v_is_final or a.virus_scan_status = 'pending');
   return v_is_final;
 end
 $$;
 
 comment on function mdm.fail_scan(bigint, bigint, text, bigint, text, boolean) is
-  'Records why a scan failed. If p_retryable is false or this is the last attempt, sets the status to failed and returns true. Call '
-  'fail_job afterwards. Errors: MJ001 lease lost, MJ005 invalid payload.';
+  'Records why a scan failed. If p_retryable is false or this is the last attempt, sets the status to failed and '
+  'returns true. Call fail_job afterwards. Errors: MJ001 lease lost, MJ005 invalid payload.';

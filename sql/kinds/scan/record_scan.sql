@@ -1,5 +1,5 @@
--- Writes what the scanner said of the whole content (S2.6), in the transaction of finish_job (S5.1). Storage key and size say which
--- content that was: a result is not written onto content that came meanwhile and has a job of its own.
+-- Records the scanner's verdict, in the transaction that finishes the job. The storage key and size identify the
+-- content that was scanned, so the verdict is not applied to newer content, which has its own job.
 create or replace function mdm.record_scan(
   p_job_id bigint,
   p_lease_no bigint,
@@ -28,5 +28,5 @@ end
 $$;
 
 comment on function mdm.record_scan(bigint, bigint, text, bigint, text) is
-  'Marks the attachment of a claimed virus_scan as clean if p_found is NULL, otherwise as infected. Returns false and writes nothing if '
-  'it was deleted or replaced. Errors: MJ001 lease lost, MJ005 invalid payload.';
+  'Marks the attachment of a claimed virus_scan as clean if p_found is NULL, otherwise as infected. Returns false and '
+  'writes nothing if it was deleted or replaced. Errors: MJ001 lease lost, MJ005 invalid payload.';

@@ -1,12 +1,13 @@
--- What nobody will scan any more (S2.6): a job that died without a word (its runner was killed with the last attempt, or it was stopped)
--- leaves "pending" behind, which would be a promise. Never clean. Driven by the jobs: dead ones are few, attachments may be many.
+-- A job that was stopped, or whose runner died on the last attempt, leaves its attachment pending although no scan will
+-- follow. This marks it as failed, never clean. The search starts from the dead jobs, which are far fewer than the
+-- attachments.
 create or replace function mdm.settle_scans(p_job_ids bigint[] default null)
 returns int
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
--- an empty list would prove the predicate of every partial index, and one of them would be walked
+-- With a custom plan, an empty list would imply the predicate of every partial index, and one of them would be scanned.
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
@@ -42,5 +43,5 @@ end
 $$;
 
 comment on function mdm.settle_scans(bigint[]) is
-  'Cleanup function of virus_scan. Marks the pending attachments of these jobs (NULL: all dead jobs) as failed unless another job '
-  'covers them, and returns their number.';
+  'Cleanup function of virus_scan. Marks the pending attachments of these jobs (NULL: all dead jobs) as failed unless '
+  'another job covers them, and returns their number.';

@@ -1,6 +1,6 @@
--- Who may call what of the kinds, as grants.sql has it for the engine.
+-- Who may call the functions of the built-in kinds. The engine's grants.sql has already reset the privileges.
 
--- email_send (S2.1)
+-- email_send
 grant execute on function
   mdm.send_email(uuid, text[], text, text, text, text, text, text, timestamptz, jsonb, uuid)
 to mdm_producer, mdm_worker, mdm_admin;
@@ -10,7 +10,7 @@ grant execute on function
   mdm.record_email(bigint, bigint, text, text, text)
 to mdm_worker;
 
--- bulk_import (S2.2)
+-- bulk_import
 grant execute on function
   mdm.import_attributes(text),
   mdm.create_import(uuid, uuid, text),
@@ -24,11 +24,11 @@ grant execute on function
   mdm.fail_import(bigint, bigint, text)
 to mdm_worker;
 
--- reindex (S2.3)
+-- reindex
 grant execute on function mdm.request_reindex(uuid, text, uuid) to mdm_producer, mdm_worker, mdm_admin;
 grant execute on function mdm.reindex_chunk(bigint, bigint, int) to mdm_worker;
 
--- outbox_dispatch (S2.4)
+-- outbox_dispatch
 grant execute on function
   mdm.claim_deliveries(bigint, bigint, int, int),
   mdm.record_deliveries(bigint, bigint, jsonb),
@@ -41,14 +41,14 @@ grant execute on function
   mdm.compact_outbox(int)
 to mdm_worker, mdm_admin;
 
--- virus_scan (S2.6)
+-- virus_scan
 grant execute on function
   mdm.attachment_to_scan(bigint, bigint),
   mdm.record_scan(bigint, bigint, text, bigint, text),
   mdm.fail_scan(bigint, bigint, text, bigint, text, boolean)
 to mdm_worker;
 
--- index_sync, gin_backfill (S2.7, S2.8); the last for their DDL connection
+-- index_sync and gin_backfill. Their DDL connection calls lock_index_builds.
 grant execute on function
   mdm.sync_index(bigint, bigint),
   mdm.wants_index(bigint, bigint, text),
@@ -65,8 +65,8 @@ to mdm_worker, mdm_admin;
 
 grant select on mdm.v_webhook_dlq, mdm.v_reindex_progress to mdm_monitor, mdm_admin;
 
--- The triggers of our stand-ins: their owner must be allowed to call what they run. _entity_search_vector is pure; its trigger calls it with
--- the rights of the writer.
+-- To create a trigger, the owner of the stand-ins must be allowed to call its function. _entity_search_vector is pure;
+-- its trigger calls it as the writer.
 grant execute on function
   mdm.enqueue_bulk_import(),
   mdm.enqueue_outbox_dispatch(),

@@ -1,6 +1,6 @@
 -- The functions, views and grants of the built-in kinds, in order. Every upgrade loads them again, in one transaction.
 
--- [rights on the platform's tables]
+-- [privileges on the platform's tables]
 \ir ../../setup/as_installer.sql
 \ir ../platform/needs.sql
 \ir ../platform/ddm_entity_ddl.sql
@@ -102,7 +102,7 @@
 \ir ../../setup/forwarders.sql
 \ir reindex_progress.sql
 
--- [triggers of our stand-ins that enqueue: to make one, its owner must be allowed to call the function]
+-- [triggers that enqueue: after the grants, because the table's owner must be allowed to call their functions]
 \ir ../../setup/as_platform.sql
 \ir ../platform/ddm_entity_type_attribute_index_sync.sql
 \ir ../platform/ddm_entity_type_gin_backfill.sql

@@ -125,6 +125,21 @@ def test_list_jobs_ends_where_the_time_ends(conn: Connection) -> None:
     assert listed(conn, {"status": "done", "job_kind": "reindex", "completed_after": "2021-01-01Z"}) == []
 
 
+def test_list_jobs_without_a_status_finds_an_old_job_that_completed_recently(fresh_dsn, connect):
+    """Without a status the order is by ID, so reaching a job that completed too early proves nothing."""
+    conn = connect(dsn=fresh_dsn)  # keeps its dead rows out of the shared database
+    wanted = enqueue(conn, "index_sync")
+    enqueue_many(conn, "reindex", 20_000)
+    conn.execute(
+        "update mdm.aa_job set status = 'done', completed_at = case id when %s then now() else '2020-01-01Z' end",
+        (wanted,),
+    )
+    recent = {"completed_after": "2021-01-01Z"}
+    [row] = call(conn, "list_jobs", filter=recent)
+    assert row["job_id"] is None
+    assert [r["job_id"] for r in call(conn, "list_jobs", filter=recent, before=Jsonb(row["key"]))] == [wanted]
+
+
 @pytest.mark.parametrize(
     ("parameters", "message"),
     [
