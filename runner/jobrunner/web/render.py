@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -12,6 +13,8 @@ from jobrunner.formatting import ago, duration, process, span
 from jobrunner.web import charts, formats
 
 STATUS_NAMES: Final = {"pending": "pending", "running": "running", "done": "done", "failed": "stopped", "dlq": "dead"}
+# mdm._callback_time(): a batch callback waits at this time, which no other job can have.
+CALLBACK_TIME: Final = datetime(9999, 12, 31, tzinfo=UTC)
 
 
 def render(template: str, status: int, **values: Any) -> HTMLResponse:
@@ -51,4 +54,4 @@ _pages.filters |= {
     "sparkline": charts.sparkline,
     "timestamp": formats.timestamp,
 }
-_pages.globals.update(link=link, status_names=STATUS_NAMES)
+_pages.globals.update(link=link, status_names=STATUS_NAMES, callback_time=CALLBACK_TIME)

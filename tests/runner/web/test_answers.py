@@ -108,6 +108,15 @@ def test_search_finds_an_order(dashboard: str, conn: Connection, monkeypatch: py
     assert listed(browser, href(browser, "/jobs?q=4711", "Keep searching")) == [wanted]
 
 
+def test_only_a_batch_callback_is_listed_as_on_hold(dashboard: str, conn: Connection) -> None:
+    browser = Browser(dashboard).log_in(ADMIN)
+    job_id = enqueue(conn, available_at="9999-12-30 00:00+00")
+    assert listed(browser, "/jobs") == [job_id]
+    assert "on hold" not in browser.text("/jobs")
+    enqueue_batch(conn, 1)
+    assert browser.text("/jobs").count("on hold") == 1
+
+
 def test_job_page_shows_its_error_once_with_steps_and_batch(dashboard: str, conn: Connection) -> None:
     job_id = enqueue_batch(conn, 1) + 1
     claimed = claim_one(conn)
