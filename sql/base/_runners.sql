@@ -56,7 +56,7 @@ $$;
 comment on function mdm._notify_runners(text) is
   'Notifies on channel mdm_jobs if a runner of the kind is waiting for work. Private.';
 
--- Tells runners to call run_schedules and close_batches now, instead of at the time that those last returned.
+-- Tells runners to call run_schedules and close_batches now, instead of at their next planned time.
 create or replace function mdm._notify_schedules()
 returns void
 language plpgsql

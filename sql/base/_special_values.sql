@@ -1,9 +1,8 @@
 -- Names for the values that have a special meaning in a column. Each function is a single SQL expression without a
 -- SET clause, so the planner inlines it: a call costs nothing, and still matches the indexes.
 
--- A batch callback waits at this available_at, so that no claim finds it. It is the first time that enqueue refuses,
--- so no ordinary job has it. Callbacks enqueued before version 0.3.0 wait one day earlier, where ordinary jobs can be
--- too. To ask whether a job is a waiting callback, use _waits_for_batch.
+-- A batch callback waits at this available_at, so that no claim finds it. It is the first time that enqueue refuses, so
+-- no ordinary job has it. To ask whether a job is a waiting callback, use _waits_for_batch.
 create or replace function mdm._callback_time()
 returns timestamptz
 language sql
@@ -15,6 +14,20 @@ $$;
 
 comment on function mdm._callback_time() is
   'Returns the available_at of a callback whose batch is open. Private.';
+
+-- Callbacks enqueued before version 0.3.0 wait one day earlier, where ordinary jobs can be too. So the time can only
+-- rule a job out, which saves the call of _waits_for_batch on a hot path.
+create or replace function mdm._may_be_callback(p_available_at timestamptz)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_available_at >= timestamptz '9999-12-30 00:00:00+00';
+$$;
+
+comment on function mdm._may_be_callback(timestamptz) is
+  'Returns false if no waiting callback has this available_at. Private.';
 
 -- claimed_together counts the jobs of a claim, and recovery blames a job for a crash only if the count is 1. It sets
 -- this value when a job that was claimed alone turns out to have shared its process, or the process did not crash.

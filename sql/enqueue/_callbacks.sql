@@ -1,7 +1,7 @@
 -- Batch callbacks. A callback is a pending job with a row in aa_job_batch, which close_batches deletes when the members
 -- have finished. Whoever adds or deletes that row holds the lock on the callback.
 
--- The batch row decides. available_at cannot: see _callback_time.
+-- The batch row decides. available_at cannot: see _may_be_callback.
 create or replace function mdm._waits_for_batch(p_job_id bigint)
 returns boolean
 language plpgsql

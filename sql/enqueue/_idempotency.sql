@@ -125,8 +125,9 @@ set jit = off
 as $$
 declare
   v_job record;
+  v_is_callback boolean;
 begin
-  select j.status, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no, j.lock_key, j.due_at
+  select j.status, j.available_at, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no, j.lock_key, j.due_at
   into v_job
   from mdm.aa_job j
   where j.id = p_job_id
@@ -138,6 +139,7 @@ begin
   then
     raise exception using errcode = 'MJ000', message = 'not pending any more, or not the newest';
   end if;
+  v_is_callback := mdm._may_be_callback(v_job.available_at) and mdm._waits_for_batch(p_job_id);
 
   if p_lock_key <> v_job.lock_key then
     -- it may have been its turn with the old one
@@ -146,10 +148,8 @@ begin
   update mdm.aa_job j
   set payload = coalesce(p_payload, j.payload),
     priority = coalesce(p_priority, j.priority),
-    available_at = case
-      when p_available_at is not null and j.attempts = 0 and not mdm._waits_for_batch(j.id) then p_available_at
-      else coalesce(j.due_at, j.available_at)
-    end,
+    available_at = coalesce(
+      case when j.attempts = 0 and not v_is_callback then p_available_at end, j.due_at, j.available_at),
     due_at = null,
     -- A pending job always has an attempt left, whatever the new limit.
     max_attempts = greatest(coalesce(p_max_attempts, j.max_attempts), mdm._increment(j.attempts)),
