@@ -19,8 +19,6 @@ begin
     perform mdm._raise('MJ003', format('unknown job kind %s', coalesce(quote_literal(p_job_kind), 'NULL')), null,
       'Check the name in mdm.v_job_kind.');
   end if;
-  -- its jobs no longer hold up other kinds that share their lock keys
-  perform mdm._wake_jobs();
   perform mdm.write_audit('job_kind_changed', p_actor_principal_id, null, 'job_kind', p_job_kind,
     jsonb_build_object('paused_until', coalesce(p_until, 'infinity'), 'reason', p_reason));
 end

@@ -19,7 +19,7 @@ begin
       'It starts when all jobs of the batch have finished or been cancelled.');
   end if;
   -- at infinity it is due, and waits for a lock key or a concurrency limit
-  if v_job.available_at <= clock_timestamp() or v_job.available_at = 'infinity' then
+  if v_job.available_at <= clock_timestamp() or v_job.available_at = mdm._parked() then
     return 'already_due';
   end if;
   update mdm.aa_job j set available_at = clock_timestamp() where j.id = p_job_id;

@@ -66,7 +66,7 @@ begin
     select coalesce(jsonb_object_agg(s.key, case when s.value = 'null' then '"null"' else s.value end), '{}')
     from jsonb_each(coalesce(p_settings, '{}')) s));
   if coalesce(p_settings, '{}') ?| array['max_running', 'max_running_per_tenant'] then
-    perform mdm._apply_limits(p_job_kind);
+    perform mdm._notify_runners(p_job_kind);
   end if;
 exception
   when data_exception or check_violation or not_null_violation then

@@ -72,7 +72,7 @@ begin
     select jsonb_object_agg(s.key, case when s.value = 'null' then '"null"' else s.value end)
     from jsonb_each(p_settings) s));
   if p_settings ? 'max_running' then
-    perform mdm._apply_limits(p_job_kind);
+    perform mdm._notify_runners(p_job_kind);
   end if;
 end
 $$;

@@ -15,9 +15,6 @@ declare
     'stopped', 'It has already finished.');
 begin
   perform mdm._stop_locked(v_job, p_reason, p_actor_principal_id);
-  if v_job.limited_by is not null or v_job.lock_key is not null then
-    perform mdm._wake_waiting(array[p_job_id], v_job.status = 'running');
-  end if;
   return 'stopped';
 end
 $$;

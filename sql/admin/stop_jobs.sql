@@ -22,8 +22,6 @@ declare
   -- Read more candidates than the limit, because some may be locked, and far more if the index cannot apply the filter.
   v_rows int := case when v_unindexed = '{}' then 20000 else 1000000 end;
   v_job mdm.aa_job;
-  v_limited bigint[] := array[]::bigint[];
-  v_ended boolean := false;
 begin
   perform mdm._check_limit(p_limit);
   if v_filter ->> 'status' not in ('pending', 'running') then
@@ -50,16 +48,9 @@ begin
     if not coalesce(p_dry_run, true) then
       outcome := 'stopped';
       perform mdm._stop_locked(v_job, p_reason, p_actor_principal_id);
-      if v_job.limited_by is not null or v_job.lock_key is not null then
-        v_limited := v_limited || v_job.id;
-        v_ended := v_ended or v_job.status = 'running';
-      end if;
     end if;
     return next;
   end loop;
-  if v_limited <> '{}' then
-    perform mdm._wake_waiting(v_limited, v_ended);
-  end if;
 end
 $$;
 

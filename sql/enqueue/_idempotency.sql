@@ -127,7 +127,7 @@ declare
   v_job record;
   v_is_callback boolean;
 begin
-  select j.status, j.available_at, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no, j.lock_key, j.due_at
+  select j.status, j.available_at, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no
   into v_job
   from mdm.aa_job j
   where j.id = p_job_id
@@ -141,10 +141,6 @@ begin
   end if;
   v_is_callback := mdm._may_be_callback(v_job.available_at) and mdm._waits_for_batch(p_job_id);
 
-  if p_lock_key <> v_job.lock_key then
-    -- it may have been its turn with the old one
-    perform mdm._wake_waiting(array[p_job_id], false, array[p_job_id]);
-  end if;
   update mdm.aa_job j
   set payload = coalesce(p_payload, j.payload),
     priority = coalesce(p_priority, j.priority),
@@ -156,10 +152,6 @@ begin
     context = coalesce(p_context, j.context),
     lock_key = coalesce(p_lock_key, j.lock_key)
   where j.id = p_job_id;
-  if v_job.lock_key is not null or v_job.due_at is not null then
-    -- others may go first now
-    perform mdm._wake_waiting(array[p_job_id], false);
-  end if;
   insert into mdm.aa_audit_log (
     occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
   select clock_timestamp(), 'job_enqueued', mdm._actor(p_actor_principal_id), session_user, v_job.tenant_id, 'job',

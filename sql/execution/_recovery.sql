@@ -108,11 +108,6 @@ declare
   c_max_refunds constant int := 5;
   v_now timestamptz := clock_timestamp();
   v_retired bigint[];
-  v_limited bigint[] := array(
-    select j.id
-    from mdm.aa_job j
-    where j.id = any (p_job_ids)
-      and j.limited_by is not null);
 begin
   perform mdm._record_failed_attempt(j, 'no sign of life from ' || j.claimed_by)
   from mdm.aa_job j
@@ -171,9 +166,6 @@ begin
     union all
     select t.id, 'done'
     from unnest(v_retired) t (id);
-  if v_limited <> '{}' then
-    perform mdm._wake_waiting(v_limited, false);
-  end if;
 end
 $$;
 

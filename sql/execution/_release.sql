@@ -56,7 +56,7 @@ begin
   where r.limited_by is not null;
 
   if v_limited is not null or v_retired <> '{}' then
-    perform mdm._wake_waiting(v_retired || v_limited, true);
+    perform mdm._wake_next(v_retired || v_limited);
   end if;
 end
 $$;

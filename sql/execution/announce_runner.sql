@@ -14,6 +14,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
+  c_time_to_exit constant interval := interval '1 second';
   v_now timestamptz := clock_timestamp();
   v_bound uuid[] := mdm.bound_tenants();
   v_tenant_ids uuid[] := p_tenant_ids;
@@ -29,13 +30,24 @@ begin
       select b.id from unnest(v_bound) b (id) where p_tenant_ids is null or b.id = any (p_tenant_ids));
   end if;
 
+  if cardinality(p_kinds) = 0 then
+    -- A runner with holds has stuck handlers, which stop only with its process. Until then the holds must stay.
+    update mdm.aa_job_runner r
+    set kinds = '{}',
+      expires_at = case
+        when exists (select from mdm.aa_job_hold h where h.runner_id = p_runner_id) then v_now + c_time_to_exit
+        else v_now
+      end
+    where r.runner_id in (
+      select o.runner_id
+      from mdm.aa_job_runner o
+      where o.runner_id = p_runner_id
+        and (v_bound is null or o.tenant_ids <@ v_bound)
+      for update skip locked);
+  end if;
+
   delete from mdm.aa_job_runner r
-  where r.runner_id in (
-    select o.runner_id
-    from mdm.aa_job_runner o
-    where o.expires_at <= v_now
-      or (o.runner_id = p_runner_id and cardinality(p_kinds) = 0 and (v_bound is null or o.tenant_ids <@ v_bound))
-    for update skip locked);
+  where r.runner_id in (select o.runner_id from mdm.aa_job_runner o where o.expires_at <= v_now for update skip locked);
 
   if cardinality(p_kinds) > 0 then
     insert into mdm.aa_job_runner as r (
@@ -60,5 +72,5 @@ $$;
 comment on function mdm.announce_runner(text, text[], uuid[], boolean, int, int) is
   'Registers a runner for 90 seconds, with its kinds and tenants (NULL means all that the login may serve). p_hungry '
   'asks for notifications on channel mdm_jobs. p_free and p_stuck are optional worker counts for monitoring. An '
-  'empty p_kinds unregisters the runner. Registration does not extend any lease. Raises MJ005 if p_runner_id or '
-  'p_kinds is NULL.';
+  'empty p_kinds unregisters the runner, after one second if it still has holds. Registration does not extend any '
+  'lease. Raises MJ005 if p_runner_id or p_kinds is NULL.';

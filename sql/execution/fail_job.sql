@@ -62,7 +62,7 @@ begin
   end if;
 
   if v_job.limited_by is not null then
-    perform mdm._wake_waiting(array[p_job_id], true);
+    perform mdm._wake_next(array[p_job_id]);
   end if;
   return query
     select j.status, j.available_at

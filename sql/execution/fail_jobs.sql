@@ -1,5 +1,5 @@
--- Fails many jobs with one round trip and one commit. The rules stay in fail_job. All rows and limits are locked first,
--- in the same order as in finish_jobs, so that two batches cannot deadlock.
+-- Fails many jobs with one round trip and one commit. The rules stay in fail_job. All rows are locked first, in the
+-- same order as in finish_jobs, so that two batches cannot deadlock.
 create or replace function mdm.fail_jobs(
   p_job_ids bigint[],
   p_lease_nos bigint[],
@@ -25,7 +25,6 @@ begin
       'Pass one element for each job id, or NULL instead of an array.');
   end if;
   v_ids := (mdm._lock_leased_many(p_job_ids, p_lease_nos, null)).o_ids;
-  perform mdm._lock_limits((mdm._limits_among(v_ids)).o_lock_nos, true);
   return query
     with leased as materialized (
       select distinct on (g.id) g.id, g.lease_no, g.error, g.retryable, g.retry_after

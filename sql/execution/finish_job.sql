@@ -36,7 +36,7 @@ begin
   if not found then
     perform mdm._raise_lease_lost(p_job_id, p_lease_no);
   elsif v_done.limited_by is not null then
-    perform mdm._wake_waiting(array[p_job_id], true);
+    perform mdm._wake_next(array[p_job_id]);
   end if;
 end
 $$;

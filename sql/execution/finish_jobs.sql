@@ -65,7 +65,7 @@ begin
   into v_done, v_limited
   from done d;
   if v_limited is not null then
-    perform mdm._wake_waiting(v_limited, true);
+    perform mdm._wake_next(v_limited);
   end if;
   return query
     select d.id

@@ -10,15 +10,14 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  c_lock_class constant int := 1835298147;  -- "mdmc": the advisory locks shared with claim_job
   v_locked boolean;
   v_ids bigint[];
 begin
   loop
-    v_locked := pg_try_advisory_xact_lock(c_lock_class, hashtext(p_worker_id));
+    v_locked := pg_try_advisory_xact_lock(mdm._worker_lock_class(), hashtext(p_worker_id));
     exit when v_locked is not false;  -- NULL if p_worker_id is NULL
     -- Any login can hold the lock, but only one that may claim is worth waiting for.
-    exit when mdm.lock_holders('mdm.claim_job', c_lock_class, hashtext(p_worker_id)) = '{}';
+    exit when mdm.lock_holders('mdm.claim_job', mdm._worker_lock_class(), hashtext(p_worker_id)) = '{}';
     perform pg_sleep(0.01);
   end loop;
   v_ids := array(

@@ -11,7 +11,6 @@ set search_path = pg_catalog, pg_temp
 as $$
 declare
   v_bound uuid[] := mdm.bound_tenants();
-  v_freed bigint[];
 begin
   if p_runner_id is null or p_stopped_lease_nos is null then
     perform mdm._raise('MJ005', 'p_runner_id and p_stopped_lease_nos must not be NULL', null,
@@ -31,14 +30,7 @@ begin
     perform mdm._add_holds(p_runner_id, p_stuck_job_ids);
   end if;
 
-  v_freed := mdm._drop_holds(p_runner_id, p_stopped_lease_nos);
-  if v_freed is not null then
-    perform mdm._wake_waiting(v_freed, true);
-    -- a deleted job no longer says what it held
-    if (select count(*) from mdm.aa_job j where j.id = any (v_freed)) < cardinality(v_freed) then
-      perform mdm._wake_jobs();
-    end if;
-  end if;
+  perform mdm._drop_holds(p_runner_id, p_stopped_lease_nos);
 
   return array(
     select h.lease_no

@@ -30,7 +30,7 @@ begin
         then 'pending_without_attempts_left' end,
       case when j.attempts > j.max_attempts and j.recoveries = 0
         then 'more_attempts_than_allowed' end,
-      case when j.available_at = 'infinity' and j.status = 'pending' and (j.due_at is null or j.limited_by is null)
+      case when j.available_at = mdm._parked() and j.status = 'pending' and (j.due_at is null or j.limited_by is null)
         then 'asleep_in_vain' end,
       -- A batch callback that waits must have a batch to wait for.
       case when j.status = 'pending' and j.available_at = mdm._callback_time()

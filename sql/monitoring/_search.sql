@@ -168,7 +168,7 @@ begin
         select j.id, j.priority, j.available_at
         from mdm.aa_job j
         where j.status = 'pending' and j.job_kind = k.job_kind
-          and j.available_at > statement_timestamp() and j.available_at < 'infinity'
+          and j.available_at > statement_timestamp() and j.available_at < mdm._parked()
           and (j.priority, j.available_at, j.id) > (v_priority, v_at, v_before_id)
         order by j.priority, j.available_at, j.id
         limit p_rows) d
@@ -248,7 +248,7 @@ begin
           and (not p_filter ? 'idempotency_key'
             or j.idempotency_key is not distinct from p_filter ->> 'idempotency_key')
           and (not p_filter ? 'delayed'
-            or (j.status = 'pending' and j.available_at > statement_timestamp() and j.available_at < 'infinity'))
+            or (j.status = 'pending' and j.available_at > statement_timestamp() and j.available_at < mdm._parked()))
           and (not p_filter ? 'lock_key' or j.lock_key is not distinct from p_filter ->> 'lock_key')
           and (not p_filter ? 'payload' or not exists (
             select

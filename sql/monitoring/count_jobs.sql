@@ -32,11 +32,11 @@ begin
           where j.due_at is not null
             and j.claimed_at is null
             and j.completed_at is null
-            and j.available_at = 'infinity'
+            and j.available_at = mdm._parked()
             and j.job_kind = p_job_kind
           limit p_limit) n);
     when 'later' then
-      v_count := (select count(*) from (select from mdm.aa_job j where j.status = 'pending' and j.job_kind = p_job_kind and j.available_at > v_now and j.available_at < 'infinity' limit p_limit) n);
+      v_count := (select count(*) from (select from mdm.aa_job j where j.status = 'pending' and j.job_kind = p_job_kind and j.available_at > v_now and j.available_at < mdm._parked() limit p_limit) n);
     when 'running' then
       v_count := (
         select count(*)

@@ -5,7 +5,7 @@ declare
 begin
   for v_function in
     select p.oid
-    from (values ('get_job', 'errors'), ('job_runners', 'stuck'), ('_first_lanes', 'o_lanes')) c (name, new_column)
+    from (values ('get_job', 'errors'), ('job_runners', 'stuck')) c (name, new_column)
     join pg_catalog.pg_proc p on p.pronamespace = 'mdm'::regnamespace and p.proname = c.name
     where c.new_column <> all (p.proargnames)
       and pg_get_userbyid(p.proowner) = current_user

@@ -16,3 +16,4 @@
 \ir ../migrations/0014_closed_batches.sql
 \ir ../migrations/0015_holds.sql
 \ir ../migrations/0016_isolation.sql
+\ir ../migrations/0017_sweep_pause.sql

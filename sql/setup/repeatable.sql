@@ -13,6 +13,7 @@
 \ir ../base/_special_values.sql
 \ir ../base/_errors.sql
 \ir ../base/cut_bytes.sql
+\ir ../base/_arrays.sql
 \ir ../base/_times.sql
 \ir ../base/_ownership.sql
 \ir ../base/force_row_security.sql
@@ -27,34 +28,13 @@
 \ir ../base/note_upkeep.sql
 
 -- [limits]
-\ir ../limits/_without.sql
-\ir ../limits/_limit_name.sql
-\ir ../limits/_lock_no.sql
-\ir ../limits/_lock_limits.sql
-\ir ../limits/_tenant_max_running.sql
-\ir ../limits/_limits_of.sql
-\ir ../limits/_limits_among.sql
-\ir ../limits/_add_holds.sql
-\ir ../limits/_drop_holds.sql
-\ir ../limits/_holds_of_key.sql
-\ir ../limits/_running_jobs.sql
-\ir ../limits/_jobs_of_key.sql
-\ir ../limits/_waiting_jobs.sql
-\ir ../limits/_count_running.sql
-\ir ../limits/_has_room.sql
-\ir ../limits/_tenant_slots.sql
-\ir ../limits/_next_of_key.sql
-\ir ../limits/_park_jobs.sql
-\ir ../limits/_unpark_jobs.sql
-\ir ../limits/_wake_waiting.sql
-\ir ../limits/_admit_by_key.sql
-\ir ../limits/_admit_by_tenant.sql
-\ir ../limits/_admit_jobs.sql
-\ir ../limits/_asleep_in_vain.sql
-\ir ../limits/_limit_violations.sql
-\ir ../limits/_explain_limits.sql
-\ir ../limits/_wake_jobs.sql
-\ir ../limits/_apply_limits.sql
+\ir ../limits/_names.sql
+\ir ../limits/_state.sql
+\ir ../limits/_holds.sql
+\ir ../limits/_parking.sql
+\ir ../limits/_admission.sql
+\ir ../limits/_sweep.sql
+\ir ../limits/_diagnostics.sql
 
 -- [enqueue]
 \ir ../enqueue/_idempotency.sql
@@ -66,14 +46,10 @@
 \ir ../enqueue/close_batches.sql
 
 -- [claim]
-\ir ../claim/_next_lanes.sql
-\ir ../claim/_first_lanes.sql
-\ir ../claim/_look.sql
-\ir ../claim/_lock_lane.sql
-\ir ../claim/_next_tenants.sql
-\ir ../claim/_lock_in_turn.sql
-\ir ../claim/_cut_before_alone.sql
-\ir ../claim/_pick_jobs.sql
+\ir ../claim/_worker_lock.sql
+\ir ../claim/_lanes.sql
+\ir ../claim/_locking.sql
+\ir ../claim/_batch.sql
 \ir ../claim/claim_job.sql
 
 -- [execution]

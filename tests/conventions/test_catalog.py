@@ -99,7 +99,8 @@ RULES: dict[str, LiteralString] = {
         from pg_proc f
         where f.pronamespace = 'mdm'::regnamespace and f.prosrc ~ '_all_jobs'
           and f.proname not in (
-            'enqueue_job', '_lock_lane', 'claim_job', 'finish_job', 'finish_jobs', '_running_jobs')
+            'enqueue_job', '_lock_oldest', 'claim_job', 'finish_job', 'finish_jobs', '_running_jobs',
+            '_limits_to_check')
         union all
         select a.grantee::regrole::text
         from pg_class c

@@ -17,12 +17,13 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from factories.jobs import claim, enqueue
-from planner.life import KIND, PKEY, whole_life
+from planner.life import KIND, PKEY, WAITING, whole_life
 from planner.loads import LOADS, fill, isolate_tenants, make_statistics
 from planner.plans import Connection, Open, watching
 
 ROWS = 50_000
 FEW = 100  # rows that a step may throw away: other jobs that run, never those that fill the table
+SWEEP = {WAITING}  # any claim may sweep
 PLANNED_ANEW = {"get_job", "get_django_task", "v_job_dlq", "v_job_running", "v_job_stale"}  # at each call
 NOT_RUN: LiteralString = """
     select p.proname::text
@@ -43,7 +44,7 @@ ELSEWHERE = {
     *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs"),
     *("job_tenants", "show_job", "stop_jobs"),
     *("_jobs_of_key", "_waiting_jobs"),  # inlined, so their calls are not counted
-    *("_cut_before_alone", "lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
+    *("_trim_at_isolated_job", "lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
 STATISTICS = ("never", "when-empty", "of-one-tenant", "true")
 
@@ -61,7 +62,8 @@ def departures(conn: Connection, sessions: Mapping[str, Connection] | None = Non
                 act(session)
             used = {index.removeprefix("bitmap ") for index in watch.indexes}
             # whatever is found is also written, by its primary key
-            if not wanted <= used <= wanted | {PKEY} or watch.removed > FEW or watch.jit:
+            allowed = wanted | {PKEY} | (SWEEP if name.startswith("claim") else set())
+            if not wanted <= used <= allowed or watch.removed > FEW or watch.jit:
                 found[name] = f"used {sorted(used)}, not {sorted(wanted)}; {watch.removed} thrown away; jit {watch.jit}"
     return found
 
@@ -116,15 +118,17 @@ def test_plans_do_not_depend_on_the_settings_of_the_session(make_database: Calla
     assert departures(conn) == {}
 
 
-def test_a_claim_of_one_job_with_a_floor_runs_five_statements(make_database: Callable[[], Open]) -> None:
-    """The call itself, tenants, floor, lock, update; empty-handed without the last."""
+def test_a_claim_of_one_job_with_a_floor_runs_six_statements(make_database: Callable[[], Open]) -> None:
+    """The call itself, the check of p_limit, tenants, floor, lock, update; empty-handed without the last."""
     conn = make_database()()
     floor = Jsonb({KIND: {"100": (datetime.now(UTC) - timedelta(minutes=1)).isoformat()}})
+    claim(conn, KIND, floor=floor)  # planning evaluates the named constants
     enqueue(conn, KIND)
-    for statements in (5, 4):
+    for statements in (6, 5):
+        conn.execute("select mdm._set_sweep_timer(clock_timestamp() + '9.9 s', false)")
         with watching(conn) as watch:
             claim(conn, KIND, floor=floor)
-        assert len(watch.plans) == statements
+        assert len(watch.plans) == statements, [plan["Query Text"][:80] for plan in watch.plans]
 
 
 def test_functions_that_disable_a_path_disable_jit(conn: Connection) -> None:

@@ -1,4 +1,4 @@
-"""Lock keys and limits between sessions: never more than allowed, never out of order, nobody left asleep."""
+"""Lock keys and limits between sessions: never more than allowed, never out of order, and no job left parked."""
 
 from __future__ import annotations
 
@@ -27,14 +27,13 @@ from factories.jobs import (
     recover,
     release,
     rows,
-    status,
     statuses,
     value,
     violations,
 )
-from factories.limits import ENDS, asleep
+from factories.limits import ENDS, parked
 from runnerkit import eventually
-from sessions import Connection, background, result, sqlstate, wait_until_blocked
+from sessions import Connection, background, result
 
 Session = Callable[..., Connection]
 OTHER = "index_sync"
@@ -50,9 +49,6 @@ LOOK: LiteralString = """
       select 'kind', count(*) from mdm.aa_job where status = 'running' and job_kind = 'index_sync'
       union all
       select 'tenant', count(*) from mdm.aa_job where status = 'running' and job_kind = 'reindex' group by tenant_id) r
-"""
-ALL_PARKED: LiteralString = """
-    select bool_and(status = 'pending' and available_at = 'infinity') from mdm.aa_job where completed_at is null
 """
 
 
@@ -102,19 +98,16 @@ def test_limits_always_hold_and_every_job_runs(conn: Connection, session: Sessio
         enqueue(conn, kind, tenant_id=tenants[n % 3], lock_key=f"k{n % 7}" if n % 5 else None, priority=n % 2)
     over = Event()
     workers = [background(work, session(), over, seed) for seed in range(CLAIMERS)]
-    looks, most, rescues = 0, [0, 0, 0], 0
+    looks, most = 0, [0, 0, 0]
 
     def all_ended() -> bool:
-        nonlocal looks, most, rescues
+        nonlocal looks, most
         for _ in range(50):
             [found] = conn.execute(LOOK).fetchall()
             most = [max(a, b or 0) for a, b in zip(most, found, strict=True)]
             looks += 1
         assert not any(worker.done() for worker in workers), [worker.exception() for worker in workers]
         recover(conn)  # a recovery passes over what somebody else holds at that moment
-        if value(conn, ALL_PARKED):
-            rescues += 1
-            conn.execute("select mdm._wake_jobs()")
         return not {"pending", "running"} & set(statuses(conn))
 
     try:
@@ -123,7 +116,6 @@ def test_limits_always_hold_and_every_job_runs(conn: Connection, session: Sessio
         over.set()
     for worker in workers:
         result(worker)
-    assert rescues <= 2, "only a rare coincidence may leave a job to maintenance"
     assert most[0] == 1
     assert most[1] <= 3
     assert most[2] <= 2
@@ -181,9 +173,9 @@ def test_two_claims_of_one_lock_key_take_one_job(conn: Connection, session: Sess
     with one.transaction():
         assert ids(claim(one)) == [first]
         assert ids(claim(two, limit=10)) == [other], "what somebody claims at this moment is left for later"
-        assert asleep(conn) == []
+        assert parked(conn) == []
     assert claim(two) == []
-    assert asleep(conn) == [second]
+    assert parked(conn) == [second]
 
 
 def test_claim_does_not_overtake_a_job_of_its_lock_key_that_somebody_holds(conn: Connection, session: Session) -> None:
@@ -198,33 +190,31 @@ def test_claim_does_not_overtake_a_job_of_its_lock_key_that_somebody_holds(conn:
     assert ids(claim(claimer, limit=10)) == [second]
 
 
-@pytest.mark.parametrize("how", [how for how in ENDS if how != "recover_stale_jobs"])
-def test_completion_waits_for_a_claim_that_parks_the_next_job(conn: Connection, session: Session, how: str) -> None:
-    """It would not see that job, and nobody would wake it."""
+@pytest.mark.parametrize("how", ENDS)
+def test_end_does_not_wait_for_a_claim_that_parks_the_next_job(conn, session, how):
     _, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
     running = claim_one(conn)
-    claimer, ender = session(), session()
+    claimer, ender = session(), session(patient=False)
     with claimer.transaction():
         assert claim(claimer) == []
-        end = background(ENDS[how], ender, running)
-        wait_until_blocked(conn, ender, end)
-    result(end)
-    assert asleep(conn) == []
+        ENDS[how](ender, running)
+    assert parked(conn) == [second]
     assert ids(claim(conn)) == [second]
 
 
-def test_completion_that_cannot_wait_is_retried(conn: Connection, session: Session) -> None:
-    """The runner gives up after a moment (lock_timeout) and tells the end once more: nothing is half done."""
-    enqueue_many(conn, KIND, 3)
-    make_kind(conn, KIND, max_running_per_tenant=1)
-    running = claim_one(conn)
-    claimer, hasty = session(), session(patient=False)
-    with claimer.transaction():
-        assert claim(claimer) == []
-        assert sqlstate(background(finish, hasty, running)) == "55P03"
-    assert status(conn, running["id"]) == "running"
-    finish(hasty, running)
-    assert len(claim(conn, limit=5)) == 1
+@pytest.mark.parametrize("setting", ["max_running", "max_running_per_tenant"])
+@pytest.mark.parametrize("how", ENDS)
+def test_open_transaction_that_ended_a_job_keeps_only_that_slot(conn, session, how, setting):
+    make_kind(conn, KIND, **{setting: 10})
+    enqueue_many(conn, KIND, 2)
+    first, second = claim(conn, limit=2)
+    application, worker = session(), session(patient=False)
+    with application.transaction():
+        ENDS[how](application, first)
+        finish(worker, second)
+        enqueue_many(conn, KIND, 20)
+        assert len(claim(worker, limit=20)) == 9
+    assert len(claim(worker, limit=20)) == 1
 
 
 def test_killed_claim_leaves_no_job_parked(conn: Connection, session: Session) -> None:
@@ -233,9 +223,9 @@ def test_killed_claim_leaves_no_job_parked(conn: Connection, session: Session) -
     assert ids(claim(claimer)) == [first]
     assert claim(claimer) == []
     conn.execute("select pg_terminate_backend(%s, 60000)", (claimer.info.backend_pid,))
-    assert asleep(conn) == []
+    assert parked(conn) == []
     assert ids(claim(conn, limit=10)) == [first]
-    assert asleep(conn) == [second]
+    assert parked(conn) == [second]
 
 
 @pytest.mark.parametrize("level", [IsolationLevel.REPEATABLE_READ, IsolationLevel.SERIALIZABLE])
@@ -253,7 +243,7 @@ def test_transaction_with_an_older_snapshot_takes_nothing_that_is_limited(
     assert violations(conn) == {}
 
 
-def test_end_in_repeatable_read_leaves_the_next_to_the_cleanup(conn: Connection, session: Session) -> None:
+def test_end_in_repeatable_read_leaves_the_next_to_a_claim(conn: Connection, session: Session) -> None:
     _, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
     running = claim_one(conn)
     handler = session(autocommit=False)
@@ -262,12 +252,11 @@ def test_end_in_repeatable_read_leaves_the_next_to_the_cleanup(conn: Connection,
     assert claim(conn) == []
     finish(handler, running)
     handler.commit()
-    assert asleep(conn) == [second]
-    conn.execute("call mdm.cleanup_jobs()")
+    assert parked(conn) == [second]
     assert ids(claim(conn)) == [second]
 
 
-def test_cancellation_of_a_waiting_job_blocks_no_end_and_leaves_the_next_to_the_cleanup(conn, session):
+def test_cancellation_of_a_waiting_job_blocks_no_end_and_leaves_the_next_to_a_claim(conn, session):
     _, second, third = (enqueue(conn, lock_key="a") for _ in range(3))
     running = claim_one(conn)
     assert claim(conn, limit=10) == []
@@ -275,12 +264,11 @@ def test_cancellation_of_a_waiting_job_blocks_no_end_and_leaves_the_next_to_the_
     with operator.transaction():
         call(operator, "stop_job", job_id=second)
         finish(worker, running)
-    assert asleep(conn) == [third]
-    conn.execute("call mdm.cleanup_jobs()")
+    assert parked(conn) == [third]
     assert ids(claim(conn)) == [third]
 
 
-def test_end_skips_a_locked_next_job_and_leaves_it_to_the_cleanup(conn, session):
+def test_end_skips_a_locked_next_job_and_leaves_it_to_a_claim(conn, session):
     _, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
     running = claim_one(conn)
     assert claim(conn) == []
@@ -288,8 +276,7 @@ def test_end_skips_a_locked_next_job_and_leaves_it_to_the_cleanup(conn, session)
     with holder.transaction():
         holder.execute("select from mdm.aa_job where id = %s for update", (second,))
         finish(worker, running)
-    assert asleep(conn) == [second]
-    conn.execute("call mdm.cleanup_jobs()")
+    assert parked(conn) == [second]
     assert ids(claim(conn)) == [second]
 
 

@@ -145,7 +145,7 @@ class Fetcher(Service):
             # A job or hold that ends during the claim may make a job due.
             was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds)
             began = monotonic()
-            rows = self._claim(size, began)
+            rows = self._claim(size, began, may_be_last=was_idle and self._config.mode in (Mode.DRAIN, Mode.ONCE))
             ended = monotonic()
             throttled = self._dispatch(rows)
         self._floor.claimed(rows, began, ended)
@@ -168,7 +168,7 @@ class Fetcher(Service):
             return 0
         return int(min(self._prefetch.claim_size(free=self._workers.free, held=self._leases.count), self._jobs_left))
 
-    def _claim(self, size: int, now: float) -> Sequence[ClaimedRow]:
+    def _claim(self, size: int, now: float, *, may_be_last: bool) -> Sequence[ClaimedRow]:
         claim = claim_job(
             worker_id=self._config.runner_id,
             kinds=self._config.kinds,
@@ -176,6 +176,7 @@ class Fetcher(Service):
             limit=size,
             floor=self._floor.next(now),
             durable=not self._outages.trusted,
+            force_sweep=may_be_last,
         )
         try:
             return self.session.run(claim)
@@ -224,7 +225,7 @@ class Fetcher(Service):
         became_due = self._run_schedules()  # the last job of a batch may just have ended
         if became_due:
             return False
-        if config.mode is Mode.DRAIN:  # a claim gives up after setting aside a few thousand blocked jobs
+        if config.mode is Mode.DRAIN:  # a claim gives up after parking a few thousand jobs
             before = self._blocked_jobs
             self._blocked_jobs = self.session.run(count_waiting(kinds=config.kinds))
             return self._blocked_jobs <= before

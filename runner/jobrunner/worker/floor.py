@@ -1,14 +1,14 @@
-"""From where a claim has to look.
+"""The floor: where in each lane a claim starts to read.
 
-Dead index entries gather at the low end of available_at and cannot be cleaned while somebody holds a snapshot. So a
-claim looks only at the lanes (kind, priority) in which this process has claimed, from the available_at on up to which
-it has, less a margin; and now and then it looks at everything. Pure: the clock is an argument.
+Claimed jobs leave dead index entries at the start of their lane (a kind at one priority), which cannot be removed while
+another session holds a snapshot. So most claims read only the lanes in which this process has claimed, from a little
+before its last job. That hides new priorities and late commits, so about once a second a claim reads everything.
 """
 
 from __future__ import annotations
 
 import json
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from math import inf
@@ -16,27 +16,30 @@ from typing import Final
 
 from jobrunner.job import ClaimedRow
 
-MARGIN_SECONDS: Final = 0.05  # what commits a little late
-WIDE_MARGIN_SECONDS: Final = 10.0  # what commits late, and clocks that step
+MARGIN_SECONDS: Final = 0.05  # for enqueues that commit a little late
+WIDE_MARGIN_SECONDS: Final = 10.0  # for late commits and clock steps, while exact scans are rare
 WIDE_EVERY_SECONDS: Final = 1.0
 EXACT_EVERY_SECONDS: Final = 1.0
-EXACT_SHARE: Final = 50.0  # an exact scan may take one part in fifty of the time
-FORGET_SECONDS: Final = 60.0  # a lane that gave nothing for so long costs its probe no more
+EXACT_PAUSE_FACTOR: Final = 5.0  # slow exact scans take at most a sixth of the time
+EXACT_SAMPLES: Final = 3  # the fastest of these counts: a scan may have been slow only because it waited for a lock
+FORGET_SECONDS: Final = 60.0  # a lane without a job for this long is no longer probed
 MAX_LANES: Final = 32  # per kind; with more priorities, probing each costs more than an exact scan
 EPOCH_MAX: Final = 253402300799.0  # the end of year 9999
 
 
 class Floor:
-    """Up to where one claimer has claimed, in seconds since 1970. It calls `next` and `claimed` in turn."""
+    """How far one fetcher has claimed in each lane, in seconds since 1970. It calls `next` and `claimed` in turn."""
 
     def __init__(self, *, exact_only: bool = False) -> None:
-        self._exact_only = exact_only  # a drain always sees the truth
+        self._exact_only = exact_only  # a drain must not miss a job
         self._lanes: dict[tuple[str, int], float] = {}
-        self._used: dict[tuple[str, int], float] = {}  # when a lane last gave something
+        self._used: dict[tuple[str, int], float] = {}  # when each lane last had a job
         self._lane_counts = Counter[str]()
         self._narrow = "{}"  # encoded in advance, so that a new job does not wait for it
         self._exact = True
-        self._exact_at = self._wide_at = 0.0
+        self._exact_seconds = deque([0.0], maxlen=EXACT_SAMPLES)
+        self._exact_at = 0.0
+        self._wide_at = 0.0
 
     def next(self, now_seconds: float) -> str | None:
         """Return the floor, as JSON, for a claim that starts at this monotonic time, or None for an exact scan."""
@@ -49,7 +52,7 @@ class Floor:
         return self._encode(WIDE_MARGIN_SECONDS)
 
     def claimed(self, rows: Sequence[ClaimedRow], began: float, ended: float) -> None:
-        """Learn from the claim: raise the floor of a lane to what it gave; what lay below the floor pulls it down."""
+        """Raise the floor of each lane to its last claimed job. A job from below the floor lowers it instead."""
         lows: dict[tuple[str, int], float] = {}
         highs: dict[tuple[str, int], float] = {}
         for row in rows:
@@ -66,7 +69,8 @@ class Floor:
             self._lanes[lane] = lows[lane] if lows[lane] < self._lanes.get(lane, -inf) else high
             self._used[lane] = ended
         if self._exact and not discovering:
-            self._exact_at = ended + max(EXACT_EVERY_SECONDS, EXACT_SHARE * (ended - began))
+            self._exact_seconds.append(ended - began)
+            self._exact_at = ended + max(EXACT_EVERY_SECONDS, EXACT_PAUSE_FACTOR * min(self._exact_seconds))
             for lane in [lane for lane, used in self._used.items() if ended - used > FORGET_SECONDS]:
                 del self._used[lane], self._lanes[lane]
                 self._lane_counts[lane[0]] -= 1

@@ -54,12 +54,26 @@ def test_floor_scan_exactly_again_after_a_second_of_the_clock() -> None:
     assert floors.next(1.001) is None
 
 
-def test_floor_slow_exact_scan_waits_fifty_times_its_duration() -> None:
+def scan_exactly(floors, began, seconds):
+    assert floors.next(began) is None
+    floors.claimed([row(T0)], began, began + seconds)
+
+
+def test_slow_claim_does_not_delay_the_next_exact_scan():
     floors = Floor()
-    floors.next(0.0)
-    floors.claimed([row(T0)], 0.0, 0.1)
-    assert floors.next(5.0) is not None
-    assert floors.next(5.11) is None
+    scan_exactly(floors, 0.0, 3.5)
+    scan_exactly(floors, 4.51, 60.0)
+    assert floors.next(65.5) is not None
+    assert floors.next(65.52) is None
+
+
+def test_exact_scans_that_stay_slow_take_a_sixth_of_the_time():
+    floors = Floor()
+    for began in (0.0, 10.0, 20.0):
+        scan_exactly(floors, began, 0.5)
+    assert floors.next(22.99) is not None
+    scan_exactly(floors, 23.01, 0.01)
+    assert floors.next(24.03) is None
 
 
 def test_floor_row_below_the_floor_pulls_it_down() -> None:

@@ -94,8 +94,11 @@ def test_key_of_a_handler_that_never_stops_is_held_until_the_runner_is_gone(
         served.end()
     assert isinstance(served.error, error)
     assert (status(conn, first), job(conn, first)["attempts"]) == (state, attempts)
+    # The runner has signed off, and stays registered for the second that its process gets to exit.
+    assert conn.execute("update mdm.aa_job_runner set expires_at = 'infinity' where kinds = '{}'").rowcount == 1
     assert claim(conn, KIND) == [], "the process is only about to exit"
     held.out.set()
+    conn.execute("update mdm.aa_job_runner set expires_at = now()")
     make_kind(conn, KIND, handler_timeout=None)
     drain(dsn, {KIND: held})
     assert status(conn, second) == "done"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 
+import psycopg
 import pytest
 
 from factories.jobs import Connection, enqueue, make_kind, statuses, violations
@@ -57,3 +58,28 @@ def test_two_runners_share_a_limit(conn: Connection, dsn: str) -> None:
         eventually(lambda: statuses(conn) == {"done": 60})
     assert handlers.most["all"] <= 3
     assert violations(conn) == {}
+
+
+def finish_in_repeatable_read(job, ctx):
+    """Completes its job without waking the next of its lock key."""
+    with psycopg.connect(job.payload["dsn"]) as own:
+        own.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        own.execute("lock table mdm.aa_job in share row exclusive mode")  # no heartbeat may outdate the snapshot
+        ctx.finish(own)
+
+
+def test_serving_runner_starts_the_jobs_that_no_completion_wakes(conn, dsn):
+    make_kind(conn, KIND)
+    for _ in range(3):
+        enqueue(conn, KIND, {"dsn": dsn}, lock_key="a")
+    with serving(dsn, {KIND: finish_in_repeatable_read}, concurrency=2):
+        eventually(lambda: statuses(conn) == {"done": 3})
+
+
+def test_drain_sweeps_before_it_exits_even_while_sweeps_pause(conn, dsn):
+    make_kind(conn, KIND)
+    for _ in range(3):
+        enqueue(conn, KIND, {"dsn": dsn}, lock_key="a")
+    conn.execute("insert into mdm.aa_job_sweep values (clock_timestamp() + '10 s')")
+    drain(dsn, {KIND: finish_in_repeatable_read}, concurrency=2)
+    assert statuses(conn) == {"done": 3}

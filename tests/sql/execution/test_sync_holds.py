@@ -5,9 +5,11 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from factories.jobs import Connection, Row, call, claim, claim_one, enqueue, make_kind, release, violations
+from factories.jobs import Connection, Row, call, claim, claim_one, enqueue, make_kind, release, value, violations
+from runnerkit import eventually
 
 KIND = "held"
+IS_LIVE = "select expires_at > now() from mdm.aa_job_runner where runner_id = 'w1'"
 
 
 def sync(conn: Connection, *stopped: Row, runner: str = "w1", stuck: tuple[int, ...] = ()) -> list[int]:
@@ -41,11 +43,11 @@ def test_cancelled_job_blocks_the_next_until_its_work_has_stopped(conn: Connecti
         assert sync(conn, running) == []
     elif end == "signed off":
         call(conn, "announce_runner", runner_id="w1", kinds=[])
-        sync(conn, runner="another")
+        assert value(conn, "select kinds from mdm.aa_job_runner where runner_id = 'w1'") == []
+        eventually(lambda: not value(conn, IS_LIVE), seconds=30)
     else:
         conn.execute("update mdm.aa_job_runner set expires_at = now()")
-        conn.execute("call mdm.cleanup_jobs()")
-    assert len(claim(conn, KIND)) == 1
+    assert len(claim(conn, KIND, worker_id="w2")) == 1
 
 
 def test_worker_that_never_syncs_gets_no_hold(conn: Connection, running: Row) -> None:

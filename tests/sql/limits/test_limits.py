@@ -26,7 +26,7 @@ from factories.jobs import (
     value,
     violations,
 )
-from factories.limits import ENDS, asleep
+from factories.limits import COMPLETIONS, ENDS, parked
 
 OTHER = "index_sync"
 
@@ -38,7 +38,7 @@ def test_max_running_of_a_kind(conn: Connection) -> None:
     claimed = claim(conn, limit=10)
     assert len(claimed) == 2
     assert ids(claim(conn, KIND, OTHER, limit=10)) == [other]
-    assert asleep(conn) == [], "claims leave the kind out: nothing is written for those that wait"
+    assert parked(conn) == [], "claims leave the kind out: nothing is written for those that wait"
     finish(conn, claimed[0])
     assert len(claim(conn, limit=10)) == 1
     assert violations(conn) == {}
@@ -52,7 +52,7 @@ def test_max_running_per_tenant(conn: Connection) -> None:
             enqueue(conn, tenant_id=tenant)
     claimed = claim(conn, limit=100)
     assert Counter(row["tenant_id"] for row in claimed) == dict.fromkeys(tenants, 2)
-    assert len(asleep(conn)) == 6
+    assert len(parked(conn)) == 6
     assert claim(conn, limit=100) == []
     for row in claimed[:2]:
         finish(conn, row)
@@ -73,7 +73,7 @@ def test_end_of_a_run_lets_the_next_begin(
     listener.execute("listen mdm_jobs")
     call(conn, "announce_runner", runner_id="r", kinds=[KIND])
     ENDS[how](conn, claimed[0])
-    assert KIND in heard(conn, listener) or how == "recover_stale_jobs"
+    assert KIND in heard(conn, listener) or how not in COMPLETIONS
     assert len(claim(conn, limit=10)) == 1
     assert violations(conn) == {}
 
@@ -210,8 +210,9 @@ def test_cleanup_repairs_missed_wakeups(conn: Connection) -> None:
     conn.execute("update mdm.aa_job set status = 'done', completed_at = now() where status = 'running'")
     conn.execute("insert into mdm.aa_audit_log (action, object_type, object_id)"
                  " select 'job_done', 'job', id::text from mdm.aa_job where status = 'done'")  # fmt: skip
-    assert violations(conn) == {"asleep_in_vain": 2}
+    assert len(parked(conn)) == 2
     conn.execute("call mdm.cleanup_jobs()")
+    assert parked(conn) == []
     assert violations(conn) == {}
     assert len(claim(conn, KIND, OTHER, limit=10)) == 2
 
@@ -223,3 +224,27 @@ def test_failed_job_frees_its_slot_until_it_is_due_again(conn: Connection) -> No
     assert ids(claim(conn, limit=10)) == [second]
     conn.execute("update mdm.aa_job set available_at = clock_timestamp() where id = %s", (first,))
     assert claim(conn, limit=10) == []
+
+
+@pytest.mark.parametrize("setting", ["max_running", "max_running_per_tenant"])
+def test_urgent_job_takes_the_next_free_slot_whatever_the_floor(conn, setting):
+    make_kind(conn, KIND, **{setting: 1})
+    enqueue_many(conn, KIND, 5)
+    running = claim_one(conn)
+    floor = Jsonb({KIND: {str(running["priority"]): running["available_at"].isoformat()}})
+    assert claim(conn, floor=floor) == []
+    urgent = enqueue(conn, priority=1)
+    finish(conn, running)
+    assert ids(claim(conn, floor=floor)) == [urgent]
+
+
+def test_cancelled_job_holds_a_limit_that_was_set_after_its_claim(conn):
+    call(conn, "announce_runner", runner_id="w1", kinds=[KIND])
+    conn.execute("select mdm.sync_holds('w1', '{}')")
+    _, second = enqueue(conn), enqueue(conn)
+    running = claim_one(conn)
+    make_kind(conn, KIND, max_running=1)
+    call(conn, "cancel_job", job_id=running["id"])
+    assert claim(conn) == []
+    conn.execute("select mdm.sync_holds('w1', array[%s::bigint])", (running["lease_no"],))
+    assert ids(claim(conn)) == [second]

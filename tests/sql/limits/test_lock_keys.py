@@ -29,7 +29,7 @@ from factories.jobs import (
     value,
     violations,
 )
-from factories.limits import ENDS, asleep
+from factories.limits import COMPLETIONS, ENDS, parked
 
 OTHER = "index_sync"
 
@@ -55,7 +55,7 @@ def test_jobs_of_one_lock_key_run_one_after_the_other(conn: Connection) -> None:
     free = enqueue(conn)
     claimed = claim(conn, limit=10)
     assert ids(claimed) == [first, other, free]
-    assert asleep(conn) == [second, third]
+    assert parked(conn) == [second, third]
     assert claim(conn, limit=10) == []
     finish(conn, claimed[0])
     assert ids(claim(conn, limit=10)) == [second]
@@ -123,14 +123,16 @@ def test_end_of_a_run_wakes_the_next(conn: Connection, connect: Callable[..., Co
     keyed(conn, "a", "a", "a")
     claimed = claim_one(conn)
     assert claim(conn, limit=10) == []
-    second, third = asleep(conn)
+    second, third = parked(conn)
     listener = connect()
     listener.execute("listen mdm_jobs")
     call(conn, "announce_runner", runner_id="r", kinds=[KIND])
     ENDS[how](conn, claimed)
-    assert KIND in heard(conn, listener)
-    assert asleep(conn) == [third]
+    if how in COMPLETIONS:
+        assert KIND in heard(conn, listener)
+        assert parked(conn) == [third]
     assert ids(claim(conn, limit=10)) == [second]
+    assert parked(conn) == [third]
     assert violations(conn) == {}
 
 
@@ -148,7 +150,7 @@ def test_lock_key_is_free_between_the_attempts_of_a_job(conn: Connection) -> Non
     assert ids(claim(conn, limit=10)) == [second]
     conn.execute("update mdm.aa_job set available_at = clock_timestamp() where id = %s", (first,))
     assert claim(conn, limit=10) == []
-    assert asleep(conn) == [first]
+    assert parked(conn) == [first]
 
 
 def test_scheduled_job_does_not_hold_up_others_of_its_lock_key(conn: Connection) -> None:
@@ -219,10 +221,10 @@ def test_update_to_another_lock_key_lets_the_next_of_the_old_one_run(conn: Conne
     claimed = claim_one(conn)
     assert claim(conn, limit=10) == []
     finish(conn, claimed)
-    assert asleep(conn) == [third]
+    assert parked(conn) == [third]
     enqueue(conn, idempotency_key="k", on_conflict="update", lock_key="b")
     assert violations(conn) == {}
-    assert ids(claim(conn, limit=10)) == [second, third]
+    assert sorted(ids(claim(conn, limit=10) + claim(conn, limit=10))) == [second, third]
 
 
 def test_replayed_job_waits_for_its_lock_key(conn: Connection) -> None:
@@ -241,7 +243,7 @@ def test_enqueue_jobs_takes_lock_keys(conn: Connection) -> None:
     jobs.append({"job_kind": KIND, "lock_key": "a", "idempotency_key": "k"})
     made = [row["job_id"] for row in call(conn, "enqueue_jobs", jobs=Jsonb(jobs))]
     assert ids(claim(conn, limit=10)) == made[:2]
-    assert asleep(conn) == made[2:]
+    assert parked(conn) == made[2:]
 
 
 @pytest.mark.parametrize("key", ["", "x" * 256])
@@ -261,7 +263,7 @@ def test_claim_gets_past_ten_thousand_jobs_of_one_lock_key(conn: Connection) -> 
     for _ in range(4):
         found = found or claim(conn)
     assert ids(found) == [behind]
-    assert len(asleep(conn)) == 9_999
+    assert len(parked(conn)) == 9_999
     finish(conn, claimed)
     assert ids(claim(conn, limit=10)) == [claimed["id"] + 1]
 
@@ -304,7 +306,6 @@ def test_job_waits_for_an_earlier_one_that_another_runner_serves(conn: Connectio
     else:
         call(conn, "announce_runner", runner_id="r", kinds=[])
         assert violations(conn) == {}
-        call(conn, "cleanup_step")
     assert ids(claim(conn, OTHER)) == [second]
 
 

@@ -1,4 +1,4 @@
-"""Jobs with lock keys and limits: who is put aside, and every way in which a run can end."""
+"""Jobs with lock keys and limits: which are parked, and every way in which an attempt can end."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any
 from factories.jobs import Connection, Row, age, call, fail, finish, recover, release, rows
 
 
-def asleep(conn: Connection) -> list[int]:
-    """Return the ids of the jobs that are put aside."""
+def parked(conn: Connection) -> list[int]:
+    """Return the ids of the jobs that are parked."""
     found = rows(conn, "select id from mdm.aa_job where status = 'pending' and available_at = 'infinity' order by id")
     return [row["id"] for row in found]
 
@@ -64,3 +64,5 @@ ENDS: dict[str, Callable[[Connection, Row], Any]] = {
     "stop_job": stop,
     "recover_stale_jobs": crash,
 }
+# These wake the next job themselves. After the others, the next claim does.
+COMPLETIONS = [how for how in ENDS if how not in ("stop_job", "recover_stale_jobs")]

@@ -50,6 +50,10 @@ GENERATIONS: LiteralString = """
     from generate_series(0, 1) g
 """
 
+WOKEN: LiteralString = """
+    select id from mdm.aa_job where lock_key = 'a' and status = 'pending' and available_at < 'infinity'
+"""
+
 Step = tuple[str, set[str], Callable[[Connection], Any]]
 
 
@@ -162,7 +166,7 @@ def windows(conn: Connection) -> Iterator[Step]:
     for what in ("emails", "imports", "scans"):
         yield f"settle_{what}", {DEAD}, lambda by, what=what: call(by, f"settle_{what}")
     yield "replay_jobs, dry run", {DEAD, KEY}, lambda by: call(by, "replay_jobs", filter={"all": True})
-    yield "watch_invariants", {DONE, DEAD, PKEY, LOCK_KEY, WAITING}, lambda by: call(by, "watch_invariants")
+    yield "watch_invariants", {DONE, DEAD, PKEY, LOCK_KEY}, lambda by: call(by, "watch_invariants")
     yield "discard_jobs", {DEAD, PKEY}, lambda by: call(by, "discard_jobs", filter={"all": True}, dry_run=False)
 
 
@@ -180,8 +184,9 @@ def limited(conn: Connection) -> Iterator[Step]:
     yield "claim, lock key", {CLAIM, PKEY, LOCK_KEY}, take
     yield "claim, lock key taken", {CLAIM, PKEY, LOCK_KEY}, lambda by: claim(by, TWIN, limit=5)
     yield "finish_job, lock key", {CLAIM, PKEY, LOCK_KEY, WAITING}, lambda by: finish(by, held.pop())
-    for _ in range(2):
-        finish(conn, claim_one(conn, TWIN))
+    call(conn, "cancel_job", job_id=ids(rows(conn, WOKEN))[0])
+    yield "claim, sweep", {CLAIM, PKEY, LOCK_KEY, WAITING}, take
+    finish(conn, held.pop())
     make_kind(conn, TWIN, max_running_per_tenant=1)
     for _ in range(3):
         enqueue(conn, TWIN)

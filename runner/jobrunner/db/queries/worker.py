@@ -35,6 +35,8 @@ CLAIMED: Final = """j.id, j.lease_no, j.job_kind, j.tenant_id::text, j.priority,
 WITHOUT_WAIT: Final = """set_config('synchronous_commit', case
     when current_setting('synchronous_standby_names') = '' then 'off'
     else current_setting('synchronous_commit') end, true) s,"""
+# An empty claim then checks the parked jobs even if that is slow.
+FORCE_SWEEP: Final = "set_config('mdm.sweep', 'always', true) f,"
 # Only a running job can save steps, so the calls that end jobs take their arguments from this subquery.
 SAVED: Final = """(
     select %(job_ids)s::bigint[] as ids, count(*) as jobs
@@ -50,15 +52,18 @@ def claim_job(
     limit: int,
     floor: str | None,
     durable: bool = True,
+    force_sweep: bool = False,
 ) -> Call[list[ClaimedRow]]:
     """Claim up to `limit` jobs, in order (S4.1). `floor` is JSON text.
 
     Not `durable`: its commit does not wait for the disk. A server that crashes in the next half second forgets the
     claim then, as though it had not been made; whatever is committed later by the job waits, and makes it last too.
+    `force_sweep` is for a caller that stops at an empty claim.
     """
+    settings = ("" if durable else WITHOUT_WAIT) + (FORCE_SWEEP if force_sweep else "")
     return Call(
         f"""select {CLAIMED}
-            from {"" if durable else WITHOUT_WAIT} mdm.claim_job(p_worker_id => %(worker_id)s, p_kinds => %(kinds)s,
+            from {settings} mdm.claim_job(p_worker_id => %(worker_id)s, p_kinds => %(kinds)s,
               p_tenant_ids => %(tenant_ids)s, p_limit => %(limit)s, p_floor => %(floor)s) j""",
         lambda rows: [tuple.__new__(ClaimedRow, row) for row in rows],
         {

@@ -1,0 +1,61 @@
+-- A hold keeps a job's lock key and limits beyond its lease, while the handler of a cancelled job is still running.
+-- Writes aa_job_hold.
+
+-- A worker that does not call sync_holds would never end a hold, so its jobs get none.
+create or replace function mdm._add_holds(p_runner_id text, p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  insert into mdm.aa_job_hold (lease_no, job_id, job_kind, tenant_id, lock_key, runner_id)
+  select j.lease_no, j.id, j.job_kind, j.tenant_id, j.lock_key, j.claimed_by
+  from mdm.aa_job j
+  where j.id = any (p_job_ids)
+    and j.claimed_by = p_runner_id
+    and j.completed_at is null
+    and (j.lock_key is not null
+      or j.limited_by is not null
+      -- The limit may have been set after the claim.
+      or (select k.limited from mdm.aa_job_kind k where k.job_kind = j.job_kind))
+    and exists (select from mdm._live_runners() r where r.runner_id = p_runner_id)
+    and exists (select from mdm.aa_job_hold_runner h where h.runner_id = p_runner_id)
+  on conflict (lease_no) do nothing;
+end
+$$;
+
+comment on function mdm._add_holds(text, bigint[]) is
+  'Adds a hold for each of these running jobs that has a lock key or limit. Private.';
+
+create or replace function mdm._drop_holds(p_runner_id text, p_lease_nos bigint[])
+returns bigint[]
+language plpgsql
+set jit = off
+as $$
+declare
+  v_bound uuid[] := mdm.bound_tenants();
+  v_job_ids bigint[];
+begin
+  with dropped as (
+    delete from mdm.aa_job_hold d
+    where d.lease_no = any (array(
+      select h.lease_no
+      from mdm.aa_job_hold h
+      where (v_bound is null or h.tenant_id = any (v_bound))
+        and case
+          when h.runner_id = p_runner_id then h.lease_no = any (p_lease_nos)
+          else h.runner_id not in (select r.runner_id from mdm._live_runners() r)
+        end
+      for update skip locked))
+    returning d.job_id)
+  select array_agg(distinct d.job_id)
+  into v_job_ids
+  from dropped d;
+  return v_job_ids;
+end
+$$;
+
+comment on function mdm._drop_holds(text, bigint[]) is
+  'Deletes this runner''s holds for p_lease_nos, and those of runners that are gone. Returns their job ids, '
+  'NULL = none. Private.';

@@ -1,0 +1,82 @@
+-- The special values of lock keys and limits. The planner inlines these functions, so they can stand in index
+-- conditions.
+--
+-- A "limit" is a lock key, a tenant's limit in a kind, or a kind's max_running. Its name is stored in
+-- aa_job.limited_by, and starts with its scope: key, tenant or kind.
+
+create or replace function mdm._parked()
+returns timestamptz
+language sql
+immutable
+parallel safe
+as $$
+  select 'infinity'::timestamptz;
+$$;
+
+comment on function mdm._parked() is 'The available_at of a parked job, which no claim reaches. Private.';
+
+create or replace function mdm._key_limit(p_tenant_id uuid, p_lock_key text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select 'key ' || coalesce(p_tenant_id::text, '') || ' ' || p_lock_key;
+$$;
+
+comment on function mdm._key_limit(uuid, text) is 'The name of a tenant''s lock key; NULL without a key. Private.';
+
+create or replace function mdm._tenant_limit(p_tenant_id uuid, p_job_kind text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select 'tenant ' || coalesce(p_tenant_id::text, '') || ' ' || p_job_kind;
+$$;
+
+comment on function mdm._tenant_limit(uuid, text) is 'The name of a tenant''s limit in a kind. Private.';
+
+create or replace function mdm._kind_limit(p_job_kind text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select 'kind ' || p_job_kind;
+$$;
+
+comment on function mdm._kind_limit(text) is 'The name of a kind''s max_running. Private.';
+
+create or replace function mdm._limit_scope(p_limit text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select split_part(p_limit, ' ', 1);
+$$;
+
+comment on function mdm._limit_scope(text) is 'The scope in a limit''s name: key, tenant or kind. Private.';
+
+create or replace function mdm._unlimited()
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select 2147483647;
+$$;
+
+comment on function mdm._unlimited() is 'The size of a limit that was removed while jobs were parked for it. Private.';
+
+create or replace function mdm._lock_no(p_limit text)
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select hashtext(p_limit) & 1023;
+$$;
+
+comment on function mdm._lock_no(text) is 'Which of the 1,024 rows of mdm.aa_job_lock guards a limit. Private.';

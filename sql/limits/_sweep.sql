@@ -1,0 +1,205 @@
+-- The guarantee that no job stays parked once it may run. A sweep reads only the current state, so it does not matter
+-- why a wake-up was missed. It waits for nobody: the next sweep finds what this one skips. Claims run it, so it needs
+-- neither maintenance nor a particular runner. Writes aa_job, aa_job_hold and aa_job_sweep.
+--
+-- Rejected: waiting for locked jobs lets a producer block completions, and a table of wake-up requests adds a write to
+-- every completion. Both miss the cases without a completion, such as a runner that exits.
+--
+-- Each session keeps its timer in two settings: mdm.sweep_at, in seconds since 1970, and mdm.sweep_is_slow.
+
+create or replace function mdm._longest_sweep_pause()
+returns interval
+language sql
+immutable
+parallel safe
+as $$
+  select interval '10 seconds';
+$$;
+
+comment on function mdm._longest_sweep_pause() is
+  'No pause between sweeps is longer. One that ends later means that the clock was set back, and is ignored. Private.';
+
+create or replace function mdm._is_sweep_due(p_overdue_by interval)
+returns boolean
+language plpgsql
+as $$
+declare
+  v_left interval := to_timestamp(nullif(current_setting('mdm.sweep_at', true), '')::float8) - clock_timestamp();
+begin
+  return (v_left between -p_overdue_by and mdm._longest_sweep_pause()) is not true;
+end
+$$;
+
+comment on function mdm._is_sweep_due(interval) is
+  'Whether this session''s pause between sweeps ended at least p_overdue_by ago. Private.';
+
+create or replace function mdm._is_sweep_forced()
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select current_setting('mdm.sweep', true) is not distinct from 'always';
+$$;
+
+comment on function mdm._is_sweep_forced() is 'Whether the caller wants a sweep whatever it costs. Private.';
+
+-- A caller without a floor may take an empty claim as the end of its work, so it gets a sweep as long as that is cheap.
+create or replace function mdm._must_empty_claim_sweep(p_has_floor boolean)
+returns boolean
+language plpgsql
+as $$
+begin
+  return mdm._is_sweep_due(interval '0')
+    or mdm._is_sweep_forced()
+    or not (p_has_floor or current_setting('mdm.sweep_is_slow', true) is not distinct from 'true');
+end
+$$;
+
+comment on function mdm._must_empty_claim_sweep(boolean) is 'Whether a claim that has found no job sweeps. Private.';
+
+create or replace function mdm._set_sweep_timer(p_until timestamptz, p_is_slow boolean)
+returns void
+language plpgsql
+as $$
+begin
+  perform set_config('mdm.sweep_at', date_part('epoch', p_until)::text, false),
+    set_config('mdm.sweep_is_slow', p_is_slow::text, false);
+end
+$$;
+
+comment on function mdm._set_sweep_timer(timestamptz, boolean) is 'Sets when this session sweeps next. Private.';
+
+-- Sweeps take a hundredth of a session's time, unless that leaves more than half a second between them. Then they take
+-- up to a sixth. The pause after a slow sweep holds for all sessions, so that its cost does not grow with the fleet.
+create or replace function mdm._pause_sweeps(p_duration interval, p_limits int, p_saw_all_tenants boolean)
+returns void
+language plpgsql
+as $$
+declare
+  c_pause constant interval := greatest(least(100 * p_duration, '0.5 seconds'), 5 * p_duration);
+  c_until constant timestamptz := clock_timestamp() + least(c_pause, mdm._longest_sweep_pause());
+  -- Few limits can be slow too: an old snapshot keeps the index entries of all the jobs that have waited since.
+  c_is_slow constant boolean := p_limits > 100 or p_duration > interval '0.25 seconds';
+begin
+  perform mdm._set_sweep_timer(c_until, c_is_slow);
+  if c_is_slow and p_saw_all_tenants then
+    -- An update of one row would wait for another sweep's transaction.
+    delete from mdm.aa_job_sweep d
+    where d.paused_until = any (array(select s.paused_until from mdm.aa_job_sweep s for update skip locked));
+    insert into mdm.aa_job_sweep (paused_until) values (c_until) on conflict do nothing;
+  end if;
+end
+$$;
+
+comment on function mdm._pause_sweeps(interval, int, boolean) is
+  'Starts the pause after a sweep that took p_duration and visited p_limits lock keys and tenant limits. Private.';
+
+-- Steps through ix_aa_job_waiting with one probe for each lock key or tenant limit, however many jobs wait for it. The
+-- tenant policy would turn each step into a scan, so it applies only to what follows: a bound login wakes its own jobs.
+create or replace function mdm._limits_to_check(
+  out o_visited int,
+  out o_key_jobs bigint[],
+  out o_tenant_jobs bigint[])
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_now timestamptz := clock_timestamp();
+begin
+  with recursive first_waiter as (
+    select null::bigint as id, '' as limited_by, null::uuid as tenant_id, null::text as lock_key, false as is_parked
+    union all
+    select n.id, n.limited_by, n.tenant_id, n.lock_key, n.is_parked
+    from first_waiter w
+    cross join lateral (
+      select j.id, j.limited_by, j.tenant_id, j.lock_key, j.available_at = mdm._parked() as is_parked
+      from mdm._all_jobs j
+      where j.limited_by > w.limited_by
+        and j.due_at is not null
+        and j.claimed_at is null
+        and j.completed_at is null
+      order by j.limited_by, j.priority, j.due_at, j.id
+      limit 1) n)
+  select count(*),
+    array_agg(w.id) filter (where case
+      when mdm._limit_scope(w.limited_by) <> 'key' then false
+      -- Two probes rule out most keys, at a fraction of the cost of _next_of_key: a job of the key is running, or the
+      -- key has only one kind, whose first job is due and not parked for the key.
+      else not (
+        select f.claimed_at is not null or (
+          f.due_at <= v_now
+          and not (f.id = w.id and w.is_parked)
+          and f.job_kind = (
+            select l.job_kind
+            from mdm._jobs_of_key(w.tenant_id, w.lock_key) l
+            order by l.claimed_at desc, l.job_kind desc
+            limit 1))
+        from mdm._jobs_of_key(w.tenant_id, w.lock_key) f
+        order by f.claimed_at, f.job_kind, f.priority, f.due_at, f.id
+        limit 1)
+    end),
+    array_agg(w.id) filter (where mdm._limit_scope(w.limited_by) = 'tenant')
+  into o_visited, o_key_jobs, o_tenant_jobs
+  from first_waiter w
+  where w.id is not null;
+end
+$$;
+
+comment on function mdm._limits_to_check() is
+  'How many lock keys and tenant limits have waiting jobs, and one job for each that may have a job to wake. Private.';
+
+create or replace function mdm._sweep(p_worker_id text, p_kinds text[])
+returns int
+language plpgsql
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
+  v_now timestamptz := clock_timestamp();
+  v_paused_until timestamptz;
+  v_began timestamptz;
+  v_dropped_holds bigint[];
+  v_limits record;
+  v_changes int;
+begin
+  if not mdm._is_read_committed() then
+    return 0;
+  end if;
+  select max(s.paused_until)
+  into v_paused_until
+  from mdm.aa_job_sweep s
+  where s.paused_until between v_now and v_now + mdm._longest_sweep_pause();
+  if v_paused_until is not null and not mdm._is_sweep_forced() then
+    perform mdm._set_sweep_timer(v_paused_until, p_is_slow => true);
+    return 0;
+  end if;
+
+  -- Waking needs this lock anyway. Waiting for a migration must not count as a slow sweep, and prolong the pause.
+  lock table mdm.aa_job in row exclusive mode;
+  v_began := clock_timestamp();
+
+  v_dropped_holds := mdm._drop_holds(p_worker_id, '{}');
+  v_changes := coalesce(cardinality(v_dropped_holds), 0);
+  v_limits := mdm._limits_to_check();
+  if v_limits.o_key_jobs is not null then
+    v_changes := v_changes + mdm._wake_keys(v_limits.o_key_jobs, p_kinds);
+  end if;
+  if v_limits.o_tenant_jobs is not null then
+    v_changes := v_changes + mdm._wake_tenants(v_limits.o_tenant_jobs);
+  end if;
+
+  perform mdm._pause_sweeps(clock_timestamp() - v_began, v_limits.o_visited, c_sees_all_tenants);
+  return v_changes;
+end
+$$;
+
+comment on function mdm._sweep(text, text[]) is
+  'Drops the holds of runners that are gone, and wakes the parked jobs that may run. Returns how many of both. '
+  'p_worker_id and p_kinds are those of the calling claim. Private.';

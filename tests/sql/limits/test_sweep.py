@@ -1,0 +1,125 @@
+"""Claims wake the parked jobs that may run: when they sweep, and what a sweep costs others."""
+
+import pytest
+from psycopg.types.json import Jsonb
+
+from factories.jobs import KIND, call, claim, claim_one, enqueue, enqueue_many, ids, make_kind, make_tenant, value
+from factories.limits import parked
+
+OTHER = "index_sync"
+NO_LANES = Jsonb({})  # a floor that hides nothing
+PAUSE = "select mdm._set_sweep_timer(clock_timestamp() + %s::interval, %s)"
+SHARED_PAUSE = "insert into mdm.aa_job_sweep values (clock_timestamp() + %s::interval)"
+
+
+def stall(conn, **parameters):
+    """Leave a job parked whose lock key is free, and return it."""
+    first, second = (enqueue(conn, lock_key="stalled", **parameters) for _ in range(2))
+    assert ids(claim(conn, limit=2)) == [first]
+    call(conn, "cancel_job", job_id=first)
+    assert second in parked(conn)
+    return second
+
+
+def park_keys(conn, count):
+    jobs = [{"job_kind": OTHER, "lock_key": str(number // 2)} for number in range(2 * count)]
+    call(conn, "enqueue_jobs", jobs=Jsonb(jobs))
+    assert len(claim(conn, OTHER, limit=2 * count)) == count
+
+
+def test_empty_claim_without_a_floor_sweeps_at_once(conn):
+    job_id = stall(conn)
+    conn.execute(PAUSE, ("10 s", False))
+    assert claim(conn, floor=NO_LANES) == []
+    assert ids(claim(conn)) == [job_id]
+
+
+def test_empty_claim_with_a_floor_sweeps_after_its_pause(conn):
+    job_id = stall(conn)
+    conn.execute(PAUSE, ("0 s", False))
+    assert ids(claim(conn, floor=NO_LANES)) == [job_id]
+
+
+def test_backlog_does_not_hide_a_parked_job(conn):
+    job_id = stall(conn)
+    enqueue_many(conn, KIND, 10)
+    conn.execute(PAUSE, ("-1 s", False))
+    assert ids(claim(conn, floor=NO_LANES)) == [job_id]
+
+
+def test_pause_from_before_the_clock_was_set_back_is_ignored(conn):
+    job_id = stall(conn)
+    conn.execute(PAUSE, ("1 hour", True))
+    conn.execute(SHARED_PAUSE, ("1 hour",))
+    assert ids(claim(conn, floor=NO_LANES)) == [job_id]
+
+
+def test_sweep_of_many_keys_starts_a_pause_for_all_sessions(conn):
+    park_keys(conn, 101)
+    conn.execute("set mdm.sweep = always")
+    for _ in range(2):
+        began = value(conn, "select clock_timestamp()")
+        assert claim(conn) == []
+        assert value(conn, "select paused_until from mdm.aa_job_sweep") > began
+
+
+def test_other_sessions_observe_the_pause_unless_they_force_a_sweep(conn, connect):
+    job_id = stall(conn)
+    worker = connect(role="mdm_worker")
+    conn.execute(SHARED_PAUSE, ("10 s",))
+    assert claim(worker) == []
+    worker.execute("set mdm.sweep = always")
+    assert ids(claim(worker)) == [job_id]
+
+
+@pytest.mark.parametrize(
+    ("duration", "seconds"), [("1 ms", 0.1), ("50 ms", 0.5), ("200 ms", 1), ("1 minute", 10)], ids=str
+)
+def test_pause_grows_with_the_cost_of_a_sweep(conn, duration, seconds):
+    clock = "select date_part('epoch', clock_timestamp())"
+    before = value(conn, clock)
+    conn.execute("select mdm._pause_sweeps(%s, 1, true)", (duration,))
+    began = float(value(conn, "show mdm.sweep_at")) - seconds
+    assert before - 1e-3 <= began <= value(conn, clock) + 1e-3
+
+
+def test_open_transaction_that_swept_blocks_no_other_sweep(conn, connect):
+    park_keys(conn, 101)
+    forced = "-c mdm.sweep=always -c lock_timeout=1s"
+    first, second = connect(options=forced), connect(options=forced)
+    assert claim(first) == []
+    with first.transaction():
+        assert claim(first) == []
+        job_id = stall(conn)
+        assert ids(claim(second)) == [job_id]
+
+
+@pytest.mark.parametrize("limit", [{"lock_key": "a"}, {}], ids=["lock key", "max_running"])
+def test_claim_drops_the_hold_of_a_runner_that_is_gone(conn, limit):
+    make_kind(conn, KIND, max_running=None if limit else 1)
+    call(conn, "announce_runner", runner_id="gone", kinds=[KIND])
+    conn.execute("select mdm.sync_holds('gone', '{}')")
+    first, second = enqueue(conn, **limit), enqueue(conn, **limit)
+    claim_one(conn, worker_id="gone")
+    call(conn, "cancel_job", job_id=first)
+    assert claim(conn) == []
+    conn.execute("update mdm.aa_job_runner set expires_at = now()")
+    assert ids(claim(conn)) == [second]
+
+
+def test_bound_login_wakes_its_own_jobs_and_pauses_nobody_else(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    own, foreign = make_tenant(conn), make_tenant(conn)
+    park_keys(conn, 101)
+    jobs = [enqueue(conn, tenant_id=tenant, lock_key="a") for tenant in (own, foreign) * 2]
+    for row in claim(conn, limit=4):
+        call(conn, "cancel_job", job_id=row["id"])
+    conn.execute("delete from mdm.aa_job_sweep")
+    conn.execute(
+        "with p as (insert into mdm.aa_principal (name, role_name) values ('bound', 'test_mdm_worker') returning id)"
+        " insert into mdm.aa_principal_tenant select p.id, %s from p",
+        (own,),
+    )
+    assert ids(claim(connect(dsn=fresh_dsn, role="mdm_worker"), limit=4)) == [jobs[2]]
+    assert jobs[3] in parked(conn)
+    assert value(conn, "select count(*) from mdm.aa_job_sweep") == 0
