@@ -71,8 +71,8 @@ def test_reference_lists_every_parameter_in_order(conn):
     for name, parameters in found:
         page = (generate.REFERENCE / sql_functions.page_of(name)).read_text()
         entry = page.split(f"\n### {name}\n")[1].split("\n##")[0]
-        assert re.findall(r"^\| `(\w+)` \|", entry, re.MULTILINE) == parameters
-        assert name not in sql_index.ESSENTIALS or "|  |" not in entry, "a parameter has no meaning"
+        assert re.findall(r"^- `(\w+)` \(", entry, re.MULTILINE) == parameters
+        assert name not in sql_index.ESSENTIALS or entry.count("): ") == len(parameters), "a parameter has no meaning"
 
 
 def test_comment_of_a_function_names_every_sqlstate_that_it_raises(conn: Connection) -> None:

@@ -7,12 +7,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from devkit.manual.catalog import Function
-from devkit.manual.markup import cell, prose, short_types
+from devkit.manual.markup import prose, short_types
 from devkit.manual.sql_index import ENGINE, ESSENTIALS, KINDS, PARAMETERS
 
 SENTENCE_END: Final = re.compile(r"(?<=\.) (?=[A-Za-z\"])")
 PARAMETER: Final = re.compile(r"(p_\w+) (.+?)(?: DEFAULT (.+?))?(?=, (?:IN )?p_|$)")
-# A sentence that opens with parameters describes them, and moves to their rows.
+# A sentence that opens with parameters describes them, and moves to their entries.
 SUBJECT: Final = re.compile(r"(?:A lower )?p_\w+(?: and p_\w+)?")
 IDENTIFIER: Final = re.compile(r"(?<![\w.\"])(?:mdm\.)?[a-z]+(?:_[a-z]+)+\b(?![.\"]\w|\")")
 
@@ -94,22 +94,22 @@ def _function(function: Function) -> Iterator[str]:
     yield f"### {function.name}\n"
     yield f"{_text(description)}\n"
     if parameters:
-        yield "| Parameter | Type | Default | Meaning |\n| --- | --- | --- | --- |"
         for name, kind, default in parameters:
-            yield f"| `{name}` | {short_types(kind)} | {_default(default)} | {' '.join(meanings[name]).strip()} |"
+            meaning = " ".join(meanings[name]).strip()
+            yield f"- `{name}` ({short_types(kind)}{_default(default)}){': ' if meaning else ''}{meaning}"
         yield ""
-    yield f"- {_result(function)}"
+    yield f"{_result(function)}\n"
     if errors:
-        yield f"- {_text(errors)}"
-    yield f"- Granted to: {', '.join(f'`{role}`' for role in function.roles) or 'the owner only'}.\n"
+        yield f"{_text(errors)}\n"
+    yield f"Granted to: {', '.join(f'`{role}`' for role in function.roles) or 'the owner only'}.\n"
 
 
 def _about(parameter: str, sentence: str) -> str:
-    """Return a sentence for the parameter's row, where it need not repeat the name."""
+    """Return a sentence for the parameter's entry, where it need not repeat the name."""
     rest = re.sub(rf"^{parameter}(?::| is| are)? (?!and )", "", sentence)
     if rest != sentence:
         rest = rest[0].upper() + rest[1:]
-    return _code_names(cell(rest))
+    return _code_names(prose(rest))
 
 
 def _text(sentences: Sequence[str]) -> str:
@@ -124,7 +124,7 @@ def _code_names(text: str) -> str:
 def _default(expression: str) -> str:
     """Drop the cast: '{}' instead of '{}'::jsonb."""
     value = expression.partition("::")[0].replace("NULL", "null")
-    return f"`{value}`" if value else "required"
+    return f", default `{value}`" if value else ""
 
 
 def _result(function: Function) -> str:
