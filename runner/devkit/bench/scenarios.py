@@ -19,6 +19,7 @@ from scaling import scale
 from staging import import_file
 from streams import held_snapshot, steady
 from supervised import databases, processes
+from sweeps import sweep
 from throttled import throttled
 from webhooks import webhooks
 from workloads import waiting, workloads
@@ -37,6 +38,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "scale": scale,
     "throttled": throttled,
     "fair": fair,
+    "sweep": sweep,
     "retention": retention,
     "import": import_rows,
     "import-file": import_file,

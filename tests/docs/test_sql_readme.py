@@ -1,0 +1,25 @@
+"""The map of the SQL names functions, files and tests that exist."""
+
+import re
+
+import pytest
+
+from factories.jobs import value
+from servers.cluster import ROOT
+
+pytestmark = pytest.mark.any_version
+
+TEXT = (ROOT / "sql" / "README.md").read_text(encoding="utf-8")
+
+
+def test_private_functions_exist(conn):
+    named = set(re.findall(r"(?<![\w/])_[a-z]\w+", TEXT))
+    defined = value(conn, "select array_agg(proname::text) from pg_proc where pronamespace = 'mdm'::regnamespace")
+    assert "_sweep" in named
+    assert named - set(defined) == set()
+
+
+def test_files_and_folders_exist():
+    paths = re.findall(r"`(\w+/[\w/.]*)`", TEXT)
+    assert "claim/claim_job.sql" in paths
+    assert [path for path in paths if not any((ROOT / top / path).exists() for top in ("sql", "tests"))] == []
