@@ -1,7 +1,7 @@
 -- Raising errors, checking common arguments, and grouping similar error texts.
 
 -- Raises the engine's errors for callers, so that each has a SQLSTATE and a hint that names the remedy. Warnings, and
--- errors that a function catches itself, use RAISE directly. The built-in kinds have their own _refuse.
+-- errors that a function catches itself, use RAISE directly. The built-in kinds have their own helper.
 create or replace function mdm._raise(p_sqlstate text, p_message text, p_detail text, p_hint text)
 returns void
 language plpgsql

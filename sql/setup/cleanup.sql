@@ -1,8 +1,8 @@
 -- Runs after the new functions are committed. Each file commits by itself, so no lock is held for long.
 \ir tenant_trigger.sql
-\ir yoyo_tables.sql
-\ir restrict_indexer.sql
-\ir await_old_calls.sql
-\ir drop_superseded.sql
-\ir drop_obsolete.sql
+\ir compat/yoyo_tables.sql
+\ir compat/restrict_indexer.sql
+\ir compat/await_old_calls.sql
+\ir compat/drop_superseded.sql
+\ir compat/drop_obsolete.sql
 \ir row_security.sql

@@ -6,9 +6,9 @@
 -- loaded, and the relations with our names.
 do $$
 declare
-  v_right record;
+  v_grant record;
 begin
-  for v_right in
+  for v_grant in
     select distinct o.name, case a.grantee when 0 then 'public' else a.grantee::regrole::text end as role
     from (
       select 'routine ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner))
@@ -22,7 +22,7 @@ begin
       cross join lateral (
         select c.relacl
         union all
-        -- rights on columns go with those on the table
+        -- Revoking on the table also revokes the privileges on its columns.
         select t.attacl
         from pg_catalog.pg_attribute t
         where t.attrelid = c.oid) r (acl)
@@ -37,7 +37,7 @@ begin
       or (pg_temp.uses_roles()
         and pg_get_userbyid(a.grantee) in ('mdm_producer', 'mdm_worker', 'mdm_admin', 'mdm_monitor', 'mdm_indexer'))
   loop
-    execute format('revoke all on %s from %s', v_right.name, v_right.role);
+    execute format('revoke all on %s from %s', v_grant.name, v_grant.role);
   end loop;
 end
 $$;
@@ -46,7 +46,7 @@ grant execute on function mdm.job_schema_version() to public;
 
 call pg_temp.if_roles_are_used($grants$
 
--- producers: S10.1; a handler enqueues the jobs that follow its own
+-- Producers. Workers have these too, so that a handler can enqueue follow-up jobs.
 grant execute on function
   mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid, text),
   mdm.enqueue_jobs(jsonb, uuid),
@@ -55,7 +55,7 @@ grant execute on function
   mdm.get_job(bigint)
 to mdm_producer, mdm_worker, mdm_admin;
 
--- workers: S4, S5
+-- Workers
 grant execute on function
   mdm.claim_job(text, text[], uuid[], int, jsonb),
   mdm.get_payload(bigint, bigint),
@@ -79,7 +79,7 @@ grant execute on function
   mdm.check_tenants(uuid[])
 to mdm_worker;
 
--- administrators: manage_metadata (S9, D12)
+-- Administrators
 grant execute on function
   mdm.replay_job(bigint, text, uuid),
   mdm.discard_job(bigint, text, uuid),
@@ -101,7 +101,7 @@ grant execute on function
   mdm.rate_limits(text[])
 to mdm_admin;
 
--- schedules
+-- Schedules
 grant execute on function
   mdm.set_schedule(text, text, text, jsonb, uuid, text, text, uuid),
   mdm.alter_schedule(text, jsonb, uuid, uuid),
@@ -114,7 +114,7 @@ grant execute on function mdm.next_time(text, text, timestamptz) to mdm_producer
 grant execute on function mdm.run_schedules(), mdm.close_batches() to mdm_worker, mdm_admin;
 grant select on mdm.v_job_schedule to mdm_monitor, mdm_admin;
 
--- upkeep (D17)
+-- Maintenance
 grant execute on function
   mdm.recover_stale_jobs(int),
   mdm.recover_runner(text, boolean),
@@ -124,7 +124,7 @@ grant execute on function
 to mdm_worker, mdm_admin;
 grant execute on procedure mdm.cleanup_jobs(interval) to mdm_worker, mdm_admin;
 
--- jobs without a runner, and pg_cron as the driver (S13.4): an administrator's role works them off
+-- SQL jobs and pg_cron. An administrator can run these without a runner.
 grant execute on procedure mdm.run_sql_jobs(text[], int) to mdm_worker, mdm_admin;
 grant execute on function
   mdm.claim_job(text, text[], uuid[], int, jsonb),
@@ -139,17 +139,19 @@ grant execute on function
   mdm._cron_entries()
 to mdm_admin;
 
--- the views of jobs call these with the rights of their reader
-grant execute on function mdm.find_jobs(mdm.job_status), mdm.find_holders(xid), mdm.find_entries(bigint) to mdm_monitor, mdm_admin;
-grant execute on function mdm.count_jobs(text, text, int), mdm.count_runners(text), mdm.oldest_due(text) to mdm_worker, mdm_monitor, mdm_admin;
+-- The views call these with their reader's privileges.
+grant execute on function mdm.find_jobs(mdm.job_status), mdm.find_holders(xid), mdm.find_entries(bigint)
+to mdm_monitor, mdm_admin;
+grant execute on function mdm.count_jobs(text, text, int), mdm.count_runners(text), mdm.oldest_due(text)
+to mdm_worker, mdm_monitor, mdm_admin;
 
--- everybody may name a tenant by its name
+-- Every role may refer to a tenant by name.
 grant execute on function mdm.find_tenant(text) to mdm_producer, mdm_worker, mdm_monitor, mdm_admin;
 
--- every runner exports the gauges (D18)
+-- Every runner exports the gauges.
 grant execute on function mdm.job_metrics() to mdm_worker;
 
--- watching (S12). _redact is pure; the views call it with the rights of their reader.
+-- Monitoring. _redact is pure; the views call it with their reader's privileges.
 grant execute on function
   mdm.check_job_invariants(timestamptz, bigint, bigint, bigint),
   mdm.explain_job(bigint),
@@ -173,7 +175,7 @@ grant select on mdm.v_job_dlq, mdm.v_job_running, mdm.v_job_stale, mdm.v_job_his
 to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_counts to mdm_monitor, mdm_admin, mdm_worker;
 
--- as whom the view mdm._all_jobs reads and writes
+-- The view mdm._all_jobs reads and writes as this role.
 grant select, insert, update on mdm.aa_job to mdm_platform;
 
 grant execute on function mdm.job_schema_revision() to mdm_producer, mdm_worker, mdm_admin, mdm_monitor;

@@ -1,13 +1,13 @@
 -- The functions, views and grants of the engine, in order. Every upgrade loads them again, in one transaction.
 
 -- [privileges on the platform's tables]
-\ir as_installer.sql
+\ir act_as/installer.sql
 \ir ../platform/needs.sql
 
--- [functions: private ones first, since a function in plain SQL is checked when it is made]
-\ir as_owner.sql
+-- [functions: private ones first, because a function in plain SQL is checked when it is created]
+\ir act_as/owner.sql
 \ir lock_views.sql
-\ir changed_results.sql
+\ir compat/changed_results.sql
 
 -- [base]
 \ir ../base/_special_values.sql
@@ -170,18 +170,19 @@
 \ir ../maintenance/schedule_cleanup.sql
 \ir ../maintenance/unschedule_cleanup.sql
 \ir ../maintenance/job_schema_version.sql
+\ir revision.sql
 \ir ../maintenance/job_schema_revision.sql
 
 -- [last, because replacing these views blocks every claim until the commit]
-\ir as_platform.sql
+\ir act_as/platform.sql
 \ir ../base/_all_jobs.sql
-\ir as_owner.sql
+\ir act_as/owner.sql
 
 -- [old functions]
-\ir overloads.sql
+\ir compat/overloads.sql
 
 -- [kinds, grants]
 \ir seed.sql
 \ir grants.sql
-\ir forwarders.sql
-\ir as_installer.sql
+\ir compat/forwarders.sql
+\ir act_as/installer.sql

@@ -6,14 +6,15 @@ declare
   v_role text;
 begin
   foreach v_role in array array[
-    'mdm_owner', 'mdm_platform', 'mdm_entity_owner', 'mdm_producer', 'mdm_worker', 'mdm_admin', 'mdm_monitor', 'mdm_indexer'
+    'mdm_owner', 'mdm_platform', 'mdm_entity_owner',
+    'mdm_producer', 'mdm_worker', 'mdm_admin', 'mdm_monitor', 'mdm_indexer'
   ] loop
     begin
       if not exists (select from pg_catalog.pg_roles r where r.rolname = v_role) then
         execute format('create role %I nologin', v_role);
       end if;
     exception
-      -- another database's installer was quicker
+      -- Another database's installer did it first.
       when duplicate_object or unique_violation then null;
       when insufficient_privilege then
         raise exception '% may not create roles', current_user
@@ -25,8 +26,9 @@ begin
 end
 $$;
 
--- The installer must be able to act as the owners. A superuser can; a creator of roles grants it to itself: on 15 CREATEROLE
--- is enough, from 16 on the creator has the admin option but neither INHERIT nor SET until it grants them.
+-- The installer must be able to act as the owners. A superuser can. A login with CREATEROLE grants the roles to itself:
+-- on PostgreSQL 15 that privilege is enough, and from 16 on the creator of a role has the admin option, but neither
+-- INHERIT nor SET until it grants them.
 do $$
 declare
   v_role text;
@@ -45,7 +47,7 @@ begin
         execute format('grant %I to %I with inherit true, set true', v_role, current_user);
       end if;
     exception
-      -- another database's installer was quicker
+      -- Another database's installer did it first.
       when unique_violation then null;
     end;
   end loop;
@@ -61,8 +63,9 @@ exception
           'grant mdm_producer, mdm_worker, mdm_admin, mdm_monitor, mdm_indexer to %3$I with admin option;',
           (select string_agg(quote_ident(d.datname), ', ' order by d.datname) from pg_temp.databases_with_roles() d),
           (
-            select string_agg(format('revoke connect on database %I from %I; ', d.datname, current_user), '' order by d.datname)
+            select string_agg(s.statement, '' order by d.datname)
             from pg_temp.databases_with_roles() d
+            cross join format('revoke connect on database %I from %I; ', d.datname, current_user) s (statement)
             where d.datname <> current_database()
               and not pg_has_role(d.datdba, 'member')),
           current_user);
@@ -83,7 +86,8 @@ begin
       and has_database_privilege(r.oid, d.id, 'connect')
   loop
     raise warning '% owns another database and can read the jobs in %', v_exposed.rolname, v_exposed.datname
-      using hint = format('Grant CONNECT to the logins that need it, then run: revoke connect on database %I from public, %I;',
+      using hint = format(
+        'Grant CONNECT to the logins that need it, then run: revoke connect on database %I from public, %I;',
         v_exposed.datname, v_exposed.rolname);
   end loop;
 end
@@ -96,7 +100,7 @@ begin
     grant mdm_entity_owner to mdm_indexer;
   end if;
 exception
-  -- another database's installer was quicker
+  -- Another database's installer did it first.
   when unique_violation then null;
   when insufficient_privilege then
     raise warning 'mdm_indexer cannot build indexes'
@@ -107,10 +111,10 @@ $$;
 grant usage, create on schema mdm to mdm_owner, mdm_platform;
 grant usage on schema mdm to mdm_producer, mdm_worker, mdm_admin, mdm_monitor, mdm_indexer;
 grant usage on schema mdm to mdm_entity_owner;
--- whoever may create a function here can have it taken for one of ours
+-- Anybody who can create a function in this schema could have it mistaken for one of ours.
 revoke create on schema mdm from public, mdm_producer, mdm_worker, mdm_admin, mdm_monitor, mdm_indexer;
 
--- What the two owners create from here on is executable by nobody until grants.sql says so.
+-- Nobody may call the owners' new functions until grants.sql allows it.
 alter default privileges for role mdm_owner revoke execute on functions from public;
 alter default privileges for role mdm_platform revoke execute on functions from public;
 

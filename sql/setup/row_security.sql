@@ -1,5 +1,5 @@
--- Forces row-level security unless nobody is bound to a tenant and the constraint is there to force it when somebody is.
--- One transaction per table. A table that is already right is not locked.
+-- Forces row-level security, unless no login is bound to a tenant and the constraint exists that forces it on the first
+-- binding. Each table gets its own transaction, and one that needs no change is not locked.
 do $$
 declare
   v_force boolean;

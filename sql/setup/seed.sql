@@ -1,9 +1,10 @@
--- The engine's own kind (S2.5). A row that exists stays as the operators have set it, but for its function.
+-- Registers the engine's own kind. An existing row keeps the operators' settings; only its function is updated.
 insert into mdm.aa_job_kind as k (
-  job_kind, description, base_delay, max_delay, max_attempts, priority, stale_ttl, retention_done, audit_level, step_function)
+  job_kind, description, base_delay, max_delay, max_attempts, priority, stale_ttl, retention_done, audit_level,
+  step_function)
 values
-  ('cleanup_jobs', 'Run recovery, retention and cleanup functions', '30 s', '5 min', 3, 10, '10 min', '24 h', 'exceptions',
-    'mdm._cleanup_job_step')
+  ('cleanup_jobs', 'Run recovery, retention and cleanup functions', '30 s', '5 min', 3, 10, '10 min', '24 h',
+    'exceptions', 'mdm._cleanup_job_step')
 on conflict (job_kind) do update
 set step_function = excluded.step_function
 where k.step_function is distinct from excluded.step_function;

@@ -1,6 +1,259 @@
 -- Temporary routines that the installer's files call. They disappear with the session.
-\ir session/roles.sql
-\ir session/need.sql
-\ir session/locks.sql
-\ir session/migrate.sql
-\ir session/supersede.sql
+
+-- Who owns what. In an installation without roles, one login stands in for all of ours.
+create or replace function pg_temp.uses_roles()
+returns boolean
+language sql
+as $$
+  select to_regprocedure('mdm._no_roles()') is null;
+$$;
+
+create or replace function pg_temp.role_for(p_role name)
+returns name
+language sql
+as $$
+  select coalesce(
+    (select pg_get_userbyid(p.proowner) from pg_catalog.pg_proc p where p.oid = to_regprocedure('mdm._no_roles()')),
+    p_role);
+$$;
+
+create or replace procedure pg_temp.act_as(p_role name)
+language plpgsql
+as $$
+begin
+  execute format('set role %I', pg_temp.role_for(p_role));
+end
+$$;
+
+create or replace procedure pg_temp.if_roles_are_used(p_statements text)
+language plpgsql
+as $$
+begin
+  if pg_temp.uses_roles() then
+    execute p_statements;
+  end if;
+end
+$$;
+
+-- Runs statements as the owner of a table or type, unless the platform brought it. Without roles the platform's tables
+-- may have our owner, so there it counts as ours only in the transaction that creates it, or by its comment.
+create or replace procedure pg_temp.if_stand_in(p_object regtype, p_statements text)
+language plpgsql
+as $$
+declare
+  c_role constant name := current_user;
+  v_owner name;
+  v_table regclass;
+begin
+  select pg_get_userbyid(t.typowner), nullif(t.typrelid, 0)
+  into v_owner, v_table
+  from pg_catalog.pg_type t
+  where t.oid = p_object
+    and case
+      when pg_temp.uses_roles() then pg_get_userbyid(t.typowner) in ('mdm_platform', 'mdm_entity_owner')
+      else age(t.xmin) <= 0 or obj_description(t.typrelid, 'pg_class') like '%stand-in%'
+    end;
+  if found then
+    call pg_temp.act_as(v_owner);
+    if v_table is not null then
+      -- This lock interrupts autovacuum, and blocks neither readers nor writers.
+      call pg_temp.lock_table(v_table, 'share update exclusive');
+    end if;
+    execute p_statements;
+    call pg_temp.act_as(c_role);
+  end if;
+end
+$$;
+
+-- This database, and the others on the server that have mdm jobs with roles.
+create or replace function pg_temp.databases_with_roles()
+returns table (id oid, datname name, datdba oid)
+language sql
+as $$
+  select d.oid, d.datname, d.datdba
+  from pg_catalog.pg_database d
+  where d.datname = current_database()
+    or exists (select from pg_catalog.pg_shdepend s where s.dbid = d.oid and s.refobjid = to_regrole('mdm_owner'));
+$$;
+
+grant execute on routine pg_temp.uses_roles, pg_temp.if_roles_are_used, pg_temp.role_for, pg_temp.act_as,
+  pg_temp.if_stand_in
+to public;
+
+-- Checks the columns of tables that a platform may own, then grants a role what it needs on them.
+-- p_needs is {table: {privilege: [column and type]}}. Updates are granted by column, the rest by table.
+-- Tables that do not exist yet are skipped.
+create or replace function pg_temp.need(p_role text, p_needs jsonb)
+returns void
+language plpgsql
+as $$
+declare
+  v_role oid := to_regrole(quote_ident(pg_temp.role_for(p_role)));
+  v_wrong text;
+  v_refused text;
+  v_grant record;
+begin
+  -- Our own stand-ins may lack columns until the migrations have run.
+  if current_setting('mdm.preflight', true) = 'on' then
+    p_needs := p_needs - array(
+      select c.relname::text
+      from pg_catalog.pg_class c
+      where c.relnamespace = to_regnamespace('mdm')
+        and c.relowner in (to_regrole('mdm_platform'), to_regrole('mdm_entity_owner')));
+  end if;
+
+  select string_agg(w.problem, ', ' order by w.problem)
+  into v_wrong
+  from (
+    select distinct format('mdm.%s.%s', t.name, n.name)
+      || case when a.attname is not null then format(' (%s instead of %s)', format_type(a.atttypid, null), n.type)
+        else '' end
+    from jsonb_each(p_needs) t (name, privileges)
+    cross join jsonb_each(t.privileges) r (privilege, columns)
+    cross join jsonb_array_elements_text(r.columns) c (text)
+    cross join lateral (select split_part(c.text, ' ', 1) as name, split_part(c.text, ' ', 2) as type) n
+    left join pg_catalog.pg_attribute a
+      on a.attrelid = to_regclass('mdm.' || t.name) and a.attname = n.name and not a.attisdropped
+    left join pg_catalog.pg_type h on h.oid = a.atttypid
+    left join pg_catalog.pg_type b on b.oid = coalesce(nullif(h.typbasetype, 0), h.oid)
+    left join pg_catalog.pg_type w on w.oid = to_regtype(n.type)
+    where to_regclass('mdm.' || t.name) is not null
+      -- Types of one category are interchangeable, such as int and bigint. An enum, uuid or jsonb must match exactly.
+      and not coalesce(b.oid = w.oid or (b.typcategory = w.typcategory and b.typcategory not in ('E', 'U')), false)
+  ) w (problem);
+  if v_wrong is not null then
+    raise exception 'the platform''s tables lack columns that mdm jobs needs, or have them with another type: %',
+      v_wrong
+      using errcode = 'undefined_column', hint = 'Change the platform''s tables, then install again.';
+  end if;
+
+  for v_grant in
+    select format('grant %s on mdm.%I to %I',
+        concat(r.privilege, ' (' || u.columns || ')'), t.name, pg_temp.role_for(p_role)) as statement,
+      coalesce(u.may_grant,
+        has_table_privilege(to_regclass('mdm.' || t.name), r.privilege || ' with grant option')) as may_grant
+    from jsonb_each(p_needs) t (name, privileges)
+    cross join jsonb_each(t.privileges) r (privilege, columns)
+    cross join lateral (
+      select string_agg(quote_ident(n.name), ', ' order by n.name) as columns,
+        bool_and(v_role is not null
+          and has_column_privilege(v_role, to_regclass('mdm.' || t.name), n.name, 'update')) as has_all,
+        bool_and(has_column_privilege(to_regclass('mdm.' || t.name), n.name, 'update with grant option')) as may_grant
+      from jsonb_array_elements_text(r.columns) c (text)
+      cross join lateral (select split_part(c.text, ' ', 1) as name) n
+      where r.privilege = 'update') u
+    where to_regclass('mdm.' || t.name) is not null
+      and not coalesce(u.has_all,
+        v_role is not null and has_table_privilege(v_role, to_regclass('mdm.' || t.name), r.privilege))
+    order by t.name, r.privilege
+  loop
+    if not v_grant.may_grant then
+      v_refused := concat_ws(' ', v_refused, v_grant.statement || ';');
+    elsif v_role is not null then
+      execute v_grant.statement;
+    end if;
+  end loop;
+  if v_refused is not null then
+    raise exception 'mdm jobs needs privileges on the platform''s tables that % may not grant', current_user
+      using errcode = 'insufficient_privilege', hint = 'Have the owner of the tables run: ' || v_refused;
+  end if;
+end
+$$;
+
+-- Runs DDL while jobs are running. Clients lock our tables in every order, so waiting for one table while holding
+-- another can deadlock. The installer therefore queues for one table at most. If any other lock is taken, it releases
+-- everything and tries again. The session's lock_timeout limits the total time.
+create or replace procedure pg_temp.run_with_retries(p_statements text)
+language plpgsql
+as $$
+declare
+  c_timeout constant text := current_setting('lock_timeout');
+  c_deadline constant timestamptz := clock_timestamp() + nullif(c_timeout::interval, '0');
+  v_started_at timestamptz;
+begin
+  loop
+    v_started_at := clock_timestamp();
+    begin
+      set local lock_timeout = '1ms';
+      execute p_statements;
+      perform set_config('lock_timeout', c_timeout, true);
+      return;
+    exception
+      when lock_not_available or deadlock_detected then
+        if clock_timestamp() > c_deadline then
+          raise exception 'other transactions kept a table or view locked for more than %', c_timeout
+            using errcode = 'lock_not_available',
+              hint = 'Look for long transactions in pg_stat_activity; it is safe to try again.';
+        end if;
+    end;
+    -- Clients get at least as much time as this attempt may have blocked them.
+    perform pg_sleep_for(clock_timestamp() - v_started_at + random() * interval '50 ms');
+  end loop;
+end
+$$;
+
+-- Queues for a busy table. The wait outlasts the default deadlock_timeout, after which autovacuum gives way,
+-- and is shorter than the lock timeouts of the jobs that queue behind it.
+create or replace procedure pg_temp.lock_table(p_table regclass, p_mode text default 'access exclusive')
+language plpgsql
+set lock_timeout = '1500ms'
+as $$
+begin
+  execute format('lock table %s in %s mode', p_table, p_mode);
+end
+$$;
+
+grant execute on routine pg_temp.run_with_retries, pg_temp.lock_table to public;
+
+-- Applies a migration once, as mdm_owner, and records its checksum in the same transaction.
+-- psql cannot read a file without running it. So install.sql first runs the migrations with mdm.list_migrations on,
+-- which only collects their checksums for check_upgrade.sql.
+create or replace procedure pg_temp.migrate(p_id text, p_statements text)
+language plpgsql
+as $$
+declare
+  -- A checkout on Windows may have other line endings.
+  c_sha256 constant text := encode(sha256(convert_to(replace(p_statements, chr(13), ''), 'UTF8')), 'hex');
+  v_is_applied boolean := false;
+begin
+  if current_setting('mdm.list_migrations', true) = 'on' then
+    perform set_config('mdm.migrations',
+      (current_setting('mdm.migrations')::jsonb || jsonb_build_object(p_id, c_sha256))::text, false);
+    return;
+  end if;
+  call pg_temp.act_as('mdm_owner');
+  if to_regclass('mdm.aa_schema_migration') is not null then
+    v_is_applied := exists (select from mdm.aa_schema_migration m where m.id = p_id);
+  end if;
+  if not v_is_applied then
+    call pg_temp.run_with_retries(p_statements);
+    call pg_temp.act_as('mdm_owner');
+    insert into mdm.aa_schema_migration (id, sha256) values (p_id, c_sha256);
+  end if;
+  reset role;
+end
+$$;
+
+-- Moves an old function out of the way of its successor. It is renamed rather than dropped, because applications' views
+-- and functions refer to it by oid. compat/forwarders.sql and compat/drop_superseded.sql find it by its comment.
+create or replace procedure pg_temp.supersede(p_function regprocedure, p_rename boolean default true)
+language plpgsql
+as $$
+declare
+  c_name constant name := (select p.proname from pg_catalog.pg_proc p where p.oid = p_function);
+  v_number int := 1;
+begin
+  if p_function is null then
+    return;
+  end if;
+  execute format('comment on routine %s is %L', p_function, format('Superseded by mdm.%s.', c_name));
+  if p_rename then
+    while to_regproc(format('mdm.%s_v%s', c_name, v_number)) is not null loop
+      v_number := v_number + 1;
+    end loop;
+    execute format('alter routine %s rename to %I', p_function, format('%s_v%s', c_name, v_number));
+  end if;
+end
+$$;
+
+grant execute on routine pg_temp.supersede to public;

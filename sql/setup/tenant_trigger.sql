@@ -12,7 +12,7 @@ begin
       before insert or update on mdm.aa_principal_tenant
       for each row
       execute function mdm.isolate_tenants();
-    -- also for rows that logical replication writes
+    -- Also fire for rows that logical replication writes.
     alter table mdm.aa_principal_tenant enable always trigger isolate_tenants;
   end if;
 end

@@ -17,7 +17,8 @@ from servers.cluster import ROOT
 
 SQL = ROOT / "sql"
 KINDS = sorted(str(path.relative_to(SQL)) for path in SQL.glob("kinds/**/*.sql"))
-ENGINE = sorted({str(path.relative_to(SQL)) for path in SQL.rglob("*.sql")} - {*KINDS, "install.sql"})
+DETECTS_KINDS = "setup/check_database.sql"
+ENGINE = sorted({str(path.relative_to(SQL)) for path in SQL.rglob("*.sql")} - {*KINDS, DETECTS_KINDS})
 NAMES: LiteralString = """
     select c.relname::text from pg_class c where c.relnamespace = 'mdm'::regnamespace
     union

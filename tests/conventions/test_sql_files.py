@@ -16,12 +16,15 @@ from servers.cluster import ROOT
 pytestmark = pytest.mark.any_version
 
 SQL = ROOT / "sql"
-LISTS = ("setup/session.sql", *(f"{layer}setup/{phase}.sql" for phase in PHASES for layer in ("", "kinds/")))
+LISTS = tuple(f"{layer}setup/{phase}.sql" for phase in PHASES for layer in ("", "kinds/"))
+BEFORE_THE_LISTS = ("setup/lock.sql", "setup/check_database.sql", "setup/session.sql")
 BY_PSQL = ("install.sql", "engine.sql")
 FILES = sorted(str(path.relative_to(SQL)) for path in SQL.rglob("*.sql"))
-SWITCHES = {"setup/as_owner.sql", "setup/as_platform.sql", "setup/as_installer.sql"}
-# what each part needs again
-REPEATED = SWITCHES | {"platform/needs.sql", "kinds/platform/needs.sql", "setup/overloads.sql", "setup/forwarders.sql"}
+# Files that more than one phase or layer runs.
+REPEATED = {
+    *("setup/act_as/owner.sql", "setup/act_as/platform.sql", "setup/act_as/installer.sql", "setup/revision.sql"),
+    *("platform/needs.sql", "kinds/platform/needs.sql", "setup/compat/overloads.sql", "setup/compat/forwarders.sql"),
+}
 APART = re.compile(r"(kinds/)?(migrations|platform|setup)/|.*/(v|aa)_\w+\.sql$|base/_all_jobs")
 ROUTINES = [
     path for path in FILES if "/" in path.removeprefix("kinds/") and not APART.match(path) and path not in LISTS
@@ -53,11 +56,13 @@ def code_of(path: str) -> str:
 def test_every_file_is_in_exactly_one_list() -> None:
     listed = [path for name in LISTS for path in schema.listed_files(name)]
     assert [path for path, times in Counter(listed).items() if times > 1 and path not in REPEATED] == []
-    assert set(listed) | {*LISTS, *BY_PSQL} == set(FILES)
+    assert set(listed) | {*BEFORE_THE_LISTS, *LISTS, *BY_PSQL} == set(FILES)
 
 
 def test_install_is_all_lists() -> None:
-    assert re.findall(r"^ *\\ir (\S+)$", text_of("install.sql"), re.MULTILINE) == list(LISTS)
+    for_checksums = ("setup/migrations.sql", "kinds/setup/migrations.sql")
+    included = re.findall(r"^ *\\ir (\S+)$", text_of("install.sql"), re.MULTILINE)
+    assert included == [*BEFORE_THE_LISTS, *for_checksums, *LISTS]
 
 
 @pytest.mark.parametrize("layer", ["", "kinds/"])
@@ -77,7 +82,7 @@ def test_tables_are_defined_in_migrations_only(path: str) -> None:
 
 @pytest.mark.parametrize("name", ["setup/repeatable.sql", "kinds/setup/repeatable.sql"])
 def test_repeatable_ends_as_the_installer(name: str) -> None:
-    assert schema.listed_files(name)[-1] == "setup/as_installer.sql"
+    assert schema.listed_files(name)[-1] == "setup/act_as/installer.sql"
 
 
 def upward_calls(code_by_path: dict[str, str]) -> set[tuple[str, str]]:

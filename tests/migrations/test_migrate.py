@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from typing import Any
@@ -11,9 +12,8 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from devkit.devserver import Server
-from installed import dump, install, program
+from installed import dump, install, program, try_install
 from jobrunner import schema
-from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
 from jobrunner.schema import session
 from jobrunner.schema.files import migration_files, text_of
@@ -21,6 +21,7 @@ from runnerkit import eventually
 from servers.cluster import ROOT, PgServer, database
 from sessions import background, result, sqlstate, wait_until_blocked
 
+LOCK_KEY = 0x6D646D6A6F6273  # the released installers take this lock too
 MIGRATE = "import sys; from jobrunner.schema import migrate; migrate(sys.argv[1])"
 # Stops in the middle of the step `tables`, in its transaction, and says so.
 STOP_HALFWAY = """
@@ -115,13 +116,22 @@ def test_migrate_breaks_the_lock_of_a_killed_migration(empty_dsn: str) -> None:
     assert schema.check(empty_dsn).current
 
 
-def test_migrate_waits_for_another_migrator_and_then_says_so(empty_dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session, "LOCK_WAIT_SECONDS", 1)
-    with psycopg.connect(empty_dsn) as other:
-        other.execute("select pg_advisory_lock(%s)", (bookkeeping.LOCK_KEY,))
-        with pytest.raises(SchemaError, match="another migration has run for 1 s"):
-            schema.migrate(empty_dsn)
+def test_both_installers_wait_for_another_and_then_name_its_session(pg_server, empty_dsn, dsn, connect):
+    other, elsewhere = connect(dsn=empty_dsn), connect(dsn=dsn)
+    for conn in (other, elsewhere):
+        conn.execute("select pg_advisory_lock(%s)", (LOCK_KEY,))
+    impatient = make_conninfo(empty_dsn, options="-c mdm.installer_wait=100ms")
+    with pytest.raises(SchemaError) as caught:
+        schema.migrate(impatient)
+    for message in (str(caught.value), try_install(pg_server.server, impatient)[1]):
+        assert "another installation is still running after 100ms" in message
+        assert re.findall(r"pg_terminate_backend\((\d+)\)", message) == [str(other.info.backend_pid)]
+    other.close()
     schema.migrate(empty_dsn)
+
+
+def test_check_works_in_a_read_only_session(fresh_dsn):
+    assert schema.check(make_conninfo(fresh_dsn, options="-c default_transaction_read_only=on")).current
 
 
 def is_waited_for(conn: psycopg.Connection[Any]) -> bool:
@@ -131,7 +141,7 @@ def is_waited_for(conn: psycopg.Connection[Any]) -> bool:
 
 def test_psql_install_waits_for_a_running_migration(pg_server: PgServer, empty_dsn: str) -> None:
     with psycopg.connect(empty_dsn, autocommit=True) as other:
-        other.execute("select pg_advisory_lock(%s)", (bookkeeping.LOCK_KEY,))
+        other.execute("select pg_advisory_lock(%s)", (LOCK_KEY,))
         psql = background(install, pg_server.server, empty_dsn)
         eventually(lambda: is_waited_for(other))
         assert other.execute("select to_regnamespace('mdm')").fetchone() == (None,)
@@ -191,6 +201,7 @@ def test_older_package_refuses_to_migrate_and_changes_nothing(pg_server: PgServe
         with pytest.raises(SchemaError, match="upgrade mdm-jobs") as caught:
             attempt(fresh_dsn)
         assert caught.value.exit_code == 3
+    assert "upgrade mdm-jobs" in try_install(pg_server.server, fresh_dsn)[1]
     assert dump(pg_server.server, fresh_dsn) == before
 
 

@@ -1,8 +1,8 @@
-"""Schema mdm: installing, upgrading, and whether it fits this package."""
+"""Install, upgrade, check and remove schema mdm."""
 
 from jobrunner.schema.files import data_dir as data_dir
 from jobrunner.schema.files import listed_files as listed_files
-from jobrunner.schema.install import SCHEMA_REVISION as SCHEMA_REVISION
+from jobrunner.schema.files import schema_revision as schema_revision
 from jobrunner.schema.install import SCHEMA_VERSION as SCHEMA_VERSION
 from jobrunner.schema.install import MigrationReport as MigrationReport
 from jobrunner.schema.install import apply_migration as apply_migration
@@ -11,3 +11,10 @@ from jobrunner.schema.install import migrate as migrate
 from jobrunner.schema.install import require_schema as require_schema
 from jobrunner.schema.removal import Removal as Removal
 from jobrunner.schema.removal import uninstall as uninstall
+
+
+def __getattr__(name: str) -> int:
+    """Provide SCHEMA_REVISION without reading a file at import."""
+    if name == "SCHEMA_REVISION":
+        return schema_revision()
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

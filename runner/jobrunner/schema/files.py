@@ -1,4 +1,4 @@
-"""The files of sql/ and migrations/ in this package: where they are, and what the lists name."""
+"""Find and read the package's SQL files, and the lists that give their order."""
 
 from __future__ import annotations
 
@@ -45,6 +45,12 @@ def phase_files(phase: str, *, engine_only: bool = False) -> list[str]:
 def migration_files(*, engine_only: bool = False) -> dict[str, str]:
     """Return the path of each migration by its id, in order."""
     return {Path(path).stem: path for path in phase_files("migrations", engine_only=engine_only)}
+
+
+def schema_revision() -> int:
+    """Return the revision of this package's SQL, which is also the lowest that the package works with."""
+    [revision] = re.findall(r"mdm\.schema_revision = (\d+);", text_of("setup/revision.sql"))
+    return int(revision)
 
 
 def migration_checksum(path: str) -> str:

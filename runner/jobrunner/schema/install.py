@@ -2,6 +2,7 @@
 
 The preflight checks the database and creates the roles. Each pending migration then runs in its own transaction.
 One transaction reloads the repeatable files: functions, views and grants. The cleanup drops what they replaced.
+Every check that can refuse an installation is in sql/setup, so that both installers apply the same rules.
 """
 
 from __future__ import annotations
@@ -16,11 +17,19 @@ import psycopg
 from jobrunner.db.call import explain
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
-from jobrunner.schema.files import hashes_of, migration_checksum, migration_files, phase_files
-from jobrunner.schema.session import Connection, exclusive_session, open_connection, prepare, run_files
+from jobrunner.schema.files import hashes_of, migration_files, phase_files, schema_revision
+from jobrunner.schema.session import (
+    Connection,
+    check_upgrade,
+    exclusive_session,
+    list_migrations,
+    open_connection,
+    prepare,
+    run_check,
+    run_files,
+)
 
-SCHEMA_VERSION: Final = 2  # what mdm.job_schema_version() of this package says
-SCHEMA_REVISION: Final = 5  # the lowest mdm.job_schema_revision() that this package works with
+SCHEMA_VERSION: Final = 2  # what this package's mdm.job_schema_version() returns
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,12 +37,12 @@ class MigrationReport:
     """What migrate did, or what check found to do."""
 
     migrations: tuple[str, ...]  # ids of yoyo steps
-    changed: tuple[str, ...]  # files that every migrate loads and whose text differs from what was loaded last
-    files: int  # files that every migrate loads
+    changed: tuple[str, ...]  # repeatable files that differ from what was loaded last
+    files: int  # number of repeatable files
 
     @property
     def current(self) -> bool:
-        """True when the database is as this package wants it."""
+        """True if there is nothing to apply."""
         return not self.migrations and not self.changed
 
 
@@ -59,11 +68,10 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
     from jobrunner.schema.steps import apply_steps  # runners import this module, and do not need yoyo
 
     with exclusive_session(dsn) as conn:
-        refuse_newer(conn)
-        engine_only = _is_engine_only(conn, engine_only or no_roles)
+        engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
         pending = _pending(conn, engine_only)
         with conn.transaction():
-            _preflight(conn, engine_only, no_roles)
+            run_files(conn, phase_files("preflight", engine_only=engine_only))
         recorded = bookkeeping.migration_checksums(conn)
         unrecorded = [name for name in migration_files(engine_only=engine_only) if name not in recorded]
         if unrecorded:
@@ -80,21 +88,22 @@ def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) 
     """
     with open_connection(dsn) as conn, conn.transaction(force_rollback=True):
         bookkeeping.configure(conn, {"lock_timeout": "10s"})
-        refuse_newer(conn)
+        list_migrations(conn)
         is_installed = bookkeeping.job_schema_version(conn) is not None
         if engine_only is None:
             engine_only = is_installed and not bookkeeping.has_kinds(conn)
-        engine_only = _is_engine_only(conn, engine_only or no_roles)
+        engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
+        check_upgrade(conn)
         hashes = hashes_of(phase_files("repeatable", engine_only=engine_only))
         report = MigrationReport(_pending(conn, engine_only), _changed(conn, hashes), len(hashes))
         if not is_installed:
             prepare(conn)
-            _preflight(conn, engine_only, no_roles)
+            run_files(conn, phase_files("preflight", engine_only=engine_only))
         return report
 
 
 def require_schema(conn: Connection) -> None:
-    """Raise SchemaError unless the installed schema is the one that this package speaks to (B93)."""
+    """Raise SchemaError unless this package can work with the installed schema."""
     try:
         version = bookkeeping.job_schema_version(conn)
     except psycopg.errors.InsufficientPrivilege as error:
@@ -104,56 +113,27 @@ def require_schema(conn: Connection) -> None:
     if version < SCHEMA_VERSION:
         raise SchemaError(f"schema mdm is version {version}, older than {SCHEMA_VERSION}: run `jobrunner migrate`")
     if version > SCHEMA_VERSION:
-        raise SchemaError(_newer(version))
-    revision = bookkeeping.job_schema_revision(conn, assumed=SCHEMA_REVISION) or version
-    if revision < SCHEMA_REVISION:
-        raise SchemaError(f"schema mdm is revision {revision}, older than {SCHEMA_REVISION}: run `jobrunner migrate`")
-
-
-def _newer(version: int) -> str:
-    return f"schema mdm is version {version}, newer than this package ({SCHEMA_VERSION}): upgrade mdm-jobs"
-
-
-def refuse_newer(conn: Connection) -> None:
-    """Raise SchemaError when a later package has been here: an old one must not take its work back."""
-    version = bookkeeping.job_schema_version(conn)
-    if version is not None and version > SCHEMA_VERSION:
-        raise SchemaError(_newer(version))
-    revision = bookkeeping.job_schema_revision(conn, assumed=SCHEMA_REVISION)
-    if revision is not None and revision > SCHEMA_REVISION:
-        raise SchemaError(f"schema mdm is revision {revision}, newer than {SCHEMA_REVISION}: upgrade mdm-jobs")
-    unknown = bookkeeping.applied_migrations(conn) - set(migration_files())
-    if unknown:
         raise SchemaError(
-            f"schema mdm has migrations that this package does not know ({min(unknown)}): upgrade mdm-jobs"
+            f"schema mdm is version {version}, newer than this package ({SCHEMA_VERSION}): upgrade mdm-jobs"
         )
+    required = schema_revision()
+    revision = bookkeeping.job_schema_revision(conn, assumed=required) or version
+    if revision < required:
+        raise SchemaError(f"schema mdm is revision {revision}, older than {required}: run `jobrunner migrate`")
 
 
-def _is_engine_only(conn: Connection, requested: bool) -> bool:
-    """Decide whether to leave out the built-in kinds. Once installed, they must be upgraded with the engine."""
-    if requested and bookkeeping.has_kinds(conn):
-        raise SchemaError("the built-in kinds are installed: run `jobrunner migrate` without --engine and --no-roles")
-    return requested or not bookkeeping.uses_roles(conn)
-
-
-def _preflight(conn: Connection, engine_only: bool, no_roles: bool) -> None:
-    bookkeeping.configure(conn, {"mdm.no_roles": "on" if no_roles else "off"})
-    run_files(conn, phase_files("preflight", engine_only=engine_only))
+def _decide_on_kinds(conn: Connection, *, engine_only: bool, no_roles: bool) -> bool:
+    """Check the database against these options, and return whether the built-in kinds are to be installed."""
+    options = {"mdm.engine_only": engine_only, "mdm.no_roles": no_roles}
+    bookkeeping.configure(conn, {name: "on" if value else "off" for name, value in options.items()})
+    run_check(conn, "setup/check_database.sql")
+    return bookkeeping.installs_kinds(conn)
 
 
 def _pending(conn: Connection, engine_only: bool) -> tuple[str, ...]:
-    """Return the ids of the migrations to apply. Raise SchemaError if an applied one has been edited."""
-    paths = migration_files(engine_only=engine_only)
-    recorded = bookkeeping.migration_checksums(conn)
-    for name, path in paths.items():
-        checksum = migration_checksum(path)
-        if recorded.get(name, checksum) != checksum:
-            raise SchemaError(
-                f"migration {name} was edited after it was applied: restore sql/{path}"
-                " and put the change in a new migration"
-            )
+    """Return the ids of the migrations to apply."""
     applied = bookkeeping.applied_migrations(conn)
-    return tuple(name for name in paths if name not in applied)
+    return tuple(name for name in migration_files(engine_only=engine_only) if name not in applied)
 
 
 def _load_repeatable(conn: Connection, engine_only: bool) -> tuple[tuple[str, ...], int]:
@@ -168,6 +148,6 @@ def _load_repeatable(conn: Connection, engine_only: bool) -> tuple[tuple[str, ..
 
 
 def _changed(conn: Connection, hashes: dict[str, str]) -> tuple[str, ...]:
-    """Return the files that are new, other or gone since they were loaded."""
+    """Return the files that were added, changed or removed since they were loaded."""
     before = bookkeeping.loaded_files(conn)
     return tuple(sorted(path for path in hashes.keys() | before.keys() if hashes.get(path) != before.get(path)))

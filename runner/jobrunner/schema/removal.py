@@ -17,8 +17,8 @@ from jobrunner.db.queries import bookkeeping, removal
 from jobrunner.db.queries.removal import SchemaObject
 from jobrunner.errors import JobrunnerError
 from jobrunner.schema.files import PHASES, migration_files, phase_files, text_of
-from jobrunner.schema.install import refuse_newer, require_schema
-from jobrunner.schema.session import Connection, exclusive_session
+from jobrunner.schema.install import require_schema
+from jobrunner.schema.session import Connection, check_upgrade, exclusive_session
 
 CREATE: Final = re.compile(
     r"\bcreate (?:or replace |unlogged )?(table|view|type|function|procedure|trigger|event trigger)"
@@ -46,7 +46,7 @@ def uninstall(dsn: str, *, dry_run: bool = False) -> Removal:
     """
     with exclusive_session(dsn) as conn, conn.transaction():
         require_schema(conn)
-        refuse_newer(conn)
+        check_upgrade(conn)
         plan = _plan(conn)
         if dry_run:
             return plan

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -14,14 +15,13 @@ from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import connect_error
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError, UsageError
-from jobrunner.schema.files import listed_files, text_of
+from jobrunner.schema.files import migration_checksum, migration_files, text_of
 
 Connection = psycopg.Connection[Any]
 logger = logging.getLogger(__name__)
 
-LOCK_WAIT_SECONDS: Final = 120  # how long to wait for another installer
 SETTINGS: Final = {
-    "lock_timeout": "1min",  # the total for one step; see sql/setup/session/locks.sql
+    "lock_timeout": "1min",  # the total for one step; see run_with_retries in sql/setup/session.sql
     "statement_timeout": "30min",
     "default_transaction_isolation": "read committed",
 }
@@ -42,7 +42,6 @@ def open_connection(dsn: str) -> Iterator[Connection]:
     except psycopg.Error as error:
         raise connect_error(error) from error
     with closing(conn):
-        _refuse_other_encoding(conn)
         try:
             yield conn
         except psycopg.Error as error:
@@ -59,11 +58,8 @@ def exclusive_session(dsn: str) -> Iterator[Connection]:
                 " use the host and port of PostgreSQL itself"
             )
         prepare(conn)
-        if not bookkeeping.take_lock(conn, LOCK_WAIT_SECONDS):
-            pids = bookkeeping.lock_holders(conn)
-            raise SchemaError(
-                f"another migration has run for {LOCK_WAIT_SECONDS} s: wait for it, or end session {pids}"
-            )
+        run_check(conn, "setup/lock.sql")
+        list_migrations(conn)
         yield conn
 
 
@@ -75,7 +71,24 @@ def prepare(conn: Connection) -> None:
             bookkeeping.configure(conn, OPTIONAL_SETTINGS)
     except psycopg.errors.InvalidParameterValue as error:
         logger.debug("the server refuses an optional setting: %s", error)
-    run_files(conn, listed_files("setup/session.sql"))
+    run_files(conn, ["setup/session.sql"])
+
+
+def list_migrations(conn: Connection) -> None:
+    """Give the session the checksums of this package's migrations, for sql/setup/check_upgrade.sql."""
+    checksums = {name: migration_checksum(path) for name, path in migration_files().items()}
+    bookkeeping.configure(conn, {"mdm.migrations": json.dumps(checksums)})
+
+
+def check_upgrade(conn: Connection) -> None:
+    """Refuse a newer schema or an edited migration, as the preflight does. Call it in a transaction."""
+    run_check(conn, "setup/revision.sql")
+    run_check(conn, "setup/check_upgrade.sql")
+
+
+def run_check(conn: Connection, path: str) -> None:
+    """Execute a file that writes nothing. Its errors are meant for the user, so they do not name the file."""
+    conn.execute(text_of(path).encode(), prepare=False)
 
 
 def run_files(conn: Connection, paths: Sequence[str]) -> None:
@@ -98,12 +111,3 @@ def _run_file(conn: Connection, path: str) -> None:
 def _log_warning(notice: psycopg.errors.Diagnostic) -> None:
     if notice.severity_nonlocalized == "WARNING":
         logger.warning("%s. %s", notice.message_primary, notice.message_hint or "")
-
-
-def _refuse_other_encoding(conn: Connection) -> None:
-    encoding = conn.info.parameter_status("server_encoding")
-    if encoding != "UTF8":
-        raise SchemaError(
-            f"database {conn.info.dbname} has encoding {encoding}, mdm jobs needs UTF8: create another with"
-            " create database ... encoding 'UTF8' template template0"
-        )

@@ -26,7 +26,7 @@ def apply_steps(dsn: str, ids: Sequence[str]) -> None:
     backend = PostgresqlPsycopgBackend(uri, "_yoyo_migration")
     with backend:
         backend.init_database()
-        # We hold the advisory lock: a row in yoyo_lock can only be that of a migrator that was killed (B90).
+        # We hold the advisory lock: a row in yoyo_lock can only be left over from a killed installer.
         backend.break_lock()
         marked = backend.get_applied_migration_hashes()
         try:
@@ -39,7 +39,7 @@ def apply_steps(dsn: str, ids: Sequence[str]) -> None:
 
 
 def _package_migrations() -> MigrationList:
-    """Return the steps of this package, loaded: a broken one is an error before anything is done."""
+    """Load all of this package's steps, so that a broken one fails before any is applied."""
     folder = data_dir("migrations")
     folders = [folder, folder / "kinds"]
     migrations = read_migrations(*(glob.escape(str(path)) for path in folders))
@@ -49,7 +49,7 @@ def _package_migrations() -> MigrationList:
 
 
 def _name_the_user() -> None:
-    """Give yoyo a user's name for its log: it fails in a container whose uid has none."""
+    """Give yoyo a user name for its log. It fails without one, as in a container with an arbitrary uid."""
     try:
         getpass.getuser()
     except (KeyError, OSError):

@@ -1,2 +1,2 @@
 -- Runs after the engine's cleanup.
-\ir drop_obsolete.sql
+\ir compat/drop_obsolete.sql

@@ -1,10 +1,10 @@
 -- The functions, views and grants of the built-in kinds, in order. Every upgrade loads them again, in one transaction.
 
 -- [privileges on the platform's tables]
-\ir ../../setup/as_installer.sql
+\ir ../../setup/act_as/installer.sql
 \ir ../platform/needs.sql
 \ir ../platform/ddm_entity_ddl.sql
-\ir ../../setup/as_owner.sql
+\ir ../../setup/act_as/owner.sql
 
 -- [common]
 \ir ../common/_input.sql
@@ -85,29 +85,29 @@
 \ir ../scan/settle_scans.sql
 
 -- [trigger of our stand-in for ddm_entity]
-\ir ../../setup/as_platform.sql
+\ir ../../setup/act_as/platform.sql
 \ir ../platform/ddm_entity_search_vector.sql
-\ir ../../setup/as_owner.sql
+\ir ../../setup/act_as/owner.sql
 
 -- [views]
 \ir ../outbox/v_webhook_dlq.sql
 \ir ../reindex/v_reindex_progress.sql
 
 -- [old functions]
-\ir ../../setup/overloads.sql
+\ir ../../setup/compat/overloads.sql
 
 -- [kinds, grants]
 \ir seed.sql
 \ir grants.sql
-\ir ../../setup/forwarders.sql
-\ir reindex_progress.sql
+\ir ../../setup/compat/forwarders.sql
+\ir compat/reindex_progress.sql
 
 -- [triggers that enqueue: after the grants, because the table's owner must be allowed to call their functions]
-\ir ../../setup/as_platform.sql
+\ir ../../setup/act_as/platform.sql
 \ir ../platform/ddm_entity_type_attribute_index_sync.sql
 \ir ../platform/ddm_entity_type_gin_backfill.sql
 \ir ../platform/ddm_attachment_virus_scan.sql
 \ir ../platform/aa_outbox_event_dispatch.sql
 \ir ../platform/aa_import_bulk_import.sql
 \ir ../platform/aa_webhook_endpoint_secret.sql
-\ir ../../setup/as_installer.sql
+\ir ../../setup/act_as/installer.sql

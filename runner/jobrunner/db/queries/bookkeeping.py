@@ -1,36 +1,13 @@
-"""The database calls of the migrator: its lock, the installed version, and the files that were loaded last."""
+"""The database calls of the installer: its settings, the installed version, and the files that were loaded last."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, LiteralString
+from typing import Any, LiteralString
 
 import psycopg
 
 Connection = psycopg.Connection[Any]
-
-LOCK_KEY: Final = 0x6D646D6A6F6273  # "mdmjobs"
-
-
-def take_lock(conn: Connection, timeout_seconds: int) -> bool:
-    """Take the migrator's advisory lock for this session; False when another session holds it.
-
-    The lock ends with the process. yoyo's own lock is a row, which a killed process leaves behind.
-    """
-    try:
-        with conn.transaction():
-            conn.execute("select set_config('lock_timeout', %s, true)", (f"{timeout_seconds}s",))
-            conn.execute("select pg_advisory_lock(%s)", (LOCK_KEY,))
-    except psycopg.errors.LockNotAvailable:
-        return False
-    return True
-
-
-def lock_holders(conn: Connection) -> str:
-    """Return the pids of the sessions that hold the migrator's lock."""
-    query = """select string_agg(l.pid::text, ', ' order by l.pid) from pg_catalog.pg_locks l
-               where l.locktype = 'advisory' and l.granted and l.classid = %s and l.objid = %s"""
-    return str(scalar(conn, query, (LOCK_KEY >> 32, LOCK_KEY & 0xFFFFFFFF)))
 
 
 def job_schema_version(conn: Connection) -> int | None:
@@ -43,6 +20,11 @@ def job_schema_version(conn: Connection) -> int | None:
 def has_kinds(conn: Connection) -> bool:
     """Tell whether the kinds of a master data platform stand on the engine: by a view of theirs."""
     return bool(scalar(conn, "select to_regclass('mdm.v_reindex_progress') is not null"))
+
+
+def installs_kinds(conn: Connection) -> bool:
+    """Return whether sql/setup/check_database.sql has decided to install the built-in kinds."""
+    return bool(scalar(conn, "select current_setting('mdm.with_kinds')::boolean"))
 
 
 def job_schema_revision(conn: Connection, *, assumed: int) -> int | None:

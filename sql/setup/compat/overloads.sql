@@ -7,17 +7,20 @@ declare
 begin
   for v_old, v_rename in
     select o.oid, bool_or(o.proname !~ '^_'
-      or (int4range(o.pronargs - o.pronargdefaults, o.pronargs, '[]') && int4range(n.pronargs - n.pronargdefaults, n.pronargs, '[]')
-        and o.proargtypes[0:least(o.pronargs, n.pronargs) - 1] = n.proargtypes[0:least(o.pronargs, n.pronargs) - 1]))
+      or (int4range(o.pronargs - o.pronargdefaults, o.pronargs, '[]')
+          && int4range(n.pronargs - n.pronargdefaults, n.pronargs, '[]')
+        and o.proargtypes[0:least(o.pronargs, n.pronargs) - 1]
+          = n.proargtypes[0:least(o.pronargs, n.pronargs) - 1]))
     from pg_catalog.pg_proc n
-    join pg_catalog.pg_proc o on o.pronamespace = n.pronamespace and o.proname = n.proname and o.proowner = n.proowner and o.oid <> n.oid
+    join pg_catalog.pg_proc o
+      on o.pronamespace = n.pronamespace and o.proname = n.proname and o.proowner = n.proowner and o.oid <> n.oid
     where n.pronamespace = 'mdm'::regnamespace
       and n.proowner = mdm._owner()
       -- Without roles the application has our owner too, and an overload of a public function is its own.
       and (pg_temp.uses_roles() or n.proname ~ '^_')
       and n.xmin = pg_current_xact_id()::xid
       and obj_description(n.oid, 'pg_proc') not like 'Superseded by mdm.%'
-      -- the engine's grants.sql has already touched the old functions of the kinds
+      -- The engine's grants.sql has already touched the old functions of the kinds.
       and (o.xmin <> n.xmin or o.cmin::text::bigint < n.cmin::text::bigint)
     group by o.oid
   loop

@@ -23,7 +23,7 @@ begin
       using hint = 'They share the roles of this one. Upgrade them too.';
   end if;
 exception
-  -- another database's installer was quicker
+  -- Another database's installer did it first.
   when internal_error then null;
   when insufficient_privilege then
     raise warning 'mdm_indexer can change the audit log and the tenants'

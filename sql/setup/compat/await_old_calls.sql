@@ -1,5 +1,5 @@
 -- A call that began before the upgrade still runs the old code, and needs the old private functions. Before they are
--- dropped, wait for the transactions that are open now. One that outlasts the limit is hardly still in the same call.
+-- dropped, wait for the transactions that are open now. One that outlasts the limit is unlikely to be in the same call.
 do $$
 declare
   c_deadline constant timestamptz := clock_timestamp() + interval '10 seconds';
@@ -12,7 +12,9 @@ declare
       and a.datname = current_database()
       and current_setting('mdm.upgrading')::boolean);
 begin
-  while clock_timestamp() < c_deadline and exists (select from pg_catalog.pg_locks l where l.virtualxid = any (c_open)) loop
+  while clock_timestamp() < c_deadline
+    and exists (select from pg_catalog.pg_locks l where l.virtualxid = any (c_open))
+  loop
     perform pg_sleep(0.05);
   end loop;
 end

@@ -23,7 +23,9 @@ begin
       execute format('revoke all on routine %s from %s cascade', v_old.id, v_role);
     end loop;
     for v_role in
-      select a.grantee from pg_catalog.pg_proc n, aclexplode(n.proacl) a where n.oid = v_old.successor and a.grantee <> 0
+      select a.grantee
+      from pg_catalog.pg_proc n, aclexplode(n.proacl) a
+      where n.oid = v_old.successor and a.grantee <> 0
     loop
       execute format('grant execute on routine %s to %s', v_old.id, v_role);
     end loop;
@@ -31,7 +33,8 @@ begin
     continue when not exists (
       select from pg_catalog.pg_depend d where d.refclassid = 'pg_catalog.pg_proc'::regclass and d.refobjid = v_old.id);
     execute format(
-      'create or replace function mdm.%I(%s) returns %s language sql %s security %s set search_path = pg_catalog, pg_temp as %L',
+      'create or replace function mdm.%I(%s) returns %s language sql %s security %s '
+      'set search_path = pg_catalog, pg_temp as %L',
       v_old.proname, pg_get_function_arguments(v_old.id), pg_get_function_result(v_old.id),
       case v_old.provolatile when 'v' then 'volatile' else 'stable' end,
       case when v_old.prosecdef then 'definer' else 'invoker' end,

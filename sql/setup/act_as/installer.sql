@@ -1,0 +1,2 @@
+-- The following statements run as the installer's own login.
+reset role;

@@ -1,2 +1,0 @@
--- From here on statements run as the role that installs.
-reset role;

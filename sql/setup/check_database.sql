@@ -1,0 +1,33 @@
+-- Refuses a database that cannot hold mdm jobs, and decides whether the built-in kinds are installed with the engine.
+-- It reads the settings mdm.engine_only and mdm.no_roles, and sets mdm.with_kinds.
+-- `jobrunner migrate --check` runs it too, possibly on a standby, so it must not write or use temporary routines.
+do $$
+begin
+  if current_setting('server_version_num')::int < 150000 then
+    raise exception 'PostgreSQL % is too old for mdm jobs', current_setting('server_version')
+      using errcode = 'feature_not_supported', hint = 'Use PostgreSQL 15 or newer.';
+  end if;
+  if current_setting('server_encoding') <> 'UTF8' then
+    raise exception 'database % has encoding %, mdm jobs needs UTF8',
+      current_database(), current_setting('server_encoding')
+      using errcode = 'feature_not_supported',
+        hint = 'Create the database with: create database ... encoding ''UTF8'' template template0.';
+  end if;
+end
+$$;
+
+-- The built-in kinds need the roles. Once installed, they must be upgraded together with the engine.
+do $$
+declare
+  c_with_kinds constant boolean := not current_setting('mdm.engine_only')::boolean
+    and not current_setting('mdm.no_roles')::boolean
+    and to_regprocedure('mdm._no_roles()') is null;
+begin
+  if not c_with_kinds and to_regclass('mdm.v_reindex_progress') is not null then
+    raise exception 'the built-in kinds are installed'
+      using errcode = 'object_not_in_prerequisite_state',
+        hint = 'Run `jobrunner migrate` without --engine and --no-roles, or install.sql without options.';
+  end if;
+  perform set_config('mdm.with_kinds', c_with_kinds::text, false);
+end
+$$;
