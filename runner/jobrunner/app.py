@@ -1,6 +1,6 @@
 """`Jobs`: an application's handlers, and what it can do with their jobs."""
 
-# An object that fits the form for an asynchronous driver fits the other as well. The first form wins.
+# An argument that matches the overload for asynchronous drivers also matches the next one. The first match wins.
 # mypy: disable-error-code="overload-overlap"
 
 from __future__ import annotations

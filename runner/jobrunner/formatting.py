@@ -1,4 +1,4 @@
-"""Times and runner names as the command line and the dashboard show and read them."""
+"""Formats times and runner names for the command line and the dashboard, and parses the times that users type."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def duration(seconds: float | None) -> str:
 
 
 def ago(at: datetime | None, now: datetime | None = None) -> str:
-    """Write a time by its distance: 2 min ago, in 3 h."""
+    """Write a time relative to now: 2 min ago, in 3 h."""
     if at is None:
         return "-"
     away = at - (now or datetime.now(UTC))

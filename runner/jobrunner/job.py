@@ -19,7 +19,7 @@ _decode: Final = json.JSONDecoder().raw_decode
 
 
 class ClaimedRow(NamedTuple):
-    """A claimed row as the driver gives it: no value in it can fail to load, whatever the producer wrote.
+    """A claimed job before it is decoded. No value in it can fail to load, whatever the producer wrote.
 
     Times are seconds since 1970-01-01 UTC (a timestamp of -infinity is -inf), payload and context are JSON texts.
     """
@@ -130,7 +130,7 @@ Handler = Callable[[Job, Context], object]  # its result; an async one returns a
 
 
 def _instant(epoch_seconds: float) -> datetime:
-    """Turn seconds since 1970 into a datetime in UTC; what lies outside its years becomes its first or last one."""
+    """Turn seconds since 1970 into a datetime in UTC, clamped to the range of datetime."""
     try:
         return datetime.fromtimestamp(epoch_seconds, UTC)
     except (OverflowError, ValueError):

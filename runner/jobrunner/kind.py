@@ -1,6 +1,6 @@
 """A job kind: a handler function, and the way to enqueue its jobs."""
 
-# An object that fits the form for an asynchronous driver fits the other as well. The first form wins.
+# An argument that matches the overload for asynchronous drivers also matches the next one. The first match wins.
 # mypy: disable-error-code="overload-overlap"
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Test helpers: call a handler, see what was enqueued, and run jobs in the test's own transaction."""
 
-# An object that fits the form for an asynchronous driver fits the other as well. The first form wins.
+# An argument that matches the overload for asynchronous drivers also matches the next one. The first match wins.
 # mypy: disable-error-code="overload-overlap"
 
 from __future__ import annotations

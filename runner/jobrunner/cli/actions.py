@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Callable, Sequence
-from typing import Annotated, Final, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Annotated, Any, Final, NamedTuple
 
 import psycopg
 import typer
 
+from jobrunner.cli.filters import warn_of_unknown_kind
+from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import show
 from jobrunner.db.call import Call
 from jobrunner.db.queries.operator import get_job
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError
 
-OURS: Final = "MJ"  # class of the SQLSTATEs that refuse a single job
-SHOWN: Final = 20  # more jobs than these are counted, not listed
+JOB_ERROR_CLASS: Final = "MJ"  # these SQLSTATEs refuse one job, and leave the others possible
+SHOWN: Final = 20  # more jobs than this are counted instead of listed
 
 Outcomes = list[tuple[int, str]]
 All = Annotated[bool, typer.Option("--all", help="Select all jobs instead of using a filter.")]
@@ -53,9 +56,19 @@ def one_by_one(
 
 
 def in_bulk(
-    session: Session, verb: str, call: Callable[..., Call[Outcomes]], limit: int, *, none: str, yes: bool, as_json: bool
+    session: Session,
+    filter: Mapping[str, Any],
+    verb: str,
+    act: Callable[..., Call[Outcomes]],
+    *,
+    limit: int,
+    none: str,
+    yes: bool,
+    as_json: bool,
 ) -> None:
-    """Show the jobs, ask, then act on them; with --yes act at once. `none` is said when there are no jobs."""
+    """Show the jobs that match, ask, then act on them; with --yes act at once. `none` is printed if none matches."""
+    warn_of_unknown_kind(session, filter.get("job_kind"))
+    call = partial(act, filter, limit=limit)
     if not yes:
         planned = session.run(call(dry_run=True))
         _show_outcomes(planned, limit, none, as_json=as_json)
@@ -79,14 +92,8 @@ def jobs_text(count: int) -> str:
     return f"{count} job" if count == 1 else f"{count} jobs"
 
 
-def say_none(found: Sequence[object], text: str) -> None:
-    """Say that no job matches: an empty table alone would hide a misspelt filter."""
-    if not found:
-        typer.echo(text, err=True)
-
-
 def _show_outcomes(outcomes: Outcomes, limit: int, none: str, *, as_json: bool) -> None:
-    """Show each job, or how many had which outcome when they are many."""
+    """Show each job's outcome or, if there are many, the count of each outcome."""
     if as_json or len(outcomes) <= SHOWN:
         show(["job_id", "outcome"], outcomes, as_json=as_json)
     else:
@@ -101,7 +108,7 @@ def _outcome(run: Callable[[Call[str]], str], job_id: int, call: Call[str]) -> O
     try:
         return Outcome(job_id, run(call), None)
     except psycopg.Error as error:
-        if not (error.sqlstate or "").startswith(OURS):
+        if not (error.sqlstate or "").startswith(JOB_ERROR_CLASS):
             raise
         said, hint = f"{error.diag.message_primary} [{error.sqlstate}]", error.diag.message_hint
         return Outcome(job_id, said, hint or "see `jobrunner explain`")

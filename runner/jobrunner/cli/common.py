@@ -80,7 +80,7 @@ def principal(text: str | None) -> UUID | None:
 
 
 def show_version(wanted: bool) -> None:
-    """Print the version and end."""
+    """Print the version and exit."""
     if wanted:
         typer.echo(f"jobrunner {__version__}")
         raise typer.Exit
@@ -88,7 +88,7 @@ def show_version(wanted: bool) -> None:
 
 @contextmanager
 def open_session(dsn: str | None, role: str) -> Iterator[Session]:
-    """Open a session for one command, and check the schema. A login without the rights is told which role it needs."""
+    """Open a session for one command, and check the schema. A login that lacks `role` is told to ask for it."""
     logs.setup("text", logging.WARNING)
     session = Session(detect(Target(resolve_dsn(dsn, os.environ))), "command")
     try:

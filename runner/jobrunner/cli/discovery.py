@@ -26,7 +26,7 @@ GROUP: Final = "jobrunner.handlers"
 
 
 def load_handlers(modules: Iterable[str]) -> dict[str, Handler]:
-    """Return all handlers by kind. The option --handlers overrules entry points, and these the package's own handlers.
+    """Return all handlers by kind. The option --handlers overrides entry points, which override the built-in ones.
 
     Raises UsageError when a module cannot be imported or has no usable handlers.
     """
@@ -38,7 +38,7 @@ def load_handlers(modules: Iterable[str]) -> dict[str, Handler]:
 
 
 def _load_modules(names: Sequence[str]) -> dict[str, Handler]:
-    """Return the handlers of the modules of --handlers. Django is set up before, where its settings are named."""
+    """Return the handlers of the modules of --handlers. Django is set up first, if it is used."""
     if not names:
         return {}
     if os.getcwd() not in sys.path:
@@ -128,5 +128,5 @@ def _is_handler(handler: Any) -> bool:
 
 
 def handlers_here(handlers: Mapping[str, Handler], registered: Container[str]) -> dict[str, Handler]:
-    """Leave out the kinds of this package that the database does not have: the engine can be installed alone."""
+    """Leave out the built-in kinds that the database lacks: the engine can be installed without them."""
     return {kind: each for kind, each in handlers.items() if kind in registered or each is not HANDLERS.get(kind)}

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 CUT: Final = 200  # characters of a cell in tables and columns; JSON is never cut
-# What is wrong, by a word in a cell or by the column that a number or a text stands in.
+# Words that mark a problem, in a cell or in the heading of its column.
 RED, YELLOW = ("dlq", "dead", "fail", "stuck"), ("failed", "paused", "disabled", "warn")
 COLOURS: Final = dict.fromkeys(RED, "red") | dict.fromkeys(YELLOW, "yellow")
 
@@ -33,7 +33,7 @@ def show(head: Sequence[str], rows: Sequence[Sequence[Any]], *, as_json: bool = 
 
 
 def show_one(fields: Mapping[str, Any]) -> None:
-    """Print the fields of one object that are not empty, one a line; a text of several lines stands below its name."""
+    """Print the fields of one object that are not None, one per line. Multi-line text goes below its name."""
     width = max(map(len, fields), default=0)
     for name, value in fields.items():
         if isinstance(value, str) and "\n" in value:
@@ -43,7 +43,7 @@ def show_one(fields: Mapping[str, Any]) -> None:
 
 
 def say(text: object, fields: Mapping[str, Any], *, as_json: bool) -> None:
-    """Print one line, or what it says as a JSON object."""
+    """Print one line, or the same facts as a JSON object."""
     if as_json:
         show_json(fields)
     else:
@@ -94,13 +94,13 @@ def _columns(lines: Iterable[Sequence[str]]) -> None:
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[Any]], *, one_line: bool = False) -> Table:
-    """Make a table that fits the terminal. Times are written by their distance, and what is wrong has a colour."""
+    """Make a table that fits the terminal. Times are relative, and problems are coloured."""
     from rich.table import Table
     from rich.text import Text
 
     made = Table(box=None, pad_edge=False, header_style="bold")
     for place, name in enumerate(head):
-        # the id, and what is short, is never cut
+        # ids and short values are never truncated
         short = one_line and (place == 0 or all(len(_text(row[place])) <= 12 for row in rows))
         made.add_column(name, overflow="ellipsis" if one_line else "fold", no_wrap=short)
     for row in rows:
@@ -124,7 +124,7 @@ def _text(value: Any) -> str:
 
 
 def _style(name: str, value: Any) -> str:
-    """The colour of what is wrong."""
+    """Return the colour of a cell that shows a problem."""
     if name == "warning":
         return "yellow"
     return COLOURS.get(name if type(value) is int and value else str(value), "")

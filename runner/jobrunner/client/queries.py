@@ -1,4 +1,4 @@
-"""Statements of the Python API. Those with `{}` run in the application's transaction (see transaction.ask)."""
+"""Statements of the Python API. Those with `{}` run in the application's transaction (see transaction.query)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the tests of an application ask, in their own open transaction (see transaction.ask)."""
+"""The statements of `jobrunner.testing`, which run in a test's open transaction."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ WAITING: Final = """
     where j.job_kind = cast(cast({} as text) as jsonb) ->> 0
       and j.status = 'pending'
     order by j.id"""
-# the batches first, whose last jobs may start now: the claim is given what their look returned
+# The claim refers to the result of close_batches, so that it runs second and sees the callbacks that became due.
 CLAIM: Final = """
     select (to_jsonb(j) || jsonb_build_object('steps', (
       select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id)))::text

@@ -1,6 +1,6 @@
 """Runs a statement in the transaction of an application, whatever holds it: a driver's connection, or an ORM's session.
 
-It imports no driver. The one that `transaction` belongs to has been imported by whoever made it.
+It imports no driver. The application has already imported the one that it uses.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ ENQUEUE_MANY: Final = "select job_id from mdm.enqueue_jobs(cast(cast({} as text)
 
 
 def execute(transaction: Any, sql: LiteralString) -> Any:
-    """Run a statement that has no parameter and no rows, in the manner of `ask`."""
+    """Run a statement that has no parameter and no rows, as `query` does."""
     return query(transaction, sql, None, list)
 
 
 def query(transaction: Any, sql: LiteralString, document: str | None, read: Callable[[list[Any]], Any]) -> Any:
     """Run a statement with one parameter, and read the first column of its rows.
 
-    An asynchronous driver gives an awaitable of the result. Raises TypeError for what holds no transaction.
+    With an asynchronous driver it returns an awaitable. Raises TypeError for an object that holds no transaction.
     """
     values = [] if document is None else [document]
     named = {"document": document} if values else {}
@@ -72,7 +72,7 @@ def driver_connection(transaction: Any) -> Any:
 
 
 def _by_psycopg(transaction: Any, sql: str, values: list[str], read: Callable[[list[Any]], Any]) -> Any:
-    """Ask with a cursor of our own: the application may have changed the rows or the cursors of its connection."""
+    """Use our own cursor: the application may have changed the row and cursor factories of its connection."""
     psycopg = sys.modules["psycopg"]
     rows = psycopg.rows.tuple_row
     if not isinstance(transaction, psycopg.AsyncConnection):
@@ -111,7 +111,7 @@ def _by_sqlalchemy(transaction: Any, sql: str, named: Mapping[str, object], read
 
 
 def _then(answer: Any, read: Callable[[Any], Any]) -> Any:
-    """Read an answer: now, or when it is there."""
+    """Read an answer at once or, if it is awaitable, when it arrives."""
     if not isawaitable(answer):
         return read(answer)
 

@@ -1,4 +1,4 @@
-"""What threads do while the database is away: say so once, pause, try again."""
+"""Handles outages of the database: logs each cause once, and retries with backoff."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ T = TypeVar("T")
 
 FIRST_PAUSE_SECONDS: Final = 0.1
 LONGEST_PAUSE_SECONDS: Final = 1.0
-TRUSTED_SECONDS: Final = 30.0  # the first claims after a return: those of what crashed the server, if a job did
-# Where the server raises what has no code of its own: an upgrade replaced its libraries, and it was not restarted.
+TRUSTED_SECONDS: Final = 30.0  # if a job crashed the server, it is claimed again within this time
+# The sources of errors without a specific code, when an upgrade has replaced a running server's libraries.
 LOADING: Final = ("internal_load_library", "incompatible_module_error")
 # libpq reports no SQLSTATE for a failed login.
 LOGIN_REFUSED: Final = re.compile(
@@ -33,7 +33,7 @@ MAX_CAUSES: Final = 100  # logged for one outage
 
 
 def is_transient(error: psycopg.Error) -> bool:
-    """Say whether the same call can succeed later without anybody changing anything."""
+    """Return whether a retry may succeed. No SQLSTATE means a broken connection, or a value that psycopg refused."""
     if error.sqlstate is None:
         return not isinstance(error, psycopg.DataError | psycopg.ProgrammingError)
     return error.sqlstate.startswith(TRANSIENT) or error.diag.source_function in LOADING
@@ -56,13 +56,13 @@ class OutageTracker:
         self.login_refused = False  # open connections may still work, but new ones cannot be made
         self._lock = threading.Lock()
         self._causes: set[str] = set()
-        self._away_since: float | None = None
+        self._down_since: float | None = None
         self._back_at = monotonic()
 
     @property
     def trusted(self) -> bool:
-        """Whether the database has been there for a while, so that no job of now will crash it as one has before."""
-        return self._away_since is None and monotonic() - self._back_at > TRUSTED_SECONDS
+        """Whether the database has been up for so long that the current jobs are unlikely to crash it."""
+        return self._down_since is None and monotonic() - self._back_at > TRUSTED_SECONDS
 
     def failed(self, error: psycopg.Error) -> None:
         """Note that a call failed."""
@@ -70,7 +70,7 @@ class OutageTracker:
         if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):  # its message differs for each statement
             cause = "read-only"
         with self._lock:
-            self._away_since = self._away_since or monotonic()
+            self._down_since = self._down_since or monotonic()
             self.login_refused = self.login_refused or is_login_refused(error)
             is_new = cause not in self._causes and len(self._causes) < MAX_CAUSES
             if is_new:
@@ -87,17 +87,17 @@ class OutageTracker:
     def answered(self) -> None:
         """Note that a call succeeded again."""
         with self._lock:
-            since = self._away_since
+            since = self._down_since
             if since is None or self.login_refused:
                 return
-            self._away_since = None
+            self._down_since = None
             self._back_at = monotonic()
             self._causes.clear()
         event(logging.INFO, "database_back", seconds=round(monotonic() - since, 1))
 
 
 class Backoff:
-    """The pauses of one thread: 0.1 s, doubled up to 1 s, each cut by up to half so that threads do not keep step."""
+    """The pauses of one thread: 0.1 s, doubled up to 1 s, with jitter that takes off up to half."""
 
     def __init__(self, outages: OutageTracker, random: Callable[[], float] = random) -> None:
         self._outages, self._random = outages, random
@@ -113,7 +113,7 @@ class Backoff:
         until.wait(self.seconds_after(error))
 
     def seconds_after(self, error: psycopg.Error) -> float:
-        """Note a failure and give the seconds to pause."""
+        """Note a failure and return the seconds to pause."""
         self._outages.failed(error)
         doubled: float = FIRST_PAUSE_SECONDS * 2.0 ** min(self._failures, 10)
         self._failures += 1

@@ -1,4 +1,7 @@
-"""Django in a runner: set up before a handler's module is imported, with connections as fresh as those of a request."""
+"""Prepares a runner for handlers that use Django: loads its settings, and manages its connections around each job.
+
+It works without the app `jobrunner.django`.
+"""
 
 from __future__ import annotations
 
@@ -48,4 +51,4 @@ def with_fresh_connections(handler: Handler) -> Handler:
                 await sync_to_async(db.connections.close_all)()
 
     wrapper = run_async if inspect.iscoroutinefunction(handler) else run
-    return functools.update_wrapper(wrapper, handler)  # with its marks: the settings, and what `needs` says
+    return functools.update_wrapper(wrapper, handler)  # keeps the settings and the requirements of `needs`

@@ -14,7 +14,7 @@ from jobrunner.logs import event
 
 
 def able(handlers: Mapping[str, Handler], environ: Mapping[str, str], *, named: bool) -> dict[str, Handler]:
-    """Return the handlers that have what they need of this runner (`needs` in jobrunner.job).
+    """Return the handlers that have what they need of this runner (see `needs`).
 
     Without its variable, a kind is refused if it was `named`, else left out. Raises UsageError with the remedy.
     """

@@ -59,7 +59,7 @@ def clear_locals(error: BaseException) -> None:
 
 
 def _origin(name: str) -> str:
-    """Return the installed package that a file belongs to; empty = the application has not installed it."""
+    """Return the installed package that a file belongs to; empty for the application's own code."""
     if name.startswith(RUNNER):
         return "" if name.startswith(KINDS) else "runner"
     if installed := INSTALLED.search(name):

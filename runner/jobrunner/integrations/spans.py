@@ -1,4 +1,4 @@
-"""Spans of OpenTelemetry around handlers, where its API is installed (extra `otel`)."""
+"""OpenTelemetry spans around handlers, if its API is installed (extra `otel`)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ else:
 
 
 def tracing() -> bool:
-    """Return whether somebody collects spans. A worker asks once: asking is slow."""
+    """Return whether spans are collected. The check is slow, so a runner makes it once."""
     return INSTALLED and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 

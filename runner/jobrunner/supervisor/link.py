@@ -78,7 +78,7 @@ class _Observer(Observer):
 
 
 class SupervisedRunner(Meter):
-    """A pool whose state and measurements are reported to the supervisor."""
+    """A runner whose state and measurements are reported to the supervisor."""
 
     def __init__(self, config: RunnerConfig, link: Link, *, metered: bool) -> None:
         self._config = config
@@ -100,7 +100,7 @@ class SupervisedRunner(Meter):
         if self._link.scoreboard.stop_requests:  # the application may have swallowed the signal during its import
             return
         with self._reporting():
-            self._runner.run(lambda reporter: self._serving.set())
+            self._runner.run(lambda totals: self._serving.set())
 
     def stop(self) -> None:
         """Handle a signal. The supervisor's count decides, because a service manager may signal both processes."""
@@ -159,7 +159,7 @@ class SupervisedRunner(Meter):
         # A planned replacement is no outage, neither while the old process retires nor while the new one connects.
         replacing = self._link.scoreboard.starts == self._config.max_jobs or not self._serving.is_set()
         with self._report_lock:
-            outcomes = Counter({name: getattr(runner.reporter, name) for name in OUTCOMES})
+            outcomes = Counter({name: getattr(runner.totals, name) for name in OUTCOMES})
             measurements = [self._measurements.popleft() for _ in range(len(self._measurements))]
             self._link.send(Report(runner.alive, runner.ready or replacing, self._workers, outcomes, measurements))
 

@@ -28,7 +28,7 @@ class Report:
     alive: bool
     ready: bool
     workers: Counter[str]
-    outcomes: Counter[str]  # the fields of its Tally
+    outcomes: Counter[str]  # the fields of its Totals
     measurements: list[tuple[str, tuple[Any, ...]]]  # calls of Meter methods since the last report
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final
 
 import psycopg
 
@@ -16,16 +15,14 @@ from jobrunner.errors import LeaseLost
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.supervisor.scoreboard import Running
-
-TALLY_FIELDS: Final = {"pending": "failed", "dlq": "dead", "done": "done"}
-METRIC_OUTCOMES: Final = {"pending": "failed", "dlq": "dlq", "done": "superseded"}
+from jobrunner.worker.reporter import FAILURE_TOTALS, report_failure
 
 
 class Recovery:
     """Each method raises psycopg.Error, and is safe to repeat."""
 
     def __init__(self, session: Session, database: str | None, runner_id: str, meter: Meter) -> None:
-        self.outcomes: Counter[str] = Counter()  # by the fields of Tally
+        self.outcomes: Counter[str] = Counter()  # by the fields of Totals
         self._session = session
         self._database = database
         self._runner_id = runner_id
@@ -68,9 +65,8 @@ class Recovery:
             )
 
     def _report_failure(self, job_id: int, status: str, retry_in_seconds: float | None) -> None:
-        self.outcomes[TALLY_FIELDS[status]] += 1
+        self.outcomes[FAILURE_TOTALS[status]] += 1
         for job in self._session.run(describe_job(job_id)):
-            self._meter.ended([job.job_kind], METRIC_OUTCOMES[status])
             fields = {
                 "database": self._database,
                 "job_id": job_id,
@@ -78,11 +74,5 @@ class Recovery:
                 "tenant_id": job.tenant_id or "-",
                 "worker_id": self._runner_id,
                 "attempt": job.attempts,
-                "error": job.last_error,
             }
-            if status == "dlq":
-                event(logging.ERROR, "job_dead", **fields)
-            elif status == "done":
-                event(logging.INFO, "job_superseded", **fields)
-            else:
-                event(logging.WARNING, "job_failed", **fields, retry_in_seconds=retry_in_seconds)
+            report_failure(self._meter, fields, status, retry_in_seconds, error=job.last_error)

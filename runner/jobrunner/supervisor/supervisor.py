@@ -1,4 +1,4 @@
-"""The supervisor's main thread: one lifetime, one tally and one metrics port for all children."""
+"""The supervisor's main thread: starts and stops all children, and combines their totals and metrics."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from jobrunner.supervisor.maintenance import maintain
 from jobrunner.supervisor.shutdown import Shutdown
 from jobrunner.supervisor.slot import EXIT_SECONDS, UNFINISHED
 from jobrunner.worker.config import Mode
-from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.reporter import Totals
 
 TICK_SECONDS: Final = 0.1
 ABANDON_SECONDS: Final = EXIT_SECONDS + 2  # after the grace period; a slot that is still busy hangs on the database
@@ -38,9 +38,9 @@ class Supervisor:
         self._slots = [slot for group in self._groups for slot in group.slots]
 
     @property
-    def reporter(self) -> Reporter:
+    def totals(self) -> Totals:
         total = sum((slot.outcomes for slot in self._slots), Counter[str]())
-        return Reporter(total["done"], total["failed"], total["released"], total["dead"], total["lost"])
+        return Totals(total["done"], total["failed"], total["released"], total["dead"], total["lost"])
 
     @contextmanager
     def exporting(self, export: Export | None) -> Iterator[None]:
@@ -70,11 +70,11 @@ class Supervisor:
         errors = [self._fatal_error(group) for group in self._groups]
         if errors[0] and all(errors):
             self.stop()
-            self._wait(lambda reporter: None)
+            self._wait(lambda totals: None)
             raise errors[0]
         return sum(group.started.due_jobs for group in self._groups if group.started)
 
-    def run(self, watch: Callable[[Reporter], None]) -> None:
+    def run(self, watch: Callable[[Totals], None]) -> None:
         """Wait until all children have finished. Raises the error of one that could not complete its work."""
         self._wait(watch)
         for group in self._groups:
@@ -86,12 +86,12 @@ class Supervisor:
         """Begin a graceful shutdown; a second call ends the grace period. Safe in a signal handler."""
         self._shutdown.request()
 
-    def _wait(self, watch: Callable[[Reporter], None]) -> None:
+    def _wait(self, watch: Callable[[Totals], None]) -> None:
         while not all(slot.finished for slot in self._slots):
             if self._shutdown.overdue_seconds > ABANDON_SECONDS:
                 raise UnfinishedError(UNFINISHED)
             self._tick()
-            watch(self.reporter)
+            watch(self.totals)
 
     def _tick(self) -> None:
         sleep(TICK_SECONDS)

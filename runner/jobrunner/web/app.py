@@ -28,10 +28,10 @@ from jobrunner.web.logins import Login, Logins
 from jobrunner.web.render import local_path, render
 
 COOKIE: Final = "desk"
-STILL: Final = "still"  # a person who wants pages to stand still has this cookie
+STILL: Final = "still"  # the cookie that switches automatic refreshing off
 FORM_BYTES: Final = 65_536
 EXPIRE_SECONDS: Final = 30.0
-REFUSED_SECONDS: Final = 1.0  # what a wrong password costs
+REFUSED_SECONDS: Final = 1.0  # the delay after a wrong password
 # Part of a SQLSTATE -> the status of the answer
 STATUSES: Final = {"MJ002": 404, "MJ003": 404, "MJ": 400, "22": 400, "42501": 403, "57014": 504}
 SLOW: Final = {"57014": "The database took too long. Narrow the filter, or try again later."}
@@ -77,7 +77,7 @@ class Dashboard:
         self.app.router.redirect_slashes = False  # Starlette would redirect to http:// behind a proxy
 
     async def act(self, request: Request) -> Response:
-        """Do what a form says, and go back to where its result can be seen."""
+        """Perform a form's action, and redirect to a page that shows its result."""
         fields = await _form(request)
         login = self._login(request)
         if login is None:
@@ -99,7 +99,7 @@ class Dashboard:
         except (psycopg.Error, JobrunnerError) as error:
             event(logging.WARNING, "login_refused", user=fields.get("user"), error=first_line(error))
             await sleep(REFUSED_SECONDS)
-            # not the server's words: they tell which names exist
+            # The server's message would reveal which names exist.
             said = (
                 str(error)
                 if isinstance(error, JobrunnerError)
@@ -153,9 +153,9 @@ class Dashboard:
         return self.logins.find(request.cookies.get(COOKIE, ""))
 
     def _ask_who(self, request: Request, said: str | None = None, back: str | None = None) -> Response:
-        """Show the login form; afterwards the person is where they wanted to be."""
+        """Show the login form; it redirects to the requested page."""
         if request.headers.get("sec-fetch-site") == "cross-site" and request.method == "GET":
-            # a link from elsewhere comes without our strict cookie: asked for again by a page of ours it has it
+            # A link from another site arrives without our SameSite cookie. A reload from our own page sends it.
             return render("again.html", 200, url=self._root + _here(request))
         here = back or (_here(request) if request.method == "GET" else "/")
         return render("login.html", 401, said=said, back=here, root=self._root)
@@ -181,7 +181,7 @@ class Dashboard:
         return self._render(request, login, "trouble.html", status, text=text, number=status)
 
     def _missing(self, request: Request, error: Exception) -> Response:
-        """Answer for an address that is not there."""
+        """Respond to an unknown URL."""
         status = error.status_code if isinstance(error, HTTPException) else 500
         if status == 404 and request.url.path.endswith("/"):
             return self._redirect(_here(request, request.url.path.rstrip("/")), 307)
@@ -202,7 +202,7 @@ class Dashboard:
 
     @asynccontextmanager
     async def _lifespan(self, app: Starlette) -> Any:
-        """Close the sessions of people who have gone, and at the end all of them."""
+        """Close idle sessions periodically, and all of them at shutdown."""
 
         async def look_after() -> None:
             while True:

@@ -190,5 +190,5 @@ def _reasons(login: Login, job: Any) -> list[Any]:
     """Return why a pending job is not running, without the error that its timeline shows."""
     if job.status != "pending":
         return []
-    reasons = login.ask(dashboard.explain_job(job.job_id))
+    reasons = login.ask(operator.explain_job(job_id=job.job_id))
     return [reason._replace(detail=reason.detail.removesuffix(f": {job.last_error}")) for reason in reasons]

@@ -54,7 +54,7 @@ class Retry:
 
 
 class Completer(Service):
-    """Reports outcomes for all threads. Whoever brings one must hold the right to end the job (`Leases.end`)."""
+    """Reports outcomes for all threads. The caller must hold the right to end the job (`Leases.end`)."""
 
     def __init__(self, config: RunnerConfig, leases: Leases, reporter: Reporter, outages: OutageTracker) -> None:
         super().__init__("completer", config, outages, lock_seconds=LOCK_SECONDS)
@@ -207,7 +207,9 @@ class Completer(Service):
         delays = [outcome.after_seconds for outcome in batch.values()]
         self.session.run(release_jobs(*keys(batch), retry_after_seconds=delays))
         for reason in {outcome.text for outcome in batch.values()}:
-            self._reporter.note_unrun([lease.row for lease, outcome in batch.items() if outcome.text == reason], reason)
+            self._reporter.note_unstarted(
+                [lease.row for lease, outcome in batch.items() if outcome.text == reason], reason
+            )
 
     def _release_started(self, batch: Batch) -> None:
         [(lease, outcome)] = batch.items()

@@ -17,17 +17,17 @@ MAX_CONCURRENCY: Final = 10_000
 
 
 class Mode(Enum):
-    """When the pool ends by itself."""
+    """When the runner exits by itself."""
 
     SERVE = "serve"
     DRAIN = "drain"  # when nothing is due or running
-    DRAIN_ALL = "drain_all"  # when nothing is left that will become due either
+    DRAIN_ALL = "drain_all"  # when no job is scheduled for later either
     ONCE = "once"  # after one job
 
 
 @dataclass(frozen=True, slots=True)
 class RunnerConfig:
-    """Which jobs a pool runs, how many at a time, and when it exits."""
+    """Which jobs a runner takes, how many at a time, and when it exits."""
 
     target: Target
     handlers: Mapping[str, Handler]  # of the kinds to work on

@@ -62,7 +62,7 @@ async def running(
 
 def _run(runner: Runner) -> None:
     try:
-        runner.run(lambda reporter: None)
+        runner.run(lambda totals: None)
     except UnfinishedError:
         pass  # each released job is in the log, and the application's shutdown should go on
     except Exception as error:

@@ -53,7 +53,7 @@ class Fetcher(Service):
         outages: OutageTracker,
     ) -> None:
         super().__init__("fetcher", config, outages)
-        self.drained = False  # the plan leaves nothing more to claim
+        self.drained = False  # the runner's mode allows no further claim
         self._config = config
         self._leases = leases
         self._workers = workers

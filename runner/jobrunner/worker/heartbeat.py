@@ -35,7 +35,7 @@ LOCK_SECONDS: Final = 2.0  # the longest that another session's lock may delay a
 
 
 class Heartbeat(Service):
-    """Looks after the leases of the process."""
+    """Keeps the leases of this process alive."""
 
     def __init__(
         self,
@@ -70,13 +70,13 @@ class Heartbeat(Service):
         super().start()
 
     def claimed(self, *, full: bool) -> None:
-        """Hear how a claim came back: while each is full, a NOTIFY would tell nothing new."""
+        """Note whether a claim was full. While all are, this runner needs no notifications."""
         needs_notify = self.announcer.claimed(full=full)
         if needs_notify:
             self.wake()
 
     def wake(self) -> None:
-        """Look at everything now: a lease may have been taken away."""
+        """Check all leases now, because one may have been revoked."""
         self._now.set()
 
     def turn(self) -> None:
@@ -126,7 +126,7 @@ class Heartbeat(Service):
             if lease.row.lease_no not in lost or lease.ending:  # whoever ends it will know how it ended
                 continue
             state = self.session.run(lease_state(*lease.key))
-            if state == "done":  # by its handler, which goes on
+            if state == "done":  # its handler finished it, and is still running
                 lease.finished = True
             elif self._leases.revoke(lease):
                 self.announcer.lost(lease)
@@ -134,7 +134,7 @@ class Heartbeat(Service):
                 self._leases.forget([lease])
 
     def refresh(self, session: Session) -> None:
-        """Read the settings of the kinds and the rate limits again; warn of what is new and wrong."""
+        """Read the settings of the kinds and the rate limits again; warn of new problems."""
         kinds = self._config.kinds
         self._kinds.update((each.job_kind, each) for each in session.run(job_kind_settings(kinds=kinds)))
         problems = self._limits.configure(session.run(rate_limits(kinds=kinds)))

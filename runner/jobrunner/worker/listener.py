@@ -20,49 +20,49 @@ from jobrunner.db.session import Session
 from jobrunner.logs import event
 from jobrunner.worker.config import RunnerConfig
 
-PROOF_SECONDS: Final = 3.0  # so long a notification of our own may take to come back
-DEAF_SECONDS: Final = 300.0  # before a connection that hears nothing is tried again
+PROOF_SECONDS: Final = 3.0  # the time allowed for our own test notification to arrive
+DEAF_SECONDS: Final = 300.0  # before a connection that receives no notifications is tried again
 
 
 class Listener:
     """Belongs to the fetcher's thread; only `wake` is for others."""
 
     def __init__(self, config: RunnerConfig, claims: Session, outages: OutageTracker) -> None:
-        self.hears = False  # notifications are known to come through
+        self.hears = False  # notifications are known to arrive
         self._config = config
         # A pooled claim can pick up a notification by chance, which would pass for proof that LISTEN works.
         is_separate = config.listen != config.target or config.target.pooler
         self._outages = (
             OutageTracker() if is_separate else outages
-        )  # its own say nothing about the server with the jobs
+        )  # its failures say nothing about the server that has the jobs
         self._backoff = Backoff(self._outages)
         self._session = Session(config.listen or config.target, "listener") if is_separate else claims
         self._test = Session(config.target, "listener test")
         self.sessions = (self._session, self._test)
         self._listening: psycopg.Connection[Any] | None = None
-        self._try_at = 0.0 if config.listen else inf  # not tried again before
-        self._proof_by = inf  # when the notification of our own has to be back
+        self._try_at = 0.0 if config.listen else inf  # the earliest time of the next attempt
+        self._proof_by = inf  # the deadline for our test notification
         self._warned = False
         self._reader, self._writer = os.pipe()  # wakes a thread that waits for a socket
         for end in (self._reader, self._writer):
             os.set_blocking(end, False)
-            weakref.finalize(self, os.close, end)  # others may wake it to the last
+            weakref.finalize(self, os.close, end)  # other threads may call `wake` at any time
 
     def wake(self) -> None:
-        """End the sleep, or the next one."""
+        """Interrupt the current wait, or else the next one."""
         with contextlib.suppress(BlockingIOError):
             os.write(self._writer, b"w")
 
     def wait(self, seconds: float) -> Set[str]:
-        """Sleep for so long, or until woken or notified; give the payloads of the notifications."""
+        """Sleep until the time is up, or until woken or notified. Returns the notifications' payloads."""
         conn = self._connected()
         heard: set[str] = set()
         try:
-            poll = select.poll()  # select() knows no file above 1023
+            poll = select.poll()  # select() fails for descriptors above 1023
             poll.register(self._reader, select.POLLIN)
             if conn is not None:
                 poll.register(conn.fileno(), select.POLLIN)
-                heard = self._session.notifications()  # of what came with an answer the socket says nothing any more
+                heard = self._session.notifications()  # some may have been read along with a result
             if self._reader in dict(poll.poll(0 if heard else 1000 * max(0.0, seconds))):
                 os.read(self._reader, 4096)
             if conn is not None:
@@ -82,7 +82,7 @@ class Listener:
         return heard
 
     def _connected(self) -> psycopg.Connection[Any] | None:
-        """The connection that listens; None while there is none to be had."""
+        """Return the listening connection, or None if none is available now."""
         if monotonic() < self._try_at:
             return None
         began = monotonic()
@@ -90,19 +90,19 @@ class Listener:
             conn = self._session.connection()
             if conn is not self._listening:
                 self._session.listen(listen())
-                with contextlib.closing(self._test):  # where the jobs are: LISTEN through a pooler is deaf
+                with contextlib.closing(self._test):  # proves that notifications from the jobs' server arrive
                     self._test.run(notify(payload=self._config.runner_id))
                 self._listening = conn
                 self._proof_by = monotonic() + PROOF_SECONDS
                 self._outages.logged_in()
                 self._backoff.reset()
             return conn
-        except psycopg.Error as error:  # the claims have waited: that may take them a twentieth of the time
+        except psycopg.Error as error:  # an attempt delays claims, so spend at most 5% of the time on it
             self._do_without(self._backoff.seconds_after(error) + min(20 * (monotonic() - began), DEAF_SECONDS))
             return None
 
     def _do_without(self, seconds: float) -> None:
-        """Only poll for so long."""
+        """Fall back to polling for this long."""
         self.hears = False
         self._listening = None
         self._proof_by = inf

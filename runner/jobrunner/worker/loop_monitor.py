@@ -34,7 +34,7 @@ class Delay:
 
 
 class LoopMonitor:
-    """`check` belongs to the thread that runs the pool, and the other methods to the loop."""
+    """`check` belongs to the thread that calls `Runner.run`, and the other methods to the loop."""
 
     def __init__(self) -> None:
         self._jobs: WeakKeyDictionary[asyncio.Future[Any], Lease] = WeakKeyDictionary()

@@ -1,6 +1,6 @@
-"""Recovery and cleanup, on a connection that is open only meanwhile.
+"""Recovery and cleanup, on a connection that is closed between turns.
 
-A thread of its own: a cleanup may take its whole budget of 60 s, and no heartbeat may wait for it.
+It has its own thread, because a cleanup may take 60 seconds and must not delay a heartbeat.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ CLEANUP_SECONDS: Final = 300.0
 
 
 class Maintenance(Service):
-    """Drives the upkeep; several processes at once do no harm."""
+    """Runs maintenance periodically. Several processes may do so at once."""
 
     def __init__(self, config: RunnerConfig, kinds: Kinds, reporter: Reporter, outages: OutageTracker) -> None:
         super().__init__("upkeep", config, outages)
@@ -35,9 +35,9 @@ class Maintenance(Service):
         self._cleaned_at = monotonic()
 
     def turn(self) -> None:
-        """Wait, and do the upkeep; the first recovery was the pool's."""
+        """Wait, then recover and clean up. The runner has done the first recovery at startup."""
         pause = min([RECOVER_SECONDS, *(settings.stale_ttl_seconds / 3 for settings in self._kinds.values())])
-        if self.stop_event.wait(pause * random.uniform(0.9, 1.1)):  # runners do not keep step
+        if self.stop_event.wait(pause * random.uniform(0.9, 1.1)):  # jitter spreads the runners out
             return
         with closing(self.session):
             self.recover()
@@ -46,7 +46,7 @@ class Maintenance(Service):
                 self.session.run_procedure(cleanup_jobs())
 
     def recover(self) -> None:
-        """Take the jobs of silent runners back, until none is left."""
+        """Recover all jobs whose heartbeats have stopped."""
         found = RECOVER_LIMIT
         while found >= RECOVER_LIMIT and not self.stop_event.is_set():
             counts = Counter(outcome for _, outcome in self.session.run(recover_stale_jobs(limit=RECOVER_LIMIT)))

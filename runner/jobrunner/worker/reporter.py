@@ -1,10 +1,10 @@
-"""Counts and logs what became of jobs, once the database knows."""
+"""Counts and logs the outcomes of jobs, once the database has stored them."""
 
 from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -12,32 +12,40 @@ from jobrunner.client.server_error import server_error
 from jobrunner.db.call import first_line
 from jobrunner.execution.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
-from jobrunner.logs import event, job_event, logger
+from jobrunner.logs import event, job_event, job_fields, logger
 from jobrunner.metrics.meter import Meter
 from jobrunner.worker.leases import Lease
 
-NAMED_JOBS: Final = 20  # of those that are left to recovery; the others are counted
+NAMED_JOBS: Final = 20  # how many IDs the log lists of the jobs that are left to recovery
+# A job's status after a failed run -> its field of Totals. It is done if a newer job with its key supersedes it.
+FAILURE_TOTALS: Final = {"pending": "failed", "dlq": "dead", "done": "done"}
 
 
 @dataclass(slots=True)
-class Reporter:
-    """What became of the jobs of this process."""
+class Totals:
+    """How many jobs had each outcome."""
 
     done: int = 0
-    failed: int = 0  # to be tried again
+    failed: int = 0  # and will be retried
     released: int = 0
     dead: int = 0
     lost: int = 0
-    meter: Meter = field(default_factory=Meter)  # the same for an exporter, by kind
-    _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @property
     def ran(self) -> int:
         """How many runs ended."""
         return self.done + self.failed + self.dead + self.lost
 
+
+@dataclass(slots=True)
+class Reporter(Totals):
+    """Adds each outcome in this process to the totals, the metrics and the log. Safe to use from any thread."""
+
+    meter: Meter = field(default_factory=Meter)
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
     def note_done(self, rows: Sequence[ClaimedRow]) -> None:
-        """Jobs are done: one line each, or one for all that were finished together."""
+        """Report finished jobs. Those that were finished together share a log line."""
         if not rows:
             return
         with self._lock:
@@ -51,22 +59,14 @@ class Reporter:
             job_event(logging.DEBUG, "job_done", row)
 
     def note_failed(self, row: ClaimedRow, status: str, retry_in_seconds: float | None, outcome: Outcome) -> None:
-        """A run failed; its job is pending now, in the dlq, or done since a newer job of its key replaces it."""
+        """Report a failed run. `status` is the job's new one."""
+        total = FAILURE_TOTALS[status]
         with self._lock:
-            self.dead += status == "dlq"
-            self.done += status == "done"
-            self.failed += status == "pending"
-        self.meter.ended([row.job_kind], {"dlq": "dlq", "done": "superseded"}.get(status, "failed"))
-        fields = _error_fields(outcome)
-        if status == "dlq":
-            job_event(logging.ERROR, "job_dead", row, **fields)
-        elif status == "done":
-            job_event(logging.INFO, "job_superseded", row, **fields)
-        else:
-            job_event(logging.WARNING, "job_failed", row, retry_in_seconds=retry_in_seconds, **fields)
+            setattr(self, total, getattr(self, total) + 1)
+        report_failure(self.meter, job_fields(row), status, retry_in_seconds, **_error_fields(outcome))
 
-    def note_unrun(self, rows: Sequence[ClaimedRow], reason: str) -> None:
-        """Jobs were given back that no handler has seen."""
+    def note_unstarted(self, rows: Sequence[ClaimedRow], reason: str) -> None:
+        """Report released jobs whose handlers never started."""
         with self._lock:
             self.released += len(rows)
         event(logging.INFO, "jobs_released", count=len(rows), reason=reason, worker_id=rows[0].claimed_by)
@@ -74,17 +74,17 @@ class Reporter:
             job_event(logging.DEBUG, "job_released", row, reason=reason)
 
     def note_released(self, row: ClaimedRow, reason: str, seconds: float | None) -> None:
-        """A job whose handler ran was given back with its attempt."""
+        """Report a job that was released after its handler had started."""
         with self._lock:
             self.released += 1
         self.meter.ended([row.job_kind], "released")
         job_event(logging.INFO, "job_released", row, reason=reason, retry_after_seconds=seconds)
 
     def note_ended(self, row: ClaimedRow, state: str, outcome: Outcome, *, expected: bool = False) -> None:
-        """The job had ended: by its handler, by a call whose answer got lost, or by somebody else.
+        """Report a job that had already ended: through its handler, a call whose answer was lost, or another session.
 
-        `state` is that of mdm.lease_state. `expected`: a commit that finished the job was under way, so that only an
-        error of the handler itself is news.
+        `state` comes from mdm.lease_state. `expected` means that a commit which finishes the job was under way, so only
+        an error of the handler itself is logged.
         """
         if state == "done":
             if outcome.verdict is Verdict.FAILED and (outcome.where or not expected):
@@ -98,7 +98,7 @@ class Reporter:
             self.note_failed(row, state, None, outcome)
 
     def note_lost(self, row: ClaimedRow, detail: str, *, ran: bool = True) -> None:
-        """A lease was lost: somebody else has the job, or had the last word."""
+        """Report a lost lease: the job was recovered, cancelled or ended by another session."""
         with self._lock:
             self.lost += 1
         self.meter.lost(row.job_kind)
@@ -107,8 +107,23 @@ class Reporter:
         job_event(logging.WARNING, "lease_lost", row, detail=detail)
 
 
+def report_failure(
+    meter: Meter, job: Mapping[str, Any], status: str, retry_in_seconds: float | None, **error: Any
+) -> None:
+    """Measure and log a failed run. `job` and `error` are the fields of the log line."""
+    if status == "dlq":
+        meter.ended([job["job_kind"]], "dlq")
+        event(logging.ERROR, "job_dead", **job, **error)
+    elif status == "done":
+        meter.ended([job["job_kind"]], "superseded")
+        event(logging.INFO, "job_superseded", **job, **error)
+    else:
+        meter.ended([job["job_kind"]], "failed")
+        event(logging.WARNING, "job_failed", **job, retry_in_seconds=retry_in_seconds, **error)
+
+
 def note_late_error(row: ClaimedRow, outcome: Outcome) -> None:
-    """A handler raised after its job was finished."""
+    """Log an error that a handler raised after its job had finished."""
     fields = _error_fields(outcome)
     job_event(logging.ERROR, "error_after_finish", row, **fields)
 
@@ -123,7 +138,7 @@ def note_refused(lease: Lease, error: Exception) -> None:
 
 
 def note_left(rows: Iterable[ClaimedRow]) -> None:
-    """Jobs stay behind as running: nobody could tell the database of their end."""
+    """Log jobs that stay `running` until recovery, because their outcomes could not be stored."""
     ids = sorted(row.id for row in rows)
     if ids:
         named = ",".join(map(str, ids[:NAMED_JOBS])) + (",..." if len(ids) > NAMED_JOBS else "")

@@ -1,4 +1,4 @@
-"""The pool: assembles the parts of a runner, watches over them, and shuts them down in order."""
+"""Assembles the parts of a runner, monitors them, and shuts them down in order."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from jobrunner.worker.heartbeat import Heartbeat
 from jobrunner.worker.leases import Lease, Leases, Observer
 from jobrunner.worker.maintenance import Maintenance
 from jobrunner.worker.rate_limits import RateLimits
-from jobrunner.worker.reporter import Reporter, note_left
+from jobrunner.worker.reporter import Reporter, Totals, note_left
 from jobrunner.worker.watchdog import Watchdog
 from jobrunner.worker.workers import Workers
 
@@ -44,7 +44,7 @@ RELEASE_SECONDS: Final = 2.5  # for reporting the jobs that outlasted the grace 
 
 
 class Runner:
-    """A runner. Call `prepare`, then `run`; other threads may use `stop`, `alive`, `ready` and `tally`."""
+    """A runner. Call `prepare`, then `run`; other threads may use `stop`, `alive`, `ready` and `totals`."""
 
     def __init__(
         self,
@@ -102,8 +102,8 @@ class Runner:
             finally:
                 session.close()
 
-    def run(self, watch: Callable[[Reporter], None]) -> None:
-        """Work until the plan is complete or `stop` is called. Raises StuckError or UnfinishedError."""
+    def run(self, watch: Callable[[Totals], None]) -> None:
+        """Work until the configured mode ends the run or `stop` is called. Raises StuckError or UnfinishedError."""
         self._start()
         try:
             blocker = self._serve(watch)
@@ -123,6 +123,10 @@ class Runner:
     def stop(self) -> None:
         """Begin a graceful shutdown; a second call ends the grace period. Safe in a signal handler."""
         self._stop_queue.put(None)
+
+    @property
+    def totals(self) -> Totals:
+        return self.reporter
 
     @property
     def alive(self) -> bool:
@@ -146,7 +150,7 @@ class Runner:
         for service in self._services:
             service.start()
 
-    def _serve(self, watch: Callable[[Reporter], None]) -> Lease | None:
+    def _serve(self, watch: Callable[[Totals], None]) -> Lease | None:
         """Tick until it is time to stop. If a stuck handler is the reason, return its job."""
         while not self._stop_requests and not self._is_complete():
             may_exit = self._config.mode is not Mode.SERVE or self._fetcher.drained
@@ -162,7 +166,7 @@ class Runner:
     def _is_complete(self) -> bool:
         return self._fetcher.drained and not self._leases.count
 
-    def _wait_for_jobs(self, watch: Callable[[Reporter], None]) -> None:
+    def _wait_for_jobs(self, watch: Callable[[Totals], None]) -> None:
         """Stop claiming, and give the running jobs the grace period."""
         self._stop_claiming()
         if self._stop_requests or not self._fetcher.drained:
@@ -220,7 +224,7 @@ class Runner:
 
     # -- periodic checks
 
-    def _tick(self, seconds: float, watch: Callable[[Reporter], None]) -> None:
+    def _tick(self, seconds: float, watch: Callable[[Totals], None]) -> None:
         with suppress(Empty):
             self._stop_queue.get(timeout=seconds)
             self._stop_requests += 1

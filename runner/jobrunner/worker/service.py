@@ -1,4 +1,4 @@
-"""What the threads of a runner have in common: a connection of their own, and patience while the database is away."""
+"""The base of a runner's background threads: each has its own connection, and retries during an outage."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from jobrunner.worker.config import RunnerConfig
 
 
 class Service(threading.Thread):
-    """A thread that takes one turn after the other until it is `over`."""
+    """A thread that calls `turn` repeatedly until `stop_event` is set."""
 
     def __init__(self, name: str, config: RunnerConfig, outages: OutageTracker, *, lock_seconds: float = 0) -> None:
         super().__init__(name=name, daemon=True)
@@ -22,14 +22,14 @@ class Service(threading.Thread):
         self.backoff = Backoff(outages)
 
     def run(self) -> None:
-        """Take turns; an error of the database ends one, and is followed by a pause."""
+        """Take turns. A database error ends a turn, and is followed by a pause."""
         while not self.stop_event.is_set():
             try:
                 self.turn()
                 self.backoff.reset()
             except psycopg.Error as error:
                 self.backoff.wait(error, self.stop_event)
-                self.wake()  # what the turn was to do is still to be done
+                self.wake()  # the interrupted work is still due
         self.close()
 
     def turn(self) -> None:

@@ -24,7 +24,7 @@ STUCK_SECONDS: Final = 1.0  # for a cancelled handler to stop, unless it declare
 
 
 class Watchdog:
-    """Belongs to the thread that runs the pool."""
+    """Belongs to the thread that calls `Runner.run`."""
 
     def __init__(
         self,

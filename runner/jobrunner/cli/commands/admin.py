@@ -10,7 +10,8 @@ import typer
 
 from jobrunner.cli.actions import one_by_one
 from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, JobIds, Reason, Yes, open_session, principal
-from jobrunner.cli.output import cell, say, show
+from jobrunner.cli.job_output import show_reasons
+from jobrunner.cli.output import cell, say
 from jobrunner.db.queries.operator import explain_job, pause_kind, resume_kind, stop_job
 from jobrunner.errors import UsageError
 from jobrunner.formatting import instant
@@ -48,7 +49,7 @@ def explain(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
     """Show every reason why a job is not running."""
     with open_session(dsn, "mdm_monitor") as session:
         reasons = session.run(explain_job(job_id=job))
-    show(["reason", "detail", "until"], reasons, as_json=as_json)
+    show_reasons(reasons, as_json=as_json)
 
 
 def stop(

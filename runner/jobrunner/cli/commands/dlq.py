@@ -8,10 +8,10 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from jobrunner.cli.actions import All, Outcomes, in_bulk, one_by_one, say_none
+from jobrunner.cli.actions import All, Outcomes, in_bulk, one_by_one
 from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, JobId, Reason, Yes, open_session, principal
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
-from jobrunner.cli.output import show, show_json, show_one
+from jobrunner.cli.job_output import say_none, show_details, show_list
 from jobrunner.db.call import Call
 from jobrunner.db.queries.operator import (
     dead_jobs,
@@ -26,6 +26,21 @@ from jobrunner.db.queries.operator import (
 from jobrunner.errors import JobrunnerError, UsageError
 
 NONE: Final = "no dead job matches"
+COLUMNS: Final = {
+    "id": "id",
+    "kind": "job_kind",
+    "tenant": "tenant",
+    "attempts": "attempts",
+    "died": "completed_at",
+    "last_error": "last_error",
+}
+GROUP_COLUMNS: Final = {
+    "jobs": "jobs",
+    "kind": "job_kind",
+    "tenants": "tenants",
+    "last": "last_at",
+    "error": "similar_error",
+}
 
 SomeIds = Annotated[
     list[int] | None,
@@ -61,21 +76,7 @@ def list_jobs(
     say_none(found, NONE)
     if found and found[-1].id is None:
         typer.echo(f"the last {found.pop().last_error.partition(':')[0]}: pass --kind to search further", err=True)
-    if as_json:
-        show_json([job._asdict() for job in found])
-        return
-    rows = [
-        (
-            job.id,
-            job.job_kind,
-            job.tenant_name or job.tenant_id,
-            f"{job.attempts}/{job.max_attempts}",
-            job.completed_at,
-            job.last_error,
-        )
-        for job in found
-    ]
-    show(["id", "kind", "tenant", "attempts", "died", "last_error"], rows, one_line=True)
+    show_list(found, COLUMNS, as_json=as_json)
 
 
 @group.command("show")
@@ -86,16 +87,11 @@ def show_dead(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
         if not found or found[0].status != "dlq":
             raise JobrunnerError(f"job {job} is not in the dead letter queue: see `jobrunner jobs show {job}`")
         history = session.run(job_history(job_id=job))
-    if as_json:
-        show_json(found[0]._asdict() | {"id": job, "history": [moment._asdict() for moment in history]})
-        return
-    show_one(found[0]._asdict())
-    typer.echo("")
-    show(["at", "event", "actor", "login", "detail"], history)
+    show_details(found[0], history, None, as_json=as_json, id=job)
 
 
 def _add(verb: str, text: str, one: Callable[..., Call[str]], many: Callable[..., Call[Outcomes]]) -> None:
-    """Add the subcommand that acts on dead jobs: on `one` by its id, or on `many` by a filter."""
+    """Add a subcommand that acts on dead jobs. It calls `one` for each id, or `many` for a filter."""
 
     @group.command(verb, help=f"{text} Asks for confirmation unless you pass --yes.")
     def act(
@@ -124,9 +120,7 @@ def _add(verb: str, text: str, one: Callable[..., Call[str]], many: Callable[...
             if jobs:
                 one_by_one(session, jobs, verb, partial(one, **audit), yes=yes, as_json=as_json)
             else:
-                warn_of_unknown_kind(session, kind)
-                call = partial(many, chosen, limit=limit, **audit)
-                in_bulk(session, verb, call, limit, none=NONE, yes=yes, as_json=as_json)
+                in_bulk(session, chosen, verb, partial(many, **audit), limit=limit, none=NONE, yes=yes, as_json=as_json)
 
 
 _add("replay", "Retry dead jobs, with their attempts reset.", replay_job, replay_jobs)
@@ -134,13 +128,9 @@ _add("discard", "Permanently delete jobs. The audit log keeps their payloads.", 
 
 
 def _list_groups(filter: dict[str, Any], limit: int, dsn: str | None, as_json: bool) -> None:
-    """Show how many dead jobs there are of each kind and sort of error."""
+    """Show how many dead jobs there are for each kind and error pattern."""
     with open_session(dsn, "mdm_monitor") as session:
         warn_of_unknown_kind(session, filter.get("job_kind"))
         found = session.run(group_dead_jobs(filter))[:limit]
     say_none(found, NONE)
-    if as_json:
-        show_json([each._asdict() for each in found])
-        return
-    rows = [(each.jobs, each.job_kind, each.tenants, each.last_at, each.similar_error) for each in found]
-    show(["jobs", "kind", "tenants", "last", "error"], rows, one_line=True)
+    show_list(found, GROUP_COLUMNS, as_json=as_json)

@@ -23,10 +23,10 @@ from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError
 
 OK, WARN, FAIL = "ok", "warn", "fail"
-OLDEST_SERVER: Final = 150000  # D21
+OLDEST_SERVER: Final = 150000
 SKEW_SECONDS: Final = 2.0
 SNAPSHOT_SECONDS: Final = 600.0
-# The settings of sql/tables/aa_job.sql. Without them, dead rows make claims slow.
+# The autovacuum settings of aa_job. Without them, dead rows make claims slow.
 VACUUM: Final = {"autovacuum_vacuum_scale_factor": "0.01", "autovacuum_vacuum_cost_delay": "0"}
 
 
@@ -105,7 +105,7 @@ def connection_path(login: inspect.Login, told_pid: int, *, pooler: bool) -> Fin
 
 
 def clock_skew(server: datetime, before: datetime, after: datetime) -> Finding:
-    """Compare the clocks. Jobs depend only on the server's clock (D7), but logs are hard to compare."""
+    """Compare the clocks. Jobs depend only on the server's clock, but logs are hard to compare."""
     early, late = (before - server).total_seconds(), (server - after).total_seconds()
     seconds = max(early, late, 0.0)
     if seconds > SKEW_SECONDS:
@@ -162,7 +162,7 @@ def roles(session: Session) -> Iterator[Finding]:
 
 
 def grants(session: Session) -> Iterator[Finding]:
-    """Check that the rights are those that the package grants, and that nobody can act as its owner."""
+    """Check that the privileges are those that the package grants, and that nobody can act as its owner."""
     wrong = [what for (what,) in session.run(inspect.wrong_grants())]
     if wrong:
         yield Finding("grants", FAIL, "; ".join(wrong), "run `jobrunner migrate`, which restores the privileges")
@@ -176,13 +176,13 @@ def grants(session: Session) -> Iterator[Finding]:
         yield Finding("indexers", WARN, f"{', '.join(free)} can act as mdm_owner by a trigger on ddm_entity", remedy)
 
 
-# -- the upkeep
+# -- maintenance
 
 
 def upkeep(session: Session) -> Iterator[Finding]:
-    """Report the last run of each part of the upkeep, the live runners, and the warnings of v_job_health."""
+    """Report the last run of each maintenance task, the live runners, and the warnings of v_job_health."""
     for subject, item, value, warning in session.run(job_health()):
-        if subject == "(upkeep)":  # a part that never ran is no failure: so it is after the installation
+        if subject == "(upkeep)":  # a task that never ran is no failure, as in a new installation
             state = OK if warning is None else WARN if value == "never" else FAIL
             yield Finding(f"upkeep {item}", state, value, warning)
         elif subject == "(runners)":
@@ -196,7 +196,7 @@ def upkeep(session: Session) -> Iterator[Finding]:
 
 
 def cron(session: Session) -> Iterator[Finding]:
-    """Report the entries of pg_cron; without them the runners do the upkeep (D17)."""
+    """Report the entries of pg_cron; without them the runners do the maintenance."""
     try:
         [(active, inactive, failed)] = session.run(inspect.cron())
     except errors.UndefinedTable:

@@ -5,16 +5,26 @@ from __future__ import annotations
 import json
 from enum import StrEnum
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import typer
 
-from jobrunner.cli.actions import All, in_bulk, say_none
+from jobrunner.cli.actions import All, in_bulk
 from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, open_session, principal
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
-from jobrunner.cli.output import show, show_json, show_one
+from jobrunner.cli.job_output import say_none, show_details, show_list
 from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, show_job, stop_jobs
 from jobrunner.errors import JobrunnerError, UsageError
+
+COLUMNS: Final = {
+    "id": "job_id",
+    "kind": "job_kind",
+    "tenant": "tenant",
+    "status": "status",
+    "at": "at",
+    "attempts": "attempts",
+    "last_error": "last_error",
+}
 
 Status = StrEnum("Status", ["PENDING", "RUNNING", "DONE", "FAILED", "DLQ"])
 Open = StrEnum("Open", ["PENDING", "RUNNING"])
@@ -45,22 +55,7 @@ def list_them(
         warn_of_unknown_kind(session, kind)
         found = session.run(call)
     jobs = [job for job in found if job.job_id is not None]
-    if as_json:
-        show_json([job._asdict() for job in jobs])
-    else:
-        rows = [
-            (
-                j.job_id,
-                j.job_kind,
-                j.tenant_name or j.tenant_id,
-                j.status,
-                j.at,
-                f"{j.attempts}/{j.max_attempts}",
-                j.last_error,
-            )
-            for j in jobs
-        ]
-        show(["id", "kind", "tenant", "status", "at", "attempts", "last_error"], rows, one_line=True)
+    show_list(jobs, COLUMNS, as_json=as_json)
     say_none(found, "no job matches")
     if len(found) == limit or len(jobs) < len(found):
         text = "more" if len(jobs) == len(found) else f"{found[-1].last_error.partition(':')[0]}; to continue"
@@ -74,16 +69,9 @@ def show_it(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
         found = session.run(show_job(job_id=job))
         if not found:
             raise JobrunnerError(f"no job {job}: it never existed, was discarded, or was purged after its retention")
-        reasons, history = session.run(explain_job(job_id=job)), session.run(job_history(job_id=job))
-    if as_json:
-        why = [dict(zip(("reason", "detail", "until"), reason, strict=True)) for reason in reasons]
-        show_json(found[0]._asdict() | {"why": why, "history": [moment._asdict() for moment in history]})
-        return
-    show_one(found[0]._asdict())
-    typer.echo("")
-    show(["reason", "detail", "until"], reasons)
-    typer.echo("")
-    show(["at", "event", "actor", "login", "detail"], history)
+        reasons = session.run(explain_job(job_id=job))
+        history = session.run(job_history(job_id=job))
+    show_details(found[0], history, reasons, as_json=as_json)
 
 
 @group.command("stop")
@@ -108,10 +96,9 @@ def stop_them(
     if not filter:
         raise UsageError("no jobs selected: give a filter such as --kind, or --all")
     filter |= {"status": status.value} if status else {}
-    call = partial(stop_jobs, filter, limit=limit, reason=reason, actor_principal_id=principal(actor))
+    act = partial(stop_jobs, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
-        warn_of_unknown_kind(session, kind)
-        in_bulk(session, "stop", call, limit, none="no unfinished job matches", yes=yes, as_json=as_json)
+        in_bulk(session, filter, "stop", act, limit=limit, none="no unfinished job matches", yes=yes, as_json=as_json)
 
 
 def page_key(text: str | None) -> Any:

@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import typer
 
 from jobrunner.cli.commands.jobs import Status, page_key
 from jobrunner.cli.common import AsJson, Dsn, open_session
 from jobrunner.cli.filters import Kind, Limit, Tenant, make_filter, warn_of_unknown_kind
-from jobrunner.cli.output import show, show_json
+from jobrunner.cli.job_output import say_none, show_list
 from jobrunner.db.queries.dashboard import search_jobs
 from jobrunner.errors import UsageError
-from jobrunner.formatting import duration
 
 BUDGET_SECONDS: Final = 10.0
+COLUMNS: Final = {
+    "id": "job_id",
+    "kind": "job_kind",
+    "tenant": "tenant",
+    "status": "status",
+    "at": "at",
+    "duration": "duration_seconds",
+    "arguments": "arguments",
+}
 
 
 def search(
@@ -47,13 +55,9 @@ def search(
         warn_of_unknown_kind(session, kind)
         rows = session.run(call)
     jobs = [row for row in rows if row.job_id is not None]
-    if as_json:
-        show_json([job._asdict() for job in jobs])
-    else:
-        show(["id", "kind", "tenant", "status", "at", "duration", "arguments"], list(map(_row, jobs)), one_line=True)
-    if not rows:
-        typer.echo("no job matches", err=True)
-    elif len(jobs) == limit or len(jobs) < len(rows):
+    show_list(jobs, COLUMNS, as_json=as_json)
+    say_none(rows, "no job matches")
+    if len(jobs) == limit or len(jobs) < len(rows):
         typer.echo(f"there may be more: --next '{json.dumps(rows[-1].key)}'", err=True)
 
 
@@ -65,8 +69,3 @@ def _payload(fields: list[str] | None) -> dict[str, str] | None:
             raise UsageError(f"--field must be NAME=VALUE, such as order_id=4711, got {field!r}")
         payload[name] = value
     return payload or None
-
-
-def _row(job: Any) -> tuple[Any, ...]:
-    tenant = job.tenant_name or job.tenant_id
-    return job.job_id, job.job_kind, tenant, job.status, job.at, duration(job.duration_seconds), job.arguments

@@ -1,4 +1,4 @@
-"""The subcommand `top`: the queue as it is now, live on a terminal."""
+"""The subcommand `top`: a live view of the queue in a terminal."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from jobrunner.db.queries.operator import job_overview, job_runners, list_jobs
 from jobrunner.db.session import Session
 from jobrunner.formatting import process, span
 
-WORK_SHARE: Final = 10  # no look before so many times the duration of the last one have passed
+WORK_SHARE: Final = 10  # the pause between refreshes is at least this many times a refresh's duration
 LONGEST: Final = 10  # running jobs that are shown
 
 
@@ -79,11 +79,11 @@ def look(session: Session) -> Iterator[Part]:
 
 
 def _watch(session: Session, every: float) -> None:
-    """Show it again and again; Ctrl-C ends it."""
+    """Refresh the screen until Ctrl-C."""
     from rich.console import Console, Group
     from rich.live import Live
 
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # below nohup, or in a script, it is ignored
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # nohup and scripts start us with SIGINT ignored
     try:
         with Live(console=Console(file=sys.stdout), screen=True, auto_refresh=False) as live:
             while True:

@@ -1,4 +1,4 @@
-"""One runner process: load its handlers, plan its work and run it."""
+"""One runner process: loads the handlers, builds the configuration and runs jobs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from time import monotonic
 from jobrunner.cli.discovery import load_handlers, load_programs
 from jobrunner.cli.run import progress
 from jobrunner.cli.run.caps import warn_of_unused_caps
-from jobrunner.cli.run.signals import heard, reset_in_children
+from jobrunner.cli.run.signals import on_stop_signal, reset_in_children
 from jobrunner.cli.run.startup import look_up_kinds
 from jobrunner.cli.tenants import served_tenants
 from jobrunner.db.connect import Target, detect
@@ -71,15 +71,15 @@ def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
 
 
 def run_process(config: RunnerConfig, export: Export | None = None) -> int:
-    """Run the pool until it ends or a signal stops it, and show its progress. Returns how many jobs have died."""
+    """Run jobs until done or stopped by a signal, and show progress. Returns how many jobs were dead-lettered."""
     started = monotonic()
     reset_in_children()
     with (
         exporting(export, config.target, config.kinds) as (meter, health),
-        heard((runner := Runner(config, meter)).stop),
+        on_stop_signal((runner := Runner(config, meter)).stop),
     ):
         health.alive, health.ready = (lambda: runner.alive), (lambda: runner.ready)
-        with heard(sys.exit):  # nothing is claimed yet, and somebody's lock may hold this up
+        with on_stop_signal(sys.exit):  # nothing is claimed yet, and another session's lock may delay this
             due = sum(each.due for each in runner.prepare())
         return run_with_progress(runner, config.mode, due, started)
 
@@ -87,14 +87,14 @@ def run_process(config: RunnerConfig, export: Export | None = None) -> int:
 def run_with_progress(runner: Runner | Supervisor, mode: Mode, due: int, started_at: float) -> int:
     """Run to the end; a drain shows its progress and a summary. Returns how many jobs were dead-lettered."""
     if mode is Mode.SERVE:
-        runner.run(lambda reporter: None)
-        return runner.reporter.dead
+        runner.run(lambda totals: None)
+        return runner.totals.dead
     try:
         with progress.shown(sys.stdout, due) as watch:
             runner.run(watch)
     finally:
-        print(progress.summary(runner.reporter, monotonic() - started_at), flush=True)
-    return runner.reporter.dead
+        print(progress.summary(runner.totals, monotonic() - started_at), flush=True)
+    return runner.totals.dead
 
 
 def _target(given: Target) -> Target:

@@ -7,11 +7,11 @@ from contextlib import contextmanager
 from time import monotonic
 from typing import Final, TextIO
 
-from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.reporter import Totals
 
 LINE_EVERY_SECONDS: Final = 3.0
 
-Watch = Callable[[Reporter], None]
+Watch = Callable[[Totals], None]
 
 
 @contextmanager
@@ -24,11 +24,11 @@ def shown(out: TextIO, total: int) -> Iterator[Watch]:
         yield _lines(out, total)
 
 
-def summary(reporter: Reporter, seconds: float) -> str:
+def summary(totals: Totals, seconds: float) -> str:
     """Return the last line."""
-    lost = f", lost {reporter.lost}" if reporter.lost else ""
+    lost = f", lost {totals.lost}" if totals.lost else ""
     return (
-        f"done {reporter.done}, failed {reporter.failed}, released {reporter.released}, dead {reporter.dead}{lost}"
+        f"done {totals.done}, failed {totals.failed}, released {totals.released}, dead {totals.dead}{lost}"
         f" in {seconds:.1f} s"
     )
 
@@ -43,9 +43,9 @@ def _bar(out: TextIO, total: int) -> Iterator[Watch]:
     with Progress(*columns, console=Console(file=out), transient=True) as progress:
         task = progress.add_task("jobs", total=total, bad="")
 
-        def watch(reporter: Reporter) -> None:
-            bad = f"failed {reporter.failed}, dead {reporter.dead}" if reporter.failed or reporter.dead else ""
-            progress.update(task, completed=reporter.ran, total=max(total, reporter.ran), bad=bad)
+        def watch(totals: Totals) -> None:
+            bad = f"failed {totals.failed}, dead {totals.dead}" if totals.failed or totals.dead else ""
+            progress.update(task, completed=totals.ran, total=max(total, totals.ran), bad=bad)
 
         yield watch
 
@@ -54,10 +54,10 @@ def _lines(out: TextIO, total: int) -> Watch:
     """Print a line every few seconds."""
     next_at = monotonic() + LINE_EVERY_SECONDS
 
-    def watch(reporter: Reporter) -> None:
+    def watch(totals: Totals) -> None:
         nonlocal next_at
         if monotonic() >= next_at:
             next_at = monotonic() + LINE_EVERY_SECONDS
-            print(f"{reporter.ran} of {max(total, reporter.ran)} jobs", file=out, flush=True)
+            print(f"{totals.ran} of {max(total, totals.ran)} jobs", file=out, flush=True)
 
     return watch

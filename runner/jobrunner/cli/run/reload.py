@@ -1,4 +1,4 @@
-"""--reload: runs the command in a child, and runs it anew when a Python file below the current directory changes."""
+"""--reload: runs the command in a child, and restarts it when a Python file below the current directory changes."""
 
 from __future__ import annotations
 
@@ -11,32 +11,32 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from jobrunner.cli.run.signals import heard
+from jobrunner.cli.run.signals import on_stop_signal
 from jobrunner.cli.run.startup import RELOADING
 
 TICK_SECONDS: Final = 0.3
 
 
 def run_reloading(arguments: Sequence[str]) -> int:
-    """Run `jobrunner` until it ends well or is told to end, and return its exit code. An error waits for a change."""
+    """Run `jobrunner` until it succeeds or is stopped, and return its exit code. After an error, wait for an edit."""
     environ = {name: value for name, value in os.environ.items() if name != "JOBRUNNER_RELOAD"}
     environ[RELOADING] = "1"
     command = [sys.executable, "-P", "-m", "jobrunner", *(each for each in arguments if each != "--reload")]
     over = threading.Event()
     while True:
         files = _files()
-        child = subprocess.Popen(command, env=environ, process_group=0)  # a Ctrl-C reaches it through us, once
+        child = subprocess.Popen(command, env=environ, process_group=0)  # we forward Ctrl-C, so it arrives only once
 
         def end(child: subprocess.Popen[bytes] = child) -> None:
             over.set()
             child.terminate()
 
-        with heard(end):
+        with on_stop_signal(end):
             while (code := _exit_code(child)) is None and (over.is_set() or files == _files()):
                 pass
             if code is None:
                 child.terminate()
-                child.send_signal(signal.SIGINT)  # the second signal: running jobs are given back at once
+                child.send_signal(signal.SIGINT)  # the second signal: running jobs are released at once
                 child.wait()
             elif code == 0:
                 return 0
@@ -47,7 +47,7 @@ def run_reloading(arguments: Sequence[str]) -> int:
 
 
 def _exit_code(child: subprocess.Popen[bytes]) -> int | None:
-    """Wait for a moment; None = the child runs on."""
+    """Wait briefly. Returns None if the child is still running."""
     try:
         return child.wait(TICK_SECONDS)
     except subprocess.TimeoutExpired:

@@ -16,8 +16,8 @@ EXIT_SECONDS: Final = 10.0  # for atexit hooks
 
 
 @contextmanager
-def heard(ask: Callable[[], None]) -> Iterator[None]:
-    """Call `ask` for each signal, for the time of a with block in the main thread."""
+def on_stop_signal(ask: Callable[[], None]) -> Iterator[None]:
+    """Call `ask` for each SIGTERM or SIGINT during a with block. Use it in the main thread."""
     before = {each: signal.signal(each, lambda number, frame: ask()) for each in SIGNALS}
     try:
         yield
@@ -41,7 +41,7 @@ def exit_process(code: int) -> NoReturn:
     deadline = threading.Timer(EXIT_SECONDS, os._exit, [code])
     deadline.daemon = True
     deadline.start()
-    atexit._run_exitfuncs()  # sys.exit would first wait for every thread that is no daemon
+    atexit._run_exitfuncs()  # sys.exit would first wait for every non-daemon thread
     _exit_now(code)
 
 

@@ -23,7 +23,10 @@ RELOADING: Final = "MDM_JOBS_RELOADING"
 def look_up_kinds(
     target: Target, handlers: Mapping[str, Handler], *, named: bool, known: Collection[str] = ()
 ) -> dict[str, Handler]:
-    """Register the kinds that a runner is about to serve, if its login may. Returns the `named` ones, or those here."""
+    """Register the kinds that a runner is about to serve, if its login may. Returns their handlers.
+
+    Built-in kinds that the database lacks are left out, unless they were `named`.
+    """
     session = Session(target, "start")
 
     def look() -> dict[str, Handler]:

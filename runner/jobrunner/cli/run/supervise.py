@@ -17,7 +17,7 @@ from jobrunner import logs
 from jobrunner.cli import databases
 from jobrunner.cli.failures import command_error
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_with_progress
-from jobrunner.cli.run.signals import SIGNALS, exit_process, heard, reset_in_children
+from jobrunner.cli.run.signals import SIGNALS, exit_process, on_stop_signal, reset_in_children
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.metrics.exporter import Export
 from jobrunner.supervisor.config import Config, Database
@@ -50,7 +50,7 @@ def supervise(options: RunnerOptions, dsns: Mapping[str | None, str], processes:
     ]
     command = [sys.executable, "-P", "-c", CHILD]
     supervisor = Supervisor(Config(command, served, processes, options.mode, options.grace_seconds, options.caps))
-    with heard(supervisor.stop), supervisor.exporting(export):
+    with on_stop_signal(supervisor.stop), supervisor.exporting(export):
         due = supervisor.start()
         return run_with_progress(supervisor, options.mode, due, started_at)
 

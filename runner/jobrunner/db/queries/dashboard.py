@@ -11,11 +11,12 @@ import psycopg
 from psycopg.types.json import Jsonb
 
 from jobrunner.db.call import Call, function_call, nothing, read, send, value
+from jobrunner.db.queries.operator import JOB_COLUMNS
 from jobrunner.db.session import Session
 
 T = TypeVar("T")
 
-# A session only reads, and for no longer than this; what changes something says so, and may take longer.
+# Sessions are read-only, with a short timeout. Only `act` may write, and it may take longer.
 READ_SECONDS: Final = 3
 READ_ONLY: Final = f"-c default_transaction_read_only=on -c statement_timeout={READ_SECONDS}s"
 READ: Final = Call(f"set transaction read only; set local statement_timeout = '{READ_SECONDS}s'", nothing)
@@ -29,7 +30,7 @@ class Person(NamedTuple):
 
     role: str
     database: str
-    sees_all: bool  # a superuser or BYPASSRLS: no rule of the database binds it
+    sees_all: bool  # a superuser or BYPASSRLS: row security does not apply
     may: list[str]
 
 
@@ -92,9 +93,7 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
 def show_job(job_id: int) -> Call[list[Any]]:
     """Return a job, or no row. JSON stays text, because PostgreSQL accepts deeper nesting than Python can parse."""
     return Call(
-        """select job_id, job_kind, tenant_id, tenant_name, status, attempts, max_attempts, priority, created_at,
-             case when isfinite(available_at) then available_at end as available_at, claimed_at, heartbeat_at,
-             completed_at, claimed_by, releases, recoveries, idempotency_key, lock_key, last_error, traceback,
+        f"""select {JOB_COLUMNS}, last_error, traceback,
              date_part('epoch', coalesce(completed_at, clock_timestamp()) - claimed_at) as duration_seconds,
              left(payload::text, %(characters)s) as payload, left(result::text, %(characters)s) as result,
              left(context::text, %(characters)s) as context, left(progress ->> 'done', 50) as progress_done,
@@ -104,11 +103,6 @@ def show_job(job_id: int) -> Call[list[Any]]:
         {"job_id": job_id, "characters": JSON_CHARACTERS},
         named=True,
     )
-
-
-def explain_job(job_id: int) -> Call[list[Any]]:
-    """Return the reasons why a job is not running."""
-    return function_call("explain_job", list, "reason, detail, nullif(until, 'infinity') as until", job_id=job_id)
 
 
 def job_timeline(job_id: int, *, full_audit: bool) -> Call[list[Any]]:

@@ -1,4 +1,4 @@
-"""The functions of upkeep: recovery, and the procedure that does everything."""
+"""The calls for schedules, recovery and cleanup."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ class Scheduled(NamedTuple):
     """How many jobs may start now, and in how many seconds the next schedule is due."""
 
     jobs: int
-    has_batches: bool  # are open
+    has_batches: bool  # whether any batch is open
     next_seconds: float  # infinity = there is no schedule
 
 
 def run_schedules() -> Call[Scheduled]:
-    """Enqueue what the schedules have due, and close the batches whose jobs have ended."""
+    """Enqueue the jobs of due schedules, and close the batches whose jobs have ended."""
     return Call(
         """select s.jobs + coalesce(closed, 0), closed is not null,
              coalesce(date_part('epoch', s.next_at - clock_timestamp()), 'infinity')
@@ -26,10 +26,10 @@ def run_schedules() -> Call[Scheduled]:
 
 
 def recover_stale_jobs(*, limit: int = 500) -> Call[list[tuple[int, str]]]:
-    """Recover the jobs of silent runners; returns ids and outcomes."""
+    """Recover the jobs whose heartbeats have stopped; returns ids and outcomes."""
     return function_call("recover_stale_jobs", outcomes, "job_id, outcome", limit=limit)
 
 
 def cleanup_jobs() -> Call[None]:
-    """Call the procedure that does all of the upkeep. It commits, so it must run outside a transaction."""
+    """Call the procedure that does all maintenance. It commits, so it must run outside a transaction."""
     return Call("call mdm.cleanup_jobs()", nothing)

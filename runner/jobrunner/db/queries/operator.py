@@ -1,15 +1,20 @@
-"""The functions and views of an operator (S9): the dead letter queue, pause, stop, explain, health."""
+"""The functions and views of an operator: the dead letter queue, pause, stop, explain, health."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any
+from typing import Any, Final
 from uuid import UUID
 
 from psycopg.types.json import Jsonb
 
 from jobrunner.db.call import Call, Rows, function_call, nothing, outcomes, value
+
+# The columns of mdm.show_job that the command line and the dashboard read alike.
+JOB_COLUMNS: Final = """job_id, job_kind, tenant_id, tenant_name, status, attempts, max_attempts, priority, created_at,
+    case when isfinite(available_at) then available_at end as available_at, claimed_at, heartbeat_at, completed_at,
+    claimed_by, releases, recoveries, idempotency_key, lock_key"""
 
 
 def dead_jobs(filter: Mapping[str, Any], *, limit: int) -> Call[list[Any]]:
@@ -28,15 +33,15 @@ def dead_jobs(filter: Mapping[str, Any], *, limit: int) -> Call[list[Any]]:
 
 
 def group_dead_jobs(filter: Mapping[str, Any]) -> Call[list[Any]]:
-    """Count the dead jobs by kind and sort of error. A group's job_kind and similar_error are a filter again."""
+    """Count the dead jobs by kind and error pattern. A group's job_kind and similar_error can be used as a filter."""
     columns = "jobs, job_kind, similar_error, tenants, first_at, last_at, last_job_id"
     return function_call("group_dead_jobs", list, columns, filter=Jsonb(filter))
 
 
 def list_jobs(filter: Mapping[str, Any], *, limit: int, before: Any = None) -> Call[list[Any]]:
-    """List a page of jobs in any state. `before` is the key of the last row of the page before; MJ005 bad filter.
+    """List a page of jobs in any state. `before` is the key of the last row of the previous page; MJ005 bad filter.
 
-    A last row without job_id says that the look ended before the page was full, and where to go on.
+    A last row without job_id means that the scan stopped before the page was full; continue at its key.
     """
     return function_call(
         "list_jobs",
@@ -51,15 +56,8 @@ def list_jobs(filter: Mapping[str, Any], *, limit: int, before: Any = None) -> C
 
 def show_job(*, job_id: int) -> Call[list[Any]]:
     """Return a job with all its details; no row when there is no such job."""
-    return function_call(
-        "show_job",
-        list,
-        """job_id, job_kind, tenant_id, tenant_name, status, attempts, max_attempts, priority, created_at,
-           nullif(available_at, 'infinity') available_at, claimed_at, heartbeat_at, completed_at, claimed_by, releases,
-           recoveries, idempotency_key, lock_key, context, payload, last_error,
-           progress, result, errors, traceback""",
-        job_id=job_id,
-    )
+    columns = f"{JOB_COLUMNS}, context, payload, last_error, progress, result, errors, traceback"
+    return function_call("show_job", list, columns, job_id=job_id)
 
 
 def find_tenant(*, tenant: str) -> Call[UUID]:
@@ -73,27 +71,27 @@ def get_job(*, job_id: int) -> Call[Rows]:
 
 
 def replay_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
-    """Run a dead or stopped job again (S9.2). MJ002 no such job, MJ004 wrong state or superseded."""
+    """Run a dead or stopped job again. MJ002 no such job, MJ004 wrong state or superseded."""
     return function_call("replay_job", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
 
 
 def discard_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
-    """Delete a job for good (S9.3). MJ002 no such job, MJ004 running or done."""
+    """Delete a job for good. MJ002 no such job, MJ004 running or done."""
     return function_call("discard_job", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
 
 
 def stop_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
-    """Mark a job as failed for good (S5.4); a running one loses its lease. MJ002 no such job, MJ004 has ended."""
+    """Mark a job as failed for good; a running one loses its lease. MJ002 no such job, MJ004 has ended."""
     return function_call("stop_job", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
 
 
 def replay_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[int, str]]]:
-    """Replay the dead jobs that match a filter (S9.2); returns ids and outcomes. MJ005 bad filter, MJ006 empty one."""
+    """Replay the dead jobs that match a filter; returns ids and outcomes. MJ005 bad filter, MJ006 empty one."""
     return function_call("replay_jobs", outcomes, "job_id, outcome", filter=Jsonb(filter), **options)
 
 
 def discard_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[int, str]]]:
-    """Delete the dead jobs that match a filter (S9.3); returns ids and outcomes. MJ005 bad filter, MJ006 empty one."""
+    """Delete the dead jobs that match a filter; returns ids and outcomes. MJ005 bad filter, MJ006 empty one."""
     return function_call("discard_jobs", outcomes, "job_id, outcome", filter=Jsonb(filter), **options)
 
 
@@ -116,9 +114,14 @@ def resume_kind(*, job_kind: str, actor_principal_id: UUID | None) -> Call[None]
     return function_call("resume_kind", nothing, job_kind=job_kind, actor_principal_id=actor_principal_id)
 
 
-def explain_job(*, job_id: int) -> Call[Rows]:
-    """Return every reason why a job is not running, its detail, and when it ends. MJ002 no such job."""
-    return function_call("explain_job", list, "reason, detail, date_trunc('second', until)::text", job_id=job_id)
+def explain_job(*, job_id: int) -> Call[list[Any]]:
+    """Return every reason why a job is not running, and when it ends. MJ002 no such job.
+
+    `until` is None for a time that Python cannot hold, such as infinity; `until_text` has it all the same.
+    """
+    columns = """reason, detail, case when until < '9999-12-31' then until end as until,
+                 date_trunc('second', until)::text as until_text"""
+    return function_call("explain_job", list, columns, job_id=job_id)
 
 
 def job_history(*, job_id: int) -> Call[list[Any]]:
@@ -137,12 +140,12 @@ def job_health() -> Call[list[Any]]:
 
 
 def job_overview(*, limit: int = 10_000) -> Call[list[Any]]:
-    """Return each kind at a glance; counts end at the limit, those of dead jobs at 10,000."""
+    """Return job counts by kind. They are capped at the limit, and at 10,000 for dead jobs."""
     columns = "job_kind, due, later, running, dlq, oldest_due, state, paused_until, paused_reason"
     return function_call("job_overview", list, columns, limit=limit)
 
 
 def job_runners() -> Call[list[Any]]:
-    """Return the runner processes and what they do."""
+    """Return the runner processes with their current work."""
     columns = "runner_id, kinds, tenants, running, longest, seen_at, free, stuck, busy_since"
     return function_call("job_runners", list, columns)

@@ -1,0 +1,65 @@
+"""Prints jobs, for the commands `jobs`, `dlq` and `explain`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import typer
+
+from jobrunner.cli.output import show, show_json, show_one
+from jobrunner.formatting import duration
+
+REASON_FIELDS: Final = ("reason", "detail", "until")
+
+
+def show_reasons(reasons: Iterable[Any], *, as_json: bool = False) -> None:
+    """Print the rows of `explain_job`."""
+    show(REASON_FIELDS, _reason_rows(reasons), as_json=as_json)
+
+
+def show_details(
+    job: Any, history: Sequence[Any], reasons: Iterable[Any] | None, *, as_json: bool, **aliases: Any
+) -> None:
+    """Print a row of `show_job` with its history and, if given, why it is not running. Only JSON has the `aliases`."""
+    if as_json:
+        fields = {**job._asdict(), **aliases}
+        if reasons is not None:
+            fields["why"] = [dict(zip(REASON_FIELDS, row, strict=True)) for row in _reason_rows(reasons)]
+        show_json(fields | {"history": [moment._asdict() for moment in history]})
+        return
+    show_one(job._asdict())
+    if reasons is not None:
+        typer.echo("")
+        show_reasons(reasons)
+    typer.echo("")
+    show(["at", "event", "actor", "login", "detail"], history)
+
+
+def show_list(jobs: Iterable[Any], columns: Mapping[str, str], *, as_json: bool) -> None:
+    """Print one line for each job. `columns` maps headings to fields; JSON has all fields."""
+    if as_json:
+        show_json([job._asdict() for job in jobs])
+    else:
+        show(list(columns), [[_field(job, name) for name in columns.values()] for job in jobs], one_line=True)
+
+
+def say_none(found: Sequence[object], text: str) -> None:
+    """Say that no job matches: an empty table alone would hide a misspelt filter."""
+    if not found:
+        typer.echo(text, err=True)
+
+
+def _field(job: Any, name: str) -> Any:
+    match name:
+        case "tenant":
+            return job.tenant_name or job.tenant_id
+        case "attempts":
+            return f"{job.attempts}/{job.max_attempts}"
+        case "duration_seconds":
+            return duration(job.duration_seconds)
+    return getattr(job, name)
+
+
+def _reason_rows(reasons: Iterable[Any]) -> list[tuple[str, str, str | None]]:
+    return [(each.reason, each.detail, each.until_text) for each in reasons]
