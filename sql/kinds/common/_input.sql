@@ -19,6 +19,24 @@ $$;
 comment on function mdm._refuse(text, text, text, text) is
   'Raises p_sqlstate with a message, an optional detail and a hint. Private.';
 
+-- The same range as in the engine. It bounds a call's memory, and the time for which it holds locks.
+create or replace function mdm._check_row_limit(p_limit int)
+returns void
+language plpgsql
+as $$
+declare
+  c_max_limit constant int := 10000;
+begin
+  if p_limit not between 1 and c_max_limit then
+    perform mdm._refuse('MJ005', format('p_limit must be between 1 and %s, got %s', c_max_limit, p_limit), null,
+      'Call the function repeatedly for more rows.');
+  end if;
+end
+$$;
+
+comment on function mdm._check_row_limit(int) is
+  'Raises MJ005 unless p_limit is between 1 and 10,000, or NULL for the caller''s default. Private.';
+
 -- A payload can hold anything, so a plain cast could raise.
 create or replace function mdm._uuid_of(p_text text)
 returns uuid

@@ -9,10 +9,7 @@ as $$
 declare
   v_deleted int;
 begin
-  if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
-      'Call it repeatedly for more rows.');
-  end if;
+  perform mdm._check_row_limit(p_limit);
   delete from mdm.aa_outbox_event e
   -- An array, because a plan that ran the subquery twice would lock and delete more than the limit.
   where e.id = any (array(

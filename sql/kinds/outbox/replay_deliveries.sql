@@ -16,10 +16,7 @@ declare
   v_tenant_id uuid;
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
-  if coalesce(p_limit, 1000) not between 1 and 10000 then
-    perform mdm._refuse('MJ005', format('p_limit must be between 1 and 10000, got %s', p_limit), null,
-      'Call it repeatedly for more rows.');
-  end if;
+  perform mdm._check_row_limit(p_limit);
   select w.tenant_id
   into v_tenant_id
   from mdm.aa_webhook_endpoint w

@@ -20,10 +20,7 @@ declare
   v_blocked_at uuid;
   v_last int;
 begin
-  if v_limit not between 1 and 10000 then
-    perform mdm._refuse('MJ005', 'p_limit is out of range', format('p_limit: %s', p_limit),
-      'Use 1 to 10,000 rows, or NULL for 1,000.');
-  end if;
+  perform mdm._check_row_limit(p_limit);
   v_job := mdm._claimed_job(p_job_id, p_lease_no, '{reindex}');
   -- Marks this transaction as a reindex for mdm._entity_writers. If the lock is unavailable, other reindexes just wait
   -- for it as for any writer.
