@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import inspect
 import sys
-import warnings
 from collections.abc import Callable, Mapping
 from inspect import Parameter
 from types import SimpleNamespace
 from typing import Any, Final, get_type_hints
 
+from jobrunner.call_site import call_site
 from jobrunner.errors import PayloadError, PayloadWarning, Snooze, UsageError
 from jobrunner.job import Job
 from jobrunner.payload.decoding import Mismatch, load
@@ -129,7 +129,7 @@ class Parameters:
             error.args = (f"{self._text}: {error}",)
             raise
         if checked.warning and not self._reads_itself:
-            warnings.warn(f"{self._text}: {checked.warning}", PayloadWarning, stacklevel=_caller_level())
+            call_site().warn(f"{self._text}: {checked.warning}", PayloadWarning)
         return checked.value
 
     def _unknown(self, payload: Mapping[str, Any]) -> list[str]:
@@ -160,16 +160,6 @@ def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -
 
 def _is_batch_counts(value: Any) -> bool:
     return isinstance(value, dict) and value.keys() >= BATCH_COUNTS
-
-
-def _caller_level() -> int:
-    """Return the `stacklevel` of the application's call."""
-    level = 1
-    frame = sys._getframe(1)
-    while frame.f_back and frame.f_globals.get("__package__") in ("jobrunner", __package__):
-        frame = frame.f_back
-        level += 1
-    return level
 
 
 class _Text(str):
