@@ -36,7 +36,14 @@ begin
             and j.job_kind = p_job_kind
           limit p_limit) n);
     when 'later' then
-      v_count := (select count(*) from (select from mdm.aa_job j where j.status = 'pending' and j.job_kind = p_job_kind and j.available_at > v_now and j.available_at < mdm._parked() limit p_limit) n);
+      v_count := (
+        select count(*)
+        from (
+          select
+          from mdm.aa_job j
+          where j.status = 'pending' and j.job_kind = p_job_kind
+            and j.available_at > v_now and j.available_at < mdm._parked()
+          limit p_limit) n);
     when 'running' then
       v_count := (
         select count(*)

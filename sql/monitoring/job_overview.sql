@@ -60,7 +60,8 @@ begin
           from (
             select
             from mdm.aa_job j
-            where j.due_at is not null and j.claimed_at is null and j.completed_at is null and j.available_at = mdm._parked() and j.job_kind = k.job_kind
+            where j.due_at is not null and j.claimed_at is null and j.completed_at is null
+              and j.available_at = mdm._parked() and j.job_kind = k.job_kind
             limit p_limit) d) as waiting,
         (
           select count(*)
@@ -70,7 +71,8 @@ begin
             cross join lateral (
               select
               from mdm.aa_job j
-              where j.status = 'pending' and j.job_kind = k.job_kind and j.priority = p.priority and j.available_at > v_now and j.available_at < mdm._parked()
+              where j.status = 'pending' and j.job_kind = k.job_kind and j.priority = p.priority
+                and j.available_at > v_now and j.available_at < mdm._parked()
               limit p_limit) j
             union all
             select
