@@ -16,12 +16,15 @@ Row = tuple[str, int, int, bool]  # function, statement, line, whether it ran
 GATE = 0.95
 OPTIONS = {"plpgsql_check.profiler": "on", "plpgsql_check.profiler_max_shared_chunks": "100000"}
 LIBRARIES = "plpgsql,plpgsql_check"
+# Listing a function compiles it, so one that is known already and has not run here is left out.
 COUNTS: LiteralString = """
     select f.oid::regprocedure::text, s.stmtid, s.lineno, coalesce(s.exec_stmts, 0) > 0
     from pg_proc f
     join pg_language l on l.oid = f.prolang and l.lanname = 'plpgsql'
     cross join lateral plpgsql_profiler_function_statements_tb(f.oid) s
     where f.pronamespace = to_regnamespace('mdm')
+      and (f.oid in (select funcoid::oid from plpgsql_profiler_functions_all())
+        or f.oid::regprocedure::text <> all (%s))
 """
 
 
@@ -48,7 +51,7 @@ class SqlCoverage:
             conn.execute("create schema if not exists sql_coverage")
             conn.execute("create extension if not exists plpgsql_check schema sql_coverage")
             conn.execute("set search_path = sql_coverage, public")
-            self.merge(conn.execute(COUNTS).fetchall())
+            self.merge(conn.execute(COUNTS, [list(self.functions)]).fetchall())
 
     def merge(self, rows: Iterable[Row]) -> None:
         """Add the coverage of another database or test process."""
