@@ -136,6 +136,13 @@ def own_server() -> Iterator[Server]:
         yield server
 
 
+@pytest.fixture
+def migrated_server() -> Iterator[Server]:
+    """Like own_server, with the schema installed."""
+    with running_server(migrated=True) as server:
+        yield server
+
+
 @pytest.fixture(scope="session")
 def cron_server() -> Iterator[Server]:
     """A server that runs pg_cron in its migrated database `mdm`."""

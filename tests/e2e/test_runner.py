@@ -33,7 +33,6 @@ from factories.jobs import (
     violations,
 )
 from handlers.basic import TABLE
-from jobrunner import schema
 from procfs import proc_path, rss_mib
 from runnerkit import COMMAND, INT, KILL, PATH, TERM, eventually, jobrunner, options, run
 from watched import SESSIONS, looked, sessions
@@ -266,19 +265,19 @@ def test_terminated_sessions_lose_no_worker_and_no_job(db: Connection, fresh_dsn
 
 
 def test_idle_runner_asks_at_most_one_and_a_half_queries_a_second(
-    own_server: Server, connect: Connect, calls: Any
+    migrated_server: Server, connect: Connect, calls: Any
 ) -> None:
-    db = migrated(own_server, connect)
+    db = prepared(connect(dsn=migrated_server.dsn()))
     db.execute("alter system set log_statement = 'all'")
     db.execute("alter system set log_line_prefix = '%a|'")
     db.execute("alter system set log_min_duration_statement = -1")
     db.execute("select pg_reload_conf()")
-    log = own_server.base / "log"
+    log = migrated_server.base / "log"
 
     def statements() -> int:
         return len(re.findall(r"jobrunner [^|]*\|LOG:  (?:statement|execute)", log.read_text(errors="replace")))
 
-    with jobrunner(own_server.dsn(), *options(["noop"]), **calls.environ) as command:
+    with jobrunner(migrated_server.dsn(), *options(["noop"]), **calls.environ) as command:
         looked(db)
         looked(db)  # by now the statements of its start are over
         began = monotonic()
@@ -318,11 +317,6 @@ def test_memory_and_threads_do_not_grow_with_the_number_of_jobs(db: Connection, 
 # -- with a server of the test's own
 
 
-def migrated(server: Server, connect: Connect) -> Connection:
-    schema.migrate(server.dsn())
-    return prepared(connect(dsn=server.dsn()))
-
-
 def wait(seconds: float) -> None:
     """Let time pass: what is measured is what happens in it."""
     sleep(seconds)
@@ -336,8 +330,8 @@ def stop_server(server: Server, mode: str) -> None:
 
 
 @pytest.fixture
-def restartable(own_server: Server, connect: Connect) -> tuple[Server, Connection]:
-    return own_server, migrated(own_server, connect)
+def restartable(migrated_server: Server, connect: Connect) -> tuple[Server, Connection]:
+    return migrated_server, prepared(connect(dsn=migrated_server.dsn()))
 
 
 def again(server: Server) -> Connection:

@@ -13,7 +13,6 @@ import pytest
 from devkit import devserver
 from devkit.devserver import Server
 from factories.jobs import Connection, enqueue, job, make_kind, status, value, violations
-from jobrunner import schema
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.worker import claim_job
 from jobrunner.db.session import Session
@@ -27,18 +26,17 @@ Connect = Callable[..., Connection]
 
 
 @pytest.fixture
-def server(own_server: Server, connect: Connect) -> Server:
+def server(migrated_server: Server, connect: Connect) -> Server:
     """A server that writes nothing to the disk unless somebody waits for it."""
-    schema.migrate(own_server.dsn())
-    admin = connect(dsn=own_server.dsn())
+    admin = connect(dsn=migrated_server.dsn())
     admin.execute("alter system set synchronous_commit = 'on'")
     admin.execute("alter system set wal_writer_delay = '10s'")
     admin.execute("alter system set autovacuum = off")
     admin.execute("select pg_reload_conf()")
     make_kind(admin, "poison", max_attempts=2, base_delay="0.1 seconds", max_delay="0.1 seconds")
     admin.close()
-    restart(own_server)
-    return own_server
+    restart(migrated_server)
+    return migrated_server
 
 
 def restart(server: Server) -> None:

@@ -30,7 +30,6 @@ from factories.jobs import (
     statuses,
     violations,
 )
-from jobrunner import schema
 from servers.cluster import crash
 from sessions import Connection
 
@@ -145,9 +144,8 @@ def test_recovered_jobs_run_alone_also_after_a_failure(conn: Connection) -> None
 
 
 @pytest.mark.slow
-def test_recovery_interrupted_by_a_server_crash_is_redone_in_full(own_server: Server) -> None:
-    dsn = own_server.dsn()
-    schema.migrate(dsn)
+def test_recovery_interrupted_by_a_server_crash_is_redone_in_full(migrated_server: Server) -> None:
+    dsn = migrated_server.dsn()
     with psycopg.connect(dsn, autocommit=True, options="-c synchronous_commit=on") as conn:
         conn.execute(
             "insert into mdm.aa_job (job_kind, priority, max_attempts) select %s, 1, 5 from generate_series(1, 200)",
@@ -157,9 +155,9 @@ def test_recovery_interrupted_by_a_server_crash_is_redone_in_full(own_server: Se
         conn.execute("update mdm.aa_job set claimed_at = '2000-01-01'")
     healer = psycopg.connect(dsn)
     assert len(recover(healer)) == 200  # and no commit
-    crash(own_server)
+    crash(migrated_server)
     healer.close()
-    devserver.start(own_server.base, own_server.bin)
+    devserver.start(migrated_server.base, migrated_server.bin)
     with psycopg.connect(dsn, autocommit=True) as conn:
         assert statuses(conn) == {"running": 200}
         assert len(recover(conn)) == 200

@@ -22,6 +22,8 @@ from jobrunner.errors import Cancelled
 from jobrunner.testing import FakeContext, call, clear, enqueued, run_due
 from orms import url_of
 
+pytestmark = pytest.mark.any_version
+
 jobs = Jobs()
 
 

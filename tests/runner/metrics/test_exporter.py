@@ -12,7 +12,6 @@ import pytest
 from devkit import devserver
 from devkit.devserver import Server
 from factories.jobs import Connection, enqueue, make_kind
-from jobrunner import schema
 from jobrunner.metrics.exporter import Health, make_registry, served
 from procfs import proc_path
 from runnerkit import TERM, Command, eventually, jobrunner, options, run
@@ -88,17 +87,16 @@ def test_exporter_port_in_use_is_one_line(conn: Connection, dsn: str) -> None:
     assert log.count("\n") == 1
 
 
-def test_readiness_follows_the_database(own_server: Server) -> None:
-    dsn = own_server.dsn("mdm")
-    schema.migrate(dsn)
+def test_readiness_follows_the_database(migrated_server: Server) -> None:
+    dsn = migrated_server.dsn("mdm")
     with jobrunner(dsn, "--kinds", "reindex", "--metrics-port", "0") as command:
         port = port_of(command)
         eventually(lambda: get(port, "/readyz")[0] == 200)
-        devserver.stop(own_server)
+        devserver.stop(migrated_server)
         eventually(lambda: get(port, "/readyz")[0] == 503)
         assert get(port, "/healthz")[0] == 200
         assert get(port, "/metrics")[0] == 200
-        devserver.start(own_server.base, own_server.bin)
+        devserver.start(migrated_server.base, migrated_server.bin)
         eventually(lambda: get(port, "/readyz")[0] == 200)
         command.signal(TERM)
         assert command.end() == 0

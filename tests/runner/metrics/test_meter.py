@@ -12,7 +12,6 @@ from prometheus_client import CollectorRegistry
 from devkit import devserver
 from devkit.devserver import Server
 from factories.jobs import Connection, age, enqueue, make_due, make_kind, make_tenant, recover, status
-from jobrunner import schema
 from jobrunner.errors import PermanentError, Snooze
 from jobrunner.job import Context, Handler, Job
 from jobrunner.metrics.exporter import make_registry
@@ -20,6 +19,8 @@ from jobrunner.metrics.meter import OTHER, OUTCOMES, RUN_BUCKETS, WAIT_BUCKETS, 
 from runnerkit import drain, eventually
 from scraped import series, value
 from servers.cluster import crash
+
+pytestmark = pytest.mark.any_version
 
 KIND = "reindex"
 
@@ -121,15 +122,13 @@ def test_refused_commit_is_not_counted_as_done(fresh_dsn: str) -> None:
         assert status(conn, job_id) == "pending"
 
 
-@pytest.mark.any_version
 @pytest.mark.parametrize(("writes", "outcome"), [(False, {"done": 1}), (True, {"failed": 1})])
 @pytest.mark.slow
 def test_run_is_counted_only_once_the_server_has_stored_its_outcome(
-    own_server: Server, writes: bool, outcome: dict[str, float]
+    migrated_server: Server, writes: bool, outcome: dict[str, float]
 ) -> None:
     """The handler was good. Nothing counts while the server is away; then once, as what the server has accepted."""
-    dsn = own_server.dsn("mdm")
-    schema.migrate(dsn)
+    dsn = migrated_server.dsn("mdm")
     with psycopg.connect(dsn, autocommit=True) as conn:
         conn.execute("alter system set synchronous_commit = on")  # a claim that was committed is not lost
         conn.execute("select pg_reload_conf()")
@@ -147,14 +146,14 @@ def test_run_is_counted_only_once_the_server_has_stored_its_outcome(
             return
         if writes:
             ctx.connection().execute("create table effect ()")
-        crash(own_server)
+        crash(migrated_server)
         restarting.start()
 
     def restart() -> None:
         """Once the handler has ended, and its job cannot."""
         eventually(lambda: value(shown(), "mdm_jobs_processing_seconds_count", kind=KIND) == 1)
         seen.append(attempts(shown()))
-        devserver.start(own_server.base, own_server.bin)
+        devserver.start(migrated_server.base, migrated_server.bin)
 
     restarting = threading.Thread(target=restart)
     drain(dsn, {KIND: handler}, meter=meter)

@@ -14,7 +14,6 @@ import pytest
 from devkit import devserver
 from devkit.devserver import Server
 from factories.jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_tenant, status, statuses, value
-from jobrunner import schema
 from procfs import is_running, require_proc
 from runnerkit import INT, KILL, TERM, Command, eventually, faults, jobrunner
 from scraped import get
@@ -319,16 +318,15 @@ def test_nothing_outlives_a_killed_supervisor(stage: Stage, conn: Connection) ->
 
 @slow
 def test_database_that_is_down_at_the_start_stops_no_other(
-    stage: Stage, conn: Connection, dsn: str, own_server: Server, connect: Callable[..., Connection]
+    stage: Stage, conn: Connection, dsn: str, migrated_server: Server, connect: Callable[..., Connection]
 ) -> None:
-    schema.migrate(own_server.dsn())
-    south = connect(dsn=own_server.dsn())
+    south = connect(dsn=migrated_server.dsn())
     make_kind(south, "act")
     enqueue_many(south, "act", 3)
-    devserver.stop(own_server)
+    devserver.stop(migrated_server)
     enqueue_many(conn, "act", 2)
     options = "--metrics-port 0 --log-format json --cap act=0.001/3"
-    command = stage.start(options, north=dsn, south=own_server.dsn())
+    command = stage.start(options, north=dsn, south=migrated_server.dsn())
     port = port_of(command)
 
     def sample(name: str, **labels: str) -> float | None:
@@ -337,7 +335,7 @@ def test_database_that_is_down_at_the_start_stops_no_other(
     eventually(lambda: sample("attempts_total", database="north", kind="act", outcome="done") == 2)
     assert [sample("database_up", database=name) for name in ("north", "south")] == [1, 0]
     assert [get(port, path)[0] for path in ("/healthz", "/readyz")] == [200, 503]
-    devserver.start(own_server.base)
+    devserver.start(migrated_server.base)
     eventually(lambda: sample("rate_limited_total", database="south", kind="act") == 2)
     eventually(lambda: sample("attempts_total", database="south", kind="act", outcome="done") == 1)
     eventually(lambda: get(port, "/readyz")[0] == 200)

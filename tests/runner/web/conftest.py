@@ -12,15 +12,13 @@ from psycopg import sql
 from browser import ADMIN, MONITOR, PASSWORD, PRODUCER, serving
 from devkit.devserver import Server
 from factories.jobs import Connection, value
-from jobrunner import schema
 from servers.cluster import clean, make_logins, running_server
 
 
 @pytest.fixture(scope="module")
 def guarded() -> Iterator[Server]:
     """A server that asks for passwords, of everybody but its superuser; admins watch, too."""
-    with running_server() as server:
-        schema.migrate(server.dsn())
+    with running_server(migrated=True) as server:
         with psycopg.connect(server.dsn(), autocommit=True) as conn:
             make_logins(conn)
             for role in (ADMIN, MONITOR, PRODUCER):

@@ -25,7 +25,6 @@ from factories.jobs import (
     status,
     value,
 )
-from jobrunner import schema
 from jobrunner.web import app
 from runnerkit import eventually
 from servers.cluster import crash, make_logins
@@ -358,19 +357,18 @@ def test_dashboard_refresh_can_be_paused(dashboard: str) -> None:
 
 
 @pytest.mark.slow
-def test_dashboard_survives_a_database_outage(own_server: Server) -> None:
-    schema.migrate(own_server.dsn())
-    with psycopg.connect(own_server.dsn(), autocommit=True) as conn:
+def test_dashboard_survives_a_database_outage(migrated_server: Server) -> None:
+    with psycopg.connect(migrated_server.dsn(), autocommit=True) as conn:
         make_logins(conn)
         job_id = enqueue(conn)
         conn.execute("checkpoint")  # what the tests' servers commit survives no crash by itself
-    with serving(own_server.dsn(), changes=True, trusting=True) as address:
+    with serving(migrated_server.dsn(), changes=True, trusting=True) as address:
         browser = Browser(address).log_in(ADMIN, "")
         assert browser.get("/jobs").status_code == 200
-        crash(own_server)
+        crash(migrated_server)
         answer = browser.get("/jobs")
         assert (answer.status_code, "is unavailable" in answer.text) == (503, True)
         assert browser.post("/act/stop", job_id=job_id).status_code == 503
-        devserver.start(own_server.base)
+        devserver.start(migrated_server.base)
         eventually(lambda: browser.get("/jobs").status_code == 200)
         assert browser.post("/act/stop", job_id=job_id).status_code == 303

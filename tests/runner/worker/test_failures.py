@@ -29,12 +29,13 @@ from factories.jobs import (
     violations,
 )
 from handlers.held import Held
-from jobrunner import schema
 from jobrunner.db.connect import Target
 from jobrunner.job import Context, Job
 from jobrunner.worker import heartbeat, maintenance, watchdog
 from runnerkit import drain, eventually, jobrunner, options, said, serving
 from watched import SESSIONS, blocked, looked
+
+pytestmark = pytest.mark.any_version
 
 KIND = "tried"
 
@@ -396,21 +397,20 @@ def test_command_that_meets_a_lock_does_not_say_that_it_cannot_connect(
 
 @pytest.mark.slow  # the quick tests may run with SQL coverage, which preloads the library
 @pytest.mark.slow
-def test_replaced_server_library_costs_no_attempt(own_server: Server, lines: pytest.LogCaptureFixture) -> None:
+def test_replaced_server_library_costs_no_attempt(migrated_server: Server, lines: pytest.LogCaptureFixture) -> None:
     """After an upgrade of its package a server that was not restarted cannot run functions in new sessions."""
 
     def handler(job: Job, ctx: Context) -> None:
         if job.payload:
             ctx.connection().execute("select 1")
 
-    schema.migrate(own_server.dsn())
-    library = own_server.base / "plpgsql.so"
-    with psycopg.connect(own_server.dsn(), autocommit=True) as conn:
+    library = migrated_server.base / "plpgsql.so"
+    with psycopg.connect(migrated_server.dsn(), autocommit=True) as conn:
         installed = Path(value(conn, "select setting from pg_config() where name = 'PKGLIBDIR'")) / "plpgsql.so"
         shutil.copy(installed, library)
         conn.execute("update pg_proc set probin = %s where probin = '$libdir/plpgsql'", (str(library),))
         make_kind(conn, KIND)
-        with serving(own_server.dsn(), {KIND: handler}) as served:
+        with serving(migrated_server.dsn(), {KIND: handler}) as served:
             first = enqueue(conn, KIND)
             eventually(lambda: status(conn, first) == "done")
             library.unlink()

@@ -11,7 +11,6 @@ from psycopg.conninfo import make_conninfo
 
 from devkit.devserver import Server
 from factories.jobs import Connection, actions, age, claim_one, enqueue, job, make_kind, status, value
-from jobrunner import schema
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import Context, Job
 from runnerkit import eventually, said, serving
@@ -33,14 +32,13 @@ def test_runner_recovers_stale_jobs_at_startup(conn: Connection, dsn: str) -> No
 
 @pytest.mark.slow
 def test_runner_logs_the_jobs_that_it_leaves_to_recovery(
-    own_server: Server,
+    migrated_server: Server,
     connect: Callable[..., Connection],
     lines: pytest.LogCaptureFixture,
     time_out_only: Callable[..., None],
 ) -> None:
     """One whose commit fails, one that is only to be finished, one whose time is up, and many that still run."""
-    schema.migrate(own_server.dsn())
-    conn = connect(dsn=own_server.dsn())
+    conn = connect(dsn=migrated_server.dsn())
     kinds = ("writes", "returns", "hangs", "runs")
     for kind in kinds:
         make_kind(conn, kind, handler_timeout="3 seconds" if kind == "hangs" else None)
@@ -54,10 +52,12 @@ def test_runner_logs_the_jobs_that_it_leaves_to_recovery(
         inside.release()
         (gone if job.job_kind in ("writes", "returns") else out).wait(60)
 
-    with serving(own_server.dsn(), dict.fromkeys(kinds, handler), concurrency=len(jobs), grace_seconds=0.3) as served:
+    with serving(
+        migrated_server.dsn(), dict.fromkeys(kinds, handler), concurrency=len(jobs), grace_seconds=0.3
+    ) as served:
         for _ in jobs:
             assert inside.acquire(timeout=30)
-        crash(own_server)
+        crash(migrated_server)
         gone.set()
         eventually(lambda: said(lines, "handler_timeout"))
         served.stop()
@@ -70,17 +70,16 @@ def test_runner_logs_the_jobs_that_it_leaves_to_recovery(
 
 @pytest.mark.slow
 def test_runner_whose_password_has_changed_releases_its_job_until_it_can_log_in(
-    own_server: Server, connect: Callable[..., Connection], lines: pytest.LogCaptureFixture, tmp_path: Path
+    migrated_server: Server, connect: Callable[..., Connection], lines: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    schema.migrate(own_server.dsn())
-    conn = connect(dsn=own_server.dsn())
+    conn = connect(dsn=migrated_server.dsn())
     conn.execute("create role rotated login password 'first' in role mdm_worker")
     Path(value(conn, "show hba_file")).write_text("local all postgres trust\nlocal all all scram-sha-256\n")
     conn.execute("select pg_reload_conf()")
     passfile = tmp_path / "pgpass"
     passfile.touch(0o600)
     passfile.write_text("*:*:*:*:first")
-    dsn = make_conninfo(own_server.dsn(), user="rotated", passfile=str(passfile))
+    dsn = make_conninfo(migrated_server.dsn(), user="rotated", passfile=str(passfile))
 
     def handler(job: Job, ctx: Context) -> None:
         if job.payload:

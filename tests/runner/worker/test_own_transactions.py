@@ -14,6 +14,8 @@ from jobrunner.job import Context, Job
 from orms import ORMS, configured_django, engine_of, sqlalchemy_session
 from runnerkit import Mode, drain, eventually, said, serving
 
+pytestmark = pytest.mark.any_version
+
 KIND = "tried"
 INSERT = "insert into public.points (customer) values ('ada')"
 RECORD_STATUS = """

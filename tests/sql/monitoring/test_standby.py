@@ -11,7 +11,6 @@ from psycopg import sql
 from devkit import devserver
 from devkit.devserver import Server
 from factories.jobs import Connection, age, call, claim, enqueue, fail, make_kind, rows
-from jobrunner import schema
 from servers.cluster import OPTIONS
 
 VIEWS = (
@@ -21,10 +20,9 @@ VIEWS = (
 
 
 @pytest.fixture
-def standby(own_server: Server) -> Iterator[Connection]:
+def standby(migrated_server: Server) -> Iterator[Connection]:
     """A server in recovery, with a due job, a dead one, and one whose worker is silent."""
-    schema.migrate(own_server.dsn())
-    with psycopg.connect(own_server.dsn(), autocommit=True) as conn:
+    with psycopg.connect(migrated_server.dsn(), autocommit=True) as conn:
         make_kind(conn, "mine")
         for _ in range(3):
             enqueue(conn, "mine")
@@ -32,10 +30,10 @@ def standby(own_server: Server) -> Iterator[Connection]:
         fail(conn, dead, retryable=False)
         age(conn, silent["id"])
         call(conn, "announce_runner", runner_id="r1", kinds=["mine"])
-    devserver.stop(own_server)
-    (own_server.data / "standby.signal").touch()
-    devserver.start(own_server.base, options=OPTIONS)
-    with psycopg.connect(own_server.dsn(), autocommit=True) as conn:
+    devserver.stop(migrated_server)
+    (migrated_server.data / "standby.signal").touch()
+    devserver.start(migrated_server.base, options=OPTIONS)
+    with psycopg.connect(migrated_server.dsn(), autocommit=True) as conn:
         yield conn
 
 

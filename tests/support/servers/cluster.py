@@ -23,6 +23,7 @@ from psycopg import sql
 from devkit import devserver
 from devkit.devserver import Server
 from devkit.leftovers import SHM, prefix
+from jobrunner import schema
 from sqlcoverage import databases, sql_coverage
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -81,11 +82,26 @@ def blank_cluster(binaries: Path) -> Path:
     return server.data
 
 
-@contextmanager
-def running_server(**options: str) -> Iterator[Server]:
-    """A server of one's own, for tests that stop, kill or reconfigure it."""
+@cache
+def migrated_cluster(binaries: Path) -> Path:
+    """Like blank_cluster, with the schema installed in the database `mdm`."""
     base = make_base()
-    subprocess.run(["cp", "-a", blank_cluster(devserver.find_bin()), base], check=True)
+    atexit.register(shutil.rmtree, base)
+    subprocess.run(["cp", "-a", blank_cluster(binaries), base], check=True)
+    server = devserver.start(base, binaries, OPTIONS)
+    try:
+        schema.migrate(server.dsn())
+    finally:
+        devserver.stop(server)
+    return server.data
+
+
+@contextmanager
+def running_server(*, migrated: bool = False, **options: str) -> Iterator[Server]:
+    """A separate server, for tests that stop, kill or reconfigure it."""
+    cluster = (migrated_cluster if migrated else blank_cluster)(devserver.find_bin())
+    base = make_base()
+    subprocess.run(["cp", "-a", cluster, base], check=True)
     server = devserver.start(base, options=sql_coverage.options({**OPTIONS, **options}))
     try:
         yield server

@@ -120,10 +120,9 @@ def test_doctor_finds_wrong_grants(fresh_dsn: str, connect: Callable[..., Connec
 
 
 @pytest.mark.slow
-def test_doctor_finds_who_could_act_as_the_owner(own_server: Server) -> None:
+def test_doctor_finds_who_could_act_as_the_owner(migrated_server: Server) -> None:
     """The privileges that earlier versions gave to the indexer, and a function that can be taken for one of ours."""
-    dsn = own_server.dsn()
-    schema.migrate(dsn)
+    dsn = migrated_server.dsn()
     assert "owners" not in examined(dsn)[1]
     with psycopg.connect(dsn, autocommit=True) as conn:
         conn.execute("grant mdm_platform to mdm_indexer")
