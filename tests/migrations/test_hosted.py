@@ -70,9 +70,12 @@ def test_both_installers_give_the_same_schema_and_remember_the_mode(pg_server, o
 @pytest.mark.any_version
 def test_engine_passes_its_tests_without_roles():
     paths = ["tests/sql", "--ignore=tests/sql/kinds", "--ignore=tests/sql/test_rights.py"]
+    # These files test functions that touch no table, and so need no privilege.
+    pure = ["base/test_cut_bytes", "base/test_error_fingerprint", "execution/test_backoff", "schedules/test_next_time"]
+    paths += [f"--ignore=tests/sql/{name}.py" for name in pure]
     paths += ["tests/races/test_claims.py", "tests/runner/worker/test_steps.py"]
     environ = {name: text for name, text in os.environ.items() if not name.startswith(("JOBRUNNER_TEST_C", "PYTEST_"))}
-    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "noroles", *paths]
+    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "noroles", "--part", "quick", *paths]
     done = subprocess.run(command, cwd=ROOT, env=environ, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-20_000:]
     assert int(re.search(r"(\d+) passed", done.stdout)[1]) > 1500

@@ -1,6 +1,8 @@
 """Fixtures for the tests against released versions."""
 
-from functools import cache
+import fcntl
+import os
+import pickle
 
 import pytest
 
@@ -8,9 +10,26 @@ from releases.versions import RELEASED, install_release
 
 
 @pytest.fixture(scope="session")
-def released(tmp_path_factory):
+def once_per_run(tmp_path_factory):
+    """Return a function that makes a named value once, and shares it between the workers of pytest-xdist."""
+    base = tmp_path_factory.getbasetemp()
+    shared = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
+
+    def get(name, make):
+        with open(shared / f"{name}.pickle", "ab+") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            if os.fstat(file.fileno()).st_size == 0:
+                file.write(pickle.dumps(make()))
+            file.seek(0)
+            return pickle.load(file)
+
+    return get
+
+
+@pytest.fixture(scope="session")
+def released(tmp_path_factory, once_per_run):
     """Return the installation of a released commit."""
-    return cache(lambda commit: install_release(commit, tmp_path_factory.mktemp(commit)))
+    return lambda commit: once_per_run(commit, lambda: install_release(commit, tmp_path_factory.mktemp(commit)))
 
 
 @pytest.fixture(params=RELEASED)

@@ -1,7 +1,6 @@
 """Everything that a released version offers to programs is still there."""
 
 import shutil
-from functools import cache
 
 import pytest
 
@@ -12,13 +11,16 @@ from servers.cluster import ROOT, running_server
 pytestmark = pytest.mark.any_version
 
 
-@cache
-def surface_of(version):
-    with running_server() as server:  # releases differ in their roles, which belong to the server
-        return surface(version, server.dsn())
+@pytest.fixture
+def surface_of(once_per_run):
+    def find(version):
+        with running_server() as server:  # releases differ in their roles, which belong to the server
+            return surface(version, server.dsn())
+
+    return lambda version: once_per_run(f"surface-{version.name}", lambda: find(version))
 
 
-def test_checkout_keeps_the_public_surface(release):
+def test_checkout_keeps_the_public_surface(release, surface_of):
     broken = breaks(surface_of(release), surface_of(CHECKOUT))
     assert not broken, "\n".join(broken)
 
@@ -38,7 +40,7 @@ PLANTED = [
 ]
 
 
-def test_planted_breaks_are_reported(released, tmp_path):
+def test_planted_breaks_are_reported(released, surface_of, tmp_path):
     source = tmp_path / "source"
     shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "__pycache__", "tests", "docs"))
     for path in (*source.rglob("*.py"), *source.rglob("*.sql")):

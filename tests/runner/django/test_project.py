@@ -10,6 +10,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from factories.jobs import value
+from releases.versions import UV
 from servers.cluster import ROOT, missing
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
@@ -47,9 +48,9 @@ def python_for_django_6():
 def django_6(tmp_path):
     """The Python of a new environment with Django 6, Wagtail and this package's wheel."""
     python = tmp_path / "venv" / "bin" / "python"
-    succeed(python_for_django_6(), "-m", "venv", "--without-pip", tmp_path / "venv")
+    succeed(UV, "venv", "--python", python_for_django_6(), tmp_path / "venv")
     packages = ("django>=6,<7", "wagtail>=8,<9", f"{ROOT}[runner]")
-    succeed(sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--no-compile", *packages)
+    succeed(UV, "pip", "install", "--python", python, *packages)
     yield python
     shutil.rmtree(tmp_path / "venv")
 
