@@ -59,3 +59,11 @@ def test_statement_pattern_matches_real_statements() -> None:
 def test_module_has_a_docstring(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
     assert ast.get_docstring(ast.parse(text))
+
+
+@for_each_file(sorted((ROOT / "runner").rglob("*.py")))
+def test_package_and_devkit_import_no_test_code(path: Path) -> None:
+    helpers = {"tests", "chaos", *(each.stem for each in (ROOT / "tests" / "support").iterdir())}
+    siblings = {each.stem for each in path.parent.glob("*.py")}  # the benchmarks import these by their bare names
+    imported = set(re.findall(r"^ *(?:from|import) (\w+)", path.read_text(encoding="utf-8"), re.MULTILINE))
+    assert imported & (helpers - siblings) == set()

@@ -208,6 +208,9 @@ def clean(conn: psycopg.Connection[Any]) -> None:
     for name, size in tables:
         if size > BLOATED_BYTES:
             conn.execute(f"vacuum full mdm.{name}".encode())
+            # VACUUM FULL leaves the count of dead rows, which the health checks read.
+            conn.execute("select pg_stat_force_next_flush()")
+            conn.execute("select pg_stat_reset_single_table_counters(%s::regclass)", (f"mdm.{name}",))
 
 
 def seed(conn: psycopg.Connection[Any]) -> None:
