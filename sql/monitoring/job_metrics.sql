@@ -3,8 +3,6 @@
 create or replace function mdm.job_metrics()
 returns table (metric text, tenant_id uuid, job_kind text, value double precision)
 language sql
-stable
-parallel safe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
@@ -42,6 +40,10 @@ as $$
   select format('mdm_jobs_%s_age_seconds', u.part), null, null,
     extract(epoch from clock_timestamp() - u.last_at)::double precision
   from mdm.aa_job_upkeep u
+  union all
+  select 'mdm_jobs_warning_' || w.name, w.tenant_id, w.job_kind, sum(w.amount)::double precision
+  from mdm.job_warnings() w
+  group by w.name, w.tenant_id, w.job_kind
   union all
   select 'mdm_jobs_violations', null, null, coalesce(sum(v.violations), 0)::double precision
   from mdm.aa_job_violation v

@@ -13,6 +13,9 @@ snapshot as (
   order by age(a.backend_xmin) desc
   limit 1),
 item as (
+  select 0 as place, w.job_kind as subject, replace(w.name, '_', ' ') as item, w.value, w.warning
+  from mdm.job_warnings() w
+  union all
   select 1 as place, k.job_kind as subject, 'due' as item,
     concat(k.due, case when k.due = 1000 then ' or more' end) as value, null as warning
   from kind k

@@ -168,6 +168,7 @@ grant execute on function
   mdm.search_jobs(jsonb, int, jsonb, interval),
   mdm.job_runners(),
   mdm.job_tenants(int),
+  mdm.job_warnings(),
   mdm.job_metrics(),
   mdm._redact(jsonb, text[], int)
 to mdm_monitor, mdm_admin;

@@ -124,6 +124,8 @@
 \ir ../monitoring/_backlog.sql
 \ir ../monitoring/_search.sql
 \ir ../monitoring/_statistics.sql
+\ir ../monitoring/_warnings.sql
+\ir ../monitoring/job_warnings.sql
 \ir ../monitoring/get_django_task.sql
 \ir ../monitoring/get_job.sql
 \ir ../monitoring/count_jobs.sql

@@ -81,6 +81,7 @@ WATCHING = {
     "job_stats",
     "job_runners",
     "job_tenants",
+    "job_warnings",
 }
 SETTINGS = {"job_kind_settings", "rate_limits"}
 # every function that is granted to anybody stands here

@@ -1,0 +1,26 @@
+-- The incidents that need an operator. v_job_health shows their sentences and job_metrics exports their amounts, so
+-- each condition is stated once.
+create or replace function mdm.job_warnings()
+returns table (job_kind text, name text, tenant_id uuid, amount bigint, value text, warning text)
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+begin
+  return query
+    select k.job_kind, w.name, w.tenant_id, w.amount, w.value, w.warning
+    from mdm.aa_job_kind k
+    join pg_catalog.pg_proc p on p.proname = ('_' || k.job_kind || '_warnings')::name
+    cross join lateral mdm._call_warning_hook(p.oid) w
+    where p.pronamespace = 'mdm'::regnamespace
+      and p.proowner = mdm._owner()
+      and p.pronargs = 0
+      and p.proname::text = '_' || k.job_kind || '_warnings'  -- the cast to name truncates
+      and (k.paused_until > clock_timestamp()) is not true;
+end
+$$;
+
+comment on function mdm.job_warnings() is
+  'Lists current incidents, each with a name, a size (amount), the facts (value) and a remedy (warning). A kind adds '
+  'its own with a function mdm._KIND_warnings() that belongs to mdm_owner and returns these columns without job_kind. '
+  'A tenant-bound login sees only what concerns its tenants.';
