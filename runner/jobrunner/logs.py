@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import json
 import logging
 import os
@@ -85,14 +84,20 @@ class _Handler(logging.StreamHandler[TextIO]):
 
 
 class _Forwarder(logging.Handler):
-    """Passes records to the root logger's handlers, except those on stderr, where each line would appear twice."""
+    """Prepares records for the application's handlers: those that follow it on our logger, and those of the root.
+
+    It skips the root's handlers on stderr, where each line would appear twice.
+    """
 
     def handle(self, record: logging.LogRecord) -> bool:
+        if logger.propagate:
+            return True
+        _with_fields_in_message(record)
         root = logging.getLogger()
         for handler in root.handlers:
             on_stderr = getattr(handler, "stream", None) in (sys.stderr, sys.__stderr__)
-            if not on_stderr and not logger.propagate and record.levelno >= max(root.level, handler.level):
-                handler.handle(_with_fields_in_message(copy.copy(record)))
+            if not on_stderr and handler not in logger.handlers and record.levelno >= max(root.level, handler.level):
+                handler.handle(record)
         return True
 
 
@@ -187,23 +192,33 @@ def setup(log_format: str, level: int, **constant_fields: Any) -> None:
         handler.setFormatter(TerminalFormatter(colour="NO_COLOR" not in os.environ))
     else:
         handler.setFormatter(TextFormatter())
-    configured = [each for each in logger.handlers if not isinstance(each, _Handler | _Forwarder)]
-    logger.handlers = [handler, _Forwarder(), *configured]
-    logger.setLevel(level)
-    logger.propagate = False
+    _attach([handler, _Forwarder()], level)
     logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns of connections that we know to be lost
 
 
 @contextmanager
 def kept() -> Iterator[None]:
-    """Keep logging through imports that call dictConfig, which by default disables all existing loggers."""
-    own: list[logging.Handler] = [each for each in logger.handlers if isinstance(each, _Handler | _Forwarder)]
+    """Keep the runner's log through imports that configure logging, as if they had run before `setup`."""
+    own = [each for each in logger.handlers if _is_own(each)]
+    level = logger.level
     try:
         yield
     finally:
-        logger.disabled = False
-        logging.getLogger("jobrunner.handler").disabled = False
-        logger.handlers = logger.handlers or own
+        if own:
+            _attach(own, level)
+
+
+def _attach(own: Sequence[logging.Handler], level: int) -> None:
+    """Put the runner's handlers before the application's, and undo what dictConfig does to existing loggers."""
+    logger.handlers = [*own, *(each for each in logger.handlers if not _is_own(each))]
+    logger.setLevel(level)
+    logger.propagate = False
+    logger.disabled = False
+    logging.getLogger("jobrunner.handler").disabled = False
+
+
+def _is_own(handler: logging.Handler) -> bool:
+    return isinstance(handler, _Handler | _Forwarder)
 
 
 def log_death(args: threading.ExceptHookArgs) -> None:
