@@ -99,7 +99,10 @@ class Backend(BaseTaskBackend):
             kind = kind.options(at=at if timezone.is_aware(at) else at.replace(tzinfo=timezone.get_default_timezone()))
         job_id = kind.enqueue(connection(), **payload)
 
-        stored = {"status": "pending", "payload": payload, "created_at": timezone.now().isoformat()}
+        # Take the time from the database, as `get_result` does, so that the two results are equal.
+        job = jobs.status(connection(), job_id)
+        enqueued_at = job.created_at if job else timezone.now()
+        stored = {"status": "pending", "payload": payload, "created_at": enqueued_at.isoformat()}
         result = result_of(task, job_id, stored)
         api.signals.task_enqueued.send(type(self), task_result=result)
         return result

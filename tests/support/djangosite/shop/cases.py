@@ -60,6 +60,7 @@ class InOneTransaction(TestCase):
         result = await tasks.order.using(priority=7, queue_name="mail").aenqueue("tea", copies=2)
         again = await tasks.order.aget_result(result.id)
         assert isinstance(again, api.TaskResult)
+        assert again == result
         assert (again.task, again.args, again.kwargs) == (result.task, ["tea"], {"copies": 2})
         assert (again.status, again.attempts, again.started_at) == (api.TaskResultStatus.READY, 0, None)
 
@@ -94,7 +95,7 @@ class InOneTransaction(TestCase):
     @override_settings(USE_TZ=False, TIME_ZONE="Asia/Tokyo")
     def test_naive_times_are_local(self):
         result = tasks.order.using(run_after=datetime(2100, 1, 1, 9)).enqueue("tea")
-        result.refresh()
+        assert tasks.order.get_result(result.id) == result
         assert timezone.is_naive(result.enqueued_at)
         assert jobs.status(result.id).available_at == datetime.fromisoformat("2100-01-01T00:00Z")
 
