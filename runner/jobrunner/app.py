@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
@@ -366,7 +367,7 @@ class Jobs(Mapping[str, Handler]):
         if not name:
             name = f"{function.__module__}.{function.__name__}" if self._dotted_names else function.__name__
         name = self._prefix + name
-        if name in self._kinds:
+        if name in self._kinds and not _is_imported_again(self._kinds[name]._function, function):
             raise ValueError(f'kind {name} has two handlers: name one of them, with @jobs.handler("another_{name}")')
         kind = self._make_kind(name, function, settings, schedule)
         self._kinds[name] = kind
@@ -421,3 +422,9 @@ def _dump_jobs(jobs: Iterable[object]) -> str:
                 " split them into several calls"
             )
     return f"[{','.join(texts)}]"
+
+
+def _is_imported_again(earlier: Callable[..., Any], function: Callable[..., Any]) -> bool:
+    """Return whether a function comes from a new import of an earlier one's module, whose first import failed."""
+    old, new = (getattr(inspect.unwrap(each), "__globals__", {}) for each in (earlier, function))
+    return old is not new and "__name__" in old and old["__name__"] == new.get("__name__")

@@ -30,11 +30,15 @@ def load_handlers(modules: Iterable[str]) -> dict[str, Handler]:
 
     Raises UsageError when a module cannot be imported or has no usable handlers.
     """
-    found: dict[str, Handler] = dict(HANDLERS)
-    for point in entry_points(group=GROUP):
-        source = f"entry point {point.name} of group {GROUP}"
-        found |= _handlers_of(_loaded(source, point.load), point.name, source)
-    return found | _load_modules(list(modules))
+    found: dict[str, Handler] = {}
+    with logs.kept():
+        for point in entry_points(group=GROUP):
+            source = f"entry point {point.name} of group {GROUP}"
+            found |= _handlers_of(_loaded(source, point.load), point.name, source)
+        found |= _load_modules(list(modules))
+    if django_setup.is_set_up():
+        found = {kind: django_setup.with_fresh_connections(each) for kind, each in found.items()}
+    return dict(HANDLERS) | found
 
 
 def _load_modules(names: Sequence[str]) -> dict[str, Handler]:
@@ -43,17 +47,15 @@ def _load_modules(names: Sequence[str]) -> dict[str, Handler]:
         return {}
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())  # like `python -m`: find modules in the current directory
-    uses_django = django_setup.is_used() or django_setup.APP in names
-    with logs.kept():
-        if uses_django:
-            _loaded("DJANGO_SETTINGS_MODULE", django_setup.set_up)
-        # All are imported first: a later module may add middleware to the Jobs of an earlier one.
-        modules = {name: _import(name) for name in names}
+    if django_setup.is_used() or django_setup.APP in names:
+        _loaded("DJANGO_SETTINGS_MODULE", django_setup.set_up)
+    # All are imported first: a later module may add middleware to the Jobs of an earlier one.
+    modules = {name: _import(name) for name in names}
     found: dict[str, Handler] = {}
     for name, module in modules.items():
         source = f"--handlers {name}"
         found |= _loaded(source, module.handlers) if name == django_setup.APP else _handlers_of(module, name, source)
-    return {kind: django_setup.with_fresh_connections(each) for kind, each in found.items()} if uses_django else found
+    return found
 
 
 def _import(name: str) -> Any:
@@ -89,6 +91,8 @@ def _loaded(source: str, load: Any) -> Any:
     """Import the module or function that a source names."""
     try:
         return load()
+    except UsageError:  # it names its own cause and remedy
+        raise
     except SyntaxError as error:
         raise UsageError(f"{source} cannot be imported: {error}: correct that line") from error
     except ImportError as error:

@@ -19,6 +19,7 @@ from jobrunner.cli.run.command import run
 from jobrunner.cli.run.signals import exit_process
 from jobrunner.cli.translate import translated
 from jobrunner.errors import InterruptedCommand, JobrunnerError, UsageError
+from jobrunner.launcher import reworded
 
 EPILOG: Final = (
     "Every option can also be set in the environment, such as JOBRUNNER_LOG_LEVEL for --log-level. "
@@ -77,5 +78,5 @@ def execute(arguments: list[str]) -> int:
 
 
 def _complain(message: str, code: int) -> int:
-    print(f"jobrunner: {' '.join(message.split())}", file=sys.stderr)
+    print(f"jobrunner: {reworded(' '.join(message.split()))}", file=sys.stderr)
     return code

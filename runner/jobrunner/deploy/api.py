@@ -20,14 +20,13 @@ from psycopg.conninfo import make_conninfo
 from psycopg.pq import Conninfo
 
 from jobrunner import schema
-from jobrunner.client.default import DefaultConnection
 from jobrunner.client.queries import MAY_USE_ROLES
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import checked_dsn, connect_error, resolve_dsn
 from jobrunner.db.queries import bookkeeping
 from jobrunner.db.session import Session
-from jobrunner.deploy.django_setup import with_fresh_connections
+from jobrunner.deploy.django_setup import is_set_up, with_fresh_connections
 from jobrunner.deploy.registration import Registered, register, register_at_start
 from jobrunner.errors import SchemaError, UsageError
 from jobrunner.execution.environment import able
@@ -113,6 +112,6 @@ def _prepare(dsn: str, handlers: Mapping[str, Handler], known: Iterable[str]) ->
         schema.require_schema(session.connection())
         register_at_start(session, handlers, known=known)
     usable = able(handlers, os.environ, named=False)
-    if DefaultConnection.of_framework:
+    if is_set_up():
         return {kind: with_fresh_connections(handler) for kind, handler in usable.items()}
     return usable

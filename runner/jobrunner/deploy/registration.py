@@ -14,6 +14,7 @@ from jobrunner.db.dsn import checked_dsn
 from jobrunner.db.queries.registration import declare_job_kind, may_register, orphaned_schedules
 from jobrunner.db.session import Session
 from jobrunner.errors import NOT_ALLOWED
+from jobrunner.launcher import reworded
 from jobrunner.logs import event
 
 Mode = Literal["deploy", "start", "overwrite"]
@@ -70,7 +71,7 @@ def register_at_start(
     for kind, outcome in declared:
         if outcome != "unchanged":
             level = logging.WARNING if outcome == MESSAGES["superseded"] else logging.INFO
-            event(level, "kind_settings", job_kind=kind, outcome=outcome)
+            event(level, "kind_settings", job_kind=kind, outcome=reworded(outcome))
     if declared:
         for kind, outcome in _orphans(session, [*handlers, *known]):
             event(logging.WARNING, "schedule_without_handler", job_kind=kind, outcome=outcome)

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any
 
 from django.apps import AppConfig
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.core.management import CommandError
-from django.db import connections
 from django.db.models.signals import pre_migrate
 
 from jobrunner.client.default import DefaultConnection
-from jobrunner.django.config import QueueConnection, config, connection, dsn
-from jobrunner.django.discovery import handlers
-from jobrunner.errors import JobrunnerError
+from jobrunner.django.config import QueueConnection, config, connection
+from jobrunner.django.migrate import install_queue
 
 
 class JobrunnerConfig(AppConfig):
@@ -29,21 +25,6 @@ class JobrunnerConfig(AppConfig):
         DefaultConnection.of_framework = QueueConnection
         pre_migrate.connect(install_queue, sender=self)
         checks.register(check_settings)
-
-
-def install_queue(*, using: str, verbosity: int = 1, **signal: Any) -> None:
-    """Install the schema and register the kinds. It runs before the project's migrations, so they can enqueue."""
-    if using != config().database or connections[using].vendor != "postgresql":
-        return
-    try:
-        from jobrunner.deploy.api import install
-
-        registered = install(dsn(), handlers(), no_roles=config().no_roles)
-    except JobrunnerError as error:
-        raise CommandError(f"cannot install the job queue: {error}", returncode=error.exit_code) from error
-    for kind, outcome in registered:
-        if verbosity >= (2 if outcome == "unchanged" else 1):
-            (signal.get("stdout") or sys.stdout).write(f"  Job kind {kind}: {outcome}\n")
 
 
 def check_settings(**options: Any) -> list[Any]:

@@ -8,7 +8,9 @@ from typing import Any
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
+
+from jobrunner.launcher import Launcher
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +21,7 @@ class Config:
     no_roles: bool | None = None  # None: only if the login cannot create or use the roles
     discover: Sequence[str] = ("jobs", "tasks")
     modules: Sequence[str] = ()
+    exclude: Sequence[str] = ()
 
 
 def config() -> Config:
@@ -28,12 +31,19 @@ def config() -> Config:
     for key, value in given.items():
         if key not in known:
             raise ImproperlyConfigured(f"JOBRUNNER has the unknown key {key!r}: use {', '.join(known)}")
-        if key in ("DISCOVER", "MODULES") and isinstance(value, str):
+        if key in ("DISCOVER", "MODULES", "EXCLUDE") and isinstance(value, str):
             raise ImproperlyConfigured(f"JOBRUNNER[{key!r}] must be a list: write [{value!r}]")
     found = Config(**{key.lower(): value for key, value in given.items()})
     if found.database not in connections:
         raise ImproperlyConfigured(f"JOBRUNNER['DATABASE'] is {found.database!r}: use a key of DATABASES")
     return found
+
+
+def manage_py(child_command: Sequence[str] | None = None) -> Launcher:
+    """Return the commands that this project's users type."""
+    alias = config().database
+    option = "" if alias == DEFAULT_DB_ALIAS else f" --database {alias}"
+    return Launcher("manage.py jobrunner", f"manage.py migrate{option}", child_command)
 
 
 class QueueConnection:

@@ -20,6 +20,7 @@ from jobrunner.db.connect import Target, connect
 from jobrunner.db.queries.supervisor import revoked_leases
 from jobrunner.db.session import Session
 from jobrunner.errors import ConnectError, JobrunnerError, UnfinishedError
+from jobrunner.launcher import reworded
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.supervisor.child import Child
@@ -187,7 +188,7 @@ class Slot(threading.Thread):
                 "process_died",
                 database=self._database.name,
                 pid=child.pid if child else None,
-                error=str(error),
+                error=reworded(str(error)),
                 restart_in_seconds=None if self._gives_up() else self._backoff_seconds,
             )
 

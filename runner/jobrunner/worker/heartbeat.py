@@ -18,6 +18,7 @@ from jobrunner.db.queries.process import Kinds, job_kind_settings, rate_limits, 
 from jobrunner.db.queries.worker import extend_jobs, lease_state, save_step
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
+from jobrunner.launcher import reworded
 from jobrunner.logs import event
 from jobrunner.worker.announcer import Announcer
 from jobrunner.worker.config import RunnerConfig
@@ -141,7 +142,7 @@ class Heartbeat(Service):
         self._refreshed_at = monotonic()
         for kind in sorted(set(kinds) - self._kinds.keys() - self._unregistered):
             self._unregistered.add(kind)
-            remedy = "run jobrunner kinds --register, or call mdm.set_job_kind"
+            remedy = reworded("run `jobrunner kinds --register`, or call mdm.set_job_kind")
             event(logging.WARNING, "kind_not_registered", job_kind=kind, remedy=remedy)
         for key in problems.keys() - self._problems.keys():
             event(logging.WARNING, "rate_limit_ignored", tenant_id=key[0], job_kind=key[1], problem=problems[key])

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from factories.jobs import Connection, enqueue, make_kind, value
-from runnerkit import run
+from factories.jobs import Connection, enqueue, make_kind, statuses, value
+from runnerkit import eventually, jobrunner, run
 
 pytestmark = pytest.mark.any_version
 
@@ -56,6 +56,24 @@ def test_connection_is_kept_for_the_next_job_and_replaced_when_it_is_broken(
         assert out.startswith("done 3, ")
         by_connection = "select count(*) as jobs from public.mark group by pid"
         assert value(conn, f"select array_agg(jobs order by jobs) from ({by_connection}) j") == [1, 2]
+    finally:
+        conn.execute("drop table public.mark")
+
+
+@pytest.mark.slow
+def test_job_does_not_fail_on_a_connection_that_broke_while_it_was_idle(
+    conn: Connection, dsn: str, project: dict[str, str]
+) -> None:
+    make_kind(conn, "mark", max_attempts=1)
+    conn.execute("create table public.mark (pid int)")
+    try:
+        with jobrunner(dsn, "--handlers", "myjobs", "--kinds", "mark", "--concurrency", "1", **project) as command:
+            for done in (1, 2):
+                enqueue(conn, "mark", {"breaks": False})
+                eventually(lambda: statuses(conn).keys() <= {"done", "dlq"})
+                assert statuses(conn) == {"done": done}
+                conn.execute("select pg_terminate_backend(pid, 10000) from public.mark")
+            assert command.events("django_database_differs") == []
     finally:
         conn.execute("drop table public.mark")
 

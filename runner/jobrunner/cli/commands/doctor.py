@@ -21,6 +21,7 @@ from jobrunner.db.queries import bookkeeping, inspect
 from jobrunner.db.queries.operator import job_health
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError
+from jobrunner.launcher import reworded
 
 OK, WARN, FAIL = "ok", "warn", "fail"
 OLDEST_SERVER: Final = 150000
@@ -46,7 +47,8 @@ def doctor(dsn: Dsn = None, pooler: Pooler = False, as_json: AsJson = False) -> 
     with suppress(psycopg.OperationalError):  # the connection check reports it
         target = detect(target)
     with closing(Session(target, "doctor")) as session:
-        findings = list(examine(session, where, pooler=pooler))
+        examined = examine(session, where, pooler=pooler)
+        findings = [each._replace(remedy=each.remedy and reworded(each.remedy)) for each in examined]
     show(["check", "state", "found", "remedy"], findings, as_json=as_json)
     failed = [finding.check for finding in findings if finding.state == FAIL]
     if failed:

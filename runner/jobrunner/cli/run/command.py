@@ -16,7 +16,7 @@ from jobrunner.cli.actions import jobs_text
 from jobrunner.cli.databases import Databases, read_databases
 from jobrunner.cli.run.caps import read_caps
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_process
-from jobrunner.cli.run.reload import run_reloading
+from jobrunner.cli.run.reload import follow_parent, run_reloading
 from jobrunner.cli.run.supervise import supervise
 from jobrunner.db.dsn import checked_dsn, resolve_dsn
 from jobrunner.errors import JobrunnerError, UsageError
@@ -121,6 +121,7 @@ def run(
     if context.invoked_subcommand is not None:
         _refuse_options_before(context.invoked_subcommand, context)
         return
+    follow_parent()
     if reload:
         raise typer.Exit(run_reloading(sys.argv[1:]))
     mode = _mode(drain=drain, drain_all=drain_all, once=once)

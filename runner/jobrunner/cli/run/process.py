@@ -15,6 +15,8 @@ from jobrunner.cli.run.signals import on_stop_signal, reset_in_children
 from jobrunner.cli.run.startup import look_up_kinds
 from jobrunner.cli.tenants import served_tenants
 from jobrunner.db.connect import Target, detect
+from jobrunner.deploy import django_setup
+from jobrunner.deploy.django_database import warn_of_other_database
 from jobrunner.execution.environment import able
 from jobrunner.logs import event
 from jobrunner.metrics.exporter import Export, exporting
@@ -57,6 +59,8 @@ def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
     named = selected.keys() <= set(options.kinds)  # a pattern or queue may include kinds that cannot run here
     chosen = look_up_kinds(target, selected, named=named, known=known)
     warn_of_unused_caps(options.caps, known)
+    if django_setup.is_set_up():
+        warn_of_other_database(target)
     return RunnerConfig(
         target=target,
         handlers=able(chosen, os.environ, named=named),

@@ -1,49 +1,99 @@
-"""--reload: runs the command in a child, and restarts it when a Python file below the current directory changes."""
+"""--reload: runs the command in a child, and restarts it when a Python file below the current directory changes.
+
+The child stays in the terminal's process group, so it can read from the terminal, and it gets Ctrl-C and the hangup.
+"""
 
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
-import sys
+import termios
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from jobrunner.cli.run.signals import on_stop_signal
+from jobrunner.cli.run.signals import FORWARDED, SIGNALS, on_stop_signal
 from jobrunner.cli.run.startup import RELOADING
+from jobrunner.launcher import child_command
 
 TICK_SECONDS: Final = 0.3
+LIFELINE: Final = "MDM_JOBS_LIFELINE"  # the child's end of a pipe that closes when its parent dies
+STDIN: Final = 0
 
 
 def run_reloading(arguments: Sequence[str]) -> int:
     """Run `jobrunner` until it succeeds or is stopped, and return its exit code. After an error, wait for an edit."""
-    environ = {name: value for name, value in os.environ.items() if name != "JOBRUNNER_RELOAD"}
-    environ[RELOADING] = "1"
-    command = [sys.executable, "-P", "-m", "jobrunner", *(each for each in arguments if each != "--reload")]
-    over = threading.Event()
+    command = [*child_command("-m", "jobrunner"), *(each for each in arguments if each != "--reload")]
+    stopping = threading.Event()
     while True:
         files = _files()
-        child = subprocess.Popen(command, env=environ, process_group=0)  # we forward Ctrl-C, so it arrives only once
+        with _terminal_restored(), _started(command) as child:
 
-        def end(child: subprocess.Popen[bytes] = child) -> None:
-            over.set()
-            child.terminate()
+            def stop(child: subprocess.Popen[bytes] = child) -> None:
+                stopping.set()
+                child.send_signal(FORWARDED)
 
-        with on_stop_signal(end):
-            while (code := _exit_code(child)) is None and (over.is_set() or files == _files()):
+            with on_stop_signal(stop):
+                while (code := _exit_code(child)) is None and (stopping.is_set() or files == _files()):
+                    pass
+                if code is None:
+                    _stop_at_once(child.pid)
+                    child.wait()
+        if code == 0:
+            return 0
+        with on_stop_signal(stopping.set):
+            while code and files == _files() and not stopping.wait(TICK_SECONDS):
                 pass
-            if code is None:
-                child.terminate()
-                child.send_signal(signal.SIGINT)  # the second signal: running jobs are released at once
-                child.wait()
-            elif code == 0:
-                return 0
-            while code and files == _files() and not over.wait(TICK_SECONDS):
-                pass
-            if over.is_set():
-                return code or 0
+        if stopping.is_set():
+            return code or 0
+
+
+def follow_parent() -> None:
+    """In the child of --reload, stop when the parent dies. Anywhere else, do nothing."""
+    if LIFELINE not in os.environ:
+        return
+    lifeline = int(os.environ.pop(LIFELINE))
+    os.set_inheritable(lifeline, False)
+
+    def wait() -> None:
+        os.read(lifeline, 1)
+        _stop_at_once(os.getpid())
+
+    threading.Thread(target=wait, name="lifeline", daemon=True).start()
+
+
+@contextmanager
+def _started(command: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
+    lifeline, holder = os.pipe()
+    environ = {name: value for name, value in os.environ.items() if name != "JOBRUNNER_RELOAD"}
+    environ |= {RELOADING: "1", LIFELINE: str(lifeline)}
+    try:
+        yield subprocess.Popen(command, env=environ, pass_fds=[lifeline])
+    finally:
+        os.close(lifeline)
+        os.close(holder)
+
+
+def _stop_at_once(pid: int) -> None:
+    """Make a runner release its jobs without a grace period. Two signals of one type could arrive as one."""
+    for number in SIGNALS:
+        os.kill(pid, number)
+
+
+@contextmanager
+def _terminal_restored() -> Iterator[None]:
+    """Restore the terminal's modes: a child that ends at a debugger's prompt leaves echo turned off."""
+    modes = None
+    with suppress(termios.error):
+        modes = termios.tcgetattr(STDIN)
+    try:
+        yield
+    finally:
+        with suppress(termios.error, OSError):
+            if modes and os.tcgetpgrp(STDIN) == os.getpgrp():  # in the background, the change would stop us
+                termios.tcsetattr(STDIN, termios.TCSANOW, modes)
 
 
 def _exit_code(child: subprocess.Popen[bytes]) -> int | None:

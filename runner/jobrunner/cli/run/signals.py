@@ -7,18 +7,34 @@ import os
 import signal
 import sys
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, NoReturn
 
+from jobrunner.cli.run.startup import RELOADING
+
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+FORWARDED: Final = signal.SIGUSR2  # how --reload passes one of them on to its child
 EXIT_SECONDS: Final = 10.0  # for atexit hooks
 
 
 @contextmanager
 def on_stop_signal(ask: Callable[[], None]) -> Iterator[None]:
     """Call `ask` for each SIGTERM or SIGINT during a with block. Use it in the main thread."""
-    before = {each: signal.signal(each, lambda number, frame: ask()) for each in SIGNALS}
+    received: Counter[bool] = Counter()
+
+    def handle(number: int, frame: object) -> None:
+        # Ctrl-C reaches the child of --reload twice, from the terminal and from its parent. That is one request.
+        forwarded = number == FORWARDED
+        received[forwarded] += 1
+        if received[forwarded] > received[not forwarded]:
+            ask()
+
+    before = {each: signal.signal(each, handle) for each in SIGNALS}
+    if RELOADING in os.environ:
+        # Afterwards, a late copy must not interrupt the application's atexit hooks.
+        before[FORWARDED] = signal.signal(FORWARDED, handle) or signal.SIG_IGN
     try:
         yield
     finally:

@@ -19,6 +19,7 @@ from jobrunner.cli.failures import command_error
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_with_progress
 from jobrunner.cli.run.signals import SIGNALS, exit_process, on_stop_signal, reset_in_children
 from jobrunner.errors import JobrunnerError, UsageError
+from jobrunner.launcher import child_command
 from jobrunner.metrics.exporter import Export
 from jobrunner.supervisor.config import Config, Database
 from jobrunner.supervisor.link import Link, SupervisedRunner
@@ -28,6 +29,7 @@ from jobrunner.worker.config import Mode
 
 # A new interpreter, because a fork would inherit the supervisor's threads, locks and connections.
 CHILD: Final = "from jobrunner.cli.run.supervise import run_child; run_child()"
+CHILD_OPTION: Final = "--supervised"  # followed by the arguments of Link
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +50,7 @@ def supervise(options: RunnerOptions, dsns: Mapping[str | None, str], processes:
         Database(name, dsn, _environ(name, dsn), Assignment(options, name, dsn, export is not None))
         for name, dsn in dsns.items()
     ]
-    command = [sys.executable, "-P", "-c", CHILD]
+    command = [*child_command("-c", CHILD), CHILD_OPTION]
     supervisor = Supervisor(Config(command, served, processes, options.mode, options.grace_seconds, options.caps))
     with on_stop_signal(supervisor.stop), supervisor.exporting(export):
         due = supervisor.start()
@@ -57,7 +59,7 @@ def supervise(options: RunnerOptions, dsns: Mapping[str | None, str], processes:
 
 def run_child() -> NoReturn:
     """Be an ordinary runner, except that errors and the summary are left to the supervisor."""
-    link = Link(*map(int, sys.argv[1:]))
+    link = Link(*map(int, sys.argv[sys.argv.index(CHILD_OPTION) + 1 :]))
     failure = None
     try:
         _run_assignment(link.assignment, link)

@@ -110,3 +110,9 @@ def rate_limits(*, kinds: Sequence[str]) -> Call[list[RateLimit]]:
 def check_tenants(*, tenant_ids: Sequence[UUID]) -> Call[list[Any]]:
     """Find the tenants whose jobs this login does not get: unknown tenants, and those it is not bound to."""
     return function_call("check_tenants", list, "tenant_id::text, problem", tenant_ids=list(tenant_ids))
+
+
+def database_identity() -> Call[tuple[str, str]]:
+    """Return the database's name, and the start time of its server, which tells servers apart."""
+    sql = "select current_database()::text, extract(epoch from pg_postmaster_start_time())::text"
+    return Call(sql, lambda rows: (rows[0][0], rows[0][1]))

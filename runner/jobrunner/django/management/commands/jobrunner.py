@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, CommandError
@@ -14,7 +15,12 @@ from django.db import connections
 
 from jobrunner import __version__
 from jobrunner.cli.main import execute, main
-from jobrunner.django.config import dsn
+from jobrunner.cli.run.supervise import CHILD_OPTION, run_child
+from jobrunner.deploy.django_setup import APP
+from jobrunner.django.config import dsn, manage_py
+from jobrunner.launcher import launched_by, python
+
+HELP_OPTIONS: Final = ("-h", "--help")
 
 
 class Command(BaseCommand):
@@ -23,11 +29,13 @@ class Command(BaseCommand):
     help = "Run the project's jobs. Takes the options and subcommands of the jobrunner command."
 
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> Any:
-        parser = super().create_parser(prog_name, subcommand, add_help=False, allow_abbrev=False, **kwargs)
+        # No keywords of our own: packages such as django-configurations replace this method with one that takes none.
+        parser = super().create_parser(prog_name, subcommand, **kwargs)
+        parser.allow_abbrev = False
 
         def parse_args(args: list[str]) -> Any:
-            options, others = parser.parse_known_args(args)
-            options.args = others
+            options, others = parser.parse_known_args([each for each in args if each not in HELP_OPTIONS])
+            options.args = [*others, *(each for each in args if each in HELP_OPTIONS)]
             return options
 
         parser.parse_args = parse_args
@@ -39,23 +47,66 @@ class Command(BaseCommand):
     def print_help(self, prog_name: str, subcommand: str) -> None:
         execute(["--help"])
 
+    def check(self, *args: Any, **kwargs: Any) -> None:
+        """Run the checks in a supervisor's children too, since they import the URLs, but show warnings only once."""
+        stderr: Any = self.stderr
+        if CHILD_OPTION in sys.argv:
+            self.stderr: Any = io.StringIO()
+        try:
+            super().check(*args, **kwargs)
+        finally:
+            self.stderr = stderr
+
     def handle(self, *args: str, **options: Any) -> None:
-        with _project_environment(list(args)):
+        if self._called_from_command_line:
+            connections.close_all()  # the system checks may have connected
+        if CHILD_OPTION in args:  # the supervisor has set the environment, which may name another database
+            with launched_by(manage_py()):
+                run_child()
+        with _project_environment(list(args)) as argv, launched_by(manage_py(_child_command(argv, args))):
             if self._called_from_command_line:
-                connections.close_all()  # the system checks may have connected
                 main()
             code = execute(list(args))
         if code:
             raise CommandError(f"jobrunner exited with code {code}", returncode=code)
 
 
+def _child_command(argv: Sequence[str], arguments: Sequence[str]) -> list[str] | None:
+    """Return a command that runs this script again with only Django's options, as runserver does for its child.
+
+    Returns None if the script is not manage.py and was not given this command: it might do anything else again.
+    """
+    module = sys.modules["__main__"]
+    name = getattr(module.__spec__, "name", "__main__")
+    path = getattr(module, "__file__", "")  # unlike argv[0], it is still valid after a change of directory
+    if not os.path.isfile(path):
+        return None
+    script = [*python(), path] if name == "__main__" else [*python(), "-m", name]
+    if list(argv[1:2]) == ["jobrunner"]:
+        return [*script, "jobrunner", *_without(argv[2:], arguments)]
+    return [*script, "jobrunner"] if os.path.basename(path) == "manage.py" else None
+
+
+def _without(arguments: Sequence[str], removed: Sequence[str]) -> list[str]:
+    """Remove a subsequence."""
+    waiting = list(removed)
+    kept = []
+    for each in arguments:
+        if waiting and each == waiting[0]:
+            del waiting[0]
+        else:
+            kept.append(each)
+    return kept
+
+
 @contextmanager
-def _project_environment(arguments: list[str]) -> Iterator[None]:
-    """Describe the project in the environment, where the children of --processes and --reload find it too."""
+def _project_environment(arguments: list[str]) -> Iterator[list[str]]:
+    """Describe the project in the environment, where child processes find it too. Yields the original `sys.argv`."""
+    modules = dict.fromkeys([APP, *os.environ.get("JOBRUNNER_HANDLERS", "").split()])
     try:
         variables = {
             "JOBRUNNER_DSN": dsn(),
-            "JOBRUNNER_HANDLERS": f"jobrunner.django {os.environ.get('JOBRUNNER_HANDLERS', '')}".strip(),
+            "JOBRUNNER_HANDLERS": " ".join(modules),
             "PYTHONPATH": os.pathsep.join(_project_paths()),
         }
     except ImproperlyConfigured as error:
@@ -65,7 +116,7 @@ def _project_environment(arguments: list[str]) -> Iterator[None]:
     os.environ.update(variables)
     sys.argv = ["jobrunner", *arguments]
     try:
-        yield
+        yield previous_argv
     finally:
         sys.argv = previous_argv
         for name in variables:

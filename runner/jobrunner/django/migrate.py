@@ -1,0 +1,73 @@
+"""What `manage.py migrate` does for the queue: it installs the schema and registers the kinds."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from typing import Any, Final
+
+from django.apps import apps
+from django.core.management import CommandError
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.models.signals import post_migrate
+
+from jobrunner.django.config import config, dsn, manage_py
+from jobrunner.django.discovery import DiscoveryError, discover
+from jobrunner.errors import JobrunnerError
+from jobrunner.job import Handler
+from jobrunner.launcher import launched_by, reworded
+
+# Migrations cannot cure these. Any other error may come from a module that reads a table or a row at import.
+CODE_ERRORS: Final = (ImportError, SyntaxError)
+
+
+def install_queue(*, using: str, **signal: Any) -> None:
+    """Install the schema and register the kinds. It runs before the project's migrations, so they can enqueue."""
+    if using != config().database:
+        if using == DEFAULT_DB_ALIAS:
+            _say(f"The job queue is in another database: also run `{manage_py().deploy}`", **signal)
+        return
+    if connections[using].vendor == "postgresql" and not _install(may_defer=True, **signal):
+        post_migrate.connect(_install_deferred, sender=_last_app())
+
+
+def _install_deferred(**signal: Any) -> None:
+    post_migrate.disconnect(_install_deferred, sender=_last_app())
+    _install(may_defer=False, **signal)
+
+
+def _last_app() -> Any:
+    """Return the last app that gets post_migrate. By then, the others have created their rows, such as the Site."""
+    return [app for app in apps.get_app_configs() if app.models_module][-1]
+
+
+def _install(*, may_defer: bool, **signal: Any) -> bool:
+    """Install what can be imported. Returns False if a module must be tried again after the migrations."""
+    deferred = []
+
+    def defer(error: DiscoveryError) -> None:
+        if not may_defer or isinstance(error.__cause__, CODE_ERRORS):
+            raise error
+        deferred.append(error)
+
+    with launched_by(manage_py()):
+        try:
+            handlers = discover(on_error=defer)
+            _register(handlers, complete=not deferred, **signal)
+        except JobrunnerError as error:
+            message = reworded(f"cannot install the job queue: {error}")
+            raise CommandError(message, returncode=error.exit_code) from error
+    return not deferred
+
+
+def _register(handlers: Mapping[str, Handler], *, complete: bool, **signal: Any) -> None:
+    from jobrunner.deploy.api import install
+
+    for kind, outcome in install(dsn(), handlers, no_roles=config().no_roles):
+        if complete or kind in handlers:  # a schedule's handler may be in a deferred module
+            _say(f"Job kind {kind}: {reworded(outcome)}", level=2 if outcome == "unchanged" else 1, **signal)
+
+
+def _say(message: str, *, level: int = 1, verbosity: int = 1, stdout: Any = None, **signal: Any) -> None:
+    if verbosity >= level:
+        (stdout or sys.stdout).write(f"  {message}\n")

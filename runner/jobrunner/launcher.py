@@ -1,0 +1,57 @@
+"""How the command was started. Under manage.py, its child processes start the same way, and remedies say so."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Final
+
+_DEPLOY_COMMAND: Final = re.compile(r"`jobrunner (migrate|kinds --register)`")
+
+
+@dataclass(frozen=True, slots=True)
+class Launcher:
+    """A program that runs `jobrunner` as one of its commands."""
+
+    name: str  # what a user types instead of `jobrunner`
+    deploy: str  # what a user types to install the schema and register the kinds
+    command: Sequence[str] | None = None  # starts it again; None if that is impossible
+
+
+_active: list[Launcher] = []
+
+
+@contextmanager
+def launched_by(launcher: Launcher) -> Iterator[None]:
+    """Use a launcher during a with block, in all threads."""
+    _active.append(launcher)
+    try:
+        yield
+    finally:
+        _active.remove(launcher)
+
+
+def child_command(*standalone: str) -> list[str]:
+    """Return the launcher's command, or else one that runs this Python with the arguments `standalone`."""
+    if _active and _active[-1].command:
+        return list(_active[-1].command)
+    return [*python(), "-P", *standalone]
+
+
+def python() -> list[str]:
+    """Return the command of this interpreter with its options, such as -W and -X, as multiprocessing does."""
+    options: list[str] = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
+    return [sys.executable, *options]
+
+
+def reworded(message: str) -> str:
+    """Replace each `jobrunner ...` in a message with what the launcher's users type."""
+    if not _active:
+        return message
+    launcher = _active[-1]
+    message = _DEPLOY_COMMAND.sub(lambda _: f"`{launcher.deploy}`", message)
+    return message.replace("`jobrunner ", f"`{launcher.name} ")

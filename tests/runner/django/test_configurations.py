@@ -1,0 +1,131 @@
+"""manage.py in a project with its own entry script, logging, a second database and apps of other packages."""
+
+import sys
+
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from factories.jobs import enqueue, make_kind, statuses
+from runnerkit import jobrunner
+
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
+
+FILES = {
+    # As django-configurations does: an option for every command, and settings that work only after this script.
+    "manage.py": """
+import os, sys
+from django.core.management import BaseCommand, execute_from_command_line
+
+def create_parser(self, prog_name, subcommand, original=BaseCommand.create_parser):
+    parser = original(self, prog_name, subcommand)
+    parser.add_argument("--stage")
+    return parser
+
+BaseCommand.create_parser = create_parser
+STAGE = sys.argv[sys.argv.index("--stage") + 1]
+sys.path.append(os.path.abspath("site-packages"))
+os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+execute_from_command_line()
+""",
+    "settings.py": """
+import os
+from __main__ import STAGE
+
+DATABASES = {
+    "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "default.db"},
+    "queue": {"ENGINE": "django.db.backends.postgresql", **%(database)r},
+}
+INSTALLED_APPS = ["jobrunner.django", "shop", "chat"]
+JOBRUNNER = {"DATABASE": "queue", "EXCLUDE": os.environ.get("EXCLUDE", "chat").split()}
+LOGGING = {
+    "version": 1,
+    "handlers": {"file": {"class": "logging.FileHandler", "filename": "app.log"}},
+    "root": {"handlers": ["file"]},
+    "loggers": {"jobrunner": {"handlers": ["file"], "level": "DEBUG"}},
+}
+""",
+    "site-packages/chat/tasks.py": "from absent_broker import shared_task",
+    "shop/models.py": "",
+    "shop/migrations/__init__.py": "",
+    "shop/migrations/0001_initial.py": """
+from django.db import migrations
+
+class Migration(migrations.Migration):
+    operations = [migrations.RunSQL("create table shop_row (id int)")]
+""",
+    "shop/jobs.py": """
+from django.conf import settings
+from jobrunner.django import jobs
+
+@jobs.handler("fail", max_attempts=1)
+def fail():
+    raise KeyError(settings.STAGE)
+""",
+}
+READS_A_TABLE = """
+from django.db import connections
+from jobrunner.django import jobs
+
+@jobs.handler
+def before(): ...
+
+connections["queue"].cursor().execute("select from shop_row")
+
+@jobs.handler
+def after(): ...
+"""
+
+
+@pytest.fixture
+def manage(tmp_path, monkeypatch):
+    """Write the project for a database, and return the exit code and output of a command."""
+    monkeypatch.chdir(tmp_path)
+
+    def run(dsn, *arguments, **variables):
+        where = conninfo_to_dict(dsn)
+        database = {"NAME": where["dbname"], "HOST": where["host"], "PORT": where["port"], "USER": where["user"]}
+        for name, text in FILES.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(text % {"database": database})
+        arguments = ("manage.py", *arguments, "--stage", "staging")
+        with jobrunner(dsn, *arguments, program=sys.executable, **variables) as command:
+            return command.end(), command.out + command.log
+
+    return run
+
+
+def test_migrate_is_blocked_only_by_the_projects_own_broken_code(manage, empty_dsn, tmp_path):
+    assert "also run `manage.py migrate --database queue`" in manage(empty_dsn, "migrate")[1]
+    missing = "jobrunner: this database has no schema mdm: run `manage.py migrate --database queue`\n"
+    assert manage(empty_dsn, "jobrunner", "--drain", "--processes", "1") == (3, missing)
+
+    (tmp_path / "shop/tasks.py").write_text("import absent_library")
+    code, output = manage(empty_dsn, "migrate", "--database", "queue")
+    assert code == 2
+    assert "shop.tasks cannot be imported: ModuleNotFoundError: No module named 'absent_library'" in output
+
+    (tmp_path / "shop/tasks.py").write_text(READS_A_TABLE)
+    code, output = manage(empty_dsn, "migrate", "--database", "queue", EXCLUDE="")
+    assert code == 0, output
+    assert output.index("fail: registered") < output.index("shop.0001") < output.index("shop.tasks.after: registered")
+    assert "module_skipped module=chat.tasks error=" in (tmp_path / "app.log").read_text()
+
+
+@pytest.mark.parametrize("options", [(), ("--processes", "1"), ("--reload", "--max-jobs", "5")], ids=" ".join)
+def test_every_process_is_set_up_by_manage_py_and_logs_alike(manage, conn, dsn, tmp_path, options):
+    job_id = enqueue(conn, make_kind(conn, "fail", max_attempts=1))
+    code, output = manage(dsn, "jobrunner", "--drain", "--kinds", "fail", *options)
+    assert code == 0, output
+    for log in (output, (tmp_path / "app.log").read_text()):
+        assert log.count(f"job_dead job_id={job_id} job_kind=fail") == 1
+        assert "KeyError: 'staging'" in log
+        assert "runner_started" not in log  # --log-level decides
+        assert "django_database_differs" not in log
+
+
+def test_runner_warns_of_a_database_that_is_not_djangos(manage, conn, dsn, empty_dsn):
+    enqueue(conn, make_kind(conn, "fail", max_attempts=1))
+    code, output = manage(empty_dsn, "jobrunner", "--drain", "--kinds", "fail", "--database", f"south={dsn}")
+    assert (code, statuses(conn)) == (0, {"dlq": 1})
+    other = conninfo_to_dict(empty_dsn)["dbname"]
+    assert f"warning django_database_differs jobs_from={conn.info.dbname} django_uses={other} " in output
