@@ -65,6 +65,7 @@ comment on function mdm._divide_claim(mdm._lane[], text[], int, bigint[], timest
 -- priority of its kind.
 create or replace function mdm._lock_next_jobs(
   p_lanes mdm._lane[],
+  p_capped_kinds text[],
   p_fair_kinds text[],
   p_limit int,
   p_excluded_ids bigint[],
@@ -80,6 +81,7 @@ declare
   v_lane mdm._lane;
   v_division record;
   v_share int;
+  v_has_room boolean;
   v_locked record;
   v_superseded_ids bigint[];
   v_is_exhausted boolean;
@@ -100,6 +102,11 @@ begin
       v_lane := v_lanes[i];
       v_share := cardinality(array_positions(v_division.o_lane_nos, i));
       v_is_exhausted := v_lane.priority is not distinct from v_division.o_exhausted_priority;
+      -- Only now, so that a claim that is busy with other kinds does not hide this one from other workers.
+      if v_share > 0 and v_lane.job_kind = any (p_capped_kinds) then
+        v_has_room := mdm._try_lock_kind_capacity(v_lane.job_kind);
+        continue when not v_has_room;  -- which drops the lane
+      end if;
       if v_share > 0 then
         -- An isolated job does not wait for its tenant's turn: until it has run, all claims are cut to one job.
         if v_lane.job_kind = any (p_fair_kinds) and v_lane.tenant_id is null and not v_division.o_isolated then
@@ -137,7 +144,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_next_jobs(mdm._lane[], text[], int, bigint[], timestamptz) is
+comment on function mdm._lock_next_jobs(mdm._lane[], text[], text[], int, bigint[], timestamptz) is
   'Locks the next p_limit jobs of the lanes, and retires the superseded jobs that it meets. Returns the ids, whether '
   'any has a lock key, and the kinds that it locked in. Private.';
 
@@ -146,6 +153,7 @@ create or replace function mdm._lock_batch(
   p_lanes mdm._lane[],
   p_kinds text[],
   p_limited_kinds text[],
+  p_capped_kinds text[],
   p_fair_kinds text[],
   p_limit int,
   p_now timestamptz,
@@ -163,7 +171,7 @@ declare
   v_admitted record;
 begin
   loop
-    v_locked := mdm._lock_next_jobs(p_lanes, p_fair_kinds, v_size, v_excluded_ids, p_now);
+    v_locked := mdm._lock_next_jobs(p_lanes, p_capped_kinds, p_fair_kinds, v_size, v_excluded_ids, p_now);
     o_ids := v_locked.o_ids;
     v_has_limits := v_locked.o_has_lock_key or (v_locked.o_kinds && p_limited_kinds) is true;
     if cardinality(o_ids) = 0 or (not v_has_limits and cardinality(o_ids) <= p_limit) then
@@ -192,5 +200,5 @@ begin
 end
 $$;
 
-comment on function mdm._lock_batch(mdm._lane[], text[], text[], text[], int, timestamptz) is
+comment on function mdm._lock_batch(mdm._lane[], text[], text[], text[], text[], int, timestamptz) is
   'Locks up to p_limit jobs of the lanes that may run now. Returns what _admit_jobs returns. Private.';

@@ -20,14 +20,13 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  c_most_tries constant int := 8;  -- a woken job can turn out to need another limit, and then passes its slot on
+  c_most_tries constant int := 4;  -- a woken job may have to be parked for another limit, and then others are next
   c_lease_mask constant bigint := 9007199254740991;  -- 2^53 - 1, so that JavaScript reads a lease number exactly
   v_may_claim boolean;
   v_bound_tenant_ids uuid[];
   v_now timestamptz;
   v_start record;
   v_lanes mdm._lane[];
-  v_full_kinds text[];
   v_batch record;
   v_woken int;
   v_ids bigint[];
@@ -48,18 +47,14 @@ begin
 
   -- 2. Sweep if no empty claim has done so lately. Otherwise a backlog could keep a parked job waiting.
   if mdm._is_sweep_due(p_overdue_by => interval '1 second') then
-    perform mdm._sweep(p_worker_id, p_kinds);
+    perform mdm._sweep(p_worker_id, p_kinds, p_tenant_ids);
   end if;
 
   for i in 1 .. c_most_tries loop
-    -- 3. Find the lanes, and lock the kinds that have max_running. Full kinds are left out.
+    -- 3. Find the lanes.
     v_now := clock_timestamp();
     v_start := mdm._starting_lanes(p_kinds, p_floor, v_now);
     v_lanes := v_start.o_lanes;
-    if v_start.o_capped_kinds is not null then
-      v_full_kinds := mdm._try_lock_kind_capacity(v_start.o_capped_kinds);
-      v_lanes := array(select l from unnest(v_lanes) l where l.job_kind <> all (v_full_kinds));
-    end if;
     if p_tenant_ids is not null or v_bound_tenant_ids is not null then
       v_lanes := mdm._tenant_lanes(v_lanes, p_tenant_ids, v_bound_tenant_ids);
     end if;
@@ -67,16 +62,16 @@ begin
       v_lanes := mdm._advance_lanes(v_lanes, v_now);
     end if;
 
-    -- 4. Lock the next jobs, then their lock keys and tenant limits. Park the jobs that must wait.
-    v_batch := mdm._lock_batch(
-      v_lanes, p_kinds, v_start.o_limited_kinds, v_start.o_fair_kinds, coalesce(p_limit, 1), v_now);
+    -- 4. Lock the next jobs and their limits. Park the jobs that must wait.
+    v_batch := mdm._lock_batch(v_lanes, p_kinds, v_start.o_limited_kinds, v_start.o_capped_kinds, v_start.o_fair_kinds,
+      coalesce(p_limit, 1), v_now);
     v_ids := v_batch.o_ids;
     v_limits := v_batch.o_limits;
     exit when cardinality(v_ids) > 0;
 
     -- 5. With nothing to do, sweep, and try again if that woke a job.
     exit when not mdm._must_empty_claim_sweep(p_has_floor => p_floor is not null);
-    v_woken := mdm._sweep(p_worker_id, p_kinds);
+    v_woken := mdm._sweep(p_worker_id, p_kinds, p_tenant_ids);
     exit when v_woken = 0;
   end loop;
   if cardinality(v_ids) = 0 then

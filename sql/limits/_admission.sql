@@ -21,28 +21,30 @@ $$;
 comment on function mdm._try_lock_limits(int[]) is
   'Locks these rows of mdm.aa_job_lock until the transaction ends, and returns those that it got. Private.';
 
--- This comes before any job is locked. Otherwise one claim could hold the most urgent job while another takes the slot.
-create or replace function mdm._try_lock_kind_capacity(p_kinds text[])
-returns text[]
+-- This comes before the kind's jobs are locked. Otherwise one claim could hold the most urgent job while another takes
+-- the slot.
+create or replace function mdm._try_lock_kind_capacity(p_job_kind text)
+returns boolean
 language plpgsql
 as $$
 declare
   v_locked int[];
 begin
-  v_locked := mdm._try_lock_limits(array(select mdm._lock_no(mdm._kind_limit(k.name)) from unnest(p_kinds) k (name)));
+  v_locked := mdm._try_lock_limits(array[mdm._lock_no(mdm._kind_limit(p_job_kind))]);
+  if v_locked = '{}' then
+    return false;
+  end if;
   -- A new statement, so that it sees what the previous holder of the lock has claimed.
-  return array(
-    select k.job_kind
+  return not exists (
+    select
     from mdm.aa_job_kind k
-    where k.job_kind = any (p_kinds)
-      and (mdm._lock_no(mdm._kind_limit(k.job_kind)) <> all (v_locked)
-        or k.max_running <= (select count(*) from mdm._running_jobs(k.job_kind))));
+    where k.job_kind = p_job_kind
+      and k.max_running <= (select count(*) from mdm._running_jobs(p_job_kind)));
 end
 $$;
 
-comment on function mdm._try_lock_kind_capacity(text[]) is
-  'Locks the max_running of these kinds. Returns the kinds to skip: those that are full, or locked by another claim. '
-  'Private.';
+comment on function mdm._try_lock_kind_capacity(text) is
+  'Locks the max_running of a kind. Returns false if the kind is full, or another claim has the lock. Private.';
 
 -- A job that shares its key with no other job costs one index probe.
 create or replace function mdm._admit_by_key(p_ids bigint[], p_kinds text[])

@@ -42,11 +42,12 @@ begin
     where d.lease_no = any (array(
       select h.lease_no
       from mdm.aa_job_hold h
-      where (v_bound is null or h.tenant_id = any (v_bound))
-        and case
-          when h.runner_id = p_runner_id then h.lease_no = any (p_lease_nos)
-          else h.runner_id not in (select r.runner_id from mdm._live_runners() r)
-        end
+      where case
+        when h.runner_id = p_runner_id
+          then h.lease_no = any (p_lease_nos) and (v_bound is null or h.tenant_id = any (v_bound))
+        -- Of any tenant, because they count against the kind's limit for a bound login too.
+        else h.runner_id not in (select r.runner_id from mdm._live_runners() r)
+      end
       for update skip locked))
     returning d.job_id)
   select array_agg(distinct d.job_id)

@@ -77,7 +77,8 @@ comment on function mdm._unpark_jobs(bigint[], text, jsonb) is
   'Makes those of the jobs claimable that are parked for a limit of this scope, and returns how many. p_not_before is '
   '{limit name: earliest new available_at}. Private.';
 
-create or replace function mdm._wake_keys(p_job_ids bigint[], p_kinds text[])
+-- p_kinds and p_tenant_ids are what the calling claim serves; see _next_of_key.
+create or replace function mdm._wake_keys(p_job_ids bigint[], p_kinds text[], p_tenant_ids uuid[])
 returns int
 language plpgsql
 as $$
@@ -95,14 +96,17 @@ begin
     where j.id = any (p_job_ids)
       and exists (select from mdm._waiting_jobs(mdm._key_limit(j.tenant_id, j.lock_key), 1))
     group by j.tenant_id, j.lock_key) k
-  cross join lateral unnest(mdm._next_of_key(k.tenant_id, k.lock_key, p_kinds)) n (id);
+  cross join lateral unnest(mdm._next_of_key(k.tenant_id, k.lock_key,
+    case when p_tenant_ids is null or k.tenant_id = any (p_tenant_ids) then p_kinds else '{}' end)) n (id);
   return mdm._unpark_jobs(v_ids, 'key', v_not_before);
 end
 $$;
 
-comment on function mdm._wake_keys(bigint[], text[]) is
+comment on function mdm._wake_keys(bigint[], text[], uuid[]) is
   'Wakes the jobs that are next for the lock keys of these jobs, and returns how many. Private.';
 
+-- A waiting job may have lost its lock key meanwhile. It is woken too, so that a claim parks it for the key, but it
+-- uses up no slot.
 create or replace function mdm._wake_tenants(p_job_ids bigint[])
 returns int
 language plpgsql
@@ -114,7 +118,17 @@ begin
   select array_agg(w.id)
   into v_ids
   from mdm._free_tenant_slots(p_job_ids) t
-  cross join lateral mdm._waiting_jobs(t.name, least(t.free, c_largest_claim)) w;
+  left join lateral (
+    select o.place::int
+    from (select a.id, row_number() over () as place from mdm._waiting_jobs(t.name, c_largest_claim) a) o
+    where t.free between 1 and c_largest_claim
+      and (select j.lock_key is null or j.id = any (mdm._next_of_key(j.tenant_id, j.lock_key, '{}'))
+        from mdm.aa_job j
+        where j.id = o.id)
+    offset greatest(t.free - 1, 0)
+    limit 1) last_to_run on true
+  cross join lateral mdm._waiting_jobs(t.name, coalesce(last_to_run.place, c_largest_claim)) w
+  where t.free > 0;
   return mdm._unpark_jobs(v_ids, 'tenant', null);
 end
 $$;
@@ -143,7 +157,7 @@ begin
     return;
   end if;
   if v_limits.o_has_lock_key then
-    perform mdm._wake_keys(p_job_ids, '{}');
+    perform mdm._wake_keys(p_job_ids, '{}', null);
   end if;
   if v_limits.o_has_tenant_limit then
     perform mdm._wake_tenants(p_job_ids);

@@ -5,7 +5,7 @@
 -- Rejected: waiting for locked jobs lets a producer block completions, and a table of wake-up requests adds a write to
 -- every completion. Both miss the cases without a completion, such as a runner that exits.
 --
--- Each session keeps its timer in two settings: mdm.sweep_at, in seconds since 1970, and mdm.sweep_is_slow.
+-- Each session keeps its timer in settings: mdm.sweep_at (seconds since 1970), mdm.sweep_is_slow and mdm.sweep_seconds.
 
 create or replace function mdm._longest_sweep_pause()
 returns interval
@@ -77,11 +77,15 @@ returns void
 language plpgsql
 as $$
 declare
-  c_pause constant interval := greatest(least(100 * p_duration, '0.5 seconds'), 5 * p_duration);
+  c_previous constant float8 := nullif(current_setting('mdm.sweep_seconds', true), '')::float8;
+  -- This sweep may have waited for a migration's lock, so the cost that counts can only double from one to the next.
+  c_seconds constant float8 := least(date_part('epoch', p_duration), greatest(2 * c_previous, 0.1));
+  c_pause constant interval := make_interval(secs => greatest(least(100 * c_seconds, 0.5), 5 * c_seconds));
   c_until constant timestamptz := clock_timestamp() + least(c_pause, mdm._longest_sweep_pause());
   -- Few limits can be slow too: an old snapshot keeps the index entries of all the jobs that have waited since.
-  c_is_slow constant boolean := p_limits > 100 or p_duration > interval '0.25 seconds';
+  c_is_slow constant boolean := p_limits > 100 or c_seconds > 0.25;
 begin
+  perform set_config('mdm.sweep_seconds', c_seconds::text, false);
   perform mdm._set_sweep_timer(c_until, c_is_slow);
   if c_is_slow and p_saw_all_tenants then
     -- An update of one row would wait for another sweep's transaction.
@@ -151,7 +155,7 @@ $$;
 comment on function mdm._limits_to_check() is
   'How many lock keys and tenant limits have waiting jobs, and one job for each that may have a job to wake. Private.';
 
-create or replace function mdm._sweep(p_worker_id text, p_kinds text[])
+create or replace function mdm._sweep(p_worker_id text, p_kinds text[], p_tenant_ids uuid[])
 returns int
 language plpgsql
 set enable_seqscan = off
@@ -164,7 +168,6 @@ declare
   c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
   v_now timestamptz := clock_timestamp();
   v_paused_until timestamptz;
-  v_began timestamptz;
   v_dropped_holds bigint[];
   v_limits record;
   v_changes int;
@@ -181,25 +184,21 @@ begin
     return 0;
   end if;
 
-  -- Waking needs this lock anyway. Waiting for a migration must not count as a slow sweep, and prolong the pause.
-  lock table mdm.aa_job in row exclusive mode;
-  v_began := clock_timestamp();
-
   v_dropped_holds := mdm._drop_holds(p_worker_id, '{}');
   v_changes := coalesce(cardinality(v_dropped_holds), 0);
   v_limits := mdm._limits_to_check();
   if v_limits.o_key_jobs is not null then
-    v_changes := v_changes + mdm._wake_keys(v_limits.o_key_jobs, p_kinds);
+    v_changes := v_changes + mdm._wake_keys(v_limits.o_key_jobs, p_kinds, p_tenant_ids);
   end if;
   if v_limits.o_tenant_jobs is not null then
     v_changes := v_changes + mdm._wake_tenants(v_limits.o_tenant_jobs);
   end if;
 
-  perform mdm._pause_sweeps(clock_timestamp() - v_began, v_limits.o_visited, c_sees_all_tenants);
+  perform mdm._pause_sweeps(clock_timestamp() - v_now, v_limits.o_visited, c_sees_all_tenants);
   return v_changes;
 end
 $$;
 
-comment on function mdm._sweep(text, text[]) is
+comment on function mdm._sweep(text, text[], uuid[]) is
   'Drops the holds of runners that are gone, and wakes the parked jobs that may run. Returns how many of both. '
-  'p_worker_id and p_kinds are those of the calling claim. Private.';
+  'The arguments are those of the calling claim. Private.';

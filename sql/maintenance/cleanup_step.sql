@@ -38,7 +38,7 @@ begin
           when 'recover' then (select count(*) from mdm.recover_stale_jobs(v_limit))
           when 'minutes' then mdm._record_statistics()
           when 'purge' then mdm.purge_jobs(v_limit)
-          when 'wake' then mdm._sweep(null, '{}')
+          when 'wake' then mdm._sweep(null, '{}', null)
           when 'batches' then mdm.close_batches()
           -- A schedule that is catching up gets one job per call, so ask for another round.
           when 'schedules'

@@ -321,6 +321,15 @@ def test_two_claims_share_the_slots_of_a_limit(conn: Connection, session: Sessio
     assert len(claim(two, limit=10)) == 1
 
 
+def test_claim_that_is_busy_with_other_kinds_does_not_lock_a_kind_with_max_running(conn, session):
+    make_kind(conn, OTHER, max_running=1)
+    urgent, capped = enqueue(conn, priority=1), enqueue(conn, OTHER)
+    busy, idle = session(), session(patient=False)
+    with busy.transaction():
+        assert ids(claim(busy, KIND, OTHER)) == [urgent]
+        assert ids(claim(idle, OTHER)) == [capped]
+
+
 def old_call(conn: Connection, *arguments: Any) -> int:
     """Call enqueue_job as producers did before there were lock keys."""
     row = conn.execute(b"select mdm.enqueue_job(%s, %s, %s, %s, %s, %s, %s, %s, %s, %s)", arguments).fetchone()

@@ -3,7 +3,19 @@
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import KIND, call, claim, claim_one, enqueue, enqueue_many, ids, make_kind, make_tenant, value
+from factories.jobs import (
+    KIND,
+    call,
+    claim,
+    claim_one,
+    enqueue,
+    enqueue_many,
+    finish,
+    ids,
+    make_kind,
+    make_tenant,
+    value,
+)
 from factories.limits import parked
 
 OTHER = "index_sync"
@@ -25,6 +37,21 @@ def park_keys(conn, count):
     jobs = [{"job_kind": OTHER, "lock_key": str(number // 2)} for number in range(2 * count)]
     call(conn, "enqueue_jobs", jobs=Jsonb(jobs))
     assert len(claim(conn, OTHER, limit=2 * count)) == count
+
+
+def cancel_with_hold(conn, job_id):
+    call(conn, "announce_runner", runner_id="gone", kinds=[KIND])
+    conn.execute("select mdm.sync_holds('gone', '{}')")
+    assert ids(claim(conn, worker_id="gone")) == [job_id]
+    call(conn, "cancel_job", job_id=job_id)
+
+
+def bind_worker(conn, tenant_id):
+    conn.execute(
+        "with p as (insert into mdm.aa_principal (name, role_name) values ('bound', 'test_mdm_worker') returning id)"
+        " insert into mdm.aa_principal_tenant select p.id, %s from p",
+        (tenant_id,),
+    )
 
 
 def test_empty_claim_without_a_floor_sweeps_at_once(conn):
@@ -73,12 +100,20 @@ def test_other_sessions_observe_the_pause_unless_they_force_a_sweep(conn, connec
 
 
 @pytest.mark.parametrize(
-    ("duration", "seconds"), [("1 ms", 0.1), ("50 ms", 0.5), ("200 ms", 1), ("1 minute", 10)], ids=str
+    ("durations", "seconds"),
+    [
+        (["1 ms"], 0.1),
+        (["50 ms"], 0.5),
+        (["200 ms"] * 2, 1),
+        (["1 minute"] * 10, 10),
+        pytest.param(["1 ms", "1 minute"], 0.5, id="one wait for a lock"),
+    ],
 )
-def test_pause_grows_with_the_cost_of_a_sweep(conn, duration, seconds):
+def test_pause_grows_with_the_lasting_cost_of_sweeps(conn, durations, seconds):
     clock = "select date_part('epoch', clock_timestamp())"
-    before = value(conn, clock)
-    conn.execute("select mdm._pause_sweeps(%s, 1, true)", (duration,))
+    for duration in durations:
+        before = value(conn, clock)
+        conn.execute("select mdm._pause_sweeps(%s, 1, true)", (duration,))
     began = float(value(conn, "show mdm.sweep_at")) - seconds
     assert before - 1e-3 <= began <= value(conn, clock) + 1e-3
 
@@ -97,11 +132,8 @@ def test_open_transaction_that_swept_blocks_no_other_sweep(conn, connect):
 @pytest.mark.parametrize("limit", [{"lock_key": "a"}, {}], ids=["lock key", "max_running"])
 def test_claim_drops_the_hold_of_a_runner_that_is_gone(conn, limit):
     make_kind(conn, KIND, max_running=None if limit else 1)
-    call(conn, "announce_runner", runner_id="gone", kinds=[KIND])
-    conn.execute("select mdm.sync_holds('gone', '{}')")
     first, second = enqueue(conn, **limit), enqueue(conn, **limit)
-    claim_one(conn, worker_id="gone")
-    call(conn, "cancel_job", job_id=first)
+    cancel_with_hold(conn, first)
     assert claim(conn) == []
     conn.execute("update mdm.aa_job_runner set expires_at = now()")
     assert ids(claim(conn)) == [second]
@@ -115,11 +147,45 @@ def test_bound_login_wakes_its_own_jobs_and_pauses_nobody_else(fresh_dsn, connec
     for row in claim(conn, limit=4):
         call(conn, "cancel_job", job_id=row["id"])
     conn.execute("delete from mdm.aa_job_sweep")
-    conn.execute(
-        "with p as (insert into mdm.aa_principal (name, role_name) values ('bound', 'test_mdm_worker') returning id)"
-        " insert into mdm.aa_principal_tenant select p.id, %s from p",
-        (own,),
-    )
+    bind_worker(conn, own)
     assert ids(claim(connect(dsn=fresh_dsn, role="mdm_worker"), limit=4)) == [jobs[2]]
     assert jobs[3] in parked(conn)
     assert value(conn, "select count(*) from mdm.aa_job_sweep") == 0
+
+
+def test_bound_login_drops_the_dead_hold_of_another_tenant(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    own, foreign = make_tenant(conn), make_tenant(conn)
+    make_kind(conn, KIND, max_running=1)
+    first, second = enqueue(conn, tenant_id=foreign), enqueue(conn, tenant_id=own)
+    cancel_with_hold(conn, first)
+    conn.execute("update mdm.aa_job_runner set expires_at = now()")
+    bind_worker(conn, own)
+    assert ids(claim(connect(dsn=fresh_dsn, role="mdm_worker"))) == [second]
+
+
+def test_slot_passes_over_all_waiting_jobs_that_have_lost_their_keys(conn):
+    make_kind(conn, KIND, max_running_per_tenant=1)
+    enqueue(conn)
+    running = claim_one(conn)
+    keys = [str(number) for number in range(60)]
+    *_, free = (enqueue(conn, lock_key=key) for key in (*keys, None))
+    assert claim(conn) == []
+    for key in keys:
+        enqueue(conn, OTHER, lock_key=key, priority=1)
+    assert len(claim(conn, OTHER, limit=100)) == len(keys)
+    finish(conn, running)
+    assert ids(claim(conn, floor=NO_LANES)) == [free]
+
+
+def test_worker_of_other_tenants_does_not_keep_a_key_waiting_for_its_kind(conn):
+    own, foreign = make_tenant(conn), make_tenant(conn)
+    running = enqueue(conn, OTHER, tenant_id=foreign, lock_key="a")
+    claim_one(conn, OTHER)
+    enqueue(conn, KIND, tenant_id=foreign, lock_key="a", priority=1)
+    behind_unserved_kind = enqueue(conn, OTHER, tenant_id=foreign, lock_key="a")
+    assert claim(conn, OTHER) == []
+    call(conn, "cancel_job", job_id=running)
+    assert parked(conn) == [behind_unserved_kind]
+    assert claim(conn, KIND, tenant_ids=[own]) == []
+    assert parked(conn) == []

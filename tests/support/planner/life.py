@@ -198,8 +198,10 @@ def limited(conn: Connection) -> Iterator[Step]:
     make_kind(conn, TWIN, max_running_per_tenant=None, max_running=1)
     enqueue(conn, TWIN)
     yield "claim, limit of the kind", {CLAIM, PKEY, RUNNING}, take
-    yield "claim, limit of the kind reached", {RUNNING}, lambda by: claim(by, TWIN)
+    enqueue(conn, TWIN)
+    yield "claim, limit of the kind reached", {CLAIM, RUNNING}, lambda by: claim(by, TWIN)
     make_kind(conn, TWIN, max_running=None, fair=True)
+    claim_one(conn, TWIN)
     for tenant in TENANTS[-2:]:
         enqueue(conn, TWIN, tenant_id=tenant)
     yield "claim, fair", {CLAIM, PKEY, TURN}, lambda by: claim(by, TWIN, limit=2)
