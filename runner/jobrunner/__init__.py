@@ -5,12 +5,21 @@ An application that only enqueues imports nothing of the runner here, and no dri
 
 from jobrunner.app import HandlerSettings
 from jobrunner.context import Chunk, Context
-from jobrunner.errors import Cancelled, LeaseLost, PayloadError, PayloadWarning, PermanentError, RetryLater, Snooze
+from jobrunner.errors import (
+    Cancelled,
+    LeaseLost,
+    PayloadError,
+    PayloadWarning,
+    PermanentError,
+    RetryLater,
+    Snooze,
+    UncommittedJobWarning,
+)
 from jobrunner.job import Job
 from jobrunner.jobs import Jobs, Kind
 from jobrunner.requirements import needs
 from jobrunner.settings import Options, Settings
-from jobrunner.status import JobStatus
+from jobrunner.status import JobCounts, JobStatus
 
 __all__ = [
     "Cancelled",
@@ -18,6 +27,7 @@ __all__ = [
     "Context",
     "HandlerSettings",
     "Job",
+    "JobCounts",
     "JobStatus",
     "Jobs",
     "Kind",
@@ -29,6 +39,7 @@ __all__ = [
     "RetryLater",
     "Settings",
     "Snooze",
+    "UncommittedJobWarning",
     "needs",
 ]
 __version__ = "0.3.0"

@@ -14,16 +14,16 @@ from datetime import timedelta
 from typing import Any, Final, TypeVar, Unpack, overload
 
 from jobrunner.client.default import DefaultConnection
-from jobrunner.client.queries import CANCEL, ENQUEUE_BATCH, STATUS
+from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, STATUS
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.durations import parse_duration
 from jobrunner.job import Handler
-from jobrunner.kind import Asynchronous, BatchCallback, Kind, Q, R, Schedule, Shared
+from jobrunner.kind import Asynchronous, BatchCallback, Kind, Q, R, Schedule, Shared, send_jobs
 from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
-from jobrunner.settings import Settings, columns, schedule
-from jobrunner.status import JobStatus, read_status
+from jobrunner.settings import Settings, columns, schedule, warn_of_idle_settings
+from jobrunner.status import JobCounts, JobStatus, read_counts, read_status
 
 HookFunction = TypeVar("HookFunction", bound=Call)
 
@@ -138,7 +138,7 @@ class Jobs(Mapping[str, Handler]):
 
     def every(
         self,
-        when: str | timedelta,
+        when: float | str | timedelta,
         /,
         *,
         name: str | None = None,
@@ -150,7 +150,7 @@ class Jobs(Mapping[str, Handler]):
         """Register a handler and run it on a schedule.
 
         Args:
-            when: A cron expression, a shorthand such as "@daily", or an interval such as "30s".
+            when: A cron expression, a shorthand such as "@daily", or an interval such as "30s" or 30.
             name: The name of the kind and its schedule. The default is the name of the function.
             timezone: The time zone of the cron expression.
             missed: What to do about runs missed during downtime: "once", "all" or "skip".
@@ -165,7 +165,7 @@ class Jobs(Mapping[str, Handler]):
             @jobs.every("30s", overlap=False)
             def poll_carrier(): ...
         """
-        if not isinstance(when, str | timedelta):
+        if isinstance(when, bool) or not isinstance(when, int | float | str | timedelta):
             raise TypeError('@jobs.every needs a schedule: write @jobs.every("0 2 * * *") or @jobs.every("30s")')
         return Decorator(
             self, name, _checked(settings), schedule(when, timezone=timezone, missed=missed, overlap=overlap)
@@ -215,7 +215,7 @@ class Jobs(Mapping[str, Handler]):
             jobs.enqueue_many(session, [ship_order.new(order_id=number) for number in (7, 8)])
         """
         transaction, jobs = self._shared.connection.pair(transaction, jobs)
-        return query(transaction, ENQUEUE_MANY, _dump_jobs(jobs), list)
+        return send_jobs(transaction, ENQUEUE_MANY, _dump_jobs(jobs), list)
 
     @overload
     def enqueue_batch(
@@ -249,7 +249,8 @@ class Jobs(Mapping[str, Handler]):
         members = _dump_jobs(jobs)
         if members == "[]":
             raise ValueError("the batch has no jobs: enqueue the callback by itself")
-        return query(transaction, ENQUEUE_BATCH, f'{{"jobs": {members}, "callback": {dump(then)}}}', lambda ids: ids[0])
+        batch = f'{{"jobs": {members}, "callback": {dump(then)}}}'
+        return send_jobs(transaction, ENQUEUE_BATCH, batch, lambda ids: ids[0])
 
     @overload
     def status(self, transaction: Asynchronous, job_id: int) -> Coroutine[Any, Any, JobStatus | None]: ...
@@ -301,6 +302,26 @@ class Jobs(Mapping[str, Handler]):
         transaction, job_id = self._shared.connection.pair(transaction, job_id)
         arguments = dump({"job_id": checked_job_id(job_id), "reason": reason})
         return query(transaction, CANCEL, arguments, lambda rows: rows[0])
+
+    @overload
+    def counts(self, transaction: Asynchronous, *, kind: str | None = None) -> Coroutine[Any, Any, JobCounts]: ...
+    @overload
+    def counts(self, transaction: object = None, *, kind: str | None = None) -> JobCounts: ...
+    def counts(self, transaction: Any = None, *, kind: str | None = None) -> Any:
+        """Count the unfinished and dead jobs of these handlers, and all live runners. Return `JobCounts`.
+
+        The counts are exact, so a long queue takes longer. The login must own the schema, or have `mdm_monitor`,
+        `mdm_worker` or `mdm_admin`; otherwise your driver raises an error.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            kind: Count only the jobs of this kind, and the runners that serve it.
+
+        Example:
+            jobs.counts(session, kind="ship_order").pending
+        """
+        transaction = self._shared.connection.get() if transaction is None else transaction
+        return query(transaction, COUNTS, dump({"kinds": [kind] if kind else list(self), "kind": kind}), read_counts)
 
     def install(self, dsn: Any = None, *, no_roles: bool | None = None) -> None:
         """Install or upgrade the schema, and apply these kinds' settings and schedules. Call it at each deployment.
@@ -376,6 +397,7 @@ class Jobs(Mapping[str, Handler]):
     def _make_kind(
         self, name: str, function: Callable[Q, R], settings: Mapping[str, Any], schedule: Schedule = None
     ) -> Kind[Q, R]:
+        warn_of_idle_settings(name, self._defaults, settings)
         stored = {**self._defaults, **settings}
         queue = stored.pop("queue", DEFAULT_QUEUE)
         retry_on = stored.pop("retry_on", None)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Final
+
+from jobrunner.durations import parse_duration
 
 # SQLSTATEs of the functions in schema mdm (docs/reference has what each of them means).
 LEASE_LOST: Final = "MJ001"
@@ -12,6 +15,8 @@ WRONG_STATE: Final = "MJ004"
 BAD_ARGUMENT: Final = "MJ005"
 REFUSED: Final = "MJ006"
 NOT_ALLOWED: Final = "MJ007"
+
+NO_SCHEMA: Final = "3F000"  # PostgreSQL's own
 
 
 class JobrunnerError(Exception):
@@ -83,36 +88,44 @@ class PayloadWarning(UserWarning):
     """
 
 
+class UncommittedJobWarning(UserWarning):
+    """A job was lost, because its SQLAlchemy session was closed without a commit or an explicit rollback.
+
+    Example:
+        warnings.simplefilter("error", UncommittedJobWarning)  # in tests
+    """
+
+
 class RetryLater(Exception):
     """Raise this in a handler to fail the attempt and choose the delay before the next one.
 
     Args:
-        seconds: The delay, capped at the kind's `max_delay`.
+        seconds: The delay in seconds or as a duration, capped at the kind's `max_delay`.
         message: Stored as the job's last error.
 
     Example:
         raise RetryLater(60, "the carrier is closed")
     """
 
-    def __init__(self, seconds: float, message: str) -> None:
+    def __init__(self, seconds: float | str | timedelta, message: str) -> None:
         super().__init__(message)
-        self.seconds = float(seconds)  # a value that is not a number fails here, in the handler
+        self.seconds = _seconds(seconds)  # an invalid value fails here, in the handler
 
 
 class Snooze(Exception):
     """Raise this in a handler to postpone the job without using an attempt.
 
     Args:
-        seconds: How long to wait.
+        seconds: How long to wait, in seconds or as a duration.
         reason: Why the job cannot run yet.
 
     Example:
         raise Snooze(30, "the export is not ready")
     """
 
-    def __init__(self, seconds: float, reason: str) -> None:
+    def __init__(self, seconds: float | str | timedelta, reason: str) -> None:
         super().__init__(reason)
-        self.seconds = float(seconds)
+        self.seconds = _seconds(seconds)
         self.reason = reason
 
 
@@ -146,3 +159,12 @@ class LeaseLost(Exception):
     def __init__(self, message: str, detail: str) -> None:
         super().__init__(f"{message} ({detail})")
         self.detail = detail
+
+
+def _seconds(delay: float | str | timedelta) -> float:
+    if isinstance(delay, timedelta):
+        return delay.total_seconds()
+    try:
+        return float(delay)
+    except ValueError:
+        return parse_duration(str(delay)).total_seconds()

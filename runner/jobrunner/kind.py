@@ -11,10 +11,12 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import Any, Concatenate, Final, Generic, LiteralString, ParamSpec, Protocol, TypeVar, Unpack, overload
 
-from jobrunner.client.default import DefaultConnection, awaited, is_django
+from jobrunner.client.default import DefaultConnection, awaited, is_database_handle, is_django
+from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import ENQUEUE, query
+from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
 from jobrunner.job import Context, Handler, Job
 from jobrunner.middleware import Errors, Hook, retry_only, surround
 from jobrunner.payload.encoding import dump
@@ -46,6 +48,19 @@ class Shared:
 
     connection: DefaultConnection = field(default_factory=DefaultConnection)
     hooks: list[Hook] = field(default_factory=list)
+
+
+class Observer(Protocol):
+    """Sees every enqueue. Eager mode is one."""
+
+    def described(self, kind: Kind[..., Any]) -> None:
+        """Note a kind that is about to be enqueued."""
+
+    def enqueued(self, transaction: Any, answer: Any) -> Any:
+        """Return what the enqueue is to return. `answer` is awaitable if the driver is asynchronous."""
+
+
+OBSERVERS: Final[list[Observer]] = []  # only the last one is told
 
 
 class Kind(Generic[Q, R]):
@@ -90,6 +105,39 @@ class Kind(Generic[Q, R]):
         """Call the function itself."""
         return self._function(*args, **kwargs)
 
+    @overload
+    def run(self: Kind[Concatenate[Job, Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def run(self: Kind[Concatenate[Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def run(self, /, *args: Any, **kwargs: Any) -> R: ...
+    def run(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Call the function now with the arguments of `enqueue`, and return its result. No job is stored.
+
+        `job` is a stand-in with ID 0, in its first and last attempt. `ctx` stores no steps or progress. Middleware does
+        not run, and exceptions propagate. Await the call if the handler is async.
+
+        Args:
+            *args: Optionally the connection or session for `ctx.connection()`, if it is not the default one. You commit
+                it. Then the handler's arguments by position.
+            **kwargs: The handler's arguments by name.
+
+        Raises:
+            TypeError: An argument is missing or unknown.
+
+        Example:
+            ship_order.run(order_id=7)
+        """
+        from jobrunner.execution.inline import InlineContext, inline_job, run_attempt
+
+        parameters = self._parameters
+        has_transaction = bool(args) and is_database_handle(args[0])
+        arguments = parameters.bind(*(args[1:] if has_transaction else args), **kwargs)
+        ctx = InlineContext((lambda: args[0]) if has_transaction else self._shared.connection.get)
+        own = {"job": inline_job(self.job_kind, arguments), "ctx": ctx}
+        given = {name: own[name] for name in parameters.given}
+        return run_attempt(lambda: self._function(**given, **({} if parameters.reads_itself else arguments)))
+
     def options(self, **options: Unpack[Options]) -> Kind[Q, R]:
         """Return a copy that enqueues with these options. They are separate so that no parameter name is reserved.
 
@@ -129,6 +177,8 @@ class Kind(Generic[Q, R]):
             jobs.enqueue_many(session, [ship_order.new(order_id=number) for number in (7, 8)])
         """
         payload = self._parameters.payload(*args, **kwargs)
+        if OBSERVERS:
+            OBSERVERS[-1].described(self)
         job: dict[str, Any] = {"job_kind": self.job_kind, "payload": payload}
         if self._options:
             job |= columns(self._options, Options)
@@ -184,7 +234,7 @@ class Kind(Generic[Q, R]):
         transaction, args = self._shared.connection.split(args)
         job = self.new(*args, **kwargs)
         self._parameters.require(job["payload"])
-        return query(transaction, ENQUEUE, dump(job), lambda ids: ids[0])
+        return send_jobs(transaction, ENQUEUE, dump(job), lambda ids: ids[0])
 
     @overload
     async def aenqueue(
@@ -244,6 +294,17 @@ class Kind(Generic[Q, R]):
         for name in ("__wrapped__", "__signature__"):
             vars(run).pop(name, None)
         return run
+
+
+def send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callable[[list[Any]], Any]) -> Any:
+    """Run a statement that enqueues jobs, as `query` does."""
+    try:
+        answer = query(transaction, sql, document, read, enqueues=True)
+    except Exception as error:
+        if DefaultConnection.of_framework and server_error(error).sqlstate in (NO_SCHEMA, UNKNOWN_KIND):
+            error.add_note("Run `manage.py migrate`: it installs the queue and registers new handlers.")
+        raise
+    return OBSERVERS[-1].enqueued(transaction, answer) if OBSERVERS else answer
 
 
 def _trace_headers() -> dict[str, str]:

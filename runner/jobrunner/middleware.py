@@ -16,6 +16,7 @@ Errors = type[BaseException] | tuple[type[BaseException], ...]
 Call = Callable[[Job, Context], Any]
 
 INSTRUCTIONS: Final = (Cancelled, LeaseLost, RetryLater, Snooze)  # these decide a job's fate themselves
+ORIGINAL: Final = "original_error"
 CONNECTION_LOST: Final = ("08000", "08001", "08003", "08006", "57P01", "57P02", "57P03")  # SQLSTATEs
 
 
@@ -53,9 +54,16 @@ def retry_only(errors: Errors) -> Hook:
             if isinstance(error, PermanentError) or is_retried(error, errors):
                 raise
             permanent = PermanentError(f"{type(error).__name__}: {error}")
+            vars(permanent)[ORIGINAL] = error
             raise permanent.with_traceback(error.__traceback__) from error
 
     return hook_of(convert)
+
+
+def original_error(error: BaseException) -> BaseException:
+    """Return what the handler raised, if `retry_on` has made it permanent."""
+    original: BaseException = vars(error).get(ORIGINAL, error)
+    return original
 
 
 def is_retried(error: BaseException, retry_on: Errors | None) -> bool:

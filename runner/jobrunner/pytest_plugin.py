@@ -1,4 +1,4 @@
-"""The fixture `job_connection`, which pytest finds by itself where this package is installed."""
+"""The fixtures `job_connection` and `eager_jobs`, which pytest finds by itself where this package is installed."""
 
 from __future__ import annotations
 
@@ -22,3 +22,12 @@ def job_connection() -> Iterator[psycopg.Connection[Any]]:
     with psycopg.connect(resolve_dsn(None, os.environ)) as connection:
         yield connection
         connection.rollback()
+
+
+@pytest.fixture
+def eager_jobs() -> Iterator[None]:
+    """Run jobs as they are enqueued. See `jobrunner.testing.eager`."""
+    from jobrunner.testing import eager
+
+    with eager():
+        yield

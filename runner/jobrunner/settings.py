@@ -8,16 +8,19 @@ from decimal import Decimal
 from typing import Any, Final, Literal, TypedDict
 from uuid import UUID
 
+from jobrunner.call_site import call_site
 from jobrunner.durations import parse_duration, parse_time
 
 COLUMNS: Final = {"key": "idempotency_key", "at": "available_at", "timeout": "handler_timeout"}
 DURATIONS: Final = frozenset(
     ("base_delay", "max_delay", "timeout", "stale_ttl", "retention_done", "retention_dlq", "retention_failed")
 )
+MAX_SECONDS: Final = 10**9  # about 32 years; a larger number is probably a Unix time
+RETRY_SETTINGS: Final = ("retry_on", "base_delay", "jitter")
 
 
 class Settings(TypedDict, total=False):
-    """The settings of a job kind. A duration is a timedelta or text such as "1h30m".
+    """The settings of a job kind. A duration is a number of seconds, a timedelta or text such as "1h30m".
 
     Attributes:
         description: What the kind does, for operators.
@@ -45,15 +48,15 @@ class Settings(TypedDict, total=False):
 
     description: str
     max_attempts: int
-    base_delay: str | timedelta
-    max_delay: str | timedelta
+    base_delay: float | str | timedelta
+    max_delay: float | str | timedelta
     jitter: float
     priority: int
-    timeout: str | timedelta | None  # handler_timeout
-    stale_ttl: str | timedelta
-    retention_done: str | timedelta | None
-    retention_dlq: str | timedelta | None
-    retention_failed: str | timedelta | None
+    timeout: float | str | timedelta | None  # handler_timeout
+    stale_ttl: float | str | timedelta
+    retention_done: float | str | timedelta | None
+    retention_dlq: float | str | timedelta | None
+    retention_failed: float | str | timedelta | None
     audit_level: Literal["full", "exceptions"]
     tenant_required: bool
     redact: Sequence[str]
@@ -70,7 +73,7 @@ class Options(TypedDict, total=False):
         lock_key: A tenant's jobs with the same lock key run one at a time, across all kinds.
         on_conflict: What happens if `key` exists. "ignore" (default) returns that job. "update" changes it while it
             is pending, and otherwise enqueues a new one.
-        at: Earliest start: a datetime with a time zone, a timedelta, or text such as "in 2h". Default: now.
+        at: Earliest start: a datetime with a time zone, a timedelta, seconds, or text such as "in 2h". Default: now.
         priority: Lower runs first. Default: the kind's.
         max_attempts: Attempts before the job is dead-lettered. Default: the kind's.
         tenant_id: The job's tenant. Default: none.
@@ -83,7 +86,7 @@ class Options(TypedDict, total=False):
     key: str  # idempotency_key
     lock_key: str
     on_conflict: Literal["ignore", "update"]
-    at: datetime | timedelta | str  # available_at
+    at: datetime | timedelta | float | str  # available_at
     priority: int
     max_attempts: int
     tenant_id: UUID | str
@@ -98,12 +101,31 @@ def columns(given: Mapping[str, Any], known: type[Settings] | type[Options]) -> 
 
 
 def schedule(
-    when: str | timedelta, timezone: str = "UTC", missed: str = "once", overlap: bool = True
+    when: float | str | timedelta, timezone: str = "UTC", missed: str = "once", overlap: bool = True
 ) -> dict[str, Any]:
     """Return a schedule's declaration. `when` is a cron expression or an interval; the database validates it."""
-    if isinstance(when, timedelta):
-        when = f"{when.total_seconds():f}".rstrip("0").rstrip(".") + "s"
+    if not isinstance(when, str):
+        when = f"{_from_seconds(when).total_seconds():f}".rstrip("0").rstrip(".") + "s"
     return {"cron": when, "timezone": timezone, "missed": missed, "overlap": overlap}
+
+
+def warn_of_idle_settings(kind: str, defaults: Mapping[str, Any], own: Mapping[str, Any]) -> None:
+    """Warn of retry settings on a kind with one attempt. A handler may still opt out of its defaults' retries."""
+    merged = {**defaults, **own}
+    intended = own if "max_attempts" in own else merged
+    idle = [name for name in RETRY_SETTINGS if intended.get(name)]
+    if idle and merged.get("max_attempts") == 1:
+        message = f"{kind}: {idle[0]} has no effect with max_attempts=1, which counts the first attempt: raise it"
+        call_site().warn(message, UserWarning)
+
+
+def _from_seconds(value: Any) -> Any:
+    """Turn a number into a timedelta, and leave anything else to the parsers."""
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        return value
+    if not abs(value) < MAX_SECONDS:
+        raise ValueError(f"{value} is not a plausible number of seconds: for a point in time, pass a datetime")
+    return timedelta(seconds=value)
 
 
 def _convert(name: str, value: Any) -> Any:
@@ -111,7 +133,8 @@ def _convert(name: str, value: Any) -> Any:
         return None
     try:
         if name in DURATIONS:
-            return f"{Decimal(str(parse_duration(value).total_seconds())):f} seconds"  # never with an exponent
-        return parse_time(value) if name == "at" else value
+            seconds = parse_duration(_from_seconds(value)).total_seconds()
+            return f"{Decimal(str(seconds)):f} seconds"  # never with an exponent
+        return parse_time(_from_seconds(value)) if name == "at" else value
     except ValueError as error:
         raise ValueError(f"{name}={error}") from None

@@ -1,4 +1,4 @@
-"""What a producer can learn about a job after enqueuing it."""
+"""What a producer can learn about a job after enqueuing it, and about the queue."""
 
 from __future__ import annotations
 
@@ -54,6 +54,38 @@ class JobStatus:
     def finished(self) -> bool:
         """True when the job is done, dead or cancelled."""
         return self.completed_at is not None
+
+
+@dataclass(frozen=True, slots=True)
+class JobCounts:
+    """The length of the queue, and how many runners are alive.
+
+    Attributes:
+        due: Pending jobs whose time has come.
+        delayed: Pending jobs that are due later, including retries and batch callbacks.
+        running: Jobs that a runner has claimed.
+        dead: Jobs in the dead letter queue.
+        runners: Live runner processes. None on a standby, which does not know them.
+
+    Example:
+        healthy = jobs.counts(session).runners > 0
+    """
+
+    due: int
+    delayed: int
+    running: int
+    dead: int
+    runners: int | None
+
+    @property
+    def pending(self) -> int:
+        """All jobs that have yet to run: `due` and `delayed`."""
+        return self.due + self.delayed
+
+
+def read_counts(rows: list[str]) -> JobCounts:
+    """Build the counts from their JSON."""
+    return JobCounts(**json.loads(rows[0]))
 
 
 def read_status(rows: list[str]) -> JobStatus | None:

@@ -8,6 +8,9 @@ from inspect import isawaitable
 from typing import Any, ClassVar, Final
 
 LIBRARIES: Final = frozenset({"asyncpg", "pg8000", "psycopg", "psycopg2", "psycopg_pool", "sqlalchemy"})
+NO_TRANSACTION: Final = (
+    "holds no transaction: pass the connection or session that writes your data, or set Jobs(connection=...)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,17 +24,16 @@ class DefaultConnection:
         """Return the connection. Raises TypeError if there is no default."""
         provider = self.own or DefaultConnection.of_framework
         if provider is None:
-            raise TypeError(
-                "the call holds no transaction: pass the connection or session that writes your data,"
-                " or set Jobs(connection=...)"
-            )
+            raise TypeError(f"the call {NO_TRANSACTION}")
         return provider()
 
     def split(self, args: tuple[Any, ...]) -> tuple[Any, tuple[Any, ...]]:
         """Return the connection, which is the first argument or the default, and the other arguments."""
         has_default = self.own or DefaultConnection.of_framework
-        if args and (not has_default or _is_database_handle(args[0])):
+        if args and is_database_handle(args[0]):
             return args[0], args[1:]
+        if args and not has_default:
+            raise TypeError(f"the first argument, of type {type(args[0]).__name__}, {NO_TRANSACTION}")
         return self.get(), args
 
     def pair(self, first: Any, second: Any) -> tuple[Any, Any]:
@@ -51,7 +53,7 @@ async def awaited(answer: Any) -> Any:
     return await answer if isawaitable(answer) else answer
 
 
-def _is_database_handle(value: Any) -> bool:
+def is_database_handle(value: Any) -> bool:
     """Pools and engines count too, so that they are refused as connections rather than as arguments."""
     if callable(getattr(value, "cursor", None)):
         return True

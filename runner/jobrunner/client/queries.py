@@ -6,6 +6,15 @@ from typing import Final
 
 STATUS: Final = "select to_jsonb(j)::text from mdm.get_job(cast(cast({} as text) as bigint)) j"
 DJANGO_TASK: Final = "select mdm.get_django_task(cast(cast({} as text) as bigint))::text"
+COUNTS: Final = """
+    select json_build_object(
+      'due', coalesce(sum(mdm.count_jobs(k.name, 'due')), 0),
+      'delayed', coalesce(sum(mdm.count_jobs(k.name, 'later')), 0),
+      'running', coalesce(sum(mdm.count_jobs(k.name, 'running')), 0),
+      'dead', coalesce(sum(mdm.count_jobs(k.name, 'dlq')), 0),
+      'runners', mdm.count_runners(min(a.kind)))::text
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (kinds text[], kind text)
+    left join lateral unnest(a.kinds) k (name) on true"""
 CANCEL: Final = """
     select mdm.cancel_job(a.job_id, a.reason)
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (job_id bigint, reason text)"""

@@ -18,6 +18,15 @@ CLAIM: Final = """
     cross join lateral mdm.claim_job('test/1/test', array(
       select k.value from jsonb_array_elements_text(cast(cast({} as text) as jsonb)) k
       where c is distinct from -1)) j"""
+# Batch callbacks and jobs that wait for a lock key or limit have later times than this.
+SKIP_DELAYS: Final = """
+    select j.job_kind, mdm.run_job_now(j.id)
+    from mdm.aa_job j
+    where j.job_kind in (select jsonb_array_elements_text(cast(cast({} as text) as jsonb)))
+      and j.status = 'pending'
+      and j.available_at > statement_timestamp()
+      and j.available_at < '9999-12-30 00:00+00'
+    order by j.available_at, j.id"""
 ENDED_JOB: Final = """
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (
       id bigint, lease_no bigint, steps jsonb, message text, retryable boolean, seconds float)"""

@@ -11,6 +11,9 @@ from contextlib import closing, contextmanager
 from inspect import isawaitable, ismethod
 from typing import Any, Final, LiteralString
 
+from jobrunner.call_site import call_site
+from jobrunner.client.uncommitted import expect_commit
+
 # The only parameter is a text, which every driver sends as it is.
 ENQUEUE: Final = """
     select mdm.enqueue_job(p_job_kind => j.job_kind, p_payload => j.payload, p_tenant_id => j.tenant_id,
@@ -21,6 +24,7 @@ ENQUEUE: Final = """
       job_kind text, payload jsonb, tenant_id uuid, idempotency_key text, on_conflict text, priority int,
       available_at timestamptz, max_attempts int, context jsonb, lock_key text)"""
 ENQUEUE_MANY: Final = "select job_id from mdm.enqueue_jobs(cast(cast({} as text) as jsonb)) order by ord"
+OTHER_DATABASES: Final = {"sqlite3": "SQLite", "MySQLdb": "MySQL", "pymysql": "MySQL"}  # by driver
 
 
 def execute(transaction: Any, sql: LiteralString) -> Any:
@@ -28,10 +32,18 @@ def execute(transaction: Any, sql: LiteralString) -> Any:
     return query(transaction, sql, None, list)
 
 
-def query(transaction: Any, sql: LiteralString, document: str | None, read: Callable[[list[Any]], Any]) -> Any:
+def query(
+    transaction: Any,
+    sql: LiteralString,
+    document: str | None,
+    read: Callable[[list[Any]], Any],
+    *,
+    enqueues: bool = False,
+) -> Any:
     """Run a statement with one parameter, and read the first column of its rows.
 
     With an asynchronous driver it returns an awaitable. Raises TypeError for an object that holds no transaction.
+    With `enqueues`, a SQLAlchemy session warns if it is closed without a commit.
     """
     values = [] if document is None else [document]
     named = {"document": document} if values else {}
@@ -43,11 +55,13 @@ def query(transaction: Any, sql: LiteralString, document: str | None, read: Call
             raise TypeError("the raw connection of an async engine bypasses its transaction: pass the AsyncConnection")
         return query(transaction.dbapi_connection, sql, document, read)
     if "sqlalchemy" in names and hasattr(transaction, "execute"):
-        return _by_sqlalchemy(transaction, sql.format(":document"), named, read)
+        return _by_sqlalchemy(transaction, sql.format(":document"), named, read, enqueues=enqueues)
     if "asyncpg" in names and hasattr(transaction, "is_in_transaction"):  # a pool has none
         return _then(transaction.fetch(sql.format("$1"), *values), lambda rows: read([row[0] for row in rows]))
     if "pg8000" in names and not hasattr(transaction, "cursor"):
         return read([row[0] for row in transaction.run(sql.format(":document"), **named) or ()])
+    if "sqlite3" in names:
+        raise _needs_postgresql("SQLite")
     if hasattr(transaction, "cursor"):  # Django, and every other driver with the interface of PEP 249
         with closing(transaction.cursor()) as cursor:
             cursor.execute(sql.format("%s"), values)
@@ -87,8 +101,11 @@ def _by_psycopg(transaction: Any, sql: str, values: list[str], read: Callable[[l
     return later()
 
 
-def _by_sqlalchemy(transaction: Any, sql: str, named: Mapping[str, object], read: Callable[[list[Any]], Any]) -> Any:
+def _by_sqlalchemy(
+    transaction: Any, sql: str, named: Mapping[str, object], read: Callable[[list[Any]], Any], *, enqueues: bool
+) -> Any:
     sqlalchemy = sys.modules["sqlalchemy"]
+    site = call_site() if enqueues else None
 
     @contextmanager
     def explained() -> Iterator[None]:
@@ -97,9 +114,17 @@ def _by_sqlalchemy(transaction: Any, sql: str, named: Mapping[str, object], read
         except sqlalchemy.exc.UnboundExecutionError as error:
             remedy = 'pass session.connection(bind_arguments={"mapper": YourModel})'
             raise type(error)(f"the session has no default engine: {remedy}") from error
+        except sqlalchemy.exc.DBAPIError as error:
+            driver = type(error.orig).__module__.partition(".")[0]
+            if driver in OTHER_DATABASES:
+                raise _needs_postgresql(OTHER_DATABASES[driver]) from None
+            raise
 
     def column(result: Any) -> Any:
-        return result.scalars().all() if named else []
+        values = result.scalars().all() if named else []
+        if site and values:
+            expect_commit(transaction, result.connection, site)
+        return values
 
     async def later() -> Any:
         with explained():
@@ -108,6 +133,10 @@ def _by_sqlalchemy(transaction: Any, sql: str, named: Mapping[str, object], read
     with explained():
         answer = transaction.execute(sqlalchemy.text(sql), named)
     return later() if isawaitable(answer) else read(column(answer))
+
+
+def _needs_postgresql(database: str) -> TypeError:
+    return TypeError(f"jobs need PostgreSQL, but this connection is to {database}: change the database's URL")
 
 
 def _then(answer: Any, read: Callable[[Any], Any]) -> Any:

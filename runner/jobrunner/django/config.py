@@ -22,6 +22,7 @@ class Config:
     discover: Sequence[str] = ("jobs", "tasks")
     modules: Sequence[str] = ()
     exclude: Sequence[str] = ()
+    eager: bool = False
 
 
 def config() -> Config:

@@ -8,7 +8,7 @@ import logging
 import os
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any, Final
 
@@ -45,6 +45,12 @@ class Outcome:
     traceback: str | None = None
     result: str | None = None  # what the handler returned, as JSON
     error: BaseException | None = None  # what it raised, for log handlers such as Sentry's
+
+    def in_attempt(self, attempts: int, max_attempts: int) -> Outcome:
+        """Add the reason why a retry that the handler asked for does not happen."""
+        if attempts < max_attempts or not isinstance(self.error, RetryLater):
+            return self
+        return replace(self, text=clean(f"{self.text}; no attempts left (max_attempts={max_attempts})"))
 
 
 DONE: Final = Outcome(Verdict.DONE)

@@ -14,6 +14,7 @@ from typing import Any, Final
 from uuid import UUID
 
 SCALARS: Final = frozenset({str, int, float, bool, type(None)})
+LAZY_STRINGS: Final = ("__proxy__", "LazyString")  # the lazy translations of Django and Flask-Babel
 _STRING_OR_LARGE_FLOAT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|(\d(?:\.\d+)?e\+\d+)')
 _encode: Final = json.JSONEncoder(allow_nan=False).encode
 
@@ -60,6 +61,8 @@ class Encoder:
             return str(value)
         if isinstance(value, Enum):
             return self._plain(value.value)
+        if type(value).__name__ in LAZY_STRINGS and value == str(value):
+            return str(value)
 
         self.needs_annotation = True
         if isinstance(value, set | frozenset):

@@ -32,8 +32,8 @@ class Parameters:
         if any(each.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL) for each in rest):
             raise TypeError(f"{self._text}: the payload fills parameters by name: leave out / and *args")
         self.given = [name for name in GIVEN if name in every]
-        self._reads_itself = not rest and "job" in every  # job.payload
-        self._takes_all = self._reads_itself or any(each.kind is Parameter.VAR_KEYWORD for each in rest)
+        self.reads_itself = not rest and "job" in every  # job.payload
+        self._takes_all = self.reads_itself or any(each.kind is Parameter.VAR_KEYWORD for each in rest)
         self._known = {each.name: each.default for each in rest if each.kind is not Parameter.VAR_KEYWORD}
         self._needed = {name for name, default in self._known.items() if default is Parameter.empty}
         self._annotations = {each.name: each.annotation for each in rest if each.annotation is not Parameter.empty}
@@ -46,12 +46,16 @@ class Parameters:
 
         Raises TypeError or ValueError for an argument that is missing, is unknown or would not arrive intact.
         """
+        return {name: self._checked(name, value) for name, value in self.bind(*args, **kwargs).items()}
+
+    def bind(self, /, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        """Return the arguments by name. Raises TypeError for one that is missing or unknown."""
         placed = dict(zip(self._known, args, strict=False))
         if len(args) > len(placed) or placed.keys() & kwargs.keys():
             raise TypeError(f"{self._text}: too many arguments")
         arguments = placed | kwargs
         self.require(arguments | {"batch": None} if "batch" in self._needed else arguments)
-        return {name: self._checked(name, value) for name, value in arguments.items()}
+        return arguments
 
     def require(self, payload: Mapping[str, Any]) -> None:
         """Raise TypeError if a key is missing or unknown."""
@@ -74,7 +78,7 @@ class Parameters:
 
     def read(self, job: Job) -> dict[str, Any]:
         """Return the arguments in a job's payload. Raises PayloadError, or Snooze to wait for a deployment."""
-        if self._reads_itself:
+        if self.reads_itself:
             return {}
         payload = job.payload
         if self._fits_as_is(payload):
@@ -128,7 +132,7 @@ class Parameters:
         except (TypeError, ValueError) as error:
             error.args = (f"{self._text}: {error}",)
             raise
-        if checked.warning and not self._reads_itself:
+        if checked.warning and not self.reads_itself:
             call_site().warn(f"{self._text}: {checked.warning}", PayloadWarning)
         return checked.value
 

@@ -105,6 +105,8 @@ class Executor:
         if not is_ours:  # whoever revoked the job reports it
             context.rollback()
             return
+        if outcome.error is not None:
+            outcome = outcome.in_attempt(lease.row.attempts, lease.row.max_attempts)
         unreported = context.settle(outcome)
         if unreported is None:
             self._reporter.note_done([lease.row])

@@ -6,7 +6,7 @@ import asyncio
 import json
 import os
 from collections.abc import AsyncIterator, Iterator
-from datetime import date, timedelta
+from datetime import date
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
@@ -211,14 +211,14 @@ def test_outcome_of_snooze_is_a_release() -> None:
 
 
 @pytest.mark.parametrize("kind", [RetryLater, Snooze])
-@pytest.mark.parametrize("seconds", ["soon", timedelta(minutes=5), None])
+@pytest.mark.parametrize("seconds", ["soon", [300], None])
 def test_outcome_of_a_time_that_is_no_number_is_a_failure(kind: Any, seconds: Any) -> None:
     def handler(job: Job, ctx: Context) -> None:
         raise kind(seconds, "busy")
 
     outcome = ran(handler)
     assert (outcome.verdict, outcome.retryable, outcome.after_seconds) == (Verdict.FAILED, True, None)
-    assert outcome.text.startswith(("TypeError: float()", "ValueError: could not convert"))
+    assert outcome.text.startswith(("TypeError: float()", "ValueError: 'soon' is not a duration"))
 
 
 def test_error_text_has_no_nul_and_no_lone_surrogate() -> None:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Container, Iterable
+from typing import Final
 
 from jobrunner.cli import common
 from jobrunner.errors import UsageError
 from jobrunner.logs import event
 from jobrunner.worker.rate_limits import Cap
+
+UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 
 
 def read_caps(values: list[str] | None) -> dict[str, Cap]:
@@ -16,15 +19,24 @@ def read_caps(values: list[str] | None) -> dict[str, Cap]:
     caps: dict[str, Cap] = {}
     for name in common.names(values, "--cap"):
         kind, _, limit = name.partition("=")
-        rps, _, burst = limit.partition("/")
+        rate, _, suffix = limit.partition("/")
         try:
-            cap = Cap(float(rps), int(burst or max(1, float(rps))))
+            cap = _cap(float(rate), suffix)
         except (ValueError, OverflowError):
-            raise UsageError(f"--cap {name!r} is not valid: use kind=10, or kind=10/20 for a burst of 20") from None
+            raise UsageError(
+                f"--cap {name!r} is not valid: use kind=10, kind=10/m, or kind=10/20 for a burst of 20"
+            ) from None
         if not kind or not 0 < cap.rps <= 1_000_000 or not 1 <= cap.burst <= 1_000_000:
             raise UsageError(f"--cap {name!r} is out of range: use up to 1000000 jobs per second, and bursts from 1")
         caps[kind] = cap
     return caps
+
+
+def _cap(rate: float, suffix: str) -> Cap:
+    """After the slash comes either a unit of time, as in Celery, or a burst."""
+    if suffix in UNIT_SECONDS:
+        return _cap(rate / UNIT_SECONDS[suffix], "")
+    return Cap(rate, int(suffix or max(1, rate)))
 
 
 def warn_of_unused_caps(kinds: Iterable[str], known: Container[str]) -> None:

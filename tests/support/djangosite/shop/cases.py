@@ -47,6 +47,15 @@ class InOneTransaction(TestCase):
         with self.assertRaises(api.exceptions.TaskResultDoesNotExist):
             result.refresh()
 
+    def test_eager_setting_runs_jobs_and_tasks_at_once(self):
+        with override_settings(JOBRUNNER={"EAGER": True}):
+            place_order.options(at=60).enqueue(item="tea")
+            result = tasks.order.enqueue("milk")
+            job_id = async_to_sync(count_orders.aenqueue)()
+        place_order.enqueue(item="too late")
+        result.refresh()
+        assert (items(), result.status, jobs.status(job_id).result) == (["tea", "milk"], "SUCCESSFUL", 2)
+
     def test_run_due_runs_jobs_and_tasks(self):
         async_to_sync(place_order.aenqueue)("tea")
         counted = count_orders.enqueue()

@@ -1,0 +1,88 @@
+"""Warns when a SQLAlchemy session is closed with jobs in it that were neither committed nor rolled back."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any, Final
+
+from jobrunner.call_site import CallSite
+from jobrunner.errors import UncommittedJobWarning
+
+INFO_KEY: Final = "jobrunner.uncommitted"
+MESSAGE: Final = (
+    "the job enqueued here was lost, because its session was closed without a commit:"
+    " call session.commit(), or session.rollback() to discard it"
+)
+
+
+class _Watcher:
+    """Follows a session's enqueues through its savepoints, up to the end of its transaction."""
+
+    def __init__(self, session: Any) -> None:
+        self.sites: dict[Any, set[CallSite]] = {}  # by the transaction or savepoint that holds their jobs
+        listen = sys.modules["sqlalchemy"].event.listen
+        listen(session, "after_commit", self._committed)
+        listen(session, "after_rollback", self._rolled_back)  # close() does not send this event
+        listen(session, "after_transaction_end", self._ended)
+
+    def _committed(self, session: Any) -> None:
+        transaction = _innermost(session)
+        sites = self.sites.pop(transaction, set())
+        if transaction.nested:
+            self.sites.setdefault(_enclosing(transaction), set()).update(sites)
+
+    def _rolled_back(self, session: Any) -> None:
+        if session.in_nested_transaction():
+            self.sites.pop(_innermost(session), None)
+        else:
+            self.sites.clear()
+
+    def _ended(self, session: Any, transaction: Any) -> None:
+        if transaction.parent is not None:
+            return
+        lost = set().union(*self.sites.values())
+        self.sites.clear()
+        if sys.exception() is None:  # an exception that skips the commit speaks for itself
+            for site in lost:
+                site.warn(MESSAGE, UncommittedJobWarning)
+
+
+def expect_commit(transaction: Any, connection: Any, site: CallSite) -> None:
+    """Note an enqueue that has run on this SQLAlchemy connection, if closing its session would lose it."""
+    session = _session_of(transaction)
+    if session is None or getattr(connection.connection.dbapi_connection, "autocommit", False):
+        return
+    if session.bind is connection and session.join_transaction_mode not in ("create_savepoint", "control_fully"):
+        return  # the transaction may belong to the connection, and then outlives the session
+    if INFO_KEY not in session.info:
+        session.info[INFO_KEY] = _Watcher(session)
+    session.info[INFO_KEY].sites.setdefault(_innermost(session), set()).add(site)
+
+
+def expect_no_commit(transaction: Any) -> None:
+    """Forget the enqueues so far: a test has looked at them, and is going to discard them."""
+    session = _session_of(transaction)
+    if session is not None and INFO_KEY in session.info:
+        session.info[INFO_KEY].sites.clear()
+
+
+def _session_of(transaction: Any) -> Any:
+    """Return the plain Session behind a scoped or asynchronous one, or None for anything else."""
+    if "sqlalchemy.orm" not in sys.modules:
+        return None
+    if hasattr(transaction, "session_factory"):
+        transaction = transaction()
+    session = getattr(transaction, "sync_session", transaction)
+    return session if isinstance(session, sys.modules["sqlalchemy.orm"].Session) else None
+
+
+def _innermost(session: Any) -> Any:
+    return session.get_nested_transaction() or session.get_transaction()
+
+
+def _enclosing(savepoint: Any) -> Any:
+    """Return the savepoint or transaction around this one. A flush puts a level of its own in between."""
+    outer = savepoint.parent
+    while outer.parent is not None and not outer.nested:
+        outer = outer.parent
+    return outer

@@ -1,0 +1,113 @@
+"""Test helpers: call a handler, see what was enqueued, and run jobs in the test's own transaction."""
+
+# An argument that matches the overload for asynchronous drivers also matches the next one. The first match wins.
+# mypy: disable-error-code="overload-overlap"
+
+from __future__ import annotations
+
+import json
+from collections.abc import Coroutine, Mapping
+from datetime import UTC, datetime
+from typing import Any, Final, overload
+
+from jobrunner.client.testing_queries import CLEAR, WAITING
+from jobrunner.client.transaction import query
+from jobrunner.client.uncommitted import expect_no_commit
+from jobrunner.execution.inline import FakeContext, run_attempt
+from jobrunner.job import Handler, Job
+from jobrunner.kind import Asynchronous, Kind
+from jobrunner.payload.encoding import dump
+from jobrunner.testing.draining import Drain
+from jobrunner.testing.eager_mode import eager
+
+__all__ = ["FakeContext", "call", "clear", "eager", "enqueued", "run_due"]
+
+_THEN: Final = datetime(2030, 1, 31, 12, tzinfo=UTC)
+_JOB: Final = Job(1, 1, "test", None, 100, _THEN, {}, None, 1, 10, None, 0, "test", _THEN, _THEN, 0, 0, None)
+
+
+def call(handler: Handler | Kind[..., Any], payload: Mapping[str, Any], ctx: Any = None, /, **job: Any) -> Any:
+    """Call a handler with its middleware, without a database, and return its result. Await that of an async handler.
+
+    Args:
+        handler: The handler.
+        payload: Its arguments. They pass through JSON, as in a real job.
+        ctx: The default is `FakeContext()`.
+        **job: Fields of the `Job`.
+
+    Raises:
+        PayloadError: The payload does not fit the handler. The handler's own exceptions propagate too.
+
+    Example:
+        call(ship_order, {"order_id": 7}, attempts=3)
+    """
+    run = handler.handler() if isinstance(handler, Kind) else handler
+    stand_in = _JOB._replace(payload=json.loads(dump(payload)), **job)
+    return run_attempt(lambda: run(stand_in, ctx or FakeContext()))
+
+
+@overload
+def enqueued(transaction: Asynchronous, kind: str | Kind[..., Any]) -> Coroutine[Any, Any, list[dict[str, Any]]]: ...
+@overload
+def enqueued(transaction: object, kind: str | Kind[..., Any]) -> list[dict[str, Any]]: ...
+def enqueued(transaction: Any, kind: str | Kind[..., Any]) -> Any:
+    """Return the payloads of a kind's pending jobs, oldest first.
+
+    Args:
+        transaction: The test's connection or session. Await the call if it is asynchronous.
+        kind: The handler, or the name of its kind.
+
+    Example:
+        assert enqueued(session, ship_order) == [{"order_id": 7}]
+    """
+    expect_no_commit(transaction)
+    name = kind.job_kind if isinstance(kind, Kind) else kind
+    return query(transaction, WAITING, dump([name]), lambda payloads: [json.loads(each) for each in payloads])
+
+
+def clear(transaction: Any) -> Any:
+    """Delete every job in the database, for tests that commit. Kinds and schedules stay.
+
+    Args:
+        transaction: A connection or session of the login that installed the schema. Await the call if it is
+            asynchronous.
+
+    Example:
+        self.addCleanup(clear, connection)
+    """
+    expect_no_commit(transaction)
+    return query(transaction, CLEAR, "cleared by a test", lambda rows: None)
+
+
+@overload
+def run_due(
+    transaction: Asynchronous, handlers: Mapping[str, Handler], *, raise_errors: bool = True, delayed: bool = False
+) -> Coroutine[Any, Any, list[Job]]: ...
+@overload
+def run_due(
+    transaction: object, handlers: Mapping[str, Handler], *, raise_errors: bool = True, delayed: bool = False
+) -> list[Job]: ...
+def run_due(
+    transaction: Any, handlers: Mapping[str, Handler], *, raise_errors: bool = True, delayed: bool = False
+) -> Any:
+    """Run due jobs in the test's transaction until none is left, and return them.
+
+    That includes the jobs that they enqueue, and batch callbacks. Middleware runs, and results are stored.
+
+    Args:
+        transaction: The test's connection or session. If it is asynchronous, await the call; async handlers then
+            run on the test's event loop.
+        handlers: Your `Jobs`, or `jobrunner.django.handlers()`.
+        raise_errors: If false, an exception retries, snoozes or dead-letters its job, as in a runner.
+        delayed: If true, delayed, retried and snoozed jobs run too, without waiting. The login needs `mdm_admin`.
+
+    Raises:
+        Exception: Whatever a handler raises, unless `raise_errors` is false.
+        RuntimeError: With `delayed`, jobs keep postponing themselves.
+
+    Example:
+        ship_order.enqueue(session, order_id=7)
+        run_due(session, jobs)
+    """
+    expect_no_commit(transaction)
+    return Drain(transaction, handlers, raise_errors=raise_errors, delayed=delayed).run()

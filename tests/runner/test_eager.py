@@ -1,0 +1,180 @@
+"""Eager mode, delayed jobs in run_due, and inline calls."""
+
+import asyncio
+import os
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import sqlalchemy
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+from factories.jobs import rows, value, violations
+from jobrunner import Jobs, RetryLater, Snooze
+from jobrunner.deploy.registration import register
+from jobrunner.testing import eager, enqueued, run_due
+from orms import ORMS, django_connection, url_of
+
+jobs = Jobs(max_attempts=3, retry_on=())
+seen = []
+
+
+@jobs.handler
+def note(text: str):
+    seen.append(text)
+
+
+@jobs.handler
+async def note_async(text: str):
+    seen.append(text)
+
+
+@jobs.handler
+def start(ctx):
+    note.options(at="1h", lock_key="one").enqueue(ctx.connection(), "child")
+    seen.append("parent")
+
+
+@jobs.handler
+def busy(job, until: int):
+    seen.append(job.attempts)
+    if job.attempts < until:
+        raise RetryLater(3600, "busy")
+
+
+@jobs.handler
+def broken():
+    seen.append("broken")
+    raise KeyError("colour")
+
+
+@pytest.fixture(autouse=True)
+def registered(dsn):
+    seen.clear()
+    register(dsn, jobs)
+
+
+@pytest.mark.parametrize("opened", ORMS)
+def test_job_runs_in_the_transaction_that_enqueues_it(opened, dsn, conn):
+    with opened(dsn) as (session, _):
+        with eager():
+            job_id = note.enqueue(session, "plain")
+            note_async.options(at=600).enqueue(session, "async and delayed")
+        assert seen == ["plain", "async and delayed"]
+        assert jobs.status(session, job_id).status == "done"
+        assert rows(conn, "select from mdm.aa_job") == []
+        note.enqueue(session, "after the block")
+        assert len(seen) == 2
+
+
+def test_keys_batches_and_nested_jobs_follow_the_real_rules(conn):
+    with eager():
+        start.options(lock_key="one").enqueue(conn)
+        for text in ("first", "duplicate"):
+            note.options(key="k").enqueue(conn, text)
+        members = [note.options(at="2h").new("later"), note.options(at="1h").new("sooner")]
+        Jobs().enqueue_batch(conn, members, then=note.new("callback"))
+        jobs.enqueue_many(conn, [note.new("many")])
+    assert seen == ["parent", "child", "first", "sooner", "later", "callback", "many"]
+    assert violations(conn) == {}
+
+
+def test_retries_run_at_once_and_only_the_final_error_is_raised(conn):
+    with eager():
+        busy.enqueue(conn, until=3)
+        assert seen == [1, 2, 3]
+        with pytest.raises(RetryLater):
+            busy.enqueue(conn, until=4)
+        with pytest.raises(KeyError, match="colour"):
+            broken.enqueue(conn)
+    assert rows(conn, "select last_error from mdm.aa_job where status = 'dlq' order by id") == [
+        {"last_error": "RetryLater: busy; no attempts left (max_attempts=3)"},
+        {"last_error": "PermanentError: KeyError: 'colour'"},
+    ]
+
+
+def test_options_keep_errors_and_delays_and_replace_handlers(conn):
+    with eager({"note": lambda job, ctx: seen.append("replaced")}, raise_errors=False, delayed=False):
+        broken.enqueue(conn)
+        note.enqueue(conn, "now")
+        note.options(at="1h").enqueue(conn, "later")
+    assert seen == ["broken", "replaced"]
+    assert enqueued(conn, note) == [{"text": "later"}]
+
+
+def test_eager_mode_reaches_other_threads_and_coroutines(conn, dsn):
+    async def view():
+        note_async.enqueue(conn, "synchronous connection")
+        async with AsyncSession(create_async_engine(url_of(dsn, "asyncpg"), poolclass=sqlalchemy.NullPool)) as session:
+            await note_async.options(at="1h").enqueue(session, "asynchronous session")
+            await session.commit()
+
+    with eager(), ThreadPoolExecutor(1) as server:
+        server.submit(asyncio.run, view()).result()
+    assert seen == ["synchronous connection", "asynchronous session"]
+
+
+def test_handler_that_aborts_the_shared_transaction_shows_its_own_error(connect):
+    connection = connect(autocommit=False)
+    with (
+        eager({"note": lambda job, ctx: connection.execute("select 1 / 0")}),
+        pytest.raises(Exception, match=r"(?s)division by zero.*use a savepoint"),
+    ):
+        note.enqueue(connection, "")
+
+
+def test_run_due_skips_delays_only_on_request(conn):
+    busy.options(at="1h").enqueue(conn, until=2)
+    assert run_due(conn, jobs) == []
+    assert [job.attempts for job in run_due(conn, jobs, delayed=True, raise_errors=False)] == [1, 2]
+
+
+def test_job_that_always_postpones_itself_does_not_hang_the_test(conn, monkeypatch):
+    def snooze(job, ctx):
+        raise Snooze(60, "not yet")
+
+    monkeypatch.setattr("jobrunner.testing.draining.MAX_SKIPPED_DELAYS", 5)
+    with eager({"note": snooze}), pytest.raises(RuntimeError, match="note is still postponing itself"):
+        note.enqueue(conn, "")
+
+
+@pytest.mark.slow
+def test_fixture_switches_eager_mode_on(dsn, tmp_path):
+    test = tmp_path / "test_note.py"
+    test.write_text(
+        "from jobrunner import Jobs\n"
+        "def test_it(eager_jobs, job_connection):\n"
+        "    seen = []\n"
+        "    Jobs().handler('note')(lambda: seen.append(1)).enqueue(job_connection)\n"
+        "    assert seen == [1]\n"
+    )
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--rootdir", tmp_path, test]
+    done = subprocess.run(command, env={**os.environ, "JOBRUNNER_DSN": dsn}, capture_output=True, text=True)
+    assert "1 passed" in done.stdout, done.stdout
+
+
+def test_run_supplies_job_and_ctx_without_a_database():
+    @Jobs().handler
+    def send(job, ctx, to: str, copies: int = 1):
+        ctx.progress(1, 2)
+        return ctx.step("send", lambda: [to, copies, job.job_kind, job.attempts, job.max_attempts])
+
+    assert send.run("a") == send.run(to="a") == ["a", 1, "send", 1, 1]
+    assert asyncio.run(note_async.run("async")) is None
+    assert Jobs().handler("raw")(lambda job: job.payload).run(number=7) == {"number": 7}
+    with pytest.raises(TypeError, match="to is missing"):
+        send.run()
+    with pytest.raises(KeyError):
+        broken.run()
+    with pytest.raises(TypeError, match="holds no transaction"):
+        start.run()
+
+
+def test_run_lends_the_given_or_the_default_connection(conn, dsn):
+    def backend(ctx):
+        return ctx.connection().info.backend_pid
+
+    assert Jobs().handler(backend).run(conn) == value(conn, "select pg_backend_pid()")
+    with django_connection(dsn) as (connection, _):
+        assert Jobs(connection=lambda: connection).handler(backend).run() == connection.connection.info.backend_pid
