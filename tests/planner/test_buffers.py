@@ -1,4 +1,4 @@
-"""What a claim costs in pages when the table is full of jobs that it does not want (B45, B46)."""
+"""What a claim costs in pages when the table is full of jobs that it does not want."""
 
 from __future__ import annotations
 

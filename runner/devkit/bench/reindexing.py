@@ -1,4 +1,4 @@
-"""The scenario reindex (S2.3): many rows without one long transaction, while a reader and a writer work."""
+"""The scenario reindex: many rows without one long transaction, while a reader and a writer work."""
 
 from __future__ import annotations
 

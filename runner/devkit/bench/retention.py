@@ -1,4 +1,4 @@
-"""Retention in the background: what a purge of old jobs costs the claims beside it (D22)."""
+"""Retention in the background: what a purge of old jobs costs the claims beside it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A throttled backlog of one tenant: what it costs the others, and whether it gets its own rate (S7, D23)."""
+"""A throttled backlog of one tenant: what it costs the others, and whether it gets its own rate."""
 
 from __future__ import annotations
 

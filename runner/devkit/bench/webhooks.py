@@ -1,4 +1,4 @@
-"""The scenario webhooks (S2.4): deliveries a second by a real jobrunner with 4 slots to an endpoint on this machine."""
+"""The scenario webhooks: deliveries a second by a real jobrunner with 4 slots to an endpoint on this machine."""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ class JobConnection(psycopg.Connection[Any]):
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where to connect, and whether the connection goes through a transaction pooler (D19)."""
+    """Where to connect, and whether the connection goes through a transaction pooler."""
 
     dsn: str
     pooler: bool = False

@@ -1,4 +1,4 @@
-"""claim_job (S4, D2, D3, D13, D14, D16): order, lanes, filters, floors, jobs that run alone."""
+"""claim_job: order, lanes, filters, floors, jobs that run alone."""
 
 from __future__ import annotations
 
@@ -127,7 +127,7 @@ def test_claim_respects_its_limit_under_any_plan(conn: Connection, setting: str,
     assert value(conn, "select count(*) from mdm.aa_job where status = 'running'") == limit
 
 
-# ---- order (D16)
+# ---- order
 
 
 def test_claim_orders_by_priority_time_and_id_across_kinds(conn: Connection) -> None:
@@ -206,7 +206,7 @@ def test_repeated_kinds_and_tenants_count_once(conn: Connection) -> None:
     assert ids(claim(conn, "reindex", "reindex", tenant_ids=[tenant_id, tenant_id], limit=10)) == made
 
 
-# ---- locked rows (S4.2)
+# ---- locked rows
 
 
 def test_claim_job_skips_rows_that_another_claim_holds(conn: Connection, connect: Callable[..., Connection]) -> None:
@@ -230,7 +230,7 @@ def test_claim_job_tops_up_from_other_lanes_what_is_held_in_one(
     assert ids(claim(conn, "reindex", "cleanup_jobs", limit=4)) == [first[3], *second[:3]]
 
 
-# ---- filters (D13, D14, S3.3)
+# ---- filters
 
 
 def test_claim_without_tenants_takes_tenant_and_platform_jobs(conn: Connection) -> None:
@@ -415,7 +415,7 @@ def test_floor_keeps_the_order_over_kinds_and_priorities(conn: Connection) -> No
             release(conn, row)
 
 
-# ---- jobs that run alone (D3)
+# ---- jobs that run alone
 
 
 def run_alone(conn: Connection, *job_ids: int) -> None:
@@ -475,7 +475,7 @@ def test_job_stays_isolated_after_a_retry_release_or_replay(conn: Connection, en
 
 
 def test_superseded_jobs_make_room_for_others(conn: Connection) -> None:
-    """Older generations at the head end as done; the batch is still full (D6)."""
+    """Older generations at the head end as done; the batch is still full."""
     for number in range(5):
         old = make_job(conn, "running", idempotency_key=f"k{number}")
         enqueue(conn, idempotency_key=f"k{number}", on_conflict="update", available_at="2090-01-01 00:00+00")
@@ -490,7 +490,7 @@ def test_superseded_jobs_make_room_for_others(conn: Connection) -> None:
 
 
 def test_superseded_isolated_job_hides_nothing(conn: Connection) -> None:
-    """Only no row means an empty queue (D3)."""
+    """Only no row means an empty queue."""
     old = make_job(conn, "running", idempotency_key="k")
     enqueue(conn, idempotency_key="k", on_conflict="update", available_at="2090-01-01 00:00+00")
     conn.execute(
@@ -502,7 +502,7 @@ def test_superseded_isolated_job_hides_nothing(conn: Connection) -> None:
     assert status(conn, old["id"]) == "done"
 
 
-# ---- the killer in a batch of 50 (D3, B14)
+# ---- a poison job in a batch of 50
 
 
 def crash(conn: Connection, claimed: list[dict[str, Any]]) -> dict[int, str]:
@@ -545,7 +545,7 @@ def test_jobs_with_one_attempt_survive_a_shared_crash_but_not_their_own(conn: Co
     assert claim(conn, "once") == []
 
 
-# ---- fences (B01, B02)
+# ---- fences
 
 
 def test_worker_that_lost_its_lease_cannot_finish_the_job(conn: Connection) -> None:

@@ -13,7 +13,7 @@ from psycopg.pq import Format
 from jobrunner.db.call import Call, function_call, ids, nothing, value
 from jobrunner.job import ClaimedRow
 
-# Longer delays are cut before they are sent; the database limits them to the kind's max_delay (D8).
+# Longer delays are cut before they are sent; the database limits them to the kind's max_delay.
 MAX_DELAY_SECONDS: Final = 3650 * 86400.0
 
 # A claim brings small payloads only: a hundred large ones are too much for the memory of a process, and one that cannot
@@ -54,7 +54,7 @@ def claim_job(
     durable: bool = True,
     force_sweep: bool = False,
 ) -> Call[list[ClaimedRow]]:
-    """Claim up to `limit` jobs, in order (S4.1). `floor` is JSON text.
+    """Claim up to `limit` jobs, in order. `floor` is JSON text.
 
     Not `durable`: its commit does not wait for the disk. A server that crashes in the next half second forgets the
     claim then, as though it had not been made; whatever is committed later by the job waits, and makes it last too.
@@ -83,22 +83,22 @@ def get_payload(job_id: int, lease_no: int) -> Call[str]:
 
 
 def release_claims(*, worker_id: str, known_ids: Sequence[int]) -> Call[set[int]]:
-    """Give back what a worker has claimed and does not know of (D4); gives the ids."""
+    """Release the jobs that a worker has claimed without knowing it, and return their IDs."""
     return function_call("release_claims", ids, worker_id=worker_id, known_ids=_array(known_ids))
 
 
 def check_lease(job_id: int, lease_no: int) -> Call[None]:
-    """Raise MJ001 when the lease is lost. Each chunk begins with it (D24)."""
+    """Raise MJ001 when the lease is lost. Each chunk begins with it."""
     return function_call("check_lease", nothing, job_id=job_id, lease_no=lease_no)
 
 
 def lease_state(job_id: int, lease_no: int) -> Call[str]:
-    """Return the status of a job as this lease has left it, or how the lease was lost (D2)."""
+    """Return the status of a job as this lease has left it, or how the lease was lost."""
     return function_call("lease_state", value, job_id=job_id, lease_no=lease_no)
 
 
 def finish_job(job_id: int, lease_no: int) -> Call[None]:
-    """Finish a job (S5.1); MJ001 when the lease is lost."""
+    """Finish a job; MJ001 when the lease is lost."""
     return function_call("finish_job", nothing, job_id=job_id, lease_no=lease_no)
 
 
@@ -169,7 +169,7 @@ def release_job(
 def release_jobs(
     job_ids: Sequence[int], lease_nos: Sequence[int], *, retry_after_seconds: Sequence[float | None]
 ) -> Call[set[int]]:
-    """Give many jobs back with their attempts (D4); one without a delay keeps its place. Gives the ids accepted."""
+    """Release many jobs at no attempt, and return the accepted IDs. A job without a delay keeps its place."""
     retry_afters = [_interval(seconds) for seconds in retry_after_seconds]
     return function_call(
         "release_jobs", ids, job_ids=_array(job_ids), lease_nos=_array(lease_nos), retry_afters=retry_afters
@@ -177,7 +177,7 @@ def release_jobs(
 
 
 def extend_jobs(job_ids: Sequence[int], lease_nos: Sequence[int]) -> Call[set[int]]:
-    """Send a heartbeat (D5); returns the numbers of the leases that are lost: a job may have been claimed again."""
+    """Send a heartbeat; returns the numbers of the leases that are lost: a job may have been claimed again."""
     return function_call(
         "extend_jobs",
         lambda rows: {lease_no for lease_no, (alive,) in zip(lease_nos, rows, strict=True) if not alive},
