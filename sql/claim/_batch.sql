@@ -25,11 +25,12 @@ $$;
 comment on function mdm._trim_at_isolated_job(bigint[]) is
   'The jobs before the first isolated (run_alone) one, or that job by itself if it comes first. Private.';
 
--- The shortcut for the usual claim: a single lane gets all of it, without a peek. A batch from a fair or a tenant's
--- lane still needs the peek, to notice an isolated job at the head.
+-- The shortcut for the usual claim: a single lane gets all of it, without a peek. The peek is still needed to notice an
+-- isolated job at the head of a fair or a tenant's lane, and to stop before one in a later round.
 create or replace function mdm._divide_claim(
   p_lanes mdm._lane[],
   p_fair_kinds text[],
+  p_is_first_round boolean,
   p_limit int,
   p_excluded_ids bigint[],
   p_now timestamptz,
@@ -46,7 +47,7 @@ declare
     p_lanes[1].tenant_id is null and (p_lanes[1].job_kind = any (p_fair_kinds)) is not true;
   v_peek record;
 begin
-  if cardinality(p_lanes) = 1 and (c_is_plain or p_limit = 1) then
+  if p_is_first_round and cardinality(p_lanes) = 1 and (c_is_plain or p_limit = 1) then
     o_lane_nos := array_fill(1, array[p_limit]);
     o_isolated := false;
     return;
@@ -58,7 +59,7 @@ begin
 end
 $$;
 
-comment on function mdm._divide_claim(mdm._lane[], text[], int, bigint[], timestamptz) is
+comment on function mdm._divide_claim(mdm._lane[], text[], boolean, int, bigint[], timestamptz) is
   'Which lanes to lock the next p_limit jobs in. Returns what _peek_lanes returns. Private.';
 
 -- Each round divides what is still wanted among the lanes, and locks it. An exhausted lane gives way to the next
@@ -79,6 +80,7 @@ as $$
 declare
   v_lanes mdm._lane[] := p_lanes;
   v_lane mdm._lane;
+  v_is_first_round boolean := true;
   v_division record;
   v_share int;
   v_has_room boolean;
@@ -93,7 +95,8 @@ begin
   o_has_lock_key := false;
   while cardinality(v_lanes) > 0 loop
     v_division := mdm._divide_claim(
-      v_lanes, p_fair_kinds, p_limit - cardinality(o_ids), p_excluded_ids || o_ids, p_now);
+      v_lanes, p_fair_kinds, v_is_first_round, p_limit - cardinality(o_ids), p_excluded_ids || o_ids, p_now);
+    v_is_first_round := false;
     exit when v_division.o_isolated and cardinality(o_ids) > 0;
 
     v_kept := array[]::mdm._lane[];
