@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-_DEPLOY_COMMAND: Final = re.compile(r"`jobrunner (migrate|kinds --register)`")
+_DEPLOY_COMMAND: Final = re.compile(r"`jobrunner (migrate( --engine)?|kinds --register)`")
 
 
 @dataclass(frozen=True, slots=True)

@@ -118,13 +118,14 @@ def test_commands_work_and_find_nothing_wrong(engine: psycopg.Connection[Any], e
     assert {kind for kind, registered in states.items() if registered} == {"cleanup_jobs"}
 
 
-def test_check_tells_what_either_migrate_would_do(engine_dsn: str) -> None:
+def test_check_keeps_to_the_engine_and_adding_the_kinds_is_announced(engine_dsn: str) -> None:
     pending = len(schema.listed_files("kinds/setup/migrations.sql"))
     assert run(engine_dsn, "migrate", "--check", "--engine")[0] == 0
-    code, _, err = run(engine_dsn, "migrate", "--check")
-    assert (code, f"{pending} migration" in err) == (3, True)
+    assert run(engine_dsn, "migrate", "--check")[0] == 0
     assert run(engine_dsn, "migrate", "--engine")[1].startswith("schema mdm is up to date")
-    assert run(engine_dsn, "migrate")[1].startswith(f"schema mdm is at version 2: applied {pending} migration")
+    _, out, err = run(engine_dsn, "migrate")
+    assert err.startswith("adding the built-in kinds")
+    assert out.startswith(f"schema mdm is at version 2: applied {pending} migration")
     assert run(engine_dsn, "migrate", "--check")[0] == 0
 
 

@@ -32,7 +32,7 @@ NO_ROLES = ("engine.sql", "-v", "no_roles=on")
 def test_plain_owner_is_told_about_no_roles_and_then_runs_jobs(own_server, connect):
     dsn = hand_to_plain_owner(own_server.dsn())
     conn = connect(dsn=dsn)
-    code, _, error = run(dsn, "migrate", "--engine")
+    code, _, error = run(dsn, "migrate")
     assert (code, "--no-roles" in error) == (3, True)
     assert "no_roles=on" in try_install(own_server, dsn, "engine.sql")[1]
     assert value(conn, "select to_regnamespace('mdm')") is None

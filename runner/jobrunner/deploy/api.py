@@ -20,13 +20,12 @@ from psycopg.conninfo import make_conninfo
 from psycopg.pq import Conninfo
 
 from jobrunner import schema
-from jobrunner.client.queries import MAY_USE_ROLES
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import checked_dsn, connect_error, resolve_dsn
-from jobrunner.db.queries import bookkeeping
 from jobrunner.db.session import Session
 from jobrunner.deploy.django_setup import is_set_up, with_fresh_connections
+from jobrunner.deploy.installation import find_installation
 from jobrunner.deploy.registration import Registered, register, register_at_start
 from jobrunner.errors import SchemaError, UsageError
 from jobrunner.execution.environment import able
@@ -87,13 +86,14 @@ def install(dsn: str, handlers: Mapping[str, Handler], *, no_roles: bool | None)
 
 def _migrate(dsn: str, no_roles: bool | None) -> None:
     """A new database gets the engine alone. An existing installation keeps its built-in kinds and its roles."""
-    with psycopg.connect(dsn, autocommit=True) as connection:
-        installed = bookkeeping.job_schema_version(connection) is not None
-        engine_only = not (installed and bookkeeping.has_kinds(connection))
-        if no_roles is None:
-            no_roles = not installed and connection.execute(MAY_USE_ROLES).fetchone() != (True,)
-    if not installed or not schema.check(dsn).current:
-        schema.migrate(dsn, engine_only=engine_only, no_roles=no_roles)
+    found = find_installation(dsn)
+    if no_roles is None:
+        no_roles = found.needs_no_roles
+        if no_roles:
+            with fields_in_messages():
+                event(logging.WARNING, "installing_without_roles", reason="this login cannot create roles")
+    if not found.exists or not schema.check(dsn).current:
+        schema.migrate(dsn, engine_only=not found.has_kinds, no_roles=no_roles)
 
 
 @asynccontextmanager

@@ -109,9 +109,9 @@ def require_schema(conn: Connection) -> None:
     except psycopg.errors.InsufficientPrivilege as error:
         raise SchemaError(explain(error, {"42501": "have an administrator grant a role such as mdm_worker"})) from error
     if version is None:
-        raise SchemaError("this database has no schema mdm: run `jobrunner migrate`")
+        raise SchemaError("this database has no schema mdm: run `jobrunner migrate --engine`")
     if version < SCHEMA_VERSION:
-        raise SchemaError(f"schema mdm is version {version}, older than {SCHEMA_VERSION}: run `jobrunner migrate`")
+        raise SchemaError(f"schema mdm is version {version}, older than {SCHEMA_VERSION}: {upgrade_advice(conn)}")
     if version > SCHEMA_VERSION:
         raise SchemaError(
             f"schema mdm is version {version}, newer than this package ({SCHEMA_VERSION}): upgrade mdm-jobs"
@@ -119,7 +119,12 @@ def require_schema(conn: Connection) -> None:
     required = schema_revision()
     revision = bookkeeping.job_schema_revision(conn, assumed=required) or version
     if revision < required:
-        raise SchemaError(f"schema mdm is revision {revision}, older than {required}: run `jobrunner migrate`")
+        raise SchemaError(f"schema mdm is revision {revision}, older than {required}: {upgrade_advice(conn)}")
+
+
+def upgrade_advice(conn: Connection) -> str:
+    """Name the command that upgrades what is installed, without adding the built-in kinds."""
+    return "run `jobrunner migrate`" if bookkeeping.has_kinds(conn) else "run `jobrunner migrate --engine`"
 
 
 def _decide_on_kinds(conn: Connection, *, engine_only: bool, no_roles: bool) -> bool:

@@ -399,7 +399,7 @@ def test_cli_reports_an_unreachable_server(refused: Refused) -> None:
 
 @pytest.mark.parametrize("command", [("status",), ("--drain",), ("enqueue", "reindex")], ids=" ".join)
 def test_cli_reports_a_missing_schema(refused: Refused, empty_dsn: str, command: tuple[str, ...]) -> None:
-    assert "run `jobrunner migrate`" in refused(empty_dsn, 3, *command)
+    assert "run `jobrunner migrate --engine`" in refused(empty_dsn, 3, *command)
 
 
 @pytest.mark.parametrize(

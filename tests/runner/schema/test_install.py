@@ -35,7 +35,7 @@ def test_schema_version_is_that_of_the_installed_function(conn: psycopg.Connecti
 
 
 def test_require_schema_names_migrate_where_there_is_none(empty_dsn: str) -> None:
-    with psycopg.connect(empty_dsn) as conn, pytest.raises(SchemaError, match="run `jobrunner migrate`"):
+    with psycopg.connect(empty_dsn) as conn, pytest.raises(SchemaError, match="run `jobrunner migrate --engine`"):
         schema.require_schema(conn)
 
 

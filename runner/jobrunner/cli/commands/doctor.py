@@ -74,7 +74,7 @@ def examine(session: Session, dsn: str, *, pooler: bool) -> Iterator[Finding]:
     yield version
     if version.state == FAIL:
         return
-    yield schema_files(dsn)
+    yield schema_files(session, dsn)
     for check, look in CHECKS.items():
         try:
             yield from list(look(session))
@@ -129,7 +129,7 @@ def schema_version(session: Session) -> Finding:
     return Finding("schema", OK, f"version {schema.SCHEMA_VERSION}")
 
 
-def schema_files(dsn: str) -> Finding:
+def schema_files(session: Session, dsn: str) -> Finding:
     """Check that the installed files are those of this package; only an owner of the schema can."""
     try:
         report = schema.check(dsn)
@@ -141,7 +141,7 @@ def schema_files(dsn: str) -> Finding:
     if not report.migrations and len(report.changed) == report.files:
         return Finding("migrations", OK, "none pending; functions not compared, because psql installed the schema")
     found = f"{len(report.migrations)} pending, {len(report.changed)} files differ from this package"
-    return Finding("migrations", WARN, found, "run `jobrunner migrate`")
+    return Finding("migrations", WARN, found, schema.upgrade_advice(session.connection()))
 
 
 def roles(session: Session) -> Iterator[Finding]:
@@ -152,7 +152,7 @@ def roles(session: Session) -> Iterator[Finding]:
     if not bookkeeping.uses_roles(session.connection()):
         yield Finding("roles", OK, "not used: installed with --no-roles")
     elif missing:
-        yield Finding("roles", FAIL, f"missing: {', '.join(missing)}", "run `jobrunner migrate`")
+        yield Finding("roles", FAIL, f"missing: {', '.join(missing)}", schema.upgrade_advice(session.connection()))
     elif login.superuser:
         remedy = "create a separate login for runners, with mdm_worker"
         yield Finding("roles", WARN, f"{login.role} is a superuser", remedy)
@@ -165,16 +165,17 @@ def roles(session: Session) -> Iterator[Finding]:
 
 def grants(session: Session) -> Iterator[Finding]:
     """Check that the privileges are those that the package grants, and that nobody can act as its owner."""
+    migrate = schema.upgrade_advice(session.connection())
     wrong = [what for (what,) in session.run(inspect.wrong_grants())]
     if wrong:
-        yield Finding("grants", FAIL, "; ".join(wrong), "run `jobrunner migrate`, which restores the privileges")
+        yield Finding("grants", FAIL, "; ".join(wrong), f"{migrate}, which restores the privileges")
     else:
         yield Finding("grants", OK, "as installed by this package")
     for found, remedy in session.run(inspect.intruders()):
         yield Finding("owners", FAIL, found, remedy)
     free = [name for (name,) in session.run(inspect.free_indexers())]
     if free:
-        remedy = "run `jobrunner migrate` once as a login that may create event triggers, usually a superuser"
+        remedy = f"{migrate} once as a login that may create event triggers, usually a superuser"
         yield Finding("indexers", WARN, f"{', '.join(free)} can act as mdm_owner by a trigger on ddm_entity", remedy)
 
 

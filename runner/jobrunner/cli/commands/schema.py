@@ -11,10 +11,14 @@ import typer
 
 from jobrunner import schema
 from jobrunner.cli.actions import confirmed
-from jobrunner.cli.common import AsJson, Dsn
-from jobrunner.cli.output import show_json
+from jobrunner.cli.common import AsJson, Dsn, names
+from jobrunner.cli.discovery import load_handlers
+from jobrunner.cli.output import show, show_json
 from jobrunner.db.dsn import resolve_dsn
-from jobrunner.errors import SchemaError
+from jobrunner.deploy.installation import find_installation
+from jobrunner.deploy.registration import Registered, register
+from jobrunner.errors import SchemaError, UsageError
+from jobrunner.job import Handler
 
 
 def migrate(
@@ -30,20 +34,71 @@ def migrate(
         ),
     ] = False,
     as_json: AsJson = False,
+    handlers: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Also register the kinds of these modules. Implies --engine, unless the built-in kinds are installed.",
+            allow_from_autoenv=False,  # JOBRUNNER_HANDLERS is meant for runners, and must not change what is installed
+        ),
+    ] = None,
 ) -> None:
     """Install or upgrade schema mdm. Needs a direct connection, not a pooler."""
     where = resolve_dsn(dsn, os.environ)
-    report = (schema.check if check else schema.migrate)(where, engine_only=engine, no_roles=no_roles)
-    found = f"{len(report.migrations)} migrations, {len(report.changed)} changed files"
+    modules = names(handlers, "--handlers")
+    if check and modules:
+        raise UsageError("--check does not compare handlers: leave out --handlers")
+    declared = _declared_in(modules) if modules else {}  # first, so that a broken module changes nothing
+    found = find_installation(where)
+    if modules and not found.has_kinds:
+        engine = True
+    if engine and not no_roles and found.needs_no_roles:
+        no_roles = True
+        typer.echo("this login cannot create roles: using --no-roles, so that it owns the schema", err=True)
+    if check:
+        _check(where, engine_only=engine or (found.exists and not found.has_kinds), no_roles=no_roles, as_json=as_json)
+        return
+    if found.may_add_kinds and not engine and not no_roles:
+        typer.echo("adding the built-in kinds to this engine-only installation; --engine leaves them out", err=True)
+
+    report = schema.migrate(where, engine_only=engine, no_roles=no_roles)
+    if not as_json:
+        applied = f"schema mdm is at version {schema.SCHEMA_VERSION}: applied {_changes(report)}"
+        typer.echo(_up_to_date(report) if report.current else applied)
+    registered = register(where, declared) if modules else []
     if as_json:
-        show_json({"version": schema.SCHEMA_VERSION, "migrations": report.migrations, "changed": report.changed})
+        show_json(_as_json(report) | ({"kinds": dict(registered)} if modules else {}))
+    elif registered:
+        show(Registered._fields, registered, as_json=False)
+
+
+def _declared_in(modules: list[str]) -> dict[str, Handler]:
+    handlers = load_handlers(modules)
+    if not any(hasattr(handler, "kind_settings") for handler in handlers.values()):
+        raise UsageError("there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`")
+    return handlers
+
+
+def _check(dsn: str, *, engine_only: bool, no_roles: bool, as_json: bool) -> None:
+    report = schema.check(dsn, engine_only=engine_only, no_roles=no_roles)
+    if as_json:
+        show_json(_as_json(report))
     elif report.current:
-        typer.echo(f"schema mdm is up to date (version {schema.SCHEMA_VERSION}, {report.files} files)")
-    elif not check:
-        typer.echo(f"schema mdm is at version {schema.SCHEMA_VERSION}: applied {found}")
-    if check and not report.current:
-        flags = (" --engine" if engine else "") + (" --no-roles" if no_roles else "")
-        raise SchemaError(f"pending: {found}: run `jobrunner migrate{flags}`")
+        typer.echo(_up_to_date(report))
+    if not report.current:
+        flags = (" --engine" if engine_only else "") + (" --no-roles" if no_roles else "")
+        raise SchemaError(f"pending: {_changes(report)}: run `jobrunner migrate{flags}`")
+
+
+def _as_json(report: schema.MigrationReport) -> dict[str, object]:
+    return {"version": schema.SCHEMA_VERSION, "migrations": report.migrations, "changed": report.changed}
+
+
+def _changes(report: schema.MigrationReport) -> str:
+    return f"{len(report.migrations)} migrations, {len(report.changed)} changed files"
+
+
+def _up_to_date(report: schema.MigrationReport) -> str:
+    return f"schema mdm is up to date (version {schema.SCHEMA_VERSION}, {report.files} files)"
 
 
 def uninstall(

@@ -58,7 +58,8 @@ def test_doctor_without_a_server() -> None:
 
 def test_doctor_without_a_schema(empty_dsn: str) -> None:
     code, found = examined(empty_dsn)
-    assert (code, found["schema"]["state"], found["schema"]["remedy"]) == (1, "fail", "run `jobrunner migrate`")
+    assert (code, found["schema"]["state"]) == (1, "fail")
+    assert found["schema"]["remedy"] == "run `jobrunner migrate --engine`"
 
 
 def test_doctor_with_a_newer_schema(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
