@@ -83,11 +83,12 @@ WATCHING = {
     "job_tenants",
     "job_warnings",
 }
+IMPORTING = {"configure_import", "preview_import", "list_imports", "import_rejected_rows", "import_targets"}
 SETTINGS = {"job_kind_settings", "rate_limits"}
 # every function that is granted to anybody stands here
 MAY_EXECUTE: dict[str, set[str]] = {
     NOBODY: EVERYBODY,
-    "mdm_producer": EVERYBODY | PRODUCING,
+    "mdm_producer": EVERYBODY | PRODUCING | IMPORTING,
     "mdm_worker": EVERYBODY
     | CLAIMING
     | PRODUCING
@@ -112,7 +113,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | {"sync_index", "wants_index", "fail_index"}
     | {"attachment_to_scan", "record_scan", "fail_scan"}
     | {"claim_deliveries", "record_deliveries", "enqueue_next_dispatch"}
-    | {"import_chunk", "fail_import"},
+    | {"import_blocker", "import_chunk", "fail_import"},
     "mdm_admin": EVERYBODY
     | CLAIMING
     | UPKEEP

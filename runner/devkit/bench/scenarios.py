@@ -16,7 +16,7 @@ from pickups import pickup
 from reindexing import reindex
 from retention import retention
 from scaling import scale
-from staging import import_file
+from staging import import_file, import_xlsx
 from streams import held_snapshot, steady
 from supervised import databases, processes
 from sweeps import sweep
@@ -42,6 +42,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "retention": retention,
     "import": import_rows,
     "import-file": import_file,
+    "import-xlsx": import_xlsx,
     "webhooks": webhooks,
     "reindex": reindex,
     "processes": processes,

@@ -1,4 +1,4 @@
-"""The scenario import-file: `jobrunner import` of a large CSV file, against a bare csv and COPY loop."""
+"""The scenarios import-file and import-xlsx: `jobrunner import` of a large file, against a bare read of it."""
 
 from __future__ import annotations
 
@@ -6,20 +6,32 @@ import csv
 import json
 import subprocess
 import sys
+import zipfile
+from collections.abc import Iterator
 from datetime import date, timedelta
+from io import BytesIO
 from itertools import cycle, islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic
-from typing import Final
+from typing import Any, Final
+from xml.sax.saxutils import escape
 
 import psycopg
 from imports import TYPE, register
 from kit import Bench
+from openpyxl import Workbook, load_workbook
 
 from devkit.demo.data import entities
 
 COLUMNS: Final = ("name", "country", "population", "latitude", "longitude")
+HEADER: Final = ("id", *COLUMNS, "surveyed")
+SPREADSHEET_EPOCH: Final = date(1899, 12, 30)
+SPREADSHEET_XML: Final = "http://schemas.openxmlformats.org/spreadsheetml/2006/main"
+STRINGS_TYPE: Final = (
+    '<Override PartName="/xl/sharedStrings.xml" '
+    'ContentType="application/vnd.openxmlformats-officedocument.spreadsheetml.sharedStrings+xml"/>'
+)
 # A child inherits its parent's peak memory, so a small process starts the command and reports the peak in KiB.
 MEASURE: Final = """
 import resource, subprocess, sys
@@ -34,7 +46,7 @@ def import_file(bench: Bench) -> None:
     peaks: list[float] = []
     with TemporaryDirectory() as folder:
         path = Path(folder, "cities.csv")
-        _write(path, count)
+        _write_csv(path, count)
         runs = bench.alternate(
             {"ours": lambda: _command(bench, path, count, peaks), "bare": lambda: _bare(bench, path, count)}
         )
@@ -42,14 +54,78 @@ def import_file(bench: Bench) -> None:
     bench.report("import-file", "peak memory", peaks, "MB")
 
 
-def _write(path: Path, count: int) -> None:
+def import_xlsx(bench: Bench) -> None:
+    """Stage the same cities from a workbook."""
+    count = 5_000 if bench.quick else 200_000
+    peaks: list[float] = []
+    with TemporaryDirectory() as folder:
+        path = Path(folder, "cities.xlsx")
+        _write_xlsx(path, count)
+        runs = bench.alternate(
+            {"ours": lambda: _command(bench, path, count, peaks), "bare": lambda: _read_xlsx(path, count)}
+        )
+    baseline = "one pass of openpyxl"
+    bench.report("import-xlsx", f"{count:,} xlsx rows staged", runs["ours"], "rows/s", runs["bare"], baseline)
+    bench.report("import-xlsx", "peak memory", peaks, "MB")
+
+
+def _rows(count: int, days: list[Any]) -> Iterator[list[Any]]:
     cities = [[one.attributes[name] for name in COLUMNS] for one in entities() if one.type_key == TYPE]
-    days = [f"{date(2000, 1, 1) + timedelta(days):%d.%m.%Y}" for days in range(9000)]
-    rows = enumerate(zip(cycle(cities), cycle(days)))
+    for number, (city, day) in islice(enumerate(zip(cycle(cities), cycle(days))), count):
+        yield [number, *city, day]
+
+
+def _days() -> list[date]:
+    return [date(2000, 1, 1) + timedelta(days) for days in range(9000)]
+
+
+def _write_csv(path: Path, count: int) -> None:
     with path.open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file)
-        writer.writerow(["id", *COLUMNS, "surveyed"])
-        writer.writerows([number, *city, day] for number, (city, day) in islice(rows, count))
+        writer.writerow(HEADER)
+        writer.writerows(_rows(count, [f"{day:%d.%m.%Y}" for day in _days()]))
+
+
+def _write_xlsx(path: Path, count: int) -> None:
+    """Write the sheet as Excel does, with its dimensions and shared strings. openpyxl supplies the other parts."""
+    strings: dict[str, int] = {}
+
+    def cell(place: str, value: Any) -> str:
+        if isinstance(value, str):
+            return f'<c r="{place}" t="s"><v>{strings.setdefault(value, len(strings))}</v></c>'
+        if isinstance(value, date):
+            return f'<c r="{place}" s="1"><v>{(value - SPREADSHEET_EPOCH).days}</v></c>'
+        return f'<c r="{place}"><v>{value}</v></c>'
+
+    def row(line: int, values: Any) -> str:
+        cells = (cell(f"{column}{line}", value) for column, value in zip("ABCDEFG", values, strict=True))
+        return f'<row r="{line}">{"".join(cells)}</row>'
+
+    rows = row(1, HEADER) + "".join(row(*numbered) for numbered in enumerate(_rows(count, _days()), 2))
+    texts = "".join(f"<si><t>{escape(text)}</t></si>" for text in strings)
+    parts = {
+        "xl/worksheets/sheet1.xml": f'<worksheet xmlns="{SPREADSHEET_XML}"><dimension ref="A1:G{count + 1}"/>'
+        f"<sheetData>{rows}</sheetData></worksheet>",
+        "xl/sharedStrings.xml": f'<sst xmlns="{SPREADSHEET_XML}">{texts}</sst>',
+    }
+    book, saved = Workbook(), BytesIO()
+    book.worksheets[0].append([date.min])  # creates the date style
+    book.save(saved)
+    with zipfile.ZipFile(saved) as source, zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as target:
+        others = {name: source.read(name).decode() for name in source.namelist()}
+        others["[Content_Types].xml"] = others["[Content_Types].xml"].replace("</Types>", f"{STRINGS_TYPE}</Types>")
+        for name, text in (others | parts).items():
+            target.writestr(name, text)
+
+
+def _read_xlsx(path: Path, count: int) -> float:
+    began = monotonic()
+    book = load_workbook(path, read_only=True, data_only=True)
+    read = sum(1 for _ in book.worksheets[0].iter_rows(min_row=2, values_only=True))
+    book.close()
+    if read != count:
+        raise SystemExit(f"bench: {read} of {count} rows were read")
+    return count / (monotonic() - began)
 
 
 def _command(bench: Bench, path: Path, count: int, peaks: list[float]) -> float:

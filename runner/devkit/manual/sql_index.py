@@ -54,8 +54,9 @@ KINDS: Final = {
         "settle_outbox give_up_deliveries compact_outbox wake_outbox"
     ),
     "Imports": (
-        "create_import check_import submit_import import_progress import_rejects import_attributes "
-        "enqueue_bulk_import import_chunk fail_import settle_imports"
+        "create_import configure_import preview_import check_import submit_import list_imports import_progress "
+        "import_rejects import_rejected_rows import_attributes import_targets "
+        "enqueue_bulk_import import_blocker import_chunk fail_import settle_imports"
     ),
     "Virus scans": "enqueue_virus_scan attachment_to_scan record_scan fail_scan settle_scans",
     "Search vectors": "request_reindex reindex_chunk reindex_step forget_progress",

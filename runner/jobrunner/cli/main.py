@@ -12,7 +12,21 @@ import typer
 
 from jobrunner import logs
 from jobrunner.cli import environment
-from jobrunner.cli.commands import admin, dlq, doctor, enqueue, imports, jobs, kinds, schema, search, status, top, web
+from jobrunner.cli.commands import (
+    admin,
+    dlq,
+    doctor,
+    enqueue,
+    import_history,
+    imports,
+    jobs,
+    kinds,
+    schema,
+    search,
+    status,
+    top,
+    web,
+)
 from jobrunner.cli.databases import for_each_database
 from jobrunner.cli.failures import command_error
 from jobrunner.cli.run.command import run
@@ -39,6 +53,7 @@ for command in (
     app.command()(command)
 jobs.group.command()(search.search)
 app.command("import")(imports.import_command)
+app.add_typer(import_history.group, name="imports")
 app.add_typer(jobs.group, name="jobs")
 app.add_typer(dlq.group, name="dlq")
 

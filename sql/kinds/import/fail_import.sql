@@ -1,4 +1,4 @@
--- Says at the upload that its job will not try again (S2.2); what was imported stays, and a replay of the job goes on behind it.
+-- Records that an import's job will not try again. Imported entities stay, and a replay continues with the rest.
 create or replace function mdm.fail_import(p_job_id bigint, p_lease_no bigint, p_error text)
 returns void
 language plpgsql
@@ -6,12 +6,13 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
-  v_import mdm.aa_import := mdm._lock_import(p_job_id, p_lease_no);
+  v_import mdm.aa_import;
 begin
+  v_import := mdm._lock_import(p_job_id, p_lease_no);
   update mdm.aa_import i
   set status = 'failed',
     error = mdm.cut_bytes(p_error, 8192),
-    -- NULL: this pass has not begun, a replay begins it
+    -- NULL: this pass has not started, so a replay starts it
     rows_total = case when i.status <> 'pending' then i.rows_total end,
     completed_at = clock_timestamp()
   where i.id = v_import.id
@@ -20,4 +21,5 @@ end
 $$;
 
 comment on function mdm.fail_import(bigint, bigint, text) is
-  'Marks the import of a claimed bulk_import as failed. Call it on the last attempt. Errors: MJ001 lease lost, MJ005 unknown import.';
+  'Marks the import of a claimed bulk_import as failed. Call it on the last attempt. Errors: MJ001 lease lost, '
+  'MJ005 unknown import.';

@@ -14,4 +14,5 @@ as $$
 $$;
 
 comment on function mdm.import_attributes(text) is
-  'Lists the attributes of an entity type. Returns no row for an unknown type, and one with only the id for a type without attributes. Uses the caller''s table privileges.';
+  'Lists the attributes of an entity type. Returns no row for an unknown type, and one with only the id for a '
+  'type without attributes. Uses the caller''s table privileges.';

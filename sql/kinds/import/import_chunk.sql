@@ -1,87 +1,88 @@
--- One chunk of a bulk_import (S2.2): the next rows are checked and stored. Caller commits; the last chunk's transaction carries
--- finish_job (D24). What is decided stays decided: a crash resumes behind the last chunk that was committed.
-create or replace function mdm.import_chunk(p_job_id bigint, p_lease_no bigint, p_limit int default 1000, p_reject text default null)
+-- One chunk of a bulk_import. The caller commits, and finishes the job in the last chunk's transaction. After a crash,
+-- the import resumes behind the last committed chunk.
+-- Lock order: the job, aa_import, aa_import_state, aa_import_lock, then entities by key.
+create or replace function mdm.import_chunk(
+  p_job_id bigint,
+  p_lease_no bigint,
+  p_limit int default 1000,
+  p_reject text default null)
 returns table (rows_imported int, rows_rejected int, is_last boolean)
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
--- the settings hold for the triggers of ddm_entity too: planning anew for each row would take longer than the rest, and a plan made
--- while the tables were empty must not read them whole
+-- These settings also apply to the triggers of ddm_entity. Planning anew for each row would take longer than the rest,
+-- and a plan that was made while the tables were empty must not scan them.
 set enable_seqscan = off
 set jit = off
 set plan_cache_mode = force_generic_plan
--- words longer than 2 kB are left out of the vectors with a notice each
+-- Each word over 2 kB that is left out of a search vector would send a notice.
 set client_min_messages = warning
 as $$
 declare
   v_limit int := coalesce(p_limit, 1000);
   v_import mdm.aa_import;
+  v_earlier record;
   v_until int;
   v_rows int;
 begin
   if v_limit not between 1 and 10000 then
-    perform mdm._refuse('MJ005', 'p_limit is out of range', format('p_limit: %s', p_limit), 'Use 1 to 10,000 rows, or NULL for 1,000.');
+    perform mdm._refuse('MJ005', 'p_limit is out of range', format('p_limit: %s', p_limit),
+      'Use 1 to 10,000 rows, or NULL for 1,000.');
   end if;
   v_import := mdm._lock_import(p_job_id, p_lease_no);
-  if v_import.status = 'done' then
-    return query select 0, 0, true;
-    return;
-  elsif v_import.status = 'pending' or v_import.rows_total is null then
-    -- Imports of one tenant and type begin in turn, so that they agree on the spelling of a new key.
-    insert into mdm.aa_import_lock (slot)
-    values (hashtext(concat(v_import.tenant_id, v_import.entity_type_id)) & 1023)
-    on conflict (slot) do update
-    set slot = excluded.slot;
-    perform mdm._begin_import(v_import);
-    return query
-    select 0, i.rows_rejected, false
-    from mdm.aa_import i
-    where i.id = v_import.id;
+  rows_imported := 0;
+  rows_rejected := 0;
+  is_last := v_import.status = 'done';
+  if is_last then
+    return next;
     return;
   end if;
 
-  select max(n.row_no), count(*)
-  into v_until, v_rows
-  from (
-    select r.row_no
-    from mdm.aa_import_row r
-    where r.import_id = v_import.id
-      and r.row_no > v_import.last_row_no
-    order by r.row_no
-    limit v_limit
-  ) n;
-  if p_reject is null then
-    perform mdm._convert_rows(v_import, v_until);
+  -- Released handlers call this function in a loop and cannot wait. Losing the lease stops them and costs no attempt.
+  select e.import_id, e.retry_after into v_earlier from mdm._earlier_import(v_import) e;
+  if found then
+    perform mdm.release_job(p_job_id, p_lease_no, v_earlier.retry_after,
+      format('waiting for the earlier import %s', v_earlier.import_id));
+    return next;
+    return;
   end if;
-  update mdm.aa_import_row r
-  set status = 'rejected',
-    error = p.error
-  from (
-    select w.row_no, w.error from mdm._import_problems(v_import, v_until) w where p_reject is null
-    union all
-    select v_until, left(p_reject, 2000) where p_reject is not null and v_limit = 1
-  ) p
-  where r.import_id = v_import.id
-    and r.row_no = p.row_no
-    and r.status = 'pending';
-  get diagnostics rows_rejected = row_count;
-  rows_imported := mdm._store_import(v_import, v_until);
-  is_last := v_rows < v_limit;
+
+  perform mdm._lock_import_type(v_import);
+  if v_import.status = 'pending' or v_import.rows_total is null then
+    rows_rejected := mdm._start_import(v_import);
+    return next;
+    return;
+  elsif exists (select from mdm.aa_import_state s where s.import_id = v_import.id and s.progress is null) then
+    perform mdm._track_import(v_import);
+  end if;
+
+  select n.o_until, n.o_rows into v_until, v_rows from mdm._next_import_rows(v_import, v_limit) n;
+  if p_reject is not null and v_limit = 1 then
+    rows_rejected := mdm._reject_import_row(v_import, v_until, p_reject);
+  else
+    select a.o_imported, a.o_rejected
+    into rows_imported, rows_rejected
+    from mdm._apply_chunk(v_import, v_until, false) a;
+  end if;
 
   update mdm.aa_import i
-  set status = case when is_last then 'done' else 'running' end::mdm.import_status,
+  set status = 'running',
     rows_imported = i.rows_imported + import_chunk.rows_imported,
     rows_rejected = i.rows_rejected + import_chunk.rows_rejected,
     last_row_no = coalesce(v_until, i.last_row_no),
-    report = case when is_last then mdm._import_report(i.id) end,
     error = null,
-    completed_at = case when is_last then clock_timestamp() end
+    completed_at = null
   where i.id = v_import.id;
+  is_last := v_rows < v_limit;
+  if is_last then
+    perform mdm._end_import(v_import.id);
+  end if;
   return next;
 end
 $$;
 
 comment on function mdm.import_chunk(bigint, bigint, int, text) is
-  'Converts, validates and stores the next p_limit (1 to 10,000) rows of a claimed bulk_import. The first call only matches keys across '
-  'the whole upload. When is_last is true, finish the job in the same transaction. With p_limit 1, p_reject rejects the next row for '
-  'that reason. Errors: MJ001 lease lost, MJ005 unknown import or invalid limit.';
+  'Converts, validates and stores the next p_limit (1 to 10,000) rows of a claimed bulk_import, and later rows that '
+  'they refer to. The first call only matches keys across the whole upload, or releases the job if an earlier import '
+  'must finish first. When is_last is true, finish the job in the same transaction. With p_limit 1, p_reject rejects '
+  'the next row for that reason. Errors: MJ001 lease lost, MJ005 unknown import or invalid limit.';

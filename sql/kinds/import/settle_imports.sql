@@ -1,13 +1,12 @@
--- Uploads that nobody will import any more (S2.2): a job that died without a word (its runner was killed with the last attempt, or it was
--- stopped) leaves "running" or "pending" behind. Driven by the jobs: an upload that never had one is left alone, an existing platform may
--- enqueue it later.
+-- A job that is cancelled, or whose runner dies in the last attempt, leaves its import pending or running. The search
+-- starts from the jobs: an import that never had one is left alone, because the platform may enqueue it later.
 create or replace function mdm.settle_imports(p_job_ids bigint[] default null)
 returns int
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
--- an empty list would prove the predicate of every partial index, and one of them would be walked
+-- An empty list would prove the predicate of every partial index, and one of them would be scanned.
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
@@ -34,16 +33,28 @@ begin
   update mdm.aa_import i
   set status = 'failed',
     error = coalesce(i.error, 'the import job ended without a result'),
-    -- NULL: this pass has not begun, a replay begins it
+    -- NULL: this pass has not started, so a replay starts it
     rows_total = case when i.status = 'running' then i.rows_total end,
     completed_at = clock_timestamp()
   where i.id = any (v_ids)
     and i.status in ('pending', 'running');
   get diagnostics v_count = row_count;
+
+  -- The platform's own policies may hide other tenants' imports from a bound login.
+  if p_job_ids is null and mdm.bound_tenants() is null then
+    with deleted as (
+      delete from mdm.aa_import_state s
+      where not exists (select from mdm.aa_import i where i.id = s.import_id)
+      returning s.import_id
+    )
+    delete from mdm.aa_import_link l
+    where l.import_id = any (array(select d.import_id from deleted d));
+  end if;
   return v_count;
 end
 $$;
 
 comment on function mdm.settle_imports(bigint[]) is
-  'Cleanup function of bulk_import. Marks the imports of these jobs (NULL: all dead jobs) as failed unless another job covers them, and '
-  'returns their number. A replay resumes the import.';
+  'Cleanup function of bulk_import. Marks the imports of these jobs (NULL: all dead jobs) as failed unless '
+  'another job covers them, and returns their number. A replay resumes the import. With NULL, it also removes the '
+  'state of deleted imports.';

@@ -19,7 +19,16 @@ grant execute on function
   mdm.import_progress(uuid),
   mdm.import_rejects(uuid)
 to mdm_platform;
+-- Upload endpoints are producers with individual grants. These functions check the caller's access themselves.
 grant execute on function
+  mdm.configure_import(uuid, boolean, boolean, jsonb),
+  mdm.preview_import(uuid),
+  mdm.list_imports(uuid, uuid, int),
+  mdm.import_rejected_rows(uuid),
+  mdm.import_targets()
+to mdm_producer, mdm_platform;
+grant execute on function
+  mdm.import_blocker(bigint, bigint),
   mdm.import_chunk(bigint, bigint, int, text),
   mdm.fail_import(bigint, bigint, text)
 to mdm_worker;

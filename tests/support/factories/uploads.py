@@ -7,7 +7,7 @@ from uuid import UUID
 
 from psycopg.types.json import Jsonb
 
-from factories.jobs import Connection, Row, call, rows, value
+from factories.jobs import Connection, Row, call, claim_one, finish, rows, value
 
 
 def add_attribute(conn: Connection, type_id: UUID, key: str, data_type: str = "text", **flags: Any) -> None:
@@ -81,3 +81,45 @@ def entities(conn: Connection, tenant_id: UUID) -> dict[str, Any]:
     """Key -> attributes of a tenant's entities."""
     query = "select entity_key, attributes from mdm.ddm_entity where tenant_id = %s"
     return dict(conn.execute(query, (tenant_id,)).fetchall())
+
+
+def claimed_import(conn: Connection) -> Row:
+    return claim_one(conn, "bulk_import")
+
+
+def run_chunks(conn: Connection, claimed: Row, limit: int = 1000) -> None:
+    """Run all chunks and finish the job, each in a transaction of its own."""
+    last = False
+    while not last:
+        with conn.transaction():
+            last = chunk(conn, claimed, limit)[2]
+            if last:
+                finish(conn, claimed)
+
+
+def imported(
+    conn: Connection, tenant: UUID, type_id: UUID, given: list[tuple[Any, Any]]
+) -> list[tuple[str, str | None]]:
+    """Upload rows, import them, and say what became of each."""
+    import_id = upload(conn, tenant, type_id, given)
+    run_chunks(conn, claimed_import(conn))
+    return outcomes(conn, import_id)
+
+
+def counts(conn, import_id):
+    """The new, changed, unchanged and rejected rows of a finished import."""
+    report = the_import(conn, import_id)["report"]
+    return tuple(report[name] for name in ("new", "changed", "unchanged", "rejected"))
+
+
+def submit(conn, tenant, type_id, given, **options):
+    """Stage a mapping of keys to attributes with the documented functions; options: merge, exact_keys."""
+    import_id = value(conn, "select mdm.create_import(%s, %s, 'api')", tenant, type_id)
+    for number, (key, attributes) in enumerate(given.items(), 1):
+        conn.execute(
+            "insert into mdm.aa_import_row (import_id, row_no, entity_key, attributes) values (%s, %s, %s, %s)",
+            (import_id, number, key, Jsonb(attributes)),
+        )
+    call(conn, "configure_import", import_id=import_id, **options)
+    call(conn, "submit_import", import_id=import_id)
+    return import_id

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-import warnings
-from collections.abc import Generator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 from time import monotonic, sleep
@@ -15,25 +13,31 @@ from typing import IO, Annotated, Any, Final
 import psycopg
 import typer
 
-from jobrunner.cli.common import AsJson, Dsn, open_session
+from jobrunner.cli.commands.import_history import find_import, import_session, summarise, summary_lines, summary_of
+from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.output import cell, say
 from jobrunner.errors import JobrunnerError, UsageError
-from jobrunner.kinds.bulk_import import ReadOptions, StagedImport
-from jobrunner.kinds.bulk_import.db import import_progress, import_rejects
-from jobrunner.kinds.bulk_import.rejects import RejectsWriter
-from jobrunner.kinds.bulk_import.staging import Upload, open_upload
+from jobrunner.kinds.bulk_import import ReadOptions, StagedImport, db
+from jobrunner.kinds.bulk_import.columns import listed
+from jobrunner.kinds.bulk_import.export import check_destination, export_rejects
+from jobrunner.kinds.bulk_import.staging import UnknownTenant, UnknownType, Upload, open_upload
 
 POLL_SECONDS: Final = 0.2
 PROGRESS_SECONDS: Final = 2.0
-SHOWN_REJECTS: Final = 10
 
 
 def import_command(
-    file: Annotated[Path, typer.Argument(help="A CSV, TSV, xlsx or JSON Lines file; - reads stdin.")],
+    file: Annotated[Path, typer.Argument(help="A CSV, TSV, xlsx or JSON file; - reads stdin.")],
     tenant: Annotated[str, typer.Option(help="Name or id of the tenant.")],
     entity_type: Annotated[str, typer.Option("--type", metavar="KEY", help="Key of the entity type.")],
     key: Annotated[str, typer.Option(metavar="COLUMN", help="The column that identifies an entity.")],
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Check every row, and store nothing.")] = False,
+    merge: Annotated[
+        bool, typer.Option("--merge", help="Keep the attributes that have no column. Default: erase them.")
+    ] = False,
+    exact_keys: Annotated[
+        bool, typer.Option("--exact-keys", help="Treat keys that differ in case as different entities.")
+    ] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would change, and store nothing.")] = False,
     wait: Annotated[bool, typer.Option("--wait", help="Wait for a runner, and show progress and a summary.")] = False,
     rejects: Annotated[Path | None, typer.Option(help="Write rejected rows to this CSV file. Implies --wait.")] = None,
     decimal: Annotated[str | None, typer.Option(metavar="point|comma", help="The decimal mark.")] = None,
@@ -51,6 +55,13 @@ def import_command(
     ignore_unknown: Annotated[
         bool, typer.Option("--ignore-unknown", help="Skip columns that match no attribute.")
     ] = False,
+    null: Annotated[
+        list[str] | None, typer.Option(metavar="TEXT", help="A text that means no value, such as NULL. Repeatable.")
+    ] = None,
+    ragged: Annotated[bool, typer.Option("--ragged", help="Accept CSV rows of different widths.")] = False,
+    backslash_escapes: Annotated[
+        bool, typer.Option("--backslash-escapes", help="In CSV, a backslash escapes a quote or a backslash.")
+    ] = False,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
@@ -65,27 +76,40 @@ def import_command(
         rename=dict(map(_renaming, rename or [])),
         ignore=ignore or (),
         ignore_unknown=ignore_unknown,
+        null=null or (),
+        ragged=ragged,
+        backslash_escapes=backslash_escapes,
     )
-    warnings.filterwarnings("ignore", module="openpyxl")  # about styles and extensions that it would not save
+    source = sys.stdin.buffer if str(file) == "-" else file
+    if rejects:
+        if _is_same_file(rejects, source):
+            raise UsageError("--rejects would overwrite the file being imported: choose another name")
+        check_destination(rejects)
     with ExitStack() as stack:
-        connection = stack.enter_context(open_session(dsn, "mdm_producer and mdm_platform")).connection()
-        source = sys.stdin.buffer if str(file) == "-" else file
+        connection = stack.enter_context(import_session(dsn)).connection()
         try:
-            upload = stack.enter_context(open_upload(connection, source, tenant, entity_type, key, options))
-        except psycopg.errors.UndefinedFunction:
-            raise UsageError("the built-in kinds are not installed: run `jobrunner migrate` without --engine") from None
-        out = stack.enter_context(_create(rejects, source)) if rejects else None
+            upload = stack.enter_context(
+                open_upload(connection, source, tenant, entity_type, key, options, merge=merge, exact_keys=exact_keys)
+            )
+        except (UnknownTenant, UnknownType) as error:
+            raise _with_choices(connection, error) from None
         typer.echo(f"read {upload.reader.rows:,} rows ({upload.reader.table.format})", err=True)
+        for note in upload.reader.notes:
+            typer.echo(f"note: {cell(note, None)}", err=True)
         if dry_run:
-            with upload.dry_run() as rejected:
-                _report(upload, None, rejected, out, as_json=as_json)
+            fields = {"dry_run": True, "rows": upload.reader.rows, "notes": upload.reader.notes}
+            _report(fields | _try(upload, rejects), rejects, as_json=as_json)
             return
+        if upload.reader.layout.missing and not upload.reader.merge:
+            missing = listed(upload.reader.layout.missing)
+            typer.echo(f"warning: no column for {missing}; without --merge, stored values there are erased", err=True)
         staged = upload.submit()
         enqueued = f"import {staged.import_id} is enqueued as job {staged.job_id}"
         if wait or rejects:
             typer.echo(enqueued, err=True)
-            _wait(connection, staged)
-            _report(upload, staged, import_rejects(connection, staged.import_id), out, as_json=as_json)
+            _report(
+                {"dry_run": False} | asdict(staged) | _follow(connection, staged, rejects), rejects, as_json=as_json
+            )
         else:
             say(enqueued, asdict(staged), as_json=as_json)
 
@@ -104,35 +128,54 @@ def _is_same_file(path: Path, source: Path | IO[bytes]) -> bool:
         return False
 
 
-def _create(rejects: Path, source: Path | IO[bytes]) -> IO[str]:
-    """Open the rejects file before anything is stored. The byte order mark makes Excel read it as UTF-8."""
-    if _is_same_file(rejects, source):
-        raise UsageError("--rejects would overwrite the file being imported: choose another name")
-    if rejects.suffix.lower() in (".xlsx", ".xls"):
-        raise UsageError("--rejects writes CSV: choose a name that ends in .csv")
+def _with_choices(connection: psycopg.Connection[Any], error: UnknownTenant | UnknownType) -> UsageError:
+    tenants, entity_types = db.import_targets(connection)
+    if isinstance(error, UnknownTenant):
+        remedy = "To add one, create a row with an id and a name in mdm.aa_tenant."
+        return UsageError(f"{error} Known tenants: {listed(tenants)}. {remedy}")
+    remedy = "To add one, create a row there, and a row for each attribute in mdm.ddm_entity_type_attribute."
+    return UsageError(f"{error}. Known types: {listed(entity_types)}. {remedy}")
+
+
+def _try(upload: Upload, rejects: Path | None) -> dict[str, Any]:
+    """Return the summary of a dry run, and write its rejects."""
+    with upload.dry_run() as import_id:
+        report = db.preview_import(upload.connection, import_id)
+        if rejects:
+            export_rejects(upload.connection, find_import(upload.connection, import_id), rejects)
+    return summarise(report, [(one["row"], one["error"]) for one in report["first_rejects"]])
+
+
+def _follow(connection: psycopg.Connection[Any], staged: StagedImport, rejects: Path | None) -> dict[str, Any]:
+    """Return the summary of an import when it is done, and write its rejects."""
     try:
-        return rejects.open("w", encoding="utf-8-sig", newline="")
-    except OSError as error:
-        raise UsageError(f"--rejects cannot be written: {error}") from None
+        found = _wait(connection, staged)
+        if rejects:
+            export_rejects(connection, found, rejects)
+    except KeyboardInterrupt:
+        later = f"rejects {staged.import_id} {rejects}" if rejects else f"show {staged.import_id}"
+        typer.echo(f"the import goes on; run `jobrunner imports {later}` later", err=True)
+        raise
+    return summary_of(connection, found)
 
 
-def _wait(connection: psycopg.Connection[Any], staged: StagedImport) -> None:
+def _wait(connection: psycopg.Connection[Any], staged: StagedImport) -> db.Import:
     """Print the progress until the import is done. Raises JobrunnerError if it fails."""
     shown = ""
     next_at = monotonic() + PROGRESS_SECONDS
     while True:
-        progress = import_progress(connection, staged.import_id)
-        if progress is None:
-            raise JobrunnerError(f"import {staged.import_id} was deleted")
-        if progress.status == "done":
-            return
-        if progress.status == "failed":
+        found = find_import(connection, staged.import_id)
+        if found.status == "done":
+            return found
+        if found.status == "failed":
             raise JobrunnerError(
-                f"the import failed after {progress.rows_imported:,} rows: {progress.error}: "
+                f"the import failed after {found.rows_imported:,} rows: {found.error}: "
                 f"see `jobrunner explain {staged.job_id}`"
             )
-        line = f"{progress.rows_imported + progress.rows_rejected:,} of {staged.rows:,} rows"
-        if progress.status == "pending":
+        line = f"{found.rows_imported + found.rows_rejected:,} of {staged.rows:,} rows"
+        if found.waits_for:
+            line = f"waiting for an earlier import; see `jobrunner imports show {found.waits_for}`"
+        elif found.status == "pending":
             line = "waiting for the import to start; it needs a runner such as `jobrunner --kinds bulk_import`"
         if line != shown and monotonic() >= next_at:
             typer.echo(line, err=True)
@@ -141,30 +184,9 @@ def _wait(connection: psycopg.Connection[Any], staged: StagedImport) -> None:
         sleep(POLL_SECONDS)
 
 
-def _report(
-    upload: Upload,
-    staged: StagedImport | None,
-    rejected: Generator[tuple[int, str], None, None],
-    out: IO[str] | None,
-    *,
-    as_json: bool,
-) -> None:
-    """Write the rejects and print the summary; exit with code 1 if there are any. A dry run has no `staged`."""
-    writer = RejectsWriter(upload.reader.table, out) if out else None
-    errors = []
-    count = 0
-    with closing(rejected):  # an open stream blocks the connection
-        for count, (line, reason) in enumerate(rejected, 1):
-            if count <= SHOWN_REJECTS:
-                errors.append({"line": line, "error": reason})
-            if writer:
-                writer.add(line, reason)
-    rows = upload.reader.rows
-    lines = [f"line {one['line']}: {cell(one['error'], None)}" for one in errors]
-    if count > SHOWN_REJECTS:
-        lines.append(f"and {count - SHOWN_REJECTS:,} more" + ("" if out else "; --rejects FILE lists them all"))
-    lines.append(f"{rows - count:,} {'imported' if staged else 'would be imported'}, {count:,} rejected")
-    summary = {"dry_run": staged is None, "rows": rows, "imported": rows - count, "rejected": count, "errors": errors}
-    say("\n".join(lines), (asdict(staged) if staged else {}) | summary, as_json=as_json)
-    if count:
+def _report(summary: dict[str, Any], rejects: Path | None, *, as_json: bool) -> None:
+    """Print the summary, and exit with code 1 if rows were rejected."""
+    lines = summary_lines(summary, None if rejects else "--rejects FILE", is_dry_run=summary["dry_run"])
+    say("\n".join(lines), summary, as_json=as_json)
+    if summary["rejected"]:
         raise typer.Exit(1)

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from itertools import zip_longest
+from typing import Any
 
 from jobrunner.kinds.bulk_import.db import Attribute
 from jobrunner.kinds.bulk_import.options import ImportFileError, ReadOptions
-
-# The first columns of a rejects file. They are ignored, so that the file can be corrected and imported.
-REJECTS_HEADER: Final = ["import_line", "import_error"]
+from jobrunner.kinds.bulk_import.table import Row
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +21,12 @@ class Layout:
     key: int
     attributes: dict[int, Attribute]
     ignored: frozenset[int]
+    missing: list[str]  # the attributes without a column
+
+    @property
+    def assigned(self) -> set[int]:
+        """The columns that have any role."""
+        return {self.key, *self.attributes, *self.ignored}
 
 
 class ColumnMatcher:
@@ -40,6 +45,49 @@ class ColumnMatcher:
         key = fold(self._key)
         return len(names & (self._known | {key})) if key in names else 0
 
+    def best_score(self, rows: Iterable[Row]) -> int:
+        """Return the score of the likeliest header among the rows."""
+        return max((self.score(cells) for _, cells in rows), default=0)
+
+    def find_header(self, rows: Sequence[Row]) -> tuple[int, list[Any], tuple[str, ...]]:
+        """Return the line and cells of the header, and a note if it skips lines.
+
+        The best row wins, unless an earlier header has rows of its own. Those must not be dropped as a title.
+        """
+        filled = [row for row in rows if any(row[1])]
+        best = max(range(len(filled)), key=lambda at: self.score(filled[at][1]))
+        header = [str(cell) for cell in filled[best][1]]
+        for at in range(best - 1):
+            if self._opens_table(filled[at][1], header) and not self.is_header(filled[at + 1][1], header):
+                best = at
+                break
+        line, cells = filled[best]
+        note = f"skipped {best} {'line' if best == 1 else 'lines'} of text above the header in line {line}"
+        return line, cells, (note,) if best else ()
+
+    def is_header(self, cells: Sequence[Any], other_header: Sequence[str]) -> bool:
+        """Whether a row names the key and another column, and is not data that happens to contain such names."""
+        names = [fold(str(cell)) for cell in cells if cell]
+        key = fold(self._key)
+        known = set(names) & {*self._known, *map(fold, other_header), key}
+        return (
+            key in names
+            and len(known) > 1
+            and (2 * len(known) >= len(names) or self._has_key_like(cells, other_header))
+        )
+
+    def names_same_columns(self, cells: Sequence[Any], header: Sequence[str]) -> bool:
+        """Whether two headers differ only in how they spell their columns."""
+        pairs = zip_longest(map(str, cells), header, fillvalue="")
+        return all(self.identity(one) == self.identity(other) for one, other in pairs)
+
+    def identity(self, name: str) -> str:
+        """Return a text that is equal for all spellings of a column."""
+        if name in self._options.ignore:
+            return f"ignored {name}"
+        found = self._candidates(name)
+        return f"attribute {found[0].key}" if len(found) == 1 else f"column {fold(name)}"
+
     def no_header(self, rows: Iterable[Sequence[Any]]) -> ImportFileError:
         """Return the error for a file in which no row names the key column."""
         filled = ([str(cell) for cell in row if cell] for row in rows)
@@ -48,13 +96,23 @@ class ColumnMatcher:
             return ImportFileError("the file is empty: it needs a header and at least one row")
         return ImportFileError(f"the file has no column {self._key!r}: set --key to one of {listed(likeliest)}")
 
-    def layout(self, header: Sequence[str]) -> Layout:
-        """Assign the columns. Raises ImportFileError if one is missing or appears twice."""
+    def key_position(self, header: Sequence[str]) -> int:
+        """Return the key column. Raises ImportFileError if there are several."""
         keys = [position for position, name in enumerate(header) if name == self._key]
         keys = keys or [position for position, name in enumerate(header) if fold(name) == fold(self._key)]
         if len(keys) > 1:
             raise ImportFileError(f"the key column {self._key!r} appears more than once: remove or rename one")
-        ignored = {position for position, name in enumerate(header) if self._is_ignored(name, header)}
+        if not keys:
+            raise self.no_header([header])
+        return keys[0]
+
+    def layout(self, header: Sequence[str], also_ignore: Collection[str], *, merge: bool) -> Layout:
+        """Assign the columns. Raises ImportFileError if one is missing or appears twice."""
+        key = self.key_position(header)
+        ignore = (*self._options.ignore, *also_ignore)
+        ignored = {position for position, name in enumerate(header) if _is_among(name, ignore, header)}
+        # A value beyond the last header is a sign of shifted cells, so no option ignores it.
+        last_named = max(position for position, name in enumerate(header) if name or position == key)
         attributes: dict[int, Attribute] = {}
         for position, name in enumerate(header):
             attribute = None if position in ignored else self._attribute(name)
@@ -62,15 +120,16 @@ class ColumnMatcher:
                 raise ImportFileError(f"column {name!r} repeats an earlier column: remove one, or use --ignore")
             if attribute is not None:
                 attributes[position] = attribute
-            elif name and self._options.ignore_unknown:
+            elif self._options.ignore_unknown and position <= last_named:
                 ignored.add(position)
-        missing = [one.key for one in self._attributes if one.required and one not in attributes.values()]
-        if missing:
+        missing = [one for one in self._attributes if one not in attributes.values()]
+        required = [one.key for one in missing if one.required]
+        if required and not merge:
             raise ImportFileError(
-                f"no column for the required {listed(missing)}: the file has {listed(header)}; "
-                "add it, or pass --rename COLUMN=ATTRIBUTE"
+                f"no column for the required {listed(required)}: the file has {listed(header)}; "
+                "add it, or pass --rename COLUMN=ATTRIBUTE or --merge"
             )
-        return Layout(keys[0], attributes, frozenset(ignored))
+        return Layout(key, attributes, frozenset(ignored), [one.key for one in missing])
 
     def unknown(self, names: Sequence[str]) -> ImportFileError:
         """Return the error for columns that hold data but match no attribute."""
@@ -80,18 +139,26 @@ class ColumnMatcher:
             "pass --rename COLUMN=ATTRIBUTE, --ignore COLUMN or --ignore-unknown"
         )
 
-    def _is_ignored(self, name: str, header: Sequence[str]) -> bool:
-        ignore = (*self._options.ignore, *REJECTS_HEADER)
-        return any(name == one if one in header else fold(name) == fold(one) for one in ignore)
+    def _opens_table(self, cells: Sequence[Any], header: Sequence[str]) -> bool:
+        """A title may be just the name of the key, but then it is alone in its row."""
+        return self.is_header(cells, header) or (self._has_key_like(cells, header) and sum(map(bool, cells)) > 1)
 
-    def _attribute(self, header: str) -> Attribute | None:
+    def _has_key_like(self, cells: Sequence[Any], header: Sequence[str]) -> bool:
+        key = fold(self._key)
+        return any(fold(str(cell)) == fold(name) == key for cell, name in zip(cells, header, strict=False))
+
+    def _candidates(self, header: str) -> list[Attribute]:
         name = self._renamed.get(fold(header), header)
         folded = fold(name)
-        found = (
+        return (
             [one for one in self._attributes if one.key == name]
             or [one for one in self._attributes if fold(one.key) == folded]
             or [one for one in self._attributes if one.name and fold(one.name) == folded]
         )
+
+    def _attribute(self, header: str) -> Attribute | None:
+        name = self._renamed.get(fold(header), header)
+        found = self._candidates(header)
         if len(found) > 1:
             raise ImportFileError(
                 f"column {header!r} matches {listed([one.key for one in found])}: choose with --rename"
@@ -101,6 +168,10 @@ class ColumnMatcher:
                 f"--rename needs one of {listed([one.key for one in self._attributes])}, got {name!r}"
             )
         return found[0] if found else None
+
+
+def _is_among(name: str, names: Iterable[str], header: Sequence[str]) -> bool:
+    return any(name == one if one in header else fold(name) == fold(one) for one in names)
 
 
 def fold(name: str) -> str:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+import json
+from collections.abc import Generator, Iterable, Mapping
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple, cast
 from uuid import UUID
 
@@ -29,6 +31,19 @@ def import_chunk(conn: psycopg.Connection[Any], job: Job, limit: int, reject: st
     return chunk
 
 
+class Blocker(NamedTuple):
+    """An earlier import that must finish first."""
+
+    import_id: UUID
+    retry_after: timedelta
+
+
+def import_blocker(conn: psycopg.Connection[Any], job: Job) -> Blocker | None:
+    """Return the import that this job must wait for, if any."""
+    query = "select import_id, retry_after from mdm.import_blocker(%s, %s)"
+    return conn.cursor(row_factory=args_row(Blocker)).execute(query, (job.id, job.lease_no)).fetchone()
+
+
 def fail_import(conn: psycopg.Connection[Any], job: Job, error: str) -> None:
     """Mark the upload as failed."""
     conn.execute("select mdm.fail_import(%s, %s, %s)", (job.id, job.lease_no, error))
@@ -43,13 +58,33 @@ class Attribute(NamedTuple):
     required: bool
 
 
-class Progress(NamedTuple):
-    """How far an import is."""
+class Import(NamedTuple):
+    """An import, as mdm.list_imports describes it."""
 
+    import_id: UUID
+    tenant: str
+    entity_type: str
+    file_name: str | None
     status: str
+    submitted_at: datetime | None
+    job_id: int | None
+    waits_for: UUID | None
+    is_merge: bool
+    exact_keys: bool
     rows_imported: int
     rows_rejected: int
     error: str | None
+    report: dict[str, Any] | None
+    source: dict[str, Any] | None
+
+
+class RejectedRow(NamedTuple):
+    """A rejected row as it was staged."""
+
+    row_no: int
+    error: str | None
+    entity_key: str | None
+    attributes: str | None  # JSON text, so that numbers keep their digits
 
 
 def find_tenant(conn: psycopg.Connection[Any], tenant: str) -> UUID:
@@ -82,24 +117,52 @@ def stage_rows(
     return cast(UUID, import_id)
 
 
+def configure_import(
+    conn: psycopg.Connection[Any], import_id: UUID, source: Mapping[str, Any], *, merge: bool, exact_keys: bool
+) -> None:
+    """Record the options of an upload, and the layout of its file."""
+    query = "select mdm.configure_import(%s, %s, %s, %s::jsonb)"
+    conn.cursor().execute(query, (import_id, merge, exact_keys, json.dumps(source, ensure_ascii=False)))
+
+
 def submit_import(conn: psycopg.Connection[Any], import_id: UUID) -> int:
     """Complete an upload and return the id of its job."""
     [(job_id,)] = conn.cursor(row_factory=tuple_row).execute("select mdm.submit_import(%s)", (import_id,))
     return int(job_id)
 
 
-def import_progress(conn: psycopg.Connection[Any], import_id: UUID) -> Progress | None:
-    """Return the progress of an import, or None if it was deleted."""
-    query = "select status, rows_imported, rows_rejected, error from mdm.import_progress(%s)"
-    return conn.cursor(row_factory=args_row(Progress)).execute(query, (import_id,)).fetchone()
+def import_targets(conn: psycopg.Connection[Any]) -> tuple[list[str], list[str]]:
+    """Return the names of the visible tenants, and the keys of the entity types."""
+    query = "select tenants, entity_types from mdm.import_targets()"
+    [(tenants, entity_types)] = conn.cursor(row_factory=tuple_row).execute(query)
+    return tenants, entity_types
 
 
-def check_import(conn: psycopg.Connection[Any], import_id: UUID) -> Generator[tuple[int, str], None, None]:
-    """Stream the line and reason of each row that the job would reject."""
-    yield from conn.cursor(row_factory=tuple_row).stream("select row_no, error from mdm.check_import(%s)", (import_id,))
+def list_imports(
+    conn: psycopg.Connection[Any], *, tenant_id: UUID | None = None, import_id: UUID | None = None, limit: int = 1
+) -> list[Import]:
+    """Return the newest imports, or the one with this id."""
+    query = """
+        select import_id, tenant, entity_type, file_name, status, submitted_at, job_id, waits_for, is_merge, exact_keys,
+          rows_imported, rows_rejected, error, report, source
+        from mdm.list_imports(%s, %s, %s)
+    """
+    return conn.cursor(row_factory=args_row(Import)).execute(query, (tenant_id, import_id, limit)).fetchall()
 
 
-def import_rejects(conn: psycopg.Connection[Any], import_id: UUID) -> Generator[tuple[int, str], None, None]:
-    """Stream the line and reason of each row that the job rejected."""
-    query = "select row_no, error from mdm.import_rejects(%s)"
-    yield from conn.cursor(row_factory=tuple_row).stream(query, (import_id,))
+def preview_import(conn: psycopg.Connection[Any], import_id: UUID) -> dict[str, Any]:
+    """Return the report that an upload would get, with its first rejected rows."""
+    [(report,)] = conn.cursor(row_factory=tuple_row).execute("select mdm.preview_import(%s)", (import_id,))
+    return cast(dict[str, Any], report)
+
+
+def first_rejects(conn: psycopg.Connection[Any], import_id: UUID, limit: int) -> list[tuple[int, str]]:
+    """Return the line and reason of the first rows that the job rejected."""
+    query = "select row_no, error from mdm.import_rejects(%s) limit %s"
+    return conn.cursor(row_factory=tuple_row).execute(query, (import_id, limit)).fetchall()
+
+
+def rejected_rows(conn: psycopg.Connection[Any], import_id: UUID) -> Generator[RejectedRow, None, None]:
+    """Stream the rows that belong in a rejects file. The connection is blocked until the stream is closed."""
+    query = "select row_no, error, entity_key, attributes::text from mdm.import_rejected_rows(%s)"
+    yield from conn.cursor(row_factory=args_row(RejectedRow)).stream(query, (import_id,))

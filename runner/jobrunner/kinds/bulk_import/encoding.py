@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import IO, Final
 
-from jobrunner.kinds.bulk_import.options import MAX_LINE_CHARACTERS, MAX_LINES, ImportFileError
+from jobrunner.kinds.bulk_import.options import MAX_ARRAY_CHARACTERS, MAX_LINE_CHARACTERS, MAX_LINES, ImportFileError
 
 BLOCK_BYTES: Final = MAX_LINE_CHARACTERS
 BYTE_ORDER_MARKS: Final = (
@@ -16,25 +16,51 @@ BYTE_ORDER_MARKS: Final = (
     ("utf-8", (codecs.BOM_UTF8,)),
 )
 WESTERN: Final = "cp1252"
-# Almost any bytes decode as Windows-1252. These patterns show that they were written in something else.
-NOT_WESTERN: Final = re.compile(
-    r"(?![ÄÖÜäöüßéèàçñ]{4})[À-ÿ]{4}"  # Cyrillic, Greek, Hebrew, Arabic, East Asian
-    r"|[A-Za-zÀ-ÿ][³¹¿¾¼±¶£¥¯¤¢¡„‚†‡ˆ‰ƒ][a-zà-ÿ]|[a-z][ŠŽŒŸ]|Ÿ[a-z]|£[a-zó]{2}"  # Polish, DOS, Mac
-    r"|ø[íá]|ì[a-z]|[a-z]ý\b"  # Czech, Turkish
-    r"|[ÂÃ][\xa0-\xbfŸœ–„]|â€"  # partly UTF-8
+REMEDY: Final = "save it as UTF-8, or pass --encoding (such as cp1252, cp1250, cp1251, cp850 or mac-roman)"
+
+# UTF-8 for Latin, Greek and Cyrillic letters, symbols, emoji, or any two characters in a row. Other single sequences
+# also occur in Windows-1252, for example where an accented letter precedes a closing quote.
+UTF8_SEQUENCE: Final = re.compile(
+    rb"[\xc2-\xc5\xcc\xce-\xd1][\x80-\xbf]|\xc8[\x98-\x9b]|[\xe1\xe2\xef][\x80-\xbf]{2}|\xf0\x9f[\x80-\xbf]{2}"
+    rb"|(?:[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}){2}"
 )
-REMEDY: Final = "save it as UTF-8, or pass --encoding (such as cp1252, cp1250, cp1251 or mac-roman)"
+# Almost any bytes decode as Windows-1252, so the words must show whether that is right. These never occur in it.
+GARBLED: Final = re.compile(
+    r"(?![ÄÖÜäöüßéèàçñ]{4})[À-ÿ]{4}"  # another script
+    r"|[A-Za-zÀ-ÿ][³¹¿¾¼±¶£¥¯¤¢¡§¨©¬„‚†‡ˆ‰ƒ][a-zà-ÿ]|£[a-zó]{2}|[A-Za-z]{2}º[a-z]"  # a symbol in place of a letter
+    r"|[a-z][ŠŽŒŸ]|Ÿ[a-z]|ø[íá]|ì[a-z]"  # a letter where no language has it
+)
+# A plausible word is spelt as one of these languages allows. A few others are normal in any large file.
+WESTERN_WORD: Final = re.compile(
+    r"(?:[a-zàâæçéèêëîïôœùûüÿ]+"  # French
+    r"|[a-zäöüßéèëïó]+"  # German, Dutch
+    r"|(?:[a-záéíóúü]|ñ(?=[aeiouáéíóú]))+"  # Spanish
+    r"|(?:[a-záàâãçéêíóôúü]|õ(?=e))+"  # Portuguese
+    r"|[a-zàçèéìíïòóùúü]+"  # Italian, Catalan
+    r"|[a-zåäöæøéáü]+"  # Danish, Finnish, Norwegian, Swedish
+    r"|[abd-pr-vxyáðéíóúýþæöø]+"  # Icelandic, Faroese
+    r"|(?=.*[aeiouõäöü])[abd-pr-vzšžõäöü]+"  # Estonian
+    r"|(?=.*[aeiouyáéíóúý])(?!ý)[a-záéíóúýšž]+)"  # Czech and Slovak words that need no other letters
+)
+# Letters, and the symbols between letters that are not used as punctuation there.
+WORD: Final = re.compile(r"[^\W\d_ªºµ²³¹¼½¾]+(?:[“”•˜™›‹«»÷¦¸][^\W\d_]+)*")
+MAX_ODD_SHARE: Final = 0.05
+SAMPLED_WORDS: Final = 5000
+SHOWN_WORDS: Final = 5
 
 
-def detect_encoding(file: IO[bytes], given: str | None) -> str:
-    """Return the encoding. Raises ImportFileError if it is unclear, or if the file is not text within the limits."""
+def detect_encoding(file: IO[bytes], given: str | None) -> tuple[str, tuple[str, ...]]:
+    """Return the encoding, and a note if it is a guess.
+
+    Raises ImportFileError if it is unclear, or if the file is not text within the limits.
+    """
     declared = given or _declared(file)
     for encoding in [declared] if declared else ["utf-8", WESTERN]:
         try:
-            _check(_blocks(file, encoding), is_guess=encoding == WESTERN and not declared)
+            _check(file, encoding)
         except UnicodeError:
             continue
-        return encoding
+        return encoding, (_confirm_western(file),) if encoding == WESTERN and not declared else ()
     raise ImportFileError(f"the file is not valid {declared or 'UTF-8 or Windows-1252'}: {REMEDY}")
 
 
@@ -51,25 +77,54 @@ def _declared(file: IO[bytes]) -> str | None:
     return None
 
 
-def _blocks(file: IO[bytes], encoding: str) -> Iterator[str]:
+def _blocks(file: IO[bytes], encoding: str) -> Iterator[tuple[int, str]]:
+    """Yield the number of a line and the text from its start. Each block repeats the last line of the one before."""
     file.seek(0)
-    return codecs.iterdecode(iter(lambda: file.read(BLOCK_BYTES), b""), encoding)
-
-
-def _check(blocks: Iterator[str], *, is_guess: bool) -> None:
-    lines = 0
+    line = 1
     open_line = ""
-    for block in blocks:
+    for block in codecs.iterdecode(iter(lambda: file.read(BLOCK_BYTES), b""), encoding):
         text = (open_line + block).replace("\r\n", "\n").replace("\r", "\n")
-        if "\x00" in text:
-            line = lines + text.count("\n", 0, text.index("\x00")) + 1
-            raise ImportFileError(f"line {line} contains a NUL character: use a CSV, TSV, xlsx or JSON Lines file")
-        if len(text.partition("\n")[0]) > MAX_LINE_CHARACTERS:
-            raise ImportFileError(f"line {lines + 1} has more than {MAX_LINE_CHARACTERS:,} characters: shorten it")
-        odd = NOT_WESTERN.search(text) if is_guess else None
-        if odd:
-            raise ImportFileError(f"the file is not UTF-8, and as Windows-1252 it would contain {odd[0]!r}: {REMEDY}")
-        lines += text.count("\n")
-        if lines > MAX_LINES:
-            raise ImportFileError(f"the file has more than {MAX_LINES:,} lines: split it")
+        yield line, text
+        line += text.count("\n")
         open_line = text.rpartition("\n")[2]
+
+
+def _check(file: IO[bytes], encoding: str) -> None:
+    for first_line, text in _blocks(file, encoding):
+        if "\x00" in text:
+            line = first_line + text.count("\n", 0, text.index("\x00"))
+            raise ImportFileError(f"line {line} contains a NUL character: use a CSV, TSV, xlsx or JSON Lines file")
+        is_array = first_line == 1 and re.match(r"\ufeff?\[\s*\{", text)
+        limit = MAX_ARRAY_CHARACTERS if is_array else MAX_LINE_CHARACTERS
+        if len(text.partition("\n")[0]) > limit:
+            raise ImportFileError(f"line {first_line} has more than {limit:,} characters: shorten it")
+        if first_line - 1 + text.count("\n") > MAX_LINES:
+            raise ImportFileError(f"the file has more than {MAX_LINES:,} lines: split it")
+
+
+def _confirm_western(file: IO[bytes]) -> str:
+    """Return a note with a few decoded words. Raises ImportFileError if they speak against Windows-1252."""
+    lines_by_word: dict[str, int] = {}
+    for first_line, block in _blocks(file, WESTERN):
+        for line, text in enumerate(block.split("\n"), first_line):
+            if text.isascii():
+                continue
+            if UTF8_SEQUENCE.search(text.encode(WESTERN)):
+                raise ImportFileError(f"line {line} is UTF-8, but other parts of the file are not: {REMEDY}")
+            garbled = GARBLED.search(text)
+            if garbled:
+                raise _not_western(line, text[max(0, garbled.start() - 10) : garbled.end() + 10])
+            if len(lines_by_word) < SAMPLED_WORDS:
+                words = [word for word in WORD.findall(text) if not word.isascii()]
+                for word in words or re.findall(r"[^\x00-\x7f]+", text):
+                    lines_by_word.setdefault(word, line)
+    odd = [word for word in lines_by_word if WORD.fullmatch(word) and not WESTERN_WORD.fullmatch(word.lower())]
+    if len(odd) > MAX_ODD_SHARE * len(lines_by_word):
+        raise _not_western(lines_by_word[odd[0]], odd[0])
+    shown = list(dict.fromkeys([*odd, *lines_by_word]))[:SHOWN_WORDS]
+    samples = ", ".join(f"{word[:40]!r} (line {lines_by_word[word]})" for word in shown)
+    return f"the file is not UTF-8, and is read as Windows-1252: {samples}; if that is wrong, pass --encoding"
+
+
+def _not_western(line: int, text: str) -> ImportFileError:
+    return ImportFileError(f"the file is not UTF-8, and as Windows-1252 line {line} would contain {text!r}: {REMEDY}")

@@ -7,9 +7,9 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.errors import BAD_ARGUMENT, PermanentError
+from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
 from jobrunner.job import Context, Job
-from jobrunner.kinds.bulk_import.db import ImportChunk, fail_import, import_chunk
+from jobrunner.kinds.bulk_import.db import ImportChunk, fail_import, import_blocker, import_chunk
 
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5
@@ -29,9 +29,10 @@ def bulk_import(job: Job, ctx: Context) -> None:
     """Import an upload in chunks. After a crash or an error, the next run continues behind the last chunk.
 
     The last chunk finishes the job. A bad row is rejected and does not fail the job. Raises PermanentError for a
-    bad payload.
+    bad payload, and Snooze while an earlier import must finish first.
     """
     try:
+        _wait_for_turn(job, ctx)
         _import(job, ctx)
     except psycopg.Error as error:
         if error.sqlstate == BAD_ARGUMENT:
@@ -39,6 +40,13 @@ def bulk_import(job: Job, ctx: Context) -> None:
         if job.attempts >= job.max_attempts:
             _give_up(job, ctx, error)
         raise
+
+
+def _wait_for_turn(job: Job, ctx: Context) -> None:
+    with ctx.chunk() as chunk:
+        blocker = import_blocker(chunk.connection, job)
+    if blocker is not None:
+        raise Snooze(blocker.retry_after.total_seconds(), f"waiting for the earlier import {blocker.import_id}")
 
 
 def _import(job: Job, ctx: Context) -> None:

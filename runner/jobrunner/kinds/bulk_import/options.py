@@ -11,6 +11,7 @@ from jobrunner.errors import UsageError
 MAX_FILE_BYTES: Final = 1 << 30
 MAX_LINES: Final = 10_000_000
 MAX_LINE_CHARACTERS: Final = 1 << 20
+MAX_ARRAY_CHARACTERS: Final = 1 << 26  # a JSON array is held in memory
 MAX_COLUMNS: Final = 16_384  # as in Excel
 
 
@@ -32,6 +33,9 @@ class ReadOptions:
         rename: Maps column headers to attribute keys.
         ignore: Headers of columns to leave out.
         ignore_unknown: Leave out all columns that match no attribute.
+        null: Texts that mean no value, such as "NULL".
+        ragged: Accept CSV rows of different widths. A short row then ends with empty cells.
+        backslash_escapes: In CSV, a backslash escapes a quote or another backslash.
     """
 
     encoding: str | None = None
@@ -43,8 +47,13 @@ class ReadOptions:
     rename: Mapping[str, str] = field(default_factory=dict)
     ignore: Collection[str] = ()
     ignore_unknown: bool = False
+    null: Collection[str] = ()
+    ragged: bool = False
+    backslash_escapes: bool = False
 
     def __post_init__(self) -> None:
+        if isinstance(self.null, str):
+            raise TypeError(f"null must be a list of texts, such as [{self.null!r}]")
         if self.decimal not in (None, "point", "comma"):
             raise ImportFileError(f"--decimal must be point or comma, got {self.decimal!r}")
         if self.dates not in (None, "dmy", "mdy", "ymd"):

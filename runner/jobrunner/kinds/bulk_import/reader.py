@@ -1,128 +1,190 @@
-"""Turns a file into staging rows in two passes: the first settles how to read it, the second converts it."""
+"""Turns a table into staging rows in two passes: the first settles how to read it, the second converts it."""
 
 from __future__ import annotations
 
 import json
-import os
+from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from itertools import islice, zip_longest
-from tempfile import TemporaryFile
-from typing import IO, Any, Final
+from typing import Any, Final
 
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher
-from jobrunner.kinds.bulk_import.options import MAX_COLUMNS, MAX_FILE_BYTES, ImportFileError, ReadOptions
-from jobrunner.kinds.bulk_import.rejects import unescaped
-from jobrunner.kinds.bulk_import.table import Table
-from jobrunner.kinds.bulk_import.text import open_text
-from jobrunner.kinds.bulk_import.values import Spelling, spelling_for
-
-Source = str | os.PathLike[str] | IO[bytes]
+from jobrunner.kinds.bulk_import.options import MAX_COLUMNS, ImportFileError, ReadOptions
+from jobrunner.kinds.bulk_import.rejects import FileLayout, unreadable_row
+from jobrunner.kinds.bulk_import.shape import ROUNDED, Shape
+from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Formatted, Number, Row, Table, error_cell
+from jobrunner.kinds.bulk_import.values import Spelling, spell_number, spelling_for
 
 BATCH_ROWS: Final = 200
-ZIP: Final = b"PK\x03\x04"
-OLD_OFFICE: Final = b"\xd0\xcf\x11\xe0"
-GZIP: Final = b"\x1f\x8b"
+NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Consecutive lines: the rows column by column, and the line, problem and cells of each other line."""
+
+    lines: Sequence[int]
+    columns: list[Sequence[Any]]
+    malformed: list[tuple[int, str, list[Any]]]
+    is_tidy: bool  # whether every line is a row
 
 
 class Reader:
-    """A table that has been checked from top to bottom. Creating one raises ImportFileError."""
+    """A table that has been checked from top to bottom. Creating one raises ImportFileError.
 
-    def __init__(self, table: Table, matcher: ColumnMatcher, options: ReadOptions) -> None:
+    Attributes:
+        rows: The number of data rows.
+        notes: Each guess that changes values, and anything else that the user should check.
+    """
+
+    def __init__(self, table: Table, matcher: ColumnMatcher, options: ReadOptions, *, merge: bool = False) -> None:
         if len(table.header) > MAX_COLUMNS:
             raise ImportFileError(f"the file has more than {MAX_COLUMNS:,} columns: remove those you do not need")
+        recorded = table.recorded or {}
         self.table = table
         self.rows = 0
-        self._layout = matcher.layout(table.header)
-        self._assigned = {self._layout.key, *self._layout.attributes, *self._layout.ignored}
+        self.merge = merge or bool(recorded.get("merge"))
+        self.layout = matcher.layout(table.header, recorded.get("ignore", ()), merge=self.merge)
+        self._shape = Shape(table, self.layout, matcher, is_ragged=options.ragged)
+        self._nulls = frozenset(options.null)
         self._spellings: dict[int, Spelling] = {}
-        for position, attribute in self._layout.attributes.items():
-            spelling = spelling_for(table.header[position], attribute.data_type, options)
+        for position, attribute in self.layout.attributes.items():
+            name = table.header[position]
+            spelling = spelling_for(name, attribute.data_type, options)
             if spelling is not None:
+                spelling.assume(recorded.get("formats", {}).get(name))
                 self._spellings[position] = spelling
+        self.notes = [*table.notes, *self._shape.notes()]
+        self._is_tidy = False  # once the survey has found only rows, the second pass skips those checks
         self._survey(matcher)
+
+    def file_layout(self) -> FileLayout:
+        """Describe the file, so that its rejected rows can be exported later."""
+        header = self.table.header
+        return FileLayout(
+            header=header + [""] * ((self._shape.width or 0) - len(header)),
+            key=self.layout.key,
+            columns=[(at, one.key, one.data_type) for at, one in self.layout.attributes.items()],
+            formats={header[at]: one.convention for at, one in self._spellings.items() if one.convention},
+            ignore=[header[at] for at in sorted(self.layout.ignored) if header[at]],
+            is_typed=self.table.is_typed,
+        )
 
     def staging_rows(self) -> Iterator[tuple[int, str | None, str]]:
         """Yield the line, the key and the attributes (as JSON) of each row."""
         encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
-        for lines, columns in self._batches():
-            keys = columns[self._layout.key]
+        names = [attribute.key for attribute in self.layout.attributes.values()]
+        omits_absent = self.merge and self.table.is_typed
+        for batch in self._batches():
+            keys = batch.columns[self.layout.key]
+            values = {position: self._values(batch, position) for position in self.layout.attributes}
             for position, spelling in self._spellings.items():
-                columns[position] = spelling.rewrite(columns[position])
-            named = {attribute.key: columns[position] for position, attribute in self._layout.attributes.items()}
-            # A value without a header usually means shifted cells. The database rejects its row.
-            named |= {f"unnamed column {position + 1}": columns[position] for position in self._strays(columns)}
-            for line, key, *cells in zip(lines, keys, *named.values(), strict=True):
-                yield line, key if isinstance(key, str) else None, encode(dict(zip(named, cells, strict=True)))
+                values[position] = spelling.rewrite(values[position])
+            for line, key, *cells in zip(batch.lines, self._as_shown(keys), *values.values(), strict=True):
+                attributes = dict(zip(names, cells, strict=True))
+                if omits_absent:
+                    attributes = {name: cell for name, cell in attributes.items() if cell is not ABSENT}
+                yield line, key if isinstance(key, str) else None, encode(attributes)
+            for line, problem, cells in batch.malformed:
+                portable = [self._portable(position, cell) for position, cell in enumerate(cells)]
+                yield line, self._shape.certain_key(cells), encode(unreadable_row(problem, portable))
 
     def _survey(self, matcher: ColumnMatcher) -> None:
         header = self.table.header
-        for lines, columns in self._batches():
-            self.rows += len(lines)
-            unknown = [header[at] for at in self._strays(columns) if at < len(header) and header[at]]
-            if unknown:
-                raise matcher.unknown(unknown)
+        unknown = [at for at, name in enumerate(header) if name and at not in self.layout.assigned]
+        unchecked = {at for at, attribute in self.layout.attributes.items() if attribute.data_type == "text"}
+        strays: Counter[int] = Counter()
+        is_tidy = not self._nulls
+        for batch in self._batches():
+            self.rows += len(batch.lines) + len(batch.malformed)
+            is_tidy = is_tidy and batch.is_tidy
+            filled = [header[at] for at in unknown if any(batch.columns[at])]
+            if filled:
+                raise matcher.unknown(filled)
+            for _, _, cells in batch.malformed:
+                strays.update(at for at in self._shape.stray_columns(cells) if at < max(self.layout.assigned))
             for position, spelling in self._spellings.items():
-                spelling.observe(lines, columns[position])
+                spelling.observe(batch.lines, self._values(batch, position))
+            for position in sorted(unchecked):
+                note = _suspicious_text(header[position], batch.lines, batch.columns[position])
+                if note:
+                    self.notes.append(note)
+                    unchecked.remove(position)
+        self._is_tidy = is_tidy
+        for position, count in strays.items():
+            if count == self.rows:
+                raise ImportFileError(f"column {position + 1} has no header: give it one, or pass --ignore-unknown")
         for spelling in self._spellings.values():
-            spelling.decide()
+            self.notes += spelling.decide()
+        if not self.rows:
+            self.notes.append("the file has a header, but no rows")
 
-    def _batches(self) -> Iterator[tuple[Sequence[int], list[Sequence[Any]]]]:
-        """Yield the data column by column, without empty rows and repeated headers."""
-        header = self.table.header
-        rows = (row for row in self.table.rows() if any(row[1]) and row[1] != header)
-        while batch := list(islice(rows, BATCH_ROWS)):
-            lines, cells = zip(*batch, strict=True)
-            columns: list[Sequence[Any]] = list(islice(zip_longest(*cells, fillvalue=""), MAX_COLUMNS + 1))
-            yield lines, columns + [[""] * len(lines)] * (len(header) - len(columns))
+    def _batches(self) -> Iterator[Batch]:
+        """Yield the lines below the header, without empty ones and repeated headers."""
+        width = len(self.table.header)
+        filled = (row for row in self.table.rows() if any(row[1]))
+        while rows := list(islice(filled, BATCH_ROWS)):
+            good, malformed = (rows, []) if self._is_tidy else self._sort_out(rows)
+            lines = [line for line, _ in good]
+            columns: list[Sequence[Any]] = list(islice(zip_longest(*(row[1] for row in good), fillvalue=""), width))
+            columns += [[""] * len(lines)] * (width - len(columns))
+            yield Batch(lines, columns, malformed, is_tidy=len(good) == len(rows))
 
-    def _strays(self, columns: Sequence[Sequence[Any]]) -> list[int]:
-        """Return the columns that hold data but have no role."""
-        return [position for position, cells in enumerate(columns) if position not in self._assigned and any(cells)]
+    def _sort_out(self, rows: list[Row]) -> tuple[list[Row], list[tuple[int, str, list[Any]]]]:
+        good, malformed = [], []
+        for line, written in self._shape.without_headers(rows):
+            cells = self._without_nulls(written) if self._nulls else written
+            problem = self._shape.problem(line, cells)
+            if problem:
+                malformed.append((line, problem, cells))
+            else:
+                good.append((line, cells))
+        return good, malformed
+
+    def _without_nulls(self, cells: list[Any]) -> list[Any]:
+        for position, cell in enumerate(cells):
+            text = cell.get("error") if isinstance(cell, dict) else cell
+            if isinstance(text, str) and text and text in self._nulls:
+                cells[position] = ""
+        return cells
+
+    def _values(self, batch: Batch, position: int) -> Sequence[Any]:
+        """Return the cells of a column as its attribute sees them."""
+        cells = batch.columns[position]
+        if self.layout.attributes[position].data_type not in ("number", "boolean"):
+            cells = self._as_shown(cells)
+        if self.table.is_delimited and not ERROR_VALUES.isdisjoint(map(str, cells)):
+            return [error_cell(cell) if type(cell) is str and cell in ERROR_VALUES else cell for cell in cells]
+        return cells
+
+    def _as_shown(self, cells: Sequence[Any]) -> Sequence[Any]:
+        if not self.table.is_typed:
+            return cells
+        return [str(getattr(cell, "shown", cell)) if isinstance(cell, Number) else cell for cell in cells]
+
+    def _portable(self, position: int, cell: Any) -> Any:
+        """Return a cell of a malformed line so that it means the same in a rejects file."""
+        if not isinstance(cell, Number):
+            return cell
+        if position == self.layout.key and isinstance(cell, Formatted) and cell.is_rounded:
+            return error_cell(f"{cell} is rounded")
+        attribute = self.layout.attributes.get(position)
+        if attribute and attribute.data_type == "number":
+            return spell_number(cell, self._spellings[position].convention)
+        return getattr(cell, "shown", cell)
 
 
-@contextmanager
-def open_reader(source: Source, matcher: ColumnMatcher, options: ReadOptions) -> Iterator[Reader]:
-    """Open a file of any supported format. The content decides the format, not the name."""
-    with ExitStack() as stack:
-        try:
-            file = stack.enter_context(_seekable(source))
-        except OSError as error:
-            raise ImportFileError(f"the file cannot be read: {error}") from None
-        if file.seek(0, os.SEEK_END) > MAX_FILE_BYTES:
-            raise ImportFileError(f"the file is larger than {MAX_FILE_BYTES >> 30} GiB: split it")
-        file.seek(0)
-        start = file.read(len(ZIP))
-        if start == OLD_OFFICE:
-            raise ImportFileError("the file is an xls or password-protected workbook: save it as plain xlsx or CSV")
-        if start.startswith(GZIP):
-            raise ImportFileError("the file is compressed: unpack it first")
-        if start == ZIP:
-            table = _workbook(file, matcher, options)
-        else:
-            table = stack.enter_context(open_text(file, matcher, options))
-        yield Reader(unescaped(table), matcher, options)
-
-
-@contextmanager
-def _seekable(source: Source) -> Iterator[IO[bytes]]:
-    """Open a path, and copy a pipe or a request body to a temporary file."""
-    with ExitStack() as stack:
-        file = stack.enter_context(open(source, "rb")) if isinstance(source, str | os.PathLike) else source
-        if not isinstance(file.read(0), bytes):
-            raise TypeError("open the file in binary mode")
-        if hasattr(file, "seekable") and file.seekable():
-            yield file
-            return
-        copy = stack.enter_context(TemporaryFile())
-        while copy.tell() <= MAX_FILE_BYTES and (block := file.read(1 << 20)):
-            copy.write(block)
-        yield copy
-
-
-def _workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions) -> Table:
-    try:
-        from jobrunner.kinds.bulk_import.workbook import read_workbook
-    except ModuleNotFoundError as error:
-        raise ImportFileError(f"xlsx needs the package {error.name}: run pip install '.[import]'") from None
-    return read_workbook(file, matcher, options.sheet)
+def _suspicious_text(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:
+    """Point out the first cell that another program may have put in place of the real value."""
+    joined = "\0".join(map(str, cells))
+    if not any(marker in joined for marker in (*NULL_MARKERS, "E+")):
+        return None
+    for line, cell in zip(lines, cells, strict=True):
+        if type(cell) is str and cell in NULL_MARKERS:
+            return (
+                f"column {column!r}, line {line}: {cell} is stored as text; if it means no value, pass --null '{cell}'"
+            )
+        if type(cell) is str and ROUNDED.match(cell):
+            return f"column {column!r}, line {line}: {cell} is stored as text, but may be a number that lost its digits"
+    return None

@@ -1,22 +1,34 @@
-"""Writes rejected rows as CSV that is safe to open in a spreadsheet, and can be imported again."""
+"""The rejects file: CSV that is safe to open in a spreadsheet, and that can be corrected and imported.
+
+It is written from the staged rows, so it can be exported at any time.
+"""
 
 from __future__ import annotations
 
 import csv
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import IO, Any, Final
 
-from jobrunner.kinds.bulk_import.columns import REJECTS_HEADER
+from jobrunner.kinds.bulk_import.db import Attribute, RejectedRow
 from jobrunner.kinds.bulk_import.options import ImportFileError
-from jobrunner.kinds.bulk_import.table import Number, Row, Table
-from jobrunner.kinds.bulk_import.text import JSON, NOT_STORABLE
+from jobrunner.kinds.bulk_import.records import JSON, NOT_STORABLE, json_cell
+from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Malformed, Number, Row, Table, error_cell
+from jobrunner.kinds.bulk_import.values import spell_number
 
-# CSV has no types, so this column names the cells of its row that are JSON values instead of text.
+LINE_COLUMN: Final = "import_line"
+ERROR_COLUMN: Final = "import_error"
+# How the source was imported, as JSON. Corrections are then read as they would have been there.
+OPTIONS_COLUMN: Final = "import_options"
+# CSV has no types, so this column names the cells of its row that are JSON values, or that their record lacked.
 TYPED_COLUMN: Final = "import_typed"
+OWN_COLUMNS: Final = (LINE_COLUMN, ERROR_COLUMN, OPTIONS_COLUMN, TYPED_COLUMN)
+OPTION_TYPES: Final = {"merge": bool, "exact_keys": bool, "formats": dict, "ignore": list}
+CELLS_KEY: Final = "import_cells"
+
 # A spreadsheet that expects another delimiter also starts a cell after a semicolon, tab or line break.
 CELL_START: Final = r"(^|[;\t\r\n])"
 FORMULA: Final = r"""(?=[ '"]*[-=+@\uff0b\uff0d\uff1d\uff20])"""
@@ -25,69 +37,145 @@ ESCAPED: Final = re.compile(f"{CELL_START}'{FORMULA}")
 NEGATIVE_NUMBER: Final = re.compile(r"-[0-9]+([.,][0-9]+)?")
 
 
-class RejectsWriter:
-    """Copies rows of a table as the file has them. Lines must be added in ascending order."""
+@dataclass(frozen=True, slots=True)
+class FileLayout:
+    """The columns of an imported file, and how it was read. The database keeps this with the import."""
 
-    def __init__(self, table: Table, out: IO[str]) -> None:
-        self._rows = table.rows()
-        self._writer = csv.writer(out)
-        self._skipped = len(REJECTS_HEADER) if _is_rejects_file(table) else 0
-        self._header = table.header[self._skipped :]
-        self._typed = table.typed
-        extra = [TYPED_COLUMN] if table.typed else []
-        self._writer.writerow(map(escape, [*REJECTS_HEADER, *extra, *self._header]))
-
-    def add(self, line: int, reason: str) -> None:
-        """Write the row that starts in this line."""
-        cells = next((cells for number, cells in self._rows if number == line), [])[self._skipped :]
-        names = [name for name, cell in zip(self._header, cells, strict=False) if _differs_as_text(cell)]
-        extra = [names or ""] if self._typed else []
-        self._writer.writerow(map(escape, [line, reason, *extra, *cells]))
+    header: list[str]
+    key: int
+    columns: list[tuple[int, str, str]]  # position, attribute and data type
+    formats: dict[str, str] = field(default_factory=dict)  # the decimal mark or date order, by header
+    ignore: list[str] = field(default_factory=list)
+    is_typed: bool = True
 
 
-def _differs_as_text(cell: Any) -> bool:
-    return "." in cell if isinstance(cell, Number) else not isinstance(cell, str)
+def unreadable_row(problem: str, cells: list[Any]) -> dict[str, Any]:
+    """Return the staged attributes of a line that has no usable columns. The job rejects it with `problem`."""
+    return {ERROR_COLUMN: problem, CELLS_KEY: cells}
 
 
-def escape(cell: Any) -> str:
+def layout_of_rows(attributes: Iterable[Attribute], rows: Iterable[RejectedRow]) -> FileLayout:
+    """Make a layout for rows that came from SQL or an earlier release: a column for each name that they use."""
+    data_types = {attribute.key: attribute.data_type for attribute in attributes}
+    names: dict[str, None] = {}
+    for row in rows:
+        staged = JSON.decode(row.attributes or "null")
+        names.update(dict.fromkeys(staged if isinstance(staged, dict) else ()))
+    columns = [(at, name, data_types.get(name, "text")) for at, name in enumerate(names, 1)]
+    return FileLayout(["entity_key", *names], 0, columns)
+
+
+def write_rejects(
+    out: IO[str], rows: Iterable[RejectedRow], layout: FileLayout, *, merge: bool, exact_keys: bool
+) -> int:
+    """Write a rejects file, and return its number of rows."""
+    options = {"merge": merge, "exact_keys": exact_keys, "formats": layout.formats, "ignore": layout.ignore}
+    options = {name: value for name, value in options.items() if value}
+    own = [LINE_COLUMN, ERROR_COLUMN] + [OPTIONS_COLUMN] * bool(options) + [TYPED_COLUMN] * layout.is_typed
+    writer = csv.writer(out)
+    writer.writerow(map(_escape, [*own, *layout.header]))
+    count = 0
+    for row in rows:
+        cells = _cells(row, layout)
+        typed = [name for name, cell in zip(layout.header, cells, strict=False) if _needs_type(cell, merge=merge)]
+        values = {
+            LINE_COLUMN: row.row_no,
+            ERROR_COLUMN: row.error or "",
+            OPTIONS_COLUMN: options,
+            TYPED_COLUMN: typed or "",
+        }
+        writer.writerow(map(_escape, [*(values[name] for name in own), *cells]))
+        count += 1
+    return count
+
+
+def _cells(row: RejectedRow, layout: FileLayout) -> list[Any]:
+    staged = JSON.decode(row.attributes or "{}")
+    cells: list[Any] = [""] * len(layout.header)
+    cells[layout.key] = row.entity_key or ""
+    if not isinstance(staged, dict):
+        return [*cells, staged]
+    if isinstance(staged.get(CELLS_KEY), list):
+        return list(map(_plain_error, staged[CELLS_KEY]))
+    for position, attribute, data_type in layout.columns:
+        cell = json_cell(staged[attribute]) if attribute in staged else ABSENT
+        if data_type == "number" and isinstance(cell, str) and cell:
+            cell = spell_number(cell, layout.formats.get(layout.header[position]))
+        if position != layout.key or data_type == "text":
+            cells[position] = _plain_error(cell)
+    return cells
+
+
+def _plain_error(cell: Any) -> Any:
+    """Write #N/A as a spreadsheet does, since it is recognised in CSV."""
+    if isinstance(cell, dict):
+        return next((text for text in ERROR_VALUES if cell == error_cell(text)), cell)
+    return cell
+
+
+def _needs_type(cell: Any, *, merge: bool) -> bool:
+    return not isinstance(cell, str) or (merge and cell is ABSENT)
+
+
+def _escape(cell: Any) -> str:
     """Put an apostrophe before anything that a spreadsheet would take for a formula."""
     text = cell if isinstance(cell, str) else json.dumps(cell, ensure_ascii=False)
     return text if NEGATIVE_NUMBER.fullmatch(text) else TO_ESCAPE.sub(r"\1'", text)
 
 
-def unescaped(table: Table) -> Table:
-    """Undo `escape` and restore the types of cells, if the table is a rejects file."""
-    if not _is_rejects_file(table):
+def restored(table: Table) -> Table:
+    """If the table is a rejects file, apply and remove its own columns, and undo the escaping."""
+    own = {name: at for at, name in enumerate(table.header) if name in OWN_COLUMNS}
+    if not own:
         return table
+    header = [_unescape(name) for name in table.header if name not in own]
+
+    def own_value(row: Row, name: str) -> Any:
+        cell = row[1][own[name]] if name in own and own[name] < len(row[1]) else ""
+        return _decode(_unescape(cell)) if cell and cell != name else None
 
     def rows() -> Iterator[Row]:
-        for line, cells in table.rows():
-            yield line, list(map(_unescape, cells))
+        for line, written in table.rows():
+            cells = [_unescape(cell) for at, cell in enumerate(written) if at not in own.values()]
+            typed = own_value((line, written), TYPED_COLUMN) or []
+            if not isinstance(typed, list):
+                raise ImportFileError(f"line {line}: {TYPED_COLUMN} is not a list of columns: restore or clear it")
+            for position, name in enumerate(header[: len(cells)]):
+                if name in typed:
+                    cells[position] = _decode(cells[position]) if cells[position] else ABSENT
+            yield line, Malformed(cells, written.problem) if isinstance(written, Malformed) else cells
 
-    plain = replace(table, header=list(map(_unescape, table.header)), rows=rows)
-    return _with_types(plain) if TYPED_COLUMN in plain.header else plain
+    recorded = _common_options((row[0], own_value(row, OPTIONS_COLUMN)) for row in table.rows())
+    note = f"the file is imported like its source: {json.dumps(recorded, ensure_ascii=False)}"
+    return replace(
+        table,
+        header=header,
+        rows=rows,
+        is_typed=table.is_typed or TYPED_COLUMN in own,
+        recorded=recorded,
+        notes=(*table.notes, note) if recorded else table.notes,
+    )
+
+
+def _common_options(rows: Iterable[tuple[int, Any]]) -> Mapping[str, Any]:
+    common: dict[str, Any] = {}
+    for line, options in rows:
+        if options is None or options == common:
+            continue
+        if common:
+            raise ImportFileError(f"line {line}: {OPTIONS_COLUMN} differs: import each rejects file on its own")
+        if (
+            not isinstance(options, dict)
+            or any(type(value) is not OPTION_TYPES.get(name) for name, value in options.items())
+            or not all(isinstance(name, str) for name in options.get("ignore", ()))
+        ):
+            raise ImportFileError(f"line {line}: {OPTIONS_COLUMN} was changed: restore it")
+        common = options
+    return common
 
 
 def _unescape(cell: Any) -> Any:
     return ESCAPED.sub(r"\1", cell) if type(cell) is str else cell
-
-
-def _with_types(table: Table) -> Table:
-    """Apply TYPED_COLUMN to each row, and remove it."""
-    at = table.header.index(TYPED_COLUMN)
-
-    def rows() -> Iterator[Row]:
-        for line, cells in table.rows():
-            if at < len(cells) and cells[at] not in ("", TYPED_COLUMN):
-                names = _decode(cells[at])
-                if not isinstance(names, list):
-                    raise ImportFileError(f"line {line}: {TYPED_COLUMN} is not a list of columns: restore or clear it")
-                for position, name in enumerate(table.header[: len(cells)]):
-                    if name in names:
-                        cells[position] = _decode(cells[position])
-            yield line, cells[:at] + cells[at + 1 :]
-
-    return replace(table, header=table.header[:at] + table.header[at + 1 :], rows=rows, typed=True)
 
 
 def _decode(cell: Any) -> Any:
@@ -100,7 +188,3 @@ def _decode(cell: Any) -> Any:
             ):
                 return value
     return cell
-
-
-def _is_rejects_file(table: Table) -> bool:
-    return table.header[: len(REJECTS_HEADER)] == REJECTS_HEADER

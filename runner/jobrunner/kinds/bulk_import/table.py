@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
 HEADER_SEARCH_ROWS: Final = 100
+# What spreadsheets write in place of a result, in English, German, French, Spanish, Italian, Portuguese and Dutch.
+ERROR_VALUES: Final = frozenset({
+    "#N/A", "#DIV/0!", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!", "#CALC!", "#ERROR!",
+    "#NV", "#WERT!", "#BEZUG!", "#ZAHL!", "#VALEUR!", "#NOM?", "#NOMBRE!", "#N/D", "#¡VALOR!", "#¡REF!", "#¡DIV/0!",
+    "#¿NOMBRE?", "#VALORE!", "#RIF!", "#NOME?", "#VALOR!", "#N/B", "#WAARDE!", "#VERW!", "#NAAM?", "#DEEL/0!",
+})  # fmt: skip
 
 # The line number and the cells. A cell is trimmed text, "" if it is empty, or a list or dict.
 Row = tuple[int, list[Any]]
@@ -18,6 +24,36 @@ class Number(str):
     __slots__ = ()
 
 
+class Formatted(Number):
+    """A number that a spreadsheet shows differently, or that has lost digits."""
+
+    __slots__ = ("is_rounded", "shown")
+    shown: str
+    is_rounded: bool
+
+
+class Absent(str):
+    """The empty cell for a field that a JSON record does not have. A merge keeps the stored value."""
+
+    __slots__ = ()
+
+
+ABSENT: Final = Absent()
+
+
+class Malformed(list[Any]):
+    """The cells of a line that is not a row of the table."""
+
+    def __init__(self, cells: list[Any], problem: str) -> None:
+        super().__init__(cells)
+        self.problem = problem
+
+
+def error_cell(text: str) -> dict[str, str]:
+    """Return a cell that no data type accepts, so that its row is rejected with this text."""
+    return {"error": text}
+
+
 @dataclass(frozen=True, slots=True)
 class Table:
     """The part of a file below its header."""
@@ -25,4 +61,8 @@ class Table:
     format: str  # for people
     header: list[str]
     rows: Callable[[], Iterator[Row]]
-    typed: bool = False  # whether a cell can be a Number, list or dict
+    header_line: int | None = None  # None if each record names its own fields
+    is_typed: bool = False  # whether a cell can be a Number, list or dict
+    is_delimited: bool = False  # whether only its position ties a cell to its column
+    notes: tuple[str, ...] = ()
+    recorded: Mapping[str, Any] | None = None  # in a rejects file: how its source was imported

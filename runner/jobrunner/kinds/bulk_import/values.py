@@ -7,7 +7,9 @@ other values of the column or an option must decide. A text without any reading 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from datetime import date, time
 from functools import lru_cache, partial
 from typing import Any, Final
@@ -28,6 +30,10 @@ NUMBERS: Final = tuple(
     )
     for decimal, group, indian in ((".", ",", r"|[1-9]\d?(,\d\d)+,\d{3}"), (",", ".", ""))
 )
+# No slip of a digit turns a number like 1,234 into one like 0,5 or 1.234,5 or 1,234,567.
+UNMISTAKABLE: Final = re.compile(r"[-+(]?(0?[.,]\d+|\d+(\D\d{3})+[.,]\d+)\)?-?$")
+MAX_DOUBTS_PER_PROOF: Final = 100
+DECIMAL_FRACTION: Final = re.compile(r"[+-]?\d*\.\d+([eE][+-]?\d+)?")
 ACCOUNTING_NEGATIVE: Final = re.compile(r"^\((.+)\)$|^(.+)-$")
 
 MONTH_NAMES: Final = (
@@ -59,6 +65,15 @@ TIME: Final = re.compile(
 )
 
 
+@dataclass(slots=True)
+class Evidence:
+    """Cells that speak for the same thing: the first one, and how many there are."""
+
+    line: int
+    text: str
+    count: int = 0
+
+
 class Spelling:
     """Learns the convention of one column from all its values, and then rewrites them."""
 
@@ -67,15 +82,29 @@ class Spelling:
     ) -> None:
         self._column = column
         self._read = read
+        self._flag = flag
+        self._conventions = conventions
         self._remedy = " or ".join(f"{flag} {convention}" for convention in conventions)
         self._chosen = conventions.index(given) if given else None
-        self._proven: set[int] = set()
-        self._ambiguous: tuple[int, str] | None = None
-        self._needs_rewriting = False
+        self._assumed: int | None = None
+        # Both are kept by separator, because 31.01.2026 says little about 03/04/2026.
+        self._proofs: tuple[dict[str, Evidence], dict[str, Evidence]] = ({}, {})
+        self._ambiguous: dict[str, Evidence] = {}
+        self._rewrites = [False, False]  # whether each convention changes any cell
+
+    @property
+    def convention(self) -> str | None:
+        """The convention that applies to the column, if that is known."""
+        known = [at for at in (self._chosen, self._assumed, self._proven()) if at is not None]
+        return self._conventions[known[0]] if known else None
+
+    def assume(self, convention: object) -> None:
+        """Read ambiguous cells as an earlier import of this column did, unless an option says otherwise."""
+        self._assumed = self._conventions.index(convention) if convention in self._conventions else None
 
     def observe(self, lines: Sequence[int], cells: Sequence[Any]) -> None:
-        """Note which conventions these cells prove, and the first cell that depends on the choice."""
-        for text in {cell: None for cell in cells if type(cell) is str and cell}:
+        """Note which cells prove a convention, and which depend on the choice."""
+        for text, count in Counter([cell for cell in cells if type(cell) is str and cell]).items():
             try:
                 first, second = self._read(text)
             except TwoDigitYear:
@@ -83,38 +112,71 @@ class Spelling:
                     f"column {self._column!r}, line {lines[cells.index(text)]}: {text!r} has a two-digit year: "
                     "pass the earliest year it can mean, such as --years-from 1950"
                 ) from None
-            if first != text or (second and second != text):
-                self._needs_rewriting = True
+            if (first or second or text) != text:
+                self._rewrites[0] = True
+            if (second or first or text) != text:
+                self._rewrites[1] = True
             if first == second:
                 continue
-            if first is None or second is None:
-                self._proven.add(0 if first else 1)
-            elif self._ambiguous is None:
-                self._ambiguous = (lines[cells.index(text)], text)
+            found = self._ambiguous if first and second else self._proofs[0 if first else 1]
+            separator = text.lstrip("0123456789+-(")[:1]
+            if separator not in found:
+                found[separator] = Evidence(lines[cells.index(text)], text)
+            found[separator].count += count
 
-    def decide(self) -> None:
-        """Choose the convention. Raises ImportFileError if it matters and nothing settles it."""
-        if self._chosen is not None or self._ambiguous is None:
-            return
-        if len(self._proven) != 1:
-            line, text = self._ambiguous
-            first, second = self._read(text)
-            raise ImportFileError(
-                f"column {self._column!r}, line {line}: {text!r} can mean {first} or {second}: pass {self._remedy}"
-            )
-        [self._chosen] = self._proven
+    def decide(self) -> list[str]:
+        """Choose the convention, and return a note if that is a guess which changes values.
+
+        Raises ImportFileError if it matters and the evidence is missing, contradictory or weak.
+        """
+        if self._chosen is not None or self._assumed is not None:
+            return []
+        proven = self._proven()
+        for separator, doubt in self._ambiguous.items():
+            weakness = "" if proven is None else self._weakness(self._proofs[proven], separator, doubt)
+            if weakness is not None:
+                first, second = self._read(doubt.text)
+                raise ImportFileError(
+                    f"column {self._column!r}, line {doubt.line}: {doubt.text!r} can mean {first} or {second}"
+                    f"{weakness}: pass {self._remedy}"
+                )
+        if proven is None or not any(self._rewrites):
+            return []
+        proof = next(iter(self._proofs[proven].values()))
+        return [
+            f"column {self._column!r} is read with {self._flag} {self._conventions[proven]}, "
+            f"because line {proof.line} has {proof.text!r}"
+        ]
+
+    def _proven(self) -> int | None:
+        proven = [at for at, proofs in enumerate(self._proofs) if proofs]
+        return proven[0] if len(proven) == 1 else None
+
+    def _weakness(self, proofs: dict[str, Evidence], separator: str, doubt: Evidence) -> str | None:
+        """Say why the proofs do not settle the cells in doubt: they may be typos, or come from another source."""
+        proof = next(iter(proofs.values()))
+        if self._flag == "--dates" and separator not in proofs:
+            return f", and {proof.text!r} in line {proof.line} has another separator"
+        count = sum(one.count for one in proofs.values())
+        is_outlier = (count == 1 and doubt.count > 1) or count * MAX_DOUBTS_PER_PROOF < doubt.count
+        if is_outlier and not any(UNMISTAKABLE.match(one.text) for one in proofs.values()):
+            return f", and {proof.text!r} in line {proof.line} may be a typo"
+        return None
 
     def rewrite(self, cells: Sequence[Any]) -> Sequence[Any]:
         """Return the cells in the database's spelling."""
-        if not self._needs_rewriting:
+        prefers_second = self.convention == self._conventions[1]
+        if not self._rewrites[prefers_second]:
             return cells
-        return [self._rewrite(cell) if type(cell) is str and cell else cell for cell in cells]
+        return [self._rewrite(cell, prefers_second) if type(cell) is str and cell else cell for cell in cells]
 
-    def _rewrite(self, text: str) -> str:
+    def _rewrite(self, text: str, prefers_second: bool) -> str:
         readings = self._read(text)
-        if self._chosen is None:
-            return readings[0] or readings[1] or text
-        return readings[self._chosen] or text
+        if self._chosen is not None:
+            return readings[self._chosen] or text
+        if readings[0] and readings[1] and prefers_second:
+            return readings[1]
+        return readings[0] or readings[1] or text
 
 
 class ShortDateSpelling(Spelling):
@@ -139,11 +201,11 @@ class ShortDateSpelling(Spelling):
             if first and last != {first} and self._doubt is None:
                 self._doubt = f"line {line}: {text!r} may start with the year ({first})"
 
-    def decide(self) -> None:
+    def decide(self) -> list[str]:
         """Also raise ImportFileError if the year may come first."""
         if self._doubt and self._year_positions != {"last"}:
             raise ImportFileError(f"column {self._column!r}, {self._doubt}: pass --dates ymd or {self._remedy}")
-        super().decide()
+        return super().decide()
 
 
 class TwoDigitYear(Exception):
@@ -174,6 +236,14 @@ def read_number(text: str) -> Readings:
     return _number(NUMBERS[0].fullmatch(signed)), _number(NUMBERS[1].fullmatch(signed))
 
 
+def spell_number(text: str, convention: str | None) -> str:
+    """Write a staged number with the decimal mark of its file, and with a final zero if it would be ambiguous."""
+    if not DECIMAL_FRACTION.fullmatch(text):
+        return text
+    clear = text + "0" if all(read_number(text)) else text
+    return clear.replace(".", ",") if convention == "comma" else clear
+
+
 def _number(match: re.Match[str] | None) -> str | None:
     if match is None or (match["mark"] and match["exponent"]):
         return None
@@ -182,6 +252,7 @@ def _number(match: re.Match[str] | None) -> str | None:
     return f"{match['sign']}{whole}{fraction}{match['exponent'] or ''}"
 
 
+@lru_cache(maxsize=16_384)
 def read_date(text: str, years_from: int | None, with_time: bool, year_first: bool = False) -> Readings:
     """Read a date or timestamp as ISO 8601, with the day first and with the month first. Raises TwoDigitYear."""
     text = " ".join(text.lower().split())

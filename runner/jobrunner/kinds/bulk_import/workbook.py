@@ -1,58 +1,54 @@
-"""Streams the rows of an xlsx workbook with openpyxl. Needs the extra `import`."""
+"""Reads one sheet of an xlsx workbook as a table. Needs the extra `import`."""
 
 from __future__ import annotations
 
-import re
+import pickle
 import zipfile
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import date, time
-from decimal import Decimal
-from itertools import islice
-from typing import IO, Any, Final
-
-from openpyxl import load_workbook
-from openpyxl.cell.read_only import EMPTY_CELL
+from itertools import islice, takewhile
+from tempfile import TemporaryFile
+from typing import IO, Final
 
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher, fold, listed
-from jobrunner.kinds.bulk_import.options import MAX_FILE_BYTES, MAX_LINES, ImportFileError
-from jobrunner.kinds.bulk_import.table import HEADER_SEARCH_ROWS, Number, Row, Table
+from jobrunner.kinds.bulk_import.options import MAX_FILE_BYTES, ImportFileError
+from jobrunner.kinds.bulk_import.table import HEADER_SEARCH_ROWS, Malformed, Row, Table
+from jobrunner.kinds.bulk_import.xlsx import MergedRange, Workbook
 
-# openpyxl streams worksheets, but holds shared strings and styles in memory.
+# Worksheets are streamed, but shared strings and styles are held in memory.
 MAX_SHARED_BYTES: Final = 128 << 20
-# A number format that only pads and separates digits, as for postcodes and part numbers.
-PADDED: Final = re.compile(r"0[0 -]*0")
-DAMAGED: Final = (zipfile.BadZipFile, zlib.error, EOFError, LookupError, OSError, SyntaxError, TypeError, ValueError)
+SPOOLED_ROWS: Final = 200
+DAMAGED: Final = (
+    zipfile.BadZipFile, zlib.error, ArithmeticError, EOFError, LookupError, OSError, SyntaxError, TypeError, ValueError,
+)  # fmt: skip
+OTHER_FORMATS: Final = {"content.xml": "an OpenDocument file", "xl/workbook.bin": "an xlsb workbook"}
 
 
-def read_workbook(file: IO[bytes], matcher: ColumnMatcher, sheet_name: str | None) -> Table:
-    """Read the named sheet, or the only visible one that has the key column."""
-    with _readable():
-        _check_size(file)
-        sheets = _sheets(file, data_only=True)
-    if sheet_name is None:
-        titles = [title for title, sheet in sheets.items() if sheet.sheet_state == "visible"]
-    else:
-        titles = (
-            [sheet_name] if sheet_name in sheets else [title for title in sheets if fold(title) == fold(sheet_name)]
-        )
-    if not titles:
-        raise ImportFileError(f"--sheet must be one of {listed(list(sheets))}")
-    starts = {title: list(islice(_rows(file, sheets[title]), HEADER_SEARCH_ROWS)) for title in titles}
-    titles = [title for title in titles if any(matcher.score(cells) for _, cells in starts[title])]
-    if not titles:
-        raise matcher.no_header(cells for rows in starts.values() for _, cells in rows)
-    if len(titles) > 1:
-        raise ImportFileError(f"the sheets {listed(titles)} all have the key column: choose one with --sheet")
-    [title] = titles
-    line, header = max(starts[title], key=lambda row: matcher.score(row[1]))
-    return Table(
-        f"xlsx, sheet {title!r}, header in line {line}",
-        [str(cell) for cell in header],
-        lambda: islice(_rows(file, sheets[title]), line, None),
-        typed=True,
-    )
+@contextmanager
+def open_workbook(file: IO[bytes], matcher: ColumnMatcher, sheet_name: str | None) -> Iterator[Table]:
+    """Read the named sheet, or the only visible one that has the key column.
+
+    Parsing is the slow part, so it happens once, and the rows wait in a temporary file.
+    """
+    merged: list[MergedRange] = []
+    with TemporaryFile() as spool:
+        with _readable(), zipfile.ZipFile(file) as archive:
+            _check_archive(archive)
+            book = Workbook(archive)
+            title, start = _choose_sheet(book, matcher, sheet_name)
+            header_line, cells, notes = matcher.find_header(start)
+            body = (row for row in book.rows(book.sheets[title], merged) if row[0] > header_line and row[1])
+            while batch := list(islice(body, SPOOLED_ROWS)):
+                pickle.dump(batch, spool)
+        header = [str(getattr(cell, "shown", cell)) for cell in cells]
+        below_header = sorted(one for one in merged if one.first_line > header_line)
+
+        def rows() -> Iterator[Row]:
+            return _share_merged(_unspool(spool), below_header, header, matcher.key_position(header))
+
+        description = f"xlsx, sheet {title!r}, header in line {header_line}"
+        yield Table(description, header, rows, header_line, is_typed=True, notes=notes)
 
 
 @contextmanager
@@ -63,9 +59,14 @@ def _readable() -> Iterator[None]:
         raise ImportFileError(f"the file is not a readable xlsx workbook ({error}): save it as xlsx or CSV") from None
 
 
-def _check_size(file: IO[bytes]) -> None:
-    with zipfile.ZipFile(file) as archive:
-        parts = archive.infolist()
+def _check_archive(archive: zipfile.ZipFile) -> None:
+    names = archive.namelist()
+    for name, other_format in OTHER_FORMATS.items():
+        if name in names:
+            raise ImportFileError(f"the file is {other_format}: save it as xlsx or CSV")
+    if "_rels/.rels" not in names:
+        raise ImportFileError("the file is a zip archive: unpack it first")
+    parts = archive.infolist()
     shared = sum(part.file_size for part in parts if not part.filename.startswith(("xl/worksheets/", "xl/media/")))
     if sum(part.file_size for part in parts) > MAX_FILE_BYTES or shared > MAX_SHARED_BYTES:
         raise ImportFileError(
@@ -74,55 +75,56 @@ def _check_size(file: IO[bytes]) -> None:
         )
 
 
-def _sheets(file: IO[bytes], *, data_only: bool) -> dict[str, Any]:
-    sheets: list[Any] = load_workbook(file, read_only=True, data_only=data_only, keep_links=False).worksheets
-    for sheet in sheets:
-        sheet.reset_dimensions()  # some programs write wrong ones, which would cut off rows
-    return {sheet.title: sheet for sheet in sheets}
+def _choose_sheet(book: Workbook, matcher: ColumnMatcher, name: str | None) -> tuple[str, list[Row]]:
+    """Return the title of the sheet, and its first rows."""
+    if not book.sheets:
+        raise ImportFileError("the file has no worksheet: use an xlsx workbook or CSV")
+    if name is None:
+        titles = [title for title, sheet in book.sheets.items() if sheet.is_visible]
+    else:
+        titles = [name] if name in book.sheets else [title for title in book.sheets if fold(title) == fold(name)]
+    if not titles:
+        raise ImportFileError(f"--sheet must be one of {listed(list(book.sheets))}")
+    starts = {
+        title: list(takewhile(lambda row: row[0] <= HEADER_SEARCH_ROWS, book.rows(book.sheets[title], [])))
+        for title in titles
+    }
+    titles = [title for title in titles if matcher.best_score(starts[title])]
+    if not titles:
+        raise matcher.no_header(cells for rows in starts.values() for _, cells in rows)
+    if len(titles) > 1:
+        raise ImportFileError(f"the sheets {listed(titles)} all have the key column: choose one with --sheet")
+    return titles[0], starts[titles[0]]
 
 
-def _rows(file: IO[bytes], sheet: Any) -> Iterator[Row]:
-    formulas = _formula_rows(file, sheet.title)
-    with _readable():
-        for line, cells in enumerate(sheet.iter_rows(), 1):
-            if line > MAX_LINES:
-                raise ImportFileError(f"the sheet has more than {MAX_LINES:,} rows: split it")
-            values = [_value(cell) for cell in cells]
-            # A formula that was never calculated looks like a formatted empty cell.
-            empty = [cell for cell in cells if cell.value is None and cell is not EMPTY_CELL and cell.data_type == "n"]
-            if empty:
-                written = next(row for number, row in formulas if number == line)
-                for cell in empty:
-                    if written[cell.column - 1] is not None:
-                        values[cell.column - 1] = {"error": "formula without a saved result"}
-            yield line, values
+def _unspool(spool: IO[bytes]) -> Iterator[Row]:
+    spool.seek(0)
+    while True:
+        try:
+            yield from pickle.load(spool)
+        except EOFError:
+            return
 
 
-def _formula_rows(file: IO[bytes], title: str) -> Iterator[tuple[int, Any]]:
-    """Read the sheet with formulas instead of results. Nothing is loaded until the first row is needed."""
-    yield from enumerate(_sheets(file, data_only=False)[title].iter_rows(values_only=True), 1)
-
-
-def _value(cell: Any) -> Any:
-    """Return a cell as text. An error such as #N/A becomes an object, which no data type accepts."""
-    value = cell.value
-    if value is None:
-        return ""
-    if cell.data_type == "e":
-        return {"error": value}
-    if isinstance(value, bool):
-        return str(value).lower()
-    if isinstance(value, int | float):
-        return _number(value, cell.number_format.replace("\\", ""))
-    if isinstance(value, date | time):
-        return value.isoformat().removesuffix("T00:00:00")
-    return str(value).replace("_x000D_", "").replace("\r\n", "\n").strip()
-
-
-def _number(value: float, number_format: str) -> str:
-    # Spreadsheets show 15 digits; the rest of a fraction is binary noise.
-    text = str(int(value)) if value % 1 == 0 and abs(value) < 2**63 else f"{Decimal(f'{value:.15g}'):f}"
-    width = number_format.count("0")
-    if text.isdigit() and len(text) <= width and PADDED.fullmatch(number_format):
-        return number_format.replace("0", "{}").format(*text.zfill(width))
-    return Number(text)
+def _share_merged(rows: Iterator[Row], merged: list[MergedRange], header: list[str], key: int) -> Iterator[Row]:
+    """Copy the value of each merged range to its other cells that have a header."""
+    waiting = merged[::-1]
+    active: dict[MergedRange, object] = {}
+    for line, cells in rows:
+        while waiting and waiting[-1].first_line <= line:
+            new = waiting.pop()
+            if new.first_line == line and new.first_column < len(cells):
+                active[new] = cells[new.first_column]
+        if not active:
+            yield line, cells
+            continue
+        active = {one: value for one, value in active.items() if one.last_line >= line}
+        shared = cells + [""] * (len(header) - len(cells))
+        for one, value in active.items():
+            columns = [at for at in range(one.first_column, min(one.last_column + 1, len(header))) if header[at]]
+            if key in columns and len(columns) > 1:
+                shared = Malformed(cells, "a merged cell spans the key and other columns: split it, or remove the row")
+                break
+            for at in columns:
+                shared[at] = value
+        yield line, shared

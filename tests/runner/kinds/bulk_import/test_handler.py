@@ -10,10 +10,10 @@ import psycopg
 import pytest
 
 from factories.entities import make_type, stale
-from factories.jobs import Connection, Row, actions, age, claim_one, enqueue, job, make_due, recover
-from factories.uploads import add_attribute, entities, outcomes, the_import, upload, upload_many
+from factories.jobs import Connection, Row, actions, age, enqueue, fail, job, make_due, recover
+from factories.uploads import add_attribute, claimed_import, entities, outcomes, the_import, upload, upload_many
 from handlers.context import LeaseLost, run
-from jobrunner.errors import PermanentError
+from jobrunner.errors import PermanentError, Snooze
 from jobrunner.kinds.bulk_import.handler import CHUNK_SECONDS, MAX_ROWS, bulk_import, next_rows
 
 Connect = Callable[..., Connection]
@@ -22,10 +22,6 @@ Connect = Callable[..., Connection]
 @pytest.fixture
 def thing(conn: Connection) -> UUID:
     return make_type(conn, "thing", searchable=["name"])
-
-
-def claimed_import(conn: Connection) -> Row:
-    return claim_one(conn, "bulk_import")
 
 
 def crash_at(number: int, conn: Connection, claimed: Row) -> None:
@@ -44,7 +40,8 @@ def test_bulk_import_imports_everything(conn: Connection, tenant: UUID, thing: U
     claimed = claimed_import(conn)
     assert run(bulk_import, conn, claimed).chunks >= 3
     assert len(entities(conn, tenant)) == 2000
-    assert the_import(conn, import_id)["report"] == {"rows": 2000, "imported": 2000, "rejected": 0, "errors": []}
+    report = the_import(conn, import_id)["report"]
+    assert report.items() >= {"rows": 2000, "imported": 2000, "rejected": 0, "errors": [], "new": 2000}.items()
     assert job(conn, claimed["id"])["status"] == "done"
     assert actions(conn, claimed["id"]) == ["job_enqueued", "job_done"]
     assert stale(conn) == 0
@@ -163,6 +160,33 @@ def test_bulk_import_marks_the_upload_when_it_gives_up(
     kept = the_import(conn, import_id)
     assert kept["status"] == status
     assert ("lock timeout" in (kept["error"] or "")) == (status == "failed")
+
+
+def test_bulk_import_snoozes_behind_an_earlier_import(conn, tenant, thing):
+    first = upload_many(conn, tenant, thing, 1)
+    upload_many(conn, tenant, thing, 1)
+    fail(conn, claimed_import(conn))
+    with pytest.raises(Snooze, match=f"waiting for the earlier import {first}"):
+        run(bulk_import, conn, claimed_import(conn))
+    assert entities(conn, tenant) == {}
+
+
+@pytest.mark.parametrize("refusal", ["raise exception 'not today'", "return null"])
+def test_rows_that_refer_to_a_refused_row_are_rejected(conn, tenant, thing, refusal):
+    add_attribute(conn, thing, "parent", reference_type_id=thing)
+    conn.execute(f"create function pg_temp.refuse() returns trigger language plpgsql as $$ begin {refusal}; end $$")
+    conn.execute("""create trigger refuse before insert on mdm.ddm_entity
+                    for each row when (new.entity_key = 'hq') execute function pg_temp.refuse()""")
+    try:
+        parents = {"before": "hq", "fine": None, "hq": "top", "after": "hq", "top": None}
+        import_id = upload(conn, tenant, thing, [(key, {"parent": parent}) for key, parent in parents.items()])
+        run(bulk_import, conn, claimed_import(conn))
+    finally:
+        conn.execute("drop trigger refuse on mdm.ddm_entity")
+    assert set(entities(conn, tenant)) == {"fine", "top"}
+    errors = [error for _, error in outcomes(conn, import_id)]
+    assert errors[0].startswith("this row or one that it refers to: ")
+    assert errors[3] == "parent: there is no entity hq"
 
 
 def test_next_rows_follows_the_time_that_chunks_take() -> None:

@@ -59,6 +59,25 @@ def test_ambiguity_needs_an_option(data_type: str, cells: list[str], option: str
     assert rewritten(data_type, cells, **{option: setting})[0] == expected
 
 
+@pytest.mark.parametrize(
+    ("data_type", "cells", "cause"),
+    [
+        ("number", ["1,200", "3,400", "1,20"], "'1,20' in line 4 may be a typo: pass --decimal"),
+        ("number", ["1,200"] * 300 + ["1,20", "3,4"], "'1,20' in line 302 may be a typo"),
+        ("date", ["03/04/2026", "31.01.2026"], "'31.01.2026' in line 3 has another separator: pass --dates"),
+        ("date", ["03/04/2026", "05/06/2026", "13/04/2026"], "'13/04/2026' in line 4 may be a typo"),
+    ],
+)
+def test_weak_evidence_needs_an_option(data_type, cells, cause):
+    with pytest.raises(ImportFileError, match=cause):
+        rewritten(data_type, cells)
+
+
+@pytest.mark.parametrize("proofs", [["0,5"], ["1.234,5"], ["1,20", "3,4"]])
+def test_repeated_or_unmistakable_evidence_decides(proofs):
+    assert rewritten("number", ["1,200", "3,400", *proofs])[:2] == ["1.200", "3.400"]
+
+
 @seeded
 @given(strategies.integers(-(10**9), 10**9), strategies.integers(0, 4))
 def test_number_is_read_correctly_or_refused(digits: int, places: int) -> None:

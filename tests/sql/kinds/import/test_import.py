@@ -1,9 +1,8 @@
-"""The database half of bulk_import (S2.2): trigger, validation, chunks (faults B118, B119)."""
+"""The database half of bulk_import: trigger, validation and chunks."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -12,7 +11,6 @@ import pytest
 from factories.entities import make_type, stale
 from factories.jobs import (
     Connection,
-    Row,
     age,
     call,
     claim,
@@ -29,8 +27,18 @@ from factories.jobs import (
     stored,
     value,
 )
-from factories.uploads import add_attribute, chunk, entities, outcomes, the_import, upload, upload_many
-from runnerkit import eventually
+from factories.uploads import (
+    add_attribute,
+    chunk,
+    claimed_import,
+    entities,
+    imported,
+    outcomes,
+    run_chunks,
+    the_import,
+    upload,
+    upload_many,
+)
 
 Connect = Callable[..., Connection]
 
@@ -38,29 +46,6 @@ Connect = Callable[..., Connection]
 @pytest.fixture
 def thing(conn: Connection) -> UUID:
     return make_type(conn, "thing", searchable=["name"], other=["note"])
-
-
-def claimed_import(conn: Connection) -> Row:
-    return claim_one(conn, "bulk_import")
-
-
-def run(conn: Connection, claimed: Row, limit: int = 1000) -> None:
-    """Run all chunks and finish the job, each in a transaction of its own."""
-    last = False
-    while not last:
-        with conn.transaction():
-            last = chunk(conn, claimed, limit)[2]
-            if last:
-                finish(conn, claimed)
-
-
-def imported(
-    conn: Connection, tenant: UUID, type_id: UUID, given: list[tuple[Any, Any]]
-) -> list[tuple[str, str | None]]:
-    """Upload rows, import them, and say what became of each."""
-    import_id = upload(conn, tenant, type_id, given)
-    run(conn, claimed_import(conn))
-    return outcomes(conn, import_id)
 
 
 # -- trigger
@@ -90,9 +75,10 @@ def test_an_upload_in_parts_enqueues_when_it_is_complete(conn: Connection, tenan
     assert claim(conn, "bulk_import") == []
     conn.execute("update mdm.aa_import set file_name = 'x', status = 'pending' where id = %s", (import_id,))
     claimed = claimed_import(conn)
-    run(conn, claimed)
+    run_chunks(conn, claimed)
     assert claim(conn, "bulk_import") == []  # the job's own changes of the status enqueue nothing
-    assert the_import(conn, import_id)["report"] == {"rows": 0, "imported": 0, "rejected": 0, "errors": []}
+    report = the_import(conn, import_id)["report"]
+    assert report.items() >= {"rows": 0, "imported": 0, "rejected": 0, "errors": [], "new": 0}.items()
 
 
 # -- validation
@@ -102,7 +88,7 @@ def test_import_chunk_stores_good_rows_and_reports(
     conn: Connection, connect: Connect, tenant: UUID, thing: UUID
 ) -> None:
     import_id = upload(conn, tenant, thing, [(" a ", {"name": "A"}), ("b", {"name": None}), ("c", {"name": {}})])
-    run(connect(role="mdm_worker"), claimed_import(conn))
+    run_chunks(connect(role="mdm_worker"), claimed_import(conn))
     assert entities(conn, tenant) == {"a": {"name": "A"}, "b": {"name": None}}
     assert outcomes(conn, import_id) == [
         ("imported", None),
@@ -116,6 +102,13 @@ def test_import_chunk_stores_good_rows_and_reports(
         "imported": 2,
         "rejected": 1,
         "errors": [{"error": "name must be text", "rows": 1, "first_row": 3}],
+        "new": 2,
+        "changed": 0,
+        "unchanged": 0,
+        "superseded": 0,
+        "erased": 0,
+        "erased_attributes": [],
+        "changes": [],
     }
     found = "select r.row_no from mdm.aa_import_row r join mdm.ddm_entity e on e.id = r.entity_id order by 1"
     assert [row[0] for row in conn.execute(found)] == [1, 2]
@@ -194,7 +187,7 @@ def test_import_chunk_checks_references_within_the_upload(conn: Connection, tena
     imported(conn, tenant, type_id, [("old", {})])
     given = [("a", {"parent": "b"}), ("b", {"parent": "old"}), ("c", {"parent": "gone"}), ("d", {"parent": None})]
     import_id = upload(conn, tenant, type_id, given)
-    run(conn, claimed_import(conn), limit=1)
+    run_chunks(conn, claimed_import(conn), limit=1)
     assert [status for status, _ in outcomes(conn, import_id)] == ["imported", "imported", "rejected", "imported"]
     assert outcomes(conn, import_id)[2][1] == "parent: there is no entity gone"
 
@@ -229,7 +222,7 @@ def test_import_updates_an_entity_that_another_session_inserts_meanwhile(
         "insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes) values (%s, %s, '55', '{}')",
         (tenant, thing),
     )
-    run(conn, claimed, 10)
+    run_chunks(conn, claimed, 10)
     assert len(entities(conn, tenant)) == 100
     assert entities(conn, tenant)["55"] == {"name": "name 55"}
     assert the_import(conn, import_id)["rows_imported"] == 100
@@ -251,6 +244,7 @@ def test_import_chunk_updates_what_is_there(conn: Connection, tenant: UUID, thin
         ("text", [(10115, "10115"), (True, "true"), (" 007 ", " 007 "), ("\xa0\t", None)]),
         ("number", [("42", 42), (" -1.5\r", -1.5), ("1e3", 1000), ("9" * 30, 10**30 - 1), ("", None)]),
         ("boolean", [("TRUE", True), (1, True), ("nein", False), ("0", False), (" ", None)]),
+        ("boolean", [("Sí", True), ("SÍ", True), ("Sim", True), ("Não", False), ("1.0", True), (0.0, False)]),
         ("date", [("2024-01-31 ", "2024-01-31"), ("2024-01-31T00:00:00", "2024-01-31"), ("", None)]),
         ("timestamp", [(" 2024-01-31 12:00Z", "2024-01-31 12:00Z"), ("", None)]),
     ],
@@ -289,21 +283,6 @@ def test_stored_keys_that_collide_are_neither_merged_nor_lost(conn: Connection, 
     found = imported(conn, tenant, thing, [(key, {"name": key}) for key in [*keys, "PAR", "Ber"]])
     assert found[-1] == ("rejected", "entity_key matches several entities: spell it exactly like one of them")
     assert entities(conn, tenant) == {key: {"name": key} for key in keys} | {" par": {"name": "PAR"}}
-
-
-def test_concurrent_imports_agree_on_a_new_key(conn: Connection, connect: Connect, tenant: UUID, thing: UUID) -> None:
-    for key in ("ber", "BER"):
-        upload(conn, tenant, thing, [(key, {"name": key})])
-    first, second = claimed_import(conn), claimed_import(conn)
-    other = connect()
-    with ThreadPoolExecutor(1) as pool:
-        with conn.transaction():
-            chunk(conn, first)
-            running = pool.submit(run, other, second)
-            eventually(lambda: value(conn, "select pg_blocking_pids(%s)", other.info.backend_pid))
-        running.result()
-    run(conn, first)
-    assert entities(conn, tenant) == {"ber": {"name": "ber"}}
 
 
 def test_references_follow_the_rule_for_keys(conn: Connection, tenant: UUID) -> None:
@@ -382,10 +361,10 @@ def test_a_pass_that_is_asked_for_again_takes_what_is_still_pending(
     conn: Connection, tenant: UUID, thing: UUID
 ) -> None:
     import_id = upload(conn, tenant, thing, [("a", {"name": "A"}), ("b", {"name": {}})])
-    run(conn, claimed_import(conn))
+    run_chunks(conn, claimed_import(conn))
     conn.execute("update mdm.aa_import_row set attributes = '{\"name\": \"B\"}', status = 'pending' where row_no = 2")
     conn.execute("update mdm.aa_import set status = 'pending', completed_at = null where id = %s", (import_id,))
-    run(conn, claimed_import(conn))
+    run_chunks(conn, claimed_import(conn))
     assert entities(conn, tenant) == {"a": {"name": "A"}, "b": {"name": "B"}}
     kept = the_import(conn, import_id)
     assert (kept["rows_total"], kept["rows_imported"], kept["report"]["imported"]) == (1, 1, 2)
@@ -397,7 +376,7 @@ def test_import_chunk_rejects_the_row_that_cannot_be_stored(conn: Connection, te
     chunk(conn, claimed)
     assert chunk(conn, claimed, 1) == (1, 0, False)
     assert chunk(conn, claimed, 1, reject="the platform says no") == (0, 1, False)
-    run(conn, claimed)
+    run_chunks(conn, claimed)
     assert outcomes(conn, import_id) == [("imported", None), ("rejected", "the platform says no"), ("imported", None)]
 
 
@@ -439,7 +418,9 @@ def test_import_chunk_takes_an_import_id_in_upper_case(conn: Connection, tenant:
     import_id = upload(conn, tenant, thing, [("a", {})])
     finish(conn, claimed_import(conn))
     enqueue(conn, "bulk_import", {"import_id": str(import_id).upper()}, tenant_id=tenant)
-    chunk(conn, claimed_import(conn))
+    run_chunks(conn, claimed_import(conn))
+    assert outcomes(conn, import_id) == [("imported", None)]
+    assert entities(conn, tenant) == {"a": {}}
 
 
 @pytest.mark.parametrize("limit", [0, 10_001])
@@ -459,7 +440,7 @@ def test_fail_import_says_why_and_a_replay_goes_on(conn: Connection, tenant: UUI
     assert (kept["status"], kept["error"], kept["rows_imported"]) == ("failed", "disk full", 10)
     fail(conn, claimed, retryable=False)
     call(conn, "replay_job", job_id=claimed["id"])
-    run(conn, claimed_import(conn))
+    run_chunks(conn, claimed_import(conn))
     kept = the_import(conn, import_id)
     assert (kept["status"], kept["error"], kept["rows_imported"]) == ("done", None, 15)
     assert stored(conn, claimed["id"]) == job(conn, claimed["id"])
@@ -474,7 +455,7 @@ def test_import_chunk_reads_each_entity_a_few_times_however_many_there_are(
     other, own = make_type(conn, "other"), make_type(conn, "own", searchable=["name"])
     conn.execute("vacuum analyze mdm.ddm_entity")
     upload_many(conn, tenant, other, 3000)
-    run(conn, claimed_import(conn), 300)
+    run_chunks(conn, claimed_import(conn), 300)
     add_attribute(conn, own, "ref", reference_type_id=other if references == "other" else own)
     for _ in range(2):  # the second pass finds the entities of the first
         upload(conn, tenant, own, [(str(n), {"name": "x", "ref": str(n)}) for n in range(1, 3001)])

@@ -1,0 +1,151 @@
+"""The subcommand `imports`: list imports, show one, and export its rejected rows."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated, Any, Final
+from uuid import UUID
+
+import psycopg
+import typer
+
+from jobrunner.cli.common import AsJson, Dsn, open_session
+from jobrunner.cli.output import cell, say, show, show_json, show_one
+from jobrunner.cli.tenants import tenant_ids
+from jobrunner.db.session import Session
+from jobrunner.errors import JobrunnerError, UsageError
+from jobrunner.kinds.bulk_import import db
+from jobrunner.kinds.bulk_import.columns import listed
+from jobrunner.kinds.bulk_import.export import check_destination, export_rejects
+
+SHOWN_REJECTS: Final = 10
+OUTCOMES: Final = ("new", "changed", "unchanged", "superseded")
+
+ImportId = Annotated[UUID, typer.Argument(metavar="ID", help="The id of the import.")]
+
+group = typer.Typer(rich_markup_mode=None, help="List imports, show one, or export its rejected rows.")
+
+
+@group.command("list")
+def list_imports(
+    tenant: Annotated[str | None, typer.Option(help="Name or id of a tenant.")] = None,
+    limit: Annotated[int, typer.Option(min=1, max=10_000, help="The number of imports to list.")] = 20,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """List imports, newest first."""
+    with import_session(dsn) as session:
+        tenant_id = None if tenant is None else tenant_ids(session, [tenant])[0]
+        found = db.list_imports(session.connection(), tenant_id=tenant_id, limit=limit)
+    head = ["import_id", "submitted_at", "tenant", "type", "file", "status", *OUTCOMES[:3], "rejected", "waits_for"]
+    rows = [
+        [
+            *(one.import_id, one.submitted_at, one.tenant, one.entity_type, one.file_name, one.status),
+            *((one.report or {}).get(outcome) for outcome in OUTCOMES[:3]),
+            *(one.rows_rejected, one.waits_for),
+        ]
+        for one in found
+    ]
+    show(head, rows, as_json=as_json)
+
+
+@group.command("show")
+def show_import(import_id: ImportId, dsn: Dsn = None, as_json: AsJson = False) -> None:
+    """Show the status of an import, what it changed, and its first rejected rows."""
+    with import_session(dsn) as session:
+        found = find_import(session.connection(), import_id)
+        summary = summary_of(session.connection(), found)
+    fields = {
+        "import_id": found.import_id,
+        "tenant": found.tenant,
+        "type": found.entity_type,
+        "file": found.file_name or None,
+        "merge": found.is_merge,
+        "exact_keys": found.exact_keys,
+        "submitted_at": found.submitted_at,
+        "job_id": found.job_id,
+        "status": found.status,
+        "waits_for": found.waits_for,
+        "error": found.error,
+    }
+    if as_json:
+        show_json(fields | summary)
+    else:
+        show_one(fields)
+        print("", *summary_lines(summary, f"`jobrunner imports rejects {import_id} FILE`", is_dry_run=False), sep="\n")
+
+
+@group.command("rejects")
+def export(
+    import_id: ImportId,
+    file: Annotated[Path, typer.Argument(help="The CSV file to write.")],
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Write the rejected rows of an import to a file that you can correct and import."""
+    check_destination(file)
+    with import_session(dsn) as session:
+        found = find_import(session.connection(), import_id)
+        if found.status not in ("done", "failed"):
+            raise JobrunnerError(f"import {import_id} is {found.status}: export its rejects when it has finished")
+        rows = export_rejects(session.connection(), found, file)
+    if found.status == "failed":
+        typer.echo("the import failed, so it has not checked all rows", err=True)
+    say(f"wrote {rows:,} {'row' if rows == 1 else 'rows'} to {file}", {"rows": rows}, as_json=as_json)
+
+
+@contextmanager
+def import_session(dsn: str | None) -> Iterator[Session]:
+    """Open a session for one of the import commands."""
+    with open_session(dsn, "mdm_producer and mdm_platform") as session:
+        try:
+            yield session
+        except psycopg.errors.UndefinedFunction:
+            raise UsageError("the built-in kinds are not installed: run `jobrunner migrate` without --engine") from None
+
+
+def find_import(connection: psycopg.Connection[Any], import_id: UUID) -> db.Import:
+    """Return an import, or raise JobrunnerError."""
+    found = db.list_imports(connection, import_id=import_id)
+    if not found:
+        raise JobrunnerError(f"import {import_id} does not exist or was deleted: see `jobrunner imports list`")
+    return found[0]
+
+
+def summary_of(connection: psycopg.Connection[Any], found: db.Import) -> dict[str, Any]:
+    """Summarise an import as far as it has come."""
+    report = {"imported": found.rows_imported, "rejected": found.rows_rejected} | (found.report or {})
+    return summarise(report, db.first_rejects(connection, found.import_id, SHOWN_REJECTS))
+
+
+def summarise(report: Mapping[str, Any], rejects: Sequence[tuple[int, str]]) -> dict[str, Any]:
+    """Return the fields of a summary. Imports of earlier releases did not count their changes."""
+    counted = ("imported", "rejected", *OUTCOMES, "erased", "erased_attributes", "changes")
+    errors = [{"line": line, "error": error} for line, error in rejects]
+    return {name: report[name] for name in counted if name in report} | {"errors": errors}
+
+
+def summary_lines(summary: Mapping[str, Any], export_command: str | None, *, is_dry_run: bool) -> Iterator[str]:
+    """Describe a summary: sample changes, the first rejected rows, a warning about erased values, and the counts."""
+    would_be = "would be " if is_dry_run else ""
+    for change in summary.get("changes", ()):
+        old, new = (cell(json.dumps(change[side], ensure_ascii=False)) for side in ("old", "new"))
+        yield f"line {change['row']}: {cell(change['key'])}: {cell(change['attribute'])} changes from {old} to {new}"
+    for one in summary["errors"]:
+        yield f"line {one['line']}: {cell(one['error'], None)}"
+    more = summary["rejected"] - len(summary["errors"])
+    if more > 0:
+        yield f"and {more:,} more" + (f"; {export_command} exports them" if export_command else "")
+    if summary.get("erased"):
+        values = "value" if summary["erased"] == 1 else "values"
+        yield (
+            f"warning: {summary['erased']:,} stored {values} {would_be}erased, in "
+            f"{listed(summary['erased_attributes'])}; --merge keeps attributes that have no column"
+        )
+    if "new" in summary:
+        later = f", {summary['superseded']:,} superseded by later imports" if summary["superseded"] else ""
+        yield f"{summary['new']:,} new, {summary['changed']:,} changed, {summary['unchanged']:,} unchanged{later}"
+    yield f"{summary['imported']:,} {would_be}imported, {summary['rejected']:,} rejected"

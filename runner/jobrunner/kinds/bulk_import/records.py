@@ -1,0 +1,127 @@
+"""Reads JSON objects: one per line, or in an array."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from jobrunner.kinds.bulk_import.columns import ColumnMatcher
+from jobrunner.kinds.bulk_import.options import MAX_ARRAY_CHARACTERS, MAX_COLUMNS, ImportFileError
+from jobrunner.kinds.bulk_import.table import ABSENT, Number, Row, Table, error_cell
+
+NOT_STORABLE: Final = re.compile(r"(?<!\\)(\\\\)*\\u0000|[\ud800-\udfff]")
+JSON: Final = json.JSONDecoder(parse_int=Number, parse_float=Number, parse_constant=error_cell)
+AFTER_ITEM: Final = re.compile(r"\s*(?:(?P<more>,)\s*|\]\s*\Z)")
+
+Records = Iterator[tuple[int, dict[str, Any]]]
+
+
+def read_json(lines: Callable[[], Iterator[str]], matcher: ColumnMatcher, encoding: str, *, is_array: bool) -> Table:
+    """Make a column of each field name. The items of an array are numbered as if each had a line."""
+    records: Callable[[], Records] = (
+        partial(_array_items, _array_text(lines())) if is_array else lambda: _line_items(lines())
+    )
+    header, positions = _columns(records(), matcher)
+    if not matcher.score(header):
+        raise matcher.no_header([header])
+
+    def rows() -> Iterator[Row]:
+        for line, record in records():
+            cells: list[Any] = [ABSENT] * len(header)
+            for name, value in record.items():
+                cells[positions[name]] = json_cell(value)
+            yield line, cells
+
+    return Table(f"{'JSON array' if is_array else 'JSON Lines'}, {encoding}", header, rows, is_typed=True)
+
+
+def json_cell(value: Any) -> Any:
+    """Return a decoded JSON value as a cell."""
+    if value is None:
+        return ""
+    if isinstance(value, bool):
+        return str(value).lower()
+    return value.strip() if type(value) is str else value
+
+
+def _columns(records: Records, matcher: ColumnMatcher) -> tuple[list[str], dict[str, int]]:
+    """Return the header and the column of each name. Spellings of a name share one, unless a record has both."""
+    identities: dict[str, str] = {}
+    clashing: set[str] = set()
+    previous: Any = None
+    for _, record in records:
+        if record.keys() == previous:
+            continue
+        previous = record.keys()
+        seen: set[str] = set()
+        for name in record:
+            if name not in identities:
+                identities[name] = matcher.identity(name)
+            (clashing if identities[name] in seen else seen).add(identities[name])
+        if len(identities) > MAX_COLUMNS:
+            raise ImportFileError(f"the file has more than {MAX_COLUMNS:,} field names: use the same ones in each line")
+    header: list[str] = []
+    shared: dict[str, int] = {}
+    positions: dict[str, int] = {}
+    for name, identity in identities.items():
+        if identity in clashing or identity not in shared:
+            shared[identity] = len(header)
+            header.append(name)
+        positions[name] = shared[identity]
+    return header, positions
+
+
+def _line_items(lines: Iterator[str]) -> Records:
+    for line, text in enumerate(lines, 1):
+        if not text.strip():
+            continue
+        try:
+            record = JSON.decode(text)
+        except (ValueError, RecursionError):
+            record = None
+        if not isinstance(record, dict):
+            raise ImportFileError(f"line {line} is not a JSON object: write one complete object per line")
+        _check_storable(record, text, f"line {line}")
+        yield line, record
+
+
+def _array_text(lines: Iterator[str]) -> str:
+    parts: list[str] = []
+    characters = 0
+    for text in lines:
+        characters += len(text)
+        if characters > MAX_ARRAY_CHARACTERS:
+            raise ImportFileError(
+                f"the JSON array has more than {MAX_ARRAY_CHARACTERS:,} characters: write one object per line"
+            )
+        parts.append(text)
+    return "".join(parts)
+
+
+def _array_items(text: str) -> Records:
+    opening = re.match(r"\s*\[\s*", text)
+    start = opening.end() if opening else 0
+    for number in range(1, len(text)):
+        try:
+            record, end = JSON.raw_decode(text, start)
+        except (ValueError, RecursionError):
+            record, end = None, start
+        after = AFTER_ITEM.match(text, end)
+        if not isinstance(record, dict) or after is None:
+            line = text.count("\n", 0, end) + 1
+            raise ImportFileError(
+                f"line {line}: item {number} is not a JSON object followed by a comma or the final bracket: correct it"
+            )
+        _check_storable(record, text[start:end], f"item {number}")
+        yield number, record
+        if not after["more"]:
+            return
+        start = after.end()
+
+
+def _check_storable(record: dict[str, Any], text: str, place: str) -> None:
+    if "\\u" in text and NOT_STORABLE.search(json.dumps(record, ensure_ascii=False)):
+        raise ImportFileError(f"{place} contains a NUL or half a surrogate pair: remove it")

@@ -1,0 +1,219 @@
+"""Streams the cells of an xlsx file. Needs the extra `import`.
+
+openpyxl returns either a cell's formula or its result, and no merged ranges when it streams. So this module reads the
+XML itself, once, and leaves dates and built-in formats to openpyxl.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import date, time
+from decimal import Decimal
+from typing import Any, Final
+from xml.etree.ElementTree import Element, TreeBuilder, XMLParser
+from zipfile import ZipFile
+
+from defusedxml.ElementTree import fromstring, iterparse  # type: ignore[import-untyped]
+from openpyxl.styles.numbers import BUILTIN_FORMATS, is_date_format, is_timedelta_format
+from openpyxl.utils.cell import column_index_from_string, range_boundaries
+from openpyxl.utils.datetime import MAC_EPOCH, WINDOWS_EPOCH, from_excel, from_ISO8601
+
+from jobrunner.kinds.bulk_import.number_formats import show
+from jobrunner.kinds.bulk_import.options import MAX_LINES, ImportFileError
+from jobrunner.kinds.bulk_import.table import Formatted, Number, Row, error_cell
+
+BLOCK_BYTES: Final = 1 << 14
+PRECISION_DIGITS: Final = 15  # a spreadsheet keeps no more
+GENERAL: Final = "General"
+USUAL_PARTS: Final = (("styles", "xl/styles.xml"), ("sharedStrings", "xl/sharedStrings.xml"))
+TRUE: Final = ("1", "true")
+
+
+@dataclass(frozen=True, slots=True)
+class Sheet:
+    """A worksheet, and where the archive has it."""
+
+    path: str
+    is_visible: bool
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class MergedRange:
+    """Cells that show the value of the first. Columns count from 0."""
+
+    first_line: int
+    last_line: int
+    first_column: int
+    last_column: int
+
+
+class Workbook:
+    """An open workbook, in the usual or the strict variant of the format. It holds the shared strings in memory."""
+
+    def __init__(self, archive: ZipFile) -> None:
+        self._archive = archive
+        path = dict(self._relations("").values())["officeDocument"]
+        relations = self._relations(path)
+        book = fromstring(archive.read(path))
+        self.sheets: dict[str, Sheet] = {}
+        for sheet in book.iterfind("{*}sheets/{*}sheet"):
+            relation_id = next((value for name, value in sheet.items() if name.endswith("}id")), "")
+            kind, target = relations.get(relation_id, ("", ""))
+            if kind == "worksheet" and target in archive.namelist():
+                self.sheets[sheet.attrib["name"]] = Sheet(target, sheet.get("state", "visible") == "visible")
+        self._epoch = MAC_EPOCH if _has_flag(book, "workbookPr", "date1904") else WINDOWS_EPOCH
+        # Libraries that cannot calculate set this flag, and store 0 as the result of each formula.
+        self._is_uncalculated = _has_flag(book, "calcPr", "fullCalcOnLoad")
+        parts = {kind: path for kind, path in (*USUAL_PARTS, *relations.values()) if path in archive.namelist()}
+        self._formats = self._read_formats(parts["styles"]) if "styles" in parts else {}
+        self._date_styles = {style for style, code in self._formats.items() if is_date_format(code)}
+        self._strings = self._read_strings(parts["sharedStrings"]) if "sharedStrings" in parts else []
+
+    def rows(self, sheet: Sheet, merged: list[MergedRange]) -> Iterator[Row]:
+        """Yield the rows without their empty last cells. The merged ranges follow them, and are added to `merged`."""
+        line = 0
+        for element in self._elements(sheet.path, depth=2):
+            namespace, name = _split(element.tag)
+            if name == "row":
+                previous = line
+                line = int(float(element.get("r") or line + 1))
+                if line <= previous:
+                    raise ValueError(f"row {line} is out of order")
+                if line > MAX_LINES:
+                    raise ImportFileError(f"the sheet has more than {MAX_LINES:,} rows: split it")
+                yield line, self._cells(element, namespace)
+            elif name == "mergeCell":
+                left, top, right, bottom = (bound or 1 for bound in range_boundaries(element.attrib["ref"]))
+                merged.append(MergedRange(top, bottom, left - 1, right - 1))
+
+    def _cells(self, row: Element, namespace: str) -> list[Any]:
+        cells: list[Any] = []
+        column = 0
+        for cell in row:
+            reference = cell.get("r")
+            column = column_index_from_string(reference.rstrip("0123456789")) if reference else column + 1
+            value = self._value(cell, namespace)
+            if value:
+                cells += [""] * (column - len(cells))
+                cells[column - 1] = value
+        return cells
+
+    def _value(self, cell: Element, namespace: str) -> Any:
+        kind = cell.get("t", "n")
+        text = cell.findtext(namespace + "v")
+        if kind == "n":
+            if cell.find(namespace + "f") is not None and (not text or (self._is_uncalculated and float(text) == 0)):
+                return error_cell("formula without a saved result")
+            return self._number(text, cell.get("s", "0")) if text else ""
+        if kind == "inlineStr":
+            return _clean("".join(_rich_text(inline) for inline in cell.findall(namespace + "is")))
+        if not text:
+            return ""
+        if kind == "s":
+            return self._strings[int(text)]
+        if kind == "b":
+            return "true" if text in TRUE else "false"
+        if kind == "d":
+            return _moment(from_ISO8601(text))
+        return error_cell(text) if kind == "e" else _clean(text)
+
+    def _number(self, stored: str, style: str) -> Any:
+        number_format = self._formats.get(style, GENERAL)
+        if style in self._date_styles:
+            try:
+                return _moment(from_excel(float(stored), self._epoch, is_timedelta_format(number_format)))
+            except (OverflowError, ValueError):
+                return error_cell(f"{stored} is formatted as a date")
+        text = _digits(stored)
+        # Beyond 15 digits, a spreadsheet fills a whole number with zeros or stores it with an exponent.
+        surplus = text.lstrip("-")[PRECISION_DIGITS:] if "." not in text else ""
+        has_lost_digits = bool(surplus) and (stored != text or not surplus.strip("0"))
+        shown, is_rounded = (text, False) if number_format == GENERAL else show(text, number_format)
+        if shown == text and not has_lost_digits:
+            return Number(text)
+        formatted = Formatted(text)
+        formatted.shown = shown
+        formatted.is_rounded = is_rounded or has_lost_digits
+        return formatted
+
+    def _relations(self, path: str) -> dict[str, tuple[str, str]]:
+        """Return the kind and the path of each part that a part refers to, by id."""
+        folder, name = posixpath.split(path)
+        return {
+            one.attrib["Id"]: (
+                one.attrib["Type"].rpartition("/")[2],
+                posixpath.normpath(posixpath.join("/", folder, one.attrib["Target"])).lstrip("/"),
+            )
+            for one in fromstring(self._archive.read(posixpath.join(folder, "_rels", f"{name}.rels")))
+        }
+
+    def _read_formats(self, path: str) -> dict[str, str]:
+        """Return the number format of each style."""
+        styles = fromstring(self._archive.read(path))
+        codes = {str(number): code for number, code in BUILTIN_FORMATS.items()}
+        codes |= {one.get("numFmtId", ""): one.get("formatCode", GENERAL) for one in styles.iterfind("{*}numFmts/*")}
+        cell_styles = styles.iterfind("{*}cellXfs/*")
+        return {str(style): codes.get(one.get("numFmtId", ""), GENERAL) for style, one in enumerate(cell_styles)}
+
+    def _read_strings(self, path: str) -> list[str]:
+        return [_clean(_rich_text(one).replace("x005F_", "")) for one in self._elements(path, depth=1)]
+
+    def _elements(self, path: str, depth: int) -> Iterator[Element]:
+        """Yield the elements at this depth below the root, and forget each one."""
+        # Entities can only be declared before the root. Once defusedxml has passed that, the C parser is safe.
+        with self._archive.open(path) as part:
+            next(iterparse(part, events=["start"]))
+        builder = TreeBuilder()
+        document = builder.start("document", {})
+        parser = XMLParser(target=builder)
+        with self._archive.open(path) as part:
+            is_complete = False
+            while not is_complete:
+                block = part.read(BLOCK_BYTES)
+                is_complete = not block
+                parser.feed(block)
+                if is_complete:
+                    parser.close()
+                parents = [document]
+                for _ in range(depth):
+                    parents = [child for parent in parents for child in parent]
+                for parent in parents:
+                    closed = slice(None if is_complete or parent is not parents[-1] else -1)
+                    yield from parent[closed]
+                    del parent[closed]
+
+
+def _has_flag(book: Element, tag: str, attribute: str) -> bool:
+    return any(one.get(attribute) in TRUE for one in book.iterfind("{*}" + tag))
+
+
+def _split(tag: str) -> tuple[str, str]:
+    end = tag.find("}") + 1
+    return tag[:end], tag[end:]
+
+
+def _rich_text(element: Element) -> str:
+    """Join the plain text and the formatted runs, without phonetic hints."""
+    namespace, _ = _split(element.tag)
+    return "".join([one.findtext(namespace + "t", "") for one in (element, *element.findall(namespace + "r"))])
+
+
+def _clean(text: str) -> str:
+    return text.replace("_x000D_", "").replace("\r\n", "\n").strip()
+
+
+def _moment(value: object) -> str:
+    return value.isoformat().removesuffix("T00:00:00") if isinstance(value, date | time) else str(value)
+
+
+def _digits(stored: str) -> str:
+    """Write a number without an exponent, and without the binary noise after its 15th digit."""
+    if stored.removeprefix("-").isdigit():
+        return str(int(stored))
+    value = float(stored)
+    if value % 1 == 0 and abs(value) < 2**63:
+        return str(int(value))
+    text = f"{value:.{PRECISION_DIGITS}g}"
+    return f"{Decimal(text):f}" if "e" in text else text

@@ -1,0 +1,232 @@
+-- A pass processes the pending rows of an import once. These functions start it, try it out and report on it.
+
+-- Two jobs of one import take turns on this lock, so no row is processed twice.
+create or replace function mdm._lock_import(p_job_id bigint, p_lease_no bigint)
+returns mdm.aa_import
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  v_job mdm.aa_job := mdm._claimed_job(p_job_id, p_lease_no, '{bulk_import}');
+  v_import mdm.aa_import;
+begin
+  select i.*
+  into v_import
+  from mdm.aa_import i
+  where i.id = mdm._uuid_of(v_job.payload ->> 'import_id')
+    and i.tenant_id = v_job.tenant_id
+  for no key update;
+  if not found then
+    perform mdm._refuse('MJ005', 'the payload names no upload of this tenant',
+      format('import_id: %s', left(coalesce(v_job.payload ->> 'import_id', 'NULL'), 100)),
+      'Pass {"import_id": "<id of mdm.aa_import>"} and its tenant, or use mdm.submit_import.');
+  elsif v_import.status = 'uploading' then
+    perform mdm._refuse('MJ005', format('upload %s is not complete', v_import.id), null,
+      'Set its status to pending after the last row, which enqueues the job.');
+  elsif v_import.status <> 'done' then
+    perform mdm._record_submission(v_import.id, v_job.id, v_job.created_at);
+  end if;
+  return v_import;
+end
+$$;
+
+comment on function mdm._lock_import(bigint, bigint) is
+  'Locks and returns the import of a claimed bulk_import, and records its place if it has none. Errors: MJ001 lease '
+  'lost, MJ005 no such import, or it is still uploading. Private.';
+
+create or replace function mdm._lock_upload(p_import_id uuid)
+returns mdm.aa_import
+language plpgsql
+as $$
+declare
+  v_import mdm.aa_import;
+begin
+  select i.*
+  into v_import
+  from mdm.aa_import i
+  where i.id = p_import_id
+    and i.status = 'uploading'
+    and coalesce(i.tenant_id = any ((select mdm.bound_tenants())::uuid[]), true)
+  for no key update;
+  if not found then
+    perform mdm._refuse('MJ005', format('there is no import %s with the status uploading', p_import_id), null,
+      'Configure and check an import before you submit it.');
+  end if;
+  return v_import;
+end
+$$;
+
+comment on function mdm._lock_upload(uuid) is
+  'Locks and returns an import that is not submitted yet. Errors: MJ005 no such import. Private.';
+
+-- Upload endpoints have individual grants, which cannot name functions that were added later. So those functions are
+-- open to mdm_producer, and ask here whether the caller may see imports. Inside them, current_user is the owner.
+create or replace function mdm._require_import_access()
+returns void
+language plpgsql
+as $$
+declare
+  v_caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+begin
+  if not has_table_privilege(v_caller, 'mdm.aa_import_row', 'select') then
+    perform mdm._refuse('MJ007', 'this login may not read mdm.aa_import_row', null,
+      format('Grant mdm_platform, or SELECT on that table, to %I.', v_caller));
+  end if;
+end
+$$;
+
+comment on function mdm._require_import_access() is 'Raises MJ007 unless the caller may read staged rows. Private.';
+
+-- Also adopts a pass that an earlier release started. Its report then describes only the remaining changes.
+create or replace function mdm._track_import(p_import mdm.aa_import)
+returns void
+language sql
+as $$
+  select mdm._link_rows(p_import);
+
+  insert into mdm.aa_import_state (import_id, progress)
+  values (p_import.id,
+    '{"new": 0, "changed": 0, "unchanged": 0, "superseded": 0, "erased": 0, "erased_attributes": [], "changes": []}')
+  on conflict (import_id) do update
+  set progress = excluded.progress;
+$$;
+
+comment on function mdm._track_import(mdm.aa_import) is 'Links the rows of an import and resets its progress. Private.';
+
+-- The work that needs the whole import. It runs once, before the first chunk.
+create or replace function mdm._start_import(p_import mdm.aa_import)
+returns int
+language plpgsql
+-- Row by row, with a plan that was made while the tables were empty, it would take hours.
+set enable_nestloop = off
+set jit = off
+as $$
+declare
+  v_total int;
+  v_rejected int;
+begin
+  select count(*)
+  into v_total
+  from mdm.aa_import_row r
+  where r.import_id = p_import.id
+    and r.status = 'pending';
+
+  perform mdm._match_attributes(p_import);
+  perform mdm._resolve_keys(p_import);
+
+  select count(*)
+  into v_rejected
+  from mdm.aa_import_row r
+  where r.import_id = p_import.id
+    and r.status = 'rejected';
+
+  -- From here on, mdm._match_spellings knows this import's keys too.
+  update mdm.aa_import i
+  set status = 'running',
+    rows_total = v_total,
+    rows_imported = 0,
+    rows_rejected = v_rejected,
+    last_row_no = 0,
+    error = null,
+    report = null,
+    completed_at = null
+  where i.id = p_import.id;
+  perform mdm._respell_references(p_import);
+  perform mdm._track_import(p_import);
+  return v_rejected;
+end
+$$;
+
+comment on function mdm._start_import(mdm.aa_import) is
+  'Starts a pass: matches attribute names, keys and references. Returns the number of rejected rows. Private.';
+
+create or replace function mdm._import_report(p_import_id uuid)
+returns jsonb
+language sql
+stable
+parallel safe
+as $$
+  select jsonb_build_object(
+    'rows', count(*),
+    'imported', count(*) filter (where r.status = 'imported'),
+    'rejected', count(*) filter (where r.status = 'rejected'),
+    'errors', coalesce((
+      select jsonb_agg(
+        jsonb_build_object('error', e.error, 'rows', e.rows, 'first_row', e.first_row)
+        order by e.rows desc, e.first_row)
+      from (
+        -- without the offending values, so that rows with the same problem count together
+        select regexp_replace(o.error, E', got "([^"\\\\]|\\\\.)*"', '', 'g') as error, count(*) as rows,
+          min(o.row_no) as first_row
+        from mdm.aa_import_row o
+        where o.import_id = p_import_id
+          and o.status = 'rejected'
+        group by 1
+        order by count(*) desc, min(o.row_no)
+        limit 20
+      ) e), '[]'))
+    || coalesce((select s.progress from mdm.aa_import_state s where s.import_id = p_import_id), '{}')
+  from mdm.aa_import_row r
+  where r.import_id = p_import_id;
+$$;
+
+comment on function mdm._import_report(uuid) is
+  'Builds the report of an import: its counts, sample changes and 20 most frequent errors. Private.';
+
+create or replace function mdm._end_import(p_import_id uuid)
+returns void
+language sql
+as $$
+  update mdm.aa_import i
+  set status = 'done',
+    report = mdm._import_report(i.id),
+    completed_at = clock_timestamp()
+  where i.id = p_import_id;
+
+  update mdm.aa_import_state s
+  set is_done = true,
+    progress = null
+  where s.import_id = p_import_id;
+
+  delete from mdm.aa_import_link l
+  where l.import_id = p_import_id;
+$$;
+
+comment on function mdm._end_import(uuid) is 'Marks an import as done and stores its report. Private.';
+
+-- Runs the job's own steps and then undoes their writes, so the two cannot disagree.
+create or replace function mdm._try_import(p_import_id uuid)
+returns table (row_no int, error text, report jsonb)
+language plpgsql
+set enable_seqscan = off
+set jit = off
+set plan_cache_mode = force_generic_plan
+as $$
+declare
+  c_chunk_rows constant int := 10000;
+  v_import mdm.aa_import;
+  v_until int;
+begin
+  v_import := mdm._lock_upload(p_import_id);
+  perform mdm._start_import(v_import);
+  v_import.last_row_no := 0;
+  loop
+    v_until := (mdm._next_import_rows(v_import, c_chunk_rows)).o_until;
+    exit when v_until is null;
+    perform mdm._apply_chunk(v_import, v_until, true);
+    v_import.last_row_no := v_until;
+  end loop;
+  return query
+  select r.row_no, r.error, null::jsonb from mdm.import_rejects(p_import_id) r
+  union all
+  select null, null, mdm._import_report(p_import_id);
+  perform mdm._refuse('MJ006', 'the dry run is complete', null, 'This error only rolls it back.');
+exception
+  when sqlstate 'MJ006' then
+    return;
+end
+$$;
+
+comment on function mdm._try_import(uuid) is
+  'Returns the rows that an import would reject, and one row with its report. Changes nothing. Private.';

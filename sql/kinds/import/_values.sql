@@ -1,0 +1,126 @@
+-- The names and values of staged attributes: cleaning, conversion and checks.
+
+-- Removes differences that nobody can see. Most texts are ASCII, and take the quick first branch.
+create or replace function mdm._clean_text(p_text text)
+returns text
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when octet_length(p_text) = char_length(p_text) or getdatabaseencoding() <> 'UTF8'
+      then btrim(p_text, E' \t\n\r\f\013')
+    else normalize(regexp_replace(
+      p_text,
+      replace(
+        '^_+|_+$', '_',
+        E'[ \\t-\\r\\u0085\\u00a0\\u1680\\u2000-\\u200b\\u2028\\u2029\\u202f\\u205f\\u2060\\u3000\\ufeff]'),
+      '', 'g'))
+  end;
+$$;
+
+comment on function mdm._clean_text(text) is
+  'Trims white space and byte order marks, and normalises to Unicode NFC. Private.';
+
+-- Accepts only spellings that need no locale. The file reader rewrites regional numbers and dates before staging.
+create or replace function mdm._convert_value(p_value jsonb, p_data_type text)
+returns jsonb
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_number constant text := '^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,3})?$';
+  c_true constant text := E'^(true|t|yes|y|on|1([.,]00?)?|x|wahr|ja|j|vrai|oui|verdadero|verdadeiro|vero|sim|waar'
+    '|s[i\\u00cc\\u00cd\\u00ec\\u00ed])$';
+  c_false constant text := E'^(false|f|no|n|off|0([.,]00?)?|falsch|nein|faux|non|falso|nee|onwaar'
+    '|n[a\\u00c3\\u00e3]o)$';
+  v_text text := p_value #>> '{}';
+begin
+  if jsonb_typeof(p_value) in ('null', 'array', 'object') then
+    return p_value;
+  end if;
+  v_text := mdm._clean_text(v_text);
+  return case
+    when v_text = '' then 'null'
+    when p_data_type = 'text' then to_jsonb(p_value #>> '{}')
+    when p_data_type = 'number' and length(v_text) <= 1000 and v_text ~ c_number
+      then to_jsonb(trim_scale(v_text::numeric))
+    when p_data_type = 'boolean' and lower(v_text) ~ c_true then 'true'
+    when p_data_type = 'boolean' and lower(v_text) ~ c_false then 'false'
+    when p_data_type = 'date' and v_text ~ '^[0-9-]{10}([T ]00:00(:00([.]0+)?)?Z?)?$' then to_jsonb(left(v_text, 10))
+    when p_data_type = 'timestamp' and jsonb_typeof(p_value) = 'string' then to_jsonb(v_text)
+    else p_value
+  end;
+end
+$$;
+
+comment on function mdm._convert_value(jsonb, text) is
+  'Converts a value to a data type. A blank becomes null; a value that cannot be converted is returned unchanged. '
+  'Private.';
+
+-- Accepts ISO 8601 only, so that no session setting decides what a text means.
+create or replace function mdm._is_moment(p_text text, p_data_type text)
+returns boolean
+language plpgsql
+stable
+as $$
+declare
+  c_date constant text := '^[0-9]{4}-[0-9]{2}-[0-9]{2}$';
+  c_timestamp constant text :=
+    '^[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9]{2}:[0-9]{2}(:[0-9]{2}([.][0-9]{1,6})?)?(Z|[+-][0-9]{2}(:?[0-9]{2})?)?$';
+begin
+  if p_data_type = 'date' and p_text ~ c_date then
+    return isfinite(p_text::date);
+  elsif p_data_type = 'timestamp' and p_text ~ c_timestamp then
+    return isfinite(p_text::timestamptz);
+  end if;
+  return false;
+exception
+  when data_exception then
+    return false;
+end
+$$;
+
+comment on function mdm._is_moment(text, text) is
+  'Whether a text is an ISO 8601 date or timestamp, as p_data_type says. Private.';
+
+-- A loader that passes a header on as it is stages names such as Name, and a blank for each empty column.
+create or replace function mdm._match_attributes(p_import mdm.aa_import)
+returns void
+language plpgsql
+as $$
+declare
+  v_keys text[] := array(
+    select a.attribute_key
+    from mdm.ddm_entity_type_attribute a
+    where a.entity_type_id = p_import.entity_type_id);
+  v_by_name jsonb := (
+    select jsonb_object_agg(n.name, n.key)
+    from (
+      select lower(mdm._clean_text(k.key)) as name, min(k.key) as key
+      from unnest(v_keys) k (key)
+      group by 1
+      having count(*) = 1) n);
+begin
+  update mdm.aa_import_row r
+  set attributes = (
+    -- Two names for one attribute stay as they are, so that the row is rejected and neither value is lost.
+    select coalesce(
+      jsonb_object_agg(case when m.names = 1 then coalesce(m.attribute_key, m.key) else m.key end, m.value), '{}')
+    from (
+      select v.key, v.value, a.attribute_key, count(*) over (partition by a.attribute_key) as names
+      from jsonb_each(r.attributes) v,
+        coalesce(v_by_name ->> lower(mdm._clean_text(v.key)), v_keys[array_position(v_keys, v.key)]) a (attribute_key)
+    ) m
+    where m.attribute_key is not null
+      or mdm._clean_text(m.value #>> '{}') is distinct from '')
+  where r.import_id = p_import.id
+    and r.status = 'pending'
+    and case when jsonb_typeof(r.attributes) = 'object' then r.attributes - v_keys <> '{}' end;
+end
+$$;
+
+comment on function mdm._match_attributes(mdm.aa_import) is
+  'Renames staged attributes that differ from a registered one only in case or surrounding space, and drops unknown '
+  'blank ones. Private.';

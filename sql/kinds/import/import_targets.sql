@@ -1,0 +1,21 @@
+-- For clients that offer a choice, or explain a misspelt name.
+create or replace function mdm.import_targets()
+returns table (tenants text[], entity_types text[])
+language sql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+  select mdm._require_import_access();
+
+  select
+    array(
+      select coalesce(nullif(t.name, ''), t.id::text)
+      from mdm.aa_tenant t
+      where coalesce(t.id = any ((select mdm.bound_tenants())::uuid[]), true)
+      order by 1),
+    array(select y.type_key::text from mdm.ddm_entity_type y order by 1);
+$$;
+
+comment on function mdm.import_targets() is
+  'Returns the names of the tenants that the login may see, and the keys of all entity types. Errors: MJ007 the '
+  'caller lacks SELECT on aa_import_row.';

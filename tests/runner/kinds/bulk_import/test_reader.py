@@ -1,0 +1,339 @@
+"""What the reader stages for untidy text files and workbooks. The tests need no database."""
+
+import io
+import json
+import zipfile
+from datetime import date, datetime
+
+import pytest
+from openpyxl import Workbook
+
+from jobrunner.kinds.bulk_import import ImportFileError, ReadOptions
+from jobrunner.kinds.bulk_import.columns import ColumnMatcher
+from jobrunner.kinds.bulk_import.db import Attribute
+from jobrunner.kinds.bulk_import.files import open_table
+from jobrunner.kinds.bulk_import.number_formats import show
+from jobrunner.kinds.bulk_import.reader import Reader
+
+pytestmark = pytest.mark.any_version
+
+TYPES = {"name": "text", "city": "text", "price": "number", "stock": "number", "day": "date"}
+
+
+def read(content, merge=False, **given):
+    """Return the rows as [key, *values] by line, the problem of each other line, and the notes."""
+    options = ReadOptions(**given)
+    matcher = ColumnMatcher([Attribute(key, None, TYPES[key], False) for key in TYPES], "code", options)
+    with open_table(io.BytesIO(content.encode() if isinstance(content, str) else content), matcher, options) as table:
+        reader = Reader(table, matcher, options, merge=merge)
+        staged = [(line, key, json.loads(attributes)) for line, key, attributes in reader.staging_rows()]
+    assert len(staged) == reader.rows
+    rows = {line: [key, *values.values()] for line, key, values in staged if "import_error" not in values}
+    return rows, {line: values["import_error"] for line, _, values in staged if line not in rows}, reader.notes
+
+
+def rows_of(content, **options):
+    rows, problems, _ = read(content, **options)
+    assert problems == {}
+    return list(rows.values())
+
+
+def xlsx(rows, formats=None, merged=(), edits=()):
+    """Save a sheet, and then replace texts in its XML, as other programs would write it."""
+    book = Workbook()
+    for row in rows:
+        book.active.append(row)
+    for cell, number_format in (formats or {}).items():
+        book.active[cell].number_format = number_format
+    for cells in merged:
+        book.active.merge_cells(cells)
+    saved, out = io.BytesIO(), io.BytesIO()
+    book.save(saved)
+    with zipfile.ZipFile(saved) as source, zipfile.ZipFile(out, "w") as target:
+        parts = {name: source.read(name).decode() for name in source.namelist()}
+        for old, new in edits:
+            assert any(old in text for text in parts.values()), old
+            parts = {name: text.replace(old, new) for name, text in parts.items()}
+        for name, text in parts.items():
+            target.writestr(name, text)
+    return out.getvalue()
+
+
+# -- the shape of rows
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("code,price,stock\na,1,250,\nb,3,7\n", {2: "line 2 has 4 cells, but the header has 3"}),
+        ("code,name,city\na,Ann,Rome\nb,Oslo\n", {3: "line 3 has 2 cells"}),
+        ("code,name,city\na,Ann,Rome\nb,Bo", {3: "line 3 has 2 cells"}),
+        ("code,name,city\na,Ann,Rome,\nb,Oslo,\nc,Cy,Rome,\n", {3: "line 3 has 3 cells, but the other rows have 4"}),
+        ("code,name,city,\na,Ann,Rome,\nb,Oslo,\n", {3: "line 3 has 3 cells"}),
+        ("code,name\na;Ann\nb;Bob\n", {2: "has 1 cell,", 3: "has 1 cell,"}),
+        ('code\tname\na\t"\nb\t"\nc\tCy\n', {2: "a quote joins lines 2 to 3", 3: "a quote joins"}),
+        ('code,name,city\na,",Rome\nb,",Oslo\n', {2: "a quote joins", 3: "a quote joins"}),
+        (
+            "```\ncode,name\n----,----\n# note\na,Ann\n(1 row)\n```\n",
+            {3: "separator", 4: "1 cell", 6: "1 cell", 7: "1"},
+        ),
+        ("code\n-----\n#fff\n# note\n(1 row)\n", {2: "separator", 4: "remark", 5: "remark"}),
+        ("code,name\n4.00638E+12,Ann\n#N/A,Bob\n1E5,Cy\n", {2: "rounded the key 4.00638E+12", 3: "error: #N/A"}),
+        ('{"code": NaN}', {1: "the key is an error: NaN"}),
+    ],
+)
+def test_line_that_is_no_row_is_rejected_with_its_cause(text, expected):
+    _, problems, _ = read(text)
+    assert problems.keys() == expected.keys()
+    assert all(expected[line] in problem for line, problem in problems.items()), problems
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "code,name\na,Ann,\nb,Bob,\n",
+        "code,name,\na,Ann\nb,Bob\n",
+        "code,name\na,Ann\nb,Bob\n\x1a",
+        "code,name\na,Ann\nb,Bob\x1a",
+        'code,name\na,Ann\n\ufeff"CODE",Name \nb,Bob\n',
+        "Report\ncode,name\na,Ann\n\nCode,NAME,\nb,Bob\n",
+        'code,name\n"a" ,"Ann" \nb,Bob\n',
+        'code,name\n="a",Ann\n"=""b""",Bob\n',
+        '[{"code": "a", "name": "Ann"},\n {"code": "b", "name": "Bob"}]\n',
+        '{"code": "a", "name": "Ann"}\n{"Code": "b", "Name": "Bob"}\n',
+    ],
+)
+def test_harmless_differences_give_the_same_rows(text):
+    assert rows_of(text) == [["a", "Ann"], ["b", "Bob"]]
+
+
+@pytest.mark.parametrize(
+    ("text", "row"),
+    [
+        ('code\tname\na\t"Big" Joe\n', ["a", '"Big" Joe']),
+        ('code,name\na,"Main St 1\nRome, Italy"\n', ["a", "Main St 1\nRome, Italy"]),
+        ('code,name,city\na,"Two\n""lines""" ,Rome\n', ["a", 'Two\n"lines"', "Rome"]),
+        ("code,name\ncode,Barcode\n", ["code", "Barcode"]),
+        ("code,name\n# of items,-\n", ["# of items", "-"]),
+        ('code,name\na,"' + "x" * 200_000 + '"', ["a", "x" * 200_000]),
+        ("code,name,city\na,#N/A,#1\n", ["a", {"error": "#N/A"}, "#1"]),
+        ('{"code": "a", "name": NaN}', ["a", {"error": "NaN"}]),
+    ],
+    ids=range(8),
+)
+def test_cells_keep_their_meaning(text, row):
+    assert rows_of(text) == [row]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("code,name\na,Ann\nb,Bob\ncode,name,city\nc,Cy,Rome\n", "line 4 is a header with other columns than line 1"),
+        ("code,name,city\na,Ann,Rome\ncode,city,name\nb,Oslo,Bob\n", "line 3 is a header .* than line 1"),
+        ("code,mayor\na,Ann\n\ncode,name\nb,Bob\n", "line 4 is a header .* than line 1"),
+        ("code,name\n" + "a,Ann\n" * 500 + "name,code\nBob,b\n", "line 502 is a header"),
+        (xlsx([["code", "name"], ["a", "Ann"], ["code", "name", "city"]]), "line 3 is a header .* than line 1"),
+        ('code,name\na,"' + "x\n" * 70_000 + '"', "line 2 starts a quoted cell of more than 131,072 .* shorten it"),
+        ('code,name\na,"Ann\nb,"Bob"\n', "line 2 is not valid CSV"),
+        ('[{"code": "a"},\n 7]', "line 2: item 2 is not a JSON object"),
+        ('[{"code": "a"},\n {"code": "b"}', "line 2: item 2"),
+        ('{"code": "a", "name": "A", "Name": "B"}', "repeats an earlier column"),
+        ('code,import_options\na,"{""merge"": 1}"', "line 2: import_options was changed"),
+        (xlsx([["code"]], edits=[("<worksheet", '<!DOCTYPE x [<!ENTITY e "e">]><worksheet')]), "EntitiesForbidden"),
+        (xlsx([["code"], ["a"]], edits=[("</sheetData>", "")]), "not a readable xlsx"),
+    ],
+    ids=range(13),
+)
+def test_file_is_refused_with_its_cause(text, message):
+    with pytest.raises(ImportFileError, match=message):
+        read(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "option", "rows"),
+    [
+        (",code,name\n0,a,Ann\n", {"ignore_unknown": True}, [["a", "Ann"]]),
+        (r'code,name' "\n" r'a,"5\" nail \\ \N"', {"backslash_escapes": True}, [["a", r'5" nail \ \N']]),
+        ("code,name,city\na,Ann,Rome\nb,Bob\n", {"ragged": True}, [["a", "Ann", "Rome"], ["b", "Bob", ""]]),
+        ("code,name,price\na,NULL,\\N\n", {"null": ["NULL", r"\N"]}, [["a", "", ""]]),
+    ],
+)  # fmt: skip
+def test_message_names_the_option_that_reads_the_file(text, option, rows):
+    try:
+        _, problems, notes = read(text)
+        [message] = [*problems.values(), *notes]
+    except ImportFileError as error:
+        message = str(error)
+    assert "--" + next(iter(option)).replace("_", "-") in message
+    assert rows_of(text, **option) == rows
+
+
+@pytest.mark.parametrize(
+    ("content", "note"),
+    [
+        ("code,name\n", "the file has a header, but no rows"),
+        ("code,name,city\na,Ann\nb,Bob\n", "all rows end before column 'city'"),
+        ("a,Ann\ncode,name\nb,Bob\n", "skipped 1 line of text above the header in line 2"),
+        ("code,name\na,4.00638E+12\n", "line 2: 4.00638E+12 is stored as text, but may be"),
+        ("code,name\na,Ann\nb,Nový Bor\nc,Köln\n".encode("cp1252"), "Windows-1252: 'Nový' (line 3), 'Köln' (line 4)"),
+    ],
+)
+def test_what_deserves_a_look_is_noted(content, note):
+    [found] = read(content)[2]
+    assert note in found
+
+
+def test_file_that_always_omits_empty_last_cells_is_read():
+    text = "code,name,city\na,Ann\nb,Bob,Rome\nc,Cy\nd,Di\ne\n"
+    rows, problems, notes = read(text + "(5 rows)\n")
+    assert [row[1:] for row in rows.values()] == [["Ann", ""], ["Bob", "Rome"], ["Cy", ""], ["Di", ""], ["", ""]]
+    assert list(problems) == [7]
+    assert notes == ["many rows end early, such as line 2, so their last cells are read as empty"]
+    assert list(read(text + "f,Flo,\n")[1]) == [2, 4, 5, 6], "this program does write empty last cells"
+
+
+def test_merge_leaves_out_the_fields_that_a_record_lacks():
+    text = '{"code": "a", "name": "Ann"}\n{"code": "b", "city": null}'
+    assert rows_of(text) == [["a", "Ann", ""], ["b", "", ""]]
+    assert rows_of(text, merge=True) == [["a", "Ann"], ["b", ""]]
+
+
+# -- encodings
+
+
+@pytest.mark.parametrize(
+    ("word", "encoding"),
+    [
+        *[("Köln", "mac-roman"), ("Gießen", "mac-roman"), ("Köln", "cp850"), ("Győr", "cp1250"), ("Gdańsk", "cp1250")],
+        *[("İzmir", "cp1254"), ("Çankırı", "cp1254"), ("Čáslav", "cp1250"), ("Αθήνα", "cp1253"), ("Iaşi", "cp1250")],
+    ],
+)
+def test_other_code_page_is_not_taken_for_windows_1252(word, encoding):
+    content = f"code,name\na,{word}\n".encode(encoding)
+    with pytest.raises(ImportFileError, match="--encoding"):
+        read(content)
+    assert rows_of(content, encoding=encoding) == [["a", word]]
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["Nový Bor", "Camões", "A Coruña", "Jõhvi", "Þórshöfn", "„Spaß“", "«\xa0été\xa0»", "d’Œuf", "5 m² 3 €", "Nº 1"],
+)
+def test_western_text_is_read_as_windows_1252(text):
+    assert rows_of(f"code,name\na,{text}\n".encode("cp1252")) == [["a", text]]
+
+
+def test_file_that_is_partly_utf8_is_refused():
+    with pytest.raises(ImportFileError, match="line 2 is UTF-8, but other parts"):
+        read(b"code,name\na,\xc5\xa0koda\nb,Z\xfcrich\n")
+
+
+# -- workbooks
+
+
+@pytest.mark.parametrize(
+    ("number", "number_format", "shown"),
+    [
+        ("1067", '"D-"00000', "D-01067"),
+        ("1234567890", r"000\.000\.000\-00", "012.345.678-90"),
+        ("1.1", "0.00", "1.10"),
+        ("1234567", "000-000", "1234-567"),
+        ("5551234", r"[<=9999999]###\-####;\(###\)\ ###\-####", "555-1234"),
+        ("2125551234", r"[<=9999999]###\-####;\(###\)\ ###\-####", "(212) 555-1234"),
+        ("123456789", r'0#" "##" "##" "##" "##', "01 23 45 67 89"),
+        ("-1234.5", "#,##0.00_);[Red](#,##0.00)", "(1,234.50)"),
+        ("-1234.5", r"#,##0.0#\ [$€-407]", "-1,234.5 €"),
+        ("0.07", "0%", "7%"),
+        ("12000", '0,"k"', "12k"),
+        ("0", '0;-0;"none"', "none"),
+        ("0.5", ".00", ".50"),
+        ("7", '"No. "General', "No. 7"),
+        ("7.25", "@", "7.25"),
+        ("4006381333931", "0.00E+00", "4006381333931"),
+    ],
+)
+def test_number_is_shown_in_its_format(number, number_format, shown):
+    assert show(number, number_format) == (shown, False)
+
+
+def test_keys_and_texts_get_what_is_shown_and_numbers_their_value():
+    formats = {"A2": '"D-"00000', "B2": "0.0", "C2": "0.0", "A3": "0.00"}
+    rows = [["code", "name", "price", "day"], [1067, 2.25, 2.25, 20260131], [1.1, None, 1e-7, date(2026, 1, 31)]]
+    assert rows_of(xlsx(rows, formats)) == [
+        ["D-01067", "2.3", "2.25", "2026-01-31"],
+        ["1.10", "", "0.0000001", "2026-01-31"],
+    ]
+
+
+def test_rounded_keys_are_rejected():
+    content = xlsx([["code"], [1.234], [4006381333931230000], [1234567890123456], [10**14]], {"A2": "0.0"})
+    rows, problems, _ = read(content)
+    assert rows == {4: ["1234567890123456"], 5: ["100000000000000"]}
+    assert [problem[:35] for problem in problems.values()] == ["the spreadsheet has rounded the key"] * 2
+
+
+def test_merged_cells_share_their_value():
+    rows = [["code", "name", None, "city"], ["a", "Ann", None, "Rome"], ["b", "Bob"], ["Others"], ["c", "Cy"], []]
+    found, problems, _ = read(xlsx(rows, merged=["B1:C1", "B2:C2", "D2:D3", "A4:D4", "A5:A6", "B5:B6"]))
+    assert found == {2: ["a", "Ann", "Rome"], 3: ["b", "Bob", "Rome"], 5: ["c", "Cy", ""]}
+    assert "a merged cell spans the key" in problems[4]
+
+
+@pytest.mark.parametrize(
+    ("result", "flag", "cell"),
+    [
+        ("0", "1", {"error": "formula without a saved result"}),
+        ("", "0", {"error": "formula without a saved result"}),
+        ("0", "0", "0"),
+        ("42", "1", "42"),
+    ],
+)
+def test_formula_needs_a_calculated_result(result, flag, cell):
+    edits = [("<v />", f"<v>{result}</v>"), ('fullCalcOnLoad="1"', f'fullCalcOnLoad="{flag}"')]
+    assert rows_of(xlsx([["code", "price", "stock"], ["a", "=2*21", 0]], edits=edits)) == [["a", cell, "0"]]
+
+
+@pytest.mark.parametrize(
+    "edits",
+    [
+        [
+            ("schemas.openxmlformats.org/spreadsheetml/2006/main", "purl.oclc.org/ooxml/spreadsheetml/main"),
+            ("schemas.openxmlformats.org/officeDocument/2006/", "purl.oclc.org/ooxml/officeDocument/"),
+            ('s="1" t="n"><v>46053</v>', 's="1" t="d"><v>2026-01-31</v>'),
+        ],
+        [('<c r="B2"', '<c r="B2" s="9"')],
+        [('<c r="B2"', '<c r="B2" s=""')],
+        [(' r="B2"', ""), (' r="2"', "")],
+        [("<workbookPr ", '<workbookPr date1904="1" '), ("46053", "44591")],
+    ],
+    ids=["strict", "unknown style", "empty style", "no positions", "1904"],
+)  # fmt: skip
+def test_workbooks_of_other_programs_are_read(edits):
+    content = xlsx([["code", "price", "day"], ["a", 7, datetime(2026, 1, 31)]], edits=edits)
+    assert rows_of(content) == [["a", "7", "2026-01-31"]]
+
+
+def test_shared_strings_join_their_runs_and_leave_out_phonetic_hints():
+    edits = [(f't="n"><v>{number}<', f't="s"><v>{number}<') for number in (0, 1)]
+    content = io.BytesIO(xlsx([["code", "name"], [0, 1]], edits=edits))
+    with zipfile.ZipFile(content, "a") as archive:
+        archive.writestr(
+            "xl/sharedStrings.xml",
+            '<sst xmlns="urn:any"><si><t> a </t></si>'
+            "<si><r><t>To</t></r><r><rPr><b/></rPr><t>kyo_x000D_\nJapan</t></r><rPh><t>hint</t></rPh></si></sst>",
+        )
+    assert rows_of(content.getvalue()) == [["a", "Tokyo\nJapan"]]
+
+
+def test_long_sheet_is_read_whole():
+    rows = [[f"k{number}", f"name {number}"] for number in range(1500)]
+    assert rows_of(xlsx([["code", "name"], *rows])) == rows
+
+
+@pytest.mark.parametrize(("part", "message"), [("content.xml", "OpenDocument"), ("cities.csv", "unpack it first")])
+def test_other_archives_are_named(part, message):
+    out = io.BytesIO()
+    with zipfile.ZipFile(out, "w") as archive:
+        archive.writestr(part, "code\na\n")
+    with pytest.raises(ImportFileError, match=message):
+        read(out.getvalue())

@@ -1,0 +1,127 @@
+"""Correcting and importing the rejects equals importing the corrected original."""
+
+import csv
+import io
+import json
+import random
+
+import pytest
+
+from factories.cities import register_cities, workbook
+from factories.jobs import make_tenant, value
+from factories.uploads import add_attribute, claimed_import, entities, run_chunks
+from jobrunner.kinds.bulk_import import ReadOptions, db, import_file
+from jobrunner.kinds.bulk_import.export import export_rejects
+
+HEADER = ["Code", "name", "area_km2", "founded", "parent"]
+# The first two rows prove the formats, and are never rejected.
+PROOFS = [["p1", "P", "0,5", "31.01.2026", ""], ["p2", "P", "0,25", "30.01.2026", ""]]
+NAMES = ["Ann", "+49 30 2", "=1+1", "'quoted", "a;b", 'say "hi"', "Two\nlines", "1.200", "-5"]
+AREAS = ["1.200", "1,200", "2,5", "-1,250", "7", "1.234,567", ""]
+DAYS = ["03.04.2026", "2026-02-01", "13.04.2026", ""]
+
+
+@pytest.fixture(autouse=True)
+def tenant(conn):
+    tenant = register_cities(conn)
+    city = value(conn, "select id from mdm.ddm_entity_type")
+    add_attribute(conn, city, "parent", reference_type_id=city)
+    return tenant
+
+
+def load(conn, tenant, content, **options):
+    staged = import_file(conn, io.BytesIO(content), tenant=tenant, entity_type="city", key="code", **options)
+    run_chunks(conn, claimed_import(conn))
+    return staged.import_id
+
+
+def rejects_of(conn, import_id, tmp_path):
+    export_rejects(conn, *db.list_imports(conn, import_id=import_id), tmp_path / "rejects.csv")
+    with (tmp_path / "rejects.csv").open(encoding="utf-8-sig", newline="") as file:
+        return list(csv.reader(file))
+
+
+def as_csv(rows, delimiter=","):
+    out = io.StringIO()
+    csv.writer(out, delimiter=delimiter).writerows(rows)
+    return out.getvalue().encode()
+
+
+def as_json(rows):
+    return "\n".join(json.dumps({n: c for n, c in zip(HEADER, row, strict=True) if c}) for row in rows[1:]).encode()
+
+
+FORMATS = {"csv": lambda rows: as_csv(rows, ";"), "xlsx": lambda rows: workbook(cities=rows), "json": as_json}
+
+
+@pytest.mark.parametrize("merge", [False, True])
+@pytest.mark.parametrize(("form", "seed"), [("csv", 1), ("csv", 2), ("csv", 3), ("xlsx", 4), ("json", 5), ("json", 6)])
+def test_corrected_rejects_equal_the_corrected_original(conn, tenant, tmp_path, form, seed, merge):
+    chance = random.Random(seed)
+    keys = [f"k{chance.randrange(30)}" for _ in range(40)]
+    names = [name for name in NAMES if form != "xlsx" or not name.startswith("=")]
+    correct = [[key, *map(chance.choice, (names, AREAS, DAYS, ["", *keys[:10]]))] for key in keys]
+    # Each fault is a unique text in place of a cell, or an additional cell.
+    faulty, corrections = [], {}
+    for number, row in enumerate(correct):
+        cells, column = list(row), chance.choice([None, None, 2, 3, 5])
+        if column == 5 and form != "json":
+            cells.append("surplus")
+        elif column in (2, 3) and cells[column]:
+            corrections[f"fault {number}"] = cells[column]
+            cells[column] = f"fault {number}"
+        faulty.append(cells)
+    other = make_tenant(conn, "Other")
+    for one in (tenant, other):
+        load(
+            conn, one, as_csv([["code", "name", "area_km2", "capital"], *([key, "Old", 1, "x"] for key in keys[5:25])])
+        )
+
+    load(conn, other, FORMATS[form]([HEADER, *PROOFS, *correct]), merge=merge)
+    import_id = load(conn, tenant, FORMATS[form]([HEADER, *PROOFS, *faulty]), merge=merge)
+    assert entities(conn, tenant) != entities(conn, other)
+    rejects = rejects_of(conn, import_id, tmp_path)
+    deleted = chance.choice([0, 1, None])  # import_line or import_error
+    corrected = [
+        [corrections.get(cell, cell) for at, cell in enumerate(row) if at != deleted and cell != "surplus"]
+        for row in rejects
+    ]
+    load(conn, tenant, as_csv(corrected))
+    assert entities(conn, tenant) == entities(conn, other)
+
+
+def test_untouched_cells_keep_their_meaning_and_superseded_rows_stay_out(conn, tenant, tmp_path):
+    text = "code;name;area_km2;capital\na;Old;1,5;\nb;Bob;x;\na;New;2,5;\nc;Cy;1.200;?\nd;Di;1,200;?\n"
+    header, *rows = rejects_of(conn, load(conn, tenant, text.encode()), tmp_path)
+    assert header == ["import_line", "import_error", "import_options", "code", "name", "area_km2", "capital"]
+    corrected = [[{"x": "2.5", "?": ""}.get(cell, cell) for cell in row[3:]] for row in [header, *rows]]
+    load(conn, tenant, as_csv(corrected))  # even without the file's own columns
+    stored = {key: (one["name"], one["area_km2"]) for key, one in entities(conn, tenant).items()}
+    assert stored == {"a": ("New", 2.5), "b": ("Bob", 2.5), "c": ("Cy", 1200), "d": ("Di", 1.2)}
+
+
+def test_rejects_remember_ignored_columns_and_exact_keys(conn, tenant, tmp_path):
+    load(conn, tenant, b"code,name,area_km2\nmW,milli,1\nMW,mega,2\n", exact_keys=True)
+    text = b"code,name,area_km2,capital\nMW,Mega,9,?\nMw,Other,9,?\n"
+    import_id = load(conn, tenant, text, options=ReadOptions(ignore=["area_km2"]), merge=True, exact_keys=True)
+    load(conn, tenant, as_csv(rejects_of(conn, import_id, tmp_path)).replace(b",?", b",no"))
+    stored = {key: (one["name"], one.get("area_km2")) for key, one in entities(conn, tenant).items()}
+    assert stored == {"mW": ("milli", 1), "MW": ("Mega", 2), "Mw": ("Other", None)}
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"code,name,parent\nok,A,\nb,Oslo\n",
+        b"code,name,parent\nok,A,,\nb,Oslo,\nok2,A,,\n",
+        b"code,name\nok,A\n4.00638E+12,B\nc,#N/A\n",
+        b'{"code": "ok", "name": "A"}\n{"code": "b", "name": NaN}\n{"code": NaN, "name": "C"}',
+        workbook(cities=[["code", "name"], ["ok", "A"], [4006381333931230000, "B"], ["c", "=A1"], ["#REF!", "D"]]),
+    ],
+    ids=range(5),
+)
+def test_uncorrected_rejects_are_rejected_again(conn, tenant, tmp_path, content):
+    rejects = rejects_of(conn, load(conn, tenant, content), tmp_path)
+    again = rejects_of(conn, load(conn, tenant, as_csv(rejects)), tmp_path)
+    assert len(again) == len(rejects) > 1
+    assert set(entities(conn, tenant)) <= {"ok", "ok2"}
