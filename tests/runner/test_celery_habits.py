@@ -11,12 +11,13 @@ import sqlalchemy
 from django.utils.functional import lazy, lazystr
 from sqlalchemy.orm import Session
 
-from factories.jobs import make_kind
+from factories.jobs import enqueue, make_kind
 from jobrunner import JobCounts, Jobs, RetryLater, Snooze
 from jobrunner.cli.run.caps import read_caps
 from jobrunner.client.default import DefaultConnection
 from jobrunner.testing import run_due
 from jobrunner.worker.rate_limits import Cap
+from runnerkit import drain
 
 
 def ship(order_id: int): ...
@@ -55,6 +56,15 @@ def test_recommended_settings_retry_only_when_asked(conn, dsn):
     ids = [plain.enqueue(conn, True), plain.enqueue(conn, False), automatic.enqueue(conn, False)]
     run_due(conn, jobs, raise_errors=False, delayed=True)
     assert [jobs.status(conn, job_id).attempts for job_id in ids] == [4, 1, 4]
+
+
+def test_runner_says_why_a_requested_retry_did_not_happen(conn, dsn):
+    def busy(job, ctx):
+        raise RetryLater(1, "busy")
+
+    job_id = enqueue(conn, make_kind(conn, "busy", max_attempts=1))
+    drain(dsn, {"busy": busy})
+    assert Jobs().status(conn, job_id).last_error == "RetryLater: busy; no attempts left (max_attempts=1)"
 
 
 def test_seconds_and_timedeltas_are_accepted_everywhere():

@@ -197,7 +197,7 @@ def test_wrong_handlers_and_settings_are_refused_at_the_import(jobs: Jobs) -> No
         jobs.handler(retries=3)  # type: ignore[call-overload]
     with pytest.raises(ValueError, match="base_delay='10 parsecs' is not a duration"):
         jobs.handler(base_delay="10 parsecs")
-    with pytest.raises(ValueError, match='timeout=\'300\' is not a duration: use "30s"'):
+    with pytest.raises(ValueError, match="timeout='300' is not a duration: use \"30s\""):
         jobs.handler(timeout="300")  # type: ignore[call-overload]
     with pytest.raises(TypeError, match=r'write @jobs.every\("0 2 \* \* \*"\)'):
         jobs.every(lambda: None)  # type: ignore[arg-type]

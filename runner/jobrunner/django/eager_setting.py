@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 from contextlib import ExitStack
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ def apply_eager_setting(*, setting: str = "JOBRUNNER", **signal: Any) -> None:
         from jobrunner.testing import eager
 
         _eager_mode.enter_context(eager())
+        atexit.register(_eager_mode.close)  # before the interpreter clears the modules that it needs
 
 
 def check_not_eager(**options: Any) -> list[Any]:
