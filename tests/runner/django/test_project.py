@@ -49,7 +49,7 @@ def django_6(tmp_path):
     """The Python of a new environment with Django 6, Wagtail and this package's wheel."""
     python = tmp_path / "venv" / "bin" / "python"
     succeed(UV, "venv", "--python", python_for_django_6(), tmp_path / "venv")
-    packages = ("django>=6,<7", "wagtail>=8,<9", f"{ROOT}[runner]")
+    packages = ("django>=6,<7", "wagtail>=8,<9", "psycopg-pool", f"{ROOT}[runner]")
     succeed(UV, "pip", "install", "--python", python, *packages)
     yield python
     shutil.rmtree(tmp_path / "venv")
@@ -72,7 +72,7 @@ def test_project_works_with_the_django_tasks_backport(empty_dsn):
 
 
 def test_project_works_with_django_6_and_unchanged_wagtail(empty_dsn, django_6, tmp_path):
-    for tasks in ("django.tasks", "django_tasks"):
-        assert "\nOK\n" in manage(empty_dsn, "test", "shop.cases", python=django_6, tasks=tasks)
+    for tasks, pool in (("django.tasks", "yes"), ("django_tasks", "")):
+        assert "\nOK\n" in manage(empty_dsn, "test", "shop.cases", python=django_6, tasks=tasks, SITE_POOL=pool)
     arguments = ("test", "wagtail_cases", "--settings", "wagtail_settings")
     assert "\nOK\n" in manage(empty_dsn, *arguments, python=django_6, SITE_MEDIA=str(tmp_path))

@@ -10,6 +10,7 @@ DATABASES = {
         "HOST": where["host"],
         "PORT": where["port"],
         "USER": where["user"],
+        "OPTIONS": {"pool": True} if os.environ.get("SITE_POOL") else {},
     }
 }
 SECRET_KEY = "for tests"

@@ -148,6 +148,16 @@ class WithARunner(TransactionTestCase):
         assert "return json.loads(text)" in error.traceback
         assert self.signals == ["READY", "RUNNING", "FAILED"]
 
+    def test_task_gets_no_broken_connection_from_the_pool(self):
+        tasks.order.enqueue("tea")
+        tasks.count.enqueue()
+        connection.cursor().execute(
+            "select pg_terminate_backend(pid, 10000) from pg_stat_activity"
+            " where datname = current_database() and backend_type = 'client backend' and pid <> pg_backend_pid()"
+        )
+        drain("--fail-on-dead")
+        assert items() == ["tea"]
+
     def test_every_attempt_is_kept(self):
         result = tasks.third_time_lucky.enqueue()
         call_command("jobrunner", "--drain-all")
