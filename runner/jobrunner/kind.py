@@ -302,7 +302,9 @@ def send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callabl
         answer = query(transaction, sql, document, read, enqueues=True)
     except Exception as error:
         if DefaultConnection.of_framework and server_error(error).sqlstate in (NO_SCHEMA, UNKNOWN_KIND):
-            error.add_note("Run `manage.py migrate`: it installs the queue and registers new handlers.")
+            alias = DefaultConnection.of_framework().alias
+            option = "" if alias == "default" else f" --database {alias}"
+            error.add_note(f"Run `manage.py migrate{option}`: it installs the queue and registers new handlers.")
         raise
     return OBSERVERS[-1].enqueued(transaction, answer) if OBSERVERS else answer
 

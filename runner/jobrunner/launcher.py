@@ -10,7 +10,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-_DEPLOY_COMMAND: Final = re.compile(r"`jobrunner (migrate( --engine)?|kinds --register)`")
+# Where a remedy goes on after `migrate`, it is about an option that only our own command has.
+_DEPLOY_COMMAND: Final = re.compile(r"`jobrunner (migrate( --engine)?`(?=$|;)|kinds --register`)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,10 +49,14 @@ def python() -> list[str]:
     return [sys.executable, *options]
 
 
-def reworded(message: str) -> str:
-    """Replace each `jobrunner ...` in a message with what the launcher's users type."""
+def reworded(message: str, *, repairs: bool = False) -> str:
+    """Replace each `jobrunner ...` in a message with what the launcher's users type.
+
+    Advice that `repairs` keeps our own `migrate`, because the launcher's leaves a current schema alone.
+    """
     if not _active:
         return message
     launcher = _active[-1]
-    message = _DEPLOY_COMMAND.sub(lambda _: f"`{launcher.deploy}`", message)
+    if not repairs:
+        message = _DEPLOY_COMMAND.sub(lambda _: f"`{launcher.deploy}`", message)
     return message.replace("`jobrunner ", f"`{launcher.name} ")

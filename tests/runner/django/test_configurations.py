@@ -98,6 +98,8 @@ def test_migrate_is_blocked_only_by_the_projects_own_broken_code(manage, empty_d
     assert "also run `manage.py migrate --database queue`" in manage(empty_dsn, "migrate")[1]
     missing = "jobrunner: this database has no schema mdm: run `manage.py migrate --database queue`\n"
     assert manage(empty_dsn, "jobrunner", "--drain", "--processes", "1") == (3, missing)
+    enqueues = "from shop.jobs import fail; fail.enqueue()"
+    assert "Run `manage.py migrate --database queue`" in manage(empty_dsn, "shell", "-c", enqueues)[1]
 
     (tmp_path / "shop/tasks.py").write_text("import absent_library")
     code, output = manage(empty_dsn, "migrate", "--database", "queue")

@@ -48,7 +48,7 @@ def doctor(dsn: Dsn = None, pooler: Pooler = False, as_json: AsJson = False) -> 
         target = detect(target)
     with closing(Session(target, "doctor")) as session:
         examined = examine(session, where, pooler=pooler)
-        findings = [each._replace(remedy=each.remedy and reworded(each.remedy)) for each in examined]
+        findings = [each._replace(remedy=each.remedy and reworded(each.remedy, repairs=True)) for each in examined]
     show(["check", "state", "found", "remedy"], findings, as_json=as_json)
     failed = [finding.check for finding in findings if finding.state == FAIL]
     if failed:
