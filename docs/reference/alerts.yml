@@ -4,7 +4,9 @@ groups:
   - name: mdm-jobs
     rules:
       - alert: JobsWaitTooLong
-        expr: max by (database, kind) (mdm_jobs_oldest_due_seconds) > 900
+        expr: >-
+          max by (database, kind) (mdm_jobs_oldest_due_seconds) > 900
+          unless max by (database, kind) (mdm_jobs_paused) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -12,15 +14,40 @@ groups:
           runbook: 'Run jobrunner explain ID. If all workers are busy, add runners or raise --concurrency.'
 
       - alert: JobsWithoutRunner
-        expr: max by (database, kind) (mdm_jobs_oldest_due_seconds) > 60 and on (database, kind) max by (database, kind) (mdm_jobs_live_runners) == 0
-        for: 5m
+        expr: max by (database, kind) (mdm_jobs_warning_no_runner) > 0
+        for: 30s
         labels: {severity: critical}
         annotations:
           summary: 'Jobs of kind {{ $labels.kind }} are due and no live runner serves the kind.'
           runbook: 'Start a runner with --kinds {{ $labels.kind }}, or pause the kind.'
 
+      - alert: RunnerVanished
+        expr: max by (database) (mdm_jobs_warning_vanished_runner) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: 'Runners have vanished with {{ $value }} running jobs.'
+          runbook: 'jobrunner status names them; jobrunner recover RUNNER takes their jobs back.'
+
+      - alert: JobsRetrying
+        expr: max by (database, kind, tenant) (mdm_jobs_warning_retrying) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} jobs of kind {{ $labels.kind }} are retrying.'
+          runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry.'
+
+      - alert: TransactionBlocksVacuum
+        expr: max by (database) (mdm_jobs_warning_long_transaction) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'A transaction has held back vacuum for at least {{ $value | humanizeDuration }}.'
+          runbook: 'jobrunner status names the session; end it if it is not needed.'
+
       - alert: JobsDied
-        expr: sum by (database, kind) (increase(mdm_jobs_attempts_total{outcome="dlq"}[15m])) > 0
+        # The gauge also sees deaths that no scraped runner has counted, such as those in a recovery by pg_cron.
+        expr: >-
+          sum by (database, kind) (increase(mdm_jobs_attempts_total{outcome="dlq"}[15m])) > 0
+          or max by (database, kind) (mdm_jobs_recently_dead) > 0
         labels: {severity: warning}
         annotations:
           summary: 'Jobs of kind {{ $labels.kind }} went to the dead letter queue.'
@@ -92,6 +119,14 @@ groups:
         annotations:
           summary: 'The runner {{ $labels.instance }} cannot read the gauges from its database.'
           runbook: 'Its log says why (database_lost, gauges_lost); jobrunner doctor checks the connection.'
+
+      - alert: JobsTargetDown
+        expr: up{job="mdm-jobs"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Prometheus cannot scrape {{ $labels.instance }}.'
+          runbook: 'Check the host and its runner; jobrunner status shows whether it took jobs with it.'
 
       - alert: NoJobRunner
         expr: absent(mdm_jobs_build_info)

@@ -135,7 +135,7 @@ class TextFormatter(logging.Formatter):
         name, fields = _parts(record)
         trace = fields.pop("traceback", "")
         words = [*self._head(record, name), *_pairs(self._chosen(fields))]
-        return "\n    ".join([" ".join(words), *map(_printable, trace.splitlines())])
+        return "\n    ".join([" ".join(words), *map(escape_controls, trace.splitlines())])
 
     def _head(self, record: logging.LogRecord, name: str) -> Sequence[str]:
         return _time(record), record.levelname.lower(), name
@@ -193,6 +193,8 @@ def setup(log_format: str, level: int, **constant_fields: Any) -> None:
     else:
         handler.setFormatter(TextFormatter())
     _attach([handler, _Forwarder()], level)
+    # Other loggers use this only while the application has no handler. One on the root would disable basicConfig.
+    logging.lastResort = handler
     logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns of connections that we know to be lost
 
 
@@ -206,6 +208,9 @@ def kept() -> Iterator[None]:
     finally:
         if own:
             _attach(own, level)
+            root = logging.getLogger()
+            if not root.handlers and root.level == logging.WARNING:
+                root.setLevel(max(level, logging.INFO))  # the debug lines of libraries can hold payloads
 
 
 def _attach(own: Sequence[logging.Handler], level: int) -> None:
@@ -257,9 +262,9 @@ def _word(value: Any) -> str:
     text = str(value)
     if _PLAIN.fullmatch(text):
         return text
-    return _printable(json.dumps(text, ensure_ascii=False))
+    return escape_controls(json.dumps(text, ensure_ascii=False))
 
 
-def _printable(text: str) -> str:
+def escape_controls(text: str) -> str:
     """Escape what a terminal obeys: control characters, and marks that turn the direction of a line."""
     return text if text.isprintable() else "".join(c if c.isprintable() else json.dumps(c)[1:-1] for c in text)

@@ -38,7 +38,7 @@ begin
     where octet_length(n.value::text) > 1000)
   then
     return '"[numbers of more than 1,000 digits]"'::jsonb;
-  elsif p_keys = '{}' or jsonb_typeof(p_value) not in ('object', 'array') then
+  elsif p_keys = '{}' or p_value is null or jsonb_typeof(p_value) not in ('object', 'array') then
     return p_value;
   -- jsonb can be nested more deeply than this function can recurse.
   elsif p_level > 30 then

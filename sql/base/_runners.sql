@@ -68,3 +68,19 @@ $$;
 
 comment on function mdm._notify_schedules() is
   'Notifies the runners that a schedule has changed or a batch has opened. Private.';
+
+-- It reads the jobs of all tenants, because a bound login also deletes expired registrations.
+create or replace function mdm._workers_with_jobs()
+returns setof text
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  return query select distinct j.claimed_by from mdm._all_jobs j where j.status = 'running';
+end
+$$;
+
+comment on function mdm._workers_with_jobs() is 'Returns the IDs of the workers that have running jobs. Private.';

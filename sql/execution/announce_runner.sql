@@ -46,8 +46,16 @@ begin
       for update skip locked);
   end if;
 
-  delete from mdm.aa_job_runner r
-  where r.runner_id in (select o.runner_id from mdm.aa_job_runner o where o.expires_at <= v_now for update skip locked);
+  -- An expired runner stays while it has running jobs, so that v_job_health can report that it has vanished.
+  if exists (select from mdm.aa_job_runner o where o.expires_at <= v_now) then
+    delete from mdm.aa_job_runner r
+    where r.runner_id in (
+      select o.runner_id
+      from mdm.aa_job_runner o
+      where o.expires_at <= v_now
+        and (o.kinds = '{}' or o.runner_id <> all (array(select mdm._workers_with_jobs())))
+      for update skip locked);
+  end if;
 
   if cardinality(p_kinds) > 0 then
     insert into mdm.aa_job_runner as r (

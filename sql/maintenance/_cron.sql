@@ -48,6 +48,7 @@ begin
       ('mdm_recover', '* * * * *', 'select count(*) from mdm.recover_stale_jobs()'),
       ('mdm_schedules', '* * * * *', 'select mdm.close_batches() from mdm.run_schedules()'),
       ('mdm_cleanup', '*/5 * * * *', 'call mdm.cleanup_jobs()'),
+      ('mdm_cleanup_jobs', '* * * * *', 'call mdm.run_sql_jobs(array[''cleanup_jobs''])'),
       ('mdm_trim_cron', '23 3 * * *',
         'delete from cron.job_run_details where end_time < now() - interval ''168 hours''')
     ) e (job_name, schedule, command);

@@ -20,6 +20,6 @@ end
 $$;
 
 comment on function mdm.schedule_cleanup() is
-  'Sets up pg_cron jobs for the calling role: recovery, schedules and batches every minute, full maintenance every '
-  'five minutes, and a daily trim of cron.job_run_details. Safe to repeat. Errors: MJ007 pg_cron is not installed in '
-  'this database, or the role cannot log in or is not a member of mdm_admin.';
+  'Sets up pg_cron jobs for the calling role: recovery, schedules, batches and enqueued cleanup_jobs jobs every '
+  'minute, full maintenance every five minutes, and a daily trim of cron.job_run_details. Safe to repeat. Errors: '
+  'MJ007 pg_cron is not installed in this database, or the role cannot log in or is not a member of mdm_admin.';

@@ -27,7 +27,9 @@ begin
       select s.reason, s.detail, s.until
       from (values
         ('running'::mdm.job_status, 'running',
-          format('running on %s since %s%s', v_job.claimed_by, date_trunc('second', v_job.claimed_at),
+          format('running on %s since %s%s%s', v_job.claimed_by, date_trunc('second', v_job.claimed_at),
+            (select ', but that runner has vanished' from mdm._vanished_runners() r
+            where r.runner_id = v_job.claimed_by),
             (select ', progress ' || s.value::text
             from mdm.aa_job_step s
             where s.job_id = p_job_id and s.name = 'progress')),
@@ -69,7 +71,9 @@ begin
       v_job.available_at;
   end if;
   if v_kind.paused_until > v_now then
-    return query select 'kind paused'::text, coalesce(v_kind.paused_reason, 'no reason given'),
+    return query select 'kind paused'::text,
+      case when mdm.is_bound_login() then 'paused by an operator'
+        else coalesce(v_kind.paused_reason, 'no reason given') end,
       nullif(v_kind.paused_until, 'infinity');
   end if;
   return query select e.reason, e.detail, null::timestamptz from mdm._explain_runners(v_job) e;

@@ -10,10 +10,31 @@ set jit = off
 -- Starting a parallel worker takes longer than the scan.
 set max_parallel_workers_per_gather = 0
 as $$
-  select 'mdm_jobs_pending', j.tenant_id, j.job_kind, count(*)::double precision
-  from mdm.aa_job j
-  where j.status = 'pending'
-  group by j.tenant_id, j.job_kind
+  with pending as materialized (
+    select j.tenant_id, j.job_kind, count(*) as jobs,
+      count(*) filter (where j.available_at <= statement_timestamp()) as claimable,
+      count(*) filter (where j.available_at = mdm._parked()) as parked
+    from mdm.aa_job j
+    where j.status = 'pending'
+    group by j.tenant_id, j.job_kind)
+  select 'mdm_jobs_pending', p.tenant_id, p.job_kind, p.jobs::double precision
+  from pending p
+  union all
+  select g.metric, null, k.job_kind, g.value
+  from mdm.aa_job_kind k
+  left join (
+    select p.job_kind, sum(p.claimable) as claimable, sum(p.parked) as parked
+    from pending p
+    group by p.job_kind) d on d.job_kind = k.job_kind
+  cross join lateral (values
+    ('mdm_jobs_due', coalesce(d.claimable + d.parked, 0)::double precision),
+    ('mdm_jobs_waiting', coalesce(d.parked, 0)),
+    ('mdm_jobs_paused', (k.paused_until > clock_timestamp() is true)::int),
+    ('mdm_jobs_recently_dead', (
+      select count(*)
+      from mdm.aa_job j
+      where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = k.job_kind
+        and j.completed_at > statement_timestamp() - interval '15 minutes'))) g (metric, value)
   union all
   select 'mdm_jobs_running', j.tenant_id, j.job_kind, count(*)::double precision
   from mdm.aa_job j
@@ -45,14 +66,16 @@ as $$
   from mdm.job_warnings() w
   group by w.name, w.tenant_id, w.job_kind
   union all
+  select 'mdm_jobs_warning_long_transaction', null, null, extract(epoch from t.age)::double precision
+  from mdm.oldest_transaction() t
+  where t.warning is not null
+  union all
   select 'mdm_jobs_violations', null, null, coalesce(sum(v.violations), 0)::double precision
   from mdm.aa_job_violation v
   where v.found_at > clock_timestamp() - interval '24 hours';
 $$;
 
 comment on function mdm.job_metrics() is
-  'Returns gauges for metrics exporters. Per tenant and kind, omitting zeros: mdm_jobs_pending, mdm_jobs_running and '
-  'mdm_jobs_dlq. Per kind: mdm_jobs_oldest_due_seconds (0 if nothing is due) and mdm_jobs_live_runners (omitted on a '
-  'standby). Per maintenance task that has run: its age, such as mdm_jobs_recover_age_seconds. mdm_jobs_violations '
-  'counts the invariant violations found in the last 24 hours. Every exporter reports the same values, so aggregate '
-  'them with max.';
+  'Returns the queue gauges that the metrics reference lists, for exporters. Counts per tenant and kind omit zeros, '
+  'and a standby omits mdm_jobs_live_runners. Each current warning of job_warnings is a gauge mdm_jobs_warning_NAME. '
+  'Every exporter reports the same values, so aggregate them with max.';

@@ -25,13 +25,14 @@ set max_parallel_workers_per_gather = 0
 as $$
 declare
   v_now timestamptz := clock_timestamp();
+  v_sees_reasons boolean := mdm.bound_tenants() is null;  -- a reason may name another tenant
 begin
   return query
     select k.job_kind, least(c.due + c.waiting, p_limit), c.waiting, c.later, c.running, c.dlq,
       case when c.due > 0 then mdm.oldest_due(k.job_kind) end,
       case when not k.enabled then 'disabled' when k.paused_until > v_now then 'paused' else 'open' end,
       case when k.paused_until > v_now then nullif(k.paused_until, 'infinity') end,
-      case when k.paused_until > v_now then k.paused_reason end
+      case when k.paused_until > v_now and v_sees_reasons then k.paused_reason end
     from mdm.aa_job_kind k
     cross join lateral (
       select array(select l.priority from mdm._pending_priorities(k.job_kind) l (priority)) as priorities

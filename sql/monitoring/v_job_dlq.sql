@@ -2,7 +2,8 @@
 create or replace view mdm.v_job_dlq with (security_barrier = true) as
 select j.id, j.job_kind, j.tenant_id, j.attempts, j.max_attempts, j.completed_at, j.last_error,
   mdm._redact(j.payload, coalesce(k.redact, '{}'), 0) as payload,
-  j.priority, j.idempotency_key, j.context, j.claimed_by, j.recoveries, j.created_at,
+  j.priority, j.idempotency_key, mdm._redact(j.context, coalesce(k.redact, '{}'), 0) as context,
+  j.claimed_by, j.recoveries, j.created_at,
   (select t.name from mdm.aa_tenant t where t.id = j.tenant_id) as tenant_name
 from mdm.aa_job j
 left join mdm.aa_job_kind k on k.job_kind = j.job_kind

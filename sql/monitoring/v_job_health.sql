@@ -4,25 +4,20 @@ with kind as (
   select o.job_kind, o.due, o.waiting, o.running, o.dlq, o.state, o.oldest_due,
     mdm.count_jobs(o.job_kind, 'restless', null) as released_often
   from mdm.job_overview(1000) o),
-snapshot as (
-  select a.pid, date_trunc('second', clock_timestamp() - a.xact_start) as age
-  from pg_catalog.pg_stat_activity a
-  where a.backend_xmin is not null
-    and a.datname = current_database()
-    and a.pid <> pg_backend_pid()
-  order by age(a.backend_xmin) desc
-  limit 1),
+incident as (
+  select w.job_kind, w.name, w.value, w.warning
+  from mdm.job_warnings() w),
 item as (
-  select 0 as place, w.job_kind as subject, replace(w.name, '_', ' ') as item, w.value, w.warning
-  from mdm.job_warnings() w
+  select 0 as place, coalesce(w.job_kind, '(runners)') as subject, replace(w.name, '_', ' ') as item, w.value, w.warning
+  from incident w
   union all
-  select 1 as place, k.job_kind as subject, 'due' as item,
-    concat(k.due, case when k.due = 1000 then ' or more' end) as value, null as warning
+  select 1, k.job_kind, 'due', concat(k.due, case when k.due = 1000 then ' or more' end), null
   from kind k
   where k.due > 0
   union all
   select 1, k.job_kind, 'oldest due', date_trunc('second', clock_timestamp() - k.oldest_due)::text,
     case when k.oldest_due < clock_timestamp() - interval '15 minutes' and k.state <> 'paused'
+        and not exists (select from incident w where w.job_kind = k.job_kind and w.name = 'no_runner')
       then 'Jobs are waiting too long. Check mdm.explain_job, or add runners.' end
   from kind k
   where k.oldest_due <= clock_timestamp()
@@ -51,7 +46,8 @@ item as (
   where k.state <> 'open'
   union all
   select 6, '(runners)', 'live', r.live::text,
-    case when r.live = 0 and (select sum(k.due) from kind k) > 0
+    case when r.live = 0 and exists (select from kind k where k.due > 0 and k.state <> 'paused')
+        and not exists (select from incident w where w.name = 'no_runner')
       then 'Jobs are due, but no runner is alive. Start one.' end
   from (select mdm.count_runners() as live) r
   where r.live is not null
@@ -86,12 +82,7 @@ item as (
   from mdm.aa_job_violation v
   where v.found_at > clock_timestamp() - interval '24 hours'
     -- The violations may concern any tenant, so hide them from a tenant-bound login.
-    and not exists (
-      select
-      from mdm.aa_principal_tenant pt
-      where pt.principal_id = any (coalesce(
-        nullif(array(select p.id from mdm.aa_principal p where p.role_name = session_user), '{}'),
-        array(select p.id from mdm.aa_principal p where p.name = 'unknown'))))
+    and not mdm.is_bound_login()
   union all
   select 7, '(tenants)', 'logins without a principal', 'see all tenants', null
   where exists (select from mdm.aa_principal_tenant)
@@ -101,10 +92,9 @@ item as (
       join mdm.aa_principal_tenant pt on pt.principal_id = p.id
       where p.name = 'unknown')
   union all
-  select 8, '(server)', 'oldest snapshot', format('pid %s, %s', s.pid, s.age),
-    case when s.age > interval '10 minutes'
-      then 'A long transaction is blocking vacuum. End it if it is not needed.' end
-  from snapshot s
+  select 8, '(server)', 'oldest snapshot', t.holder, t.warning
+  -- The reader may see more sessions than the function's owner does.
+  from mdm.oldest_transaction((select jsonb_object_agg(a.pid, a.xact_start) from pg_catalog.pg_stat_activity a)) t
   union all
   select 9, '(server)', 'dead rows in aa_job', t.n_dead_tup::text,
     case when t.n_dead_tup > 100000 and t.n_dead_tup > t.n_live_tup

@@ -6,7 +6,8 @@ select k.job_kind, k.description, k.priority, k.max_attempts, k.base_delay, k.ma
     from generate_series(1, least(k.max_attempts - 1, 20)) n
     order by n) as delays,
   k.jitter, k.stale_ttl, k.handler_timeout, k.retention_done, k.retention_dlq, k.retention_failed, k.audit_level,
-  k.tenant_required, k.redact, k.enabled, k.paused_until, k.paused_reason, k.fair, k.max_running,
+  k.tenant_required, k.redact, k.enabled, k.paused_until,
+  case when not (select mdm.is_bound_login()) then k.paused_reason end as paused_reason, k.fair, k.max_running,
   k.max_running_per_tenant
 from mdm.aa_job_kind k
 order by k.job_kind;
@@ -31,7 +32,7 @@ comment on column mdm.v_job_kind.tenant_required is 'Whether a job of this kind 
 comment on column mdm.v_job_kind.redact is 'Payload keys whose values are hidden.';
 comment on column mdm.v_job_kind.enabled is 'Whether new jobs can be enqueued.';
 comment on column mdm.v_job_kind.paused_until is 'Jobs are not claimed before this time; infinity means until resumed.';
-comment on column mdm.v_job_kind.paused_reason is 'Why it is paused.';
+comment on column mdm.v_job_kind.paused_reason is 'Why it is paused. Hidden from tenant-bound logins.';
 comment on column mdm.v_job_kind.fair is 'Whether jobs are claimed round-robin across tenants.';
 comment on column mdm.v_job_kind.max_running is 'Concurrency limit across all runners; NULL means no limit.';
 comment on column mdm.v_job_kind.max_running_per_tenant is 'Concurrency limit per tenant; NULL means no limit.';

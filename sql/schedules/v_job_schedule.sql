@@ -2,7 +2,8 @@
 create or replace view mdm.v_job_schedule with (security_barrier) as
 select s.name, s.tenant_id, s.job_kind, s.cron, s.timezone, s.missed,
   case when not s.paused then s.next_at end as next_at, s.last_at, s.last_job_id, j.status as last_status,
-  coalesce(s.problem, j.last_error) as problem, s.overlap, s.paused
+  coalesce(s.problem, j.last_error) as problem, s.overlap, s.paused,
+  (select t.name from mdm.aa_tenant t where t.id = s.tenant_id) as tenant_name
 from mdm.aa_job_schedule s
 left join mdm.aa_job j on j.id = s.last_job_id
 order by s.paused, s.next_at, s.name;
@@ -24,3 +25,4 @@ comment on column mdm.v_job_schedule.problem is
   'Why the next job cannot be enqueued, or else the latest job''s error.';
 comment on column mdm.v_job_schedule.overlap is 'Whether a job is enqueued while the previous one is unfinished.';
 comment on column mdm.v_job_schedule.paused is 'Whether the schedule is paused.';
+comment on column mdm.v_job_schedule.tenant_name is 'Name of the tenant.';

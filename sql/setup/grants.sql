@@ -92,6 +92,7 @@ grant execute on function
   mdm.register_job_kind(text, jsonb, uuid),
   mdm.declare_job_kind(text, jsonb, jsonb, text, uuid),
   mdm.run_job_now(bigint, text, uuid),
+  mdm.retry_jobs(jsonb, int, boolean, text, uuid),
   mdm.purge_tenant(uuid, text, uuid),
   mdm.pause_kind(text, timestamptz, text, uuid),
   mdm.resume_kind(text, uuid),
@@ -169,6 +170,8 @@ grant execute on function
   mdm.job_runners(),
   mdm.job_tenants(int),
   mdm.job_warnings(),
+  mdm.oldest_transaction(jsonb),
+  mdm.is_bound_login(),
   mdm.job_metrics(),
   mdm._redact(jsonb, text[], int)
 to mdm_monitor, mdm_admin;

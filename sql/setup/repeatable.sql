@@ -114,6 +114,7 @@
 \ir ../admin/set_default_rate_limits.sql
 \ir ../admin/set_tenant_limit.sql
 \ir ../admin/run_job_now.sql
+\ir ../admin/retry_jobs.sql
 \ir ../admin/purge_tenant.sql
 \ir ../admin/declare_job_kind.sql
 \ir ../admin/cancel_job.sql
@@ -126,6 +127,8 @@
 \ir ../monitoring/_statistics.sql
 \ir ../monitoring/_warnings.sql
 \ir ../monitoring/job_warnings.sql
+\ir ../monitoring/oldest_transaction.sql
+\ir ../monitoring/is_bound_login.sql
 \ir ../monitoring/get_django_task.sql
 \ir ../monitoring/get_job.sql
 \ir ../monitoring/count_jobs.sql

@@ -11,7 +11,13 @@ tests:
         values: '0+60x60'
       - series: 'mdm_jobs_oldest_due_seconds{kind="reindex", instance="b"}'
         values: '0+60x60'
-      - series: 'mdm_jobs_live_runners{kind="reindex", instance="a"}'
+      - series: 'mdm_jobs_warning_no_runner{kind="reindex", tenant="", instance="a"}'
+        values: '_ 3x59'
+      - series: 'mdm_jobs_oldest_due_seconds{kind="paused", instance="a"}'
+        values: '0+60x60'
+      - series: 'mdm_jobs_paused{kind="paused", instance="a"}'
+        values: '1x60'
+      - series: 'mdm_jobs_live_runners{kind="paused", instance="a"}'
         values: '0x60'
       - series: 'mdm_jobs_oldest_due_seconds{kind="email_send", instance="a"}'
         values: '0x60'
@@ -27,7 +33,7 @@ tests:
             exp_annotations:
               summary: 'The oldest due job of kind reindex has been due for 30m 0s.'
               runbook: 'Run jobrunner explain ID. If all workers are busy, add runners or raise --concurrency.'
-      - eval_time: 10m
+      - eval_time: 2m
         alertname: JobsWithoutRunner
         exp_alerts:
           - exp_labels: {severity: critical, kind: reindex}
@@ -36,6 +42,70 @@ tests:
               runbook: 'Start a runner with --kinds reindex, or pause the kind.'
       - eval_time: 10m
         alertname: NoJobRunner
+
+  - name: incidents fire within a minute of their gauge
+    interval: 1m
+    input_series:
+      - series: 'mdm_jobs_warning_vanished_runner{instance="a"}'
+        values: '_ 3x5'
+      - series: 'mdm_jobs_warning_retrying{kind="reindex", tenant="t", instance="a"}'
+        values: '_ 12x5'
+      - series: 'mdm_jobs_warning_retrying{kind="reindex", tenant="t", instance="b"}'
+        values: '_ 12x5'
+      - series: 'mdm_jobs_warning_long_transaction{instance="a"}'
+        values: '_ 600x5'
+      - series: 'mdm_jobs_recently_dead{kind="reindex", instance="a"}'
+        values: '0 1x5'
+      - series: 'up{job="mdm-jobs", instance="c"}'
+        values: '1 0x5'
+      - series: 'up{job="other", instance="d"}'
+        values: '1 0x5'
+    alert_rule_test:
+      - eval_time: 0m
+        alertname: RunnerVanished
+      - eval_time: 2m
+        alertname: RunnerVanished
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: 'Runners have vanished with 3 running jobs.'
+              runbook: 'jobrunner status names them; jobrunner recover RUNNER takes their jobs back.'
+      - eval_time: 0m
+        alertname: JobsRetrying
+      - eval_time: 2m
+        alertname: JobsRetrying
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: reindex, tenant: t}
+            exp_annotations:
+              summary: '12 jobs of kind reindex are retrying.'
+              runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry.'
+      - eval_time: 0m
+        alertname: TransactionBlocksVacuum
+      - eval_time: 2m
+        alertname: TransactionBlocksVacuum
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: 'A transaction has held back vacuum for at least 10m 0s.'
+              runbook: 'jobrunner status names the session; end it if it is not needed.'
+      - eval_time: 0m
+        alertname: JobsDied
+      - eval_time: 2m
+        alertname: JobsDied
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: reindex}
+            exp_annotations:
+              summary: 'Jobs of kind reindex went to the dead letter queue.'
+              runbook: 'jobrunner dlq list --kind reindex; fix the cause, then jobrunner dlq replay.'
+      - eval_time: 0m
+        alertname: JobsTargetDown
+      - eval_time: 2m
+        alertname: JobsTargetDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: mdm-jobs, instance: c}
+            exp_annotations:
+              summary: 'Prometheus cannot scrape c.'
+              runbook: 'Check the host and its runner; jobrunner status shows whether it took jobs with it.'
 
   - name: jobs die, seen by two runners that export the same gauges
     interval: 1m
@@ -185,8 +255,8 @@ tests:
         values: '1x20'
       - series: 'mdm_jobs_live_runners{database="south", kind="reindex"}'
         values: '0x20'
-      - series: 'mdm_jobs_oldest_due_seconds{database="south", kind="reindex"}'
-        values: '0+60x20'
+      - series: 'mdm_jobs_warning_no_runner{database="south", kind="reindex"}'
+        values: '1x20'
     alert_rule_test:
       - eval_time: 10m
         alertname: RunnerProcessesDie

@@ -103,7 +103,10 @@ def test_every_metric_is_in_the_reference(supervised: str) -> None:
 def test_rules_use_metrics_that_exist(supervised: str) -> None:
     names = {name for name, _ in series(supervised)}
     assert NAMES.findall(RULES.read_text())
-    assert set(NAMES.findall(RULES.read_text())) - names == set()
+    # The gauge of a warning exists only during its incident, so look for its name in the SQL.
+    sql = "".join(path.read_text() for path in (ROOT / "sql").rglob("*.sql"))
+    warnings = {f"mdm_jobs_warning_{name}" for name in re.findall(r"'(?:mdm_jobs_warning_)?(\w+)'", sql)}
+    assert set(NAMES.findall(RULES.read_text())) - names - warnings == set()
 
 
 def test_promtool_accepts_the_rules_and_their_unit_tests_hold(tmp_path: Path) -> None:

@@ -82,6 +82,8 @@ WATCHING = {
     "job_runners",
     "job_tenants",
     "job_warnings",
+    "oldest_transaction",
+    "is_bound_login",
 }
 IMPORTING = {"configure_import", "preview_import", "list_imports", "import_rejected_rows", "import_targets"}
 SETTINGS = {"job_kind_settings", "rate_limits"}
@@ -125,7 +127,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | {"replay_job", "discard_job", "stop_job", "replay_jobs", "discard_jobs", "stop_jobs", "replay_deliveries"}
     | {"set_job_kind", "register_job_kind", "pause_kind", "resume_kind", "set_default_rate_limits", "set_tenant_limit"}
     | {"set_schedule", "drop_schedule", "run_schedule", "alter_schedule", "pause_schedule", "resume_schedule"}
-    | {"declare_job_kind", "run_job_now", "purge_tenant"}
+    | {"declare_job_kind", "run_job_now", "retry_jobs", "purge_tenant"}
     | {"schedule_cleanup", "unschedule_cleanup", "_check_cron", "_cron_entries", "_raise"},
     "mdm_monitor": EVERYBODY | WATCHING | {"find_tenant"},
     "mdm_indexer": EVERYBODY | {"lock_index_builds"},

@@ -25,12 +25,13 @@ ENGINE: Final = {
     ),
     "Schedule jobs": "set_schedule alter_schedule pause_schedule resume_schedule run_schedule drop_schedule next_time",
     "Cancel, replay and delete jobs": (
-        "cancel_job stop_job stop_jobs replay_job replay_jobs run_job_now discard_job discard_jobs purge_tenant"
+        "cancel_job stop_job stop_jobs replay_job replay_jobs run_job_now retry_jobs discard_job discard_jobs "
+        "purge_tenant"
     ),
     "Find and inspect jobs": "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch",
     "Monitor the queue": (
         "job_overview job_backlog job_runners job_tenants job_stats job_minutes job_metrics count_jobs count_runners "
-        "oldest_due job_warnings check_job_invariants"
+        "oldest_due job_warnings oldest_transaction is_bound_login check_job_invariants"
     ),
     "Run maintenance": (
         "cleanup_jobs schedule_cleanup unschedule_cleanup cleanup_step recover_stale_jobs purge_jobs run_schedules "

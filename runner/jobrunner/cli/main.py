@@ -17,10 +17,12 @@ from jobrunner.cli.commands import (
     dlq,
     doctor,
     enqueue,
+    exporter,
     import_history,
     imports,
     jobs,
     kinds,
+    recover,
     schema,
     search,
     status,
@@ -47,8 +49,8 @@ app = typer.Typer(
 app.callback(invoke_without_command=True, epilog=EPILOG)(run)
 for command in (
     *(for_each_database(schema.migrate), enqueue.enqueue, for_each_database(status.status), kinds.kinds),
-    *(admin.pause, admin.resume, admin.explain, admin.stop),
-    *(for_each_database(doctor.doctor), top.top, web.web, schema.uninstall),
+    *(admin.pause, admin.resume, admin.explain, admin.stop, recover.recover),
+    *(for_each_database(doctor.doctor), top.top, web.web, exporter.exporter, schema.uninstall),
 ):
     app.command()(command)
 jobs.group.command()(search.search)

@@ -9,13 +9,14 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from jobrunner.formatting import ago
+from jobrunner.logs import escape_controls
 
 if TYPE_CHECKING:
     from rich.table import Table
 
 CUT: Final = 200  # characters of a cell in tables and columns; JSON is never cut
 # Words that mark a problem, in a cell or in the heading of its column.
-RED, YELLOW = ("dlq", "dead", "fail", "stuck"), ("failed", "paused", "disabled", "warn")
+RED, YELLOW = ("dlq", "dead", "fail", "stuck"), ("failed", "cancelled", "paused", "disabled", "warn")
 COLOURS: Final = dict.fromkeys(RED, "red") | dict.fromkeys(YELLOW, "yellow")
 
 
@@ -52,7 +53,7 @@ def say(text: object, fields: Mapping[str, Any], *, as_json: bool) -> None:
 
 def show_json(value: Any) -> None:
     """Print a value as JSON, with times in ISO 8601 and other unknown types as strings."""
-    print(json.dumps(value, default=_plain, ensure_ascii=False))
+    print(escape_controls(json.dumps(value, default=_plain, ensure_ascii=False)))
 
 
 def cell(value: Any, cut: int | None = CUT) -> str:

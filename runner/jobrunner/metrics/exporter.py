@@ -75,13 +75,14 @@ def gauges(target: Target, *, tenant_label: bool, database: str | None = None) -
 
 
 @contextmanager
-def served(host: str, port: int, registry: CollectorRegistry, health: Health) -> Iterator[int]:
+def served(
+    host: str, port: int, registry: CollectorRegistry, health: Health, options: str = "--metrics-port or --metrics-host"
+) -> Iterator[int]:
     """Serve for the time of a with block; gives the port, which the system chooses for 0. Raises UsageError."""
     try:
         server = _Server(host, port, _request_class(registry, health))
     except (OSError, OverflowError, UnicodeError) as error:
-        remedy = "choose another --metrics-port or --metrics-host"
-        raise UsageError(f"metrics cannot be served on {host}:{port}: {error}: {remedy}") from None
+        raise UsageError(f"metrics cannot be served on {host}:{port}: {error}: choose another {options}") from None
     thread = threading.Thread(target=server.serve_forever, args=(0.2,), name="exporter", daemon=True)
     thread.start()
     event(logging.INFO, "metrics_served", host=host, port=server.server_port)

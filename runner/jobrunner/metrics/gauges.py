@@ -7,6 +7,7 @@ quick even when the reading is not (B97). Every runner exports the same values: 
 from __future__ import annotations
 
 import logging
+import re
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from time import monotonic
@@ -30,12 +31,17 @@ TENANTS_MAX: Final = 1000  # later ones fold into "other"
 KINDS_MAX: Final = 100
 PLATFORM: Final = ""  # the tenant label of the platform's own jobs
 PER_TENANT: Final = ("mdm_jobs_pending", "mdm_jobs_running", "mdm_jobs_dlq")
+WARNING: Final = "mdm_jobs_warning_"  # the database names these gauges, and has them only during an incident
 WITHOUT_KIND: Final = ("_age_seconds", "_violations")
 
 HELP: Final = {
     "mdm_jobs_pending": "Pending jobs, including those that are not due yet.",
     "mdm_jobs_running": "Running jobs.",
     "mdm_jobs_dlq": "Jobs in the dead letter queue.",
+    "mdm_jobs_due": "Due jobs, including those that wait for a lock key or limit.",
+    "mdm_jobs_waiting": "Due jobs that wait for a lock key or limit.",
+    "mdm_jobs_paused": "Whether the kind is paused.",
+    "mdm_jobs_recently_dead": "Jobs that entered the dead letter queue in the last 15 minutes.",
     "mdm_jobs_oldest_due_seconds": "How long the oldest due job has waited; 0 if none is due.",
     "mdm_jobs_live_runners": "Active runner processes that serve the kind.",
     "mdm_jobs_recover_age_seconds": "Time since stale jobs were last recovered.",
@@ -142,24 +148,29 @@ class Gauges(Collector):
         for name, values in self._values.items():
             self._values[name] = dict.fromkeys(values, 0.0) if name in PER_TENANT else {}
         for each in found:
+            if each.metric.startswith(WARNING) and re.fullmatch("[a-z0-9_]+", each.metric):
+                self._values.setdefault(each.metric, {})
             if each.metric in self._values:
                 values, key = self._values[each.metric], self._key(each)
                 values[key] = values.get(key, 0.0) + each.value
 
     def _key(self, each: Gauge) -> Key:
         """The labels of a value, folded where there are too many."""
-        if each.job_kind is None:
+        if each.job_kind is None and not each.metric.startswith(WARNING):
             return ()
-        kind = _bounded(each.job_kind, self._kinds, KINDS_MAX)
-        if each.metric not in PER_TENANT or not self._tenant_label:
+        kind = _bounded(each.job_kind, self._kinds, KINDS_MAX) if each.job_kind else ""
+        if not self._has_tenant(each.metric):
             return (kind,)
         return (_bounded(each.tenant_id or PLATFORM, self._tenants, TENANTS_MAX), kind)
 
     def _family(self, name: str) -> GaugeMetricFamily:
         labels: Sequence[str] = () if name.endswith(WITHOUT_KIND) else ("kind",)
-        if name in PER_TENANT and self._tenant_label:
+        if self._has_tenant(name):
             labels = ("tenant", "kind")
-        return GaugeMetricFamily(name, HELP[name], labels=labels)
+        return GaugeMetricFamily(name, HELP.get(name, "Size of an incident in mdm.v_job_health."), labels=labels)
+
+    def _has_tenant(self, name: str) -> bool:
+        return self._tenant_label and (name in PER_TENANT or name.startswith(WARNING))
 
 
 def _bounded(name: str, known: set[str], limit: int) -> str:

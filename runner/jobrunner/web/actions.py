@@ -12,6 +12,7 @@ import psycopg
 
 from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries import dashboard, operator
+from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
 from jobrunner.web.formats import plural
 from jobrunner.web.logins import Login
@@ -55,6 +56,10 @@ ACTIONS: Final = {
     "discard": Action("Discard", "discard_job", "A discarded job is deleted. The audit log keeps its payload."),
     "stop": Action("Stop", "stop_job", "A stopped job is cancelled. It runs again only if you replay it."),
     "run": Action("Run", "run_job_now", "A delayed job becomes due now. Pauses and limits still apply."),
+    "retry": Action("Retry", "retry_jobs", "Jobs that are waiting for a retry run now. Other jobs keep their time."),
+    "recover": Action(
+        "Recover", "recover_runner", "Other runners take over its jobs. If it is still alive, they may run twice."
+    ),
     "pause": Action("Pause", "pause_kind", "No more jobs of this kind will start. Running jobs will finish."),
     "resume": Action("Resume", "resume_kind", "Runners will start jobs of this kind again."),
     "limit": Action("Limit", "set_tenant_limit", "Limits how many of this tenant's jobs of this kind run at once."),
@@ -67,6 +72,7 @@ ON_JOBS: Final = {
     "discard": JobCalls("discarded", operator.discard_job, operator.discard_jobs),
     "stop": JobCalls("stopped", operator.stop_job, operator.stop_jobs),
     "run": JobCalls("made due", dashboard.run_job_now),
+    "retry": JobCalls("made due", dashboard.run_job_now, operator.retry_jobs),
 }
 ON_SCHEDULES: Final = {
     "pause-schedule": "Schedule {name} is paused.",
@@ -89,6 +95,9 @@ def perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
         tenant_id = UUID(fields["tenant_id"]) if fields.get("tenant_id") else None
         returned = login.act(dashboard.change_schedule(ACTIONS[verb].function, fields["schedule"], tenant_id))
         return ON_SCHEDULES[verb].format(name=fields["schedule"], result=returned)
+    if verb == "recover":
+        runner = operator.vanished_runner(login.ask(operator.job_runners()), fields["runner"])
+        return f"{plural(len(login.act(recover_runner(runner.runner_id, crashed=True))), 'job')} recovered."
     return _change_kind(login, verb, fields)
 
 

@@ -45,12 +45,19 @@ def _about_kind(check: Any, kind: Any) -> Alert:
         case "state":
             jobs = plural(kind.due, "job", "due" in kind.estimated)
             return Alert(f"{name} is paused with {jobs} due.", "Review and resume", f"/kinds/{name}")
+        case "no runner":
+            return Alert(f"{name}: {check.warning} ({check.value})", "Check the runners", "/runners")
+        case "retrying":
+            delayed = link("/jobs", job_kind=name, status="pending", delayed=1)
+            return Alert(f"{name}: {check.warning} ({check.value})", "Review and retry", delayed)
         case _:
-            return Alert(f"{name}: {check.warning}", "Show pending jobs", pending)
+            return Alert(f"{name}: {check.warning} ({check.value})", "Show pending jobs", pending)
 
 
 def _about_system(check: Any) -> Alert:
     match check.subject:
+        case "(runners)" if check.item == "vanished runner":
+            return Alert(f"{check.warning} ({check.value})", "Review and recover", "/runners")
         case "(runners)" | "(upkeep)":
             return Alert(check.warning, "Check the runners", "/runners")
         case "(schedules)":

@@ -13,7 +13,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from jobrunner import schema
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target, detect
-from jobrunner.db.queries.dashboard import READ_ONLY, Person, act, person, read_only
+from jobrunner.db.queries.dashboard import READ_ONLY, Person, act, is_bound_login, person, read_only
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
 
@@ -25,6 +25,9 @@ WORK_SHARE: Final = 10  # a slow reading is kept for so many times its duration
 # Nothing that this process has may open the door: no password file, no certificate, no ticket.
 NOTHING_OF_OURS: Final = {"passfile": os.devnull, "sslcertmode": "disable", "gssencmode": "disable"}
 ASKED: Final = "password,md5,scram-sha-256"
+
+# All tenants share the kinds, so these refuse a tenant-bound login although it may call them.
+KIND_FUNCTIONS: Final = ("pause_kind", "resume_kind", "set_tenant_limit")
 
 
 class Login:
@@ -82,7 +85,10 @@ class Logins:
         session = Session(self._target(user, password), "desk")
         try:
             schema.require_schema(session.connection())
-            login = Login(session, session.run(person()))
+            who = session.run(person())
+            if "is_bound_login" in who.may and session.run(is_bound_login()):
+                who = who._replace(may=[function for function in who.may if function not in KIND_FUNCTIONS])
+            login = Login(session, who)
         except Exception:
             session.close()
             raise

@@ -65,11 +65,13 @@ def jobs(login: Login, fields: Fields) -> Page:
     filter = search.filter_of(fields)
     terms = {key: fields[key] for key in (*search.SEARCH_KEYS, "in") if fields.get(key)}
     page = search.find(login, fields)
+    bulk = {key: filter[key] for key in filter if key != "status"}
     return "jobs.html", {
         "page": page,
         "rounds": min(int(fields.get("rounds", search.AUTOMATIC_ROUNDS)), search.AUTOMATIC_ROUNDS),
         "form": {key: fields[key] for key in filter} | terms,
-        "bulk": {} if terms.keys() & search.SEARCH_KEYS else {key: filter[key] for key in filter if key != "status"},
+        "bulk": {} if terms.keys() & search.SEARCH_KEYS else bulk,
+        "retry_filter": {} if terms.keys() & {"q", "batch"} else bulk,  # every job in its backoff is delayed
         "same_id": login.ask(dashboard.show_job(int(job_id[2]))) if job_id else [],
         "all_kinds": [kind.job_kind for kind in login.ask_seldom(dashboard.job_kinds())],
         "scopes": search.SCOPES,
@@ -151,14 +153,14 @@ def act(login: Login, fields: Fields) -> Page:
     verb = fields["verb"]
     if verb not in actions.ACTIONS:
         raise Missing(f"There is no action called {verb}.")
-    target = {key: fields[key] for key in ("job_id", "schedule") if fields.get(key)} | search.filter_of(fields)
+    target = {key: fields[key] for key in ("job_id", "schedule", "runner") if fields.get(key)}
+    target |= search.filter_of(fields)
+    can_preview = verb in actions.ON_JOBS and verb in actions.allowed(login)
     return "act.html", {
         "verb": verb,
         "action": actions.ACTIONS[verb],
         "fields": target,
-        "preview": actions.change_jobs(login, actions.ON_JOBS[verb], fields, keep=False)
-        if verb in actions.ON_JOBS
-        else None,
+        "preview": actions.change_jobs(login, actions.ON_JOBS[verb], fields, keep=False) if can_preview else None,
         "pauses": actions.PAUSES,
         "not_allowed": actions.NOT_ALLOWED,
         "back": local_path(fields.get("back")),

@@ -15,9 +15,10 @@ from typing import Final
 from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.queries.maintenance import cleanup_jobs, recover_stale_jobs
 from jobrunner.db.queries.process import Kinds
+from jobrunner.db.queries.supervisor import describe_job
 from jobrunner.logs import event
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.reporter import Reporter, report_failure
 from jobrunner.worker.service import Service
 
 RECOVER_SECONDS: Final = 60.0  # or a third of the shortest stale TTL
@@ -49,7 +50,22 @@ class Maintenance(Service):
         """Recover all jobs whose heartbeats have stopped."""
         found = RECOVER_LIMIT
         while found >= RECOVER_LIMIT and not self.stop_event.is_set():
-            counts = Counter(outcome for _, outcome in self.session.run(recover_stale_jobs(limit=RECOVER_LIMIT)))
+            recovered = self.session.run(recover_stale_jobs(limit=RECOVER_LIMIT))
+            counts = Counter(outcome for _, outcome in recovered)
             if found := counts.total():
                 self._reporter.meter.recovered(counts)
                 event(logging.WARNING, "jobs_recovered", count=found, **counts)
+            for job_id, outcome in recovered:
+                if outcome == "dlq":
+                    self._report_death(job_id)
+
+    def _report_death(self, job_id: int) -> None:
+        """Count and log a job whose last attempt ended with its runner."""
+        for job in self.session.run(describe_job(job_id)):
+            fields = {
+                "job_id": job_id,
+                "job_kind": job.job_kind,
+                "tenant_id": job.tenant_id or "-",
+                "attempt": job.attempts,
+            }
+            report_failure(self._reporter.meter, fields, "dlq", None, error=job.last_error)

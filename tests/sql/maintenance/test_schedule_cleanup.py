@@ -16,7 +16,7 @@ from sqlcoverage import sql_coverage
 
 Connection = psycopg.Connection[Any]
 
-ENTRIES = ["mdm_cleanup", "mdm_recover", "mdm_schedules", "mdm_trim_cron"]
+ENTRIES = ["mdm_cleanup", "mdm_cleanup_jobs", "mdm_recover", "mdm_schedules", "mdm_trim_cron"]
 
 
 def scheduled(conn: Connection) -> list[tuple[str, str]]:

@@ -26,7 +26,7 @@ def test_job_metrics_counts_per_tenant_and_kind(conn: Connection) -> None:
     found = {
         (row["metric"], row["tenant_id"], row["job_kind"]): row["value"]
         for row in call(conn, "job_metrics")
-        if row["metric"] not in ("mdm_jobs_oldest_due_seconds", "mdm_jobs_live_runners", "mdm_jobs_violations")
+        if row["metric"] in ("mdm_jobs_pending", "mdm_jobs_running", "mdm_jobs_dlq")
     }
     assert found == {
         ("mdm_jobs_pending", tenant, "reindex"): 2,

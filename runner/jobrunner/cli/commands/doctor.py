@@ -1,4 +1,4 @@
-"""The subcommand `doctor`: checks the installation. Each line is ok, warn or fail, with the remedy."""
+"""The subcommand `doctor`: checks the installation. Each line is ok, skipped, warn or fail, with the remedy."""
 
 from __future__ import annotations
 
@@ -23,10 +23,9 @@ from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError
 from jobrunner.launcher import reworded
 
-OK, WARN, FAIL = "ok", "warn", "fail"
+OK, SKIPPED, WARN, FAIL = "ok", "skipped", "warn", "fail"
 OLDEST_SERVER: Final = 150000
 SKEW_SECONDS: Final = 2.0
-SNAPSHOT_SECONDS: Final = 600.0
 # The autovacuum settings of aa_job. Without them, dead rows make claims slow.
 VACUUM: Final = {"autovacuum_vacuum_scale_factor": "0.01", "autovacuum_vacuum_cost_delay": "0"}
 
@@ -135,7 +134,7 @@ def schema_files(session: Session, dsn: str) -> Finding:
         report = schema.check(dsn)
     except JobrunnerError as error:
         found, _, remedy = str(error).rpartition(": ")
-        return Finding("migrations", OK, f"not checked: {found}", remedy)
+        return Finding("migrations", SKIPPED, f"not checked: {found}", remedy)
     if report.current:
         return Finding("migrations", OK, f"none pending, {report.files} files match this package")
     if not report.migrations and len(report.changed) == report.files:
@@ -238,15 +237,9 @@ def vacuum(session: Session) -> Iterator[Finding]:
 
 def snapshot(session: Session) -> Iterator[Finding]:
     """Report what holds the oldest snapshot: it keeps dead rows from being removed."""
-    [(holder, age_seconds, sees_all)] = session.run(inspect.snapshot())
-    found = f"{holder}, {age_seconds:.0f} s" if holder else "none"
-    if age_seconds > SNAPSHOT_SECONDS:
-        yield Finding("oldest snapshot", WARN, found, "end it if it is not needed")
-    elif not sees_all:
-        remedy = "grant pg_read_all_stats to this login"
-        yield Finding("oldest snapshot", WARN, "the login cannot see the sessions of other logins", remedy)
-    else:
-        yield Finding("oldest snapshot", OK, found)
+    [(holder, warning, sees_all)] = session.run(inspect.snapshot())
+    advice = None if sees_all else "for exact ages, grant pg_read_all_stats to this login"
+    yield Finding("oldest snapshot", WARN if warning else OK, holder or "none", warning or advice)
 
 
 def failover(session: Session) -> Iterator[Finding]:

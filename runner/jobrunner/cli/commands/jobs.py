@@ -13,7 +13,7 @@ from jobrunner.cli.actions import All, in_bulk
 from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, open_session, principal
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none, show_details, show_list
-from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, show_job, stop_jobs
+from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, retry_jobs, show_job, stop_jobs
 from jobrunner.errors import JobrunnerError, UsageError
 
 COLUMNS: Final = {
@@ -29,7 +29,7 @@ COLUMNS: Final = {
 Status = StrEnum("Status", ["PENDING", "RUNNING", "DONE", "FAILED", "DLQ"])
 Open = StrEnum("Open", ["PENDING", "RUNNING"])
 
-group = typer.Typer(rich_markup_mode=None, help="Inspect and cancel jobs.")
+group = typer.Typer(rich_markup_mode=None, help="Inspect, retry and cancel jobs.")
 
 
 @group.command("list")
@@ -99,6 +99,29 @@ def stop_them(
     act = partial(stop_jobs, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
         in_bulk(session, filter, "stop", act, limit=limit, none="no unfinished job matches", yes=yes, as_json=as_json)
+
+
+@group.command("retry")
+def retry_them(
+    kind: Kind = None,
+    tenant: Tenant = None,
+    error: Error = None,
+    like: Like = None,
+    every: All = False,
+    limit: Limit = 1000,
+    reason: Reason = None,
+    actor: Actor = None,
+    yes: Yes = False,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """End the backoff of retrying jobs by filter, after confirmation. Other delayed jobs keep their time."""
+    filter = make_filter(kind, tenant, error=error, like=like) | ({"all": True} if every else {})
+    if not filter:
+        raise UsageError("no jobs selected: give a filter such as --kind, or --all")
+    act = partial(retry_jobs, reason=reason, actor_principal_id=principal(actor))
+    with open_session(dsn, "mdm_admin") as session:
+        in_bulk(session, filter, "retry", act, limit=limit, none="no retrying job matches", yes=yes, as_json=as_json)
 
 
 def page_key(text: str | None) -> Any:

@@ -34,6 +34,8 @@ def status(
         return
     every = every or not sys.stdout.isatty()  # scripts look for the row of their kind
     shown = [count for count in counts if every or any(count[1:-1]) or count.state != "open"]
+    if sys.stdout.isatty():  # scripts know the column by the name of the status
+        head[head.index("failed")] = "cancelled"
     show(head, [[f"{cell}+" if cell == COUNTED else cell for cell in count] for count in shown])
     if not any(any(count[1:-1]) for count in counts):
         typer.echo("there are no jobs")

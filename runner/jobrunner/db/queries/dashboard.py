@@ -49,6 +49,11 @@ def person() -> Call[Person]:
     )
 
 
+def is_bound_login() -> Call[bool]:
+    """Ask whether the login is bound to tenants."""
+    return function_call("is_bound_login", value)
+
+
 def read_only(session: Session, call: Call[T]) -> T:
     """Run a query under READ_ONLY. Through a pooler, each transaction has to set that itself."""
     if not session.is_pooled:
@@ -164,7 +169,7 @@ def job_schedules() -> Call[list[Any]]:
     """Return the schedules, the next one first (view v_job_schedule)."""
     return Call(
         """select name, job_kind, cron, timezone, nullif(next_at, 'infinity') as next_at, last_at, last_job_id,
-             last_status, problem, tenant_id, paused
+             last_status, problem, tenant_id, tenant_name, paused
            from mdm.v_job_schedule
            order by next_at, name""",
         list,

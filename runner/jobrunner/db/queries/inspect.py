@@ -133,31 +133,11 @@ def storage() -> Call[Rows]:
 
 
 def snapshot() -> Call[Rows]:
-    """Find the session, prepared transaction or replication slot that keeps dead rows from being removed.
-
-    Returns it, or null, with the age of its snapshot in seconds, and whether the login sees all sessions.
-    """
+    """Return what holds back vacuum or null, its warning, and whether the login sees when all transactions began."""
     return Call(
-        """select h.holder, coalesce(date_part('epoch', clock_timestamp() - h.since), 0), s.sees_all
-           from (select pg_catalog.pg_has_role(current_user, 'pg_read_all_stats', 'usage')) s (sees_all)
-           left join lateral (
-             select format('pid %s (%s)', a.pid,
-                 coalesce(nullif(a.application_name, ''), a.usename::text, a.backend_type)),
-               coalesce(a.xact_start, a.query_start), a.backend_xmin
-             from pg_catalog.pg_stat_activity a
-             where a.backend_xmin is not null
-               and a.pid <> pg_backend_pid()
-               and a.datname = current_database()
-             union all
-             select format('prepared transaction %s', p.gid), p.prepared, p.transaction
-             from pg_catalog.pg_prepared_xacts p
-             where p.database = current_database()
-             union all
-             select format('replication slot %s', r.slot_name), null, coalesce(r.xmin, r.catalog_xmin)
-             from pg_catalog.pg_replication_slots r
-             where r.xmin is not null
-             order by 2 nulls last
-             limit 1) h (holder, since, xmin) on true""",
+        """select t.holder, t.warning, pg_catalog.pg_has_role(current_user, 'pg_read_all_stats', 'usage')
+           from (select jsonb_object_agg(a.pid, a.xact_start) from pg_catalog.pg_stat_activity a) s (started_at)
+           left join mdm.oldest_transaction(s.started_at) t on true""",
         list,
     )
 

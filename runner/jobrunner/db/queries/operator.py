@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
@@ -10,6 +10,7 @@ from uuid import UUID
 from psycopg.types.json import Jsonb
 
 from jobrunner.db.call import Call, Rows, function_call, nothing, outcomes, value
+from jobrunner.errors import JobrunnerError
 
 # The columns of mdm.show_job that the command line and the dashboard read alike.
 JOB_COLUMNS: Final = """job_id, job_kind, tenant_id, tenant_name, status, attempts, max_attempts, priority, created_at,
@@ -67,7 +68,10 @@ def find_tenant(*, tenant: str) -> Call[UUID]:
 
 def get_job(*, job_id: int) -> Call[Rows]:
     """Return the id, kind, tenant, status, attempts and last error of a job; no row when there is no such job."""
-    return function_call("get_job", list, "job_id, job_kind, tenant_id, status, attempts, last_error", job_id=job_id)
+    columns = (
+        "job_id, job_kind, coalesce(nullif(tenant_name, ''), tenant_id::text) tenant, status, attempts, last_error"
+    )
+    return function_call("show_job", list, columns, job_id=job_id)
 
 
 def replay_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
@@ -98,6 +102,11 @@ def discard_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[i
 def stop_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[int, str]]]:
     """Stop the pending and running jobs that match a filter; returns ids and outcomes. MJ005, MJ006 bad filter."""
     return function_call("stop_jobs", outcomes, "job_id, outcome", filter=Jsonb(filter), **options)
+
+
+def retry_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[int, str]]]:
+    """End the backoff of the jobs that match a filter; returns ids and outcomes. MJ005, MJ006 bad filter."""
+    return function_call("retry_jobs", outcomes, "job_id, outcome", filter=Jsonb(filter), **options)
 
 
 def pause_kind(
@@ -149,3 +158,17 @@ def job_runners() -> Call[list[Any]]:
     """Return the runner processes with their current work."""
     columns = "runner_id, kinds, tenants, running, longest, seen_at, free, stuck, busy_since"
     return function_call("job_runners", list, columns)
+
+
+def vanished_runner(runners: Iterable[Any], name: str) -> Any:
+    """Return the unresponsive runner with this ID or HOST/PID among rows of job_runners. Raises JobrunnerError."""
+    named = [runner for runner in runners if name in (runner.runner_id, runner.runner_id.rpartition("/")[0])]
+    # A restarted container has the same host and pid as the runner that it replaces.
+    silent = [runner for runner in named if runner.seen_at is None]
+    if len(silent) == 1:
+        return silent[0]
+    if silent:
+        raise JobrunnerError(f"several runners match: choose one of {', '.join(each.runner_id for each in silent)}")
+    if named:
+        raise JobrunnerError(f"runner {name} has reported within the last 90 seconds: stop it, or wait and try again")
+    raise JobrunnerError(f"runner {name} has no running jobs: check its name, or whether they were recovered already")

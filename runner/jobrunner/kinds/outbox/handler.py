@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -20,6 +21,8 @@ LINGER_SECONDS: Final = 0.02
 # While all posts hang, check this often for retries that have become due, and for a shutdown.
 POLL_SECONDS: Final = 1.0
 
+_creating_dispatcher = threading.Lock()
+
 
 async def outbox_dispatch(job: Job, ctx: Context) -> None:
     """Deliver everything that is due.
@@ -28,7 +31,7 @@ async def outbox_dispatch(job: Job, ctx: Context) -> None:
     same webhook-id. A stopping runner completes the posts in flight and releases the job for another runner.
     """
     loop = asyncio.get_running_loop()
-    dispatcher = read_settings(lambda environ: dispatcher_of(WebhookSettings.from_environ(environ), loop))
+    dispatcher = await asyncio.to_thread(_find_dispatcher, loop)
     if not await dispatcher.hand_over():
         await dispatcher.run(job, ctx)
 
@@ -115,6 +118,12 @@ def _exchange(
         if idle and not claimed:
             enqueue_next_dispatch(chunk.connection, job)
     return claimed
+
+
+def _find_dispatcher(loop: asyncio.AbstractEventLoop) -> Dispatcher:
+    """Run this in a thread: the first call imports aiohttp and loads certificates, which would block the loop."""
+    with _creating_dispatcher:
+        return read_settings(lambda environ: dispatcher_of(WebhookSettings.from_environ(environ), loop))
 
 
 @lru_cache(maxsize=1)

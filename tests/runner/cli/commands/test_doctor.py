@@ -16,7 +16,6 @@ from incli import run
 from jobrunner import schema
 from jobrunner.cli.commands.doctor import clock_skew, connection_path, server_version
 from jobrunner.db.queries.inspect import Login
-from runnerkit import eventually
 
 Finding = dict[str, str | None]
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -90,7 +89,8 @@ def test_doctor_of_each_role_says_what_it_may_not_see(conn: Connection, dsn: str
     assert "v_job_health" in str(found["upkeep"]["found"])
     _, found = examined(make_conninfo(dsn, user="test_mdm_monitor"))
     assert "upkeep recover" in found
-    assert found["oldest snapshot"]["remedy"] == "grant pg_read_all_stats to this login"
+    assert found["oldest snapshot"]["remedy"] == "for exact ages, grant pg_read_all_stats to this login"
+    assert found["migrations"]["state"] == "skipped"
 
 
 def test_doctor_of_a_login_without_roles_fails(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
@@ -195,8 +195,10 @@ def test_doctor_names_who_holds_the_oldest_snapshot(
     reader = connect(autocommit=False, application_name="report")
     reader.execute("set transaction isolation level repeatable read")
     reader.execute("select 1")
-    holder = f"pid {reader.info.backend_pid} (report)"
-    eventually(lambda: holder in str(examined(dsn)[1]["oldest snapshot"]["found"]))  # autovacuum may have an older one
+    holder = f"pid {reader.info.backend_pid}, "
+    found = str(examined(dsn)[1]["oldest snapshot"]["found"])
+    assert found.startswith(holder)
+    assert found.endswith(", report)")
 
 
 # -- pg_cron
@@ -228,7 +230,8 @@ def run_of(owner: Connection, state: str, message: str) -> None:
 
 def test_doctor_names_what_pg_cron_runs(cron: Connection, cron_dsn: str) -> None:
     found = found_of_cron(cron_dsn)
-    assert (found["state"], found["found"]) == ("ok", "runs mdm_cleanup, mdm_recover, mdm_schedules, mdm_trim_cron")
+    entries = "mdm_cleanup, mdm_cleanup_jobs, mdm_recover, mdm_schedules, mdm_trim_cron"
+    assert (found["state"], found["found"]) == ("ok", f"runs {entries}")
 
 
 def test_doctor_tells_of_pg_cron_where_nothing_is_scheduled(cron: Connection, cron_dsn: str) -> None:

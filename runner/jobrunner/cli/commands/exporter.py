@@ -1,0 +1,37 @@
+"""The `exporter` command, which serves the queue gauges while no runner does."""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextlib import suppress
+from typing import Annotated
+
+import typer
+
+from jobrunner.cli.common import Dsn, open_session
+from jobrunner.db.connect import Target, detect
+from jobrunner.db.dsn import resolve_dsn
+from jobrunner.db.queries.metrics import job_metrics
+
+
+def exporter(
+    port: Annotated[int, typer.Option(min=1, max=65535, help="Port to listen on.")] = 9187,
+    host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
+    tenant_label: Annotated[bool, typer.Option(help="Label the gauges with the tenant.")] = True,
+    dsn: Dsn = None,
+) -> None:
+    """Serve the queue gauges for Prometheus without running jobs, for alerts and for scaling from zero."""
+    from prometheus_client import CollectorRegistry  # slow to import, and most commands do not need it
+
+    from jobrunner.metrics.exporter import Health, gauges, served
+
+    with open_session(dsn, "mdm_monitor") as session:
+        session.run(job_metrics())  # reports a missing schema or role now, instead of at the first scrape
+    registry = CollectorRegistry()
+    with gauges(detect(Target(resolve_dsn(dsn, os.environ))), tenant_label=tenant_label) as collector:
+        registry.register(collector)
+        health = Health(ready=lambda: True)
+        with served(host, port, registry, health, options="--port or --host"), suppress(KeyboardInterrupt):
+            typer.echo(f"serving /metrics on {host}:{port}, until Ctrl-C")
+            threading.Event().wait()
