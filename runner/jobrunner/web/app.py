@@ -172,10 +172,10 @@ class Dashboard:
         status = next((status for part, status in STATUSES.items() if state.startswith(part)), 503)
         if status == 503:
             event(logging.WARNING, "database_lost", error=first_line(error), sqlstate=error.sqlstate)
-        said = (
-            f"The database is unavailable: {first_line(error)}" if status == 503 else SLOW.get(state) or explain(error)
-        )
-        return self._trouble(request, login, status, said)
+            return self._trouble(request, login, status, f"The database is unavailable: {first_line(error)}")
+        role = "mdm_admin" if request.url.path.startswith("/act/") else "mdm_monitor"
+        remedies = {"42501": f"ask an administrator to grant {role} to this login"}
+        return self._trouble(request, login, status, SLOW.get(state) or explain(error, remedies))
 
     def _trouble(self, request: Request, login: Login, status: int, text: str) -> Response:
         return self._render(request, login, "trouble.html", status, text=text, number=status)

@@ -155,7 +155,7 @@ def act(login: Login, fields: Fields) -> Page:
         raise Missing(f"There is no action called {verb}.")
     target = {key: fields[key] for key in ("job_id", "schedule", "runner") if fields.get(key)}
     target |= search.filter_of(fields)
-    can_preview = verb in actions.ON_JOBS and verb in actions.allowed(login)
+    can_preview = verb in actions.ON_JOBS
     return "act.html", {
         "verb": verb,
         "action": actions.ACTIONS[verb],

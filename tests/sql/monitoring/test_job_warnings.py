@@ -118,14 +118,14 @@ def test_rolling_deployment_and_unregistered_workers_raise_nothing(conn, monitor
 
 def test_vanished_runner_is_named_until_it_is_recovered(conn, monitor):
     announce(conn, "gone")
-    enqueue(conn)
+    job_id = enqueue(conn)
     age(conn, claim_one(conn, worker_id="gone")["id"], by=timedelta(seconds=91))
     assert warnings(monitor) == {}
     vanish(conn, "gone")
     announce(conn, "other")
     assert '"jobrunner recover gone"' in warnings(monitor)["(runners)", "vanished runner"]
     assert gauges(monitor) == [("vanished_runner", None, None, 1)]
-    assert "has vanished" in value(monitor, "select detail from mdm.explain_job(mdm.find_jobs('running'))")
+    assert "has vanished" in value(monitor, "select detail from mdm.explain_job(%s)", job_id)
     call(conn, "recover_runner", worker_id="gone")
     assert warnings(monitor) == {}
     assert rows(conn, "select runner_id from mdm.aa_job_runner") == [{"runner_id": "other"}]
@@ -210,8 +210,8 @@ def test_bound_login_sees_a_shared_runner_alive_and_nothing_of_other_tenants(con
     assert runner["seen_at"] is not None
     assert gauges(monitor) == []
     for source in ("v_job_kind", "job_overview()", "job_backlog()", f"explain_job({waiting})"):
-        assert "floods" not in str(rows(monitor, f"select * from mdm.{source}"))
-        assert "floods" in str(rows(conn, f"select * from mdm.{source}"))
+        assert "floods" not in str(rows(monitor, f"select s::text from mdm.{source} s"))
+        assert "floods" in str(rows(conn, f"select s::text from mdm.{source} s"))
 
 
 def test_context_and_result_are_redacted_for_monitors(conn, monitor):

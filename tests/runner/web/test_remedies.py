@@ -60,4 +60,4 @@ def test_bound_administrator_gets_no_buttons_for_shared_kinds(dashboard, conn):
 
 def test_monitor_is_told_which_role_an_action_needs(dashboard, conn):
     job_id = make_job(conn, "dlq")["id"]
-    assert "mdm_admin" in Browser(dashboard).log_in(MONITOR).text(f"/act/discard?job_id={job_id}")
+    assert "grant mdm_admin" in Browser(dashboard).log_in(MONITOR).get(f"/act/discard?job_id={job_id}").text
