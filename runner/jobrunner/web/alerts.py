@@ -46,7 +46,7 @@ def _about_kind(check: Any, kind: Any) -> Alert:
             jobs = plural(kind.due, "job", "due" in kind.estimated)
             return Alert(f"{name} is paused with {jobs} due.", "Review and resume", f"/kinds/{name}")
         case "no runner":
-            return Alert(f"{name}: {check.warning} ({check.value})", "Check the runners", "/runners")
+            return Alert(f"{name}: {check.warning} ({check.value})", "Find out why", f"/kinds/{name}")
         case "retrying":
             delayed = link("/jobs", job_kind=name, status="pending", delayed=1)
             return Alert(f"{name}: {check.warning} ({check.value})", "Review and retry", delayed)

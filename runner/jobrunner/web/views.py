@@ -155,12 +155,12 @@ def act(login: Login, fields: Fields) -> Page:
         raise Missing(f"There is no action called {verb}.")
     target = {key: fields[key] for key in ("job_id", "schedule", "runner") if fields.get(key)}
     target |= search.filter_of(fields)
-    can_preview = verb in actions.ON_JOBS
+    calls = actions.ON_JOBS.get(verb)
     return "act.html", {
         "verb": verb,
         "action": actions.ACTIONS[verb],
         "fields": target,
-        "preview": actions.change_jobs(login, actions.ON_JOBS[verb], fields, keep=False) if can_preview else None,
+        "preview": actions.change_jobs(login, calls, fields, keep=False) if calls else None,
         "pauses": actions.PAUSES,
         "not_allowed": actions.NOT_ALLOWED,
         "back": local_path(fields.get("back")),

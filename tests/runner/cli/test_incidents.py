@@ -20,7 +20,7 @@ def test_job_that_dies_with_its_runner_is_logged_and_counted(conn, dsn):
     port = free_port()
     with jobrunner(dsn, *options(["noop"], f"--metrics-port={port}")) as command:
         [death] = eventually(lambda: command.events("job_dead"))
-        assert (death["job_id"], death["job_kind"]) == (job_id, "noop")
+        assert f"job_id={job_id} job_kind=noop" in death
         assert 'mdm_jobs_attempts_total{kind="noop",outcome="dlq"} 1.0' in get(port, "/metrics")[1]
 
 

@@ -58,10 +58,10 @@ def test_warnings_are_sentences_with_links(dashboard: str, conn: Connection) -> 
     page = browser.text("/")
     assert "1 reindex job failed permanently." in page
     assert "reindex: Jobs are due, but no runner serves this kind." in page
-    call(conn, "announce_runner", runner_id="r1", kinds=["reindex"])
-    assert "The oldest reindex job has been waiting for 3 h." in Browser(dashboard).log_in(MONITOR).text("/")
     assert page.count("Maintenance is overdue") == 1
     assert "No live runner" in browser.text(href(browser, "/", "Find out why"))
+    call(conn, "announce_runner", runner_id="r1", kinds=["reindex"])
+    assert "The oldest reindex job has been waiting for 3 h." in Browser(dashboard).log_in(MONITOR).text("/")
     assert "1 job replayed" in confirm(browser, href(browser, href(browser, "/", "Review and replay"), "Replay"))
 
 

@@ -56,14 +56,13 @@ def test_schedule_cleanup_is_idempotent_and_ticks(
         "insert into cron.job_run_details (jobid, runid, username, command, status, end_time)"
         " select 0, -n, 'test_mdm_admin', 'select 1', 'succeeded', '2020-01-01Z' from generate_series(1, 10000) n"
     )
-    # and jobs whose work is SQL, without a runner
-    admin.execute("select cron.schedule('sql_jobs', '* * * * *', 'call mdm.run_sql_jobs()')")
+    admin.execute("select cron.schedule('sql_jobs', '* * * * *', 'call mdm.run_sql_jobs(''{reindex}'')')")
     sql_job = enqueue(owner, "cleanup_jobs")
     # pg_cron looks once a minute, and once when it starts
     owner.execute("select cron.alter_job(jobid, '@reboot') from cron.job")
     restart(cron_server)
     admin, owner = connect(role="mdm_admin", dsn=cron_dsn), connect(dsn=cron_dsn)
-    ran = "select count(distinct d.command) = 5 from cron.job_run_details d where d.end_time > '2021-01-01Z'"
+    ran = "select count(distinct d.command) = 6 from cron.job_run_details d where d.end_time > '2021-01-01Z'"
     eventually(lambda: value(owner, ran))
 
     ended = rows(owner, "select command, status, return_message from cron.job_run_details where jobid > 0")
@@ -74,7 +73,7 @@ def test_schedule_cleanup_is_idempotent_and_ticks(
     assert value(owner, "select count(*) from cron.job_run_details where jobid = 0") == 0
     assert value(owner, "select count(*) from mdm.v_job_health where subject = '(upkeep)' and warning is not null") == 0
 
-    assert value(admin, "select mdm.unschedule_cleanup()") == 4
+    assert value(admin, "select mdm.unschedule_cleanup()") == 5
     assert value(admin, "select mdm.unschedule_cleanup()") == 0
     assert scheduled(owner) == [("sql_jobs", "test_mdm_admin")]
 
