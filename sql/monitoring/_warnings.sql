@@ -156,6 +156,7 @@ begin
   end if;
 
   name := 'no_runner';
+  tenant_id := null;
   value := format('%s%s due for over a minute', amount, case when amount = c_counted then ' or more' end);
   warning := format('Jobs are due, but no runner serves %s. Start one, or pause the kind.',
     case when v_served = '{}' then 'this kind' else 'this kind for their tenant' end);

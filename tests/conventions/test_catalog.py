@@ -100,7 +100,7 @@ RULES: dict[str, LiteralString] = {
         where f.pronamespace = 'mdm'::regnamespace and f.prosrc ~ '_all_jobs'
           and f.proname not in (
             'enqueue_job', '_lock_oldest', 'claim_job', 'finish_job', 'finish_jobs', '_running_jobs',
-            '_limits_to_check')
+            '_limits_to_check', '_workers_with_jobs', '_has_unregistered_worker')
         union all
         select a.grantee::regrole::text
         from pg_class c

@@ -29,7 +29,9 @@ def test_probes_of_the_deployment_are_answered(conn: Connection, dsn: str, tmp_p
     (tmp_path / "shop.py").write_text("HANDLERS = {'ship': lambda job, ctx: None}\n")
     port = free_port()
     environ |= {"JOBRUNNER_METRICS_PORT": str(port), "JOBRUNNER_HANDLERS": "shop", "PYTHONPATH": str(tmp_path)}
-    with jobrunner(as_login(dsn, "test_mdm_worker"), **environ) as runner:
+    assert environ.pop("JOBRUNNER_METRICS_HOST") == "0.0.0.0"  # the kubelet needs it; a test stays on loopback
+    [processes] = re.findall(r'--processes, "(\d+)"', shown)
+    with jobrunner(as_login(dsn, "test_mdm_worker"), f"--processes={processes}", **environ) as runner:
         eventually(lambda: runner.events("runner_started"))
         for path, _ in probes:
             eventually(lambda path=path: get(port, path) == (200, "ok\n"))
