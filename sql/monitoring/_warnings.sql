@@ -135,22 +135,22 @@ begin
   select count(*)
   into amount
   from (
-    select d.tenant_id
+    select d.tenant_id, d.created_at
     from mdm._pending_priorities(p_kind.job_kind) p (priority)
     cross join lateral (
-      select j.tenant_id
+      select j.tenant_id, j.created_at
       from mdm.aa_job j
       where j.status = 'pending' and j.job_kind = p_kind.job_kind and j.priority = p.priority
         and j.available_at <= v_since
-        and j.created_at <= v_since  -- a job can be enqueued with a time in the past
       limit c_counted) d
     union all
-    select j.tenant_id
+    select j.tenant_id, j.created_at
     from mdm.aa_job j
     where j.due_at is not null and j.claimed_at is null and j.completed_at is null
       and j.available_at = mdm._parked() and j.job_kind = p_kind.job_kind and j.due_at <= v_since
     limit c_counted) due
-  where (due.tenant_id = any (v_served)) is not true;
+  where (due.tenant_id = any (v_served)) is not true
+    and due.created_at <= v_since;  -- a job can be enqueued with a time in the past
   if amount = 0 or mdm._has_unregistered_worker(p_kind, v_since) then
     return;
   end if;

@@ -67,6 +67,24 @@ def test_health_check_cost_does_not_grow_with_the_queue(desk: Connection) -> Non
     assert buffers(desk, "select * from mdm.v_job_health") <= 15_000
 
 
+def test_incidents_are_found_at_a_bounded_cost(make_database: Callable[[], Open]) -> None:
+    connect = make_database()
+    conn, monitor = connect(), connect(user="test_mdm_monitor")
+    query = "select name from mdm.job_warnings() order by name"
+    monitor.execute(query)  # caches the plans while the tables are empty
+    conn.execute(
+        """with job as (
+             insert into mdm.aa_job (job_kind, priority, max_attempts, attempts, last_error, created_at, available_at)
+             select %s, 100, 5, 1, repeat('down ', 100), now() - interval '1 hour', now() - interval '1 hour'
+             from generate_series(1, 100000)
+             returning id)
+           insert into mdm.aa_job_step (job_id, name, value) select id, 'attempt 1', '{}' from job""",
+        (KIND,),
+    )
+    assert monitor.execute(query).fetchall() == [("no_runner",), ("retrying",)]
+    assert buffers(monitor, query) <= 5_000
+
+
 def test_tenant_ranking_stops_counting_at_its_limit(make_database: Callable[[], Open]) -> None:
     """A tenant with 100,000 pending jobs, then 200,000, and 30,000 dead ones; as when the table was never vacuumed."""
     connect = make_database()
