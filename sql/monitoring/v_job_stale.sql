@@ -1,14 +1,17 @@
 -- Running jobs that are overdue for recovery, with the sessions that block it: recovery skips locked rows.
+--
+-- Some hosts refuse a major upgrade while a view depends on pg_stat_activity, so our views call the function behind it.
+-- They call it in a select list: in FROM, a dump would list all of its columns, which differ between versions.
 create or replace view mdm.v_job_stale with (security_barrier = true) as
 select r.id, r.job_kind, r.tenant_id, r.claimed_by, r.silent_for, r.stale_ttl,
   h.pid as held_by_pid,
-  a.state as held_state,
-  date_trunc('second', clock_timestamp() - a.xact_start) as held_for,
+  (a.session).state as held_state,
+  date_trunc('second', clock_timestamp() - (a.session).xact_start) as held_for,
   r.tenant_name
 from mdm.v_job_running r
 join mdm.aa_job j on j.id = r.id
 left join lateral mdm.find_holders(j.xmax) h (pid) on true
-left join pg_catalog.pg_stat_activity a on a.pid = h.pid
+left join lateral (select pg_catalog.pg_stat_get_activity(h.pid) as session where h.pid is not null) a on true
 where r.silent_for > r.stale_ttl
 order by r.silent_for desc;
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+import subprocess
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from devkit.demo.ports import free_port
@@ -37,3 +39,13 @@ def test_probes_of_the_deployment_are_answered(conn: Connection, dsn: str, tmp_p
             eventually(lambda path=path: get(port, path) == (200, "ok\n"))
         runner.signal(TERM)
         assert runner.end() == 0
+
+
+def test_token_script_writes_a_password_file_that_libpq_reads(dsn, tmp_path, monkeypatch):
+    [script] = [block.text for block in blocks(PAGE) if "$TOKEN" in block.text]
+    token = r"db.example.org:5432/?Action=connect&X-Amz-Credential=a%2Fb\c"
+    monkeypatch.setenv("TOKEN", token)
+    monkeypatch.setenv("PGPASSFILE", str(tmp_path / "pgpass"))
+    subprocess.run(["sh", "-ec", script], check=True)
+    with psycopg.connect(dsn) as conn:
+        assert conn.info.password == token

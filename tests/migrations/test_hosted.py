@@ -19,7 +19,7 @@ from factories.jobs import (
 )
 from incli import run
 from installed import bind_to_tenant, dump, hand_to_plain_owner, install, try_install
-from jobrunner import schema
+from jobrunner import Jobs, schema
 from jobrunner.errors import SchemaError
 from jobrunner.schema import session
 from runnerkit import drain
@@ -136,7 +136,21 @@ def test_through_a_pooler_check_works_and_changes_ask_for_a_direct_connection(pg
         assert run(pooled, "migrate", "--check")[0] == 0
         for command in ("migrate", "uninstall"):
             code, _, error = run(pooled, command)
-            assert (code, "needs a direct connection" in error) == (2, True)
+            assert (code, "needs a direct connection or a session pooler" in error) == (2, True)
+
+
+@pytest.mark.slow
+@pytest.mark.any_version
+@pytest.mark.parametrize("ignored", ["extra_float_digits", "options"])
+def test_session_pooler_installs_and_uninstalls(pg_server, empty_dsn, connect, ignored):
+    """PgBouncer refuses start-up options by default; other poolers drop them."""
+    with pgbouncer(pg_server.server, servers=3, ignored=ignored, mode="session") as port:
+        pooled = through(empty_dsn, port)
+        Jobs().install(pooled)
+        assert run(pooled, "migrate")[0] == 0
+        assert schema.check(empty_dsn).current
+        assert run(pooled, "uninstall", "--yes")[0] == 0
+        assert value(connect(dsn=empty_dsn), "select to_regnamespace('mdm')") is None
 
 
 def test_server_may_refuse_the_connection_check(empty_dsn, monkeypatch):

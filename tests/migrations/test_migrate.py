@@ -12,6 +12,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from devkit.devserver import Server
+from incli import run
 from installed import dump, install, program, try_install
 from jobrunner import schema
 from jobrunner.errors import SchemaError
@@ -282,3 +283,23 @@ def test_second_installer_is_told_which_grant_it_needs(own_server: Server) -> No
     with psycopg.connect(own_server.dsn(), autocommit=True) as conn:
         conn.execute("grant create on database mdm to plain")
     schema.migrate(make_conninfo(own_server.dsn(), user="plain"))
+
+
+@pytest.mark.slow
+def test_check_names_missing_objects_and_migrate_restores_them(fresh_dsn, connect):
+    connect(dsn=fresh_dsn).execute(
+        """drop view mdm.v_job_stale; drop function mdm.explain_job; drop procedure mdm.cleanup_jobs;
+           drop event trigger mdm_refuse_other_ddl; drop trigger aa_outbox_event_dispatch on mdm.aa_outbox_event;
+           drop trigger isolate_tenants on mdm.aa_principal_tenant;
+           drop trigger ddm_attachment_forget_virus_scan on mdm.ddm_attachment"""
+    )
+    missing = (
+        *("event trigger mdm_refuse_other_ddl", "routine cleanup_jobs", "routine explain_job"),
+        *("trigger aa_outbox_event_dispatch", "trigger ddm_attachment_forget_virus_scan", "trigger isolate_tenants"),
+        "view v_job_stale",
+    )
+    code, _, error = run(fresh_dsn, "migrate", "--check")
+    assert (code, ", ".join(missing) in error) == (3, True)
+    assert "v_job_stale" in run(fresh_dsn, "doctor", "--json")[1]
+    assert schema.migrate(fresh_dsn).missing == missing
+    assert schema.check(fresh_dsn).current

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Iterable, Mapping, MutableMapping
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -20,6 +21,15 @@ OTHERS: Final = """
   S3_ACCESS_KEY_ID S3_BUCKET S3_CREDENTIALS S3_ENDPOINT S3_REGION S3_SECRET_ACCESS_KEY S3_TIMEOUT_SECONDS
   WEBHOOK_ALLOW WEBHOOK_CA_FILE WEBHOOK_PER_ENDPOINT WEBHOOK_PROXY WEBHOOK_TIMEOUT_SECONDS
 """
+# Kubernetes sets these in every pod for a Service named jobrunner or jobrunner-*, along with its *_PORT=tcp://...
+SERVICE_LINK: Final = re.compile(r"_SERVICE_(HOST|PORT(_\w+)?)$|_PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?$")
+
+
+def drop_service_ports(environ: MutableMapping[str, str]) -> None:
+    """Remove the JOBRUNNER_*_PORT variables that Kubernetes has set to the address of a Service."""
+    for name, value in list(environ.items()):
+        if name.startswith(f"{PREFIX}_") and name.endswith("_PORT") and value.startswith("tcp://"):
+            del environ[name]
 
 
 def variable_of(context: Any, parameter: Any) -> str:
@@ -34,6 +44,7 @@ def warn_of_unknown(environ: Mapping[str, str], options: Iterable[str], commands
     known = [f"{PREFIX}_{name.upper()}" for name in (*options, *OTHERS.split())]
     families = tuple(f"{PREFIX}_{name.upper()}_" for name in ("test", *commands))
     for name in sorted(environ):
-        if name.startswith(f"{PREFIX}_") and name not in known and not name.startswith(families):
+        is_expected = name in known or name.startswith(families) or SERVICE_LINK.search(name)
+        if name.startswith(f"{PREFIX}_") and not is_expected:
             meant = get_close_matches(name, known, 1)
             event(logging.WARNING, "unknown_variable", variable=name, remedy=f"set {meant[0]}" if meant else "unset it")

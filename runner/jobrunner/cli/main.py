@@ -71,8 +71,7 @@ def main() -> NoReturn:
 
 def execute(arguments: list[str]) -> int:
     """Run a command line; returns the exit code."""
-    if os.environ.get("JOBRUNNER_METRICS_PORT", "").startswith("tcp://"):
-        del os.environ["JOBRUNNER_METRICS_PORT"]  # Kubernetes sets this for a service named jobrunner-metrics
+    environment.drop_service_ports(os.environ)
     try:
         code = int(app(arguments, prog_name="jobrunner", standalone_mode=False) or 0)
     except JobrunnerError as error:

@@ -105,11 +105,11 @@ def _probe(target: Target) -> Target:
         return pooled
     with closing(conn):
         [(pid, has_options)] = conn.execute(SESSION_FACTS).fetchall()
-        is_direct = pid == conn.info.backend_pid or (has_options and _receives_notifications(conn, target))
+        is_direct = pid == conn.info.backend_pid or (has_options and keeps_session(conn, target))
     return target if is_direct else pooled
 
 
-def _receives_notifications(conn: JobConnection, target: Target) -> bool:
+def keeps_session(conn: psycopg.Connection[Any], target: Target) -> bool:
     """Test whether an idle connection keeps its server session: only then does a notification reach it."""
     channel = sql.Identifier(f"mdm_probe_{uuid4().hex}")
     try:

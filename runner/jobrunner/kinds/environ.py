@@ -34,7 +34,8 @@ def required(environ: Mapping[str, str], name: str, what: str) -> str:
 def number(environ: Mapping[str, str], name: str, default: float) -> float:
     """Return a variable as a number above 0, or raise UsageError. A *_SECONDS variable may be a duration."""
     text = environ.get(name, "").strip()
-    if not text:
+    # Kubernetes sets JOBRUNNER_SMTP_PORT to such an address for a Service named jobrunner-smtp.
+    if not text or (name.endswith("_PORT") and text.startswith("tcp://")):
         return default
     try:
         has_unit = name.endswith("_SECONDS") and (text[-1].isalpha() or ":" in text)

@@ -18,6 +18,7 @@ from jobrunner.db.call import explain
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
 from jobrunner.schema.files import hashes_of, migration_files, phase_files, schema_revision
+from jobrunner.schema.objects import missing_objects
 from jobrunner.schema.session import (
     Connection,
     check_upgrade,
@@ -39,11 +40,12 @@ class MigrationReport:
     migrations: tuple[str, ...]  # ids of yoyo steps
     changed: tuple[str, ...]  # repeatable files that differ from what was loaded last
     files: int  # number of repeatable files
+    missing: tuple[str, ...] = ()  # functions, views and triggers that the database lacks, such as "view v_job_dlq"
 
     @property
     def current(self) -> bool:
         """True if there is nothing to apply."""
-        return not self.migrations and not self.changed
+        return not self.migrations and not self.changed and not self.missing
 
 
 def apply_migration(step_file: str) -> Callable[[Connection], None]:
@@ -62,7 +64,7 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
     `engine_only` leaves out the built-in kinds. `no_roles` installs the engine with the login as its only owner,
     for logins without CREATEROLE; later upgrades remember it.
 
-    Raises ConnectError, UsageError for a connection through a pooler, or SchemaError if the schema is newer than
+    Raises ConnectError, UsageError for a transaction pooler, or SchemaError if the schema is newer than
     this package or a step fails. A failed step is rolled back, and the next call continues there.
     """
     from jobrunner.schema.steps import apply_steps  # runners import this module, and do not need yoyo
@@ -70,6 +72,7 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
     with exclusive_session(dsn) as conn:
         engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
         pending = _pending(conn, engine_only)
+        missing = () if pending else missing_objects(conn, engine_only=engine_only)
         with conn.transaction():
             run_files(conn, phase_files("preflight", engine_only=engine_only))
         recorded = bookkeeping.migration_checksums(conn)
@@ -78,7 +81,7 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
             apply_steps(dsn, unrecorded)
         changed, files = _load_repeatable(conn, engine_only)
         run_files(conn, phase_files("cleanup", engine_only=engine_only))
-        return MigrationReport(pending, changed, files)
+        return MigrationReport(pending, changed, files, missing)
 
 
 def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) -> MigrationReport:
@@ -95,7 +98,9 @@ def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) 
         engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
         check_upgrade(conn)
         hashes = hashes_of(phase_files("repeatable", engine_only=engine_only))
-        report = MigrationReport(_pending(conn, engine_only), _changed(conn, hashes), len(hashes))
+        pending = _pending(conn, engine_only)
+        missing = () if pending else missing_objects(conn, engine_only=engine_only)
+        report = MigrationReport(pending, _changed(conn, hashes), len(hashes), missing)
         if not is_installed:
             prepare(conn)
             run_files(conn, phase_files("preflight", engine_only=engine_only))

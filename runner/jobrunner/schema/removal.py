@@ -5,7 +5,6 @@ An object is ours if our SQL files create it and one of our roles owns it. Nothi
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -16,14 +15,11 @@ import psycopg
 from jobrunner.db.queries import bookkeeping, removal
 from jobrunner.db.queries.removal import SchemaObject
 from jobrunner.errors import JobrunnerError
-from jobrunner.schema.files import PHASES, migration_files, phase_files, text_of
+from jobrunner.schema.files import PHASES, migration_files, phase_files
 from jobrunner.schema.install import require_schema
+from jobrunner.schema.objects import created_by
 from jobrunner.schema.session import Connection, check_upgrade, exclusive_session
 
-CREATE: Final = re.compile(
-    r"\bcreate (?:or replace |unlogged )?(table|view|type|function|procedure|trigger|event trigger)"
-    r" (?:if not exists )?(?:mdm\.)?(\w+)"
-)
 YOYO_TABLES: Final = {("table", name) for name in ("_yoyo_log", "_yoyo_migration", "_yoyo_version", "yoyo_lock")}
 STAND_IN_MIGRATIONS: Final = ("0003_platform", "kinds_0001_platform")
 DROP_ORDER: Final = ("event trigger", "trigger", "view", "routine", "table", "type")
@@ -64,8 +60,8 @@ def _plan(conn: Connection) -> Removal:
     jobs = removal.job_counts(conn)
     _refuse_while_in_use(conn, jobs)
     engine_only = not bookkeeping.has_kinds(conn)
-    names = YOYO_TABLES | _created_by(path for phase in PHASES for path in phase_files(phase, engine_only=engine_only))
-    platform_names = {("type", "audit_action")} | _created_by(migration_files()[name] for name in STAND_IN_MIGRATIONS)
+    names = YOYO_TABLES | created_by(path for phase in PHASES for path in phase_files(phase, engine_only=engine_only))
+    platform_names = {("type", "audit_action")} | created_by(migration_files()[name] for name in STAND_IN_MIGRATIONS)
     found = [
         item
         for item in removal.schema_objects(conn)
@@ -94,15 +90,6 @@ def _refuse_overloads(objects: Iterable[SchemaObject]) -> None:
     for name, count in counts.items():
         if count > 1 and not name.startswith("_"):
             raise JobrunnerError(f"mdm.{name} has an overload that is not part of mdm jobs: rename or drop that first")
-
-
-def _created_by(paths: Iterable[str]) -> set[tuple[str, str]]:
-    """Return the kind and name of each object that these files create."""
-    return {
-        ("routine" if kind in ("function", "procedure") else kind, name)
-        for path in paths
-        for kind, name in CREATE.findall(text_of(path))
-    }
 
 
 def _is_unused_stand_in(conn: Connection, item: SchemaObject) -> bool:

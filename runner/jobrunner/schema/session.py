@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import Any, Final
 
 import psycopg
 
 from jobrunner.db.call import explain
-from jobrunner.db.connect import Target, detect
+from jobrunner.db.connect import Target, detect, keeps_session
 from jobrunner.db.dsn import connect_error
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError, UsageError
@@ -50,17 +50,25 @@ def open_connection(dsn: str) -> Iterator[Connection]:
 
 @contextmanager
 def exclusive_session(dsn: str) -> Iterator[Connection]:
-    """Open a direct connection that holds the installer's lock."""
+    """Open a connection that holds the installer's lock. It must be direct, or go through a session pooler."""
     with open_connection(dsn) as conn:
-        if detect(Target(dsn)).pooler:
+        target = detect(Target(dsn))
+        if target.pooler and not keeps_session(conn, target):
             raise UsageError(
-                "changing the schema needs a direct connection, but this one goes through a pooler:"
-                " use the host and port of PostgreSQL itself"
+                "changing the schema needs a direct connection or a session pooler, but this one seems to go through a"
+                " transaction pooler: use the host and port of PostgreSQL itself, or a session pool with three free"
+                " connections"
             )
-        prepare(conn)
-        run_check(conn, "setup/lock.sql")
-        list_migrations(conn)
-        yield conn
+        try:
+            prepare(conn)
+            run_check(conn, "setup/lock.sql")
+            list_migrations(conn)
+            yield conn
+        finally:
+            # A pooler keeps the session open, and may not reset it: the lock would block every later installer.
+            if target.pooler:
+                with suppress(psycopg.Error):
+                    conn.execute("discard all")
 
 
 def prepare(conn: Connection) -> None:

@@ -19,19 +19,20 @@ comment on function mdm._forget_virus_scan() is
   'Trigger for ddm_attachment. Resets the scan status when the content is replaced. Runs as the writer.';
 
 do $$
+declare
+  c_table constant regclass := 'mdm.ddm_attachment';
+  c_triggers constant name[] := array(select t.tgname from pg_catalog.pg_trigger t where t.tgrelid = c_table);
 begin
-  if exists (
-    select
-    from pg_catalog.pg_class c
-    where c.oid = 'mdm.ddm_attachment'::regclass
-      and c.relowner = 'mdm_platform'::regrole
-      and not exists (
-        select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'ddm_attachment_virus_scan'))
-  then
+  if not exists (select from pg_catalog.pg_class c where c.oid = c_table and c.relowner = 'mdm_platform'::regrole) then
+    return;
+  end if;
+  if 'ddm_attachment_forget_virus_scan' <> all (c_triggers) then
     create trigger ddm_attachment_forget_virus_scan
       before update of storage_key, size_bytes on mdm.ddm_attachment
       for each row
       execute function mdm._forget_virus_scan();
+  end if;
+  if 'ddm_attachment_virus_scan' <> all (c_triggers) then
     create trigger ddm_attachment_virus_scan
       after insert or update of virus_scan_status, storage_key, size_bytes on mdm.ddm_attachment
       for each row

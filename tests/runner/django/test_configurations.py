@@ -6,7 +6,9 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from factories.jobs import enqueue, make_kind, statuses
+from jobrunner import schema
 from runnerkit import jobrunner
+from servers.pgbouncer import pgbouncer, through
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
@@ -131,3 +133,10 @@ def test_runner_warns_of_a_database_that_is_not_djangos(manage, conn, dsn, empty
     assert (code, statuses(conn)) == (0, {"dlq": 1})
     other = conninfo_to_dict(empty_dsn)["dbname"]
     assert f"warning django_database_differs jobs_from={conn.info.dbname} django_uses={other} " in output
+
+
+def test_migrate_works_through_a_session_pooler(manage, pg_server, empty_dsn):
+    with pgbouncer(pg_server.server, mode="session") as port:
+        code, output = manage(through(empty_dsn, port), "migrate", "--database", "queue")
+    assert code == 0, output
+    assert schema.check(empty_dsn).current

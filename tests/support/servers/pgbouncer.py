@@ -1,4 +1,4 @@
-"""A pgbouncer of the test's own in transaction mode, on 127.0.0.1, before a server of the tests."""
+"""A pgbouncer of the test's own, on 127.0.0.1, before a server of the tests."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ listen_port = {listen_port}
 unix_socket_dir =
 auth_type = trust
 auth_file = {directory}/users
-pool_mode = transaction
+pool_mode = {mode}
 default_pool_size = {servers}
 max_client_conn = 200
 ignore_startup_parameters = {ignored}
@@ -45,7 +45,9 @@ def program() -> str:
 
 
 @contextmanager
-def pgbouncer(server: Server, servers: int = 4, ignored: str = "extra_float_digits") -> Iterator[int]:
+def pgbouncer(
+    server: Server, servers: int = 4, ignored: str = "extra_float_digits", mode: str = "transaction"
+) -> Iterator[int]:
     """Run it with so many connections to each database; gives its port. It refuses root, as the server does."""
     path = program()
     port = free_port()
@@ -61,6 +63,7 @@ def pgbouncer(server: Server, servers: int = 4, ignored: str = "extra_float_digi
                 directory=directory,
                 servers=servers,
                 ignored=ignored,
+                mode=mode,
             )
         )
         for each in (directory, directory / "users", directory / "ini"):

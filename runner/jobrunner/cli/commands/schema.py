@@ -42,7 +42,7 @@ def migrate(
         ),
     ] = None,
 ) -> None:
-    """Install or upgrade schema mdm. Needs a direct connection, not a pooler."""
+    """Install or upgrade schema mdm. Needs a direct connection or a session pooler."""
     where = resolve_dsn(dsn, os.environ)
     modules = names(handlers, "--handlers")
     if check and modules:
@@ -90,11 +90,19 @@ def _check(dsn: str, *, engine_only: bool, no_roles: bool, as_json: bool) -> Non
 
 
 def _as_json(report: schema.MigrationReport) -> dict[str, object]:
-    return {"version": schema.SCHEMA_VERSION, "migrations": report.migrations, "changed": report.changed}
+    return {
+        "version": schema.SCHEMA_VERSION,
+        "migrations": report.migrations,
+        "changed": report.changed,
+        "missing": report.missing,
+    }
 
 
 def _changes(report: schema.MigrationReport) -> str:
-    return f"{len(report.migrations)} migrations, {len(report.changed)} changed files"
+    changes = f"{len(report.migrations)} migrations, {len(report.changed)} changed files"
+    if not report.missing:
+        return changes
+    return f"{changes}, {len(report.missing)} missing objects ({textwrap.shorten(', '.join(report.missing), 400)})"
 
 
 def _up_to_date(report: schema.MigrationReport) -> str:

@@ -69,6 +69,38 @@ def save_loaded_files(conn: Connection, hashes: Mapping[str, str]) -> None:
     )
 
 
+def existing_objects(conn: Connection) -> set[tuple[str, str]]:
+    """Return the kind and name of the routines, views and triggers in schema mdm, and of the event triggers."""
+    query = """
+        select 'routine', proname::text from pg_proc where pronamespace = to_regnamespace('mdm')
+        union all
+        select 'view', relname from pg_class where relnamespace = to_regnamespace('mdm') and relkind = 'v'
+        union all
+        select 'trigger', t.tgname
+        from pg_trigger t join pg_class c on c.oid = t.tgrelid where c.relnamespace = to_regnamespace('mdm')
+        union all
+        select 'event trigger', evtname from pg_event_trigger"""
+    return set(conn.execute(query))
+
+
+def our_tables(conn: Connection) -> set[str]:
+    """Return the tables in schema mdm that the installer may add triggers to: its own and the stand-ins."""
+    query = """
+        select relname::text from pg_class
+        where relnamespace = to_regnamespace('mdm') and relkind = 'r'
+          and (pg_get_userbyid(relowner) in ('mdm_platform', 'mdm_entity_owner')
+            or relowner = (select j.relowner from pg_class j where j.oid = to_regclass('mdm.aa_job')))"""
+    return {name for (name,) in conn.execute(query)}
+
+
+def manages_event_triggers(conn: Connection) -> bool:
+    """Return whether event triggers were installed, and by this login or one whose privileges it has."""
+    query = """select exists (select from pg_proc
+        where pronamespace = to_regnamespace('mdm') and prorettype = 'event_trigger'::regtype
+          and pg_has_role(proowner, 'usage'))"""
+    return bool(scalar(conn, query))
+
+
 def uses_roles(conn: Connection) -> bool:
     """Return False if the schema was installed with --no-roles."""
     return scalar(conn, "select to_regprocedure('mdm._no_roles()')") is None

@@ -1,0 +1,41 @@
+"""The objects that the SQL files create, and those of them that a database has lost."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from jobrunner.db.queries import bookkeeping
+from jobrunner.schema.files import phase_files, text_of
+from jobrunner.schema.session import Connection
+
+CREATE: Final = re.compile(
+    r"\bcreate (?:or replace |unlogged )?(table|view|type|function|procedure|trigger|event trigger)"
+    r" (?:if not exists )?(?:mdm\.)?(\w+)"
+)
+TRIGGER: Final = re.compile(r"\bcreate trigger (\w+)\s[^;]*?\bon mdm\.(\w+)")
+
+
+def created_by(paths: Iterable[str]) -> set[tuple[str, str]]:
+    """Return the kind and name of each object that these files create."""
+    return {
+        ("routine" if kind in ("function", "procedure") else kind, name)
+        for path in paths
+        for kind, name in CREATE.findall(text_of(path))
+    }
+
+
+def missing_objects(conn: Connection, *, engine_only: bool) -> tuple[str, ...]:
+    """Return the functions, views and triggers that do not exist, and that `migrate` by this login would create."""
+    listed = [path for phase in ("repeatable", "cleanup") for path in phase_files(phase, engine_only=engine_only)]
+    # The files in compat/ create objects only for old releases.
+    paths = [path for path in listed if "/compat/" not in path]
+    if not bookkeeping.manages_event_triggers(conn):
+        paths = [path for path in paths if "create event trigger" not in text_of(path)]
+    our_tables = bookkeeping.our_tables(conn)
+    on_platform_tables = {
+        ("trigger", name) for path in paths for name, table in TRIGGER.findall(text_of(path)) if table not in our_tables
+    }
+    missing = created_by(paths) - on_platform_tables - bookkeeping.existing_objects(conn)
+    return tuple(sorted(f"{kind} {name}" for kind, name in missing))
