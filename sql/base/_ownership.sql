@@ -16,6 +16,27 @@ $$;
 comment on function mdm._owner() is
   'Returns mdm_owner, or the installing login in an installation without roles. Private.';
 
+-- Whether we created a table because the platform had none. Without roles the platform's tables may have our owner too,
+-- so the comment must also say so.
+create or replace function mdm._is_stand_in(p_table_name text)
+returns boolean
+language sql
+stable
+parallel safe
+set search_path = pg_catalog, pg_temp
+as $$
+  select exists (
+    select
+    from pg_class c
+    where c.relnamespace = 'mdm'::regnamespace
+      and c.relname = p_table_name
+      and (pg_get_userbyid(c.relowner) = 'mdm_platform' or c.relowner = mdm._owner())
+      and obj_description(c.oid, 'pg_class') like '%stand-in%');
+$$;
+
+comment on function mdm._is_stand_in(text) is
+  'Returns whether a table in schema mdm is our stand-in, rather than the platform''s own. Private.';
+
 -- A table is isolated by tenant if it has a policy named TABLE_tenant.
 create or replace function mdm._tenant_tables()
 returns setof regclass

@@ -7,6 +7,9 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
+  -- Deleting a row of a log costs much less than deleting a job.
+  c_log_rows_per_job constant int := 10;
+  c_tables constant int := 7;  -- the place of the tables that have a retention
   v_limit int := coalesce(p_limit, 500);
   v_locked boolean;
   v_part record;
@@ -19,10 +22,14 @@ begin
     return false;
   end if;
   for v_part in
-    select p.name, p.cleanup_function
+    select p.place, p.name, p.cleanup_function
     from (
       values (1, 'recover', null), (1, 'wake', null), (2, 'batches', null), (2, 'minutes', null), (3, 'purge', null),
         (5, 'invariants', null), (6, 'schedules', null)
+      union all
+      select c_tables, r.table_name, null
+      from mdm.aa_job_retention r
+      where r.retention is not null
       union all
       select 4, k.job_kind, k.cleanup_function
       from mdm.aa_job_kind k
@@ -33,6 +40,8 @@ begin
       if v_part.cleanup_function is not null then
         execute format('select %s(null::bigint[])', mdm._find_hook(v_part.cleanup_function, 'bigint[]', 'int'))
         into v_count;
+      elsif v_part.place = c_tables then
+        v_count := mdm._purge_table(v_part.name, c_log_rows_per_job * v_limit);
       else
         v_count := case v_part.name
           when 'recover' then (select count(*) from mdm.recover_stale_jobs(v_limit))

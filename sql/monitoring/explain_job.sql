@@ -18,7 +18,7 @@ begin
   if not found then
     perform mdm._raise('MJ002', format('no job %s', coalesce(p_job_id::text, 'NULL')),
       'It never existed, was discarded, or was purged after its retention period.',
-      'Look for it in the audit log by object_id.');
+      'Look for it in the audit log, mdm.v_job_audit, by object_id.');
   end if;
   select k.* into v_kind from mdm.aa_job_kind k where k.job_kind = v_job.job_kind;
 

@@ -10,8 +10,8 @@ begin
       "select": ["occurred_at timestamptz", "action mdm.audit_action", "actor_principal_id uuid", "session_role name",
         "tenant_id uuid", "object_type text", "object_id text", "payload jsonb"],
       "insert": []}}');
-  -- For mdm.purge_tenant. If the platform has its own audit log, this grant is left to its owner.
-  perform pg_temp.need('mdm_owner', '{"aa_audit_log": {"update": ["payload jsonb"]}}')
+  -- For mdm.purge_tenant and mdm.set_retention. A platform's own audit log gets neither grant from us.
+  perform pg_temp.need('mdm_owner', '{"aa_audit_log": {"update": ["payload jsonb"], "delete": []}}')
   from pg_catalog.pg_class c
   where c.oid = to_regclass('mdm.aa_audit_log')
     and c.relowner = to_regrole('mdm_platform');

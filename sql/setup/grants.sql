@@ -94,6 +94,7 @@ grant execute on function
   mdm.run_job_now(bigint, text, uuid),
   mdm.retry_jobs(jsonb, int, boolean, text, uuid),
   mdm.purge_tenant(uuid, text, uuid),
+  mdm.set_retention(text, interval, uuid),
   mdm.pause_kind(text, timestamptz, text, uuid),
   mdm.resume_kind(text, uuid),
   mdm.set_default_rate_limits(uuid, text[], double precision, int),
@@ -169,6 +170,7 @@ grant execute on function
   mdm.search_jobs(jsonb, int, jsonb, interval),
   mdm.job_runners(),
   mdm.job_tenants(int),
+  mdm.table_retention(),
   mdm.job_warnings(),
   mdm.oldest_transaction(jsonb),
   mdm.is_bound_login(),
@@ -177,6 +179,7 @@ grant execute on function
 to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_dlq, mdm.v_job_running, mdm.v_job_stale, mdm.v_job_history, mdm.v_job_health, mdm.v_job_kind
 to mdm_monitor, mdm_admin;
+grant select on mdm.v_job_audit to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_counts to mdm_monitor, mdm_admin, mdm_worker;
 
 -- The view mdm._all_jobs reads and writes as this role.

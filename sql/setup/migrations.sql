@@ -17,3 +17,4 @@
 \ir ../migrations/0015_holds.sql
 \ir ../migrations/0016_isolation.sql
 \ir ../migrations/0017_sweep_pause.sql
+\ir ../migrations/0018_table_retention.sql

@@ -116,6 +116,7 @@
 \ir ../admin/run_job_now.sql
 \ir ../admin/retry_jobs.sql
 \ir ../admin/purge_tenant.sql
+\ir ../admin/set_retention.sql
 \ir ../admin/declare_job_kind.sql
 \ir ../admin/cancel_job.sql
 
@@ -151,11 +152,13 @@
 \ir ../monitoring/job_stats.sql
 \ir ../monitoring/job_runners.sql
 \ir ../monitoring/job_tenants.sql
+\ir ../monitoring/table_retention.sql
 \ir ../monitoring/v_job_dlq.sql
 \ir ../monitoring/v_job_counts.sql
 \ir ../monitoring/v_job_running.sql
 \ir ../monitoring/v_job_stale.sql
 \ir ../monitoring/v_job_history.sql
+\ir ../monitoring/v_job_audit.sql
 \ir ../monitoring/v_job_kind.sql
 \ir ../monitoring/v_job_health.sql
 
@@ -163,6 +166,7 @@
 \ir ../maintenance/_invariants.sql
 \ir ../maintenance/_cron.sql
 \ir ../maintenance/_retention.sql
+\ir ../maintenance/_table_retention.sql
 \ir ../maintenance/check_job_invariants.sql
 \ir ../maintenance/watch_invariants.sql
 \ir ../maintenance/purge_jobs.sql

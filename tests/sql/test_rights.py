@@ -81,6 +81,7 @@ WATCHING = {
     "job_stats",
     "job_runners",
     "job_tenants",
+    "table_retention",
     "job_warnings",
     "oldest_transaction",
     "is_bound_login",
@@ -127,7 +128,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | {"replay_job", "discard_job", "stop_job", "replay_jobs", "discard_jobs", "stop_jobs", "replay_deliveries"}
     | {"set_job_kind", "register_job_kind", "pause_kind", "resume_kind", "set_default_rate_limits", "set_tenant_limit"}
     | {"set_schedule", "drop_schedule", "run_schedule", "alter_schedule", "pause_schedule", "resume_schedule"}
-    | {"declare_job_kind", "run_job_now", "retry_jobs", "purge_tenant"}
+    | {"declare_job_kind", "run_job_now", "retry_jobs", "purge_tenant", "set_retention"}
     | {"schedule_cleanup", "unschedule_cleanup", "_check_cron", "_cron_entries", "_raise"},
     "mdm_monitor": EVERYBODY | WATCHING | {"find_tenant"},
     "mdm_indexer": EVERYBODY | {"lock_index_builds"},
@@ -137,6 +138,7 @@ WINDOWS = {
     "v_job_running",
     "v_job_stale",
     "v_job_history",
+    "v_job_audit",
     "v_job_health",
     "v_job_counts",
     "v_job_kind",

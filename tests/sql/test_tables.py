@@ -199,16 +199,16 @@ def test_kind_with_jobs_cannot_be_deleted_or_renamed(conn: Connection, statement
         conn.execute(statement)
 
 
-def test_audit_log_is_append_only_except_for_tenant_erasure(conn: Connection) -> None:
+def test_audit_log_is_append_only_except_for_tenant_erasure_and_retention(conn: Connection) -> None:
     query = """
         select proname from pg_proc
         where pronamespace = 'mdm'::regnamespace and prosrc ~* '(delete\\s+from|update|truncate)\\s+mdm\\.aa_audit_log'
     """
-    assert rows(conn, query) == [{"proname": "purge_tenant"}]  # erases copies of job data, and nothing else
+    assert {row["proname"] for row in rows(conn, query)} == {"purge_tenant", "_purge_audit_log"}
     query = """
         select attname from pg_attribute
         where attrelid = 'mdm.aa_audit_log'::regclass and has_column_privilege('mdm_owner', attrelid, attnum, 'update')
     """
     assert value(conn, query) == "payload"
-    query = "select has_table_privilege('mdm_owner', 'mdm.aa_audit_log', 'update, delete, truncate')"
+    query = "select has_table_privilege('mdm_owner', 'mdm.aa_audit_log', 'update, truncate')"
     assert value(conn, query) is False

@@ -20,7 +20,7 @@ MEANINGS: Final[Mapping[str, tuple[str, str]]] = {
     ),
     "NO_SUCH_JOB": (
         "There is no job with this id.",
-        "Search `mdm.aa_audit_log.object_id` to see whether it was discarded or purged.",
+        "Search `mdm.v_job_audit.object_id` to see whether it was discarded or purged.",
     ),
     "UNKNOWN_KIND": (
         "The job kind is not registered, or it is disabled.",

@@ -35,7 +35,7 @@ ENGINE: Final = {
     ),
     "Run maintenance": (
         "cleanup_jobs schedule_cleanup unschedule_cleanup cleanup_step recover_stale_jobs purge_jobs run_schedules "
-        "close_batches watch_invariants"
+        "close_batches watch_invariants set_retention table_retention"
     ),
     "Write jobs in SQL": (
         "run_sql_jobs run_sql_job_step sql_job_kinds write_audit bound_tenants backoff cut_bytes lock_holders "
@@ -92,10 +92,12 @@ PARAMETERS: Final = {
     "p_payload": "The job's arguments.",
     "p_priority": "The job's priority.",
     "p_reason": "Why, for operators.",
+    "p_retention": "How long to keep rows.",
     "p_retry_after": "The delay before the next run.",
     "p_retryable": "Whether another attempt could succeed.",
     "p_runner_id": "The `p_worker_id` that the runner claims with.",
     "p_settings": "A JSON object of settings.",
+    "p_table_name": "The table's name, without the schema.",
     "p_tenant": "The tenant's name or ID.",
     "p_tenant_id": "The tenant's ID.",
     "p_tenant_ids": "Tenant IDs.",

@@ -46,5 +46,10 @@ begin
         "completed_at timestamptz"],
       "insert": [],
       "update": []}}');
+  -- For mdm.set_retention, which applies to our stand-ins only.
+  perform pg_temp.need('mdm_owner', jsonb_build_object(c.relname, '{"delete": []}'::jsonb))
+  from pg_catalog.pg_class c
+  where c.oid in (to_regclass('mdm.aa_email_log'), to_regclass('mdm.aa_import_row'))
+    and c.relowner = to_regrole('mdm_platform');
 end
 $$;

@@ -18,6 +18,10 @@
 \ir ../email/record_email_sent.sql
 \ir ../email/settle_emails.sql
 
+-- [retention]
+\ir ../email/_purge_email_log.sql
+\ir ../import/_purge_import_rows.sql
+
 -- [import]
 \ir ../import/_values.sql
 \ir ../import/_keys.sql

@@ -23,3 +23,8 @@ on conflict (job_kind) do update
 set step_function = excluded.step_function,
   cleanup_function = excluded.cleanup_function
 where (k.step_function, k.cleanup_function) is distinct from (excluded.step_function, excluded.cleanup_function);
+
+-- These tables keep their rows until an administrator sets a retention.
+insert into mdm.aa_job_retention (table_name, purge_function)
+values ('aa_email_log', '_purge_email_log'), ('aa_import_row', '_purge_import_rows')
+on conflict (table_name) do nothing;

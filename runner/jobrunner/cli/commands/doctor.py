@@ -26,6 +26,7 @@ from jobrunner.launcher import reworded
 OK, SKIPPED, WARN, FAIL = "ok", "skipped", "warn", "fail"
 OLDEST_SERVER: Final = 150000
 SKEW_SECONDS: Final = 2.0
+LARGE_TABLE_BYTES: Final = 2**30
 # The autovacuum settings of aa_job. Without them, dead rows make claims slow.
 VACUUM: Final = {"autovacuum_vacuum_scale_factor": "0.01", "autovacuum_vacuum_cost_delay": "0"}
 
@@ -244,6 +245,18 @@ def snapshot(session: Session) -> Iterator[Finding]:
     yield Finding("oldest snapshot", WARN if warning else OK, holder or "none", warning or advice)
 
 
+def retention(session: Session) -> Iterator[Finding]:
+    """Check that no stand-in table has grown large without a retention."""
+    unlimited = session.run(inspect.tables_without_retention())
+    large = [(table, size) for table, size_bytes, size in unlimited if size_bytes >= LARGE_TABLE_BYTES]
+    if large:
+        found = ", ".join(f"{table} ({size})" for table, size in large)
+        calls = ", ".join(f"mdm.set_retention('{table}', '1 year')" for table, _ in large)
+        yield Finding("retention", WARN, f"growing without a limit: {found}", f"choose a period, as in: select {calls}")
+    else:
+        yield Finding("retention", OK, "no large table is without one")
+
+
 def failover(session: Session) -> Iterator[Finding]:
     """Check that commits wait for a standby, if there is one that could be promoted."""
     [(has_standby, standby_names, commit_level)] = session.run(inspect.replication())
@@ -265,6 +278,7 @@ CHECKS: Final[dict[str, Callable[[Session], Iterator[Finding]]]] = {
     "upkeep": upkeep,
     "pg_cron": cron,
     "autovacuum": vacuum,
+    "retention": retention,
     "oldest snapshot": snapshot,
     "failover": failover,
 }

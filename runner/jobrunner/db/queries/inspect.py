@@ -118,6 +118,14 @@ def free_indexers() -> Call[Rows]:
     )
 
 
+def tables_without_retention() -> Call[Rows]:
+    """Return the stand-in tables that keep their rows forever: name, size in bytes, and size with a unit."""
+    return Call(
+        "select table_name, size_bytes, pg_size_pretty(size_bytes) from mdm.table_retention() where retention is null",
+        list,
+    )
+
+
 def storage() -> Call[Rows]:
     """Return how mdm.aa_job is vacuumed: autovacuum, track_counts, the table's options, its dead and live rows."""
     return Call(

@@ -162,6 +162,11 @@ def first_rejects(conn: psycopg.Connection[Any], import_id: UUID, limit: int) ->
     return conn.cursor(row_factory=tuple_row).execute(query, (import_id, limit)).fetchall()
 
 
+def has_rejected_rows(conn: psycopg.Connection[Any], import_id: UUID) -> bool:
+    """Return whether any rejected row of an import is still stored."""
+    return conn.execute("select from mdm.import_rejects(%s) limit 1", (import_id,)).fetchone() is not None
+
+
 def rejected_rows(conn: psycopg.Connection[Any], import_id: UUID) -> Generator[RejectedRow, None, None]:
     """Stream the rows that belong in a rejects file. The connection is blocked until the stream is closed."""
     query = "select row_no, error, entity_key, attributes::text from mdm.import_rejected_rows(%s)"

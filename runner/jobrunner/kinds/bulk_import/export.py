@@ -35,6 +35,11 @@ def check_destination(path: Path) -> None:
 
 def export_rejects(connection: psycopg.Connection[Any], found: db.Import, path: Path) -> int:
     """Write the rejects file of an import, and return its number of rows. Raises UsageError if that fails."""
+    if found.status == "done" and found.rows_rejected and not db.has_rejected_rows(connection, found.import_id):
+        raise UsageError(
+            f"the rows of import {found.import_id} have been deleted, probably by their retention:"
+            " use --dry-run --rejects on the original file"
+        )
     if found.source is not None:
         layout = FileLayout(**found.source)
     else:

@@ -39,7 +39,7 @@ def test_doctor_finds_a_fresh_schema_in_order(conn: Connection, dsn: str) -> Non
     assert set(found) == {
         *("connection", "server", "pooler", "clock", "schema", "migrations", "roles", "grants"),
         *("upkeep compact", "upkeep invariants", "upkeep purge", "upkeep recover"),
-        *("runners", "pg_cron", "autovacuum", "oldest snapshot", "failover"),
+        *("runners", "pg_cron", "autovacuum", "retention", "oldest snapshot", "failover"),
     }
 
 

@@ -236,3 +236,16 @@ def test_login_with_individual_grants_can_import_and_review(conn, dsn, tmp_path)
         assert "in.csv" in incli.run(login, "imports", "list")[1]
     finally:
         conn.execute("drop owned by test_uploader")
+
+
+def test_rejects_can_be_exported_until_retention_deletes_them(conn, dsn, tmp_path):
+    imported(conn, FAULTY.encode())
+    export_them = ("imports", "rejects", str(value(conn, "select id from mdm.aa_import")), str(tmp_path / "out.csv"))
+    conn.execute("select mdm.set_retention('aa_import_row', '1 day'), mdm.cleanup_step()")
+    assert "wrote 3 rows" in incli.run(dsn, *export_them)[1]
+    written = (tmp_path / "out.csv").read_bytes()
+
+    conn.execute("update mdm.aa_import set completed_at = completed_at - interval '2 days'")
+    conn.execute("select mdm.cleanup_step()")
+    code, _, error = incli.run(dsn, *export_them)
+    assert (code, "have been deleted" in error, (tmp_path / "out.csv").read_bytes()) == (2, True, written)

@@ -1,0 +1,7 @@
+"""Optional retention for the stand-in tables."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]

@@ -1,0 +1,34 @@
+-- The job system's entries in the audit log. A platform's own entries are left out. The log has no tenant policy, so
+-- the view repeats the rule of mdm.bound_tenants, which its readers may not call.
+create or replace view mdm.v_job_audit with (security_barrier = true) as
+select a.occurred_at, a.action::text as action, a.object_type::text as object_type, a.object_id::text as object_id,
+  a.tenant_id::uuid as tenant_id, t.name::text as tenant_name, p.name::text as actor,
+  a.session_role::name as session_role,
+  -- Redact again: the kind may have gained keys since the entry was written.
+  mdm._redact(a.payload, coalesce(k.redact, '{}'), 0) as detail
+from mdm.aa_audit_log a
+cross join (
+  select array_agg(pt.tenant_id) as tenant_ids
+  from mdm.aa_principal_tenant pt
+  where pt.principal_id = any (coalesce(
+    nullif(array(select o.id from mdm.aa_principal o where o.role_name = session_user), '{}'),
+    array(select o.id from mdm.aa_principal o where o.name = 'unknown')))) bound
+left join mdm.aa_job_kind k on k.job_kind = a.payload ->> 'job_kind'
+left join mdm.aa_tenant t on t.id = a.tenant_id
+left join mdm.aa_principal p on p.id = a.actor_principal_id
+where a.action in ('job_enqueued', 'job_done', 'job_dlq', 'job_replay', 'job_discard', 'job_stop', 'job_kind_changed',
+    'job_schedule_changed')
+  and (bound.tenant_ids is null or a.tenant_id = any (bound.tenant_ids));
+
+comment on view mdm.v_job_audit is
+  'The audit log''s entries about jobs, kinds and schedules, including those of deleted jobs. A login that is bound to '
+  'tenants sees only theirs. Filter by occurred_at, or the whole log is scanned.';
+comment on column mdm.v_job_audit.occurred_at is 'Time of the action.';
+comment on column mdm.v_job_audit.action is 'What happened, such as job_discard.';
+comment on column mdm.v_job_audit.object_type is 'Type of the object, such as job, job_kind or job_schedule.';
+comment on column mdm.v_job_audit.object_id is 'ID or name of the object, as text.';
+comment on column mdm.v_job_audit.tenant_id is 'Tenant, or NULL if the object has none.';
+comment on column mdm.v_job_audit.tenant_name is 'Name of the tenant.';
+comment on column mdm.v_job_audit.actor is 'Principal that the action was attributed to.';
+comment on column mdm.v_job_audit.session_role is 'Database login that performed the action.';
+comment on column mdm.v_job_audit.detail is 'Details such as a reason, or the redacted snapshot of a deleted job.';
