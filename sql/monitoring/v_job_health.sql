@@ -93,8 +93,10 @@ item as (
       where p.name = 'unknown')
   union all
   select 8, '(server)', 'oldest snapshot', t.holder, t.warning
-  -- The reader may see more sessions than the function's owner does.
-  from mdm.oldest_transaction((select jsonb_object_agg(a.pid, a.xact_start) from pg_catalog.pg_stat_activity a)) t
+  -- The reader may see more sessions than the function's owner does. v_job_stale explains the form of this query.
+  from mdm.oldest_transaction((
+    select jsonb_object_agg((a.session).pid, (a.session).xact_start)
+    from (select pg_catalog.pg_stat_get_activity(null) as session) a)) t
   union all
   select 9, '(server)', 'dead rows in aa_job', t.n_dead_tup::text,
     case when t.n_dead_tup > 100000 and t.n_dead_tup > t.n_live_tup

@@ -126,6 +126,13 @@ RULES: dict[str, LiteralString] = {
         where r.contype = 'f'
           and not exists (
             select from pg_index i where i.indrelid = r.conrelid and i.indkey[0] = r.conkey[1])""",
+    # Some hosts refuse a major upgrade otherwise.
+    "no view depends on pg_stat_activity": """
+        select r.ev_class::regclass::text
+        from pg_rewrite r
+        join pg_class v on v.oid = r.ev_class and v.relnamespace = 'mdm'::regnamespace
+        join pg_depend d on d.classid = r.tableoid and d.objid = r.oid
+        where d.refobjid = 'pg_stat_activity'::regclass""",
     "no name is cut at 63 bytes": """
         select c.relname::text
         from pg_class c
