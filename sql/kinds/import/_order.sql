@@ -95,6 +95,7 @@ returns jsonb
 language sql
 stable
 parallel safe
+set enable_nestloop = on
 as $$
   select jsonb_object_agg(i.id, coalesce(s.is_merge, false))
   from mdm.aa_import_state own
@@ -104,6 +105,8 @@ as $$
     and i.tenant_id = p_import.tenant_id
     and i.entity_type_id = p_import.entity_type_id
     and i.id <> p_import.id
+    -- Every chunk asks, so this skips the tenant's history early. The margin allows for a clock that was set back.
+    and coalesce(i.completed_at > own.submitted_at - interval '1 hour', true)
     and (i.rows_imported > 0 or i.status = 'done')
     and coalesce(s.job_id > own.job_id, (to_jsonb(i) ->> 'created_at')::timestamptz > own.submitted_at);
 $$;

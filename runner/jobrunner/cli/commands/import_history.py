@@ -135,7 +135,8 @@ def summary_lines(summary: Mapping[str, Any], export_command: str | None, *, is_
         old, new = (cell(json.dumps(change[side], ensure_ascii=False)) for side in ("old", "new"))
         yield f"line {change['row']}: {cell(change['key'])}: {cell(change['attribute'])} changes from {old} to {new}"
     for one in summary["errors"]:
-        yield f"line {one['line']}: {cell(one['error'], None)}"
+        line, error = f"line {one['line']}", cell(one["error"], None)
+        yield error if error.startswith(f"{line} ") else f"{line}: {error}"
     more = summary["rejected"] - len(summary["errors"])
     if more > 0:
         yield f"and {more:,} more" + (f"; {export_command} exports them" if export_command else "")

@@ -93,7 +93,8 @@ def import_command(
             )
         except (UnknownTenant, UnknownType) as error:
             raise _with_choices(connection, error) from None
-        typer.echo(f"read {upload.reader.rows:,} rows ({upload.reader.table.format})", err=True)
+        rows = "1 row" if upload.reader.rows == 1 else f"{upload.reader.rows:,} rows"
+        typer.echo(f"read {rows} ({upload.reader.table.format})", err=True)
         for note in upload.reader.notes:
             typer.echo(f"note: {cell(note, None)}", err=True)
         if dry_run:

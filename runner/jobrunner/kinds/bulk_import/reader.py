@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ from jobrunner.kinds.bulk_import.values import Spelling, spell_number, spelling_
 
 BATCH_ROWS: Final = 200
 NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
+TOTAL: Final = re.compile(r"((grand |sub)?totals?|totale|totaal|sum|summe|gesamt(summe|ergebnis)?):?", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,34 +93,45 @@ class Reader:
                 yield line, self._shape.certain_key(cells), encode(unreadable_row(problem, portable))
 
     def _survey(self, matcher: ColumnMatcher) -> None:
+        """Make the first pass: count the rows, check the columns, and settle the formats."""
         header = self.table.header
         unknown = [at for at, name in enumerate(header) if name and at not in self.layout.assigned]
-        unchecked = {at for at, attribute in self.layout.attributes.items() if attribute.data_type == "text"}
         strays: Counter[int] = Counter()
+        warnings: dict[int, str] = {}
         is_tidy = not self._nulls
+        last_key = ""
         for batch in self._batches():
-            self.rows += len(batch.lines) + len(batch.malformed)
-            is_tidy = is_tidy and batch.is_tidy
             filled = [header[at] for at in unknown if any(batch.columns[at])]
             if filled:
                 raise matcher.unknown(filled)
+            self.rows += len(batch.lines) + len(batch.malformed)
+            is_tidy = is_tidy and batch.is_tidy
+            last_key = str(batch.columns[self.layout.key][-1]) if batch.lines else last_key
             for _, _, cells in batch.malformed:
-                strays.update(at for at in self._shape.stray_columns(cells) if at < max(self.layout.assigned))
-            for position, spelling in self._spellings.items():
-                spelling.observe(batch.lines, self._values(batch, position))
-            for position in sorted(unchecked):
-                note = _suspicious_text(header[position], batch.lines, batch.columns[position])
-                if note:
-                    self.notes.append(note)
-                    unchecked.remove(position)
+                strays.update(self._shape.stray_columns(cells))
+            self._observe(batch, warnings)
         self._is_tidy = is_tidy
+
         for position, count in strays.items():
-            if count == self.rows:
+            if count == self.rows and position < max(self.layout.assigned):
                 raise ImportFileError(f"column {position + 1} has no header: give it one, or pass --ignore-unknown")
         for spelling in self._spellings.values():
             self.notes += spelling.decide()
+        self.notes += warnings.values()
+        if TOTAL.fullmatch(last_key):  # it may also be a real key
+            self.notes.append(f"the last row becomes the entity {last_key!r}; if it is a sum, remove it")
         if not self.rows:
             self.notes.append("the file has a header, but no rows")
+
+    def _observe(self, batch: Batch, warnings: dict[int, str]) -> None:
+        """Learn the formats of numbers and dates, and add at most one warning for each text column."""
+        for position, attribute in self.layout.attributes.items():
+            if position in self._spellings:
+                self._spellings[position].observe(batch.lines, self._values(batch, position))
+            elif attribute.data_type == "text" and position not in warnings:
+                warning = _suspicious_text(self.table.header[position], batch.lines, batch.columns[position])
+                if warning:
+                    warnings[position] = warning
 
     def _batches(self) -> Iterator[Batch]:
         """Yield the lines below the header, without empty ones and repeated headers."""

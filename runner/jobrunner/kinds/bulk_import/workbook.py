@@ -41,7 +41,7 @@ def open_workbook(file: IO[bytes], matcher: ColumnMatcher, sheet_name: str | Non
             body = (row for row in book.rows(book.sheets[title], merged) if row[0] > header_line and row[1])
             while batch := list(islice(body, SPOOLED_ROWS)):
                 pickle.dump(batch, spool)
-        header = [str(getattr(cell, "shown", cell)) for cell in cells]
+        header = [str(cell) for cell in cells]
         below_header = sorted(one for one in merged if one.first_line > header_line)
 
         def rows() -> Iterator[Row]:

@@ -171,6 +171,7 @@ def test_message_names_the_option_that_reads_the_file(text, option, rows):
 @pytest.mark.parametrize(
     ("content", "note"),
     [
+        ("code,price\na,1\nb,2\nTotal,3\n", "the last row becomes the entity 'Total'"),
         ("code,name\n", "the file has a header, but no rows"),
         ("code,name,city\na,Ann\nb,Bob\n", "all rows end before column 'city'"),
         ("a,Ann\ncode,name\nb,Bob\n", "skipped 1 line of text above the header in line 2"),
