@@ -8,6 +8,7 @@ from typing import Any, LiteralString
 import pytest
 from psycopg.types.json import Jsonb
 
+from factories.jobs import claim_one
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import fill
 from planner.plans import Connection, Open, buffers
@@ -81,7 +82,13 @@ def test_incidents_are_found_at_a_bounded_cost(make_database: Callable[[], Open]
            insert into mdm.aa_job_step (job_id, name, value) select id, 'attempt 1', '{}' from job""",
         (KIND,),
     )
-    assert monitor.execute(query).fetchall() == [("no_runner",), ("retrying",)]
+    conn.execute(ENDED.format(kind=TWIN, status="done", rows=100_000).encode())
+    claim_one(conn, KIND, worker_id="gone")
+    conn.execute("update mdm.aa_job set claimed_at = now() - interval '2 minutes' where status = 'running'")
+    conn.execute("insert into mdm.aa_job_runner (runner_id, kinds, expires_at) values ('gone', %s, now())", ([KIND],))
+    assert monitor.execute(query).fetchall() == [("no_runner",), ("retrying",), ("vanished_runner",)]
+    buffers(monitor, "select * from mdm.oldest_transaction()")  # loads catalogs
+    assert buffers(monitor, "select * from mdm.oldest_transaction()") <= 500
     assert buffers(monitor, query) <= 5_000
 
 

@@ -36,13 +36,14 @@ NOT_RUN: LiteralString = """
 ELSEWHERE = {
     *("_claimed_job", "_holds_lease", "_index_job", "_lock_import", "_open_payloads", "_scan_job", "claim_deliveries"),
     *("_open_imports", "mark_email", "reindex_chunk", "wake_outbox"),
-    *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind"),
+    *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind", "retry_jobs"),
     "_owner",  # reads only the catalog
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview", "job_runners"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
     *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs"),
     *("job_tenants", "show_job", "stop_jobs"),
+    *("_retrying_jobs", "_vanished_runners", "_warn_no_runner", "_warn_retrying", "oldest_transaction"),
     *("_jobs_of_key", "_waiting_jobs"),  # inlined, so their calls are not counted
     *("_trim_at_isolated_job", "lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
