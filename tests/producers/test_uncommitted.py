@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
+from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from factories.jobs import make_kind, value
@@ -98,3 +99,28 @@ def test_job_that_survives_the_close_does_not_warn(dsn, conn, warned):
     with engine_of(dsn).begin() as connection, Session(connection) as session:
         send.enqueue(session)
     assert (value(conn, "select count(*) from mdm.aa_job"), warned) == (2, [])
+
+
+@pytest.mark.parametrize(("mode", "stored", "warns"), [("rollback_only", 1, False), ("create_savepoint", 0, True)])
+def test_session_that_chooses_an_open_connection_warns_only_of_a_lost_job(mode, stored, warns, dsn, conn, warned):
+    class RoutingSession(Session):  # like that of Flask-SQLAlchemy
+        def get_bind(self, *args, **kwargs):
+            return connection
+
+    with engine_of(dsn).begin() as connection, RoutingSession(join_transaction_mode=mode) as session:
+        send.enqueue(session)
+    assert (value(conn, "select count(*) from mdm.aa_job"), len(warned)) == (stored, warns)
+
+
+def test_session_that_began_the_transaction_of_its_connection_warns(dsn, conn, warned):
+    with engine_of(dsn).connect() as connection, Session(connection) as session:
+        send.enqueue(session)
+    assert (value(conn, "select count(*) from mdm.aa_job"), len(warned)) == (0, 1)
+
+
+def test_sharded_session_enqueues(dsn, conn, warned):
+    choosers = dict.fromkeys(("shard_chooser", "identity_chooser", "execute_chooser"), lambda *args, **kwargs: ["a"])
+    with ShardedSession(shards={"a": engine_of(dsn)}, **choosers) as session:
+        job_id = send.enqueue(session)
+        session.commit()
+    assert (value(conn, "select id from mdm.aa_job"), warned) == (job_id, [])

@@ -123,7 +123,7 @@ def _by_sqlalchemy(
     def column(result: Any) -> Any:
         values = result.scalars().all() if named else []
         if site and values:
-            expect_commit(transaction, result.connection, site)
+            expect_commit(transaction, result, site)
         return values
 
     async def later() -> Any:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from jobrunner.call_site import CallSite
 from jobrunner.errors import UncommittedJobWarning
@@ -15,11 +15,16 @@ MESSAGE: Final = (
 )
 
 
+class _Enqueue(NamedTuple):
+    site: CallSite
+    root: Any  # the connection's outermost transaction
+
+
 class _Watcher:
     """Follows a session's enqueues through its savepoints, up to the end of its transaction."""
 
     def __init__(self, session: Any) -> None:
-        self.sites: dict[Any, set[CallSite]] = {}  # by the transaction or savepoint that holds their jobs
+        self.enqueues: dict[Any, set[_Enqueue]] = {}  # by the transaction or savepoint that holds their jobs
         listen = sys.modules["sqlalchemy"].event.listen
         listen(session, "after_commit", self._committed)
         listen(session, "after_rollback", self._rolled_back)  # close() does not send this event
@@ -27,43 +32,46 @@ class _Watcher:
 
     def _committed(self, session: Any) -> None:
         transaction = _innermost(session)
-        sites = self.sites.pop(transaction, set())
+        enqueues = self.enqueues.pop(transaction, set())
         if transaction.nested:
-            self.sites.setdefault(_enclosing(transaction), set()).update(sites)
+            self.enqueues.setdefault(_enclosing(transaction), set()).update(enqueues)
 
     def _rolled_back(self, session: Any) -> None:
         if session.in_nested_transaction():
-            self.sites.pop(_innermost(session), None)
+            self.enqueues.pop(_innermost(session), None)
         else:
-            self.sites.clear()
+            self.enqueues.clear()
 
     def _ended(self, session: Any, transaction: Any) -> None:
         if transaction.parent is not None:
             return
-        lost = set().union(*self.sites.values())
-        self.sites.clear()
+        # A session that has joined its connection's transaction leaves that open, with the jobs in it.
+        has_savepoint = session.join_transaction_mode == "create_savepoint"
+        enqueues = set().union(*self.enqueues.values())
+        lost = {each.site for each in enqueues if has_savepoint or not each.root.is_active}
+        self.enqueues.clear()
         if sys.exception() is None:  # an exception that skips the commit speaks for itself
             for site in lost:
                 site.warn(MESSAGE, UncommittedJobWarning)
 
 
-def expect_commit(transaction: Any, connection: Any, site: CallSite) -> None:
-    """Note an enqueue that has run on this SQLAlchemy connection, if closing its session would lose it."""
+def expect_commit(transaction: Any, result: Any, site: CallSite) -> None:
+    """Note the enqueue that returned this SQLAlchemy result, if closing its session could lose it."""
     session = _session_of(transaction)
-    if session is None or getattr(connection.connection.dbapi_connection, "autocommit", False):
+    connection = getattr(result, "connection", None)  # the merged result of a sharded session has none
+    if session is None or connection is None or getattr(connection.connection.dbapi_connection, "autocommit", False):
         return
-    if session.bind is connection and session.join_transaction_mode not in ("create_savepoint", "control_fully"):
-        return  # the transaction may belong to the connection, and then outlives the session
     if INFO_KEY not in session.info:
         session.info[INFO_KEY] = _Watcher(session)
-    session.info[INFO_KEY].sites.setdefault(_innermost(session), set()).add(site)
+    enqueue = _Enqueue(site, connection.get_transaction())
+    session.info[INFO_KEY].enqueues.setdefault(_innermost(session), set()).add(enqueue)
 
 
 def expect_no_commit(transaction: Any) -> None:
     """Forget the enqueues so far: a test has looked at them, and is going to discard them."""
     session = _session_of(transaction)
     if session is not None and INFO_KEY in session.info:
-        session.info[INFO_KEY].sites.clear()
+        session.info[INFO_KEY].enqueues.clear()
 
 
 def _session_of(transaction: Any) -> Any:
