@@ -6,6 +6,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
+import psycopg
 import pytest
 import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -122,6 +123,13 @@ def test_handler_that_aborts_the_shared_transaction_shows_its_own_error(connect)
         pytest.raises(Exception, match=r"(?s)division by zero.*use a savepoint"),
     ):
         note.enqueue(connection, "")
+
+
+def test_retry_on_does_not_hide_the_error_that_aborted_the_shared_transaction(connect):
+    connection = connect(autocommit=False)
+    divide = Jobs(retry_on=()).handler("note")(lambda: connection.execute("select 1 / 0"))
+    with eager(), pytest.raises(psycopg.errors.DivisionByZero):
+        divide.enqueue(connection)
 
 
 def test_run_due_skips_delays_only_on_request(conn):

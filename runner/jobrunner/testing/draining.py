@@ -18,6 +18,7 @@ from jobrunner.execution.inline import Attempt, FakeContext, running_loop
 from jobrunner.execution.outcome import DONE, Verdict, outcome_of, outcome_of_result
 from jobrunner.execution.steps import final_steps
 from jobrunner.job import Handler, Job
+from jobrunner.middleware import original_error
 from jobrunner.payload.decoding import load
 from jobrunner.payload.encoding import dump
 
@@ -158,7 +159,7 @@ class Drain:
         try:
             yield
         except Exception as error:
-            reported = ctx.outcome.error or error
+            reported = original_error(ctx.outcome.error or error)
             reported.add_note(
                 f"Job {ctx.job.id} ({ctx.job.job_kind}) could not be ended. In a test, its handler must not abort or"
                 " roll back the transaction that enqueued it: use a savepoint."
