@@ -449,4 +449,5 @@ def _dump_jobs(jobs: Iterable[object]) -> str:
 def _is_imported_again(earlier: Callable[..., Any], function: Callable[..., Any]) -> bool:
     """Return whether a function comes from a new import of an earlier one's module, whose first import failed."""
     old, new = (getattr(inspect.unwrap(each), "__globals__", {}) for each in (earlier, function))
-    return old is not new and "__name__" in old and old["__name__"] == new.get("__name__")
+    is_same_module = all(key in old and old[key] == new.get(key) for key in ("__name__", "__file__"))
+    return is_same_module and old is not new

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import runpy
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -185,6 +186,14 @@ def test_annotation_for_type_checkers_only_is_refused_at_the_start(jobs: Jobs) -
 
     with pytest.raises(UsageError, match=r"^cut\(share: Fraction\): name 'Fraction' is not defined: import it"):
         dict(jobs)
+
+
+def test_two_files_loaded_under_one_module_name_cannot_share_a_kind(jobs, tmp_path):
+    for name in ("shop.py", "mail.py"):
+        (tmp_path / name).write_text("@jobs.handler\ndef send(): ...\n")
+    runpy.run_path(tmp_path / "shop.py", {"jobs": jobs})
+    with pytest.raises(ValueError, match="kind send has two handlers"):
+        runpy.run_path(tmp_path / "mail.py", {"jobs": jobs})
 
 
 def test_wrong_handlers_and_settings_are_refused_at_the_import(jobs: Jobs) -> None:
