@@ -5,9 +5,9 @@ import time
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
-import psycopg
 import pytest
 import sqlalchemy
+from django.db import DatabaseError
 from django.utils.functional import lazy, lazystr
 from sqlalchemy.orm import Session
 
@@ -17,6 +17,7 @@ from jobrunner.cli.run.caps import read_caps
 from jobrunner.client.default import DefaultConnection
 from jobrunner.testing import run_due
 from jobrunner.worker.rate_limits import Cap
+from orms import django_connection
 from runnerkit import drain
 
 
@@ -116,10 +117,11 @@ def test_sqlite_is_refused_by_name():
                 Jobs().handler(ship).enqueue(transaction, 7)
 
 
-def test_unregistered_kind_in_django_names_migrate(conn, monkeypatch):
-    monkeypatch.setattr(DefaultConnection, "of_framework", lambda: conn)
-    with pytest.raises(psycopg.Error, match=r"manage\.py migrate"):
-        Jobs().handler(ship).enqueue(7)
+def test_unregistered_kind_in_django_names_migrate(dsn, monkeypatch):
+    with django_connection(dsn) as (connection, _):
+        monkeypatch.setattr(DefaultConnection, "of_framework", lambda: connection)
+        with pytest.raises(DatabaseError, match=r"`manage\.py migrate`"):
+            Jobs().handler(ship).enqueue(7)
 
 
 def test_counts_show_the_queue_and_its_runners(conn, connect):
