@@ -14,7 +14,7 @@ from factories.jobs import Connection, age, call, claim, enqueue, fail, make_kin
 from servers.cluster import OPTIONS
 
 VIEWS = (
-    *("v_job_counts", "v_job_dlq", "v_job_health", "v_job_history", "v_job_running", "v_job_stale"),
+    *("v_job_audit", "v_job_counts", "v_job_dlq", "v_job_health", "v_job_history", "v_job_running", "v_job_stale"),
     *("v_reindex_progress", "v_webhook_dlq"),
 )
 
