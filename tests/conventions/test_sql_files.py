@@ -117,6 +117,17 @@ def test_file_opens_with_what_and_why_and_has_no_psql_command(path: str) -> None
     assert not re.search(r"^\\", text_of(path), re.MULTILINE)
 
 
+@for_each_file([path for path in FILES if "migrations/" not in path])
+def test_lines_have_at_most_120_columns(path: str) -> None:
+    assert [number for number, line in enumerate(text_of(path).splitlines(), 1) if len(line) > 120] == []
+
+
+@for_each_file([path for path in FILES if "migrations/" not in path])
+def test_no_clause_codes(path: str) -> None:
+    """Codes such as S1.2, D17 and B14 belong in the specification map."""
+    assert re.findall(r"\b[BDS]\d+(?:\.\d+)*\b", text_of(path)) == []
+
+
 def routines(path: str) -> dict[str, str]:
     """The code of each function and procedure in a file, by name."""
     _, *parts = re.split(r"^create or replace (?:function|procedure) mdm\.(\w+)", code_of(path), flags=re.MULTILINE)
