@@ -25,10 +25,7 @@ declare
   v_until int;
   v_rows int;
 begin
-  if v_limit not between 1 and 10000 then
-    perform mdm._refuse('MJ005', 'p_limit is out of range', format('p_limit: %s', p_limit),
-      'Use 1 to 10,000 rows, or NULL for 1,000.');
-  end if;
+  perform mdm._check_row_limit(p_limit);
   v_import := mdm._lock_import(p_job_id, p_lease_no);
   rows_imported := 0;
   rows_rejected := 0;

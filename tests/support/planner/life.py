@@ -151,6 +151,9 @@ def others(conn: Connection) -> Iterator[Step]:
     yield "purge_jobs, nothing", {DONE, DEAD, PKEY}, lambda by: call(by, "purge_jobs")
     conn.execute(GENERATIONS)
     yield "purge_jobs, key", {DONE, DEAD, KEY, PKEY}, lambda by: call(by, "purge_jobs")
+    everything = {"before": "infinity", "after": None, "limit": 100}
+    for log in ("audit", "email"):
+        yield f"_purge_{log}_log", set(), lambda by, log=log: call(by, f"_purge_{log}_log", **everything)
 
 
 def windows(conn: Connection) -> Iterator[Step]:
