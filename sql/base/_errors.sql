@@ -49,7 +49,7 @@ comment on function mdm._error_fingerprint(text) is
 
 -- One call handles at most 10,000 rows, which bounds its memory and the time for which it holds locks.
 create or replace function mdm._check_limit(p_limit int, p_hint text default 'Call the function repeatedly for more.')
-returns void
+returns int
 language plpgsql
 as $$
 declare
@@ -58,8 +58,9 @@ begin
   if p_limit not between 1 and c_max_limit then
     perform mdm._raise('MJ005', format('p_limit must be between 1 and %s, got %s', c_max_limit, p_limit), null, p_hint);
   end if;
+  return p_limit;
 end
 $$;
 
 comment on function mdm._check_limit(int, text) is
-  'Raises MJ005 with p_hint unless p_limit is between 1 and 10,000, or NULL for the caller''s default. Private.';
+  'Returns p_limit, or raises MJ005 with p_hint unless it is NULL or between 1 and 10,000. Private.';

@@ -25,42 +25,41 @@ $$;
 comment on function mdm._trim_at_isolated_job(bigint[]) is
   'The jobs before the first isolated (run_alone) one, or that job by itself if it comes first. Private.';
 
--- The shortcut for the usual claim: a single lane gets all of it, without a peek. The peek is still needed to notice an
--- isolated job at the head of a fair or a tenant's lane, and to stop before one in a later round.
-create or replace function mdm._divide_claim(
-  p_lanes mdm._lane[],
-  p_fair_kinds text[],
-  p_is_first_round boolean,
+-- The shortcut for the usual claim, which has one lane and so needs no peek.
+create or replace function mdm._lock_single_lane(
+  p_lane mdm._lane,
   p_limit int,
   p_excluded_ids bigint[],
   p_now timestamptz,
-  out o_lane_nos int[],
-  out o_isolated boolean,
-  out o_exhausted_priority bigint)
+  out o_ids bigint[],
+  out o_has_lock_key boolean,
+  out o_is_complete boolean)
 returns record
 language plpgsql
-stable
-parallel safe
 as $$
 declare
-  c_is_plain constant boolean :=
-    p_lanes[1].tenant_id is null and (p_lanes[1].job_kind = any (p_fair_kinds)) is not true;
-  v_peek record;
+  v_locked record;
+  v_superseded_ids bigint[];
 begin
-  if p_is_first_round and cardinality(p_lanes) = 1 and (c_is_plain or p_limit = 1) then
-    o_lane_nos := array_fill(1, array[p_limit]);
-    o_isolated := false;
-    return;
+  v_locked := mdm._lock_oldest(p_lane, p_limit, p_excluded_ids, p_now);
+  o_ids := v_locked.o_ids;
+  o_has_lock_key := v_locked.o_has_lock_key;
+  if v_locked.o_has_idempotency_key then
+    v_superseded_ids := array(select mdm._retire_superseded(o_ids, null));
+    o_ids := mdm._array_except(o_ids, v_superseded_ids);
   end if;
-  v_peek := mdm._peek_lanes(p_lanes, p_limit, p_excluded_ids, p_now);
-  o_lane_nos := v_peek.o_lane_nos;
-  o_isolated := v_peek.o_isolated;
-  o_exhausted_priority := v_peek.o_exhausted_priority;
+  if v_locked.o_has_isolated and cardinality(o_ids) > 0 then
+    o_ids := mdm._trim_at_isolated_job(o_ids);
+    o_is_complete := true;
+  else
+    o_is_complete := cardinality(o_ids) = p_limit or (v_locked.o_exhausted and p_lane.floored);
+  end if;
 end
 $$;
 
-comment on function mdm._divide_claim(mdm._lane[], text[], boolean, int, bigint[], timestamptz) is
-  'Which lanes to lock the next p_limit jobs in. Returns what _peek_lanes returns. Private.';
+comment on function mdm._lock_single_lane(mdm._lane, int, bigint[], timestamptz) is
+  'Locks the next jobs of a claim''s only lane, and retires the superseded ones. Returns the ids, whether any has a '
+  'lock key, and whether the claim need look no further. Private.';
 
 -- Each round divides what is still wanted among the lanes, and locks it. An exhausted lane gives way to the next
 -- priority of its kind.
@@ -78,33 +77,48 @@ returns record
 language plpgsql
 as $$
 declare
-  v_lanes mdm._lane[] := p_lanes;
+  v_single record;
+  v_lanes mdm._lane[];
   v_lane mdm._lane;
-  v_is_first_round boolean := true;
-  v_division record;
+  v_peek record;
   v_share int;
   v_has_room boolean;
   v_locked record;
   v_superseded_ids bigint[];
   v_is_exhausted boolean;
-  v_has_isolated boolean := false;
+  v_has_isolated boolean;
   v_kept mdm._lane[];
   v_to_advance mdm._lane[];
 begin
-  o_ids := array[]::bigint[];
-  o_has_lock_key := false;
+  -- A batch from a tenant's lane needs the peek to notice an isolated job at the head.
+  if cardinality(p_lanes) = 1
+    and (p_lanes[1].tenant_id is null or p_limit = 1)
+    and (p_lanes[1].job_kind = any (p_capped_kinds || p_fair_kinds)) is not true
+  then
+    v_single := mdm._lock_single_lane(p_lanes[1], p_limit, p_excluded_ids, p_now);
+    o_ids := v_single.o_ids;
+    o_has_lock_key := v_single.o_has_lock_key;
+    o_kinds := array[p_lanes[1].job_kind];
+    if v_single.o_is_complete then
+      return;
+    end if;
+  else
+    o_ids := array[]::bigint[];
+    o_has_lock_key := false;
+  end if;
+
+  v_lanes := p_lanes;
+  v_has_isolated := false;
   while cardinality(v_lanes) > 0 loop
-    v_division := mdm._divide_claim(
-      v_lanes, p_fair_kinds, v_is_first_round, p_limit - cardinality(o_ids), p_excluded_ids || o_ids, p_now);
-    v_is_first_round := false;
-    exit when v_division.o_isolated and cardinality(o_ids) > 0;
+    v_peek := mdm._peek_lanes(v_lanes, p_limit - cardinality(o_ids), p_excluded_ids || o_ids, p_now);
+    exit when v_peek.o_isolated and cardinality(o_ids) > 0;
 
     v_kept := array[]::mdm._lane[];
     v_to_advance := array[]::mdm._lane[];
     for i in 1 .. cardinality(v_lanes) loop
       v_lane := v_lanes[i];
-      v_share := cardinality(array_positions(v_division.o_lane_nos, i));
-      v_is_exhausted := v_lane.priority is not distinct from v_division.o_exhausted_priority;
+      v_share := cardinality(array_positions(v_peek.o_lane_nos, i));
+      v_is_exhausted := v_lane.priority is not distinct from v_peek.o_exhausted_priority;
       -- Only now, so that a claim that is busy with other kinds does not hide this one from other workers.
       if v_share > 0 and v_lane.job_kind = any (p_capped_kinds) then
         v_has_room := mdm._try_lock_kind_capacity(v_lane.job_kind);
@@ -112,7 +126,7 @@ begin
       end if;
       if v_share > 0 then
         -- An isolated job does not wait for its tenant's turn: until it has run, all claims are cut to one job.
-        if v_lane.job_kind = any (p_fair_kinds) and v_lane.tenant_id is null and not v_division.o_isolated then
+        if v_lane.job_kind = any (p_fair_kinds) and v_lane.tenant_id is null and not v_peek.o_isolated then
           v_locked := mdm._lock_round_robin(v_lane, v_share, p_excluded_ids || o_ids, p_now);
         else
           v_locked := mdm._lock_oldest(v_lane, v_share, p_excluded_ids || o_ids, p_now);
@@ -120,7 +134,7 @@ begin
         o_ids := o_ids || v_locked.o_ids;
         o_kinds := o_kinds || v_lane.job_kind;
         o_has_lock_key := o_has_lock_key or v_locked.o_has_lock_key;
-        v_has_isolated := v_has_isolated or v_division.o_isolated or v_locked.o_has_isolated;
+        v_has_isolated := v_has_isolated or v_peek.o_isolated or v_locked.o_has_isolated;
         v_is_exhausted := v_locked.o_exhausted or (v_is_exhausted and cardinality(v_locked.o_ids) = v_share);
         if v_locked.o_has_idempotency_key then
           v_superseded_ids := array(select mdm._retire_superseded(v_locked.o_ids, null));
@@ -170,14 +184,14 @@ declare
   v_size int := p_limit;
   v_excluded_ids bigint[] := array[]::bigint[];
   v_locked record;
-  v_has_limits boolean;
   v_admitted record;
 begin
   loop
     v_locked := mdm._lock_next_jobs(p_lanes, p_capped_kinds, p_fair_kinds, v_size, v_excluded_ids, p_now);
     o_ids := v_locked.o_ids;
-    v_has_limits := v_locked.o_has_lock_key or (v_locked.o_kinds && p_limited_kinds) is true;
-    if cardinality(o_ids) = 0 or (not v_has_limits and cardinality(o_ids) <= p_limit) then
+    if cardinality(o_ids) = 0
+      or not (v_locked.o_has_lock_key or (v_locked.o_kinds && p_limited_kinds) is true or cardinality(o_ids) > p_limit)
+    then
       return;
     end if;
 

@@ -22,6 +22,7 @@ as $$
 declare
   c_most_tries constant int := 4;  -- a woken job may have to be parked for another limit, and then others are next
   c_lease_mask constant bigint := 9007199254740991;  -- 2^53 - 1, so that JavaScript reads a lease number exactly
+  v_limit int;
   v_may_claim boolean;
   v_bound_tenant_ids uuid[];
   v_now timestamptz;
@@ -36,7 +37,7 @@ begin
     perform mdm._raise('MJ005', 'p_worker_id is empty or p_kinds is NULL', null,
       'Pass a worker ID and the kinds it serves. An empty list of kinds claims nothing.');
   end if;
-  perform mdm._check_limit(p_limit);
+  v_limit := coalesce(mdm._check_limit(p_limit), 1);
   v_bound_tenant_ids := mdm.bound_tenants();
 
   -- 1. Lock the worker's ID, so that release_claims waits for this claim.
@@ -64,7 +65,7 @@ begin
 
     -- 4. Lock the next jobs and their limits. Park the jobs that must wait.
     v_batch := mdm._lock_batch(v_lanes, p_kinds, v_start.o_limited_kinds, v_start.o_capped_kinds, v_start.o_fair_kinds,
-      coalesce(p_limit, 1), v_now);
+      v_limit, v_now);
     v_ids := v_batch.o_ids;
     v_limits := v_batch.o_limits;
     exit when cardinality(v_ids) > 0;

@@ -21,13 +21,10 @@ comment on function mdm._longest_sweep_pause() is
 
 create or replace function mdm._is_sweep_due(p_overdue_by interval)
 returns boolean
-language plpgsql
+language sql
 as $$
-declare
-  v_left interval := to_timestamp(nullif(current_setting('mdm.sweep_at', true), '')::float8) - clock_timestamp();
-begin
-  return (v_left between -p_overdue_by and mdm._longest_sweep_pause()) is not true;
-end
+  select (to_timestamp(nullif(current_setting('mdm.sweep_at', true), '')::float8) - clock_timestamp()
+    between -p_overdue_by and mdm._longest_sweep_pause()) is not true;
 $$;
 
 comment on function mdm._is_sweep_due(interval) is

@@ -119,13 +119,13 @@ def test_plans_do_not_depend_on_the_settings_of_the_session(make_database: Calla
     assert departures(conn) == {}
 
 
-def test_a_claim_of_one_job_with_a_floor_runs_six_statements(make_database: Callable[[], Open]) -> None:
-    """The call itself, the check of p_limit, tenants, floor, lock, update; empty-handed without the last."""
+def test_a_claim_of_one_job_with_a_floor_runs_five_statements(make_database: Callable[[], Open]) -> None:
+    """The call itself, tenants, floor, lock, update; empty-handed without the last."""
     conn = make_database()()
     floor = Jsonb({KIND: {"100": (datetime.now(UTC) - timedelta(minutes=1)).isoformat()}})
     claim(conn, KIND, floor=floor)  # planning evaluates the named constants
     enqueue(conn, KIND)
-    for statements in (6, 5):
+    for statements in (5, 4):
         conn.execute("select mdm._set_sweep_timer(clock_timestamp() + '9.9 s', false)")
         with watching(conn) as watch:
             claim(conn, KIND, floor=floor)
