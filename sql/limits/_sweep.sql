@@ -96,6 +96,35 @@ $$;
 comment on function mdm._pause_sweeps(interval, int, boolean) is
   'Starts the pause after a sweep that took p_duration and visited p_limits lock keys and tenant limits. Private.';
 
+-- Runners that heard the same notification poll in step, so after a shared pause only the session that locks its row
+-- sweeps. A row that stays locked, by a claim in an open transaction, is ignored after c_patience.
+create or replace function mdm._try_lock_sweep(p_sees_all_tenants boolean)
+returns boolean
+language plpgsql
+as $$
+declare
+  c_patience constant interval := interval '2 seconds';
+  v_now timestamptz := clock_timestamp();
+  v_paused_until timestamptz;
+begin
+  select max(s.paused_until)
+  into v_paused_until
+  from mdm.aa_job_sweep s
+  where s.paused_until between v_now - c_patience and v_now + mdm._longest_sweep_pause();
+  if v_paused_until > v_now then
+    perform mdm._set_sweep_timer(v_paused_until, p_is_slow => true);
+    return false;
+  elsif v_paused_until is null or not p_sees_all_tenants then
+    return true;
+  end if;
+  perform from mdm.aa_job_sweep s where s.paused_until = v_paused_until for update skip locked;
+  return found;
+end
+$$;
+
+comment on function mdm._try_lock_sweep(boolean) is
+  'Returns false during the shared pause after a slow sweep, and while another session does the next one. Private.';
+
 -- Steps through ix_aa_job_waiting with one probe for each lock key or tenant limit, however many jobs wait for it. The
 -- tenant policy would turn each step into a scan, so it applies only to what follows: a bound login wakes its own jobs.
 create or replace function mdm._limits_to_check(
@@ -164,7 +193,7 @@ as $$
 declare
   c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
   v_now timestamptz := clock_timestamp();
-  v_paused_until timestamptz;
+  v_may_sweep boolean;
   v_dropped_holds bigint[];
   v_limits record;
   v_changes int;
@@ -172,12 +201,8 @@ begin
   if not mdm._is_read_committed() then
     return 0;
   end if;
-  select max(s.paused_until)
-  into v_paused_until
-  from mdm.aa_job_sweep s
-  where s.paused_until between v_now and v_now + mdm._longest_sweep_pause();
-  if v_paused_until is not null and not mdm._is_sweep_forced() then
-    perform mdm._set_sweep_timer(v_paused_until, p_is_slow => true);
+  v_may_sweep := mdm._try_lock_sweep(c_sees_all_tenants);
+  if not (v_may_sweep or mdm._is_sweep_forced()) then
     return 0;
   end if;
 

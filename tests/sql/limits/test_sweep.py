@@ -14,9 +14,11 @@ from factories.jobs import (
     ids,
     make_kind,
     make_tenant,
+    status,
     value,
 )
 from factories.limits import parked
+from runnerkit import eventually
 
 OTHER = "index_sync"
 NO_LANES = Jsonb({})  # a floor that hides nothing
@@ -118,7 +120,17 @@ def test_pause_grows_with_the_lasting_cost_of_sweeps(conn, durations, seconds):
     assert before - 1e-3 <= began <= value(conn, clock) + 1e-3
 
 
-def test_open_transaction_that_swept_blocks_no_other_sweep(conn, connect):
+def test_only_one_session_sweeps_after_a_shared_pause(conn, connect):
+    job_id = stall(conn)
+    sweeper = connect(autocommit=False)
+    ended_just_now = "select clock_timestamp() < max(paused_until) + '2 s' from mdm.aa_job_sweep"
+    conn.execute(SHARED_PAUSE, ("0 s",))
+    sweeper.execute("select from mdm.aa_job_sweep for update")
+    assert claim(conn) == [] or not value(conn, ended_just_now)
+    eventually(lambda: claim(conn) or status(conn, job_id) == "running")  # although the row stays locked
+
+
+def test_open_transaction_that_swept_blocks_no_forced_sweep(conn, connect):
     park_keys(conn, 101)
     forced = "-c mdm.sweep=always -c lock_timeout=1s"
     first, second = connect(options=forced), connect(options=forced)
