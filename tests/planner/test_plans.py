@@ -45,7 +45,7 @@ ELSEWHERE = {
     *("job_tenants", "show_job", "stop_jobs"),
     *("_retrying_jobs", "_vanished_runners", "_warn_no_runner", "_warn_retrying", "oldest_transaction"),
     *("_jobs_of_key", "_waiting_jobs"),  # inlined, so their calls are not counted
-    *("_trim_at_isolated_job", "lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
+    *("lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
 STATISTICS = ("never", "when-empty", "of-one-tenant", "true")
 
