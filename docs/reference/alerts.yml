@@ -36,6 +36,23 @@ groups:
           summary: '{{ $value }} jobs of kind {{ $labels.kind }} are retrying.'
           runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry.'
 
+      - alert: WebhookEndpointFailing
+        expr: >-
+          max by (database, kind, tenant) (mdm_jobs_warning_failing_endpoint) > 0
+          or max by (database, kind, tenant) (mdm_jobs_warning_disabled_endpoint) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: 'A webhook endpoint is failing, or was disabled by a 410 response.'
+          runbook: 'jobrunner webhooks list names the endpoint and its error.'
+
+      - alert: WebhookDeliveriesDead
+        expr: max by (database, kind, tenant) (mdm_jobs_warning_dead_deliveries) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} webhook deliveries are dead.'
+          runbook: 'jobrunner webhooks dead lists them; fix the cause, then jobrunner webhooks replay ENDPOINT.'
+
       - alert: TransactionBlocksVacuum
         expr: max by (database) (mdm_jobs_warning_long_transaction) > 0
         labels: {severity: warning}

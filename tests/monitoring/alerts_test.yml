@@ -52,6 +52,12 @@ tests:
         values: '_ 12x5'
       - series: 'mdm_jobs_warning_retrying{kind="reindex", tenant="t", instance="b"}'
         values: '_ 12x5'
+      - series: 'mdm_jobs_warning_failing_endpoint{kind="outbox_dispatch", tenant="t", instance="a"}'
+        values: '_ 1x5'
+      - series: 'mdm_jobs_warning_disabled_endpoint{kind="outbox_dispatch", tenant="u", instance="a"}'
+        values: '_ 1x5'
+      - series: 'mdm_jobs_warning_dead_deliveries{kind="outbox_dispatch", tenant="t", instance="a"}'
+        values: '_ 7x5'
       - series: 'mdm_jobs_warning_long_transaction{instance="a"}'
         values: '_ 600x5'
       - series: 'mdm_jobs_recently_dead{kind="reindex", instance="a"}'
@@ -79,6 +85,28 @@ tests:
             exp_annotations:
               summary: '12 jobs of kind reindex are retrying.'
               runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry.'
+      - eval_time: 0m
+        alertname: WebhookEndpointFailing
+      - eval_time: 2m
+        alertname: WebhookEndpointFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: outbox_dispatch, tenant: t}
+            exp_annotations:
+              summary: 'A webhook endpoint is failing, or was disabled by a 410 response.'
+              runbook: 'jobrunner webhooks list names the endpoint and its error.'
+          - exp_labels: {severity: warning, kind: outbox_dispatch, tenant: u}
+            exp_annotations:
+              summary: 'A webhook endpoint is failing, or was disabled by a 410 response.'
+              runbook: 'jobrunner webhooks list names the endpoint and its error.'
+      - eval_time: 0m
+        alertname: WebhookDeliveriesDead
+      - eval_time: 2m
+        alertname: WebhookDeliveriesDead
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: outbox_dispatch, tenant: t}
+            exp_annotations:
+              summary: '7 webhook deliveries are dead.'
+              runbook: 'jobrunner webhooks dead lists them; fix the cause, then jobrunner webhooks replay ENDPOINT.'
       - eval_time: 0m
         alertname: TransactionBlocksVacuum
       - eval_time: 2m

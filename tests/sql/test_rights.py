@@ -83,6 +83,7 @@ WATCHING = {
     "job_tenants",
     "table_retention",
     "job_warnings",
+    "list_webhook_endpoints",
     "oldest_transaction",
     "is_bound_login",
 }

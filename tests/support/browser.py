@@ -19,7 +19,7 @@ from runnerkit import eventually
 
 ADMIN, MONITOR, PRODUCER = "test_mdm_admin", "test_mdm_monitor", "test_mdm_producer"
 PASSWORD = "open sesame"
-PAGES = ("/", "/jobs", "/dead", "/kinds", "/kinds/reindex", "/tenants", "/schedules", "/runners")
+PAGES = ("/", "/jobs", "/dead", "/kinds", "/kinds/reindex", "/tenants", "/schedules", "/runners", "/webhooks")
 _clients: list[httpx.Client] = []
 
 

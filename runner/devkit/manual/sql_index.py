@@ -51,8 +51,8 @@ ENGINE: Final = {
 KINDS: Final = {
     "Email": "send_email mark_email record_email record_email_sent settle_emails",
     "Webhooks": (
-        "replay_deliveries enqueue_outbox_dispatch claim_deliveries record_deliveries enqueue_next_dispatch "
-        "settle_outbox give_up_deliveries compact_outbox wake_outbox"
+        "list_webhook_endpoints replay_deliveries enqueue_outbox_dispatch claim_deliveries record_deliveries "
+        "enqueue_next_dispatch settle_outbox give_up_deliveries compact_outbox wake_outbox"
     ),
     "Imports": (
         "create_import configure_import preview_import check_import submit_import list_imports import_progress "

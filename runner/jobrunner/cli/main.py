@@ -28,6 +28,7 @@ from jobrunner.cli.commands import (
     status,
     top,
     web,
+    webhooks,
 )
 from jobrunner.cli.databases import for_each_database
 from jobrunner.cli.failures import command_error
@@ -58,6 +59,7 @@ app.command("import")(imports.import_command)
 app.add_typer(import_history.group, name="imports")
 app.add_typer(jobs.group, name="jobs")
 app.add_typer(dlq.group, name="dlq")
+app.add_typer(webhooks.group, name="webhooks")
 
 # The base class of the parser's errors. It is in the package click or in typer, depending on typer's version.
 _ParseError: Final = cast(type[Any], typer.BadParameter.__mro__[2])

@@ -1,4 +1,4 @@
-"""Actions on jobs, kinds, tenants and schedules. An action is a verb and the fields of a form."""
+"""Actions on jobs, kinds, tenants, schedules and webhooks. An action is a verb and the fields of a form."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from uuid import UUID
 import psycopg
 
 from jobrunner.db.call import Call, first_line
-from jobrunner.db.queries import dashboard, operator
+from jobrunner.db.queries import dashboard, operator, webhooks
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
 from jobrunner.web.formats import plural
@@ -66,6 +66,9 @@ ACTIONS: Final = {
     "pause-schedule": Action("Pause", "pause_schedule", "The schedule enqueues no jobs until you resume it."),
     "resume-schedule": Action("Resume", "resume_schedule", "The schedule continues with its next run."),
     "run-schedule": Action("Run", "run_schedule", "Enqueues one job now. The next regular run is not affected."),
+    "replay-deliveries": Action(
+        "Replay", "replay_deliveries", "Dead deliveries are sent again. A disabled endpoint gets them once enabled."
+    ),
 }
 ON_JOBS: Final = {
     "replay": JobCalls("replayed", operator.replay_job, operator.replay_jobs),
@@ -98,6 +101,10 @@ def perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     if verb == "recover":
         runner = operator.vanished_runner(login.ask(operator.job_runners()), fields["runner"])
         return f"{plural(len(login.act(recover_runner(runner.runner_id, crashed=True))), 'job')} recovered."
+    if verb == "replay-deliveries":
+        event_id = int(fields["event"]) if fields.get("event") else None
+        call = webhooks.replay_deliveries(UUID(fields["endpoint"]), event_id, fields.get("reason") or None)
+        return webhooks.describe_replay(login.act(call))
     return _change_kind(login, verb, fields)
 
 

@@ -50,6 +50,8 @@ def _about_kind(check: Any, kind: Any) -> Alert:
         case "retrying":
             delayed = link("/jobs", job_kind=name, status="pending", delayed=1)
             return Alert(f"{name}: {check.warning} ({check.value})", "Review and retry", delayed)
+        case "failing endpoint" | "disabled endpoint" | "dead deliveries":
+            return Alert(f"{check.warning} ({check.value})", "Review webhooks", "/webhooks")
         case _:
             return Alert(f"{name}: {check.warning} ({check.value})", "Show pending jobs", pending)
 

@@ -58,6 +58,7 @@ class Dashboard:
             "/tenants": views.tenants,
             "/schedules": views.schedules,
             "/runners": views.runners,
+            "/webhooks": views.webhook_endpoints,
             "/act/{verb}": views.act,
         }
         self.app = Starlette(

@@ -6,10 +6,11 @@ import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
+from uuid import UUID
 
 from psycopg.errors import DatabaseError, QueryCanceled
 
-from jobrunner.db.queries import dashboard, operator
+from jobrunner.db.queries import dashboard, operator, webhooks
 from jobrunner.errors import JobrunnerError
 from jobrunner.web import actions, search
 from jobrunner.web.alerts import alerts
@@ -20,6 +21,7 @@ from jobrunner.web.stats import PERIODS, Stats
 
 JOB_ID: Final = re.compile(r"(#?)([0-9]{1,18})")
 OVERVIEW_KINDS: Final = 12
+WEBHOOK_ROWS: Final = 100
 
 Fields = Mapping[str, Any]
 Page = tuple[str, dict[str, Any]]
@@ -148,12 +150,26 @@ def runners(login: Login, fields: Fields) -> Page:
     return "runners.html", {"runners": login.ask(operator.job_runners()), "jobs": running.jobs}
 
 
+def webhook_endpoints(login: Login, fields: Fields) -> Page:
+    """Webhook endpoints and their dead deliveries."""
+    if "list_webhook_endpoints" not in login.who.may:
+        raise Missing("This page needs the built-in kinds, and a login that has mdm_monitor or mdm_admin.")
+    endpoint_id = UUID(fields["endpoint"]) if fields.get("endpoint") else None
+    return "webhooks.html", {
+        "endpoints": login.ask_seldom(webhooks.endpoints(WEBHOOK_ROWS)),
+        "dead": login.ask(webhooks.dead_deliveries(endpoint_id, WEBHOOK_ROWS)),
+        "endpoint_id": endpoint_id,
+        "rows": WEBHOOK_ROWS,
+        "cap": webhooks.COUNT_LIMIT,
+    }
+
+
 def act(login: Login, fields: Fields) -> Page:
     """The preview of an action, and the form that confirms it."""
     verb = fields["verb"]
     if verb not in actions.ACTIONS:
         raise Missing(f"There is no action called {verb}.")
-    target = {key: fields[key] for key in ("job_id", "schedule", "runner") if fields.get(key)}
+    target = {key: fields[key] for key in ("job_id", "schedule", "runner", "endpoint", "event") if fields.get(key)}
     target |= search.filter_of(fields)
     calls = actions.ON_JOBS.get(verb)
     return "act.html", {

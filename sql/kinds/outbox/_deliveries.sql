@@ -25,8 +25,8 @@ comment on function mdm._holds_lease(bigint, bigint) is
   'Returns whether a job runs under this lease, or may do so because it is hidden from this login. Returns false for '
   'NULL. Private.';
 
--- Creates a delivery for each endpoint that subscribes to a new event. Each event has its own planned_at, because a
--- cursor over IDs would skip events that commit late.
+-- Creates a delivery for each endpoint that subscribes to a new event, even while a 410 has disabled it. Each event has
+-- its own planned_at, because a cursor over IDs would skip events that commit late.
 create or replace function mdm._create_deliveries(p_limit int)
 returns int
 language plpgsql
@@ -48,7 +48,7 @@ begin
     select e.id, w.id, clock_timestamp()
     from events e
     join mdm.aa_webhook_endpoint w on w.tenant_id = e.tenant_id
-    where w.enabled
+    where (w.enabled or exists (select from mdm.aa_webhook_gone g where g.endpoint_id = w.id))
       and (w.event_types = '{}' or e.event_type = any (w.event_types))
     returning event_id
   ),

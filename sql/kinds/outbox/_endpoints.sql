@@ -34,9 +34,17 @@ begin
     order by r.endpoint_id
   loop
     if v_endpoint.is_gone then
-      update mdm.aa_webhook_endpoint w
-      set enabled = false
-      where w.id = v_endpoint.id;
+      -- A late 410 does not mark an endpoint that an operator has switched off meanwhile.
+      with disabled as (
+        update mdm.aa_webhook_endpoint w
+        set enabled = false
+        where w.id = v_endpoint.id
+          and w.enabled
+        returning w.id)
+      insert into mdm.aa_webhook_gone (endpoint_id)
+      select d.id
+      from disabled d
+      on conflict do nothing;
     elsif v_endpoint.is_silent or v_endpoint.is_overloaded then
       -- Posts that were in flight when a pause began count as the same failure.
       update mdm.aa_webhook_endpoint w
@@ -72,3 +80,29 @@ $$;
 
 comment on function mdm._update_endpoints(uuid[], jsonb) is
   'Pauses, resumes or disables endpoints according to the results of their posts. Private.';
+
+-- Once an endpoint is enabled again, switching it off is the operator's decision. Locking the endpoint keeps a
+-- concurrent 410 from being forgotten.
+create or replace function mdm._delete_gone_marks()
+returns void
+language plpgsql
+as $$
+begin
+  delete from mdm.aa_webhook_gone m
+  where m.endpoint_id = any (
+    array(
+      select w.id
+      from mdm.aa_webhook_endpoint w
+      where w.id = any (array(select g.endpoint_id from mdm.aa_webhook_gone g))
+        and w.enabled
+      for no key update skip locked)
+    || array(
+      select g.endpoint_id
+      from mdm.aa_webhook_gone g
+      where not exists (select from mdm.aa_webhook_endpoint w where w.id = g.endpoint_id)
+      for update skip locked));
+end
+$$;
+
+comment on function mdm._delete_gone_marks() is
+  'Deletes the rows of aa_webhook_gone whose endpoints were enabled or deleted. Private.';

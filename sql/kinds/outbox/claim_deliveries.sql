@@ -37,6 +37,7 @@ begin
   if not found then
     insert into mdm.aa_webhook_id_cutover default values returning cutover_at into v_cutover;
   end if;
+  perform mdm._delete_gone_marks();
   -- Create deliveries for 1,000 events at a time, until there is something to post.
   loop
     v_planned := mdm._create_deliveries(1000);

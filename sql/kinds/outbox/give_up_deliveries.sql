@@ -1,6 +1,6 @@
 -- An unresponsive endpoint is probed with one post at a time, so the deliveries behind that one would never use up
--- their attempts. Those that have been due for max_attempts times max_delay are dead-lettered, where they can be seen
--- and replayed.
+-- their attempts. Nor would those of an endpoint that a 410 disabled. Those that have been due for max_attempts times
+-- max_delay are dead-lettered, where they can be seen and replayed.
 create or replace function mdm.give_up_deliveries(p_limit int default 1000)
 returns int
 language plpgsql
@@ -20,20 +20,23 @@ declare
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   perform mdm._check_row_limit(p_limit);
-  with silent as materialized (
-    select w.id,
+  perform mdm._delete_gone_marks();
+  with stalled as materialized (
+    select w.id, case when w.enabled then 'does not answer' else 'answered 410' end as cause,
       -- At most a year, in case the attempts are practically unlimited.
       make_interval(
         secs => least(k.max_attempts * extract(epoch from k.max_delay), 31536000)::double precision) as max_wait
     from mdm.aa_job_kind k
-    join mdm.aa_webhook_endpoint w on w.failures >= k.max_attempts
+    join mdm.aa_webhook_endpoint w on case
+      when w.enabled then w.failures >= k.max_attempts
+      else exists (select from mdm.aa_webhook_gone g where g.endpoint_id = w.id)
+    end
     where k.job_kind = 'outbox_dispatch'
-      and w.enabled
       and (v_tenant_ids is null or w.tenant_id = any (v_tenant_ids))
   ),
   waiting as materialized (
-    select d.event_id, d.endpoint_id, s.max_wait
-    from silent s
+    select d.event_id, d.endpoint_id, s.max_wait, s.cause
+    from stalled s
     cross join lateral (
       select c.event_id, c.endpoint_id
       from mdm.aa_webhook_delivery c
@@ -51,7 +54,7 @@ begin
     update mdm.aa_webhook_delivery d
     set status = 'dlq',
       last_error = mdm.cut_bytes(concat_ws('; ',
-        'given up after ' || w.max_wait || ' behind an endpoint that does not answer', d.last_error), 2000),
+        'given up after ' || w.max_wait || ' behind an endpoint that ' || w.cause, d.last_error), 2000),
       job_id = null,
       lease_no = null,
       completed_at = v_now
@@ -69,5 +72,5 @@ $$;
 
 comment on function mdm.give_up_deliveries(int) is
   'Dead-letters up to p_limit (1 to 10,000) deliveries that have waited max_attempts times max_delay for an endpoint '
-  'that was paused max_attempts times in a row. Returns their number. Maintenance calls it. Errors: MJ005 invalid '
-  'limit.';
+  'that was paused max_attempts times in a row, or that a 410 disabled. Returns their number. Maintenance calls it. '
+  'Errors: MJ005 invalid limit.';

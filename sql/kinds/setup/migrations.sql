@@ -3,3 +3,4 @@
 \ir ../migrations/kinds_0002_webhook_ids.sql
 \ir ../migrations/kinds_0003_import_lock.sql
 \ir ../migrations/kinds_0004_import_state.sql
+\ir ../migrations/kinds_0005_webhook_gone.sql

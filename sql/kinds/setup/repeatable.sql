@@ -68,6 +68,8 @@
 \ir ../outbox/wake_outbox.sql
 \ir ../outbox/compact_outbox.sql
 \ir ../outbox/settle_outbox.sql
+\ir ../outbox/list_webhook_endpoints.sql
+\ir ../outbox/_warnings.sql
 
 -- [reindex]
 \ir ../reindex/_vectors.sql

@@ -1,0 +1,29 @@
+-- The dispatch job succeeds whatever the endpoints answer, so their failures need warnings of their own.
+-- mdm.job_warnings finds this function by its name.
+create or replace function mdm._outbox_dispatch_warnings()
+returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
+language sql
+as $$
+  select p.name, e.tenant_id, p.amount,
+    -- Only the host, because the rest of a URL may hold a credential.
+    format('%s of tenant %s: %s', substring(e.url from '://(?:[^/?#]*@)?([^/?#]*)'),
+      coalesce(e.tenant_name, e.tenant_id::text), p.facts),
+    format(p.warning, e.endpoint_id)
+  from mdm.list_webhook_endpoints() e
+  cross join lateral (
+    values
+      (e.state = 'disabled', 'disabled_endpoint', 1, e.waiting || ' waiting',
+        'Webhook endpoint %s answered 410 and was disabled. Enable it in mdm.aa_webhook_endpoint, or delete it.'),
+      (e.state = 'failing', 'failing_endpoint', 1, concat_ws(', ', e.waiting || ' waiting', left(e.last_error, 200)),
+        'Webhook endpoint %s keeps failing. Repair the consumer or correct its URL.'),
+      (e.dead > 0, 'dead_deliveries', e.dead, e.dead || ' dead',
+        'A webhook endpoint has dead deliveries. Fix the cause, then run "jobrunner webhooks replay %s".')
+  ) p (applies, name, amount, facts, warning)
+  where p.applies
+  order by row_number() over (partition by p.name order by e.endpoint_id), p.name
+  limit 100;
+$$;
+
+comment on function mdm._outbox_dispatch_warnings() is
+  'Returns up to 100 warnings about failing or disabled endpoints and dead deliveries, taking turns between the three. '
+  'Private.';

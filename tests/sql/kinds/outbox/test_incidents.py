@@ -1,0 +1,110 @@
+"""Endpoints that fail or answer 410: their events are kept, and a warning names them."""
+
+import pytest
+
+from factories.dashboard import bind
+from factories.jobs import call, claim_one, enqueue, finish, make_tenant, rows, value
+from factories.outbox import all_due, make_endpoint, make_event, states, store, take
+
+
+def dispatch(conn, status=204):
+    """Run one dispatch in which every post gets this status, and return the posted events."""
+    enqueue(conn, "outbox_dispatch", priority=1)
+    claimed = claim_one(conn, "outbox_dispatch")
+    taken = take(conn, claimed)
+    store(conn, claimed, taken, status, None if status == 204 else f"error {status}")
+    finish(conn, claimed)
+    return sorted(one["event_id"] for one in taken)
+
+
+def switch(conn, enabled):
+    conn.execute("update mdm.aa_webhook_endpoint set enabled = %s", (enabled,))
+
+
+def give_up_after(conn, age):
+    conn.execute("update mdm.aa_webhook_delivery set available_at = now() - %s::interval", (age,))
+    return value(conn, "select mdm.give_up_deliveries()")
+
+
+def warnings(conn):
+    return rows(conn, "select * from mdm.job_warnings() where job_kind = 'outbox_dispatch' order by name")
+
+
+def test_events_wait_while_a_410_has_disabled_the_endpoint(conn, tenant):
+    make_endpoint(conn, tenant)
+    events = [make_event(conn, tenant)]
+    dispatch(conn, 410)
+    events.append(make_event(conn, tenant))
+    assert dispatch(conn) == []
+    assert give_up_after(conn, "79 hours") == 0
+    assert [one["name"] for one in warnings(conn)] == ["disabled_endpoint"]
+    switch(conn, True)
+    assert dispatch(conn) == events
+    assert states(conn) == ["delivered"] * 2
+    assert warnings(conn) == []
+
+
+def test_events_of_a_disabled_endpoint_die_after_80_hours_and_can_be_replayed(conn, tenant):
+    endpoint_id = make_endpoint(conn, tenant)
+    events = [make_event(conn, tenant)]
+    dispatch(conn, 410)
+    events.append(make_event(conn, tenant))
+    dispatch(conn)
+    assert give_up_after(conn, "81 hours") == 2
+    assert [(one["name"], one["amount"]) for one in warnings(conn)] == [
+        ("dead_deliveries", 2),
+        ("disabled_endpoint", 1),
+    ]
+    events.append(make_event(conn, tenant))
+    dispatch(conn)
+    switch(conn, True)
+    call(conn, "replay_deliveries", endpoint_id=endpoint_id)
+    assert dispatch(conn) == events
+
+
+@pytest.mark.parametrize("when", ["during the post", "after enabling it again"])
+def test_endpoint_that_an_operator_switched_off_keeps_no_events_despite_a_410(conn, tenant, when):
+    make_endpoint(conn, tenant)
+    make_event(conn, tenant)
+    claimed = claim_one(conn, "outbox_dispatch")
+    taken = take(conn, claimed)
+    switch(conn, when != "during the post")
+    store(conn, claimed, taken, 410, "gone")
+    if when == "after enabling it again":
+        switch(conn, True)
+        dispatch(conn)
+        switch(conn, False)
+    make_event(conn, tenant)
+    dispatch(conn)
+    assert len(states(conn)) == 1
+    assert give_up_after(conn, "81 hours") == 0
+    assert warnings(conn) == []
+
+
+def test_deleted_endpoint_leaves_nothing_behind(conn, tenant):
+    make_endpoint(conn, tenant)
+    make_event(conn, tenant)
+    dispatch(conn, 410)
+    conn.execute("delete from mdm.aa_webhook_endpoint")
+    call(conn, "give_up_deliveries")
+    assert rows(conn, "select * from mdm.aa_webhook_gone") == []
+
+
+@pytest.mark.parametrize("status", [500, None])
+def test_third_failure_warns_only_the_endpoints_own_tenant(conn, connect, tenant, status):
+    endpoint_id = make_endpoint(conn, tenant, "https://user:password@hooks.example/token")
+    make_event(conn, tenant)
+    monitor = connect(role="mdm_monitor")
+    for _ in range(3):
+        assert warnings(monitor) == []
+        dispatch(conn, status)
+        all_due(conn)
+    [warning] = warnings(monitor)
+    assert str(endpoint_id) in warning["warning"]
+    name = value(conn, "select name from mdm.aa_tenant where id = %s", tenant)
+    assert warning["value"] == f"hooks.example of tenant {name}: 1 waiting, error {status}"
+    assert "mdm_jobs_warning_failing_endpoint" in str(call(monitor, "job_metrics"))
+    bind(conn, "test_mdm_monitor", make_tenant(conn, "other"))
+    assert warnings(monitor) == call(monitor, "list_webhook_endpoints") == []
+    dispatch(conn)
+    assert warnings(conn) == []
