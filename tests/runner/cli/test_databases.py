@@ -8,8 +8,6 @@ from pathlib import Path
 import pytest
 
 from incli import run
-from jobrunner.cli.environment import drop_service_ports, warn_of_unknown
-from jobrunner.kinds.email import smtp
 
 pytestmark = pytest.mark.any_version
 
@@ -51,23 +49,3 @@ def test_invalid_use_is_refused(dsn: str, tmp_path: Path, arguments: str, messag
     assert code == 2
     assert message in err
     assert "secret" not in err
-
-
-def test_kubernetes_service_variables_are_not_settings(
-    dsn: str, monkeypatch: pytest.MonkeyPatch, lines: pytest.LogCaptureFixture
-) -> None:
-    ports = ("JOBRUNNER_METRICS_PORT", "JOBRUNNER_WEB_PORT", "JOBRUNNER_SMTP_PORT", "JOBRUNNER_PORT")
-    for name in ports:
-        monkeypatch.setenv(name, "tcp://127.0.0.1:9187")
-    assert run(dsn, "status")[0] == 0
-    environ = {**dict.fromkeys(ports, "tcp://127.0.0.1:9187"), "JOBRUNNER_CLAMD": "tcp://127.0.0.1:3310"}
-    drop_service_ports(environ)
-    assert list(environ) == ["JOBRUNNER_CLAMD"]
-    others = ("JOBRUNNER_SERVICE_HOST", "JOBRUNNER_METRICS_SERVICE_PORT_HTTP", "JOBRUNNER_PORT_9187_TCP_ADDR")
-    warn_of_unknown(dict.fromkeys([*others, "JOBRUNNER_MISSPELT"], "1"), [], [])
-    assert len(lines.records) == 1
-
-
-def test_kubernetes_service_variable_is_no_smtp_port() -> None:
-    """An embedded runner does not pass through the command line."""
-    assert smtp._port({"JOBRUNNER_SMTP_PORT": "tcp://127.0.0.1:2525"}, 587) == 587

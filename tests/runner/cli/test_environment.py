@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 import typer
 
+import incli
 from factories.jobs import Connection, enqueue, make_kind, statuses
-from jobrunner.cli.environment import warn_of_unknown
+from jobrunner.cli.environment import drop_service_ports, warn_of_unknown
 from jobrunner.cli.main import app
+from jobrunner.kinds.email import smtp
 from runnerkit import run, said
 from servers.cluster import ROOT
 
@@ -33,13 +36,34 @@ def test_options_come_from_the_environment(conn: Connection, dsn: str) -> None:
 
 def test_no_variable_that_something_reads_is_unknown(lines: pytest.LogCaptureFixture) -> None:
     sources = [*(ROOT / "runner").rglob("*.py"), *(ROOT / "tests").rglob("*.py"), *(ROOT / "bin").iterdir()]
+    sources.remove(Path(__file__))  # its names are wrong on purpose
     read = {name for path in sources for name in re.findall(r"\bJOBRUNNER_[A-Z_]+[A-Z]\b", path.read_text())}
     options = [str(parameter.name) for parameter in typer.main.get_command(app).params]
-    ours = {"JOBRUNNER_CONCURENCY", "JOBRUNNER_WEBHOOK_TIMEOUT", "JOBRUNNER_VERSION"}  # of this file
-    warn_of_unknown(dict.fromkeys(read - ours, ""), options, ())
+    ours = {"JOBRUNNER_CONCURENCY", "JOBRUNNER_WEBHOOK_TIMEOUT", "JOBRUNNER_VERSION"}
+    warn_of_unknown(dict.fromkeys(read, ""), options, ())
     assert said(lines, "unknown_variable") == []
     warn_of_unknown(dict.fromkeys(ours, ""), options, ())
     assert [(line["variable"], line["remedy"]) for line in said(lines, "unknown_variable")] == [
         ("JOBRUNNER_CONCURENCY", "set JOBRUNNER_CONCURRENCY"),
         ("JOBRUNNER_WEBHOOK_TIMEOUT", "set JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS"),
     ]
+
+
+def test_kubernetes_service_variables_are_not_settings(
+    dsn: str, monkeypatch: pytest.MonkeyPatch, lines: pytest.LogCaptureFixture
+) -> None:
+    ports = ("JOBRUNNER_METRICS_PORT", "JOBRUNNER_WEB_PORT", "JOBRUNNER_SMTP_PORT", "JOBRUNNER_PORT")
+    for name in ports:
+        monkeypatch.setenv(name, "tcp://127.0.0.1:9187")
+    assert incli.run(dsn, "status")[0] == 0
+    environ = {**dict.fromkeys(ports, "tcp://127.0.0.1:9187"), "JOBRUNNER_CLAMD": "tcp://127.0.0.1:3310"}
+    drop_service_ports(environ)
+    assert list(environ) == ["JOBRUNNER_CLAMD"]
+    others = ("JOBRUNNER_SERVICE_HOST", "JOBRUNNER_METRICS_SERVICE_PORT_HTTP", "JOBRUNNER_PORT_9187_TCP_ADDR")
+    warn_of_unknown(dict.fromkeys([*others, "JOBRUNNER_MISSPELT"], "1"), [], [])
+    assert len(lines.records) == 1
+
+
+def test_kubernetes_service_variable_is_no_smtp_port() -> None:
+    """An embedded runner does not pass through the command line."""
+    assert smtp._port({"JOBRUNNER_SMTP_PORT": "tcp://127.0.0.1:2525"}, 587) == 587
