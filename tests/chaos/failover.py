@@ -7,7 +7,7 @@ import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any
 
 import psycopg
@@ -19,13 +19,15 @@ from devkit import devserver
 from devkit.demo.ports import free_port
 from devkit.devbinaries import run as run_as_server
 from devkit.devserver import Server
-from factories.jobs import value
+from factories.jobs import enqueue, job, value
 from jobrunner import schema
 from runnerkit import TERM, eventually
 from servers.cluster import OPTIONS as FAST
 from servers.cluster import make_base
 
 HOST = "127.0.0.1"
+PASSWORD = "chaos"
+HBA = f"local all all trust\nhost all,replication all {HOST}/32 scram-sha-256\n"
 PRIMARY = {
     **FAST,
     "listen_addresses": HOST,
@@ -53,6 +55,7 @@ def pair() -> Iterator[tuple[Server, Server]]:
     try:
         primary = devserver.start(bases[0], options=PRIMARY, port=free_port())
         schema.migrate(primary.dsn())
+        _require_password(primary)
         standby = _standby(primary, bases[1])
         with psycopg.connect(primary.dsn(), autocommit=True) as admin:
             admin.execute("alter system set synchronous_standby_names = '*'")
@@ -69,11 +72,18 @@ def pair() -> Iterator[tuple[Server, Server]]:
             shutil.rmtree(base, ignore_errors=True)
 
 
+def _require_password(server: Server) -> None:
+    (server.data / "pg_hba.conf").write_text(HBA)
+    with psycopg.connect(server.dsn(), autocommit=True) as admin:
+        admin.execute(f"alter role {server.superuser} password '{PASSWORD}'")
+        admin.execute("select pg_reload_conf()")
+
+
 def _standby(primary: Server, base: Any) -> Server:
     server = Server(primary.bin, base, base, free_port())
     devserver.own(base)
     tool = primary.bin / "pg_basebackup"
-    where = f"host={HOST} port={primary.port} user={primary.superuser}"
+    where = f"host={HOST} port={primary.port} user={primary.superuser} password={PASSWORD}"
     done = run_as_server([tool, "-D", server.data, "-d", where, "-R", "-X", "stream", "-c", "fast", "--no-sync"], base)
     assert done.returncode == 0, done.stdout
     return devserver.start(base, options=PRIMARY, port=server.port)
@@ -82,7 +92,7 @@ def _standby(primary: Server, base: Any) -> Server:
 def both(primary: Server, standby: Server) -> str:
     """The DSN that finds whichever of the two can write."""
     hosts = f"{HOST}:{primary.port},{HOST}:{standby.port}"
-    return f"postgresql://{primary.superuser}@{hosts}/mdm?target_session_attrs=read-write"
+    return f"postgresql://{primary.superuser}:{PASSWORD}@{hosts}/mdm?target_session_attrs=read-write"
 
 
 def kill_all(server: Server) -> None:
@@ -94,17 +104,39 @@ def kill_all(server: Server) -> None:
     eventually(lambda: devserver.running_pid(server) is None)
 
 
+def start_waiting_job(world: World, conn: Connection) -> int:
+    """Start a job that asks for its connection once the file `hold-waiting-before` is gone."""
+    reached = world.marks / "at-waiting-before"
+    reached.unlink(missing_ok=True)
+    (world.marks / "hold-waiting-before").touch()
+    job_id: int = enqueue(conn, "waiting")
+    eventually(reached.exists, 60)
+    return job_id
+
+
+def judge_waiting_job(world: World, conn: Connection, job_id: int) -> None:
+    """A job that found no primary must have waited for the new one, in its first run."""
+    eventually(lambda: job(conn, job_id)["completed_at"], 60)
+    row = job(conn, job_id)
+    counts = (row["attempts"], row["releases"], row["recoveries"])
+    world.expect(counts == (1, 0, 0), f"the waiting job ran again: attempts, releases and recoveries are {counts}")
+
+
 def _fail_over(world: World, primary: Server, standby: Server) -> None:
     dsn = both(primary, standby)
     with psycopg.connect(primary.dsn(), autocommit=True) as conn:
         register(conn, "failover")
+        register(conn, "waiting", max_attempts=1, stale_ttl="15 minutes")
         producer = Producer(lambda: psycopg.connect(dsn, connect_timeout=5), ["failover"], 0.01)
-        runners = [world.runner(["failover"], "--concurrency", "2", dsn=dsn) for _ in range(2)]
+        runners = [world.runner(["failover", "waiting"], "--concurrency", "2", dsn=dsn) for _ in range(2)]
         producer.start()
         done = "select count(*) from mdm.aa_job where status = 'done'"
         eventually(lambda: value(conn, done) > 30, 60)
+        waiting = start_waiting_job(world, conn)
     before = len(producer.committed)
     kill_all(primary)
+    (world.marks / "hold-waiting-before").unlink()
+    sleep(1)  # only the standby answers: it accepts the password, and is then rejected as read-only
     began = monotonic()
     with psycopg.connect(standby.dsn(), autocommit=True) as conn:
         conn.execute("select pg_promote()")
@@ -115,13 +147,14 @@ def _fail_over(world: World, primary: Server, standby: Server) -> None:
         print(f"  promoted after {promoted - began:.2f} s, first claim {seconds:.2f} s after that")
         eventually(lambda: len(producer.committed) > before + 20, 60)
         producer.stop()
+        judge_waiting_job(world, conn, waiting)
         for runner in runners:
             runner.signal(TERM)
             world.expect(runner.end() == 0, f"a runner: {runner.log[-300:]}")
             runner.close()
         _rest(world, conn, dsn, [runner.pid for runner in runners])
         judge_keys(world, conn, producer.committed, producer.rolled_back)
-        outcomes = judge(world, conn, {"failover": "effect"})
+        outcomes = judge(world, conn, {"failover": "effect", "waiting": "effect"})
         print(f"  acknowledged {len(producer.committed)} jobs, {before} of them by the lost primary")
         print("jobs: " + ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items())), flush=True)
 

@@ -35,6 +35,7 @@ WINDOWS: Final = {
     "silent": "effect",
     "after_return": "effect",
     "failover": "effect",
+    "waiting": "effect",
     "disk": "effect",
     "p_plain": "effect",
     "p_held": "effect",

@@ -14,6 +14,7 @@ from typing import Final
 import psycopg
 from psycopg.types.json import Jsonb
 
+from chaos.failover import judge_waiting_job, start_waiting_job
 from chaos.patroni_cluster import WAIT_SECONDS, Cluster, Node, cluster
 from chaos.producers import Producer
 from chaos.verdict import judge, judge_keys
@@ -22,7 +23,7 @@ from factories.jobs import call, enqueue, job, value
 from jobrunner import schema
 from runnerkit import TERM, eventually
 
-KINDS: Final = ["p_plain", "p_held", "p_keyed", "p_scheduled", "p_callback"]
+KINDS: Final = ["p_plain", "p_held", "p_keyed", "p_scheduled", "p_callback", "waiting"]
 RESUME_SECONDS: Final = 5
 OPEN: Final = "select count(*) from mdm.aa_job where status in ('pending', 'running')"
 # Each query counts violations.
@@ -87,6 +88,7 @@ def _interrupt(world: World, nodes: Cluster, name: str, fault: Callable[[Node, N
     reached.unlink(missing_ok=True)
     hold.touch()
     with _connect(nodes) as conn:
+        waiting = start_waiting_job(world, conn)
         held = enqueue(conn, "p_held", lock_key=name)
         members = Jsonb([{"job_kind": "p_keyed", "lock_key": name}] * 10)
         call(conn, "enqueue_batch", jobs=members, then={"job_kind": "p_callback", "payload": {"key": name}})
@@ -94,6 +96,8 @@ def _interrupt(world: World, nodes: Cluster, name: str, fault: Callable[[Node, N
 
     thread = threading.Thread(target=fault, args=(leader, standby))
     thread.start()
+    eventually(lambda: not leader.is_promoted(), WAIT_SECONDS, 0.05)
+    (world.marks / "hold-waiting-before").unlink()
     eventually(standby.is_promoted, WAIT_SECONDS, 0.05)
     promoted_at = monotonic()
     hold.unlink()
@@ -104,6 +108,7 @@ def _interrupt(world: World, nodes: Cluster, name: str, fault: Callable[[Node, N
         seconds = monotonic() - promoted_at
         eventually(lambda: job(conn, held)["completed_at"], WAIT_SECONDS)
         world.expect(job(conn, held)["recoveries"] > 0, f"{name}: the interrupted job got no refund")
+        judge_waiting_job(world, conn, waiting)
     thread.join()
     print(f"  {name}: a new job was done {seconds:.1f} s after the promotion", flush=True)
     # The quick form runs beside other tests, where times mean nothing.

@@ -25,6 +25,7 @@ from runnerkit import eventually
 from servers.cluster import make_base
 
 HOST: Final = "127.0.0.1"
+PASSWORD: Final = "chaos"
 WAIT_SECONDS: Final = 120
 
 
@@ -67,7 +68,7 @@ class Cluster:
     @property
     def dsn(self) -> str:
         hosts = ",".join(f"{HOST}:{node.server.port}" for node in self.nodes)
-        return f"postgresql://postgres@{hosts}/postgres?target_session_attrs=read-write"
+        return f"postgresql://postgres:{PASSWORD}@{hosts}/postgres?target_session_attrs=read-write"
 
     def wait_for(self, role: str) -> Node:
         """Return the node that is `primary`, `synchronous` or `asynchronous`."""
@@ -113,6 +114,7 @@ def _start_node(stack: ExitStack, name: str, binaries: Path, etcd: str) -> Node:
 
 def _settings(name: str, server: Server, api_port: int, etcd: str) -> dict[str, Any]:
     timing = {"ttl": 12, "loop_wait": 1, "retry_timeout": 5}
+    logins = [{"auth-local": "trust"}, {"auth-host": "scram-sha-256"}]
     return {
         "scope": "chaos",
         "name": name,
@@ -121,7 +123,7 @@ def _settings(name: str, server: Server, api_port: int, etcd: str) -> dict[str, 
         "restapi": {"listen": f"{HOST}:{api_port}", "connect_address": f"{HOST}:{api_port}"},
         "bootstrap": {
             "dcs": {**timing, "synchronous_mode": True, "synchronous_mode_strict": True},
-            "initdb": [{"encoding": "UTF8"}, {"auth": "trust"}, "no-locale", "no-sync"],
+            "initdb": [{"encoding": "UTF8"}, *logins, "no-locale", "no-sync"],
         },
         "postgresql": {
             "listen": f"{HOST}:{server.port}",
@@ -129,7 +131,10 @@ def _settings(name: str, server: Server, api_port: int, etcd: str) -> dict[str, 
             "data_dir": str(server.data),
             "bin_dir": str(server.bin),
             "pgpass": str(server.base / "pgpass"),
-            "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
+            "authentication": {
+                "superuser": {"username": "postgres", "password": PASSWORD},
+                "replication": {"username": "replicator", "password": PASSWORD},
+            },
             "basebackup": [{"checkpoint": "fast"}],
             "parameters": {
                 "unix_socket_directories": str(server.base),

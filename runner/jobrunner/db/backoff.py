@@ -45,8 +45,14 @@ def is_login_refused(error: psycopg.Error) -> bool:
         return False
     if LOGIN_REFUSED.search(str(error)):
         return True
-    # A server that writes another language: it asked for the password, and then turned the connection down.
-    return error.pgconn is not None and error.pgconn.used_password and not SERVER_FULL.search(str(error))
+    if error.pgconn is None or not error.pgconn.used_password:
+        return False
+    # In another language or a proxy's words, a refusal still quotes the user or mentions the password. A connection
+    # also fails after a good password if the server is a standby, shuts down or dies, and those are outages.
+    reason = first_line(error).split(" failed: ", 2)[-1]  # without the host, which may have the user's name
+    user = re.escape(error.pgconn.user.decode(errors="replace"))
+    is_about_login = re.search(rf"password|[^\w\s]\s?{user}\s?[^\w\s]", reason, re.IGNORECASE)
+    return bool(is_about_login) and not SERVER_FULL.search(reason)
 
 
 class OutageTracker:

@@ -6,11 +6,13 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
 from devkit.devserver import Server
 from factories.jobs import Connection, actions, age, claim_one, enqueue, job, make_kind, status, value
+from jobrunner.db.backoff import is_login_refused
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import Context, Job
 from runnerkit import eventually, said, serving
@@ -19,6 +21,12 @@ from servers.cluster import crash
 pytestmark = pytest.mark.any_version
 
 KIND = "left"
+
+
+def create_password_login(conn: Connection) -> None:
+    conn.execute("create role rotated login password 'first' in role mdm_worker")
+    Path(value(conn, "show hba_file")).write_text("local all postgres trust\nlocal all all scram-sha-256\n")
+    conn.execute("select pg_reload_conf()")
 
 
 def test_runner_recovers_stale_jobs_at_startup(conn: Connection, dsn: str) -> None:
@@ -73,9 +81,7 @@ def test_runner_whose_password_has_changed_releases_its_job_until_it_can_log_in(
     migrated_server: Server, connect: Callable[..., Connection], lines: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     conn = connect(dsn=migrated_server.dsn())
-    conn.execute("create role rotated login password 'first' in role mdm_worker")
-    Path(value(conn, "show hba_file")).write_text("local all postgres trust\nlocal all all scram-sha-256\n")
-    conn.execute("select pg_reload_conf()")
+    create_password_login(conn)
     passfile = tmp_path / "pgpass"
     passfile.touch(0o600)
     passfile.write_text("*:*:*:*:first")
@@ -102,3 +108,35 @@ def test_runner_whose_password_has_changed_releases_its_job_until_it_can_log_in(
         passfile.write_text("*:*:*:*:third")
         eventually(lambda: status(conn, job_id) == "done" and served.pool.ready)
     assert len(said(lines, "database_back")) == 1
+
+
+@pytest.mark.slow
+def test_outage_after_a_good_password_is_not_a_refused_login(
+    migrated_server: Server, connect: Callable[..., Connection]
+) -> None:
+    """The job of a refused login is released, and so runs twice."""
+    conn = connect(dsn=migrated_server.dsn())
+    create_password_login(conn)
+    conn.execute("alter role rotated set default_transaction_read_only = on")
+
+    def failure(password: str) -> psycopg.Error:
+        with pytest.raises(psycopg.OperationalError) as raised:
+            psycopg.connect(migrated_server.dsn(), user="rotated", password=password, target_session_attrs="read-write")
+        return raised.value
+
+    eventually(lambda: is_login_refused(failure("wrong")))
+    read_only = failure("first")
+    assert "session is read-only" in str(read_only)
+    assert not is_login_refused(read_only)
+    for reason, is_refused in {
+        "server is in hot standby mode": False,
+        "server closed the connection unexpectedly": False,
+        "FATAL:  terminating connection due to administrator command": False,
+        'FATAL:  too many connections for role "rotated"': False,
+        "FATAL:  Verbindung wird abgebrochen aufgrund von Anweisung des Administrators": False,
+        "FATAL:  Passwort-Authentifizierung für Benutzer »rotated« fehlgeschlagen": True,
+        "FATAL:  authentification par mot de passe échouée pour l'utilisateur  « rotated »": True,
+        "FATAL:  Wrong password": True,
+    }.items():
+        message = f'connection failed: connection to server at "rotated", port 5432 failed: {reason}'
+        assert is_login_refused(psycopg.OperationalError(message, pgconn=read_only.pgconn)) == is_refused, reason
