@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
 from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 from weakref import WeakSet
 
 from aiohttp import AddrInfoType, TCPConnector
+from aiohttp.client_proto import ResponseHandler
 from aiohttp.connector import Connection
 
 from jobrunner.kinds.outbox.guard import Guard
@@ -16,9 +20,44 @@ from jobrunner.kinds.outbox.guard import Guard
 MAX_RESPONSE_BYTES: Final = 128 << 10
 # aiohttp has no limit on idle connections, and a process often has only 1,024 file descriptors.
 MAX_KEPT_CONNECTIONS: Final = 256
+MAX_RECORDED_BYTES: Final = 16_384
+# The final status line, after any 1xx responses.
+STATUS_LINE: Final = re.compile(rb"\s*+(?:HTTP/1\.\d 1.*?\n\r?\n)*+HTTP/1\.\d ([2-5]\d\d)\s", re.DOTALL)
 
-# Whether the current task's last request went over a connection that had been used before.
-reused_connection: Final = ContextVar("reused_connection", default=False)
+
+@dataclass(slots=True)
+class Exchange:
+    """What happened on the connection of one request."""
+
+    protocol: ResponseHandler | None = None
+    is_reused: bool = False
+    received: bytearray = field(default_factory=bytearray)
+
+    @property
+    def status(self) -> int | None:
+        """The status that has arrived. aiohttp discards it if later bytes of the same read do not parse."""
+        line = STATUS_LINE.match(self.received)
+        return int(line[1]) if line else None
+
+    def prevent_reuse(self) -> None:
+        """Keep later requests off this connection."""
+        if self.protocol is not None:
+            self.protocol.force_close()
+
+
+# A task sets this before each request, and the connector fills it in.
+current_exchange: Final = ContextVar[Exchange]("current_exchange")
+
+
+class _RecordingProtocol(ResponseHandler):
+    """Copies the start of each response to its Exchange."""
+
+    received: bytearray | None = None
+
+    def data_received(self, data: bytes) -> None:
+        if self.received is not None:
+            self.received += data[: MAX_RECORDED_BYTES - len(self.received)]
+        super().data_received(data)
 
 
 class Connector(TCPConnector):
@@ -26,20 +65,29 @@ class Connector(TCPConnector):
 
     def __init__(self, guard: Guard | None, tls: ssl.SSLContext) -> None:
         super().__init__(resolver=guard, socket_factory=self._open_socket, ssl=tls, limit=0, use_dns_cache=False)
+        self._factory = partial(_RecordingProtocol, loop=self._loop)
         self._guard = guard
         self._reusable = WeakSet[Any]()
 
     async def connect(self, *args: Any, **kwargs: Any) -> Connection:
+        """Return a connection that records its response in the current Exchange."""
+        connection = await self._connect_clean(*args, **kwargs)
+        protocol = connection.protocol
+        exchange = current_exchange.get()
+        exchange.protocol = protocol
+        exchange.is_reused = protocol in self._reusable
+        if not exchange.is_reused:
+            self._admit(protocol)
+        if isinstance(protocol, _RecordingProtocol):
+            protocol.received = exchange.received
+        return connection
+
+    async def _connect_clean(self, *args: Any, **kwargs: Any) -> Connection:
         """Return a connection that received nothing while it was idle: that would be read as the next response."""
-        reused_connection.set(False)
         while True:
             connection = await super().connect(*args, **kwargs)
             protocol = connection.protocol
-            if protocol is None or protocol not in self._reusable:
-                self._admit(protocol)
-                return connection
-            if not protocol.should_close:
-                reused_connection.set(True)
+            if protocol is None or protocol not in self._reusable or not protocol.should_close:
                 return connection
             connection.close()
 

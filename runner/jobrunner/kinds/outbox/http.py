@@ -18,7 +18,7 @@ from aiohttp.http import HttpProcessingError
 from yarl import URL
 
 from jobrunner.errors import UsageError
-from jobrunner.kinds.outbox.connector import Connector, reused_connection
+from jobrunner.kinds.outbox.connector import Connector, Exchange, current_exchange
 from jobrunner.kinds.outbox.guard import Guard, Resolve, resolve
 from jobrunner.kinds.outbox.webhook import Answer, WebhookSettings, retry_after_seconds, signed
 
@@ -28,7 +28,13 @@ BODY_SECONDS: Final = 1.0
 ERROR_CHARACTERS: Final = 300
 # What can be wrong with a URL, a connection or a response; a timeout is an OSError.
 ERRORS: Final = (aiohttp.ClientError, HttpProcessingError, OSError, ValueError, OverflowError)
-DISCONNECTED: Final = (aiohttp.ServerDisconnectedError, aiohttp.ClientOSError, ConnectionResetError)
+# The connection was closed, or what came over it does not parse.
+BROKEN: Final = (
+    aiohttp.ServerDisconnectedError,
+    aiohttp.ClientOSError,
+    ConnectionResetError,
+    aiohttp.ClientResponseError,
+)
 
 
 class HttpPoster:
@@ -50,25 +56,36 @@ class HttpPoster:
                 response = await self._send(_parse_url(url), headers, content)
         except ERRORS as error:
             return Answer(None, _clean(self._describe(error)))
+        if isinstance(response, Answer):
+            return response
         async with response:
             text = await _start_of_body(response)
-        if 200 <= response.status < 300:
-            return Answer(response.status, None)
-        retry_after = retry_after_seconds(response.headers.get("retry-after", ""), time.time())
-        return Answer(response.status, _clean(f"HTTP {response.status}: {text}"), retry_after)
+        return _answer(response.status, text, response.headers.get("retry-after", ""))
 
-    async def _send(self, url: URL, headers: dict[str, str], content: bytes) -> aiohttp.ClientResponse:
-        """Send the request, and repeat it if the endpoint had just closed the idle connection."""
+    async def _send(self, url: URL, headers: dict[str, str], content: bytes) -> aiohttp.ClientResponse | Answer:
+        """Send the request. Return an Answer if the response broke after its status line.
+
+        Repeat the request if a kept connection gives no status: the endpoint had just closed it, or was still sending
+        surplus bytes of the previous response.
+        """
         session = await anext(self._session)
         proxy = self._settings.proxy
         if proxy:
             await self._guard.resolve(url.raw_host or "")
         while True:
+            exchange = Exchange()
+            current_exchange.set(exchange)
             try:
-                return await session.post(url, data=content, headers=headers, allow_redirects=False, proxy=proxy)
-            except DISCONNECTED:
-                if not reused_connection.get():
+                response = await session.post(url, data=content, headers=headers, allow_redirects=False, proxy=proxy)
+            except BROKEN as error:
+                if exchange.status is not None:
+                    return _answer(exchange.status, self._describe(error))
+                if not exchange.is_reused:
                     raise
+            else:
+                if _announces_forbidden_body(response):
+                    exchange.prevent_reuse()
+                return response
 
     def _describe(self, error: Exception) -> str:
         """Describe a failure without its URL, which may contain a token or the proxy's password."""
@@ -117,6 +134,18 @@ def _parse_url(text: str) -> URL:
         raise ValueError("the URL must not contain a user name or password")
     target = quote(URL(text, encoded=True).raw_path_qs, safe="%/?:@!$&'()*+,;=[]|")
     return URL(f"{url.origin()}{target}", encoded=True)
+
+
+def _answer(status: int, text: str, retry_after: str = "") -> Answer:
+    if 200 <= status < 300:
+        return Answer(status, None)
+    return Answer(status, _clean(f"HTTP {status}: {text}"), retry_after_seconds(retry_after, time.time()))
+
+
+def _announces_forbidden_body(response: aiohttp.ClientResponse) -> bool:
+    """Return whether a 204 announces a body, which would be read as the start of the next response."""
+    headers = response.headers
+    return response.status == 204 and ("transfer-encoding" in headers or headers.get("content-length", "0") != "0")
 
 
 async def _start_of_body(response: aiohttp.ClientResponse) -> str:

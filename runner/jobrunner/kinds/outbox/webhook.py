@@ -85,7 +85,7 @@ def signed(webhook_id: str, timestamp: int, content: bytes, secret: str) -> dict
 
     While an endpoint changes its secret it has two, separated by a space, and accepts the signature of either.
     """
-    keys = [base64.b64decode(one.removeprefix("whsec_"), validate=True) for one in secret.split()]
+    keys = [_decode_secret(one) for one in secret.split()]
     if not keys or not all(keys):
         raise ValueError("the secret is empty")
     signed_text = f"{webhook_id}.{timestamp}.".encode() + content
@@ -97,6 +97,12 @@ def signed(webhook_id: str, timestamp: int, content: bytes, secret: str) -> dict
         "webhook-timestamp": str(timestamp),
         "webhook-signature": " ".join(f"v1,{digest}" for digest in digests),
     }
+
+
+def _decode_secret(secret: str) -> bytes:
+    """Decode a secret whatever its padding, as the Standard Webhooks libraries do."""
+    digits = secret.removeprefix("whsec_").rstrip("=")
+    return base64.b64decode(digits + "=" * (-len(digits) % 4), validate=True)
 
 
 def _networks(text: str) -> tuple[IPv4Network | IPv6Network, ...]:

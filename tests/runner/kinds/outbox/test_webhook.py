@@ -99,6 +99,12 @@ def test_signed_satisfies_the_old_and_the_new_secret_while_one_changes() -> None
         Webhook("whsec_" + "b3RoZXIh" * 4).verify(b"{}", headers)
 
 
+@pytest.mark.parametrize("end", ["bmU", "bmU=", "bmU==", "bg", "bg=", "bg==", "="])
+def test_secret_signs_whatever_its_padding(end: str) -> None:
+    secret = SECRET + end
+    assert Webhook(secret).verify(b"{}", signed("evt_1", int(time()), b"{}", secret)) == {}
+
+
 def test_post_delivers_and_keeps_the_connection(consumer: Hooks) -> None:
     ports = set()
     consumer.answers["/ok"] = lambda request: (ports.add(request.client_address), answer(204)(request))[-1]
@@ -276,6 +282,43 @@ def test_post_goes_by_the_status_whatever_happens_to_the_body(consumer: Hooks, b
     consumer.answers["/ok"] = respond
     assert post(consumer.url(), "127.0.0.1") == Answer(200, None)
     assert len(consumer.received) == 1
+
+
+@pytest.mark.parametrize(
+    ("response", "status"),
+    [
+        (b"HTTP/1.1 204 No Content\r\ncontent-length: 2\r\n\r\n{}", 204),
+        ('HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\n"ä"'.encode(), 200),
+        (b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 202 Accepted\r\ntransfer-encoding: chunked\r\n\r\nno chunk", 202),
+        (b"HTTP/1.1 200 OK\r\nno header\r\n\r\n", 200),
+        (b"HTTP/1.1 200 OK\r\ncut: ", 200),
+        (b"HTTP/1.1 410 Gone\r\ncontent-length: 0\r\n\r\nsurplus", 410),
+        (b"HTTP/1.1 100 Continue\r\n\r\nsurplus HTTP/1.1 200 OK\r\n\r\n", None),
+    ],
+)
+def test_post_keeps_the_status_of_a_malformed_response(consumer: Hooks, response: bytes, status: int | None) -> None:
+    def respond(request: Any) -> None:
+        request.close_connection = True
+        request.wfile.write(response)
+
+    consumer.answers["/bad"] = respond
+    _, result = post_all([consumer.url(), consumer.url("/bad")], "127.0.0.1")
+    assert (result.status, result.error is None) == (status, status in (200, 202, 204))
+    assert len(consumer.ids("/bad")) == (1 if status else 2)
+
+
+@pytest.mark.parametrize(("length", "posts"), [(2, 2), (0, 3)], ids=["announced", "unannounced"])
+def test_late_surplus_bytes_do_not_fail_the_next_post(consumer: Hooks, length: int, posts: int) -> None:
+    ports = set()
+
+    def respond(request: Any) -> None:
+        surplus = b"{}" if request.client_address in ports else b""
+        ports.add(request.client_address)
+        request.wfile.write(surplus + b"HTTP/1.1 204 No Content\r\ncontent-length: %d\r\n\r\n" % length)
+
+    consumer.answers["/ok"] = respond
+    assert post_all([consumer.url()] * 2, "127.0.0.1") == [Answer(204, None)] * 2
+    assert len(consumer.received) == posts
 
 
 def test_post_reports_a_closed_port_and_a_malformed_response() -> None:

@@ -338,7 +338,18 @@ def test_writes_and_runs_go_on_while_the_kind_is_disabled(conn: Connection, tena
 
 
 @pytest.mark.parametrize(
-    "secret", ["", "short", "whsec_MDEy", f"{SECRET}  {SECRET}", f"{SECRET} old", "x" * 31, "ä" * 40]
+    "secret",
+    [
+        "",
+        "short",
+        "whsec_MDEy",
+        f"{SECRET}  {SECRET}",
+        f"{SECRET} old",
+        "x" * 31,
+        "ä" * 40,
+        "x" * 33,
+        f"{SECRET}x= {SECRET}",
+    ],
 )
 def test_new_secret_is_long_enough(conn: Connection, tenant: UUID, secret: str) -> None:
     made = make_endpoint(conn, tenant)
