@@ -10,7 +10,8 @@ from typing import Any, BinaryIO, Final
 
 import boto3
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError
+from botocore.exceptions import ConnectionError as BotoConnectionError
 from urllib3.exceptions import HTTPError
 
 from jobrunner.errors import UsageError
@@ -58,8 +59,8 @@ class S3Storage:
     """A Storage in a bucket: the storage key is the object key."""
 
     def __init__(self, settings: S3Settings) -> None:
-        self._bucket = settings.bucket
-        self._client = client_for(settings)
+        self._settings = settings
+        client_for(settings)  # reports wrong settings at startup
 
     def open(self, key: str) -> BinaryIO:
         """Start downloading an object; raises ContentUnavailable or ContentRefused."""
@@ -67,10 +68,19 @@ class S3Storage:
         if not key.strip("/") or {".", ".."} & set(key.split("/")) or len(key.encode()) > MAX_KEY_BYTES:
             raise ContentRefused(f"storage key {key[:200]!r} is empty, too long, or has a . or .. segment")
         try:
-            response = self._client.get_object(Bucket=self._bucket, Key=key)
-        except ERRORS as error:
+            response = client_for(self._settings).get_object(Bucket=self._settings.bucket, Key=key)
+        except (*ERRORS, UsageError) as error:
+            if self._settings.access_key_id is None and _may_need_new_credentials(error):
+                client_for.cache_clear()  # a client looks for a profile or role only when it is created
             raise ContentUnavailable(f"storage key {key!r}: {error}") from error
         return io.BufferedReader(_Download(response["Body"]))
+
+
+def _may_need_new_credentials(error: Exception) -> bool:
+    """Return whether credentials were rejected or not found. An expired token gets a 400."""
+    if isinstance(error, ClientError):
+        return error.response.get("ResponseMetadata", {}).get("HTTPStatusCode") in (400, 401, 403)
+    return not isinstance(error, BotoConnectionError | HTTPClientError | HTTPError)
 
 
 class _Download(io.RawIOBase):

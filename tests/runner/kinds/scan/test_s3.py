@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Iterator
+from pathlib import Path
 from threading import Event
 from typing import Any
 
@@ -99,6 +100,27 @@ def test_aws_credentials_are_used_only_on_request(conn: Connection, monkeypatch:
         scanned(conn, "four", 4)
     monkeypatch.setenv("JOBRUNNER_S3_CREDENTIALS", "aws")
     assert scanned(conn, "four", 4) == "clean"
+
+
+@pytest.mark.parametrize(("before", "error"), [("", "Unable to locate credentials"), ("old", "SignatureDoesNotMatch")])
+def test_aws_credentials_are_looked_up_again_after_a_failure(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, before: str, error: str
+) -> None:
+    profile = tmp_path / "credentials"
+    keys = f"[default]\naws_access_key_id = {ACCESS_KEY}\n"
+    profile.write_text(f"{keys}aws_secret_access_key = {before}" if before else "")
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(profile))
+    monkeypatch.setenv("JOBRUNNER_S3_CREDENTIALS", "aws")
+    client_for.cache_clear()
+    _, storage = tools(os.environ)
+    with pytest.raises(ContentUnavailable, match=error):
+        storage.open("four")
+    profile.write_text(keys)  # half written
+    with pytest.raises(ContentUnavailable, match="Partial credentials"):
+        storage.open("four")
+    profile.write_text(f"{keys}aws_secret_access_key = {SECRET_KEY}")
+    with storage.open("four") as content:
+        assert content.read() == b"four"
 
 
 def test_interrupted_download_is_never_clean(conn: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
