@@ -17,6 +17,7 @@ from chaos.verdict import judge, judge_keys
 from chaos.world import TABLE, Connection, World, recover_of, register
 from devkit import devserver
 from devkit.demo.ports import free_port
+from devkit.devbinaries import own
 from devkit.devbinaries import run as run_as_server
 from devkit.devserver import Server
 from factories.jobs import enqueue, job, value
@@ -81,7 +82,7 @@ def _require_password(server: Server) -> None:
 
 def _standby(primary: Server, base: Any) -> Server:
     server = Server(primary.bin, base, base, free_port())
-    devserver.own(base)
+    own(base)
     tool = primary.bin / "pg_basebackup"
     where = f"host={HOST} port={primary.port} user={primary.superuser} password={PASSWORD}"
     done = run_as_server([tool, "-D", server.data, "-d", where, "-R", "-X", "stream", "-c", "fast", "--no-sync"], base)

@@ -11,6 +11,7 @@ import psycopg
 import pytest
 
 from devkit import devserver
+from devkit.devbinaries import own
 from devkit.devbinaries import run as run_as_server
 from devkit.devserver import Server
 from docpages import blocks
@@ -29,7 +30,7 @@ def base_backup(server: Server) -> Iterator[Server]:
     if not (server.bin / "pg_basebackup").exists():
         missing("pg_basebackup", f"{server.bin} has none")
     base = make_base()
-    devserver.own(base)
+    own(base)
     backup = Server(server.bin, base, base)
     try:
         command = [server.bin / "pg_basebackup", "-D", backup.data, "-d", server.dsn(), "-c", "fast", "--no-sync"]

@@ -65,7 +65,7 @@ class Connector(TCPConnector):
 
     def __init__(self, guard: Guard | None, tls: ssl.SSLContext) -> None:
         super().__init__(resolver=guard, socket_factory=self._open_socket, ssl=tls, limit=0, use_dns_cache=False)
-        self._factory = partial(_RecordingProtocol, loop=self._loop)
+        self._factory: Any = partial(_RecordingProtocol, loop=self._loop)
         self._guard = guard
         self._reusable = WeakSet[Any]()
 
