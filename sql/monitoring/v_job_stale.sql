@@ -11,7 +11,8 @@ select r.id, r.job_kind, r.tenant_id, r.claimed_by, r.silent_for, r.stale_ttl,
 from mdm.v_job_running r
 join mdm.aa_job j on j.id = r.id
 left join lateral mdm.find_holders(j.xmax) h (pid) on true
-left join lateral (select pg_catalog.pg_stat_get_activity(h.pid) as session where h.pid is not null) a on true
+-- Without the limit, the planner expects 100 sessions for each holder, and the estimated cost triggers JIT.
+left join lateral (select pg_catalog.pg_stat_get_activity(h.pid) as session where h.pid is not null limit 1) a on true
 where r.silent_for > r.stale_ttl
 order by r.silent_for desc;
 
