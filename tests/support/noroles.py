@@ -24,6 +24,8 @@ NOT_APPLICABLE = {
     "test_limit_of_a_kind_counts_jobs_that_a_bound_worker_does_not_see",
     "test_bound_login_that_may_read_all_tables_sees_its_tenants_jobs_only",
     "test_job_metrics_reports_the_time_since_maintenance",
+    "test_doctor_warns_of_a_large_table_without_retention",
+    "test_monitor_reads_redacted_snapshots_of_its_own_tenant",
     "test_enum_has_the_specified_values",
     "test_each_cleanup_part_runs_although_the_others_fail",
     "test_run_sql_jobs_fails_a_job_the_usual_way_and_goes_on",

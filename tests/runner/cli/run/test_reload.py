@@ -29,7 +29,13 @@ def greet(job, ctx):
 
 HANDLERS = {"greet": greet}
 """
-LOGIN = "import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])"
+LOGIN = """
+import os, signal, sys
+
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+os.login_tty(0)
+os.execv(sys.argv[1], sys.argv[1:])
+"""
 
 
 def save(path: Path, text: str) -> None:
