@@ -40,6 +40,10 @@ class Settings(TypedDict, total=False):
         fair: Whether jobs of equal priority are scheduled round-robin across tenants. Default: False.
         max_running: Concurrency limit across all runners. Default: none.
         max_running_per_tenant: Concurrency limit for each tenant. Default: none.
+        max_rate: Rate limit across all runners, such as "14/s", "100/m" or "0.5/h". Default: none.
+        max_rate_per_tenant: Rate limit for each tenant. Default: none.
+        strict_order: Whether a job keeps the later jobs of its lock key waiting until it is done, cancelled or
+            discarded. Default: False.
 
     Example:
         @jobs.handler(max_attempts=5, base_delay="10s", timeout="5m")
@@ -63,6 +67,9 @@ class Settings(TypedDict, total=False):
     fair: bool
     max_running: int | None
     max_running_per_tenant: int | None
+    max_rate: str | None
+    max_rate_per_tenant: str | None
+    strict_order: bool
 
 
 class Options(TypedDict, total=False):

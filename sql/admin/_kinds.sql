@@ -46,7 +46,7 @@ $$;
 comment on function mdm._keep_job_kind() is
   'Trigger function of aa_job_kind: raises MJ007 when a kind with jobs or schedules is deleted or renamed. Private.';
 
--- Validates the keys of a kind's settings, and rewrites their durations in a form that a cast cannot misread.
+-- Validates the keys and rates of a kind's settings, and rewrites their durations in a form that a cast cannot misread.
 create or replace function mdm._parse_settings(p_job_kind text, p_settings jsonb)
 returns jsonb
 language plpgsql
@@ -54,9 +54,10 @@ as $$
 declare
   c_durations constant text[] := array['base_delay', 'max_delay', 'stale_ttl', 'handler_timeout', 'retention_done',
     'retention_dlq', 'retention_failed'];
-  c_known constant text[] := c_durations || array['description', 'jitter', 'max_attempts', 'priority', 'audit_level',
-    'tenant_required', 'redact', 'enabled', 'fair', 'max_running', 'max_running_per_tenant', 'step_function',
-    'cleanup_function'];
+  c_rates constant text[] := array['max_rate', 'max_rate_per_tenant'];
+  c_known constant text[] := c_durations || c_rates || array['description', 'jitter', 'max_attempts', 'priority',
+    'audit_level', 'tenant_required', 'redact', 'enabled', 'fair', 'strict_order', 'max_running',
+    'max_running_per_tenant', 'step_function', 'cleanup_function'];
   v_settings jsonb := coalesce(p_settings, '{}');
   v_unknown text;
   v_key text;
@@ -84,9 +85,19 @@ begin
     end if;
     v_settings := v_settings || jsonb_build_object(v_key, trim_scale(extract(epoch from v_duration)) || ' seconds');
   end loop;
+
+  foreach v_key in array c_rates loop
+    -- The column has the same check, but its error would not say how to write a rate.
+    if v_settings ->> v_key !~ '^(?=.*[1-9])[0-9]{1,9}([.][0-9]{1,6})?/[smh]$' then
+      perform mdm._raise('MJ005', format('bad setting for kind %s: %s is not a rate: %L', p_job_kind, v_key,
+        left(v_settings ->> v_key, 100)), null,
+        'Use a number above 0 per second, minute or hour, such as "14/s", "100/m" or "0.5/h", with at most 9 digits '
+        'and 6 decimals. null removes the limit, and pause_kind stops a kind.');
+    end if;
+  end loop;
   return v_settings;
 end
 $$;
 
 comment on function mdm._parse_settings(text, jsonb) is
-  'Returns the settings with durations in seconds. Raises MJ005 for an unknown key or an invalid duration. Private.';
+  'Returns the settings with durations in seconds. Raises MJ005 for an invalid key, duration or rate. Private.';

@@ -50,6 +50,9 @@ begin
     redact = v_new.redact,
     enabled = v_new.enabled,
     fair = v_new.fair,
+    strict_order = v_new.strict_order,
+    max_rate = v_new.max_rate,
+    max_rate_per_tenant = v_new.max_rate_per_tenant,
     max_running = v_new.max_running,
     max_running_per_tenant = v_new.max_running_per_tenant,
     limits_set_at = case
@@ -65,7 +68,7 @@ begin
   perform mdm.write_audit('job_kind_changed', p_actor_principal_id, null, 'job_kind', p_job_kind, (
     select coalesce(jsonb_object_agg(s.key, case when s.value = 'null' then '"null"' else s.value end), '{}')
     from jsonb_each(coalesce(p_settings, '{}')) s));
-  if coalesce(p_settings, '{}') ?| array['max_running', 'max_running_per_tenant'] then
+  if v_settings ?| '{max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order}' then
     perform mdm._notify_runners(p_job_kind);
   end if;
 exception

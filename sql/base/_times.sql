@@ -136,3 +136,15 @@ $$;
 comment on function mdm._parse_time(text, text, boolean) is
   'Parses a time inside JSON. A plain duration counts backward if p_past is true. Raises MJ005, naming p_name, for '
   'an ambiguous form, and a data exception for an impossible date. Private.';
+
+-- The constraints of aa_job_kind have validated the rate. Inlined.
+create or replace function mdm._per_second(p_rate text)
+returns double precision
+language sql
+immutable
+parallel safe
+as $$
+  select split_part(p_rate, '/', 1)::float8 / case right(p_rate, 1) when 's' then 1 when 'm' then 60 else 3600 end;
+$$;
+
+comment on function mdm._per_second(text) is 'A rate such as 14/s, 100/m or 0.5/h in jobs per second. Private.';

@@ -18,3 +18,4 @@
 \ir ../migrations/0016_isolation.sql
 \ir ../migrations/0017_sweep_pause.sql
 \ir ../migrations/0018_table_retention.sql
+\ir ../migrations/0019_rates_and_order.sql

@@ -27,7 +27,8 @@ COLUMNS = {
         retention_failed interval, audit_level text not null, tenant_required boolean not null, redact text[] not null,
         paused_until timestamp with time zone, paused_reason text, enabled boolean not null, step_function text,
         cleanup_function text, max_running integer, max_running_per_tenant integer, tenant_max_running jsonb not null,
-        limits_set_at timestamp with time zone, limited boolean not null, fair boolean not null""",
+        limits_set_at timestamp with time zone, limited boolean not null, fair boolean not null, max_rate text,
+        max_rate_per_tenant text, strict_order boolean not null""",
     "aa_job_runner": """
         runner_id text not null, kinds text[] not null, tenant_ids uuid[], hungry boolean not null,
         seen_at timestamp with time zone not null, expires_at timestamp with time zone not null, free integer,

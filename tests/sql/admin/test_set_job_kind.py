@@ -50,6 +50,9 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
         "limits_set_at": None,
         "limited": False,
         "fair": False,
+        "max_rate": None,
+        "max_rate_per_tenant": None,
+        "strict_order": False,
     }
 
 
@@ -107,6 +110,7 @@ def test_there_are_eight_kinds(conn: Connection) -> None:
         ({"stale_ttl": "PT20M"}, {"stale_ttl": timedelta(minutes=20)}),
         ({"handler_timeout": "90 seconds"}, {"handler_timeout": timedelta(seconds=90)}),
         ({"retention_done": None, "retention_dlq": "30 days"}, {"retention_done": None, "retention_dlq": hours(720)}),
+        ({"strict_order": True}, {"strict_order": True}),
         ({"audit_level": "exceptions"}, {"audit_level": "exceptions"}),
         ({"tenant_required": True, "enabled": False}, {"tenant_required": True, "enabled": False}),
         ({"redact": ["a", "b"], "description": "for people"}, {"redact": ["a", "b"], "description": "for people"}),
@@ -166,6 +170,8 @@ def test_intervals_are_stored_in_hours_not_days(conn: Connection, name: str) -> 
         {"audit_level": None},
         {"tenant_required": "perhaps"},
         {"enabled": None},
+        {"strict_order": None},
+        {"strict_order": "mostly"},
         {"redact": None},
         {"redact": "x"},
         {"description": None},
@@ -179,6 +185,26 @@ def test_set_job_kind_refuses_a_bad_value(conn: Connection, name: str, settings:
         make_kind(conn, name, **settings)
     assert rows(conn, "select * from mdm.aa_job_kind order by 1") == before
     assert snapshot(conn) == []
+
+
+@pytest.mark.parametrize("setting", ["max_rate", "max_rate_per_tenant"])
+def test_rate_is_stored_as_written_and_null_removes_it(conn: Connection, setting: str) -> None:
+    rates = {"14/s": 14, "100/m": 100 / 60, "0.5/h": 0.5 / 3600, "999999999/s": 999999999, "0.000001/s": 1e-6}
+    for rate, per_second in [*rates.items(), (None, None)]:
+        make_kind(conn, "reindex", **{setting: rate})
+        [row] = rows(conn, f"select {setting} as rate from mdm.v_job_kind where job_kind = 'reindex'")
+        assert row["rate"] == rate
+        assert rows(conn, "select mdm._per_second(%s) as value", rate) == [{"value": per_second}]
+
+
+@pytest.mark.parametrize("setting", ["max_rate", "max_rate_per_tenant"])
+def test_bad_rate_is_refused_with_examples(conn: Connection, setting: str) -> None:
+    wrong = [14, True, ["1/s"], "", "14", "0/s", "0.0/m", "-1/s", "1/d", "1/sec", "1e3/s", "NaN/s", "1/s\n", "٣/s"]
+    for rate in [*wrong, "1000000000/s", "0.0000001/s"]:
+        with refused("MJ005", match=f"bad setting for kind reindex: {setting} is not a rate"):
+            make_kind(conn, "reindex", **{setting: rate})
+        with refused("23514"):
+            conn.execute(f"update mdm.aa_job_kind set {setting} = %s".encode(), [str(rate)])
 
 
 @pytest.mark.parametrize("name", ["", "9lives", "a b", "a;b", ".x", "a*", "a" * 201, "é", "a\n", None])

@@ -157,7 +157,7 @@ def job_kinds() -> Call[list[Any]]:
         """select job_kind, description, enabled, nullif(paused_until, 'infinity') as paused_until,
              coalesce(paused_until > clock_timestamp(), false) as paused, paused_reason, priority, max_attempts, delays,
              stale_ttl, handler_timeout, retention_done, retention_dlq, retention_failed, audit_level, tenant_required,
-             redact, fair, max_running, max_running_per_tenant
+             redact, fair, max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order
            from mdm.v_job_kind
            order by job_kind""",
         list,

@@ -1,0 +1,7 @@
+"""Kind settings for rate limits and strict order."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]
