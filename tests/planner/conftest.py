@@ -1,9 +1,9 @@
-"""Databases for the planner's tests, prepared but empty; autovacuum does not meddle."""
+"""Databases for the planner's tests: prepared but empty, and without autovacuum."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import psycopg
@@ -14,9 +14,9 @@ from planner.plans import Connection, Open
 from servers.cluster import PgServer, database
 
 
-@pytest.fixture(scope="module")
-def make_database(pg_server: PgServer, template: Any) -> Iterator[Callable[[], Open]]:
-    """Make a database and return what opens sessions of it; both live as long as the module's tests."""
+@contextmanager
+def databases(pg_server: PgServer, template: Any) -> Iterator[Callable[[], Open]]:
+    """Yield a function that makes a database and returns a function that connects to it. All end with the block."""
     with ExitStack() as stack:
 
         def make() -> Open:
@@ -28,4 +28,18 @@ def make_database(pg_server: PgServer, template: Any) -> Iterator[Callable[[], O
             prepare(open_one())
             return open_one
 
+        yield make
+
+
+@pytest.fixture
+def make_database(pg_server: PgServer, template: Any) -> Iterator[Callable[[], Open]]:
+    """Make databases for one test."""
+    with databases(pg_server, template) as make:
+        yield make
+
+
+@pytest.fixture(scope="module")
+def make_module_database(pg_server: PgServer, template: Any) -> Iterator[Callable[[], Open]]:
+    """Make databases for a module's fixtures. Their sessions count against max_connections until the module ends."""
+    with databases(pg_server, template) as make:
         yield make

@@ -73,9 +73,9 @@ HISTORY: LiteralString = """
 
 
 @pytest.fixture(scope="module")
-def huge(make_database: Callable[[], Open]) -> Connection:
+def huge(make_module_database: Callable[[], Open]) -> Connection:
     """520,000 jobs: of another kind that goes first, of ours but not due, of 998 tenants and of a throttled one."""
-    conn = make_database()()
+    conn = make_module_database()()
     fill(conn, "foreign", ROWS)
     fill(conn, "not-due", ROWS, priority=f"g % {NOT_DUE_PRIORITIES}")
     fill(conn, "tenants", ROWS // 2, kind=TWIN)

@@ -32,9 +32,9 @@ PAGES: list[dict[str, Any]] = [
 
 
 @pytest.fixture(scope="module", params=["analyzed", "never"])
-def desk(make_database: Callable[[], Open], request: pytest.FixtureRequest) -> Connection:
+def desk(make_module_database: Callable[[], Open], request: pytest.FixtureRequest) -> Connection:
     """Jobs of all sorts, as a monitor sees them; with true statistics and with none."""
-    connect = make_database()
+    connect = make_module_database()
     conn = connect()
     fill(conn, "tenants", ROWS)
     fill(conn, "not-due", ROWS // 2, kind=TWIN)
