@@ -58,16 +58,20 @@ class Person:
         self.page.goto("/")
         self.write(user)
         self.page.keyboard.press("Tab")
-        self.write(PASSWORD, "Enter")
+        self.submit(PASSWORD)
         self.page.wait_for_selector("header")
         return self
 
-    def write(self, text: str, *keys: str) -> None:
-        """Type, then press keys; a new page takes a moment to put the cursor where it belongs."""
+    def write(self, text: str) -> None:
+        """Type; a new page takes a moment to put the cursor where it belongs."""
         self.page.wait_for_selector(":is(input, textarea):focus")
         self.page.keyboard.type(text)
-        for key in keys:
-            self.page.keyboard.press(key)
+
+    def submit(self, text: str) -> None:
+        """Type, press Enter, and wait for the next page. Until it has loaded, the action may not have happened."""
+        self.write(text)
+        with self.page.expect_navigation():
+            self.page.keyboard.press("Enter")
 
     def press(self, name: str) -> None:
         """Go on to the next link, button or field of this name, where the focus can be seen, and press Enter."""

@@ -48,9 +48,17 @@ SHOWN = (
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
+def launched() -> Iterator[Browser]:
     with chromium(f"--host-resolver-rules=MAP {ELSEWHERE} 127.0.0.1") as browser:
         yield browser
+
+
+@pytest.fixture
+def browser(launched: Browser) -> Iterator[Browser]:
+    """Close a test's windows, which would otherwise keep refreshing during later tests."""
+    yield launched
+    for context in launched.contexts:
+        context.close()
 
 
 @pytest.mark.parametrize("look", LOOKS, ids=lambda look: f"{look['color_scheme']}-{look['viewport']['width']}")
@@ -76,30 +84,30 @@ def test_every_action_works_by_keyboard(browser: Browser, dashboard: str, conn: 
     user = Person(browser, dashboard).log_in(ADMIN)
     user.press("Dead")
     user.press("Replay")
-    user.write("mail is back", "Enter")
-    user.reads("replayed")
+    user.submit("mail is back")
     replayed = DEAD + 129 - statuses(conn)["dlq"]
+    user.reads(f"{replayed:,} jobs replayed")
     assert replayed > 2_000, "the largest group"
     user.press("Discard")
     user.press("Cancel")
     assert statuses(conn)["dlq"] == DEAD + 129 - replayed
 
     user.press("Find jobs")
-    user.write(f"#{JOB}", "Enter")
+    user.submit(f"#{JOB}")
     user.reads("Why is it not running?")
     for verb, becomes in (("Stop", "failed"), ("Replay", "pending"), ("Discard", "gone")):
         user.press(verb)
-        user.write("night shift", "Enter")
+        user.submit("night shift")
         user.reads("1 job " + verb.lower())
         assert status(conn, JOB) == becomes
     assert audit(conn, JOB)[-1]["session_role"] == ADMIN
 
     user.press("Tenants")
     user.press("Limit")  # of the one that floods
-    user.write("5", "Enter")
+    user.submit("5")
     user.reads("limit for email_send is now 5")
     user.press("Stop pending")
-    user.write("flood", "Enter")
+    user.submit("flood")
     user.reads("1,200 jobs stopped")
 
     user.press("Kinds")
@@ -175,7 +183,7 @@ def test_selected_jobs_stay_selected_and_stop_together(browser: Browser, dashboa
     user.page.on("request", lambda request: requests.append(request.resource_type))
     user.page.clock.run_for(6_000)
     user.press("Stop selected")
-    user.write("duplicates", "Enter")
+    user.submit("duplicates")
     user.reads("2 jobs stopped")
     assert "fetch" not in requests
     assert [status(conn, job_id) for job_id in (first, spared, third, newer)] == ["failed", "pending"] * 2
