@@ -6,8 +6,10 @@ import json
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from inspect import isfunction
+from typing import Any, Final, NamedTuple, cast
 from uuid import UUID
+from weakref import WeakSet
 
 from jobrunner.context import Chunk, Context
 from jobrunner.errors import PermanentError
@@ -126,7 +128,30 @@ class Job(NamedTuple):
         return tuple.__new__(cls, fields)
 
 
+class JobPayload(NamedTuple):
+    """The part of a `Job` that a handler's arguments are read from. It takes a third of the time to build."""
+
+    payload: dict[str, Any]
+    max_attempts: int
+    releases: int
+
+    @classmethod
+    def from_row(cls, row: ClaimedRow) -> JobPayload:
+        """Parse the payload; raises PermanentError when Python cannot hold it."""
+        return tuple.__new__(cls, (_parsed(row.payload or "null"), row.max_attempts, row.releases))
+
+
 Handler = Callable[[Job, Context], object]  # its result; an async one returns an awaitable
+
+# The handlers for which a JobPayload suffices. An attribute would not do: functools.wraps copies it to a wrapper.
+PAYLOAD_HANDLERS: Final[WeakSet[Handler]] = WeakSet()
+
+
+def job_builder(handler: Handler) -> Callable[[ClaimedRow], Job]:
+    """Return the function that builds this handler's first argument."""
+    if isfunction(handler) and handler in PAYLOAD_HANDLERS:  # other callables may not be hashable
+        return cast("Callable[[ClaimedRow], Job]", JobPayload.from_row)
+    return Job.from_row
 
 
 def _instant(epoch_seconds: float) -> datetime:

@@ -17,7 +17,7 @@ from jobrunner.client.default import DefaultConnection, awaited, is_database_han
 from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import ENQUEUE, query
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
-from jobrunner.job import Context, Handler, Job
+from jobrunner.job import PAYLOAD_HANDLERS, Context, Handler, Job
 from jobrunner.middleware import Errors, Hook, retry_only, surround
 from jobrunner.payload.encoding import dump
 from jobrunner.payload.parameters import Parameters
@@ -293,6 +293,8 @@ class Kind(Generic[Q, R]):
         functools.update_wrapper(run, self, assigned=("__module__", "__name__", "__qualname__", "__doc__"))
         for name in ("__wrapped__", "__signature__"):
             vars(run).pop(name, None)
+        if not hooks and "job" not in parameters.given:
+            PAYLOAD_HANDLERS.add(run)
         return run
 
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import functools
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 from uuid import UUID
 
 import pytest
 
-from jobrunner.job import ClaimedRow, Job
+from jobrunner import Jobs
+from jobrunner.job import ClaimedRow, Job, JobPayload, job_builder
 
 pytestmark = pytest.mark.any_version
 
@@ -44,3 +47,36 @@ def test_job_of_the_platform_has_no_tenant() -> None:
 @pytest.mark.parametrize(("epoch", "year"), [(float("-inf"), 1), (-1e15, 1), (1e15, 9999), (float("inf"), 9999)])
 def test_job_takes_instants_that_python_has_not(epoch: float, year: int) -> None:
     assert Job.from_row(row(available_epoch=epoch)).available_at.year == year
+
+
+def test_handler_that_does_not_name_the_job_gets_its_arguments_without_one() -> None:
+    jobs = Jobs()
+
+    @jobs.handler
+    def double(ctx, n: int):
+        return ctx, 2 * n
+
+    handler = jobs["double"]
+    built = job_builder(handler)(row())
+    assert built == JobPayload(payload={"n": 1}, max_attempts=5, releases=4)
+    assert handler(built, "context") == ("context", 2)
+
+
+def test_whatever_can_see_the_job_gets_a_whole_one() -> None:
+    plain, hooked = Jobs(), Jobs()
+    plain.handler("names_job")(lambda job, n: None)
+    plain.handler("wrapped")(lambda n: None)
+    hooked.handler("hooked")(lambda n: None)
+
+    @hooked.around
+    def hook(job, ctx):
+        yield
+
+    @dataclass
+    class Unhashable:
+        def __call__(self, job, ctx):
+            pass
+
+    wrapper = functools.wraps(plain["wrapped"])(lambda job, ctx: None)
+    for handler in (plain["names_job"], hooked["hooked"], wrapper, Unhashable()):
+        assert type(job_builder(handler)(row())) is Job

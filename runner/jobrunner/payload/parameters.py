@@ -11,7 +11,7 @@ from typing import Any, Final, get_type_hints
 
 from jobrunner.call_site import call_site
 from jobrunner.errors import PayloadError, PayloadWarning, Snooze, UsageError
-from jobrunner.job import Job
+from jobrunner.job import Job, JobPayload
 from jobrunner.payload.decoding import Mismatch, load
 from jobrunner.payload.round_trip import check, needs_no_check
 from jobrunner.settings import Options
@@ -76,7 +76,7 @@ class Parameters:
         except NameError as error:
             raise UsageError(f"{self._text}: {error}: import it outside `if TYPE_CHECKING`") from None
 
-    def read(self, job: Job) -> dict[str, Any]:
+    def read(self, job: Job | JobPayload) -> dict[str, Any]:
         """Return the arguments in a job's payload. Raises PayloadError, or Snooze to wait for a deployment."""
         if self.reads_itself:
             return {}
@@ -147,7 +147,7 @@ class Parameters:
         return ", ".join(missing + [f"{name} is unknown" for name in self._unknown(payload)])
 
 
-def wait_for_newer_runner(job: Job, reason: str) -> None:
+def wait_for_newer_runner(job: Job | JobPayload, reason: str) -> None:
     """Snooze a job that seems to come from a newer release, if it has no retries to outlast the deployment."""
     if job.max_attempts == 1 and job.releases < DEPLOY_SNOOZES:
         raise Snooze(DEPLOY_SNOOZE_SECONDS, reason)

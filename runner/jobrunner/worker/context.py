@@ -25,7 +25,7 @@ from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, f
 from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import UNAWAITED, Steps, encode_progress, final_steps
 from jobrunner.execution.transactions import JobChunk, require_no_transaction, require_thread
-from jobrunner.job import Job
+from jobrunner.job import ClaimedRow
 from jobrunner.logs import job_event, job_logger
 from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.leases import Lease
@@ -136,8 +136,8 @@ class JobContext:
 
     # -- for the executor
 
-    def load(self, session: Session | None = None) -> Job:
-        """Build the handler's `Job`. A large payload does not come with the claim, and is read only now."""
+    def load(self, session: Session | None = None) -> ClaimedRow:
+        """Return the job with its payload. A large payload does not come with the claim, and is read only now."""
         if self._lease.cancelled_at:  # while it waited for a thread or a blocked event loop
             raise Cancelled("the job was cancelled before its handler started")
         row = self._lease.row
@@ -146,9 +146,9 @@ class JobContext:
                 row = row._replace(payload=self._query(get_payload(*self._lease.key), session))
             except psycopg.Error as error:
                 raise PermanentError(f"the payload cannot be read: {first_line(error)}") from error
-        return Job.from_row(row)
+        return row
 
-    async def load_async(self) -> Job:
+    async def load_async(self) -> ClaimedRow:
         return await self._runtime.shared_sessions.run(self.load)
 
     def close(self) -> None:

@@ -14,6 +14,7 @@ from jobrunner.db.queries.process import Kinds
 from jobrunner.db.session import Session
 from jobrunner.execution.outcome import Outcome, await_outcome, failed, released, run_handler
 from jobrunner.integrations.spans import job_span, tracing
+from jobrunner.job import Job, job_builder
 from jobrunner.worker.completer import Completer
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.context import JobContext, Runtime
@@ -36,6 +37,7 @@ class Executor:
         runtime: Runtime,
     ) -> None:
         self._handlers = dict(config.handlers)
+        self._job_builders = {kind: job_builder(handler) for kind, handler in self._handlers.items()}
         self._kinds = kinds
         self._leases = leases
         self._completer = completer
@@ -48,13 +50,18 @@ class Executor:
         """Run a plain handler in the calling thread."""
         context = self._begin(lease, session)
         handler = self._handlers[lease.row.job_kind]
+        build = self._job_builders[lease.row.job_kind]
+
+        def load() -> Job:
+            return build(context.load())
+
         wait_for = partial(self._wait_for, lease)
         if self._tracing:
             with job_span(lease.row) as record:
-                outcome = run_handler(handler, context.load, context, wait_for)
+                outcome = run_handler(handler, load, context, wait_for)
                 record(outcome)
         else:  # even an empty context manager shows in the profile of short jobs
-            outcome = run_handler(handler, context.load, context, wait_for)
+            outcome = run_handler(handler, load, context, wait_for)
         self._complete(lease, context, outcome)
         del outcome  # its exception refers to this frame, and the cycle would keep both in memory
 
@@ -87,7 +94,8 @@ class Executor:
         return JobContext(lease, session, self._runtime, settings.stale_ttl_seconds)
 
     async def _call(self, lease: Lease, context: JobContext) -> object:
-        job = await context.load_async() if lease.row.payload is None else context.load()
+        row = await context.load_async() if lease.row.payload is None else context.load()
+        job = self._job_builders[row.job_kind](row)
         return await cast("Awaitable[object]", self._handlers[lease.row.job_kind](job, context))
 
     def _wait_for(self, lease: Lease, outcome: Awaitable[Outcome]) -> Outcome:
@@ -109,7 +117,7 @@ class Executor:
             outcome = outcome.in_attempt(lease.row.attempts, lease.row.max_attempts)
         unreported = context.settle(outcome)
         if unreported is None:
-            self._reporter.note_done([lease.row])
+            self._reporter.note_committed(lease.row)
             self._leases.forget([lease])
         else:
             self._completer.end(lease, unreported)

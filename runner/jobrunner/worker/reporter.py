@@ -6,6 +6,7 @@ import logging
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from time import monotonic
 from typing import Any, Final
 
 from jobrunner.client.server_error import server_error
@@ -17,6 +18,7 @@ from jobrunner.metrics.meter import Meter
 from jobrunner.worker.leases import Lease
 
 NAMED_JOBS: Final = 20  # how many IDs the log lists of the jobs that are left to recovery
+GATHER_SECONDS: Final = 0.02  # jobs that their workers commit within this time are reported together
 # A job's status after a failed run -> its field of Totals. It is done if a newer job with its key supersedes it.
 FAILURE_TOTALS: Final = {"pending": "failed", "dlq": "dead", "done": "done"}
 
@@ -43,6 +45,23 @@ class Reporter(Totals):
 
     meter: Meter = field(default_factory=Meter)
     _lock: threading.Lock = field(default_factory=threading.Lock)
+    _committed: list[ClaimedRow] = field(default_factory=list)
+    _flush_at: float = 0.0
+
+    def note_committed(self, row: ClaimedRow) -> None:
+        """Report a job that its worker has finished. If it closely follows another, it waits for the next `flush`."""
+        with self._lock:
+            self._committed.append(row)
+        if monotonic() >= self._flush_at:
+            self.flush()
+
+    def flush(self) -> None:
+        """Report the committed jobs. A log line for each would take a fifth of the runner's time for a short job."""
+        with self._lock:
+            rows, self._committed = self._committed, []
+            if rows:
+                self._flush_at = monotonic() + GATHER_SECONDS
+        self.note_done(rows)
 
     def note_done(self, rows: Sequence[ClaimedRow]) -> None:
         """Report finished jobs. Those that were finished together share a log line."""

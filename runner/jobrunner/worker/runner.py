@@ -198,6 +198,7 @@ class Runner:
             self._completer.release_unstarted(self._leases.held, "stop")
             sleep(FAST_TICK_SECONDS)
         self._stop_threads()
+        self.reporter.flush()
         unreported = self._leases.held
         self._leases.forget(unreported)
         note_left(lease.row for lease in unreported)
@@ -229,6 +230,7 @@ class Runner:
             self._stop_queue.get(timeout=seconds)
             self._stop_requests += 1
         self._ticked_at = monotonic()
+        self.reporter.flush()
         watch(self.reporter)
         self._cut_hanging_calls()
         self._watchdog.check()
