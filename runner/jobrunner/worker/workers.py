@@ -2,6 +2,9 @@
 
 A worker runs one job at a time: a plain handler in the worker's thread, an async one as a task on the event loop. Its
 thread and its connection are created when a job first needs them.
+
+In a backlog of very short jobs, one worker runs solo: it takes all waiting jobs, and the others stay idle. A monitor
+thread starts them again if it falls behind. See pace.py.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.executor import Executor
 from jobrunner.worker.leases import Lease, Leases
+from jobrunner.worker.pace import Pace
 
 IDLE_SECONDS: Final = 5.0  # an idle worker closes its connection after this long
 
@@ -68,6 +72,10 @@ class Workers:
         self._idle: list[Worker] = []  # a stack, so that a light load uses few threads and connections
         self._stuck: dict[Worker, Lease] = {}  # replaced, but still in their handlers
         self._threadless: deque[Worker] = deque()
+        self._pace = Pace()
+        self._solo: Worker | None = None
+        self._monitor: threading.Thread | None = None
+        self._solo_began = threading.Condition(self._lock)
         self._created = 0
         self._closed = False
         self._wanted = inf
@@ -109,6 +117,7 @@ class Workers:
             if self._busy.get(worker) is not lease:
                 return False
             self._stuck[worker] = self._busy.pop(worker)
+            self._solo = None
         self._fill()
         self._on_free()
         event(logging.WARNING, "worker_replaced", worker=worker.name)
@@ -129,20 +138,24 @@ class Workers:
         """Close the idle workers now, and the others when their handlers return."""
         with self._lock:
             self._closed = True
+            self._solo_began.notify()
             idle = self._idle
             self._idle = []
         for worker in idle:
             worker.close()
 
     def _fill(self) -> None:
-        """Start waiting jobs until no worker is free."""
+        """Start waiting jobs until no worker is free, or one runs solo."""
         assigned = []
         with self._lock:
-            while self._waiting and len(self._busy) < self._config.concurrency and not self._closed:
+            if not self._pace.is_fast:
+                self._solo = None
+            while self._waiting and len(self._busy) < self._config.concurrency and not (self._closed or self._solo):
                 worker = self._idle.pop() if self._idle else self._new_worker()
                 lease = self._assign(worker)
                 if lease is not None:
                     assigned.append((worker, lease))
+                    self._consider_solo(worker)
         for worker, lease in assigned:
             self._start(worker, lease)
 
@@ -152,11 +165,13 @@ class Workers:
 
     def _assign(self, worker: Worker) -> Lease | None:
         """Give a worker the first waiting job, or make it idle. The caller holds the lock."""
-        while self._waiting:
+        while self._waiting and (self._solo is None or self._solo is worker):
             lease = self._waiting.popleft()
             if self._leases.start(lease, worker.session):
                 self._busy[worker] = lease
                 return lease
+        if self._solo is worker:
+            self._solo = None
         self._busy.pop(worker, None)
         worker.idle_since = monotonic()
         self._idle.append(worker)
@@ -171,6 +186,10 @@ class Workers:
                 worker.close()
                 return None
             self.completed += 1
+            ended = self._busy[worker]
+            self._pace.ran(inf if ended.on_loop else monotonic() - ended.started_at)  # tasks gain nothing from a solo
+            if self._solo is None:
+                self._consider_solo(worker)
             lease = self._assign(worker)
             notify = self.free >= self._wanted
             if notify:
@@ -178,6 +197,32 @@ class Workers:
         if notify:
             self._on_free()
         return lease
+
+    def _consider_solo(self, worker: Worker) -> None:
+        """Let a busy worker run solo if jobs are fast, and too many to start at once. The caller holds the lock."""
+        if not (self._pace.is_fast and len(self._waiting) >= self._config.concurrency > 1):
+            return
+        if self._monitor is None:
+            monitor = threading.Thread(target=self._watch_solo, name="solo-monitor", daemon=True)
+            try:
+                monitor.start()
+            except RuntimeError:  # nothing would notice a handler that blocks
+                return
+            self._monitor = monitor
+        self._solo = worker
+        self._pace.begin_check(monotonic())
+        self._solo_began.notify()
+
+    def _watch_solo(self) -> None:
+        """Start the other workers when the pace drops. This thread sleeps unless a worker runs solo."""
+        while True:
+            with self._lock:
+                if self._closed:
+                    return
+                self._solo_began.wait(None if self._solo is None else self._pace.check_at - monotonic())
+                if self._solo is not None:
+                    self._pace.check(monotonic())
+            self._fill()
 
     def _start(self, worker: Worker, lease: Lease) -> None:
         if lease.row.job_kind in self._executor.async_kinds:
