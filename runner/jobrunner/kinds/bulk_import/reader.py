@@ -53,9 +53,10 @@ class Reader:
         self._spellings: dict[int, Spelling] = {}
         for position, attribute in self.layout.attributes.items():
             name = table.header[position]
-            spelling = spelling_for(name, attribute.data_type, options)
+            convention = recorded.get("formats", {}).get(name)
+            spelling = spelling_for(name, attribute.data_type, options, convention)
             if spelling is not None:
-                spelling.assume(recorded.get("formats", {}).get(name))
+                spelling.assume(convention)
                 self._spellings[position] = spelling
         self.notes = [*table.notes, *self._shape.notes()]
         self._is_tidy = False  # once the survey has found only rows, the second pass skips those checks

@@ -208,18 +208,33 @@ class ShortDateSpelling(Spelling):
         return super().decide()
 
 
+class YearFirstSpelling(Spelling):
+    """Reads only dates that start with the year, so no cell is ambiguous."""
+
+    def __init__(self, column: str, read: partial[Readings]) -> None:
+        super().__init__(column, partial(read, year_first=True), "--dates", ("dmy", "mdy"), None)
+
+    @property
+    def convention(self) -> str:
+        """The value of --dates."""
+        return "ymd"
+
+
 class TwoDigitYear(Exception):
     """A date does not say its century."""
 
 
-def spelling_for(column: str, data_type: str, options: ReadOptions) -> Spelling | None:
-    """Return the Spelling for a column, or None if its data type has no regional forms."""
+def spelling_for(column: str, data_type: str, options: ReadOptions, recorded: object = None) -> Spelling | None:
+    """Return the Spelling for a column, or None if its data type has no regional forms.
+
+    `recorded` is the convention that an earlier import of the column had.
+    """
     if data_type == "number":
         return Spelling(column, read_number, "--decimal", ("point", "comma"), options.decimal)
     if data_type in ("date", "timestamp"):
         read = partial(read_date, years_from=options.years_from, with_time=data_type == "timestamp")
-        if options.dates == "ymd":
-            return Spelling(column, partial(read, year_first=True), "--dates", ("dmy", "mdy"), None)
+        if (options.dates or recorded) == "ymd":
+            return YearFirstSpelling(column, read)
         if options.dates is None and options.years_from is not None:
             return ShortDateSpelling(column, read)
         return Spelling(column, read, "--dates", ("dmy", "mdy"), options.dates)

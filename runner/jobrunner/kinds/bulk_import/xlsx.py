@@ -7,6 +7,7 @@ XML itself, once, and leaves dates and built-in formats to openpyxl.
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import date, time
@@ -29,6 +30,11 @@ PRECISION_DIGITS: Final = 15  # a spreadsheet keeps no more
 GENERAL: Final = "General"
 USUAL_PARTS: Final = (("styles", "xl/styles.xml"), ("sharedStrings", "xl/sharedStrings.xml"))
 TRUE: Final = ("1", "true")
+# Built-in formats for dates and times in Chinese, Japanese and Korean, which openpyxl does not list.
+EAST_ASIAN_DATES: Final = dict.fromkeys([*range(27, 37), *range(50, 59)], "yyyy-mm-dd")
+# A spreadsheet escapes control characters, and an underscore that would start an escape. Other matches, as in
+# img_x1200_b, come from libraries that escape nothing. NUL stays escaped, because the database cannot store it.
+ESCAPE: Final = re.compile(r"_x(?!0000)(00[01][0-9A-Fa-f]|005[Ff])_")
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,9 +109,9 @@ class Workbook:
     def _value(self, cell: Element, namespace: str) -> Any:
         kind = cell.get("t", "n")
         text = cell.findtext(namespace + "v")
+        if not self._is_result(kind, text) and cell.find(namespace + "f") is not None:
+            return error_cell("formula without a saved result")
         if kind == "n":
-            if cell.find(namespace + "f") is not None and (not text or (self._is_uncalculated and float(text) == 0)):
-                return error_cell("formula without a saved result")
             return self._number(text, cell.get("s", "0")) if text else ""
         if kind == "inlineStr":
             return _clean("".join(_rich_text(inline) for inline in cell.findall(namespace + "is")))
@@ -118,6 +124,14 @@ class Workbook:
         if kind == "d":
             return _moment(from_ISO8601(text))
         return error_cell(text) if kind == "e" else _clean(text)
+
+    def _is_result(self, kind: str, text: str | None) -> bool:
+        """Return whether a value can be the result of a formula. Only a text result can be empty."""
+        if kind == "inlineStr":
+            return True
+        if not text:
+            return kind == "str" and text is not None
+        return not (kind == "n" and self._is_uncalculated and float(text) == 0)
 
     def _number(self, stored: str, style: str) -> Any:
         number_format = self._formats.get(style, GENERAL)
@@ -152,13 +166,13 @@ class Workbook:
     def _read_formats(self, path: str) -> dict[str, str]:
         """Return the number format of each style."""
         styles = fromstring(self._archive.read(path))
-        codes = {str(number): code for number, code in BUILTIN_FORMATS.items()}
+        codes = {str(number): code for number, code in (BUILTIN_FORMATS | EAST_ASIAN_DATES).items()}
         codes |= {one.get("numFmtId", ""): one.get("formatCode", GENERAL) for one in styles.iterfind("{*}numFmts/*")}
         cell_styles = styles.iterfind("{*}cellXfs/*")
         return {str(style): codes.get(one.get("numFmtId", ""), GENERAL) for style, one in enumerate(cell_styles)}
 
     def _read_strings(self, path: str) -> list[str]:
-        return [_clean(_rich_text(one).replace("x005F_", "")) for one in self._elements(path, depth=1)]
+        return [_clean(_rich_text(one)) for one in self._elements(path, depth=1)]
 
     def _elements(self, path: str, depth: int) -> Iterator[Element]:
         """Yield the elements at this depth below the root, and forget each one."""
@@ -201,7 +215,9 @@ def _rich_text(element: Element) -> str:
 
 
 def _clean(text: str) -> str:
-    return text.replace("_x000D_", "").replace("\r\n", "\n").strip()
+    if "_x" in text:
+        text = ESCAPE.sub(lambda match: chr(int(match[1], 16)).replace("\r", ""), text)
+    return text.replace("\r\n", "\n").strip()
 
 
 def _moment(value: object) -> str:

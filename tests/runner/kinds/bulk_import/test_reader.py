@@ -295,6 +295,28 @@ def test_formula_needs_a_calculated_result(result, flag, cell):
 
 
 @pytest.mark.parametrize(
+    ("kind", "result", "cell"),
+    [
+        ("str", "", {"error": "formula without a saved result"}),
+        ("b", "", {"error": "formula without a saved result"}),
+        ("e", "<v />", {"error": "formula without a saved result"}),
+        ("str", "<v />", ""),
+        ("str", "<v>Ann</v>", "Ann"),
+    ],
+)
+def test_formula_of_any_type_needs_a_result_but_it_may_be_an_empty_text(kind, result, cell):
+    edits = [('<c r="B2"', f'<c r="B2" t="{kind}"'), ("<v />", result)]
+    assert rows_of(xlsx([["code", "name"], ["a", "=X1"]], edits=edits)) == [["a", cell]]
+
+
+@pytest.mark.parametrize("format_id", [27, 31, 36, 50, 58])
+def test_east_asian_built_in_date_formats_give_dates(format_id):
+    edits = [('numFmtId="14"', f'numFmtId="{format_id}"')]
+    content = xlsx([["code", "name", "day"], ["a", 46053, 46053]], dict.fromkeys(["B2", "C2"], "mm-dd-yy"), edits=edits)
+    assert rows_of(content) == [["a", "2026-01-31", "2026-01-31"]]
+
+
+@pytest.mark.parametrize(
     "edits",
     [
         [
@@ -324,6 +346,24 @@ def test_shared_strings_join_their_runs_and_leave_out_phonetic_hints():
             "<si><r><t>To</t></r><r><rPr><b/></rPr><t>kyo_x000D_\nJapan</t></r><rPh><t>hint</t></rPh></si></sst>",
         )
     assert rows_of(content.getvalue()) == [["a", "Tokyo\nJapan"]]
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize(
+    ("written", "shown"),
+    [
+        ("a_x000A_b_x0009_c", "a\nb\tc"),
+        ("a_x005F_x000D_b", "a_x000D_b"),
+        ("box005F_1", "box005F_1"),
+        ("img_x1200_b_x0000_", "img_x1200_b_x0000_"),
+    ],
+)
+def test_escaped_characters_are_decoded_once(written, shown, is_shared):
+    cell = 't="s"><v>0</v>' if is_shared else f't="inlineStr"><is><t>{written}</t></is>'
+    content = io.BytesIO(xlsx([["code", "name"], ["a", 0]], edits=[('t="n"><v>0</v>', cell)]))
+    with zipfile.ZipFile(content, "a") as archive:
+        archive.writestr("xl/sharedStrings.xml", f'<sst xmlns="urn:any"><si><t>{written}</t></si></sst>')
+    assert rows_of(content.getvalue()) == [["a", shown]]
 
 
 def test_long_sheet_is_read_whole():

@@ -109,6 +109,14 @@ def test_rejects_remember_ignored_columns_and_exact_keys(conn, tenant, tmp_path)
     assert stored == {"mW": ("milli", 1), "MW": ("Mega", 2), "Mw": ("Other", None)}
 
 
+def test_rejects_remember_that_dates_start_with_the_year(conn, tenant, tmp_path):
+    text = b"code,name,founded\na,Ann,26.02.30\n"
+    import_id = load(conn, tenant, text, options=ReadOptions(dates="ymd", years_from=1950))
+    corrected = as_csv(rejects_of(conn, import_id, tmp_path)).replace(b"26.02.30", b"26.02.28")
+    load(conn, tenant, corrected, options=ReadOptions(years_from=1950))
+    assert entities(conn, tenant)["a"]["founded"] == "2026-02-28"
+
+
 @pytest.mark.parametrize(
     "content",
     [
