@@ -303,3 +303,20 @@ def test_check_names_missing_objects_and_migrate_restores_them(fresh_dsn, connec
     assert "v_job_stale" in run(fresh_dsn, "doctor", "--json")[1]
     assert schema.migrate(fresh_dsn).missing == missing
     assert schema.check(fresh_dsn).current
+
+
+@pytest.mark.slow
+def test_check_names_lost_tables_and_indexes(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    assert schema.check(fresh_dsn).lost == ()
+    conn.execute(
+        """drop index mdm.uq_aa_job_key, mdm.ix_aa_audit_log_occurred_at;
+           update pg_index set indisvalid = false where indexrelid = 'mdm.ix_aa_job_turn'::regclass"""
+    )
+    code, _, error = run(fresh_dsn, "migrate")
+    assert (code, "has lost index ix_aa_job_turn, index uq_aa_job_key: restore" in error) == (0, True)
+    conn.execute("drop table mdm.aa_import_link")
+    lost = "index ix_aa_job_turn, index uq_aa_job_key, table aa_import_link"
+    code, out, error = run(fresh_dsn, "migrate", "--check")
+    assert (code, out, lost in error) == (3, "", True)
+    assert lost in run(fresh_dsn, "doctor", "--json")[1]

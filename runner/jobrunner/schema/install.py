@@ -18,7 +18,7 @@ from jobrunner.db.call import explain
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
 from jobrunner.schema.files import hashes_of, migration_files, phase_files, schema_revision
-from jobrunner.schema.objects import missing_objects
+from jobrunner.schema.objects import lost_relations, missing_objects
 from jobrunner.schema.session import (
     Connection,
     check_upgrade,
@@ -31,6 +31,7 @@ from jobrunner.schema.session import (
 )
 
 SCHEMA_VERSION: Final = 2  # what this package's mdm.job_schema_version() returns
+LOST_REMEDY: Final = "restore a table from a backup, or create an index again as in sql/migrations"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,7 @@ class MigrationReport:
     changed: tuple[str, ...]  # repeatable files that differ from what was loaded last
     files: int  # number of repeatable files
     missing: tuple[str, ...] = ()  # functions, views and triggers that the database lacks, such as "view v_job_dlq"
+    lost: tuple[str, ...] = ()  # tables and indexes that it lacks, and that migrate cannot restore
 
     @property
     def current(self) -> bool:
@@ -81,7 +83,7 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
             apply_steps(dsn, unrecorded)
         changed, files = _load_repeatable(conn, engine_only)
         run_files(conn, phase_files("cleanup", engine_only=engine_only))
-        return MigrationReport(pending, changed, files, missing)
+        return MigrationReport(pending, changed, files, missing, lost_relations(conn, engine_only=engine_only))
 
 
 def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) -> MigrationReport:
@@ -100,7 +102,8 @@ def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) 
         hashes = hashes_of(phase_files("repeatable", engine_only=engine_only))
         pending = _pending(conn, engine_only)
         missing = () if pending else missing_objects(conn, engine_only=engine_only)
-        report = MigrationReport(pending, _changed(conn, hashes), len(hashes), missing)
+        lost = () if pending else lost_relations(conn, engine_only=engine_only)
+        report = MigrationReport(pending, _changed(conn, hashes), len(hashes), missing, lost)
         if not is_installed:
             prepare(conn)
             run_files(conn, phase_files("preflight", engine_only=engine_only))

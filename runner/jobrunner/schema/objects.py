@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from jobrunner.db.queries import bookkeeping
-from jobrunner.schema.files import phase_files, text_of
+from jobrunner.schema.files import migration_files, phase_files, text_of
 from jobrunner.schema.session import Connection
 
 CREATE: Final = re.compile(
@@ -15,6 +15,10 @@ CREATE: Final = re.compile(
     r" (?:if not exists )?(?:mdm\.)?(\w+)"
 )
 TRIGGER: Final = re.compile(r"\bcreate trigger (\w+)\s[^;]*?\bon mdm\.(\w+)")
+RELATION: Final = re.compile(
+    r"^\s*(create|drop) (?:unique |unlogged )?(table|index) (?:if (?:not )?exists )?(?:mdm\.)?(\w+)", re.MULTILINE
+)
+STAND_IN_MIGRATIONS: Final = ("0003_platform", "kinds_0001_platform")
 
 
 def created_by(paths: Iterable[str]) -> set[tuple[str, str]]:
@@ -39,3 +43,20 @@ def missing_objects(conn: Connection, *, engine_only: bool) -> tuple[str, ...]:
     }
     missing = created_by(paths) - on_platform_tables - bookkeeping.existing_objects(conn)
     return tuple(sorted(f"{kind} {name}" for kind, name in missing))
+
+
+def lost_relations(conn: Connection, *, engine_only: bool) -> tuple[str, ...]:
+    """Return the tables and indexes of the migrations that do not exist or are invalid. `migrate` cannot restore them.
+
+    Stand-ins are left out: a platform may have its own tables, with other indexes.
+    """
+    expected: set[tuple[str, str]] = set()
+    for migration, path in migration_files(engine_only=engine_only).items():
+        if migration in STAND_IN_MIGRATIONS:
+            continue
+        for verb, kind, name in RELATION.findall(text_of(path)):
+            if verb == "create":
+                expected.add((kind, name))
+            else:
+                expected.discard((kind, name))
+    return tuple(sorted(f"{kind} {name}" for kind, name in expected - bookkeeping.existing_relations(conn)))

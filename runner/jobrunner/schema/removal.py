@@ -17,11 +17,10 @@ from jobrunner.db.queries.removal import SchemaObject
 from jobrunner.errors import JobrunnerError
 from jobrunner.schema.files import PHASES, migration_files, phase_files
 from jobrunner.schema.install import require_schema
-from jobrunner.schema.objects import created_by
+from jobrunner.schema.objects import STAND_IN_MIGRATIONS, created_by
 from jobrunner.schema.session import Connection, check_upgrade, exclusive_session
 
 YOYO_TABLES: Final = {("table", name) for name in ("_yoyo_log", "_yoyo_migration", "_yoyo_version", "yoyo_lock")}
-STAND_IN_MIGRATIONS: Final = ("0003_platform", "kinds_0001_platform")
 DROP_ORDER: Final = ("event trigger", "trigger", "view", "routine", "table", "type")
 
 

@@ -22,6 +22,7 @@ from jobrunner.db.queries.operator import job_health
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError
 from jobrunner.launcher import reworded
+from jobrunner.schema.install import LOST_REMEDY
 
 OK, SKIPPED, WARN, FAIL = "ok", "skipped", "warn", "fail"
 OLDEST_SERVER: Final = 150000
@@ -136,6 +137,8 @@ def schema_files(session: Session, dsn: str) -> Finding:
     except JobrunnerError as error:
         found, _, remedy = str(error).rpartition(": ")
         return Finding("migrations", SKIPPED, f"not checked: {found}", remedy)
+    if report.lost:
+        return Finding("migrations", FAIL, f"lost: {', '.join(report.lost)}", LOST_REMEDY)
     if report.current:
         return Finding("migrations", OK, f"none pending, {report.files} files match this package")
     if report.missing:

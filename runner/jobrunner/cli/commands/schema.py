@@ -19,6 +19,7 @@ from jobrunner.deploy.installation import find_installation
 from jobrunner.deploy.registration import Registered, register
 from jobrunner.errors import SchemaError, UsageError
 from jobrunner.job import Handler
+from jobrunner.schema.install import LOST_REMEDY
 
 
 def migrate(
@@ -64,6 +65,8 @@ def migrate(
     if not as_json:
         applied = f"schema mdm is at version {schema.SCHEMA_VERSION}: applied {_changes(report)}"
         typer.echo(_up_to_date(report) if report.current else applied)
+    if report.lost:
+        typer.echo(f"warning: {_lost(report)}", err=True)
     registered = register(where, declared) if modules else []
     if as_json:
         show_json(_as_json(report) | ({"kinds": dict(registered)} if modules else {}))
@@ -82,8 +85,10 @@ def _check(dsn: str, *, engine_only: bool, no_roles: bool, as_json: bool) -> Non
     report = schema.check(dsn, engine_only=engine_only, no_roles=no_roles)
     if as_json:
         show_json(_as_json(report))
-    elif report.current:
+    elif report.current and not report.lost:
         typer.echo(_up_to_date(report))
+    if report.lost:
+        raise SchemaError(_lost(report))
     if not report.current:
         flags = (" --engine" if engine_only else "") + (" --no-roles" if no_roles else "")
         raise SchemaError(f"pending: {_changes(report)}: run `jobrunner migrate{flags}`")
@@ -95,7 +100,12 @@ def _as_json(report: schema.MigrationReport) -> dict[str, object]:
         "migrations": report.migrations,
         "changed": report.changed,
         "missing": report.missing,
+        "lost": report.lost,
     }
+
+
+def _lost(report: schema.MigrationReport) -> str:
+    return f"schema mdm has lost {', '.join(report.lost)}: {LOST_REMEDY}"
 
 
 def _changes(report: schema.MigrationReport) -> str:

@@ -83,6 +83,15 @@ def existing_objects(conn: Connection) -> set[tuple[str, str]]:
     return set(conn.execute(query))
 
 
+def existing_relations(conn: Connection) -> set[tuple[str, str]]:
+    """Return the kind and name of the tables and valid indexes in schema mdm."""
+    query = """
+        select case when i.indexrelid is null then 'table' else 'index' end, c.relname::text
+        from pg_class c left join pg_index i on i.indexrelid = c.oid
+        where c.relnamespace = to_regnamespace('mdm') and (c.relkind in ('r', 'p') or i.indisvalid)"""
+    return set(conn.execute(query))
+
+
 def our_tables(conn: Connection) -> set[str]:
     """Return the tables in schema mdm that the installer may add triggers to: its own and the stand-ins."""
     query = """
