@@ -182,6 +182,21 @@ def test_worker_that_lost_its_lease_cannot_affect_the_new_owner(conn: Connection
     assert violations(conn) == {}
 
 
+def test_finish_after_a_heartbeat_needs_a_new_transaction_under_repeatable_read(
+    conn: Connection, session: Session
+) -> None:
+    claimed = running(conn)
+    worker = session()
+    worker.execute("begin isolation level repeatable read; select")
+    conn.execute("select mdm.extend_jobs(%s, %s)", ([claimed["id"]], [claimed["lease_no"]]))
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        finish(worker, claimed)
+    worker.execute("rollback; begin isolation level repeatable read")
+    finish(worker, claimed)
+    worker.execute("commit")
+    assert status(conn, claimed["id"]) == "done"
+
+
 def test_finish_after_recovery_is_a_serialization_failure_under_repeatable_read(
     conn: Connection, session: Session
 ) -> None:
