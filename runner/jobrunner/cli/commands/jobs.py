@@ -92,9 +92,7 @@ def stop_them(
     as_json: AsJson = False,
 ) -> None:
     """Cancel pending and running jobs by filter, after confirmation. To cancel by id, use `jobrunner stop`."""
-    filter = make_filter(kind, tenant, error=error, like=like) | ({"all": True} if every else {})
-    if not filter:
-        raise UsageError("no jobs selected: give a filter such as --kind, or --all")
+    filter = _selection(make_filter(kind, tenant, error=error, like=like), every=every)
     filter |= {"status": status.value} if status else {}
     act = partial(stop_jobs, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
@@ -116,12 +114,17 @@ def retry_them(
     as_json: AsJson = False,
 ) -> None:
     """End the backoff of retrying jobs by filter, after confirmation. Other delayed jobs keep their time."""
-    filter = make_filter(kind, tenant, error=error, like=like) | ({"all": True} if every else {})
-    if not filter:
-        raise UsageError("no jobs selected: give a filter such as --kind, or --all")
+    filter = _selection(make_filter(kind, tenant, error=error, like=like), every=every)
     act = partial(retry_jobs, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
         in_bulk(session, filter, "retry", act, limit=limit, none="no retrying job matches", yes=yes, as_json=as_json)
+
+
+def _selection(filter: dict[str, Any], *, every: bool) -> dict[str, Any]:
+    """Return the filter of a bulk action. An empty one needs --all."""
+    if not filter and not every:
+        raise UsageError("no jobs selected: give a filter such as --kind, or --all")
+    return filter | ({"all": True} if every else {})
 
 
 def page_key(text: str | None) -> Any:
