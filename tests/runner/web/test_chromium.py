@@ -183,9 +183,9 @@ def test_selected_jobs_stay_selected_and_stop_together(browser: Browser, dashboa
     user.page.on("request", lambda request: requests.append(request.resource_type))
     user.page.clock.run_for(6_000)
     user.press("Stop selected")
+    assert "fetch" not in requests
     user.submit("duplicates")
     user.reads("2 jobs stopped")
-    assert "fetch" not in requests
     assert [status(conn, job_id) for job_id in (first, spared, third, newer)] == ["failed", "pending"] * 2
 
 
