@@ -1,5 +1,5 @@
 -- Batch callbacks. A callback is a pending job with a row in aa_job_batch, which close_batches deletes when the members
--- have finished. Whoever adds or deletes that row holds the lock on the callback.
+-- have finished. Adding or deleting that row requires the lock on the callback.
 
 -- The batch row decides. available_at cannot: see _may_be_callback.
 create or replace function mdm._waits_for_batch(p_job_id bigint)

@@ -502,7 +502,7 @@ def test_bound_worker_is_told_its_tenants_rate_limits_only(world: World) -> None
 
 
 def test_maintenance_by_a_bound_login_does_not_count_for_all_tenants(world: World) -> None:
-    """Nobody looks after the jobs of the others: whoever watches must see it."""
+    """Other tenants' jobs get no maintenance, and monitoring must show that."""
     worker = world.bound("mdm_worker")
     for upkeep in ("recover_stale_jobs", "purge_jobs"):
         call(worker, upkeep)

@@ -25,7 +25,7 @@ def is_used() -> bool:
 
 
 def is_set_up() -> bool:
-    """Return whether Django is loaded in this process, whoever did that."""
+    """Return whether Django is loaded in this process, by the runner or by other code."""
     return "django.apps" in sys.modules and bool(sys.modules["django.apps"].apps.ready)
 
 

@@ -1,10 +1,10 @@
 -- Restricts the DDL of logins that build indexes. They have the privileges of ddm_entity's owner, so they could add a
 -- trigger, policy or default that runs as mdm_owner when our functions touch the table, or a function that is mistaken
 -- for one of ours. They may therefore only build indexes and create their own tables. Such a table may not be in this
--- schema, and may not inherit: its rows would count as rows of ddm_entity, and its checks would run as whoever updates
--- them.
--- An event trigger usually needs a superuser, and its function runs as whoever runs DDL, so the installer owns both. If
--- it is missing, `jobrunner doctor` warns.
+-- schema, and may not inherit: its rows would count as rows of ddm_entity, and its checks would run as the role that
+-- updates them.
+-- An event trigger usually needs a superuser, and its function runs as the role that runs DDL, so the installer owns
+-- both. If it is missing, `jobrunner doctor` warns.
 -- The caller controls search_path until it is set below, and also how strings are parsed, so use no backslashes.
 do $do$
 begin

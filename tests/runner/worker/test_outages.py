@@ -1,4 +1,4 @@
-"""What becomes of jobs when a runner dies, or loses the database for good."""
+"""What becomes of jobs when a runner dies, or permanently loses the database."""
 
 from __future__ import annotations
 

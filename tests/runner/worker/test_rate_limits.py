@@ -174,7 +174,7 @@ def test_rate_limits_read_again_keep_their_level_and_take_a_change() -> None:
 
 
 def test_rate_limits_cap_counts_all_tenants_and_the_platform() -> None:
-    """The limit of a provider, whoever's job it is."""
+    """A provider's limit applies to the jobs of all tenants."""
     buckets = RateLimits({"email_send": Cap(rps=2, burst=3)}, Clock(), lambda: 0.0)
     jobs = rows(2) + rows(2, tenant="00000000-0000-0000-0000-000000000002") + rows(1, tenant=None)
     allowed, refused, delays = part(buckets, jobs)

@@ -80,12 +80,12 @@ def replay_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | No
 
 
 def discard_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
-    """Delete a job for good. MJ002 no such job, MJ004 running or done."""
+    """Delete a job permanently. MJ002 no such job, MJ004 running or done."""
     return function_call("discard_job", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
 
 
 def stop_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
-    """Mark a job as failed for good; a running one loses its lease. MJ002 no such job, MJ004 has ended."""
+    """Mark a job as failed, without a retry; a running one loses its lease. MJ002 no such job, MJ004 has ended."""
     return function_call("stop_job", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
 
 

@@ -26,7 +26,7 @@ def thing(conn):
 
 
 def die(conn, chunks=0):
-    """Let the next import fail for good after some chunks of one row, and return its job id."""
+    """Let the next import fail permanently after some chunks of one row, and return its job id."""
     claimed = claimed_import(conn)
     for _ in range(chunks):
         chunk(conn, claimed, 1)
