@@ -38,8 +38,27 @@ class Context(Protocol):
     Example:
         @jobs.handler
         def ship_order(ctx: Context, order_id: int):
-            ctx.connection().execute("update orders set shipped = true where id = %s", [order_id])
+            ctx.write("update orders set shipped = true where id = %s", [order_id])
     """
+
+    def write(self, sql: psycopg.abc.Query, params: psycopg.abc.Params | None = None) -> None:
+        """Record a statement that commits together with the job's completion, or not at all.
+
+        It runs after the handler has returned, in a transaction that many jobs may share. If it fails, this job's
+        attempt fails with its error. The call does not wait for the database, so async handlers do not await it.
+
+        Args:
+            sql: One INSERT, UPDATE, DELETE, MERGE or SELECT, with psycopg's placeholders. Its rows are discarded.
+            params: Their values, which are copied now.
+
+        Raises:
+            ValueError: It is another kind of statement, or more than one.
+            PermanentError: The job has recorded more than 1,000 statements or 8 MiB.
+            RuntimeError: The caller is in a step or a chunk, or the job is already finished.
+
+        Example:
+            ctx.write("insert into parcel values (%s, %s)", [order_id, grams])
+        """
 
     def connection(self) -> psycopg.Connection[Any]:
         """Return a psycopg connection in the job's own transaction, which begins at the first call.
@@ -80,7 +99,7 @@ class Context(Protocol):
             result: The job's result. What the handler returns afterwards comes too late to be stored.
 
         Raises:
-            RuntimeError: The session has no open transaction.
+            RuntimeError: The session has no open transaction, or the handler has called `write()`.
 
         Example:
             with Session.begin() as session:

@@ -74,5 +74,5 @@ end
 $$;
 
 comment on function mdm.finish_jobs(bigint[], bigint[], uuid) is
-  'Marks many jobs done and returns the ids accepted; a job whose lease is lost is skipped. Use it only for handlers '
-  'that wrote nothing to this database. Raises MJ005 if the arrays differ in length.';
+  'Marks many jobs done and returns the ids accepted; a job whose lease is lost is skipped. If the handlers wrote to '
+  'this database, use finish_jobs_atomically. Raises MJ005 if the arrays differ in length.';

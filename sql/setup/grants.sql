@@ -66,6 +66,7 @@ grant execute on function
   mdm.lease_state(bigint, bigint),
   mdm.finish_job(bigint, bigint, uuid),
   mdm.finish_jobs(bigint[], bigint[], uuid),
+  mdm.finish_jobs_atomically(bigint[], bigint[], uuid),
   mdm.fail_job(bigint, bigint, text, boolean, interval, uuid),
   mdm.fail_jobs(bigint[], bigint[], text[], boolean[], interval[], uuid),
   mdm.release_job(bigint, bigint, interval, text),

@@ -64,6 +64,7 @@
 \ir ../execution/extend_jobs.sql
 \ir ../execution/finish_job.sql
 \ir ../execution/finish_jobs.sql
+\ir ../execution/finish_jobs_atomically.sql
 \ir ../execution/fail_job.sql
 \ir ../execution/fail_jobs.sql
 \ir ../execution/release_job.sql

@@ -10,18 +10,21 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections import namedtuple
+import threading
+from collections import Counter, namedtuple
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
 from itertools import count
-from time import sleep
+from time import monotonic, sleep
 from typing import Any, Final, LiteralString, NamedTuple, TypeVar
+from uuid import uuid4
 
 import psycopg
 from psycopg import abc, errors, generators, waiting
+from psycopg._queries import PostgresQuery
 from psycopg.adapt import PyFormat, Transformer
 from psycopg.pq import ExecStatus, PGnotify
-from psycopg.pq.abc import PGresult
+from psycopg.pq.abc import PGconn, PGresult
 
 from jobrunner.db.call import Call
 
@@ -29,6 +32,32 @@ T = TypeVar("T")
 
 NUMBERS: Final = count()  # of prepared statements
 PARAMETER: Final = re.compile(r"%\((\w+)\)s")
+WAKE_SECONDS: Final = 0.05  # how often a wait for statements checks whether to cancel them
+CANCEL_SECONDS: Final = 0.2  # the server ignores a request that arrives between two statements, so it is repeated
+
+
+class _PerThread(threading.local):
+    def __init__(self) -> None:
+        self.transformer = Transformer()  # it caches dumpers, and has psycopg's global adapters
+
+
+_per_thread: Final = _PerThread()
+
+
+class Statement(NamedTuple):
+    """A statement whose parameters are already encoded. It belongs to no connection."""
+
+    sql: bytes
+    params: Sequence[bytes | None] = ()
+    types: tuple[int, ...] = ()
+    formats: Sequence[int] | None = None
+
+
+class Failure(NamedTuple):
+    """The first error among several statements."""
+
+    position: int
+    error: psycopg.Error
 
 
 class Prepared(NamedTuple):
@@ -84,6 +113,107 @@ def run_pipeline(conn: psycopg.Connection[Any], calls: Sequence[Call[Any]], want
             for result in results:
                 _check(result)
     return _load(transformer, wanted, results[calls.index(wanted)]), results[-1].command_status
+
+
+def capture(sql: abc.Query, params: abc.Params | None) -> Statement:
+    """Encode a statement as `execute` would. Later changes to the parameters do not affect the result."""
+    query = PostgresQuery(_per_thread.transformer)
+    query.convert(sql, params)
+    values = [None if value is None else bytes(value) for value in query.params or ()]  # a buffer is not a copy
+    return Statement(query.query, values, query.types, query.formats)
+
+
+def as_script(sql: abc.Query, params: abc.Params | None) -> bytes:
+    """Write a statement and its parameters as plain SQL. PREPARE makes the server resolve types as for `capture`."""
+    transformer = _per_thread.transformer
+    query = PostgresQuery(transformer)
+    query.convert(sql, params)
+    name = b"write_" + uuid4().hex.encode()
+    types = arguments = b""
+    if params is not None and query.types:
+        values = query.validate_and_reorder_params(query._parts, params, query._order)
+        types = b"(%s)" % b", ".join(map(_type_name, query.types))
+        arguments = b"(%s)" % b", ".join(b"null" if each is None else transformer.as_literal(each) for each in values)
+    return b"prepare %s%s as %s\n; execute %s%s; deallocate %s;" % (name, types, query.query, name, arguments, name)
+
+
+def _type_name(oid: int) -> bytes:
+    found = psycopg.adapters.types.get(oid) if oid else None
+    if found is None:
+        return b"unknown"
+    return found.regtype.encode() + (b"[]" if oid == found.array_oid else b"")
+
+
+def run_statements(
+    conn: psycopg.Connection[Any], statements: Sequence[Statement], *, prepare: bool, must_cancel: Callable[[], bool]
+) -> Failure | None:
+    """Run statements in one round trip, up to the first that fails. Raises psycopg.Error if the connection is lost.
+
+    With `prepare`, a statement that repeats is planned once, and all prepared statements of the session are dropped
+    first. While `must_cancel` returns True, the server is asked to cancel the running statement.
+    """
+    cancel_at = 0.0
+
+    def cancel_if_needed() -> None:
+        nonlocal cancel_at
+        if must_cancel() and monotonic() >= cancel_at:
+            CancelRequest(conn).cancel()
+            cancel_at = monotonic() + CANCEL_SECONDS
+
+    with conn.lock:
+        conn.pgconn.enter_pipeline_mode()
+        positions = _queue(conn.pgconn, statements, prepare=prepare)
+        conn.pgconn.pipeline_sync()
+        failure = conn.wait(_first_failure(conn.pgconn, positions, cancel_if_needed), interval=WAKE_SECONDS)
+        conn.pgconn.exit_pipeline_mode()
+    return failure
+
+
+def _queue(pgconn: PGconn, statements: Sequence[Statement], *, prepare: bool) -> list[int]:
+    """Put statements into the pipeline. Returns, for each result to come, the position of its statement."""
+    positions = []
+    uses = Counter((each.sql, each.types) for each in statements) if prepare else {}
+    names: dict[tuple[bytes, tuple[int, ...]], bytes] = {}
+    if prepare:
+        pgconn.send_query_params(b"deallocate all", None)
+        positions.append(0)
+    for position, (sql, params, types, formats) in enumerate(statements):
+        name = names.get((sql, types))
+        if name is None and uses.get((sql, types), 1) > 1:
+            name = names[sql, types] = b"write_%d" % len(names)
+            pgconn.send_prepare(name, sql, types)
+            positions.append(position)
+        if name is None:
+            pgconn.send_query_params(sql, params, types, formats)
+        else:
+            pgconn.send_query_prepared(name, params, formats)
+        positions.append(position)
+    return positions
+
+
+def _first_failure(pgconn: PGconn, positions: list[int], after_wait: Callable[[], None]) -> abc.PQGen[Failure | None]:
+    """Send what is queued, and read all results of the pipeline."""
+    while pgconn.flush():
+        if (yield waiting.Wait.RW) & waiting.Ready.R:
+            pgconn.consume_input()
+        after_wait()
+    failure = None
+    for position in (*positions, None):  # the last result answers the Sync
+        while pgconn.is_busy():
+            if (yield waiting.Wait.R):
+                pgconn.consume_input()
+            after_wait()
+        result = pgconn.get_result()
+        if result is None:
+            raise psycopg.OperationalError("the connection was lost")
+        if result.status == ExecStatus.FATAL_ERROR and failure is None:
+            error = errors.error_from_result(result)
+            if position is None or error.diag.severity_nonlocalized != "ERROR":  # the server closes the connection
+                raise error
+            failure = Failure(position, error)
+        if position is not None:
+            pgconn.get_result()  # None, which ends the results of a statement
+    return failure
 
 
 def run_script(conn: psycopg.Connection[Any], parts: Sequence[str | Call[Any]]) -> bytes | None:

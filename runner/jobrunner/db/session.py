@@ -11,7 +11,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from time import monotonic
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import psycopg
 from psycopg import errors
@@ -23,9 +23,8 @@ from jobrunner.db import libpq
 from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import Call, lease_lost, nothing, read, send
 from jobrunner.db.connect import JobConnection, Target, connect
-from jobrunner.db.libpq import CancelRequest, Prepared
+from jobrunner.db.libpq import CancelRequest, Failure, Prepared, Statement
 from jobrunner.errors import LEASE_LOST
-from jobrunner.execution.refusals import Refusals
 
 T = TypeVar("T")
 
@@ -48,6 +47,12 @@ CLEAN: Final = (
 
 class CommitLost(psycopg.OperationalError):
     """The transaction could not be committed, because the code that ran in it had aborted or closed it."""
+
+
+class Retrier(Protocol):
+    """Decides for how long a refused completion is repeated. `Refusals` is one."""
+
+    def retry(self, complete: Callable[[bool], object], can_repeat: Callable[[Exception], bool]) -> None: ...
 
 
 class Session:
@@ -174,6 +179,34 @@ class Session:
             self._client_check = []
             return self.begin(idle_seconds, *calls)
 
+    def write(self, statements: Sequence[Statement]) -> None:
+        """Run a handler's statements in the open transaction, in one round trip. Raises the first error."""
+        failure = self.try_write(statements)
+        if failure is not None:
+            raise failure.error
+
+    def try_write(
+        self, statements: Sequence[Statement], *, prepare: bool = False, must_cancel: Callable[[], bool] = lambda: False
+    ) -> Failure | None:
+        """Like `write`, but return a statement's error. `prepare` is only for a session that no handler borrows."""
+        self._require_transaction()
+        assert self._conn is not None
+        prepare = prepare and not self.is_pooled
+        if prepare:
+            self._prepared.clear()
+
+        def is_cancelled() -> bool:
+            """A handler's statements may take long, but their cancellation may not."""
+            cancelled = must_cancel()
+            if cancelled and self._busy_since is None:
+                self._busy_since = monotonic()
+            return cancelled
+
+        try:
+            return libpq.run_statements(self._conn, statements, prepare=prepare, must_cancel=is_cancelled)
+        finally:
+            self._busy_since = None
+
     def on_commit(self, function: Callable[[], None] | None) -> None:
         """Set what `commit()` on the current connection does; with None it raises."""
         if self._conn is not None:
@@ -200,7 +233,7 @@ class Session:
             _script(conn, COMMIT.sql)
 
     def commit_with_retries(
-        self, calls: Sequence[Call[Any]], last: Call[Any], idle_seconds: float, refusals: Refusals
+        self, calls: Sequence[Call[Any]], last: Call[Any], idle_seconds: float, refusals: Retrier
     ) -> None:
         """Clean the session, run the calls and `last`, and commit. Without calls, that is one round trip.
 

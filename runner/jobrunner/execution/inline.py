@@ -12,17 +12,27 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from inspect import CO_COROUTINE, isawaitable, iscoroutinefunction
 from types import FrameType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from jobrunner.client.default import is_django
+from jobrunner.client.default import awaited, is_django
 from jobrunner.client.testing_queries import NOTHING
 from jobrunner.client.transaction import driver_connection, query
 from jobrunner.errors import Cancelled
 from jobrunner.execution.outcome import await_result, encode_result, refuse_generator
 from jobrunner.execution.steps import UNAWAITED, Steps, encode_progress
-from jobrunner.execution.transactions import JobChunk, require_no_transaction, require_thread
+from jobrunner.execution.transactions import (
+    JobChunk,
+    require_may_write,
+    require_no_transaction,
+    require_no_writes,
+    require_thread,
+    running_loop,
+)
 from jobrunner.job import Job
 from jobrunner.logs import JobLogger
+
+if TYPE_CHECKING:
+    from jobrunner.execution.inline_writes import InlineWrites
 
 _LOGGER: Final = JobLogger(logging.getLogger("jobrunner.handler"), {})
 
@@ -35,11 +45,13 @@ class Attempt:
     steps: Steps = field(default_factory=lambda: Steps(_LOGGER))
     progress: str | None = None
     result: str | None = None  # as given to finish()
+    writes: InlineWrites | None = None
     has_connection: bool = False
     in_chunk: bool = False
     has_finished: bool = False
     finished_in_chunk: bool = False  # a runner would have committed that, so no later error can fail the job
     loop: asyncio.AbstractEventLoop | None = None  # of an async handler
+    is_untracked: bool = False  # the test has called the function itself, so nothing sees it return
 
     @property
     def is_on_event_loop(self) -> bool:
@@ -60,6 +72,11 @@ class Attempt:
 
     async def store_async(self, name: str, text: str | None) -> str | None:
         return self.store(name, text)
+
+    def run_writes(self, *, keep_transaction: bool = False) -> Any:
+        """Run the recorded statements, because the job is completing. Returns an awaitable if that has to wait."""
+        writes, self.writes = self.writes, None
+        return None if writes is None else writes.run(keep_transaction=keep_transaction)
 
     async def await_handler(self, handler: Awaitable[object]) -> object:
         self.loop = asyncio.get_running_loop()
@@ -82,7 +99,8 @@ class FakeContext:
     With `call`, it also refuses what a runner would refuse, such as a step inside the job's transaction.
 
     Args:
-        transaction: The test's connection or session, which `ctx.connection()` and `ctx.chunk()` use.
+        transaction: The test's connection or session, which `ctx.write()`, `ctx.connection()` and `ctx.chunk()` use.
+            Without one, `ctx.write()` only checks its arguments.
         cancelled: Whether the handler has been told to stop.
 
     Example:
@@ -95,6 +113,18 @@ class FakeContext:
     def __init__(self, transaction: Any = None, *, cancelled: bool = False) -> None:
         self._transaction = transaction
         self.cancelled = cancelled
+
+    def write(self, sql: Any, params: Any = None) -> None:
+        """Record a statement, which runs in the test's transaction when the handler returns, or outside `call` now."""
+        from jobrunner.execution.inline_writes import InlineWrites  # it imports psycopg
+
+        attempt = self._attempt()
+        require_may_write(in_chunk=attempt.in_chunk, has_finished=attempt.has_finished)
+        writes = attempt.writes or InlineWrites(self._get_transaction())
+        writes.add(sql, params)
+        attempt.writes = writes
+        if attempt.is_untracked:
+            writes.run_now()
 
     def connection(self) -> Any:
         """Return the driver's connection behind the test's connection or session."""
@@ -115,6 +145,8 @@ class FakeContext:
             chunk = JobChunk(self._driver_connection(), self.logger)
             with chunk.connection.transaction():
                 yield chunk
+                if chunk.finishes:
+                    attempt.run_writes()
         finally:
             attempt.in_chunk = False
         if chunk.finishes:
@@ -138,6 +170,7 @@ class FakeContext:
         attempt = self._attempt()
         attempt.has_finished = attempt.finished_in_chunk  # the application may have rolled back in order to try again
         attempt.require_no_transaction("finish()")
+        require_no_writes(has_writes=attempt.writes is not None)
         attempt.result = encode_result(result, self.logger)
         attempt.has_finished = True
         return query(session, NOTHING, "", lambda rows: None)
@@ -147,12 +180,18 @@ class FakeContext:
         if self.cancelled:
             raise Cancelled("the test cancelled the job")
 
+    def _get_transaction(self) -> Any:
+        return self._transaction
+
     def _driver_connection(self) -> Any:
-        return driver_connection(self._transaction)
+        transaction = self._get_transaction()
+        if is_django(transaction):
+            transaction.ensure_connection()
+        return driver_connection(transaction)
 
     def _attempt(self) -> Attempt:
         """Outside `call`, nothing shows where an attempt begins, so no use of the context affects the next."""
-        return _called.get() or Attempt()
+        return _called.get() or Attempt(is_untracked=True)
 
 
 class InlineContext(FakeContext):
@@ -160,13 +199,10 @@ class InlineContext(FakeContext):
 
     def __init__(self, get_transaction: Callable[[], Any]) -> None:
         super().__init__()
-        self._get_transaction = get_transaction
+        self._find_transaction = get_transaction
 
-    def _driver_connection(self) -> Any:
-        transaction = self._get_transaction()
-        if is_django(transaction):
-            transaction.ensure_connection()
-        return driver_connection(transaction)
+    def _get_transaction(self) -> Any:
+        return self._find_transaction()
 
 
 def inline_job(job_kind: str, payload: dict[str, Any]) -> Job:
@@ -183,6 +219,10 @@ def run_attempt(run: Callable[[], Any]) -> Any:
         with _calling(attempt):
             result = await attempt.await_handler(awaitable)
         attempt.check_return(result)
+        return await after(attempt.run_writes(), result)
+
+    async def after(writing: object, result: object) -> object:
+        await awaited(writing)
         return result
 
     with _calling(attempt):
@@ -190,7 +230,8 @@ def run_attempt(run: Callable[[], Any]) -> Any:
     if isawaitable(result):
         return finish_async(result)
     attempt.check_return(result)
-    return result
+    writing = attempt.run_writes()
+    return after(writing, result) if isawaitable(writing) else result
 
 
 @contextmanager
@@ -200,13 +241,6 @@ def _calling(attempt: Attempt) -> Iterator[None]:
         yield
     finally:
         _called.reset(token)
-
-
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
 
 
 def _is_in_coroutine(frame: FrameType) -> bool:

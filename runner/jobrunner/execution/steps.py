@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, Final
 
 from jobrunner.client.default import awaited
@@ -24,6 +26,9 @@ UNAWAITED: Final = "a step was never awaited, so it did not run: write `await ct
 Store = Callable[[str, str | None], str | None]
 AsyncStore = Callable[[str, str | None], Awaitable[str | None]]
 
+_in_step: Final = ContextVar("in_step", default=False)
+is_in_step: Final = _in_step.get  # whether the caller is a step's function
+
 
 class Steps:
     """Runs the steps of one attempt."""
@@ -38,7 +43,8 @@ class Steps:
         _check_name(name)
         text = store(name, None)
         if text is None:
-            text = _encode(name, function())
+            with _inside_step():
+                text = _encode(name, function())
             store(name, text)
         return self._use(name, text)
 
@@ -49,7 +55,8 @@ class Steps:
             self.unawaited -= 1
             text = await store(name, None)
             if text is None:
-                text = _encode(name, await awaited(function()))
+                with _inside_step():
+                    text = _encode(name, await awaited(function()))
                 await store(name, text)
             return self._use(name, text)
 
@@ -74,6 +81,15 @@ def final_steps(progress: str | None, result: str | None, traceback: str | None 
     """Return the JSON texts that are saved when an attempt ends. `progress` and `result` are JSON already."""
     steps = {"progress": progress, "result": result, "traceback": None if traceback is None else json.dumps(traceback)}
     return {name: text for name, text in steps.items() if text is not None}
+
+
+@contextmanager
+def _inside_step() -> Iterator[None]:
+    token = _in_step.set(True)
+    try:
+        yield
+    finally:
+        _in_step.reset(token)
 
 
 def _encode(name: str, value: object) -> str:

@@ -14,9 +14,10 @@ from typing import Any, Final, get_type_hints
 from jobrunner.client.default import awaited, is_django
 from jobrunner.client.testing_queries import CLAIM, FAIL, FINISH, RELEASE, SAVE_STEPS, SKIP_DELAYS
 from jobrunner.client.transaction import query
-from jobrunner.execution.inline import Attempt, FakeContext, running_loop
+from jobrunner.execution.inline import Attempt, FakeContext
 from jobrunner.execution.outcome import DONE, Verdict, outcome_of, outcome_of_result
 from jobrunner.execution.steps import final_steps
+from jobrunner.execution.transactions import running_loop
 from jobrunner.job import Handler, Job
 from jobrunner.middleware import original_error
 from jobrunner.payload.decoding import load
@@ -48,8 +49,8 @@ class _ClaimedJob(FakeContext):
         return connection
 
     @contextmanager
-    def running(self) -> Iterator[Callable[[object], None]]:
-        """Surround the handler, and yield the function that takes what it returns."""
+    def running(self) -> Iterator[Callable[[object], Any]]:
+        """Surround the handler, and yield the function that takes what it returns and runs its writes."""
         try:
             with self._savepoint:
                 yield self._returned
@@ -79,9 +80,10 @@ class _ClaimedJob(FakeContext):
             yield query(self._transaction, SAVE_STEPS, dump(ending), list)
         yield query(self._transaction, _ENDINGS[outcome.verdict], dump(ending), list)
 
-    def _returned(self, result: object) -> None:
+    def _returned(self, result: object) -> Any:
         self.attempt.check_return(result)
         self.outcome = outcome_of_result(result, self)
+        return self.attempt.run_writes(keep_transaction=not self._raise_errors)
 
     def _attempt(self) -> Attempt:
         return self.attempt
@@ -121,7 +123,7 @@ class Drain:
             ctx = _ClaimedJob(self._transaction, rows[0], raise_errors=self._raise_errors)
             with ctx.running() as returned:
                 result = self._handlers[ctx.job.job_kind](ctx.job, ctx)
-                returned(await ctx.attempt.await_handler(result) if isawaitable(result) else result)
+                await awaited(returned(await ctx.attempt.await_handler(result) if isawaitable(result) else result))
             with self._ending(ctx):
                 for answer in ctx.end():
                     await answer

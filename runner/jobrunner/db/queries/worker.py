@@ -121,6 +121,15 @@ def finish_jobs(job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str 
     return Call(f"select mdm.finish_jobs(saved.ids, %(lease_nos)s) from {SAVED}", ids, {**leases, "steps": steps})
 
 
+def finish_jobs_atomically(job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str | None = None) -> Call[None]:
+    """Finish many jobs; MJ001 when any lease is lost. `steps` is as for `finish_jobs`."""
+    leases = {"job_ids": _array(job_ids), "lease_nos": _array(lease_nos)}
+    if steps is None:
+        return function_call("finish_jobs_atomically", nothing, **leases)
+    sql = f"select mdm.finish_jobs_atomically(saved.ids, %(lease_nos)s) from {SAVED}"
+    return Call(sql, nothing, {**leases, "steps": steps})
+
+
 def fail_jobs(
     job_ids: Sequence[int],
     lease_nos: Sequence[int],
