@@ -37,6 +37,25 @@ def effect(job: Job, ctx: Context) -> None:
     stand(f"{job.job_kind}-after")
 
 
+def writes(job: Job, ctx: Context) -> None:
+    """One effect, in a commit that jobs share."""
+    sleep(job.payload.get("seconds", 0))
+    ctx.write(INSERT, (job.id, 0, os.getpid()))
+    stand(f"{job.job_kind}-after")
+
+
+def slow_writes(job: Job, ctx: Context) -> None:
+    """One effect, with a statement that is too slow for a shared commit."""
+    writes(job, ctx)
+    ctx.write("select pg_sleep(0.4)")
+
+
+def flaky_writes(job: Job, ctx: Context) -> None:
+    """One effect, with a statement that fails in the first attempt and aborts the shared transaction."""
+    writes(job, ctx)
+    ctx.write("select 1 / %s", [job.attempts - 1])
+
+
 def busy(job: Job, ctx: Context) -> None:
     """Compute for so many seconds, in stretches that keep the interpreter to themselves, and write one effect."""
     until = monotonic() + job.payload["seconds"]
@@ -111,6 +130,9 @@ def timeouts(job: Job, ctx: Context) -> None:
 
 BASES: dict[str, Handler] = {
     "effect": effect,
+    "writes": writes,
+    "slow_writes": slow_writes,
+    "flaky_writes": flaky_writes,
     "busy": busy,
     "noop": noop,
     "result": result,

@@ -18,6 +18,11 @@ WINDOWS: Final = {
     "w_batch_unanswered": "noop",
     "w_results_uncommitted": "result",
     "w_results_unanswered": "result",
+    "w_writes_unfinished": "writes",
+    "w_writes_uncommitted": "writes",
+    "w_writes_unanswered": "writes",
+    "w_lone_uncommitted": "slow_writes",
+    "w_lone_unanswered": "slow_writes",
     "w_chunk_uncommitted": "chunks",
     "w_chunk_committed": "chunks",
     "w_last_chunk_uncommitted": "chunks",
@@ -30,6 +35,7 @@ WINDOWS: Final = {
     "w_heartbeat_uncommitted": "effect",
     "z_begun": "effect",
     "z_written": "effect",
+    "z_writes": "writes",
     "z_chunks": "chunks",
     "busy": "busy",
     "silent": "effect",
@@ -49,6 +55,8 @@ WINDOWS: Final = {
 }
 STORM: Final = {
     "s_effect": "effect",
+    "s_writes": "writes",
+    "s_flaky_writes": "flaky_writes",
     "s_noop": "noop",
     "s_result": "result",
     "s_chunks": "chunks",
@@ -60,6 +68,9 @@ STORM: Final = {
 ENDS: Final = {
     "effect": ("done", 1),
     "busy": ("done", 1),
+    "writes": ("done", 1),
+    "slow_writes": ("done", 1),
+    "flaky_writes": ("done", 1),
     "noop": ("done", 0),
     "result": ("done", 0),
     "chunks": ("done", CHUNKS),

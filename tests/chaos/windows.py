@@ -45,6 +45,7 @@ def deaf(kind: str, where: str, left: str, after: str, at: str = "commit", **mor
 
 CLAIM, FINISH, BATCH = "mdm.claim_job(", "mdm.finish_job(", "mdm.finish_jobs("
 FAIL, RELEASE, EXTEND = "mdm.fail_jobs(", "mdm.release_job", "mdm.extend_jobs("  # released one by one or together
+SHARED = "mdm.finish_jobs_atomically("
 STOP: Final = {"at": SYNC, "place": "before", "stops": True}
 # Puts bad rows into the batches: the result of every third job is refused for a second after its claim.
 REFUSE: Final = """
@@ -70,6 +71,11 @@ ALL: Final = (
     deaf("w_batch_unanswered", "finish_jobs committed, answer lost", "done", BATCH, SYNC),
     cut("w_results_uncommitted", "between a batch of results and its commit", "running", BATCH, SYNC),
     deaf("w_results_unanswered", "batch of results committed, answer lost", "done", BATCH, SYNC),
+    cut("w_writes_unfinished", "recorded writes sent, before finish", "running", "", SHARED),
+    cut("w_writes_uncommitted", "between a shared finish and its commit", "running", SHARED),
+    deaf("w_writes_unanswered", "shared commit done, answer lost", "done", SHARED),
+    cut("w_lone_uncommitted", "slow writes alone, before their commit", "running", SHARED, long=True),
+    deaf("w_lone_unanswered", "slow writes committed alone, answer lost", "done", SHARED, long=True),
     cut("w_chunk_uncommitted", "in a chunk, before its commit", "running", "public.effect"),
     Window("w_chunk_committed", "between two chunks", "running", place="chunk0"),
     cut("w_last_chunk_uncommitted", "last chunk, between finish and commit", "running", FINISH),

@@ -85,6 +85,26 @@ def test_prepared_statements_fail_through_a_pooler(conn: Connection, pooled: str
     other.close()
 
 
+def test_recorded_writes_work_through_a_pooler(conn: Connection, pooled: str) -> None:
+    """A failing and a slow statement among them take the paths that roll back and cancel."""
+    jobs = [enqueue(conn, "effect") for _ in range(60)]
+    extras = {jobs[5]: "select 1 / 0", jobs[9]: "select pg_sleep(0.5)"}
+
+    def handler(job, ctx):
+        ctx.write("insert into public.effect (job_id) values (%s)", [job.id])
+        ctx.write(extras.get(job.id, "select set_config('app.left', 'behind', false)"))
+
+    make_kind(conn, "effect", base_delay="1 hour", max_delay="1 hour")
+    with serving(pooled, {"effect": handler}, target=Target(pooled, pooler=True), listen=None, concurrency=8) as runner:
+        eventually(lambda: runner.tally.ran == len(jobs))
+    assert statuses(conn) == {"done": 59, "pending": 1}
+    assert value(conn, "select array_agg(job_id order by job_id) from public.effect") == jobs[:5] + jobs[6:]
+    with psycopg.connect(pooled) as first, psycopg.connect(pooled) as second:
+        for each in (first, second):  # both server connections
+            assert not value(each, "select current_setting('app.left', true)")
+            assert not value(each, "select count(*) from pg_prepared_statements")
+
+
 def test_job_lifecycle_works_through_a_pooler(conn: Connection, pooled: str, dsn: str) -> None:
     """Writes, failures, snoozes, dead jobs, chunks of reindex, heartbeats and the rate limit by way of the pooler."""
     tenant = make_tenant(conn, metadata={"rate_limit": {"noop": {"rps": 5, "burst": 2}}})

@@ -67,7 +67,7 @@ class Session:
         self._prepared: dict[bytes, Prepared] = {}  # by statement text
         self._notified: list[PGnotify] = []
         self._severed = False
-        self._client_check = [CLIENT_CHECK]
+        self.client_check = [CLIENT_CHECK]
         self._busy_since: float | None = None
 
     def connection(self) -> psycopg.Connection[Any]:
@@ -171,12 +171,12 @@ class Session:
         """Open a transaction and run the calls in it. The server ends it when it is idle for `idle_seconds`."""
         try:
             with self._own_call() as conn:
-                _script(conn, BEGIN.sql, _idle_limit(idle_seconds), *self._client_check, *calls)
+                _script(conn, BEGIN.sql, idle_limit(idle_seconds), *self.client_check, *calls)
                 return conn
         except errors.InvalidParameterValue:  # a server on Windows cannot check
-            if not self._client_check:
+            if not self.client_check:
                 raise
-            self._client_check = []
+            self.client_check = []
             return self.begin(idle_seconds, *calls)
 
     def write(self, statements: Sequence[Statement]) -> None:
@@ -258,7 +258,7 @@ class Session:
                     _script(conn, *opening, last, COMMIT.sql)
                 except psycopg.Error as error:
                     if self.status is TransactionStatus.INERROR and _is_refusal(error):
-                        _script(conn, ROLLBACK_TO_SAVEPOINT, _idle_limit(idle_seconds))
+                        _script(conn, ROLLBACK_TO_SAVEPOINT, idle_limit(idle_seconds))
                     raise
 
             # An error of the commit itself has ended the transaction.
@@ -314,7 +314,7 @@ def _is_refusal(error: psycopg.Error) -> bool:
     return server_error(error).is_refusal and not is_transient(error)
 
 
-def _idle_limit(seconds: float) -> str:
+def idle_limit(seconds: float) -> str:
     milliseconds = max(1, min(int(seconds * 1000), 2_147_483_647))  # 0 would switch the timeout off
     return f"set local idle_in_transaction_session_timeout = {milliseconds}"
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from jobrunner.db.libpq import Statement, capture
 from jobrunner.errors import PermanentError
+from jobrunner.execution.outcome import Outcome, failed
 from jobrunner.execution.steps import is_in_step
 
 MAX_STATEMENTS: Final = 1000  # of one job
@@ -49,6 +50,11 @@ class Writes:
         self.statements.append(statement)
         self.size_bytes = size_bytes
         return statement
+
+
+def write_failed(error: Exception) -> Outcome:
+    """Return the outcome of a job whose recorded statement has failed."""
+    return failed(f"{type(error).__name__} in write(): {error}")
 
 
 def _check(sql: bytes) -> None:

@@ -1,6 +1,6 @@
 """The completer: one thread that reports outcomes to the database in batches, and retries until they are stored.
 
-A worker commits only a job whose handler wrote in the job's transaction. Every other outcome comes here.
+A job that has writes is completed with them, by its worker or by the committer. Every other outcome comes here.
 """
 
 from __future__ import annotations
@@ -156,11 +156,9 @@ class Completer(Service):
     def _refused(self, lease: Lease, retry: Retry, error: psycopg.Error) -> None:
         """Retry for a while rather than repeat finished work. Then fail the job, or else leave it to recovery."""
         outcome = retry.outcome
-        if _is_unreadable_value(error) and _steps(lease, outcome):
-            if outcome.result is not None:
-                job_event(logging.WARNING, "result_dropped", lease.row, reason=first_line(error))
-            lease.progress = None
-            retry.outcome = replace(outcome, result=None, traceback=None)
+        storable = without_unreadable_steps(lease, outcome, error)
+        if storable is not None:
+            retry.outcome = storable
             return
         retry.refusals.record(error)
         if retry.is_last:
@@ -184,7 +182,7 @@ class Completer(Service):
         return self._release_started if lease.started_at else self._release_batch
 
     def _finish(self, batch: Batch) -> None:
-        accepted = self.session.run(finish_jobs(*keys(batch), steps=_steps_of(batch)))
+        accepted = self.session.run(finish_jobs(*keys(batch), steps=steps_of(batch)))
         if len(accepted) < len(batch):
             self._note_skipped(batch, [lease for lease in batch if lease.row.id not in accepted])
         self._reporter.note_done([lease.row for lease in batch if lease.row.id in accepted])
@@ -192,7 +190,7 @@ class Completer(Service):
     def _fail(self, batch: Batch) -> None:
         call = fail_jobs(
             *keys(batch),
-            steps=_steps_of(batch),
+            steps=steps_of(batch),
             errors=[outcome.text for outcome in batch.values()],
             retryables=[outcome.retryable for outcome in batch.values()],
             retry_after_seconds=[outcome.after_seconds for outcome in batch.values()],
@@ -214,7 +212,7 @@ class Completer(Service):
     def _release_started(self, batch: Batch) -> None:
         [(lease, outcome)] = batch.items()
         call = release_job(
-            *lease.key, retry_after_seconds=outcome.after_seconds, reason=outcome.text, steps=_steps_of(batch)
+            *lease.key, retry_after_seconds=outcome.after_seconds, reason=outcome.text, steps=steps_of(batch)
         )
         if self.session.run(call):
             self._reporter.note_released(lease.row, outcome.text, outcome.after_seconds)
@@ -236,10 +234,20 @@ def _steps(lease: Lease, outcome: Outcome) -> str:
     return ",".join(f'"{name}":{text}' for name, text in steps.items())
 
 
-def _steps_of(batch: Batch) -> str | None:
+def steps_of(batch: Batch) -> str | None:
     """Return a JSON array with the steps of each job, or None if no job has any."""
     steps = [_steps(lease, outcome) for lease, outcome in batch.items()]
     return "[{" + "},{".join(steps) + "}]" if any(steps) else None
+
+
+def without_unreadable_steps(lease: Lease, outcome: Outcome, error: psycopg.Error) -> Outcome | None:
+    """If the error may be due to the job's progress, result or traceback, drop them and return the bare outcome."""
+    if not (_is_unreadable_value(error) and _steps(lease, outcome)):
+        return None
+    if outcome.result is not None:
+        job_event(logging.WARNING, "result_dropped", lease.row, reason=first_line(error))
+    lease.progress = None
+    return replace(outcome, result=None, traceback=None)
 
 
 def _is_unreadable_value(error: psycopg.Error) -> bool:

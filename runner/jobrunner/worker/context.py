@@ -24,7 +24,14 @@ from jobrunner.execution.completion import Completion
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed, released
 from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import UNAWAITED, Steps, encode_progress, final_steps
-from jobrunner.execution.transactions import JobChunk, require_no_transaction, require_thread
+from jobrunner.execution.transactions import (
+    JobChunk,
+    require_may_write,
+    require_no_transaction,
+    require_no_writes,
+    require_thread,
+)
+from jobrunner.execution.writes import Writes, write_failed
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import job_event, job_logger
 from jobrunner.worker.event_loop import EventLoop
@@ -59,6 +66,7 @@ class JobContext:
 
     def __init__(self, lease: Lease, session: Session, runtime: Runtime, ttl_seconds: float) -> None:
         self.has_used_connection = False  # if not, `settle` and `rollback` never block
+        self.writes: Writes | None = None
         self._lease = lease
         self._session = session
         self._runtime = runtime
@@ -72,6 +80,13 @@ class JobContext:
         self._refusals: Refusals | None = None
 
     # -- for the handler
+
+    def write(self, sql: Any, params: Any = None) -> None:
+        self._require_running("write()")
+        require_may_write(in_chunk=self._in_chunk, has_finished=self._lease.finish_sent)
+        writes = self.writes or Writes()
+        writes.add(sql, params)
+        self.writes = writes
 
     def connection(self) -> psycopg.Connection[Any]:
         if self._connection is None or self._closed:
@@ -88,6 +103,8 @@ class JobContext:
         self._in_chunk = True
         try:
             yield chunk
+            if chunk.finishes and self.writes is not None and not self._closed:
+                self._session.write(self.writes.statements)
         except BaseException:
             if not self._closed:  # otherwise the session may be serving another job
                 self._session.rollback()
@@ -105,6 +122,7 @@ class JobContext:
         lease = self._lease
         lease.finish_sent = False  # the application may have rolled back in order to try again
         self._require_no_transaction("finish()")
+        require_no_writes(has_writes=self.writes is not None)
         steps = final_steps(lease.progress, encode_result(result, self.logger))
         completion = Completion(session, lease.key, steps, self._note_finish)
         return completion.run(self._get_refusals(), may_block=not self._runtime.event_loop.is_current)
@@ -151,11 +169,21 @@ class JobContext:
     async def load_async(self) -> ClaimedRow:
         return await self._runtime.shared_sessions.run(self.load)
 
-    def close(self) -> None:
-        """Refuse further calls: the handler has returned, but a thread that it started may live on."""
+    def close(self, outcome: Outcome) -> Outcome:
+        """Refuse further calls: the handler has returned, but a thread that it started may live on.
+
+        If it has an open transaction, its recorded writes join that now, while its timeout can still stop them.
+        """
         self._closed = True
-        if self._connection is not None:
-            self._session.on_commit(None)
+        if self._connection is None:
+            return outcome
+        self._session.on_commit(None)
+        if self.writes and outcome.verdict is Verdict.DONE and self._session.status is TransactionStatus.INTRANS:
+            try:
+                self._session.write(self.writes.statements)
+            except psycopg.Error as error:
+                return write_failed(error)
+        return outcome
 
     def settle(self, outcome: Outcome) -> Outcome | None:
         """Commit or roll back the handler's writes. Returns what is still to be reported, or None if it is done."""

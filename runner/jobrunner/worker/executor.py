@@ -12,14 +12,16 @@ from typing import Final, cast
 
 from jobrunner.db.queries.process import Kinds
 from jobrunner.db.session import Session
-from jobrunner.execution.outcome import Outcome, await_outcome, failed, released, run_handler
+from jobrunner.execution.outcome import Outcome, Verdict, await_outcome, failed, released, run_handler
 from jobrunner.integrations.spans import job_span, tracing
 from jobrunner.job import Job, job_builder
+from jobrunner.worker.committer import Committer
 from jobrunner.worker.completer import Completer
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.context import JobContext, Runtime
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.reporter import Reporter, note_left
+from jobrunner.worker.shared_commit import Uncommitted
 
 NO_SPAN: Final[AbstractContextManager[Callable[[Outcome], None]]] = nullcontext(lambda outcome: None)
 
@@ -33,6 +35,7 @@ class Executor:
         kinds: Kinds,
         leases: Leases,
         completer: Completer,
+        committer: Committer,
         reporter: Reporter,
         runtime: Runtime,
     ) -> None:
@@ -41,6 +44,7 @@ class Executor:
         self._kinds = kinds
         self._leases = leases
         self._completer = completer
+        self._committer = committer
         self._reporter = reporter
         self._runtime = runtime
         self._tracing = tracing()
@@ -105,8 +109,8 @@ class Executor:
         return asyncio.run_coroutine_threadsafe(event_loop.run_job(lease, outcome), event_loop.get()).result()
 
     def _complete(self, lease: Lease, context: JobContext, outcome: Outcome) -> None:
-        """Commit the handler's writes with the job's completion, or hand the outcome to the completer."""
-        context.close()
+        """Commit the job's transaction with its completion, or hand the job to the committer or the completer."""
+        outcome = context.close(outcome)
         self._reporter.meter.ran(lease.row.job_kind, monotonic() - lease.started_at)
         is_ours = self._leases.end(lease)
         self._leases.stopped(lease)
@@ -119,5 +123,7 @@ class Executor:
         if unreported is None:
             self._reporter.note_committed(lease.row)
             self._leases.forget([lease])
+        elif context.writes is not None and unreported.verdict is Verdict.DONE:
+            self._committer.submit(Uncommitted(lease, unreported, context.writes))
         else:
             self._completer.end(lease, unreported)

@@ -160,7 +160,7 @@ class Fetcher(Service):
         return True
 
     def _claim_size(self, now: float) -> int:
-        self._prefetch.measure(self._workers.completed, now)
+        self._prefetch.measure(self._workers.settled, now)
         may_claim = self._active and now >= self._claim_at and not self._isolation.active
         # Requested before the workers are counted, so that one which becomes free in between wakes this thread.
         self._workers.notify_when_free(self._prefetch.threshold if may_claim else inf, self.wake)

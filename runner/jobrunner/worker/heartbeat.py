@@ -124,7 +124,8 @@ class Heartbeat(Service):
         lost = self.session.run(extend_jobs(*keys(due))) if due else ()
         for lease in due:
             lease.extended_at = now
-            if lease.row.lease_no not in lost or lease.ending:  # whoever ends it will know how it ended
+            lease.is_lost = lease.row.lease_no in lost
+            if not lease.is_lost or lease.ending:  # whoever ends it will know how it ended
                 continue
             state = self.session.run(lease_state(*lease.key))
             if state == "done":  # its handler finished it, and is still running

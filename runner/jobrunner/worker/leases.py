@@ -35,6 +35,7 @@ class Lease:
     ending: bool = False  # somebody has the right to end it
     finish_sent: bool = False  # finish_job was sent with the handler's writes; whether that was committed is not known
     finished: bool = False  # it was, though the handler may go on
+    is_lost: bool = False  # the heartbeat has found that it is no longer running under this lease
     refusal_logged: bool = False
     progress: str | None = None  # the latest that the handler reported, as JSON
     saved_progress: str | None = None

@@ -21,6 +21,7 @@ from jobrunner.execution.outcome import released
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.schema import require_schema
+from jobrunner.worker.committer import Committer
 from jobrunner.worker.completer import SLOW, Completer
 from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.context import Runtime
@@ -65,13 +66,14 @@ class Runner:
         self._leases = leases
         self._runtime = Runtime(outages, EventLoop(loop), SharedSessions(config.target), Backoff(outages))
         self._completer = Completer(config, leases, self.reporter, outages)
-        executor = Executor(config, kinds, leases, self._completer, self.reporter, self._runtime)
-        self._workers = Workers(config, leases, executor, self._runtime.event_loop)
+        self._committer = Committer(config, kinds, leases, self._completer, self.reporter, self._runtime)
+        executor = Executor(config, kinds, leases, self._completer, self._committer, self.reporter, self._runtime)
+        self._workers = Workers(config, leases, executor, self._runtime.event_loop, self._committer)
         self._watchdog = Watchdog(config, kinds, leases, self._workers, self._completer, self._runtime.event_loop)
         self._heartbeat = Heartbeat(config, kinds, leases, self._workers, limits, self.reporter, outages)
         self._fetcher = Fetcher(config, leases, self._workers, self._completer, self._heartbeat, limits, meter, outages)
         self._maintenance = Maintenance(config, kinds, self.reporter, outages)
-        self._services = (self._heartbeat, self._completer, self._fetcher, self._maintenance)
+        self._services = (self._heartbeat, self._completer, self._committer, self._fetcher, self._maintenance)
         self._stop_queue: SimpleQueue[None] = SimpleQueue()  # unlike an Event, safe in a signal handler
         self._stop_requests = 0
         self._owns_process = not (config.embedded or config.supervised)  # so it can exit to end a stuck handler
@@ -220,7 +222,7 @@ class Runner:
         self._runtime.event_loop.close(wait=not self._leases.lingering)
         self._runtime.shared_sessions.close()
         deadline = monotonic() + HURRY_SECONDS
-        for service in (self._fetcher, self._completer, self._heartbeat):
+        for service in (self._fetcher, self._committer, self._completer, self._heartbeat):
             service.join(max(0.0, deadline - monotonic()))
 
     # -- periodic checks
@@ -241,7 +243,7 @@ class Runner:
     def _cut_hanging_calls(self) -> None:
         """Cut connections on which one of the runner's own calls hangs; their owners reconnect."""
         hurried = [*self._fetcher.sessions, self._heartbeat.session]  # no finished work depends on these
-        own = [*hurried, *self._completer.sessions]
+        own = [*hurried, *self._completer.sessions, *self._committer.sessions]
         of_workers = [worker.session for worker in (*self._workers.busy, *self._workers.stuck)]
         stopping = self._runtime.stopping.is_set()
         for session in (*own, *of_workers, *self._runtime.shared_sessions.sessions):

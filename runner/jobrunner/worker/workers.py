@@ -25,6 +25,7 @@ from weakref import WeakSet
 
 from jobrunner.db.session import Session
 from jobrunner.logs import event
+from jobrunner.worker.committer import Committer
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.executor import Executor
@@ -60,12 +61,15 @@ class Worker:
 class Workers:
     """Assigns claimed jobs to workers in the order of the claim. Safe to use from any thread."""
 
-    def __init__(self, config: RunnerConfig, leases: Leases, executor: Executor, event_loop: EventLoop) -> None:
+    def __init__(
+        self, config: RunnerConfig, leases: Leases, executor: Executor, event_loop: EventLoop, committer: Committer
+    ) -> None:
         self.completed = 0  # runs so far
         self._config = config
         self._leases = leases
         self._executor = executor
         self._event_loop = event_loop
+        self._committer = committer
         self._lock = threading.Lock()
         self._waiting: deque[Lease] = deque()
         self._busy: dict[Worker, Lease] = {}
@@ -80,12 +84,18 @@ class Workers:
         self._closed = False
         self._wanted = inf
         self._on_free: Callable[[], None] = lambda: None
+        committer.on_progress = self._notify_if_free
         _instances.add(self)
 
     @property
     def free(self) -> int:
-        """The number of free workers; negative while jobs are waiting for one."""
-        return self._config.concurrency - len(self._busy) - len(self._waiting)
+        """The number of free workers; negative while jobs are waiting for one, or for the commit of their writes."""
+        return self._config.concurrency - len(self._busy) - len(self._waiting) - self._committer.backlog
+
+    @property
+    def settled(self) -> int:
+        """The number of runs so far, without those that still wait for their commit."""
+        return self.completed - self._committer.backlog
 
     @property
     def busy(self) -> dict[Worker, Lease]:
@@ -191,12 +201,17 @@ class Workers:
             if self._solo is None:
                 self._consider_solo(worker)
             lease = self._assign(worker)
+        if self.free >= self._wanted:
+            self._notify_if_free()
+        return lease
+
+    def _notify_if_free(self) -> None:
+        with self._lock:
             notify = self.free >= self._wanted
             if notify:
                 self._wanted = inf
         if notify:
             self._on_free()
-        return lease
 
     def _consider_solo(self, worker: Worker) -> None:
         """Let a busy worker run solo if jobs are fast, and too many to start at once. The caller holds the lock."""

@@ -1,0 +1,199 @@
+"""The committer: one thread that commits what handlers recorded with `ctx.write`, for many jobs at a time.
+
+A shared transaction never fails a job, and is cancelled if it takes long. A job that may be the cause is handed to
+`LoneCommits`, and the statements of the others are sent again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from math import inf
+from queue import Empty, SimpleQueue
+from time import monotonic, sleep
+from typing import Final
+
+import psycopg
+
+from jobrunner.db.backoff import is_login_refused, is_transient
+from jobrunner.db.queries.process import Kinds
+from jobrunner.db.queries.worker import extend_jobs
+from jobrunner.errors import LEASE_LOST
+from jobrunner.worker.completer import GATHER_SECONDS, GATHERED_ENOUGH, SLOW, Completer
+from jobrunner.worker.config import RunnerConfig
+from jobrunner.worker.context import Runtime
+from jobrunner.worker.leases import Leases, keys
+from jobrunner.worker.lone_commits import IDLE_SECONDS, PATIENCE_SECONDS, LoneCommits
+from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.service import Service
+from jobrunner.worker.shared_commit import Setback, Uncommitted, commit
+
+MAX_JOBS: Final = 500  # in one transaction
+MAX_BYTES: Final = 8 * 2**20  # a transaction takes no further job beyond this
+# A transaction is slow if it is cancelled, or exceeds both of these: its jobs would be done sooner side by side.
+SLOW_SECONDS: Final = 0.1
+SLOW_SECONDS_PER_JOB: Final = 0.002
+UNSHARED_SECONDS: Final = 5.0  # after two slow transactions within this time, a kind commits job by job for as long
+
+Group = list[Uncommitted]  # jobs of one kind
+
+
+class Committer(Service):
+    """Commits the writes of all threads. The caller must hold the right to end the job (`Leases.end`)."""
+
+    def __init__(
+        self,
+        config: RunnerConfig,
+        kinds: Kinds,
+        leases: Leases,
+        completer: Completer,
+        reporter: Reporter,
+        runtime: Runtime,
+    ) -> None:
+        super().__init__("committer", config, runtime.outages)
+        self.on_progress: Callable[[], None] = lambda: None  # `backlog` has shrunk
+        self._kinds = kinds
+        self._leases = leases
+        self._reporter = reporter
+        self._stopped = runtime.stopped
+        self._alone = LoneCommits(config, kinds, leases, completer, reporter, runtime, lambda: self.on_progress())
+        self._inbox: SimpleQueue[Uncommitted | None] = SimpleQueue()
+        self._groups: deque[Group] = deque()
+        self._grouped = 0  # jobs that have left the inbox, and are still this thread's
+        self._slow_at: dict[str, float] = {}  # by kind
+        self._unshared_until: dict[str, float] = {}
+        self.sessions += self._alone.sessions
+
+    @property
+    def backlog(self) -> int:
+        """How many jobs wait for their commit. They count against the concurrency, so that they cannot pile up."""
+        return self._inbox.qsize() + self._grouped + self._alone.backlog
+
+    def submit(self, job: Uncommitted) -> None:
+        """Take over a job whose handler has returned."""
+        self._inbox.put(job)
+
+    def wake(self) -> None:
+        self._inbox.put(None)
+
+    def turn(self) -> None:
+        """Commit one group. An outage ends the turn, and the group stays for the next."""
+        if not self._groups:
+            self._collect()
+            return
+        group = self._groups[0]
+        try:
+            repeats = self._commit(group)
+        except psycopg.Error as error:
+            if is_transient(error) and not (is_login_refused(error) or self._stopped.is_set()):
+                raise
+            repeats = self._separate(group)
+        self._groups.popleft()
+        self._groups.extend(filter(None, repeats))  # behind the other kinds, which have waited for this one
+        self._grouped -= len(group) - sum(map(len, repeats))
+        self.on_progress()
+
+    def close(self) -> None:
+        self.session.close()
+        self._alone.close()
+
+    def _collect(self) -> None:
+        """Wait for jobs, and sort all that have arrived into groups."""
+        arrivals: dict[str, Group] = {}
+        with suppress(Empty):
+            job = self._wait()
+            while job is not None:
+                self._grouped += 1
+                arrivals.setdefault(job.lease.row.job_kind, []).append(job)
+                job = self._inbox.get_nowait()
+        for jobs in arrivals.values():
+            self._groups.extend(_groups(jobs))
+
+    def _wait(self) -> Uncommitted | None:
+        try:
+            first = self._inbox.get(timeout=IDLE_SECONDS if self.session.current else None)
+        except Empty:
+            self.session.close()
+            raise
+        if first is not None and not first.lease.row.limited and self._inbox.qsize() < GATHERED_ENOUGH:
+            sleep(GATHER_SECONDS)
+        return first
+
+    def _commit(self, group: Group) -> list[Group]:
+        """Try one transaction. Returns the jobs that are to be sent again."""
+        kind = group[0].lease.row.job_kind
+        if monotonic() < self._unshared_until.get(kind, 0.0):
+            return self._separate(group)
+        if any(job.lease.finish_sent for job in group):  # the answer to their commit was lost
+            return [self._without_lost(group)]
+        self.session.connection()  # the time for connecting says nothing about the statements
+        began = monotonic()
+        setback = commit(
+            self.session,
+            group,
+            idle_seconds=self._kinds[kind].stale_ttl_seconds,
+            must_cancel=lambda: monotonic() - began > PATIENCE_SECONDS,
+        )
+        is_late = monotonic() - began > max(SLOW_SECONDS, SLOW_SECONDS_PER_JOB * len(group))
+        if is_late or (setback is not None and setback.error.sqlstate in SLOW):
+            self._note_slow(kind)
+        if setback is not None:
+            return self._recover(group, setback)
+        self._reporter.note_done([job.lease.row for job in group])
+        self._leases.forget(job.lease for job in group)
+        return []
+
+    def _recover(self, group: Group, setback: Setback) -> list[Group]:
+        """Take out the job that may have caused a setback, or else halve the group to find it."""
+        if setback.culprit is not None:
+            position = group.index(setback.culprit)
+            self._alone.submit(setback.culprit)
+            return [group[:position], *_halves(group[position + 1 :])]  # many of the rest may fail too
+        if setback.error.sqlstate == LEASE_LOST:
+            valid = self._without_lost(group)
+            if len(valid) < len(group):
+                return [valid]
+        return _halves(group) if len(group) > 1 else self._separate(group)
+
+    def _without_lost(self, group: Group) -> Group:
+        """Report the jobs whose leases are no longer valid, and return the others."""
+        lost = self.session.run(extend_jobs(*keys(job.lease for job in group)))
+        valid = []
+        for job in group:
+            if job.lease.row.lease_no in lost:
+                self._alone.report_lost(job)
+            else:
+                job.lease.finish_sent = False
+                valid.append(job)
+        return valid
+
+    def _separate(self, group: Group) -> list[Group]:
+        for job in group:
+            self._alone.submit(job)
+        return []
+
+    def _note_slow(self, kind: str) -> None:
+        now = monotonic()
+        if now - self._slow_at.get(kind, -inf) < UNSHARED_SECONDS:
+            self._unshared_until[kind] = now + UNSHARED_SECONDS
+        self._slow_at[kind] = now
+
+
+def _groups(jobs: Group) -> Iterator[Group]:
+    """Cut jobs into groups that fit one transaction."""
+    group: Group = []
+    size_bytes = 0
+    for job in jobs:
+        if len(group) >= MAX_JOBS or size_bytes >= MAX_BYTES:
+            yield group
+            group = []
+            size_bytes = 0
+        group.append(job)
+        size_bytes += job.writes.size_bytes
+    yield group
+
+
+def _halves(group: Group) -> list[Group]:
+    middle = len(group) // 2
+    return [group[:middle], group[middle:]]

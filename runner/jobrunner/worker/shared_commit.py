@@ -1,0 +1,98 @@
+"""One transaction for the recorded writes of one or more jobs, and for their completion."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import psycopg
+
+from jobrunner.db.libpq import Statement, capture
+from jobrunner.db.queries.worker import finish_jobs_atomically
+from jobrunner.db.session import CLEAN, Session, idle_limit
+from jobrunner.execution.outcome import Outcome
+from jobrunner.execution.writes import Writes
+from jobrunner.worker.completer import steps_of
+from jobrunner.worker.leases import Lease, keys
+
+# A statement, or a trigger that it fires, may have changed these. The next job must not see that.
+RESET: Final = ("reset session authorization", "reset role", "reset all", "discard temp")
+# Deferred triggers can be slow, and COMMIT must not be cancelled: that would end its wait for a synchronous standby.
+RUN_DEFERRED: Final = "set constraints all immediate"
+
+
+@dataclass(slots=True, eq=False)
+class Uncommitted:
+    """A job whose handler has returned, and whose writes wait for their commit."""
+
+    lease: Lease
+    outcome: Outcome
+    writes: Writes
+
+
+@dataclass(frozen=True, slots=True)
+class Setback:
+    """Why a transaction was not committed, or why that is unknown."""
+
+    error: psycopg.Error
+    culprit: Uncommitted | None = None  # the job whose statement was running
+    at_completion: bool = False
+
+
+def commit(
+    session: Session,
+    jobs: Sequence[Uncommitted],
+    *,
+    idle_seconds: float,
+    must_cancel: Callable[[], bool],
+    lock_seconds: float = 0,
+) -> Setback | None:
+    """Commit the writes of all these jobs with their completion, or nothing. Raises psycopg.Error if it cannot begin.
+
+    If the connection is lost at the commit, the leases have `finish_sent`. A repeat is safe even then, because
+    the completion fails for a job that is done.
+    """
+    session.begin(idle_seconds)
+    settings = list(session.client_check)
+    if lock_seconds:
+        settings.append(f"set local lock_timeout = {lock_seconds * 1000:.0f}")
+    statements, owners = _statements(jobs, settings, idle_seconds)
+    try:
+        failure = session.try_write(statements, prepare=True, must_cancel=must_cancel)
+        if failure is None:
+            for job in jobs:
+                job.lease.finish_sent = True
+            session.commit()
+            return None
+        culprit = owners[failure.position] if failure.position < len(owners) else None
+        setback = Setback(failure.error, culprit, at_completion=failure.position == len(statements) - 1)
+    except psycopg.Error as error:
+        setback = Setback(error)
+    session.rollback()
+    return setback
+
+
+def _statements(
+    jobs: Sequence[Uncommitted], settings: Sequence[str], idle_seconds: float
+) -> tuple[list[Statement], list[Uncommitted | None]]:
+    """Return the statements of the transaction and, up to the last job's, the job that each belongs to.
+
+    The completion comes last, so that a slow statement keeps no job's row locked.
+    """
+    statements = _plain(*settings)
+    owners: list[Uncommitted | None] = [None] * len(statements)
+    reset = _plain(*RESET, *settings)
+    for job in jobs:
+        statements += job.writes.statements
+        statements += reset
+        owners += [job] * (len(statements) - len(owners))
+    outcomes = {job.lease: job.outcome for job in jobs}
+    finish = finish_jobs_atomically(*keys(outcomes), steps=steps_of(outcomes))
+    statements += _plain(RUN_DEFERRED, *CLEAN.split("; "), idle_limit(idle_seconds))
+    statements.append(capture(finish.sql, finish.params))
+    return statements, owners
+
+
+def _plain(*texts: str) -> list[Statement]:
+    return [Statement(text.encode()) for text in texts]
