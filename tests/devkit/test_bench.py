@@ -1,9 +1,11 @@
-"""bin/bench runs: all scenarios would take minutes, so two that use most of its parts stand for them."""
+"""bin/bench runs: all scenarios would take minutes, so a few that use most of its parts stand for them."""
 
 from __future__ import annotations
 
 import json
 import os
+import random
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +15,7 @@ from xml.etree import ElementTree
 import pytest
 
 from devkit import devserver
+from runnerkit import eventually
 from servers.cluster import ROOT, missing
 
 pytestmark = pytest.mark.any_version
@@ -21,11 +24,11 @@ RUN = ROOT / "runner" / "devkit" / "bench" / "run.py"
 NOWHERE = dict.fromkeys(("BENCH_NODE", "BENCH_NODE22", "BENCH_PYTHON"), "/nowhere/program")
 
 
-def bench(*arguments: str) -> subprocess.CompletedProcess[str]:
+def bench(*arguments: str, **environ: str) -> subprocess.CompletedProcess[str]:
     """Run bin/bench as a process of its own, where no peer is installed."""
     return subprocess.run(
         [sys.executable, str(RUN), *arguments],
-        env={**os.environ, **NOWHERE},
+        env={**os.environ, **NOWHERE, **environ},
         capture_output=True,
         text=True,
         check=False,
@@ -67,6 +70,97 @@ def test_bench_reports_a_workload_as_median_and_range_beside_its_baseline() -> N
     assert (result["measure"], result["runs"], result["of"]) == ("result", 2, plain["value"])
     assert result["value"] == pytest.approx((result["min"] + result["max"]) / 2)
     assert "bench: PostgreSQL " in done.stderr
+
+
+@pytest.mark.slow
+def test_bench_names_and_skips_peers_that_fail_to_start(tmp_path: Path) -> None:
+    if not (devserver.find_bin() / "pgbench").exists():
+        missing("pgbench", f"{devserver.find_bin()} comes without it")
+    node = tmp_path / "node"  # has both packages, but pg-boss fails in its setup and graphile-worker in its worker
+    node.write_text(
+        '#!/bin/sh\ncase "$1 $2" in\n'
+        '  *pgboss.cjs\\ setup) echo "Node.js is too old" >&2; exit 1;;\n'
+        '  *graphile.cjs\\ worker) echo "unknown option" >&2; exit 1;;\n'
+        "  *) echo 1.0.0;;\nesac\n"
+    )
+    node.chmod(0o755)
+    arguments = ("--quick", "--json", "--peer=pg-boss", "--peer=graphile-worker", "--workload=plain", "workloads")
+    done = bench(*arguments, BENCH_NODE=str(node), BENCH_NODE22=str(node))
+    assert done.returncode == 0, done.stderr
+    assert [line for line in done.stderr.splitlines() if "left out" in line] == [
+        "bench: pg-boss is left out: setup failed: Node.js is too old",
+        "bench: graphile-worker is left out: its worker started no job: unknown option",
+    ]
+    assert [json.loads(line)["measure"] for line in done.stdout.splitlines()] == ["plain"]
+
+
+@pytest.mark.slow
+def test_bench_gives_the_guarantee_of_each_way_to_write_over_a_network() -> None:
+    if not (devserver.find_bin() / "pgbench").exists():
+        missing("pgbench", f"{devserver.find_bin()} comes without it")
+    done = bench("--quick", "--markdown", "network")
+    assert done.returncode == 0, done.stderr
+    rows = [[cell.strip() for cell in line.split("|")] for line in done.stdout.splitlines() if line.startswith("| mdm")]
+    assert {row[1]: row[2] for row in rows} == {
+        "mdm jobs, `ctx.connection()`": "exactly once",
+        "mdm jobs, separate commits": "at least once",
+        "mdm jobs, no-op jobs": "",
+    }
+
+
+WRONG_ROWS = """
+from dataclasses import replace
+import psycopg
+from devkit.leftovers import begin_run
+from drains import load_and_drain
+from kit import Options, durable_server
+from queues import OURS
+from work import Work
+
+begin_run()
+with durable_server(Options()) as bench:
+    for handler, earlier in (("noop", []), ("write_connection", [0]), ("noop", [0, 0, 1])):
+        with bench.database() as dsn, psycopg.connect(dsn, autocommit=True) as conn:
+            conn.execute("insert into bench_effect select unnest(%s::bigint[])", [earlier])
+            try:
+                load_and_drain(bench, replace(OURS, work=Work("check", handler=handler, writes=True)), dsn, 3)
+            except SystemExit as refusal:
+                print(refusal)
+"""
+
+
+@pytest.mark.slow
+def test_bench_refuses_a_run_with_missing_or_repeated_rows() -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", WRONG_ROWS], cwd=RUN.parent, capture_output=True, text=True, check=True, timeout=300
+    )
+    assert done.stdout.splitlines() == [
+        f"bench: jobrunner started 3 jobs, but wrote {rows} rows for {jobs} jobs (check)"
+        for rows, jobs in ((0, 0), (4, 3), (3, 2))
+    ]
+
+
+def test_delay_proxy_delivers_all_data_in_order_to_a_late_reader(monkeypatch, tmp_path: Path) -> None:
+    monkeypatch.chdir(tmp_path)  # the path of a socket must be short
+    data = random.Random(1).randbytes(2_000_000)  # more than the sockets' buffers hold
+    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as client:
+        listener.bind("server")
+        listener.listen()
+        listener.settimeout(30)
+        with subprocess.Popen([sys.executable, str(RUN.with_name("delay.py")), "proxy", "server", "0.001"]) as proxy:
+            try:
+                eventually(lambda: client.connect_ex("proxy") == 0)
+                client.settimeout(30)
+                with listener.accept()[0] as server:
+                    server.settimeout(30)
+                    client.sendall(data)
+                    server.sendall(data[::-1])
+                    with server.makefile("rb") as requests:
+                        assert requests.read(len(data)) == data
+                with client.makefile("rb") as replies:
+                    assert replies.read() == data[::-1]  # including what was under way when the server closed
+            finally:
+                proxy.kill()
 
 
 def test_bench_names_the_scenarios_it_has() -> None:

@@ -5,13 +5,18 @@ from __future__ import annotations
 import asyncio
 import os
 import struct
+import threading
 from time import sleep, time
 from typing import Final
+
+import psycopg
 
 from jobrunner import Context, Jobs
 
 RECORD: Final = struct.Struct("<dd")  # the "t" of the payload, the wall clock at the handler's start
 _file = os.open(f"{os.environ['BENCH_LOG']}/{os.getpid()}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+INSERT: Final = "insert into bench_effect (job_id) values (%s)"
+_thread = threading.local()
 
 jobs = Jobs()
 
@@ -57,6 +62,15 @@ async def wait_async(n: int) -> None:
 
 
 @jobs.handler
-def write(ctx: Context, n: int = 0) -> None:
+def write_connection(ctx: Context, n: int) -> None:
     record()
-    ctx.connection().execute("insert into bench_effect (job_id) values (%s)", (n,))
+    ctx.connection().execute(INSERT, (n,))
+
+
+@jobs.handler
+def write_separately(n: int) -> None:
+    """Commit the row on the application's own connection, as the handlers of the peers do."""
+    record()
+    if not hasattr(_thread, "connection"):
+        _thread.connection = psycopg.connect(os.environ["JOBRUNNER_DSN"], autocommit=True)
+    _thread.connection.execute(INSERT, (n,))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -12,9 +12,10 @@ from typing import Final
 
 import psycopg
 from chart import draw
+from figures import number, ratio_spread, spread
 from kit import Bench
 from machine import CORES, busy_seconds, family_mb, wal_bytes
-from queues import OURS, Queue, beside, database, load, peers, unfinished, worker
+from queues import OURS, REFERENCE, Queue, beside, database, label, load, peers, unfinished, worker
 from tables import Connection, fill, number_of, settle, together, wait_until
 from work import Work
 
@@ -80,17 +81,47 @@ def drain(bench: Bench) -> None:
     medians = {name: median(rate) for name, rate in rates.items()}
     for name in ours:
         beside(bench, "drain", f"{name}, drain", medians[name], "jobs/s", medians, most=True)
+    labels = {name: f"mdm jobs, {name}" for name in ours} | {name: label(bench, theirs[name]) for name in theirs}
+    bench.table(
+        ["System", "Jobs per second", f"Against {REFERENCE}", "CPU per job, µs", "WAL per job, bytes", "Memory, MB"],
+        [
+            [
+                labels[name],
+                spread(rates[name]),
+                ratio_spread(rates[name], rates.get(REFERENCE)),
+                _whole(run.cpu_microseconds for run in runs[name]),
+                "" if queues[name].on_redis else _whole(run.wal_bytes for run in runs[name]),
+                _whole(run.resident_mb for run in runs[name]),
+            ]
+            for name in sorted(queues, key=lambda name: -medians[name])
+        ],
+    )
     if bench.options.chart:
-        bars = {f"mdm jobs, {name}": rates[name] for name in ours}
-        bars |= {f"{name} {bench.versions[name]}": rates[name] for name in theirs}
+        bars = {labels[name]: rates[name] for name in queues}
         title = f"No-op jobs per second: median and range of {bench.options.runs} runs on {CORES} cores"
         bench.options.chart.write_text(draw(title, bars, highlight="mdm jobs"), encoding="utf-8")
 
 
+def _whole(values: Iterable[float]) -> str:
+    return number(round(median(values)))
+
+
 def measure(bench: Bench, queue: Queue) -> Drained:
-    """Drain the queue's workload in a fresh database."""
-    with database(bench, queue) as dsn:
-        return load_and_drain(bench, queue, dsn, min(queue.work.jobs, queue.max_jobs))
+    """Drain the queue's workload in a fresh database. The jobs are enqueued once, and each round gets a copy."""
+    jobs = min(queue.work.jobs, queue.max_jobs)
+    if queue.on_redis or bench.options.runs == 1:
+        with database(bench, queue) as dsn:
+            return load_and_drain(bench, queue, dsn, jobs)
+    key = queue.name, queue.work
+    if key not in bench.templates:
+        with database(bench, queue) as dsn:
+            load(queue, dsn, jobs)
+            with psycopg.connect(dsn, autocommit=True) as conn:
+                settle(conn)
+            bench.keep_template(key, dsn)
+    with bench.empty_database(bench.templates[key]) as dsn, psycopg.connect(dsn, autocommit=True) as conn:
+        conn.execute("checkpoint")
+        return drain_loaded(bench, queue, dsn, conn, jobs)
 
 
 def load_and_drain(bench: Bench, queue: Queue, dsn: str, jobs: int) -> Drained:
@@ -112,7 +143,8 @@ def drain_loaded(bench: Bench, queue: Queue, dsn: str, conn: Connection, jobs: i
     with unfinished(queue, dsn) as left, ExitStack() as stack:
         rest = 0 if queue.driver else left()
         with together(dsn, processes) if processes > 1 else nullcontext():
-            pids = [stack.enter_context(worker(bench, queue, dsn)).pid for _ in range(commands)]
+            route = dsn.replace(f"port={bench.server.port}", f"port={queue.worker_port or bench.server.port}")
+            pids = [stack.enter_context(worker(bench, queue, route)).pid for _ in range(commands)]
         wait_until(lambda: bench.started() > 0, 60, f"the start of the first job of {queue.name}")
         cpu = busy_seconds()
         longest = PEER_SECONDS if queue.driver else LONGEST_SECONDS
@@ -123,8 +155,19 @@ def drain_loaded(bench: Bench, queue: Queue, dsn: str, conn: Connection, jobs: i
         wal = wal_bytes(conn) - wal
     if not done or (done != jobs and not queue.driver):
         raise SystemExit(f"bench: {queue.name} completed {done} of {jobs} jobs ({queue.work.name})")
+    if queue.work.writes:
+        _check_rows(conn, queue, bench.started())
     seconds = ended - min(at for _, at in bench.starts())
     return Drained(done / seconds, cpu / done * 1e6, wal / done, resident)
+
+
+def _check_rows(conn: Connection, queue: Queue, started: int) -> None:
+    """End the run unless each job that started wrote exactly one row. The worker has stopped gracefully by now."""
+    [(rows, jobs)] = conn.execute("select count(*), count(distinct job_id) from bench_effect").fetchall()
+    if not rows == jobs == started:
+        raise SystemExit(
+            f"bench: {queue.name} started {started} jobs, but wrote {rows} rows for {jobs} jobs ({queue.work.name})"
+        )
 
 
 def _watch(over: Callable[[], bool], pids: list[int], seconds: float) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
+from statistics import median
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +53,21 @@ def number(value: float) -> str:
     """Return a number with about three digits that mean something."""
     digits = 0 if isinstance(value, int) or abs(value) >= 100 else 1 if abs(value) >= 10 else 2
     return f"{value:,.{digits}f}"
+
+
+def spread(runs: Sequence[float]) -> str:
+    """Format the median of some runs, with their range if there are several."""
+    middle = number(median(runs))
+    return f"{middle} ({number(min(runs))} to {number(max(runs))})" if len(runs) > 1 else middle
+
+
+def ratio_spread(runs: Sequence[float], baseline: Sequence[float] | None) -> str:
+    """Format the ratio of two medians, with the range of the ratios within each round. Empty without a baseline."""
+    if not baseline or runs is baseline:
+        return ""
+    middle = f"{median(runs) / median(baseline):.2f}"
+    ratios = [run / other for run, other in zip(runs, baseline, strict=True)]
+    return f"{middle} ({min(ratios):.2f} to {max(ratios):.2f})" if len(runs) > 1 else middle
 
 
 def percentile(values: Sequence[float], percent: float) -> float:

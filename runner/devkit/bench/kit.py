@@ -10,16 +10,17 @@ import struct
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 from statistics import median
-from typing import Final, NamedTuple, TypeVar
+from typing import IO, Final, NamedTuple, TypeVar
 
 import psycopg
 from figures import Figure, percentile
+from psycopg.conninfo import conninfo_to_dict
 from tables import settle, wait_until
 
 from devkit import devserver
@@ -43,12 +44,13 @@ class Options:
 
     quick: bool = False
     json: bool = False
-    peers: bool = False
+    peers: Sequence[str] = ()  # the names of those to measure
     large: bool = False
     minutes: float | None = None
     runs: int = 1
     workloads: Sequence[str] = ()
     chart: Path | None = None
+    markdown: bool = False
 
 
 class Turns(NamedTuple):
@@ -67,6 +69,8 @@ class Bench:
     log: Path
     figures: list[Figure] = field(default_factory=list)
     versions: dict[str, str] = field(default_factory=dict)
+    templates: dict[Hashable, str] = field(default_factory=dict)  # databases that later rounds copy
+    usable_peers: dict[str, bool] = field(default_factory=dict)  # of those that were tried
 
     @property
     def quick(self) -> bool:
@@ -102,6 +106,12 @@ class Bench:
         self.figures.append(figure)
         print(figure.json() if self.options.json else figure.text(), flush=True)
 
+    def table(self, header: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+        """With --markdown, print a table for the performance page."""
+        if self.options.markdown:
+            lines = [f"| {' | '.join(row)} |".replace("|  |", "| |") for row in (header, ["---"] * len(header), *rows)]
+            print("", *lines, "", sep="\n", flush=True)
+
     def times(
         self,
         scenario: str,
@@ -131,6 +141,13 @@ class Bench:
         finally:
             with psycopg.connect(self.server.dsn("postgres"), autocommit=True) as admin:
                 admin.execute(f"drop database {name} with (force)".encode())
+
+    def keep_template(self, key: Hashable, dsn: str) -> None:
+        """Keep a copy of a database, to which nobody is connected, in `templates`."""
+        name = f"template_{next(_numbers)}"
+        with psycopg.connect(self.server.dsn("postgres"), autocommit=True) as admin:
+            admin.execute(f"create database {name} template {conninfo_to_dict(dsn)['dbname']}".encode())
+        self.templates[key] = name
 
     @contextmanager
     def database(self) -> Iterator[str]:
@@ -163,13 +180,15 @@ class Bench:
             yield process
 
     @contextmanager
-    def process(self, command: Sequence[str], environ: Mapping[str, str]) -> Iterator[subprocess.Popen[bytes]]:
+    def process(
+        self, command: Sequence[str], environ: Mapping[str, str], errors: IO[bytes] | None = None
+    ) -> Iterator[subprocess.Popen[bytes]]:
         """A worker process, which leaves its records in BENCH_LOG; ended at the end."""
         process = subprocess.Popen(
             command,
             env={**os.environ, "BENCH_LOG": str(self.log), **environ},
             stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
+            stderr=errors or subprocess.DEVNULL,
         )
         try:
             yield process

@@ -10,8 +10,9 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
-from functools import cache
-from typing import Final
+from tempfile import TemporaryFile
+from time import monotonic, sleep
+from typing import IO, Final
 
 import psycopg
 from kit import HERE, Bench
@@ -22,6 +23,9 @@ from jobrunner.db.backoff import TRUSTED_SECONDS
 
 NOW: Final = "jsonb_build_object('t', extract(epoch from clock_timestamp()))"
 DRIVERS: Final = HERE / "peers"
+REFERENCE: Final = "graphile-worker"  # the fastest peer, which the tables compare with
+START_SECONDS: Final = 30
+DRIVER_SECONDS: Final = 120
 BASIC: Final = ("plain", "tenth-fails")
 LOCK_KEYS: Final = ("distinct-lock-keys", "wait-32-lock-keys")
 NODE_VERSION: Final = """
@@ -34,7 +38,11 @@ NODE_VERSION: Final = """
 
 @dataclass(frozen=True, slots=True)
 class Queue:
-    """A job queue, set up for one workload. A peer's driver has the commands setup, bulk N and worker."""
+    """A job queue, set up for one workload.
+
+    A peer's driver has the commands setup, bulk N, send N and worker. bulk and send enqueue N jobs, in batches and
+    singly, and print the seconds that it took. Those on Redis have only bulk and worker.
+    """
 
     name: str  # for a peer, the name of its package
     left: str  # SQL or Lua that counts unfinished jobs; ours counts running ones, which is all once each has started
@@ -47,11 +55,20 @@ class Queue:
     on_redis: bool = False
     work: Work = field(default_factory=Work)
     processes: int = 1
+    worker_port: int | None = None  # of a proxy between the worker and the server
 
     def enqueue(self, payload: str = NOW) -> str:
         """Return the statement that enqueues one job."""
-        text = self.single or _run(self, {}, "single")
+        text = self.single or run_driver(self, "", "single")
         return " ".join(text.replace("{payload}", payload).split())
+
+
+class PeerError(SystemExit):
+    """A peer's driver failed. During the peer's trial job, that leaves it out; later, it ends the run."""
+
+    def __init__(self, peer: Queue, reason: str) -> None:
+        super().__init__(f"bench: {peer.name}: {reason}")
+        self.reason = reason
 
 
 OURS: Final = Queue(
@@ -68,7 +85,7 @@ PEERS: Final = (
         single="",  # its own statement, which the driver prints
         driver="pgboss.cjs",
         variable="BENCH_NODE22",
-        workloads=(*BASIC, "async", "result", "write", "distinct-lock-keys"),
+        workloads=(*BASIC, "async", "result", "distinct-lock-keys", "write", "write-bulk", "write-separately"),
     ),
     Queue(
         "graphile-worker",
@@ -76,7 +93,7 @@ PEERS: Final = (
         single="select graphile_worker.add_job('noop', ({payload})::json)",
         driver="graphile.cjs",
         variable="BENCH_NODE",
-        workloads=(*BASIC, *LOCK_KEYS, "async", "write", "wait", "idempotency-keys"),
+        workloads=(*BASIC, *LOCK_KEYS, "async", "write-separately", "wait", "idempotency-keys"),
     ),
     Queue(
         "pgqueuer",
@@ -91,7 +108,7 @@ PEERS: Final = (
         driver="peer_pgqueuer.py",
         variable="BENCH_PYTHON",
         needs="pgqueuer, asyncpg, uvloop",
-        workloads=(*BASIC, "async", "write", "wait-max-running"),
+        workloads=(*BASIC, "async", "write-separately", "wait-max-running"),
     ),
     Queue(
         "procrastinate",
@@ -102,7 +119,7 @@ PEERS: Final = (
         driver="peer_procrastinate.py",
         variable="BENCH_PYTHON",
         needs="procrastinate, psycopg_pool, uvloop",
-        workloads=(*BASIC, *LOCK_KEYS, "async", "write", "wait"),
+        workloads=(*BASIC, *LOCK_KEYS, "async", "write-separately", "wait"),
         max_jobs=3_200,
     ),
     Queue(
@@ -134,30 +151,57 @@ def interpreter(peer: Queue) -> str:
     return os.environ.get(peer.variable, fallback)
 
 
-@cache
-def installed(peer: Queue) -> str | None:
-    """Return the version of a peer, or None if it cannot run here."""
-    if peer.on_redis and not shutil.which("redis-server"):
-        return None
+def label(bench: Bench, queue: Queue) -> str:
+    """Return the name of a queue for tables and charts, with a peer's version."""
+    return f"{queue.name} {bench.versions[queue.name]}" if queue.driver else "mdm jobs"
+
+
+def peers(bench: Bench, *, on_redis: bool = False) -> list[Queue]:
+    """Return the requested peers that work here. Those on Redis have no enqueue in SQL, so they only drain."""
+    wanted = [peer for peer in PEERS if peer.name in bench.options.peers and (on_redis or not peer.on_redis)]
+    for peer in wanted:
+        if peer.name not in bench.usable_peers:
+            bench.usable_peers[peer.name] = _try_peer(bench, peer)
+    return [peer for peer in wanted if bench.usable_peers[peer.name]]
+
+
+def _try_peer(bench: Bench, peer: Queue) -> bool:
+    """Let a peer run one job, and print its version. If it cannot, print the reason and return False."""
+    try:
+        version = _installed_version(peer)
+        _run_one_job(bench, peer)
+    except PeerError as error:
+        print(f"bench: {peer.name} is left out: {error.reason}", file=sys.stderr, flush=True)
+        return False
+    bench.version(peer.name, version)
+    if not peer.needs:
+        bench.version("Node.js", subprocess.check_output([interpreter(peer), "-v"], text=True).strip("v\n"))
+    return True
+
+
+def _installed_version(peer: Queue) -> str:
+    if peer.on_redis and not (shutil.which("redis-server") and shutil.which("redis-cli")):
+        raise PeerError(peer, "it needs redis-server and redis-cli on the path")
     python = ["-c", f"import {peer.needs}, importlib.metadata as m; print(m.version({peer.name!r}))"]
     command = [interpreter(peer), *(python if peer.needs else ["-p", NODE_VERSION, peer.name])]
     try:
         return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.strip()
     except (OSError, subprocess.SubprocessError):
-        return None
+        where = peer.variable if peer.needs else f"{peer.variable} and NODE_PATH"
+        raise PeerError(peer, f"{interpreter(peer)} cannot load it; check {where}") from None
 
 
-def peers(bench: Bench, *, on_redis: bool = False) -> list[Queue]:
-    """Return the installed peers, if they were asked for. Those on Redis have no enqueue in SQL, so they only drain."""
-    found = []
-    for peer in PEERS if bench.options.peers else ():
-        version = installed(peer)
-        if version and (on_redis or not peer.on_redis):
-            bench.version(peer.name, version)
-            if not peer.needs:
-                bench.version("Node.js", subprocess.check_output([interpreter(peer), "-v"], text=True).strip("v\n"))
-            found.append(peer)
-    return found
+def _run_one_job(bench: Bench, peer: Queue) -> None:
+    with database(bench, peer) as dsn, TemporaryFile() as errors:
+        load(peer, dsn, 1)
+        bench.forget()
+        deadline = monotonic() + START_SECONDS
+        with worker(bench, peer, dsn, errors) as process:
+            while not bench.started() and process.poll() is None and monotonic() < deadline:
+                sleep(0.01)
+        if not bench.started():
+            errors.seek(0)
+            raise PeerError(peer, f"its worker started no job: {_tail(errors.read().decode(errors='replace'))}")
 
 
 @contextmanager
@@ -182,7 +226,7 @@ def database(bench: Bench, queue: Queue) -> Iterator[str]:
             yield dsn
         return
     with bench.empty_database() as dsn:
-        _run(queue, {"BENCH_DSN": dsn}, "setup")
+        run_driver(queue, dsn, "setup")
         with psycopg.connect(dsn) as conn:
             conn.execute("create table bench_effect (job_id bigint)")
         yield dsn
@@ -191,20 +235,20 @@ def database(bench: Bench, queue: Queue) -> Iterator[str]:
 def load(queue: Queue, dsn: str, jobs: int) -> None:
     """Enqueue so many jobs of the workload, as quickly as the queue can."""
     if queue.driver:
-        _run(queue, {"BENCH_DSN": dsn}, "bulk", str(jobs))
+        run_driver(queue, dsn, "bulk", str(jobs))
     else:
         fill_with(dsn, queue.work, jobs)
 
 
 @contextmanager
-def worker(bench: Bench, queue: Queue, dsn: str) -> Iterator[subprocess.Popen[bytes]]:
-    """One process that works on the jobs, until the end."""
+def worker(bench: Bench, queue: Queue, dsn: str, errors: IO[bytes] | None = None) -> Iterator[subprocess.Popen[bytes]]:
+    """Run one process that works on the jobs. A peer's standard error goes to `errors`."""
     if queue is BARE:
         with bench.process([sys.executable, str(DRIVERS / "bareloop.py"), dsn], {}) as process:
             yield process
     elif queue.driver:
         command = [interpreter(queue), str(DRIVERS / queue.driver), "worker"]
-        with bench.process(command, {"BENCH_DSN": dsn, **_work(queue)}) as process:
+        with bench.process(command, {"BENCH_DSN": dsn, **_work(queue)}, errors) as process:
             yield process
     else:
         flags = [f"--concurrency={queue.work.concurrency}"] if queue.work.concurrency else []
@@ -232,12 +276,18 @@ def _work(peer: Queue) -> dict[str, str]:
     return {"BENCH_WORK": json.dumps(asdict(peer.work))}
 
 
-def _run(peer: Queue, environ: Mapping[str, str], *arguments: str) -> str:
-    """Run a command of a peer's driver and return what it prints; raises with its last words."""
+def run_driver(peer: Queue, dsn: str, *arguments: str) -> str:
+    """Run a command of a peer's driver and return what it prints."""
     command = [interpreter(peer), str(DRIVERS / peer.driver), *arguments]
-    done = subprocess.run(
-        command, env={**os.environ, **_work(peer), **environ}, capture_output=True, text=True, check=False
-    )
+    environ = {**os.environ, **_work(peer), "BENCH_DSN": dsn}
+    try:
+        done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False, timeout=DRIVER_SECONDS)
+    except subprocess.TimeoutExpired:
+        raise PeerError(peer, f"{arguments[0]} took more than {DRIVER_SECONDS} s") from None
     if done.returncode:
-        raise SystemExit(f"bench: {peer.name}, {arguments[0]}: {done.stderr.strip()[-1000:]}")
+        raise PeerError(peer, f"{arguments[0]} failed: {_tail(done.stderr)}")
     return done.stdout
+
+
+def _tail(errors: str) -> str:
+    return errors.strip()[-1000:] or "no error message"

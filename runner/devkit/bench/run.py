@@ -12,9 +12,9 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from kit import Options, durable_server
-from queues import PEERS, installed, interpreter
+from queues import PEERS
 from scenarios import SCENARIOS
-from work import WORKLOADS
+from work import WORKLOADS, WRITES
 
 from devkit.leftovers import begin_run
 
@@ -32,8 +32,20 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--quick", action="store_true", help="small and short, to see that it works; the figures mean little"
     )
-    parser.add_argument("--json", action="store_true", help="print one JSON object a line for each figure")
-    parser.add_argument("--peers", action="store_true", help="run the installed peers too")
+    output = parser.add_mutually_exclusive_group()
+    output.add_argument("--json", action="store_true", help="print one JSON object a line for each figure")
+    output.add_argument("--markdown", action="store_true", help="also print the comparisons as Markdown tables")
+    peer_names = [peer.name for peer in PEERS]
+    which_peers = parser.add_mutually_exclusive_group()
+    which_peers.add_argument("--peers", action="store_true", help="run the installed peers too")
+    which_peers.add_argument(
+        "--peer",
+        action="append",
+        default=[],
+        choices=peer_names,
+        metavar="NAME",
+        help=f"run this peer too (repeatable): {', '.join(peer_names)}",
+    )
     parser.add_argument("--large", action="store_true", help="scale: also beside 10,000,000 done rows")
     parser.add_argument("--minutes", type=float, help="length of steady and held-snapshot (default: 1 and 2)")
     parser.add_argument("--runs", type=int, help="rounds per comparison (default: 3, or 1 with --quick)")
@@ -41,9 +53,9 @@ def main(arguments: list[str] | None = None) -> int:
         "--workload",
         action="append",
         default=[],
-        choices=WORKLOADS,
+        choices=[*WORKLOADS, *WRITES],
         metavar="NAME",
-        help="workloads: only this one (repeatable)",
+        help="workloads, write and network: only this one (repeatable)",
     )
     parser.add_argument("--chart", type=Path, metavar="FILE", help="drain: draw the result as an SVG file")
     options = parser.parse_args(arguments)
@@ -56,19 +68,18 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error("--runs must be at least 1")
     if options.chart and not (options.chart.parent.is_dir() and "drain" in (options.scenarios or SCENARIOS)):
         parser.error("--chart needs the scenario drain and a file in an existing directory")
-    if options.peers:
-        _name_the_missing()
     begin_run()
     runs = options.runs or (1 if options.quick else 3)
     asked = Options(
         options.quick,
         options.json,
-        options.peers,
+        peer_names if options.peers else options.peer,
         options.large,
         options.minutes,
         runs,
         options.workload,
         options.chart,
+        options.markdown,
     )
     with durable_server(asked) as bench:
         if not (bench.server.bin / "pgbench").exists():
@@ -83,15 +94,6 @@ def main(arguments: list[str] | None = None) -> int:
         for name in options.scenarios or SCENARIOS:
             SCENARIOS[name](bench)
     return 0
-
-
-def _name_the_missing() -> None:
-    """Say which peers are left out."""
-    for peer in PEERS:
-        if not installed(peer):
-            where = f"{peer.variable} or NODE_PATH" if peer.driver.endswith(".cjs") else peer.variable
-            where += "; it also needs redis-server" if peer.on_redis else ""
-            print(f"bench: {peer.name} is left out: {interpreter(peer)} has none ({where})", file=sys.stderr)
 
 
 if __name__ == "__main__":

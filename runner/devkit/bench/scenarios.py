@@ -23,7 +23,7 @@ from sweeps import sweep
 from throttled import throttled
 from webhooks import webhooks
 from workloads import waiting, workloads
-from writes import write
+from writes import network, write
 
 SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "enqueue": enqueue,
@@ -31,6 +31,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "workloads": workloads,
     "waiting": waiting,
     "write": write,
+    "network": network,
     "pickup": pickup,
     "steady": steady,
     "held-snapshot": held_snapshot,

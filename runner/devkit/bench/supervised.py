@@ -52,7 +52,7 @@ def _compare(bench: Bench, what: str, *, cpu_seconds: float) -> None:
     systems: dict[str, Callable[[], float]] = {"one process": ours, "two": partial(ours, "--processes", "2")}
     systems["two processes, --concurrency 1"] = partial(ours, "--processes", "2", "--concurrency", "1")
     python = os.environ.get("BENCH_PYTHON", sys.executable)
-    if bench.options.peers and _has_celery(bench, python):
+    if "celery" in bench.options.peers and _has_celery(bench, python):
         systems["Celery prefork"] = partial(_celery, bench, python, jobs, environ)
     rates = bench.alternate(systems)
     two = rates.pop("two")

@@ -11,6 +11,7 @@ class Work:
     """One workload. Job n has the payload {"n": n}. The drivers of the peers get these fields in BENCH_WORK."""
 
     name: str = "plain"
+    about: str = "do nothing"  # what the jobs do
     handler: str = "noop"  # a function in benchhandlers.py
     jobs: int = 30_000
     baseline: str = "plain"  # the same jobs without the feature
@@ -22,26 +23,49 @@ class Work:
     max_running_per_tenant: int | None = None
     fair: bool = False
     audit_level: str = "full"
+    bulk_size: int | None = None  # jobs per call of a bulk handler
+    writes: bool = False  # job n inserts n into bench_effect
 
 
 PLAIN: Final = Work(concurrency=16)
 # Each limit below admits at least as many jobs as there are workers, so the ideal ratio is 1.
-WAIT: Final = replace(PLAIN, name="wait", handler="wait", jobs=3_200, baseline="wait")
+WAIT: Final = replace(PLAIN, name="wait", about="sleep for 20 ms", handler="wait", jobs=3_200, baseline="wait")
 WORKLOADS: Final = {
     work.name: work
     for work in (
         PLAIN,
-        replace(PLAIN, name="result", handler="result"),
-        replace(PLAIN, name="async", handler="noop_async"),
-        replace(PLAIN, name="tenth-fails", handler="flaky"),
-        replace(PLAIN, name="distinct-lock-keys", jobs_per_lock_key=1),
-        replace(PLAIN, name="idempotency-keys", idempotency_keys=True),
-        replace(PLAIN, name="fair", fair=True, jobs_per_tenant=30),
-        replace(PLAIN, name="write", handler="write", jobs=5_000),
+        replace(PLAIN, name="result", about="return a small result", handler="result"),
+        replace(PLAIN, name="async", about="have an `async def` handler", handler="noop_async"),
+        replace(PLAIN, name="tenth-fails", about="fail one time in ten", handler="flaky"),
+        replace(PLAIN, name="distinct-lock-keys", about="each have their own lock key", jobs_per_lock_key=1),
+        replace(PLAIN, name="idempotency-keys", about="each have an idempotency key", idempotency_keys=True),
+        replace(PLAIN, name="fair", about="are scheduled fairly across 1,000 tenants", fair=True, jobs_per_tenant=30),
         WAIT,
-        replace(WAIT, name="wait-max-running", max_running=16),
-        replace(WAIT, name="wait-32-lock-keys", jobs_per_lock_key=100),
-        replace(WAIT, name="wait-per-tenant", max_running_per_tenant=2, jobs_per_tenant=100),
-        replace(WAIT, name="wait-fair-per-tenant", max_running_per_tenant=2, jobs_per_tenant=100, fair=True),
+        replace(WAIT, name="wait-max-running", about="sleep, with `max_running` 16", max_running=16),
+        replace(WAIT, name="wait-32-lock-keys", about="sleep, and share 32 lock keys", jobs_per_lock_key=100),
+        replace(
+            WAIT,
+            name="wait-per-tenant",
+            about="sleep, with a tenant limit",
+            max_running_per_tenant=2,
+            jobs_per_tenant=100,
+        ),
+        replace(
+            WAIT,
+            name="wait-fair-per-tenant",
+            about="sleep, with a tenant limit and fair scheduling",
+            max_running_per_tenant=2,
+            jobs_per_tenant=100,
+            fair=True,
+        ),
+    )
+}
+# Every job inserts one row. The sizes give each drain a few seconds.
+WRITE: Final = replace(PLAIN, writes=True, baseline="write-separately")
+WRITES: Final = {
+    work.name: work
+    for work in (
+        replace(WRITE, name="write-connection", handler="write_connection", jobs=5_000),
+        replace(WRITE, name="write-separately", handler="write_separately", jobs=15_000),
     )
 }

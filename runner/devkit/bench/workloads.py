@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from drains import measure
+from figures import ratio_spread, spread
 from kit import Bench
 from machine import resident_mb
 from queues import OURS, database, load, peers, worker
@@ -15,7 +16,7 @@ from work import WORKLOADS, Work
 
 def workloads(bench: Bench) -> None:
     """Drain each workload, and compare it with the same jobs without the feature and with the peers that have it."""
-    names = set(bench.options.workloads or WORKLOADS)
+    names = set(bench.options.workloads or WORKLOADS) & set(WORKLOADS)
     names |= {WORKLOADS[name].baseline for name in names}
     queues = [
         replace(queue, work=replace(work, jobs=work.jobs // 10) if bench.quick else work)
@@ -31,6 +32,14 @@ def workloads(bench: Bench) -> None:
             bench.report("workloads", f"{name}, {system}", rate, "jobs/s", rates[OURS.name, name], OURS.name)
         else:
             bench.report("workloads", name, rate, "jobs/s", rates[system, baseline], baseline)
+    ours = {name: rate for (system, name), rate in rates.items() if system == OURS.name}
+    bench.table(
+        ["Workload", "Jobs", "Jobs per second", "Ratio"],
+        [
+            [f"`{name}`", WORKLOADS[name].about, spread(rate), ratio_spread(rate, ours[WORKLOADS[name].baseline])]
+            for name, rate in ours.items()
+        ],
+    )
 
 
 def waiting(bench: Bench) -> None:

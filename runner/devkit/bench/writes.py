@@ -1,102 +1,105 @@
-"""The scenario write: handlers that write one row in the job's own transaction, one commit a job."""
+"""The scenarios write and network: jobs that insert one row, in each way that a queue offers."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from time import monotonic
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from statistics import median
+from time import perf_counter
 from typing import Final
 
 import psycopg
-from kit import Bench
-from tables import fill, settle, together
+from drains import measure
+from figures import number, ratio_spread, spread
+from kit import HERE, Bench
+from queues import OURS, REFERENCE, Queue, label, peers
+from tables import wait_until
+from work import PLAIN, WRITES, Work
 
-CLIENTS: Final = 8
-# what such a job costs at the least: its row, the end of the job, the audit row, one commit, in one message
-BARE_END: Final = """
-update mdm.aa_job set status = 'done', completed_at = clock_timestamp(), last_error = null where id = {id};
-insert into mdm.aa_audit_log (action, object_type, object_id, payload)
-  values ('job_done', 'job', '1', '{{"job_kind": "write"}}');
-commit"""
-END: Final = "select mdm.finish_job({id}, {lease_no}); commit"
-BARE: Final = f"""\\set id random(1, {{jobs}})
-\\startpipeline
-begin;
-insert into bench_effect (job_id) values (:id);
-{BARE_END.format(id=":id")};
-\\endpipeline
-"""
-CLAIM_ALL: Final = """
-    update mdm.aa_job
-    set status = 'running', claimed_by = 'bare', claimed_at = clock_timestamp(), lease_no = 1, attempts = 1
-"""
+from devkit.devserver import Server
+
+ROUND_TRIP_SECONDS: Final = 0.001
+# How a queue runs a workload, for those that it runs in its own way.
+METHODS: Final = {
+    (OURS.name, "write"): "`ctx.write`",
+    (OURS.name, "write-bulk"): "bulk handler, one insert per 100 jobs",
+    (OURS.name, "write-connection"): "`ctx.connection()`",
+    ("pg-boss", "write"): "`transactional`, one insert per job",
+    ("pg-boss", "write-bulk"): "`transactional`, one insert per batch",
+}
 
 
 def write(bench: Bench) -> None:
-    """Eight workers in one process and in two, beside the same statements by pgbench with eight clients."""
-    jobs = 2_000 if bench.quick else 20_000
-    with bench.database() as dsn:
-        fill(dsn, "write", jobs)
-        with psycopg.connect(dsn, autocommit=True) as conn:
-            conn.execute(CLAIM_ALL)
-            settle(conn)
-        bare = bench.pgbench(
-            dsn, BARE.replace("{jobs}", str(jobs)), clients=CLIENTS, seconds=2 if bench.quick else 8
-        ).rate
-    limit = f"the same statements by pgbench, {CLIENTS} clients"
-    least = _driver(bench, jobs, BARE_END)
-    bench.report("write", f"a loop over psycopg, {CLIENTS} threads, bare statements", least, "jobs/s", bare, limit)
-    driver = _driver(bench, jobs, END)
-    what = f"a loop over psycopg, {CLIENTS} threads, finish_job"
-    bench.report("write", what, driver, "jobs/s", bare, limit)
-    for processes, how in ((1, "8 workers in one process"), (2, "4 workers in each of two processes")):
-        rate = _drain(bench, jobs, processes)
-        what = f"one row and one commit a job, {how}"
-        bench.report("write", what, rate, "jobs/s", bare, limit)
-        bench.report("write", what, rate, "jobs/s", driver, f"a loop over psycopg, {CLIENTS} threads, finish_job")
+    """Compare the ways to write a row, next to the server."""
+    _compare(bench, "write", _queues(bench, [*WRITES.values()]))
 
 
-def _driver(bench: Bench, jobs: int, end: str) -> float:
-    """Do by threads of this process what a runner cannot do without for such a job; return jobs a second."""
-    with bench.database() as dsn, psycopg.connect(dsn, autocommit=True) as conn:
-        fill(dsn, "write", jobs)
-        claimed: list[tuple[int, int]] = []
-        while len(claimed) < jobs:
-            claimed += conn.execute("select id, lease_no from mdm.claim_job('bare', '{write}', null, 5000)").fetchall()
-        settle(conn)
-        began = monotonic()
-        with ThreadPoolExecutor(CLIENTS) as pool:
-            for done in [pool.submit(_write, dsn, end, claimed[first::CLIENTS]) for first in range(CLIENTS)]:
-                done.result()
-        return jobs / (monotonic() - began)
+def network(bench: Bench) -> None:
+    """Compare the same ways, and no-op jobs, with a network's round trip between each worker and the server."""
+    with _delay_proxy(bench) as proxy:
+        added = _round_trip_seconds(proxy) - _round_trip_seconds(bench.server)
+        bench.report("network", "time added to each round trip, when idle", added * 1000, "ms")
+        queues = _queues(bench, [*WRITES.values(), PLAIN])
+        _compare(bench, "network", [replace(queue, worker_port=proxy.port) for queue in queues])
 
 
-def _write(dsn: str, end: str, claimed: Sequence[tuple[int, int]]) -> None:
-    """Write one row for each job and end it, in a transaction each: three messages."""
-    with psycopg.connect(dsn, autocommit=True) as conn:
-        for job_id, lease_no in claimed:
-            conn.pgconn.exec_(b"begin")
-            conn.execute("insert into bench_effect (job_id) values (%s)", (job_id,))
-            conn.pgconn.exec_(end.format(id=job_id, lease_no=lease_no).encode())
+def _queues(bench: Bench, workloads: Sequence[Work]) -> list[Queue]:
+    """Pair each requested workload with the queues that have it. The reference always runs the baseline too."""
+    asked = [work for work in workloads if work.name in bench.options.workloads or not bench.options.workloads]
+    baselines = {work.baseline for work in asked}
+    return [
+        replace(queue, work=replace(work, jobs=work.jobs // 10) if bench.quick else work)
+        for work in workloads
+        for queue in (OURS, *peers(bench))
+        if (work in asked and (queue is OURS or work.name in queue.workloads))
+        or (queue.name == REFERENCE and work.name in baselines)
+    ]
 
 
-def _drain(bench: Bench, jobs: int, processes: int) -> float:
-    """Drain the jobs; return jobs a second, from the first handler's start to the last end."""
-    with bench.database() as dsn, psycopg.connect(dsn, autocommit=True) as conn:
-        fill(dsn, "write", jobs)
-        workers = str(CLIENTS // processes)
-        with ExitStack() as stack:
-            with together(dsn, processes):
-                runners = [
-                    stack.enter_context(bench.runner(dsn, "--drain", "--concurrency", workers, kinds="write"))
-                    for _ in range(processes)
-                ]
-            for runner in runners:
-                runner.wait(300)
-        [(done, ended)] = conn.execute(
-            "select count(*), extract(epoch from max(completed_at))::float8 from mdm.aa_job where status = 'done'"
-        ).fetchall()
-    if done != jobs:
-        raise SystemExit(f"bench: {done} of {jobs} jobs were done")
-    return float(jobs / (ended - min(started for _, started in bench.starts())))
+def _compare(bench: Bench, scenario: str, queues: Sequence[Queue]) -> None:
+    runs = bench.alternate({queue: partial(measure, bench, queue) for queue in queues})
+    rates = {(queue.name, queue.work.name): [run.rate for run in runs[queue]] for queue in queues}
+    rows = []
+    for queue in sorted(queues, key=lambda each: (not each.work.writes, -median(rates[each.name, each.work.name]))):
+        key = queue.name, queue.work.name
+        baseline = rates.get((REFERENCE, queue.work.baseline))
+        cpu = [run.cpu_microseconds for run in runs[queue]]
+        what = f"{queue.work.name}, {queue.name}"
+        bench.report(scenario, what, rates[key], "jobs/s", baseline, f"{queue.work.baseline}, {REFERENCE}")
+        bench.report(scenario, f"{what}: CPU of the machine", cpu, "µs/job")
+        method = METHODS.get(key, "separate commits" if queue.work.writes else "no-op jobs")
+        guarantee = "exactly once" if key in METHODS else "at least once"
+        figures = [spread(rates[key]), ratio_spread(rates[key], baseline), number(round(median(cpu)))]
+        rows.append([f"{label(bench, queue)}, {method}", guarantee if queue.work.writes else "", *figures])
+    bench.table(["System", "Row is written", "Jobs per second", f"Against {REFERENCE}", "CPU per job, µs"], rows)
+
+
+@contextmanager
+def _delay_proxy(bench: Bench) -> Iterator[Server]:
+    """Start the proxy on a socket beside the server's, and yield the server as it is reached through it."""
+    proxy = replace(bench.server, port=bench.server.port + 1)
+    path, server_path = (each.socket_dir / f".s.PGSQL.{each.port}" for each in (proxy, bench.server))
+    command = [sys.executable, str(HERE / "delay.py"), str(path), str(server_path), str(ROUND_TRIP_SECONDS)]
+    try:
+        with bench.process(command, {}):
+            wait_until(partial(_accepts_connections, proxy), 30, "the start of the delay proxy")
+            yield proxy
+    finally:
+        path.unlink(missing_ok=True)
+
+
+def _accepts_connections(server: Server) -> bool:
+    return psycopg.pq.PGconn.ping(server.dsn("postgres").encode()) == psycopg.pq.Ping.OK
+
+
+def _round_trip_seconds(server: Server) -> float:
+    times = []
+    with psycopg.connect(server.dsn("postgres"), autocommit=True) as conn:
+        for _ in range(200):
+            began = perf_counter()
+            conn.execute("select 1")
+            times.append(perf_counter() - began)
+    return median(times)

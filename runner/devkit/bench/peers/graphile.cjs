@@ -1,5 +1,5 @@
-// graphile-worker: setup | bulk N | worker. NODE_PATH leads to graphile-worker and pg, BENCH_DSN to the database.
-const { WORK, batches, handle } = require("./peerwork.cjs");
+// graphile-worker: setup | bulk N | send N | worker. NODE_PATH leads to graphile-worker and pg, BENCH_DSN to the database.
+const { INSERT, WORK, batches, handle, printSeconds } = require("./peerwork.cjs");
 const { Logger, makeWorkerUtils, run, runMigrations } = require("graphile-worker");
 
 const connectionString = process.env.BENCH_DSN;
@@ -9,14 +9,23 @@ const CONCURRENT_JOBS = WORK.handler === "wait" ? WORK.concurrency : 24;
 const SERIAL = WORK.jobs_per_lock_key > 1;
 const LOCAL_QUEUE = SERIAL ? -1 : 500;
 
-async function bulk(jobs) {
+async function produce(enqueue, jobs) {
   const utils = await makeWorkerUtils({ connectionString, logger });
+  await utils.withPgClient(() => {}); // connect before the clock starts
+  await printSeconds(() => enqueue(utils, jobs));
+  await utils.release();
+}
+
+async function send(utils, jobs) {
+  for (let n = 0; n < jobs; n++) await utils.addJob("noop", { n });
+}
+
+async function bulk(utils, jobs) {
   for (const batch of batches(jobs)) {
     await utils.addJobs(
       batch.map(({ payload, lockKey, key }) => ({ identifier: "noop", payload, queueName: lockKey, jobKey: key, maxAttempts: 1 })),
     );
   }
-  await utils.release();
 }
 
 async function work() {
@@ -30,13 +39,15 @@ async function work() {
     completeJobBatchDelay: SERIAL ? -1 : 0,
     failJobBatchDelay: 0,
   };
-  const runner = await run({ preset: { worker }, taskList: { noop: handle } });
+  const noop = (payload, helpers) => handle(payload, (n) => helpers.withPgClient((client) => client.query({ ...INSERT, values: [n] })));
+  const runner = await run({ preset: { worker }, taskList: { noop } });
   await runner.promise;
 }
 
 async function main(command, count) {
   if (command === "setup") await runMigrations({ connectionString, logger });
-  else if (command === "bulk") await bulk(+count);
+  else if (command === "bulk") await produce(bulk, +count);
+  else if (command === "send") await produce(send, +count);
   else await work();
 }
 

@@ -1,4 +1,4 @@
-"""pgqueuer: setup | bulk N | worker. Needs pgqueuer, asyncpg and uvloop; BENCH_DSN leads to the database."""
+"""pgqueuer: setup | bulk N | send N | worker. Needs pgqueuer, asyncpg and uvloop; BENCH_DSN is the database."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import asyncpg
 import uvloop
-from peerwork import HANDLER, WORK, run_async
+from peerwork import WORK, print_seconds, run_async
 from pgqueuer import PgQueuer
 from pgqueuer.db import AsyncpgDriver
 from pgqueuer.queries import Queries
@@ -29,15 +29,22 @@ async def bulk(queries: Any, jobs: int) -> None:
         await queries.enqueue(["noop"] * size, [b'{"n": %d}' % n for n in range(done, done + size)], [0] * size)
 
 
+async def send(queries: Any, jobs: int) -> None:
+    """Enqueue so many jobs, one at a time."""
+    for n in range(jobs):
+        await queries.enqueue("noop", b'{"n": %d}' % n)
+
+
 async def dequeuer(pool: Any) -> Any:
     """Make one that takes jobs in batches."""
     made = PgQueuer(AsyncpgDriver(await asyncpg.connect(DSN)))
 
     @made.entrypoint("noop", concurrency_limit=WORK["max_running"] or 0)
     async def noop(job: Any) -> None:
-        await run_async(**json.loads(job.payload))
-        if HANDLER == "write":
-            await pool.execute("insert into bench_effect values ($1)", job.id)
+        payload = json.loads(job.payload)
+        await run_async(**payload)
+        if WORK["writes"]:
+            await pool.execute("insert into bench_effect values ($1)", payload["n"])
 
     return made
 
@@ -62,7 +69,9 @@ async def main(command: str, count: str = "0") -> None:
         await queries.install()
         await queries.optimize_autovacuum()
     elif command == "bulk":
-        await bulk(queries, int(count))
+        await print_seconds(bulk(queries, int(count)))
+    elif command == "send":
+        await print_seconds(send(queries, int(count)))
     else:
         await work()
 

@@ -1,4 +1,4 @@
-"""procrastinate: setup | bulk N | worker. Needs procrastinate, psycopg and uvloop; BENCH_DSN leads to the database."""
+"""procrastinate: setup | bulk N | send N | worker. Needs psycopg and uvloop too; BENCH_DSN is the database."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 
 import procrastinate
 import uvloop
-from peerwork import HANDLER, WORK, concurrency, run_async
+from peerwork import WORK, concurrency, print_seconds, run_async
 
 CONCURRENCY: Final = concurrency(20)
 app: Final = procrastinate.App(
@@ -20,7 +20,7 @@ app: Final = procrastinate.App(
 @app.task(name="noop", queue="default")
 async def noop(n: int = 0, t: float = 0) -> None:
     await run_async(n, t)
-    if HANDLER == "write":
+    if WORK["writes"]:
         await app.connector.execute_query_async("insert into bench_effect values (%(n)s)", n=n)
 
 
@@ -32,13 +32,21 @@ async def bulk(jobs: int) -> None:
         await deferrer.batch_defer_async(*[{"n": n} for n in range(first, min(first + size, jobs))])
 
 
+async def send(jobs: int) -> None:
+    """Enqueue so many jobs, one at a time."""
+    for n in range(jobs):
+        await noop.defer_async(n=n)
+
+
 async def main(command: str, count: str = "0") -> None:
     """Run a command."""
     async with app.open_async():
         if command == "setup":
             await app.schema_manager.apply_schema_async()
         elif command == "bulk":
-            await bulk(int(count))
+            await print_seconds(bulk(int(count)))
+        elif command == "send":
+            await print_seconds(send(int(count)))
         else:
             await app.run_worker_async(
                 queues=["default"],

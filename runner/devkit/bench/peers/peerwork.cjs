@@ -3,10 +3,13 @@ const fs = require("fs");
 const { setTimeout } = require("timers/promises");
 
 const WORK = JSON.parse(process.env.BENCH_WORK);
+// With a name, node-postgres prepares it once per connection, as psycopg and asyncpg do by themselves.
+const INSERT = { name: "bench_insert", text: "insert into bench_effect values ($1)" };
 const record = Buffer.alloc(16);
 let file;
 
-function handle({ n = 0, t = 0 }, database) {
+// `insert(n)` writes the row of a job that writes one.
+function handle({ n = 0, t = 0 }, insert) {
   file ??= fs.openSync(`${process.env.BENCH_LOG}/${process.pid}`, "a");
   record.writeDoubleLE(+t, 0);
   record.writeDoubleLE((performance.timeOrigin + performance.now()) / 1000, 8);
@@ -15,7 +18,7 @@ function handle({ n = 0, t = 0 }, database) {
   if (WORK.handler === "result") return { n };
   if (WORK.handler === "noop_async") return Promise.resolve();
   if (WORK.handler === "wait") return setTimeout(20);
-  if (WORK.handler === "write") return database.query("insert into bench_effect values ($1)", [n]);
+  if (WORK.writes) return insert(n);
 }
 
 function* batches(jobs) {
@@ -28,4 +31,10 @@ function* batches(jobs) {
   }
 }
 
-module.exports = { WORK, batches, handle };
+async function printSeconds(action) {
+  const began = performance.now();
+  await action();
+  console.log((performance.now() - began) / 1000);
+}
+
+module.exports = { INSERT, WORK, batches, handle, printSeconds };

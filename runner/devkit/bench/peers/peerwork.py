@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+from collections.abc import Awaitable
 from functools import cache
-from time import sleep
+from time import perf_counter, sleep
 from typing import Final
 
 from records import Records
@@ -30,6 +31,12 @@ async def run_async(n: int = 0, t: float = 0) -> None:
         await asyncio.sleep(WAIT_SECONDS)
     elif HANDLER == "noop_async":
         await asyncio.sleep(0)
+
+
+async def print_seconds(action: Awaitable[None]) -> None:
+    began = perf_counter()
+    await action
+    print(perf_counter() - began)
 
 
 def concurrency(preferred: int) -> int:

@@ -1,9 +1,10 @@
-// pg-boss 12: setup | bulk N | single | worker. NODE_PATH leads to pg-boss and pg, BENCH_DSN to the database.
-const { WORK, batches, handle } = require("./peerwork.cjs");
+// pg-boss 12: setup | bulk N | send N | single | worker. NODE_PATH leads to pg-boss and pg, BENCH_DSN to the database.
+const { INSERT, WORK, batches, handle, printSeconds } = require("./peerwork.cjs");
 const path = require("path");
 
 const WORKERS = 2;
-const BATCH = 200;
+const BATCH = WORK.bulk_size ?? 1000; // larger batches cost no less CPU per job
+const NOTIFY = WORK.name !== "enqueue"; // it speeds up the pickup, but makes commits wait for each other
 
 async function open(worker) {
   const { PgBoss } = require("pg-boss");
@@ -21,29 +22,37 @@ async function open(worker) {
 
 async function setup() {
   const boss = await open(false);
-  await boss.createQueue("noop", { notify: true, retryLimit: 0, policy: WORK.jobs_per_lock_key ? "singleton" : "standard" });
+  await boss.createQueue("noop", { notify: NOTIFY, retryLimit: 0, policy: WORK.jobs_per_lock_key ? "singleton" : "standard" });
   await boss.stop();
 }
 
-async function bulk(jobs) {
+async function produce(enqueue, jobs) {
   const boss = await open(false);
+  await printSeconds(() => enqueue(boss, jobs));
+  await boss.stop({ graceful: false });
+}
+
+async function send(boss, jobs) {
+  for (let n = 0; n < jobs; n++) await boss.send("noop", { n });
+}
+
+async function bulk(boss, jobs) {
   for (const batch of batches(jobs)) {
     await boss.insert("noop", batch.map(({ payload, lockKey }) => ({ data: payload, singletonKey: lockKey })));
   }
-  await boss.stop({ graceful: false });
 }
 
 // The statement of its own send(), with the notification in the same transaction.
 async function single() {
   const plans = path.join(path.dirname(require.resolve("pg-boss")), "plans.js");
   const { insertJobs } = await import(`file://${plans}`);
-  const text = insertJobs("pgboss", { table: "job_common", name: "noop", returnId: true, notify: true });
+  const text = insertJobs("pgboss", { table: "job_common", name: "noop", returnId: true, notify: NOTIFY });
   console.log(text.replace("$1::text::json", "json_build_array(json_build_object('data', {payload}))"));
 }
 
 async function work() {
   const boss = await open(true);
-  const database = { query: (text, values) => boss.getDb().executeSql(text, values) };
+  const pool = new (require("pg").Pool)({ connectionString: process.env.BENCH_DSN, max: 24 });
   const outcome = ({ id, data }) => {
     try {
       return { id, status: "completed", output: handle(data) };
@@ -55,13 +64,21 @@ async function work() {
     batchSize: BATCH,
     localConcurrency: WORKERS,
     perJobResults: ["result", "flaky"].includes(WORK.handler),
+    transactional: ["write", "write_bulk"].includes(WORK.handler),
     burstWhenBatchFull: true,
     pollingIntervalSeconds: 0.5,
     notifyPollingIntervalSeconds: 0.5,
   };
-  await boss.work("noop", settings, async (jobs) => {
+  await boss.work("noop", settings, async (jobs, transaction) => {
     if (settings.perJobResults) return jobs.map(outcome);
-    await Promise.all(jobs.map((job) => handle(job.data, database)));
+    if (WORK.handler === "write_bulk") {
+      const numbers = jobs.map((job) => handle(job.data, (n) => n));
+      await transaction.executeSql("insert into bench_effect select unnest($1::bigint[])", [numbers]);
+    } else if (settings.transactional) {
+      for (const job of jobs) await handle(job.data, (n) => transaction.executeSql(INSERT.text, [n]));
+    } else {
+      await Promise.all(jobs.map((job) => handle(job.data, (n) => pool.query({ ...INSERT, values: [n] }))));
+    }
   });
   await new Promise((resolve) => process.on("SIGTERM", resolve));
   await boss.stop({ graceful: true, timeout: 5000 });
@@ -69,7 +86,8 @@ async function work() {
 
 async function main(command, count) {
   if (command === "setup") await setup();
-  else if (command === "bulk") await bulk(+count);
+  else if (command === "bulk") await produce(bulk, +count);
+  else if (command === "send") await produce(send, +count);
   else if (command === "single") await single();
   else await work();
 }

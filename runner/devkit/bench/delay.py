@@ -1,0 +1,97 @@
+"""A proxy that adds a network's round trip to the server's Unix socket. Arguments: its path, the server's, seconds.
+
+It passes requests on at once and holds replies for the whole round trip, which needs one timer instead of two.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+import sys
+from collections import deque
+from contextlib import suppress
+from time import monotonic
+from typing import Final
+
+READ_BYTES: Final = 256 * 1024
+
+
+class Proxy:
+    """One thread for all connections. It never blocks on a slow reader."""
+
+    def __init__(self, path: str, server_path: str, delay_seconds: float) -> None:
+        self._server_path = server_path
+        self._delay_seconds = delay_seconds
+        self._listener = socket.socket(socket.AF_UNIX)
+        self._listener.bind(path)
+        self._listener.listen(128)
+        self._sources: dict[socket.socket, tuple[socket.socket, bool]] = {}  # the other end; whether to hold data
+        self._held: deque[tuple[float, socket.socket, bytes]] = deque()  # when due, for whom, and what; b"" is EOF
+        self._unsent: dict[socket.socket, bytes] = {}
+        self._closing: set[socket.socket] = set()  # to close once their unsent data is out
+
+    def serve(self) -> None:
+        """Forward data until the process is ended."""
+        while True:
+            timeout = max(0.0, self._held[0][0] - monotonic()) if self._held else None
+            # select, because poll and epoll round their timeout up to a whole millisecond
+            readable, writable, _ = select.select([self._listener, *self._sources], [*self._unsent], [], timeout)
+            for target in writable:
+                self._send(target, b"")
+            for source in readable:
+                if source is self._listener:
+                    self._accept()
+                elif source in self._sources:
+                    self._receive(source)
+            while self._held and self._held[0][0] <= monotonic():
+                _, target, data = self._held.popleft()
+                self._deliver(target, data)
+
+    def _accept(self) -> None:
+        client, _ = self._listener.accept()
+        server = socket.socket(socket.AF_UNIX)
+        server.connect(self._server_path)
+        self._sources[client] = (server, False)
+        self._sources[server] = (client, True)
+
+    def _receive(self, source: socket.socket) -> None:
+        target, hold = self._sources[source]
+        data = b""
+        with suppress(ConnectionError):
+            data = source.recv(READ_BYTES)
+        if not data:
+            self._close(source)
+        if hold:
+            self._held.append((monotonic() + self._delay_seconds, target, data))
+        else:
+            self._deliver(target, data)
+
+    def _deliver(self, target: socket.socket, data: bytes) -> None:
+        if target not in self._sources:
+            return
+        if not data:
+            self._closing.add(target)
+        self._send(target, data)
+
+    def _send(self, target: socket.socket, data: bytes) -> None:
+        data = self._unsent.pop(target, b"") + data
+        try:
+            sent = target.send(data, socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            sent = 0
+        except ConnectionError:
+            sent = len(data)  # nobody is left to read it
+        if sent < len(data):
+            self._unsent[target] = data[sent:]
+        elif target in self._closing:
+            self._close(target)
+
+    def _close(self, end: socket.socket) -> None:
+        del self._sources[end]
+        self._unsent.pop(end, None)
+        self._closing.discard(end)
+        end.close()
+
+
+if __name__ == "__main__":
+    Proxy(sys.argv[1], sys.argv[2], float(sys.argv[3])).serve()
