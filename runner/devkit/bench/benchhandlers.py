@@ -62,6 +62,12 @@ async def wait_async(n: int) -> None:
 
 
 @jobs.handler
+def write(ctx: Context, n: int) -> None:
+    record()
+    ctx.write(INSERT, (n,))
+
+
+@jobs.handler
 def write_connection(ctx: Context, n: int) -> None:
     record()
     ctx.connection().execute(INSERT, (n,))

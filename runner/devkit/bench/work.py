@@ -65,6 +65,7 @@ WRITE: Final = replace(PLAIN, writes=True, baseline="write-separately")
 WRITES: Final = {
     work.name: work
     for work in (
+        replace(WRITE, name="write", handler="write", jobs=40_000),
         replace(WRITE, name="write-connection", handler="write_connection", jobs=5_000),
         replace(WRITE, name="write-separately", handler="write_separately", jobs=15_000),
     )
