@@ -36,6 +36,13 @@ groups:
           summary: '{{ $value }} jobs of kind {{ $labels.kind }} are retrying.'
           runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry.'
 
+      - alert: LockKeyBlocked
+        expr: max by (database, kind) (mdm_jobs_warning_blocked_key) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} dead jobs of kind {{ $labels.kind }} block their lock keys.'
+          runbook: 'jobrunner status names them; fix the cause, then jobrunner dlq replay, or cancel them.'
+
       - alert: WebhookEndpointFailing
         expr: >-
           max by (database, kind, tenant) (mdm_jobs_warning_failing_endpoint) > 0

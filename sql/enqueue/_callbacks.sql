@@ -1,21 +1,6 @@
 -- Batch callbacks. A callback is a pending job with a row in aa_job_batch, which close_batches deletes when the members
 -- have finished. Adding or deleting that row requires the lock on the callback.
 
--- The batch row decides. available_at cannot: see _may_be_callback.
-create or replace function mdm._waits_for_batch(p_job_id bigint)
-returns boolean
-language plpgsql
-stable
-parallel safe
-as $$
-begin
-  return exists (select from mdm.aa_job_batch b where b.job_id = p_job_id);
-end
-$$;
-
-comment on function mdm._waits_for_batch(bigint) is
-  'Returns whether a job is the callback of an open batch. Private.';
-
 -- close_batches first watches the newest member, which is likely to finish last.
 create or replace function mdm._open_batch(p_job_id bigint, p_member_ids bigint[])
 returns void

@@ -1,51 +1,5 @@
 -- Idempotency keys. The jobs that share a key are its generations, numbered by key_no. Only the newest may run.
 
--- Finds the newest generation of a key. There are two statements, because IS NOT DISTINCT FROM cannot use an index.
---
--- The planner settings are pinned here because some callers do not pin them, and all callers in a session share the
--- cached plan, even one made while the table was empty. JIT is off because the cost penalty of a disabled scan type
--- would trigger it.
-create or replace function mdm._newest_of_key(
-  p_tenant_id uuid,
-  p_job_kind text,
-  p_idempotency_key text,
-  out o_id bigint,
-  out o_key_no int,
-  out o_status mdm.job_status)
-returns record
-language plpgsql
-stable
-parallel safe
-set enable_seqscan = off
-set plan_cache_mode = force_generic_plan
-set jit = off
-as $$
-begin
-  if p_tenant_id is null then
-    select j.id, j.key_no, j.status
-    into o_id, o_key_no, o_status
-    from mdm.aa_job j
-    where j.tenant_id is null
-      and j.job_kind = p_job_kind
-      and j.idempotency_key = p_idempotency_key
-    order by j.key_no desc
-    limit 1;
-  else
-    select j.id, j.key_no, j.status
-    into o_id, o_key_no, o_status
-    from mdm.aa_job j
-    where j.tenant_id = p_tenant_id
-      and j.job_kind = p_job_kind
-      and j.idempotency_key = p_idempotency_key
-    order by j.key_no desc
-    limit 1;
-  end if;
-end
-$$;
-
-comment on function mdm._newest_of_key(uuid, text, text) is
-  'Returns the newest job with an idempotency key, or NULLs if there is none. Private.';
-
 -- Marks jobs done, with an audit row and the note "superseded by <id>", if their key has a newer generation: that job
 -- will do the work, with the newer payload. The caller has locked the rows. One query checks them all, because claims
 -- call this.
@@ -185,6 +139,7 @@ create or replace function mdm._enqueue_keyed(
   p_context jsonb,
   p_lock_key text,
   p_actor_principal_id uuid,
+  p_new_id bigint,
   out o_job_id bigint,
   out o_outcome text)
 returns record
@@ -210,9 +165,11 @@ begin
     else
       with job as (
         insert into mdm.aa_job (
-          tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of,
+          id, tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of,
           idempotency_key, key_no)
-        select p_tenant_id, k.job_kind, coalesce(p_priority, k.priority), coalesce(p_available_at, clock_timestamp()),
+        overriding system value
+        select coalesce(p_new_id, nextval('mdm.aa_job_id_seq')), p_tenant_id, k.job_kind,
+          coalesce(p_priority, k.priority), coalesce(p_available_at, clock_timestamp()),
           coalesce(p_payload, '{}'), p_context, coalesce(p_max_attempts, k.max_attempts), p_lock_key,
           mdm._turn_of(k.fair, p_tenant_id), p_idempotency_key, coalesce(v_newest.o_key_no + 1, 0)
         from mdm.aa_job_kind k
@@ -238,5 +195,30 @@ begin
 end
 $$;
 
-comment on function mdm._enqueue_keyed(text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid) is
-  'Enqueues a validated job that has an idempotency key. The outcome is inserted, existing or updated. Private.';
+comment on function mdm._enqueue_keyed(
+  text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid, bigint) is
+  'Enqueues a validated job that has an idempotency key, with the id p_new_id unless that is NULL. The outcome is '
+  'inserted, existing or updated. Private.';
+
+-- enqueue_jobs inserts the jobs with idempotency keys last, and sorted. Under strict_order their ids must follow the
+-- caller's order all the same, so they are drawn beforehand.
+create or replace function mdm._draw_job_ids(p_jobs mdm._job_request[])
+returns bigint[]
+language plpgsql
+as $$
+declare
+  v_strict_kinds text[] := mdm._strict_kinds();
+begin
+  if v_strict_kinds is null then
+    return null;
+  end if;
+  if (select bool_or(r.job_kind = any (v_strict_kinds)) and count(r.idempotency_key) > 0 from unnest(p_jobs) r) then
+    return array(select nextval('mdm.aa_job_id_seq') from generate_series(1, cardinality(p_jobs)));
+  end if;
+  return null;
+end
+$$;
+
+comment on function mdm._draw_job_ids(mdm._job_request[]) is
+  'Returns an ascending id for each job of a list that has idempotency keys and a kind with strict_order, and NULL for '
+  'any other list. Private.';

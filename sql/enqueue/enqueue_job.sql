@@ -79,7 +79,7 @@ begin
     into v_job_id, v_outcome
     from mdm._enqueue_keyed(p_job_kind, p_payload, p_tenant_id, p_idempotency_key,
       coalesce(p_on_conflict = 'update', false), p_priority, p_available_at, p_max_attempts, p_context, p_lock_key,
-      v_kind.actor) e;
+      v_kind.actor, null) e;
   end if;
 
   if v_kind.hungry and v_outcome <> 'existing' and coalesce(p_available_at <= v_now, true) then
@@ -95,5 +95,5 @@ comment on function mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestam
   'pending, and enqueues a new one otherwise. A lower p_priority runs first. p_priority and p_max_attempts default to '
   'the kind''s. p_available_at delays the job; a time without an offset uses the session''s time zone. p_context is '
   'opaque metadata of up to 64 KiB. A tenant''s jobs with the same p_lock_key run one at a time, across all kinds; '
-  'the key is free between a job''s attempts. Errors: MJ003 unknown or disabled kind; MJ005 invalid argument; MJ007 '
-  'the login is bound to other tenants.';
+  'the key is free between a job''s attempts, unless its kind has strict_order. Errors: MJ003 unknown or disabled '
+  'kind; MJ005 invalid argument; MJ007 the login is bound to other tenants.';

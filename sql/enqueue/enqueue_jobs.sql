@@ -14,8 +14,13 @@ declare
   v_parsed record := mdm._parse_jobs(p_jobs);
   v_jobs mdm._job_request[] := v_parsed.o_jobs;
   v_lock_keys text[] := v_parsed.o_lock_keys;
+  v_ids bigint[];
   v_job record;
 begin
+  if array_remove(v_lock_keys, null) <> '{}' then
+    v_ids := mdm._draw_job_ids(v_jobs);
+  end if;
+
   return query
     with request as materialized (
       select r.*, k.priority as kind_priority, k.max_attempts as kind_max_attempts, k.audit_level, k.fair,
@@ -25,8 +30,10 @@ begin
       where r.idempotency_key is null),
     job as (
       insert into mdm.aa_job (
-        tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of)
-      select r.tenant_id, r.job_kind, coalesce(r.priority, r.kind_priority),
+        id, tenant_id, job_kind, priority, available_at, payload, context, max_attempts, lock_key, turn_of)
+      overriding system value
+      select coalesce(v_ids[r.ord], nextval('mdm.aa_job_id_seq')), r.tenant_id, r.job_kind,
+        coalesce(r.priority, r.kind_priority),
         coalesce(r.available_at, clock_timestamp()), coalesce(r.payload, '{}'), r.context,
         coalesce(r.max_attempts, r.kind_max_attempts), r.lock_key, mdm._turn_of(r.fair, r.tenant_id)
       from request r
@@ -60,7 +67,7 @@ begin
       select v_job.ord, e.o_job_id, e.o_outcome
       from mdm._enqueue_keyed(v_job.job_kind, v_job.payload, v_job.tenant_id, v_job.idempotency_key,
         v_job.on_conflict = 'update', v_job.priority, v_job.available_at, v_job.max_attempts, v_job.context,
-        v_job.lock_key, v_actor) e;
+        v_job.lock_key, v_actor, v_ids[v_job.ord]) e;
   end loop;
 
   perform mdm._notify_runners(k.job_kind)

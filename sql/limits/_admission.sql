@@ -59,7 +59,7 @@ begin
     from mdm.aa_job j
     where j.id = any (p_ids)
       -- offset 0 keeps this a probe for each job instead of a join with all keys.
-      and (exists (select from mdm._jobs_of_key(j.tenant_id, j.lock_key) o where o.id <> j.id offset 0)
+      and (exists (select from mdm._line_of_key(j.tenant_id, j.lock_key) o where o.id <> j.id offset 0)
         or j.lock_key = any (array(select h.lock_key from mdm.aa_job_hold h where h.lock_key is not null)))
     group by j.tenant_id, j.lock_key)
   select array_agg(j.id)

@@ -89,6 +89,47 @@ $$;
 comment on function mdm._explain_limits(mdm.aa_job) is
   'Why a pending job must wait for its lock key or a limit, in words; no row if it need not. Private.';
 
+-- A running blocker is left to _explain_limits.
+create or replace function mdm._explain_strict_order(p_job mdm.aa_job)
+returns table (reason text, detail text)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_strict_kinds text[] := mdm._strict_kinds();
+  v_blocker_id bigint;
+  v_blocker mdm.aa_job;
+begin
+  if p_job.lock_key is null or v_strict_kinds is null then
+    return;
+  elsif p_job.job_kind = any (v_strict_kinds) and mdm._is_dead_blocker(p_job) then
+    v_blocker_id := p_job.id;
+  elsif p_job.status = 'pending' then
+    select b.id
+    into v_blocker_id
+    from mdm._blocker_of_key(p_job.tenant_id, p_job.lock_key, v_strict_kinds) b
+    where b.id < p_job.id;
+  end if;
+  select j.* into v_blocker from mdm.aa_job j where j.id = v_blocker_id;
+
+  reason := 'lock key blocked';
+  if v_blocker.status = 'dlq' then
+    detail := format('job %1$s is dead, and the later jobs with the lock key %2$s wait for it; continue with '
+      'mdm.replay_job(%1$s), or skip it with mdm.stop_job(%1$s)', v_blocker.id, p_job.lock_key);
+    return next;
+  elsif v_blocker.status = 'pending' then
+    detail := format('job %1$s must finish first with the lock key %2$s; see mdm.explain_job(%1$s)', v_blocker.id,
+      p_job.lock_key);
+    return next;
+  end if;
+end
+$$;
+
+comment on function mdm._explain_strict_order(mdm.aa_job) is
+  'Names the older job that a pending job waits for under strict_order, or says that a dead job blocks its key. '
+  'Private.';
+
 -- A job that is parked although it may run is no violation: the next claim wakes it.
 create or replace function mdm._limit_violations()
 returns table (name text, job_id bigint)

@@ -130,7 +130,8 @@ comment on function mdm._free_tenant_slots(bigint[]) is
 
 -- Normally one job is next: the first due job in claim order, whatever its kind. A kind that is paused or has no runner
 -- must not block the key, so the first job of the next kind follows it, up to the first kind that is served. p_kinds
--- are the kinds of the calling claim, whose worker may not have announced itself.
+-- are the kinds of the calling claim, whose worker may not have announced itself. If the key has a blocker (see
+-- _strict_order.sql), the order is that of the ids, and ends there.
 create or replace function mdm._next_of_key(p_tenant_id uuid, p_lock_key text, p_kinds text[])
 returns bigint[]
 language plpgsql
@@ -139,6 +140,8 @@ parallel safe
 as $$
 declare
   v_now timestamptz := clock_timestamp();
+  v_strict_kinds text[];
+  v_blocker_id bigint;
   v_ids bigint[];
   v_kinds text[];
 begin
@@ -148,24 +151,34 @@ begin
     return array[]::bigint[];
   end if;
 
-  with recursive first_of_kind as (
-    select null::bigint as id, '' as job_kind, null::int as priority, null::timestamptz as due_at
-    union all
-    select n.id, n.job_kind, n.priority, n.due_at
+  v_strict_kinds := mdm._strict_kinds();
+  if v_strict_kinds is not null then
+    select b.id into v_blocker_id from mdm._blocker_of_key(p_tenant_id, p_lock_key, v_strict_kinds) b;
+  end if;
+  if v_blocker_id is not null then
+    select d.o_ids, d.o_kinds
+    into v_ids, v_kinds
+    from mdm._due_up_to_blocker(p_tenant_id, p_lock_key, v_blocker_id, v_now) d;
+  else
+    with recursive first_of_kind as (
+      select null::bigint as id, '' as job_kind, null::int as priority, null::timestamptz as due_at
+      union all
+      select n.id, n.job_kind, n.priority, n.due_at
+      from first_of_kind f
+      cross join lateral (
+        select j.id, j.job_kind, j.priority, j.due_at
+        from mdm._jobs_of_key(p_tenant_id, p_lock_key) j
+        where j.claimed_at is null
+          and j.job_kind > f.job_kind
+          and j.due_at <= v_now
+        order by j.claimed_at, j.job_kind, j.priority, j.due_at, j.id
+        limit 1) n)
+    select coalesce(array_agg(f.id order by f.priority, f.due_at, f.id), '{}'),
+      array_agg(f.job_kind order by f.priority, f.due_at, f.id)
+    into v_ids, v_kinds
     from first_of_kind f
-    cross join lateral (
-      select j.id, j.job_kind, j.priority, j.due_at
-      from mdm._jobs_of_key(p_tenant_id, p_lock_key) j
-      where j.claimed_at is null
-        and j.job_kind > f.job_kind
-        and j.due_at <= v_now
-      order by j.claimed_at, j.job_kind, j.priority, j.due_at, j.id
-      limit 1) n)
-  select coalesce(array_agg(f.id order by f.priority, f.due_at, f.id), '{}'),
-    array_agg(f.job_kind order by f.priority, f.due_at, f.id)
-  into v_ids, v_kinds
-  from first_of_kind f
-  where f.id is not null;
+    where f.id is not null;
+  end if;
 
   for i in 1 .. cardinality(v_ids) - 1 loop
     continue when exists (select from mdm.aa_job_kind k where k.job_kind = v_kinds[i] and k.paused_until > v_now);
@@ -185,7 +198,7 @@ end
 $$;
 
 comment on function mdm._next_of_key(uuid, text, text[]) is
-  'The jobs that may take a lock key next, in claim order; empty while the key is held. Private.';
+  'The jobs that may take a lock key next, in order; empty while the key is held or blocked. Private.';
 
 -- Lets callers take all locks at once, and skip the checks that do not apply.
 create or replace function mdm._limits_of_batch(

@@ -138,6 +138,7 @@ parallel safe
 as $$
 declare
   v_now timestamptz := clock_timestamp();
+  v_strict_kinds text[] := mdm._strict_kinds();
 begin
   with recursive first_waiter as (
     select null::bigint as id, '' as limited_by, null::uuid as tenant_id, null::text as lock_key, false as is_parked
@@ -156,17 +157,21 @@ begin
   select count(*),
     array_agg(w.id) filter (where case
       when mdm._limit_scope(w.limited_by) <> 'key' then false
-      -- Two probes rule out most keys, at a fraction of the cost of _next_of_key: a job of the key is running, or the
-      -- key has only one kind, whose first job is due and not parked for the key.
+      -- A few probes rule out most keys, at a fraction of the cost of _next_of_key: a job of the key is running; or its
+      -- oldest job blocks it and is not parked; or it has only one kind, whose first job is due and not parked for it.
       else not (
-        select f.claimed_at is not null or (
+        select f.claimed_at is not null or coalesce(
+          case when v_strict_kinds is not null then (
+            select b.is_oldest and not b.is_parked
+            from mdm._blocker_of_key(w.tenant_id, w.lock_key, v_strict_kinds) b)
+          end,
           f.due_at <= v_now
-          and not (f.id = w.id and w.is_parked)
-          and f.job_kind = (
-            select l.job_kind
-            from mdm._jobs_of_key(w.tenant_id, w.lock_key) l
-            order by l.claimed_at desc, l.job_kind desc
-            limit 1))
+            and not (f.id = w.id and w.is_parked)
+            and f.job_kind = (
+              select l.job_kind
+              from mdm._jobs_of_key(w.tenant_id, w.lock_key) l
+              order by l.claimed_at desc, l.job_kind desc
+              limit 1))
         from mdm._jobs_of_key(w.tenant_id, w.lock_key) f
         order by f.claimed_at, f.job_kind, f.priority, f.due_at, f.id
         limit 1)

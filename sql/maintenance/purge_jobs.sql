@@ -1,7 +1,8 @@
 -- Deletes finished jobs that are past their kind's retention, oldest first within each kind. A NULL or negative
 -- retention keeps them forever. A dead or stopped job leaves a snapshot in the audit log, as when it is discarded. The
 -- newest job of an idempotency key stays as long as an older one could still run, since it is the only evidence that
--- the older one is superseded.
+-- the older one is superseded. A dead job that blocks its lock key stays, or the key would go on without anybody's
+-- decision.
 create or replace function mdm.purge_jobs(p_limit int default 1000)
 returns int
 language plpgsql
@@ -21,7 +22,7 @@ begin
   perform mdm._check_limit(p_limit);
 
   for v_kind in
-    select k.job_kind, s.status, clock_timestamp() - s.retention as completed_before
+    select k.job_kind, k.strict_order, s.status, clock_timestamp() - s.retention as completed_before
     from mdm.aa_job_kind k
     cross join lateral (values
       ('done'::mdm.job_status, k.retention_done),
@@ -47,6 +48,7 @@ begin
         from mdm.aa_job j
         where j.status in ('dlq', 'failed')
           and j.status = v_kind.status
+          and not (v_kind.strict_order and mdm._is_dead_blocker(j))
           and j.job_kind = v_kind.job_kind
           and j.completed_at < v_kind.completed_before
           and (j.key_no = 0 or not mdm._has_older_generation(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
@@ -89,4 +91,5 @@ $$;
 comment on function mdm.purge_jobs(int) is
   'Deletes up to p_limit (1 to 10,000) finished jobs that are past their kind''s retention, and returns the count. '
   'Audit rows stay, and dead or cancelled jobs are audited as job_discard. A job is kept if its kind''s cleanup '
-  'function fails, or while an older job with the same idempotency key is not done. Errors: MJ005 invalid limit.';
+  'function fails, while an older job with the same idempotency key is not done, or while it is dead and blocks its '
+  'lock key under strict_order. Errors: MJ005 invalid limit.';

@@ -274,3 +274,35 @@ $$;
 comment on function mdm._warn_retrying() is
   'Warns about each kind or tenant that has ten or more retrying jobs, and no more successes in the last minute. '
   'Private.';
+
+-- A paused kind gets this warning too, because its dead jobs also block the jobs of other kinds.
+create or replace function mdm._warn_blocked_keys()
+returns table (job_kind text, name text, tenant_id uuid, amount bigint, value text, warning text)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_counted constant int := 1000;
+  c_named constant int := 3;
+begin
+  return query
+    select k.job_kind, 'blocked_key', null::uuid, d.jobs,
+      array_to_string(d.names[:c_named], ', ') || case
+        when d.jobs = c_counted then format(', and %s or more others', d.jobs - c_named)
+        when d.jobs > c_named then format(', and %s more', d.jobs - c_named)
+        else ''
+      end,
+      format('Dead jobs block their lock keys. Fix the cause and call mdm.replay_job(%1$s), or skip the job with '
+        'mdm.stop_job(%1$s).', d.first_id)
+    from unnest(mdm._strict_kinds()) k (job_kind)
+    cross join lateral (
+      select count(*) as jobs, min(b.id) as first_id,
+        array_agg(format('job %s blocks %s', b.id, b.lock_key) order by b.id) as names
+      from mdm._dead_blockers(k.job_kind, c_counted) b) d
+    where d.jobs > 0;
+end
+$$;
+
+comment on function mdm._warn_blocked_keys() is
+  'Warns about each kind with strict_order whose dead jobs block their lock keys, and names the first. Private.';

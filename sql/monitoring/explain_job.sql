@@ -13,6 +13,7 @@ declare
   v_now timestamptz := clock_timestamp();
   v_job mdm.aa_job;
   v_kind mdm.aa_job_kind;
+  v_is_blocked boolean;
 begin
   select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
   if not found then
@@ -43,10 +44,17 @@ begin
             v_job.last_error), null)
       ) s (status, reason, detail, until)
       where s.status = v_job.status;
+  end if;
+  return query select e.reason, e.detail, null::timestamptz from mdm._explain_strict_order(v_job) e;
+  v_is_blocked := found;
+  if v_job.status <> 'pending' then
     return;
   end if;
 
-  return query select e.reason, e.detail, null::timestamptz from mdm._explain_limits(v_job) e;
+  return query
+    select e.reason, e.detail, null::timestamptz
+    from mdm._explain_limits(v_job) e
+    where not (v_is_blocked and e.reason = 'behind others');
   return query
     select 'waits for its batch'::text,
       case when o.jobs > 0
@@ -77,7 +85,7 @@ begin
       nullif(v_kind.paused_until, 'infinity');
   end if;
   return query select e.reason, e.detail, null::timestamptz from mdm._explain_runners(v_job) e;
-  if v_job.available_at <= v_now then
+  if v_job.available_at <= v_now and not v_is_blocked then
     return query select case b.jobs when 0 then 'next in line' else 'behind others' end,
       case
         when b.jobs = 0 then 'no job of this kind is ahead of it'
@@ -95,4 +103,5 @@ comment on function mdm.explain_job(bigint) is
   'Returns every reason why a job is not running. For a pending job, reason is "waits for its batch", "not due", "lock '
   'key taken", "limit reached", "kind paused", "no live runner", "workers busy", "behind others" or "next in line". '
   'For other jobs it is "running", "finished", "stopped" or "dead". detail explains the reason, and until is the time '
-  'at which it ends, if known. Raises MJ002 if the job does not exist.';
+  'at which it ends, if known. Under strict_order, "lock key blocked" names the job that must finish first; a dead '
+  'job that blocks its key has that reason too. Raises MJ002 if the job does not exist.';

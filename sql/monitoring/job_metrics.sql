@@ -47,6 +47,9 @@ as $$
     and j.status = 'dlq'
   group by j.tenant_id, j.job_kind
   union all
+  select 'mdm_jobs_blocked', b.tenant_id, b.job_kind, b.jobs::double precision
+  from mdm._count_blocked_jobs() b
+  union all
   select 'mdm_jobs_oldest_due_seconds', null, k.job_kind,
     greatest(0, extract(epoch from clock_timestamp() - mdm.oldest_due(k.job_kind)))::double precision
   from mdm.aa_job_kind k

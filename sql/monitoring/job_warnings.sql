@@ -23,6 +23,9 @@ begin
     select w.job_kind, w.name, w.tenant_id, w.amount, w.value, w.warning
     from mdm._warn_retrying() w
     union all
+    select w.job_kind, w.name, w.tenant_id, w.amount, w.value, w.warning
+    from mdm._warn_blocked_keys() w
+    union all
     select k.job_kind, w.name, w.tenant_id, w.amount, w.value, w.warning
     from active k
     cross join lateral (

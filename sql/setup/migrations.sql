@@ -19,3 +19,4 @@
 \ir ../migrations/0017_sweep_pause.sql
 \ir ../migrations/0018_table_retention.sql
 \ir ../migrations/0019_rates_and_order.sql
+\ir ../migrations/0020_key_order.sql

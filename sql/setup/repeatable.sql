@@ -24,11 +24,13 @@
 \ir ../base/write_audit.sql
 \ir ../base/lock_holders.sql
 \ir ../base/_runners.sql
+\ir ../base/_lookups.sql
 \ir ../base/_try_lock_maintenance.sql
 \ir ../base/note_upkeep.sql
 
 -- [limits]
 \ir ../limits/_names.sql
+\ir ../limits/_strict_order.sql
 \ir ../limits/_state.sql
 \ir ../limits/_holds.sql
 \ir ../limits/_parking.sql

@@ -6,7 +6,7 @@ import argparse
 import sys
 from time import monotonic
 
-from chaos import beats, disk, failover, patroni, returns, silent, storm, supervisor, windows, zombies
+from chaos import beats, disk, failover, order, patroni, returns, silent, storm, supervisor, windows, zombies
 from chaos.world import world
 from devkit.leftovers import begin_run
 
@@ -16,6 +16,7 @@ CHAPTERS = {
     "beats": beats.run,
     "silent": silent.run,
     "returns": returns.run,
+    "order": order.run,
     "disk": disk.run,
     "failover": failover.run,
     "patroni": patroni.run,

@@ -13,7 +13,7 @@ from time import monotonic, sleep
 import psycopg
 
 from chaos.kinds import CHUNKS, STORM, WINDOWS
-from jobrunner.errors import PermanentError
+from jobrunner.errors import PermanentError, Snooze
 from jobrunner.job import Context, Handler, Job
 
 MARKS = Path(os.environ["CHAOS_MARKS"])
@@ -96,6 +96,16 @@ def flaky(job: Job, ctx: Context) -> None:
         raise ValueError("the first run fails")
 
 
+def troubled(job: Job, ctx: Context) -> None:
+    """Write, and fail, snooze or die the first time, as the payload says."""
+    effect(job, ctx)
+    errors = {"fail": ValueError("not yet"), "snooze": Snooze(0.3, "later"), "die": PermanentError("until replayed")}
+    seen = MARKS / f"troubled-{job.id}"
+    if job.payload["trouble"] and not seen.exists():
+        seen.touch()
+        raise errors[job.payload["trouble"]]
+
+
 def poison(job: Job, ctx: Context) -> None:
     """Write, and never succeed."""
     ctx.connection().execute(INSERT, (job.id, 0, os.getpid()))
@@ -138,6 +148,7 @@ BASES: dict[str, Handler] = {
     "result": result,
     "chunks": chunks,
     "flaky": flaky,
+    "troubled": troubled,
     "poison": poison,
     "stuck": stuck,
     "timeouts": timeouts,

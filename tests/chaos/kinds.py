@@ -52,6 +52,8 @@ WINDOWS: Final = {
     "v_chunks": "chunks",
     "v_flaky": "flaky",
     "v_stuck": "stuck",
+    "o_first": "troubled",
+    "o_second": "troubled",
 }
 STORM: Final = {
     "s_effect": "effect",
@@ -75,6 +77,7 @@ ENDS: Final = {
     "result": ("done", 0),
     "chunks": ("done", CHUNKS),
     "flaky": ("done", 1),
+    "troubled": ("done", 1),
     "poison": ("dlq", 0),
     "stuck": ("dlq", 0),
     "timeouts": ("done", 1),

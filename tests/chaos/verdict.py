@@ -13,8 +13,10 @@ QUERY = """
     select j.id, j.status::text,
       (select count(*) from public.effect e where e.job_id = j.id),
       (select count(distinct e.part) from public.effect e where e.job_id = j.id),
-      (select count(*) from mdm.aa_audit_log a
-       where a.object_type = 'job' and a.object_id = j.id::text and a.action in ('job_done', 'job_dlq'))
+      (select count(*) filter (where a.action in ('job_done', 'job_dlq'))
+         - count(*) filter (where a.action = 'job_replay')
+       from mdm.aa_audit_log a
+       where a.object_type = 'job' and a.object_id = j.id::text)
     from mdm.aa_job j
     where j.job_kind = %s
 """

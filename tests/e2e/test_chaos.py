@@ -30,7 +30,7 @@ def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
     [
         ("windows", "zombies"),
         ("silent", "returns", "failover"),
-        ("disk", "storm"),
+        ("order", "disk", "storm"),
         ("supervisor",),
         ("patroni",),
     ],

@@ -52,6 +52,10 @@ tests:
         values: '_ 12x5'
       - series: 'mdm_jobs_warning_retrying{kind="reindex", tenant="t", instance="b"}'
         values: '_ 12x5'
+      - series: 'mdm_jobs_warning_blocked_key{kind="reindex", tenant="", instance="a"}'
+        values: '_ 2x5'
+      - series: 'mdm_jobs_warning_blocked_key{kind="reindex", tenant="", instance="b"}'
+        values: '_ 2x5'
       - series: 'mdm_jobs_warning_failing_endpoint{kind="outbox_dispatch", tenant="t", instance="a"}'
         values: '_ 1x5'
       - series: 'mdm_jobs_warning_disabled_endpoint{kind="outbox_dispatch", tenant="u", instance="a"}'
@@ -85,6 +89,15 @@ tests:
             exp_annotations:
               summary: '12 jobs of kind reindex are retrying.'
               runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry.'
+      - eval_time: 0m
+        alertname: LockKeyBlocked
+      - eval_time: 2m
+        alertname: LockKeyBlocked
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: reindex}
+            exp_annotations:
+              summary: '2 dead jobs of kind reindex block their lock keys.'
+              runbook: 'jobrunner status names them; fix the cause, then jobrunner dlq replay, or cancel them.'
       - eval_time: 0m
         alertname: WebhookEndpointFailing
       - eval_time: 2m

@@ -9,7 +9,7 @@ from typing import Any, LiteralString
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import age, call, claim, claim_one, enqueue, fail, finish, value
+from factories.jobs import age, call, claim, claim_one, enqueue, fail, finish, make_kind, value
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import FOREIGN, fill, isolate_tenants
 from planner.plans import Connection, Open, buffers, watching
@@ -308,3 +308,29 @@ def test_claim_scans_instead_of_probing_beyond_a_thousand_priorities(make_databa
     )
     assert cost(conn, [KIND]) <= 6000
     assert cost(conn, [KIND], TENANTS[:1]) <= 6000
+
+
+@pytest.mark.parametrize("analyzed", [False, True])
+def test_strict_order_does_not_read_the_backlog_of_a_key(make_database: Callable[[], Open], analyzed: bool) -> None:
+    """50,000 parked jobs in two kinds, of which only one is strict; the newest is the most urgent."""
+    conn = make_database()()
+    make_kind(conn, KIND, strict_order=True)
+    enqueue(conn, KIND, lock_key="hot")
+    first = claim_one(conn, KIND)
+    conn.execute(
+        """insert into mdm.aa_job (job_kind, priority, max_attempts, lock_key, available_at, due_at, limited_by)
+           select (%s::text[])[g %% 2 + 1], -g / 10000, 5, 'hot', 'infinity', now(), mdm._key_limit(null, 'hot')
+           from generate_series(0, 49999) g""",
+        ([KIND, TWIN],),
+    )
+    if analyzed:
+        conn.execute("vacuum analyze mdm.aa_job")
+    fail(conn, first, retryable=False)
+    assert cost(conn, [KIND, TWIN]) <= 200
+    call(conn, "discard_job", job_id=first["id"])
+    for _ in range(3):
+        assert cost(conn, [KIND, TWIN]) <= 600
+        running = claim_one(conn, KIND, TWIN)
+        pages = buffers(conn, "select mdm.finish_job(%s, %s)", running["id"], running["lease_no"])
+    assert running["id"] == first["id"] + 3
+    assert pages <= 300

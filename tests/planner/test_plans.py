@@ -44,7 +44,7 @@ ELSEWHERE = {
     *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs"),
     *("job_tenants", "show_job", "stop_jobs"),
     *("_retrying_jobs", "_vanished_runners", "_warn_no_runner", "_warn_retrying", "oldest_transaction"),
-    *("_jobs_of_key", "_waiting_jobs"),  # inlined, so their calls are not counted
+    *("_jobs_of_key", "_line_of_key", "_waiting_jobs"),  # inlined, so their calls are not counted
     *("lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
 STATISTICS = ("never", "when-empty", "of-one-tenant", "true")

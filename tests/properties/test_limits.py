@@ -35,15 +35,18 @@ from factories.jobs import (
     rows,
     violations,
 )
+from factories.limits import BLOCKER
 
 KINDS = ("limited", "limited_too")
 LIMITS = ("max_running", "max_running_per_tenant")
 TENANTS = ("00000000-0000-0000-0000-00000000000a", None)
-FIRST = """
-    select distinct on (lock_key, tenant_id) id from mdm.aa_job
+FIRST = f"""
+    select distinct on (lock_key, tenant_id) id
+    from (select j.*, ({BLOCKER}) as blocker from mdm.aa_job j) j
     where status = 'pending' and lock_key is not null and coalesce(due_at, available_at) <= clock_timestamp()
-      and job_kind = any(%s)
-    order by lock_key, tenant_id, priority, coalesce(due_at, available_at), id
+      and job_kind = any(%s) and (id > blocker) is not true
+    order by lock_key, tenant_id, case when blocker is not null then id end,
+      priority, coalesce(due_at, available_at), id
 """
 
 kinds = st.sampled_from(KINDS)
@@ -60,11 +63,12 @@ class Limited(RuleBasedStateMachine):
         self.conn = conn
         self.running: list[Row] = []
 
-    @initialize()
-    def start(self) -> None:
+    @initialize(strict=st.sampled_from([(), KINDS[:1], KINDS]))
+    def start(self, strict: tuple[str, ...]) -> None:
         self.conn.execute("delete from mdm.aa_job; delete from mdm.aa_job_step; delete from mdm.aa_audit_log")
         for kind in KINDS:
             make_kind(self.conn, kind, max_running=None, max_running_per_tenant=None, max_attempts=3)
+            self.order(kind, kind in strict)
 
     @rule(kind=kinds, tenant=tenants, key=keys, priority=st.sampled_from([1, 1, 2]), n=st.integers(1, 4))
     def enqueue(self, kind: str, tenant: str | None, key: str | None, priority: int, n: int) -> None:
@@ -112,7 +116,7 @@ class Limited(RuleBasedStateMachine):
 
     @rule(place=places, act=st.sampled_from(["stop_job", "discard_job", "replay_job"]))
     def administrate(self, place: int, act: str) -> None:
-        states = ["dlq", "failed"] if act == "replay_job" else ["pending"]
+        states = ["dlq", "failed"] if act == "replay_job" else ["pending", "dlq"]
         found = ids(rows(self.conn, "select id from mdm.aa_job where status::text = any(%s) order by id", states))
         if found:
             try:
@@ -125,12 +129,17 @@ class Limited(RuleBasedStateMachine):
     def limit(self, kind: str, setting: str, n: int | None) -> None:
         make_kind(self.conn, kind, **{setting: n})
 
+    @rule(kind=kinds, strict=st.booleans())
+    def order(self, kind: str, strict: bool) -> None:
+        make_kind(self.conn, kind, strict_order=strict)
+
     @invariant()
     def no_invariant_is_violated(self) -> None:
         assert violations(self.conn) == {}
 
     def teardown(self) -> None:
-        """Everybody runs in the end."""
+        """Everybody runs in the end, once the dead jobs are replayed."""
+        call(self.conn, "replay_jobs", filter={"all": True}, dry_run=False)
         self.conn.execute("update mdm.aa_job set available_at = now() where status = 'pending' and due_at is null")
         batch = self.running
         while batch:

@@ -8,6 +8,7 @@ import psycopg
 import pytest
 
 from factories.jobs import age, call, claim, enqueue, fail, finish, ids, make_kind, make_tenant, recover, release, rows
+from factories.limits import BLOCKER
 from runnerkit import eventually
 from sessions import background, is_blocked, result
 
@@ -16,14 +17,16 @@ KINDS = ("first", "second")
 LATER = "2100-01-01Z"
 # A call may lose its race: its lease is lost, its job is gone or has moved on, or its snapshot is too old.
 LOST_RACE = ("MJ001", "MJ002", "MJ004", "40001")
-JOBS = """
+JOBS = f"""
     select j.id, j.lease_no, j.job_kind, j.tenant_id, j.lock_key, j.idempotency_key, j.status::text,
       coalesce(j.due_at, j.available_at) <= clock_timestamp() and (k.paused_until > now()) is not true as ready,
+      (j.id > b.id) is true as blocked,
       k.max_running, coalesce((k.tenant_max_running ->> j.tenant_id::text)::int, k.max_running_per_tenant) as per_tenant
     from mdm.aa_job j
     join mdm.aa_job_kind k using (job_kind)
+    cross join lateral ({BLOCKER}) b (id)
     where j.completed_at is null
-    order by j.priority, coalesce(j.due_at, j.available_at), j.id
+    order by case when b.id is not null then j.id end, j.priority, coalesce(j.due_at, j.available_at), j.id
 """
 
 
@@ -37,7 +40,7 @@ def runnable(jobs):
     found = []
     for job in jobs:
         key = (job["tenant_id"], job["lock_key"])
-        if job["status"] != "pending" or not job["ready"] or key in keys:
+        if job["status"] != "pending" or not job["ready"] or job["blocked"] or key in keys:
             continue
         if job["lock_key"]:
             keys[key] += 1  # it keeps its place, even if it waits for a limit
@@ -56,6 +59,7 @@ def prepare(conn, random, tenants):
     for kind in KINDS:
         per_tenant, per_kind = random.choice([None, None, 1, 2]), random.choice([None, None, None, 2])
         make_kind(conn, kind, max_running_per_tenant=per_tenant, max_running=per_kind)
+        make_kind(conn, kind, strict_order=random.random() < 0.4)
         call(conn, "resume_kind", job_kind=kind)
         own = {"max_running": random.choice([None, None, None, 0])}
         call(conn, "set_tenant_limit", tenant_id=tenants[0], job_kind=kind, settings=own)
@@ -69,7 +73,9 @@ def prepare(conn, random, tenants):
             idempotency_key=str(number),
         )
     for _ in range(random.choice([0, 1, 2, 2])):
-        claim(conn, *KINDS, limit=random.choice([1, 10]))
+        for claimed in claim(conn, *KINDS, limit=random.choice([1, 10])):
+            if random.random() < 0.2:
+                fail(conn, claimed, retryable=False)
 
 
 def calls(conn, random, tenants):
@@ -89,7 +95,16 @@ def calls(conn, random, tenants):
             by, "set_tenant_limit", tenant_id=tenant, job_kind=kind, settings={"max_running": limit}
         ),
         "runner exits": lambda by: call(by, "announce_runner", runner_id="other", kinds=[]),
+        "strict order": lambda by: make_kind(by, kind, strict_order=size == 1),
     }
+    if dead_jobs := rows(conn, "select * from mdm.aa_job where status = 'dlq' order by id"):
+        dead = dead_jobs[0]
+        newer = {name: dead[name] for name in ("job_kind", "tenant_id", "idempotency_key", "lock_key")}
+        found |= {
+            "replay": lambda by: call(by, "replay_job", job_id=dead["id"]),
+            "discard dead": lambda by: call(by, "discard_job", job_id=dead["id"]),
+            "supersede dead": lambda by: enqueue(by, on_conflict="update", **newer),
+        }
     if pending:
         job = random.choice(pending[:2])
         same = {name: job[name] for name in ("job_kind", "tenant_id", "idempotency_key")} | {"on_conflict": "update"}
@@ -147,8 +162,8 @@ def overlap(conn, random, tenants, sessions):
 def stalled_jobs(conn):
     """Claim, and finish one job at a time. Returns the jobs that may run although a claim finds nothing."""
     while True:
-        while claim(conn, *KINDS, limit=10):
-            pass
+        while claimed := claim(conn, *KINDS, limit=10):
+            assert not [job for job in rows(conn, JOBS) if job["blocked"] and job["id"] in ids(claimed)]
         jobs = rows(conn, JOBS)
         running = [job for job in jobs if job["status"] == "running"]
         if runnable(jobs) or not running:

@@ -30,7 +30,7 @@ GONE_SECONDS: Final = 60.0  # older values are hidden if readings fail or hang
 TENANTS_MAX: Final = 1000  # later ones fold into "other"
 KINDS_MAX: Final = 100
 PLATFORM: Final = ""  # the tenant label of the platform's own jobs
-PER_TENANT: Final = ("mdm_jobs_pending", "mdm_jobs_running", "mdm_jobs_dlq")
+PER_TENANT: Final = ("mdm_jobs_pending", "mdm_jobs_running", "mdm_jobs_dlq", "mdm_jobs_blocked")
 WARNING: Final = "mdm_jobs_warning_"  # the database names these gauges, and has them only during an incident
 WITHOUT_KIND: Final = ("_age_seconds", "_violations")
 
@@ -38,6 +38,7 @@ HELP: Final = {
     "mdm_jobs_pending": "Pending jobs, including those that are not due yet.",
     "mdm_jobs_running": "Running jobs.",
     "mdm_jobs_dlq": "Jobs in the dead letter queue.",
+    "mdm_jobs_blocked": "Pending jobs that wait for a dead job of their lock key.",
     "mdm_jobs_due": "Due jobs, including those that wait for a lock key or limit.",
     "mdm_jobs_waiting": "Due jobs that wait for a lock key or limit.",
     "mdm_jobs_paused": "Whether the kind is paused.",

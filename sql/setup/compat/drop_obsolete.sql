@@ -46,6 +46,7 @@ drop function if exists
   mdm._redact(jsonb, text[]),
   mdm._pick_jobs(text[], uuid[], int, jsonb, timestamptz),
   mdm._enqueue_keyed(text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, uuid),
+  mdm._enqueue_keyed(text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid),
   mdm._update_pending(bigint, jsonb, int, timestamptz, int, jsonb, uuid),
   mdm._refuse_enqueue(text, text, jsonb, uuid, text, text, int, timestamptz, jsonb);
 drop function if exists mdm._count_minutes(timestamptz, timestamptz);

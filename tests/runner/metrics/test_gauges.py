@@ -14,7 +14,7 @@ import psycopg
 import pytest
 from prometheus_client import CollectorRegistry
 
-from factories.jobs import Connection, claim_one, enqueue, finish, make_job, make_tenant
+from factories.jobs import Connection, claim_one, enqueue, finish, make_job, make_kind, make_tenant
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.metrics import Gauge, job_metrics
 from jobrunner.db.session import Session
@@ -211,9 +211,12 @@ def test_every_metric_of_the_database_is_known_to_the_exporter(conn: Connection,
     for state in ("pending", "running", "dlq"):
         make_job(conn, state)
         conn.execute("update mdm.aa_job set available_at = '2100-01-01Z' where status = 'pending'")
+    make_kind(conn, "ordered", strict_order=True)
+    for state in ("dlq", "pending"):
+        make_job(conn, state, "ordered", lock_key="a")
     conn.execute("call mdm.cleanup_jobs()")
     session = Session(Target(dsn), "test")
-    names = {each.metric for each in session.run(job_metrics())}
+    names = {each.metric for each in session.run(job_metrics())} - {"mdm_jobs_warning_blocked_key"}
     session.close()
     with gauges(Target(dsn), tenant_label=False) as collector:
         assert names == {family.name for family in collector.describe()}

@@ -63,6 +63,14 @@ def test_drain_finds_a_job_behind_thousands_that_must_wait(conn: Connection, dsn
     assert status(conn, behind) == "done"
 
 
+@pytest.mark.parametrize("mode", [Mode.DRAIN, Mode.DRAIN_ALL])
+def test_drain_ends_although_a_dead_job_blocks_a_key(conn: Connection, dsn: str, mode: Mode) -> None:
+    make_kind(conn, KIND, strict_order=True, max_attempts=1)
+    jobs = [enqueue(conn, KIND, {"divisor": divisor}, lock_key=key) for key in "ab" for divisor in (1, key == "b", 1)]
+    drain(dsn, {KIND: lambda job, ctx: 1 / job.payload["divisor"]}, mode=mode)
+    assert [status(conn, job_id) for job_id in jobs] == ["done", "dlq", "pending", "done", "done", "done"]
+
+
 def test_drain_all_leaves_other_tenants_alone(conn: Connection, dsn: str) -> None:
     tenant, other = make_tenant(conn), make_tenant(conn)
     mine, theirs = enqueue(conn, KIND, tenant_id=tenant), enqueue(conn, KIND, tenant_id=other)

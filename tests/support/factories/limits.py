@@ -8,6 +8,18 @@ from typing import Any
 
 from factories.jobs import Connection, Row, age, call, fail, finish, recover, release, rows
 
+# The manual's rule, as a subquery on a job j: the job of its lock key that no later one may pass under strict_order.
+BLOCKER = """
+    select min(b.id)
+    from mdm.aa_job b
+    join mdm.aa_job_kind s on s.job_kind = b.job_kind and s.strict_order
+    where b.lock_key = j.lock_key and b.tenant_id is not distinct from j.tenant_id
+      and (b.completed_at is null or b.status = 'dlq' and not exists (
+        select from mdm.aa_job n
+        where (n.job_kind, n.idempotency_key) = (b.job_kind, b.idempotency_key)
+          and n.tenant_id is not distinct from b.tenant_id and n.key_no > b.key_no))
+"""
+
 
 def parked(conn: Connection) -> list[int]:
     """Return the ids of the jobs that are parked."""

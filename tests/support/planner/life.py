@@ -40,6 +40,7 @@ DONE = "ix_aa_job_done"
 DEAD = "ix_aa_job_dead"
 KEY = "uq_aa_job_key"
 LOCK_KEY = "ix_aa_job_lock_key"
+KEY_ORDER = "ix_aa_job_key_order"
 WAITING = "ix_aa_job_waiting"
 TURN = "ix_aa_job_turn"
 
@@ -184,11 +185,11 @@ def limited(conn: Connection) -> Iterator[Step]:
         finish(conn, row)
     for _ in range(3):
         enqueue(conn, TWIN, lock_key="a")
-    yield "claim, lock key", {CLAIM, PKEY, LOCK_KEY}, take
-    yield "claim, lock key taken", {CLAIM, PKEY, LOCK_KEY}, lambda by: claim(by, TWIN, limit=5)
+    yield "claim, lock key", {CLAIM, PKEY, LOCK_KEY, KEY_ORDER}, take
+    yield "claim, lock key taken", {CLAIM, PKEY, LOCK_KEY, KEY_ORDER}, lambda by: claim(by, TWIN, limit=5)
     yield "finish_job, lock key", {CLAIM, PKEY, LOCK_KEY, WAITING}, lambda by: finish(by, held.pop())
     call(conn, "cancel_job", job_id=ids(rows(conn, WOKEN))[0])
-    yield "claim, sweep", {CLAIM, PKEY, LOCK_KEY, WAITING}, take
+    yield "claim, sweep", {CLAIM, PKEY, LOCK_KEY, KEY_ORDER, WAITING}, take
     finish(conn, held.pop())
     make_kind(conn, TWIN, max_running_per_tenant=1)
     for _ in range(3):
@@ -209,6 +210,30 @@ def limited(conn: Connection) -> Iterator[Step]:
         enqueue(conn, TWIN, tenant_id=tenant)
     yield "claim, fair", {CLAIM, PKEY, TURN}, lambda by: claim(by, TWIN, limit=2)
     make_kind(conn, TWIN, fair=False)
+
+
+def ordered(conn: Connection) -> Iterator[Step]:
+    """A lock key under strict_order; the kind is what it was afterwards."""
+    held: list[Row] = []
+    line = {LOCK_KEY, KEY_ORDER}
+
+    def take(by: Connection) -> None:
+        held.extend(claim(by, TWIN, limit=5))
+
+    make_kind(conn, TWIN, strict_order=True)
+    jobs = Jsonb([{"job_kind": TWIN, "lock_key": "s", "idempotency_key": f"s{number}"} for number in range(3)])
+    yield "enqueue_jobs, strict", {KEY}, lambda by: call(by, "enqueue_jobs", jobs=jobs)
+    yield "claim, strict", {CLAIM, PKEY, KEY, *line}, take
+    yield "finish_job, strict", {CLAIM, PKEY, WAITING, *line}, lambda by: finish(by, held.pop())
+    dead = claim_one(conn, TWIN)
+    yield "fail_job, strict", {PKEY, KEY, WAITING, *line}, lambda by: fail(by, dead, retryable=False)
+    last = enqueue(conn, TWIN, lock_key="s")
+    yield "claim, strict, blocked", {CLAIM, PKEY, KEY, *line}, take
+    yield "explain_job, strict", {PKEY, KEY, *line}, lambda by: call(by, "explain_job", job_id=last)
+    yield "_warn_blocked_keys", {DEAD, KEY}, lambda by: call(by, "_warn_blocked_keys")
+    yield "_count_blocked_jobs", {DEAD, KEY, KEY_ORDER}, lambda by: call(by, "_count_blocked_jobs")
+    conn.execute("delete from mdm.aa_job where lock_key = 's'")
+    make_kind(conn, TWIN, strict_order=False)
 
 
 def interventions(conn: Connection) -> Iterator[Step]:
@@ -232,4 +257,5 @@ def whole_life(conn: Connection) -> Iterator[Step]:
     yield from others(conn)
     yield from windows(conn)
     yield from limited(conn)
+    yield from ordered(conn)
     yield from interventions(conn)

@@ -85,12 +85,12 @@ def count_waiting(*, kinds: Sequence[str]) -> Call[int]:
 
 
 def count_open(*, kinds: Sequence[str], tenant_ids: Sequence[UUID] | None) -> Call[int]:
-    """Count the jobs that have not ended, of these tenants (None = all), but those of paused kinds."""
+    """Count the unfinished jobs of these tenants (None = all), unless they are paused or behind a dead job."""
     return Call(
-        """select coalesce(sum(m.value), 0)::bigint
+        """select coalesce(sum(case m.metric when 'mdm_jobs_blocked' then -m.value else m.value end), 0)::bigint
            from mdm.job_metrics() m
            join mdm.v_job_counts c on c.job_kind = m.job_kind
-           where m.metric in ('mdm_jobs_pending', 'mdm_jobs_running')
+           where m.metric in ('mdm_jobs_pending', 'mdm_jobs_running', 'mdm_jobs_blocked')
              and c.state <> 'paused'
              and m.job_kind = any (%(kinds)s::text[])
              and (%(tenant_ids)s::uuid[] is null or m.tenant_id = any (%(tenant_ids)s::uuid[]))""",

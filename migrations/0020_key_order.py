@@ -1,0 +1,7 @@
+"""The index behind strict_order."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]

@@ -1,0 +1,63 @@
+-- Facts about a job that its own row does not hold. These functions only read.
+
+-- Finds the newest generation of an idempotency key. There are two statements, because IS NOT DISTINCT FROM cannot use
+-- an index.
+--
+-- The planner settings are pinned here because some callers do not pin them, and all callers in a session share the
+-- cached plan, even one made while the table was empty. JIT is off because the cost penalty of a disabled scan type
+-- would trigger it.
+create or replace function mdm._newest_of_key(
+  p_tenant_id uuid,
+  p_job_kind text,
+  p_idempotency_key text,
+  out o_id bigint,
+  out o_key_no int,
+  out o_status mdm.job_status)
+returns record
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+begin
+  if p_tenant_id is null then
+    select j.id, j.key_no, j.status
+    into o_id, o_key_no, o_status
+    from mdm.aa_job j
+    where j.tenant_id is null
+      and j.job_kind = p_job_kind
+      and j.idempotency_key = p_idempotency_key
+    order by j.key_no desc
+    limit 1;
+  else
+    select j.id, j.key_no, j.status
+    into o_id, o_key_no, o_status
+    from mdm.aa_job j
+    where j.tenant_id = p_tenant_id
+      and j.job_kind = p_job_kind
+      and j.idempotency_key = p_idempotency_key
+    order by j.key_no desc
+    limit 1;
+  end if;
+end
+$$;
+
+comment on function mdm._newest_of_key(uuid, text, text) is
+  'Returns the newest job with an idempotency key, or NULLs if there is none. Private.';
+
+-- The batch row decides. available_at cannot: see _may_be_callback.
+create or replace function mdm._waits_for_batch(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return exists (select from mdm.aa_job_batch b where b.job_id = p_job_id);
+end
+$$;
+
+comment on function mdm._waits_for_batch(bigint) is
+  'Returns whether a job is the callback of an open batch. Private.';
