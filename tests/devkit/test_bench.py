@@ -136,7 +136,7 @@ def test_bench_refuses_a_run_with_missing_or_repeated_rows() -> None:
         [sys.executable, "-c", WRONG_ROWS], cwd=RUN.parent, capture_output=True, text=True, check=True, timeout=300
     )
     assert done.stdout.splitlines() == [
-        f"bench: jobrunner started 3 jobs, but wrote {rows} rows for {jobs} jobs (check)"
+        f"bench: jobrunner completed 3 jobs, but wrote {rows} rows for {jobs} jobs (check)"
         for rows, jobs in ((0, 0), (4, 3), (3, 2))
     ]
 

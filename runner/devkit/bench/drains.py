@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -13,7 +13,7 @@ from typing import Final
 import psycopg
 from chart import draw
 from figures import number, ratio_spread, spread
-from kit import Bench
+from kit import SLOW_RUNS, Bench
 from machine import CORES, busy_seconds, family_mb, wal_bytes
 from queues import OURS, REFERENCE, Queue, beside, database, label, load, peers, unfinished, worker
 from tables import Connection, fill, number_of, settle, together, wait_until
@@ -68,8 +68,8 @@ def drain(bench: Bench) -> None:
         "--processes 2": replace(OURS, work=work, processes=2),
     }
     queues = ours | theirs
-    runs = bench.alternate({name: partial(measure, bench, queue) for name, queue in queues.items()})
-    bare = [_bare(bench, work.jobs) for _ in range(bench.options.runs)]
+    runs = dict(zip(queues, measure_in_turn(bench, [*queues.values()]).values(), strict=True))
+    bare = [_bare(bench, work.jobs) for _ in range(min(bench.options.runs, SLOW_RUNS))]
     rates = {name: [run.rate for run in drains] for name, drains in runs.items()}
     for name, queue in queues.items():
         what = f"{min(work.jobs, queue.max_jobs):,} no-op jobs, {name}"
@@ -98,12 +98,18 @@ def drain(bench: Bench) -> None:
     )
     if bench.options.chart:
         bars = {labels[name]: rates[name] for name in queues}
-        title = f"No-op jobs per second: median and range of {bench.options.runs} runs on {CORES} cores"
+        title = f"No-op jobs per second: median and range, on {CORES} cores"
         bench.options.chart.write_text(draw(title, bars, highlight="mdm jobs"), encoding="utf-8")
 
 
 def _whole(values: Iterable[float]) -> str:
     return number(round(median(values)))
+
+
+def measure_in_turn(bench: Bench, queues: Sequence[Queue]) -> dict[Queue, list[Drained]]:
+    """Drain each queue's workload once per round."""
+    systems = {queue: partial(measure, bench, queue) for queue in queues}
+    return bench.alternate(systems, slow=[queue for queue in queues if queue.slow])
 
 
 def measure(bench: Bench, queue: Queue) -> Drained:
@@ -135,10 +141,11 @@ def load_and_drain(bench: Bench, queue: Queue, dsn: str, jobs: int) -> Drained:
 def drain_loaded(bench: Bench, queue: Queue, dsn: str, conn: Connection, jobs: int, commands: int = 1) -> Drained:
     """Drain so many due jobs, from the first start to the last stored completion. All processes begin together.
 
-    A peer that needs more than PEER_SECONDS is measured by what it has completed until then.
+    A peer that needs more than PEER_SECONDS is measured by what it has completed until then, unless its jobs write.
     """
     bench.forget()
     wal = wal_bytes(conn)
+    may_stop_early = bool(queue.driver) and not queue.work.writes
     processes = commands * queue.processes
     with unfinished(queue, dsn) as left, ExitStack() as stack:
         rest = 0 if queue.driver else left()
@@ -147,26 +154,26 @@ def drain_loaded(bench: Bench, queue: Queue, dsn: str, conn: Connection, jobs: i
             pids = [stack.enter_context(worker(bench, queue, route)).pid for _ in range(commands)]
         wait_until(lambda: bench.started() > 0, 60, f"the start of the first job of {queue.name}")
         cpu = busy_seconds()
-        longest = PEER_SECONDS if queue.driver else LONGEST_SECONDS
+        longest = PEER_SECONDS if may_stop_early else LONGEST_SECONDS
         resident = _watch(lambda: bench.started() >= jobs and left() <= rest, pids, longest)
         ended = time()
         cpu = busy_seconds() - cpu
         done = (jobs if queue.driver else bench.started()) - (left() - rest)
         wal = wal_bytes(conn) - wal
-    if not done or (done != jobs and not queue.driver):
+    if not done or (done != jobs and not may_stop_early):
         raise SystemExit(f"bench: {queue.name} completed {done} of {jobs} jobs ({queue.work.name})")
     if queue.work.writes:
-        _check_rows(conn, queue, bench.started())
+        _check_rows(conn, queue, jobs)
     seconds = ended - min(at for _, at in bench.starts())
     return Drained(done / seconds, cpu / done * 1e6, wal / done, resident)
 
 
-def _check_rows(conn: Connection, queue: Queue, started: int) -> None:
-    """End the run unless each job that started wrote exactly one row. The worker has stopped gracefully by now."""
-    [(rows, jobs)] = conn.execute("select count(*), count(distinct job_id) from bench_effect").fetchall()
-    if not rows == jobs == started:
+def _check_rows(conn: Connection, queue: Queue, jobs: int) -> None:
+    """End the run unless each job wrote exactly one row."""
+    [(rows, writers)] = conn.execute("select count(*), count(distinct job_id) from bench_effect").fetchall()
+    if not rows == writers == jobs:
         raise SystemExit(
-            f"bench: {queue.name} started {started} jobs, but wrote {rows} rows for {jobs} jobs ({queue.work.name})"
+            f"bench: {queue.name} completed {jobs} jobs, but wrote {rows} rows for {writers} jobs ({queue.work.name})"
         )
 
 

@@ -65,6 +65,7 @@ def ratio_spread(runs: Sequence[float], baseline: Sequence[float] | None) -> str
     """Format the ratio of two medians, with the range of the ratios within each round. Empty without a baseline."""
     if not baseline or runs is baseline:
         return ""
+    baseline = baseline[: len(runs)]  # a slow peer misses the later rounds
     middle = f"{median(runs) / median(baseline):.2f}"
     ratios = [run / other for run, other in zip(runs, baseline, strict=True)]
     return f"{middle} ({min(ratios):.2f} to {max(ratios):.2f})" if len(runs) > 1 else middle

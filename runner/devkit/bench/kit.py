@@ -10,7 +10,7 @@ import struct
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
@@ -31,6 +31,7 @@ from jobrunner import schema
 RECORD: Final = struct.Struct("<dd")  # what benchhandlers and the drivers of the peers write
 HERE: Final = Path(__file__).resolve().parent
 RUNNER: Final = HERE.parents[1]
+SLOW_RUNS: Final = 3
 _numbers = count(1)
 
 K = TypeVar("K")
@@ -77,13 +78,17 @@ class Bench:
         """Whether it is only to be seen that it works."""
         return self.options.quick
 
-    def alternate(self, systems: Mapping[K, Callable[[], T]]) -> dict[K, list[T]]:
-        """Measure each system once per round. Every other round is reversed, so a drifting machine favours none."""
+    def alternate(self, systems: Mapping[K, Callable[[], T]], slow: Container[K] = ()) -> dict[K, list[T]]:
+        """Measure each system once per round. Every other round is reversed, so a drifting machine favours none.
+
+        The `slow` ones stop after SLOW_RUNS rounds: they are too far behind for more rounds to change the result.
+        """
         results: dict[K, list[T]] = {name: [] for name in systems}
         order = list(systems)
-        for _ in range(self.options.runs):
+        for finished in range(self.options.runs):
             for name in order:
-                results[name].append(systems[name]())
+                if finished < SLOW_RUNS or name not in slow:
+                    results[name].append(systems[name]())
             order.reverse()
         return results
 
@@ -109,7 +114,8 @@ class Bench:
     def table(self, header: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
         """With --markdown, print a table for the performance page."""
         if self.options.markdown:
-            lines = [f"| {' | '.join(row)} |".replace("|  |", "| |") for row in (header, ["---"] * len(header), *rows)]
+            table = (header, ["---"] * len(header), *rows)
+            lines = ["|" + "".join(f" {cell} |" if cell else " |" for cell in row) for row in table]
             print("", *lines, "", sep="\n", flush=True)
 
     def times(

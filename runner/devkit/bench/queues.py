@@ -28,6 +28,7 @@ START_SECONDS: Final = 30
 DRIVER_SECONDS: Final = 120
 BASIC: Final = ("plain", "tenth-fails")
 LOCK_KEYS: Final = ("distinct-lock-keys", "wait-32-lock-keys")
+TRANSACTIONAL: Final = ("write", "write-bulk", "write-bulk-1000")
 NODE_VERSION: Final = """
     const name = process.argv[1];
     require(name);
@@ -52,6 +53,7 @@ class Queue:
     needs: str = ""  # the modules that a Python driver imports
     workloads: tuple[str, ...] = ()  # those that the driver implements
     max_jobs: int = sys.maxsize  # keeps the drain of a slower peer to a few seconds
+    slow: bool = False  # drains in fewer rounds
     on_redis: bool = False
     work: Work = field(default_factory=Work)
     processes: int = 1
@@ -85,7 +87,7 @@ PEERS: Final = (
         single="",  # its own statement, which the driver prints
         driver="pgboss.cjs",
         variable="BENCH_NODE22",
-        workloads=(*BASIC, "async", "result", "distinct-lock-keys", "write", "write-bulk", "write-separately"),
+        workloads=(*BASIC, "async", "result", "distinct-lock-keys", *TRANSACTIONAL, "write-separately"),
     ),
     Queue(
         "graphile-worker",
@@ -109,6 +111,7 @@ PEERS: Final = (
         variable="BENCH_PYTHON",
         needs="pgqueuer, asyncpg, uvloop",
         workloads=(*BASIC, "async", "write-separately", "wait-max-running"),
+        slow=True,
     ),
     Queue(
         "procrastinate",
@@ -121,6 +124,7 @@ PEERS: Final = (
         needs="procrastinate, psycopg_pool, uvloop",
         workloads=(*BASIC, *LOCK_KEYS, "async", "write-separately", "wait"),
         max_jobs=3_200,
+        slow=True,
     ),
     Queue(
         "celery",
@@ -130,6 +134,7 @@ PEERS: Final = (
         needs="celery, redis",
         workloads=(*BASIC, "result", "wait"),
         max_jobs=3_200,
+        slow=True,
         on_redis=True,
     ),
     Queue(
@@ -140,6 +145,7 @@ PEERS: Final = (
         needs="dramatiq, redis",
         workloads=(*BASIC, "async", "result", "wait"),
         max_jobs=10_000,
+        slow=True,
         on_redis=True,
     ),
 )

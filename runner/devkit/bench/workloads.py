@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
+from statistics import median
 
-from drains import measure
-from figures import ratio_spread, spread
+from drains import measure_in_turn
+from figures import number, ratio_spread, spread
 from kit import Bench
 from machine import resident_mb
 from queues import OURS, database, load, peers, worker
@@ -24,22 +24,27 @@ def workloads(bench: Bench) -> None:
         for queue in (OURS, *peers(bench, on_redis=True))
         if name in names and (queue is OURS or name in queue.workloads)
     ]
-    runs = bench.alternate({(queue.name, queue.work.name): partial(measure, bench, queue) for queue in queues})
-    rates = {key: [run.rate for run in drains] for key, drains in runs.items()}
+    runs = measure_in_turn(bench, queues)
+    rates = {(queue.name, queue.work.name): [run.rate for run in drains] for queue, drains in runs.items()}
     for (system, name), rate in rates.items():
         baseline = WORKLOADS[name].baseline
         if system != OURS.name:
             bench.report("workloads", f"{name}, {system}", rate, "jobs/s", rates[OURS.name, name], OURS.name)
         else:
             bench.report("workloads", name, rate, "jobs/s", rates[system, baseline], baseline)
-    ours = {name: rate for (system, name), rate in rates.items() if system == OURS.name}
-    bench.table(
-        ["Workload", "Jobs", "Jobs per second", "Ratio"],
+    theirs = [peer.name for peer in peers(bench, on_redis=True)]
+    rows = [
         [
-            [f"`{name}`", WORKLOADS[name].about, spread(rate), ratio_spread(rate, ours[WORKLOADS[name].baseline])]
-            for name, rate in ours.items()
-        ],
-    )
+            f"`{name}`",
+            WORKLOADS[name].about,
+            spread(rate),
+            ratio_spread(rate, rates[system, WORKLOADS[name].baseline]),
+            *(number(median(rates[peer, name])) if (peer, name) in rates else "" for peer in theirs),
+        ]
+        for (system, name), rate in rates.items()
+        if system == OURS.name
+    ]
+    bench.table(["Workload", "Jobs", "Jobs per second", "Ratio", *theirs], rows)
 
 
 def waiting(bench: Bench) -> None:

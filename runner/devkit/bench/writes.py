@@ -12,7 +12,7 @@ from time import perf_counter
 from typing import Final
 
 import psycopg
-from drains import measure
+from drains import measure_in_turn
 from figures import number, ratio_spread, spread
 from kit import HERE, Bench
 from queues import OURS, REFERENCE, Queue, label, peers
@@ -60,7 +60,7 @@ def _queues(bench: Bench, workloads: Sequence[Work]) -> list[Queue]:
 
 
 def _compare(bench: Bench, scenario: str, queues: Sequence[Queue]) -> None:
-    runs = bench.alternate({queue: partial(measure, bench, queue) for queue in queues})
+    runs = measure_in_turn(bench, queues)
     rates = {(queue.name, queue.work.name): [run.rate for run in runs[queue]] for queue in queues}
     rows = []
     for queue in sorted(queues, key=lambda each: (not each.work.writes, -median(rates[each.name, each.work.name]))):

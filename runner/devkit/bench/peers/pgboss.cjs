@@ -2,15 +2,17 @@
 const { INSERT, WORK, batches, handle, printSeconds } = require("./peerwork.cjs");
 const path = require("path");
 
-const WORKERS = 2;
-const BATCH = WORK.bulk_size ?? 1000; // larger batches cost no less CPU per job
+// The fastest of the settings tried. Batches above 1,000 save no more CPU. A transaction runs one statement at a time,
+// so one insert per job needs many workers.
+const BATCH = WORK.bulk_size ?? (WORK.handler === "write" ? 250 : 1000);
+const WORKERS = WORK.handler === "write" ? 16 : BATCH < 1000 ? 8 : 2;
 const NOTIFY = WORK.name !== "enqueue"; // it speeds up the pickup, but makes commits wait for each other
 
 async function open(worker) {
   const { PgBoss } = require("pg-boss");
   const boss = new PgBoss({
     connectionString: process.env.BENCH_DSN,
-    max: 10,
+    max: WORKERS + 8,
     useListenNotify: worker,
     schedule: false,
     supervise: worker,
