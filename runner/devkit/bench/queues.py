@@ -48,6 +48,7 @@ class Queue:
     name: str  # for a peer, the name of its package
     left: str  # SQL or Lua that counts unfinished jobs; ours counts running ones, which is all once each has started
     single: str = ""  # SQL that enqueues one job with {payload}, a jsonb expression
+    title: str = ""  # if the project does not spell its name as its package does
     driver: str = ""
     variable: str = ""  # environment variable that names the interpreter
     needs: str = ""  # the modules that a Python driver imports
@@ -119,6 +120,7 @@ PEERS: Final = (
         single="""
             select procrastinate_defer_jobs_v1(array[row('default', 'noop', 0, null, null, {payload}, null)]
               ::procrastinate_job_to_defer_v1[])""",
+        title="Procrastinate",
         driver="peer_procrastinate.py",
         variable="BENCH_PYTHON",
         needs="procrastinate, psycopg_pool, uvloop",
@@ -129,6 +131,7 @@ PEERS: Final = (
     Queue(
         "celery",
         left="return redis.call('llen', 'celery') + redis.call('hlen', 'unacked')",
+        title="Celery",
         driver="peer_celery.py",
         variable="BENCH_PYTHON",
         needs="celery, redis",
@@ -140,6 +143,7 @@ PEERS: Final = (
     Queue(
         "dramatiq",
         left="return redis.call('hlen', 'dramatiq:default.msgs')",
+        title="Dramatiq",
         driver="peer_dramatiq.py",
         variable="BENCH_PYTHON",
         needs="dramatiq, redis",
@@ -159,7 +163,7 @@ def interpreter(peer: Queue) -> str:
 
 def label(bench: Bench, queue: Queue) -> str:
     """Return the name of a queue for tables and charts, with a peer's version."""
-    return f"{queue.name} {bench.versions[queue.name]}" if queue.driver else "mdm jobs"
+    return f"{queue.title or queue.name} {bench.versions[queue.name]}" if queue.driver else "mdm jobs"
 
 
 def peers(bench: Bench, *, on_redis: bool = False) -> list[Queue]:
