@@ -41,12 +41,13 @@ def test_bench_measures_and_reports(tmp_path: Path) -> None:
     if not (devserver.find_bin() / "pgbench").exists():
         missing("pgbench", f"{devserver.find_bin()} comes without it")
     chart = tmp_path / "drain.svg"
-    done = bench("--quick", "--json", "--peers", f"--chart={chart}", "--minutes", "0.05", "drain", "held-snapshot")
+    scenarios = ("enqueue", "drain", "held-snapshot")
+    done = bench("--quick", "--json", "--peers", f"--chart={chart}", "--minutes", "0.05", *scenarios)
     assert done.returncode == 0, done.stderr
     for peer in ("pg-boss", "graphile-worker", "pgqueuer", "procrastinate", "celery", "dramatiq"):
         assert f"{peer} is left out" in done.stderr
     figures: list[dict[str, Any]] = [json.loads(line) for line in done.stdout.splitlines()]
-    assert {figure["scenario"] for figure in figures} == {"drain", "held-snapshot"}
+    assert {figure["scenario"] for figure in figures} == set(scenarios)
     for figure in figures:
         assert isinstance(figure["value"], int | float)
         assert figure["unit"]
