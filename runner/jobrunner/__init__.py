@@ -4,6 +4,7 @@ An application that only enqueues imports nothing of the runner here, and no dri
 """
 
 from jobrunner.app import HandlerSettings
+from jobrunner.bulk import BulkContext, BulkKind
 from jobrunner.context import Chunk, Context
 from jobrunner.errors import (
     Cancelled,
@@ -22,6 +23,8 @@ from jobrunner.settings import Options, Settings
 from jobrunner.status import JobCounts, JobStatus
 
 __all__ = [
+    "BulkContext",
+    "BulkKind",
     "Cancelled",
     "Chunk",
     "Context",

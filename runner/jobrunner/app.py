@@ -13,12 +13,13 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, TypeVar, Unpack, overload
 
+from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
 from jobrunner.client.default import DefaultConnection
 from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, STATUS
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.durations import parse_duration
 from jobrunner.job import Handler
-from jobrunner.kind import Asynchronous, BatchCallback, Kind, Q, R, Schedule, Shared, send_jobs
+from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule, Shared, send_jobs
 from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
@@ -26,6 +27,7 @@ from jobrunner.settings import Settings, columns, schedule, warn_of_idle_setting
 from jobrunner.status import JobCounts, JobStatus, read_counts, read_status
 
 HookFunction = TypeVar("HookFunction", bound=Call)
+Item = TypeVar("Item")
 
 MAX_JOBS_PER_CALL: Final = 500_000
 MAX_BYTES_PER_CALL: Final = 256 * 2**20  # the largest jsonb value
@@ -170,6 +172,50 @@ class Jobs(Mapping[str, Handler]):
         return Decorator(
             self, name, _checked(settings), schedule(when, timezone=timezone, missed=missed, overlap=overlap)
         )
+
+    def bulk(
+        self,
+        item: Callable[P, Item],
+        /,
+        *,
+        size: int = 100,
+        wait: float | str | timedelta = 0,
+        name: str | None = None,
+        **settings: Unpack[HandlerSettings],
+    ) -> BulkDecorator[P, Item]:
+        """Register a plain or async function that handles many jobs in one call. The decorator returns a `BulkKind`.
+
+        The function takes a list with one item for each job, and optionally `ctx`, a `BulkContext`. It returns None, or
+        a list with each item's result. All jobs of a call have the same tenant. If it raises, it is called again with
+        fewer jobs, until only the bad ones fail.
+
+        Args:
+            item: A class such as a dataclass, named tuple or pydantic model. Its fields are the arguments of `enqueue`.
+            size: The most jobs in one call, up to 1,000.
+            wait: How long a due job may wait for more jobs to fill its call.
+            name: The name of the kind. The default is the name of the function.
+            **settings: See `HandlerSettings`. `timeout` applies to a call, and limits count jobs.
+
+        Raises:
+            TypeError: `item` is not a class, a setting is unknown, or the function has other parameters.
+            ValueError: A setting is invalid, a concurrency limit is below `size`, a rate limit is combined with
+                `wait`, or the kind already has a handler.
+
+        Example:
+            @jobs.bulk(Visit, size=100, wait="1s")
+            def record_visits(ctx: BulkContext, visits: list[Visit]): ...
+        """
+        bulk = checked_bulk(item, size, wait)
+        _checked(settings)
+
+        def register(function: Callable[..., Any]) -> BulkKind[P, ..., Any]:
+            job_kind = self._new_name(function, name)
+            options = self._kind_options(job_kind, settings)
+            kind = BulkKind(job_kind, function, item=item, bulk=bulk, **options)
+            self._kinds[job_kind] = kind
+            return kind
+
+        return BulkDecorator(register)
 
     def around(self, function: HookFunction, /) -> HookFunction:
         """Register middleware that runs around every handler of this object, in the handler's thread or task.
@@ -385,25 +431,31 @@ class Jobs(Mapping[str, Handler]):
     def _register(
         self, function: Callable[Q, R], name: str | None, settings: Mapping[str, Any], schedule: Schedule
     ) -> Kind[Q, R]:
+        name = self._new_name(function, name)
+        kind = self._make_kind(name, function, settings, schedule)
+        self._kinds[name] = kind
+        return kind
+
+    def _new_name(self, function: Callable[..., Any], name: str | None) -> str:
         if not name:
             name = f"{function.__module__}.{function.__name__}" if self._dotted_names else function.__name__
         name = self._prefix + name
         if name in self._kinds and not _is_imported_again(self._kinds[name]._function, function):
             raise ValueError(f'kind {name} has two handlers: name one of them, with @jobs.handler("another_{name}")')
-        kind = self._make_kind(name, function, settings, schedule)
-        self._kinds[name] = kind
-        return kind
+        return name
 
     def _make_kind(
         self, name: str, function: Callable[Q, R], settings: Mapping[str, Any], schedule: Schedule = None
     ) -> Kind[Q, R]:
+        return Kind(name, function, schedule=schedule, **self._kind_options(name, settings))
+
+    def _kind_options(self, name: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the arguments of a `Kind` that depend on its settings and on this object."""
         warn_of_idle_settings(name, self._defaults, settings)
         stored = {**self._defaults, **settings}
         queue = stored.pop("queue", DEFAULT_QUEUE)
         retry_on = stored.pop("retry_on", None)
-        return Kind(
-            name, function, columns(stored, Settings), schedule, queue=queue, retry_on=retry_on, shared=self._shared
-        )
+        return {"settings": columns(stored, Settings), "queue": queue, "retry_on": retry_on, "shared": self._shared}
 
 
 def checked_job_id(job_id: object) -> str:

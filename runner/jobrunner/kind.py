@@ -130,13 +130,15 @@ class Kind(Generic[Q, R]):
         """
         from jobrunner.execution.inline import InlineContext, inline_job, run_attempt
 
-        parameters = self._parameters
         has_transaction = bool(args) and is_database_handle(args[0])
-        arguments = parameters.bind(*(args[1:] if has_transaction else args), **kwargs)
+        arguments = self._parameters.bind(*(args[1:] if has_transaction else args), **kwargs)
         ctx = InlineContext((lambda: args[0]) if has_transaction else self._shared.connection.get)
-        own = {"job": inline_job(self.job_kind, arguments), "ctx": ctx}
-        given = {name: own[name] for name in parameters.given}
-        return run_attempt(lambda: self._function(**given, **({} if parameters.reads_itself else arguments)))
+        return run_attempt(lambda: self._run_inline(inline_job(self.job_kind, arguments), ctx))
+
+    def _run_inline(self, job: Job, ctx: Context) -> Any:
+        own = {"job": job, "ctx": ctx}
+        given = {name: own[name] for name in self._parameters.given}
+        return self._function(**given, **({} if self._parameters.reads_itself else job.payload))
 
     def options(self, **options: Unpack[Options]) -> Kind[Q, R]:
         """Return a copy that enqueues with these options. They are separate so that no parameter name is reserved.
@@ -289,12 +291,15 @@ class Kind(Generic[Q, R]):
 
         hooks = [*self._own_hooks, *self._shared.hooks]
         run = surround(self.job_kind, call, hooks, is_async=inspect.iscoroutinefunction(function))
-        # Copy the name and the marks (settings, `needs`), but nothing that describes the function's parameters.
+        if not hooks and "job" not in parameters.given:
+            PAYLOAD_HANDLERS.add(run)
+        return self._marked(run)
+
+    def _marked(self, run: Handler) -> Handler:
+        """Copy the name and the marks (settings, `needs`), but nothing that describes the function's parameters."""
         functools.update_wrapper(run, self, assigned=("__module__", "__name__", "__qualname__", "__doc__"))
         for name in ("__wrapped__", "__signature__"):
             vars(run).pop(name, None)
-        if not hooks and "job" not in parameters.given:
-            PAYLOAD_HANDLERS.add(run)
         return run
 
 

@@ -51,13 +51,22 @@ def retry_only(errors: Errors) -> Hook:
         try:
             yield
         except Exception as error:
-            if isinstance(error, PermanentError) or is_retried(error, errors):
+            converted = permanent_unless_retried(error, errors)
+            if converted is error:
                 raise
-            permanent = PermanentError(f"{type(error).__name__}: {error}")
-            vars(permanent)[ORIGINAL] = error
-            raise permanent.with_traceback(error.__traceback__) from error
+            raise converted from error
 
     return hook_of(convert)
+
+
+def permanent_unless_retried(error: Exception, retry_on: Errors | None) -> Exception:
+    """Return the error, or a PermanentError in its place if `retry_on` does not cover it."""
+    if isinstance(error, PermanentError) or is_retried(error, retry_on):
+        return error
+    permanent = PermanentError(f"{type(error).__name__}: {error}")
+    permanent.__cause__ = error
+    vars(permanent)[ORIGINAL] = error
+    return permanent.with_traceback(error.__traceback__)
 
 
 def original_error(error: BaseException) -> BaseException:

@@ -5,6 +5,7 @@ mypy does not notice a missing argument (`# missing`): it takes the first parame
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, assert_type
 
@@ -12,7 +13,7 @@ import psycopg
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 from sqlalchemy.orm import Session
 
-from jobrunner import Context, Job, Jobs, JobStatus
+from jobrunner import BulkContext, Context, Job, Jobs, JobStatus
 
 jobs = Jobs()
 
@@ -40,6 +41,38 @@ def move(source, target):  # type: ignore[no-untyped-def]
 @jobs.handler
 def old(job: Job, ctx: Context) -> None:
     ctx.logger.info("%s", job.payload)
+
+
+@dataclass
+class Visit:
+    page: str
+    seconds: int = 0
+
+
+@jobs.bulk(Visit, size=100, wait="1s", max_attempts=3)
+def record_visits(ctx: BulkContext, visits: list[Visit]) -> None:
+    ctx.fail(visits[0], ValueError(ctx.job(visits[0]).id))
+
+
+@jobs.bulk(Visit)
+async def rate_visits(visits: list[Visit]) -> list[int]:
+    return [visit.seconds for visit in visits]
+
+
+def count_pages(pages: list[str]) -> None:
+    return None
+
+
+async def enqueue_in_bulk(session: Session, connection: AsyncConnection) -> None:
+    assert_type(record_visits.enqueue(session, page="/"), int)
+    assert_type(await record_visits.options(key="home").enqueue(connection, page="/", seconds=3), int)
+    assert_type(await rate_visits([Visit("/")]), list[int])
+    jobs.enqueue_many(session, [rate_visits.new(page="/")])
+    record_visits.enqueue(session, page=7)  # wrong
+    record_visits.enqueue(session, page="/", colour="red")  # wrong
+    await rate_visits(["/"])  # wrong
+    jobs.bulk(Visit)(count_pages)  # wrong
+    jobs.bulk(Visit, size="many")  # wrong
 
 
 def enqueue(session: Session, connection: psycopg.Connection[Any], anything: Any, job: Job, ctx: Context) -> None:

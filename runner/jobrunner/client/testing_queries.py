@@ -10,14 +10,19 @@ WAITING: Final = """
     where j.job_kind = cast(cast({} as text) as jsonb) ->> 0
       and j.status = 'pending'
     order by j.id"""
-# The claim refers to the result of close_batches, so that it runs second and sees the callbacks that became due.
-CLAIM: Final = """
+CLAIMED: Final = """
     select (to_jsonb(j) || jsonb_build_object('steps', (
-      select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id)))::text
+      select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id)))::text"""
+# The claim refers to the result of close_batches, so that it runs second and sees the callbacks that became due.
+CLAIM: Final = f"""{CLAIMED}
     from mdm.close_batches() c
     cross join lateral mdm.claim_job('test/1/test', array(
-      select k.value from jsonb_array_elements_text(cast(cast({} as text) as jsonb)) k
+      select k.value from jsonb_array_elements_text(cast(cast({{}} as text) as jsonb)) k
       where c is distinct from -1)) j"""
+CLAIM_MORE: Final = f"""{CLAIMED}
+    from jsonb_to_record(cast(cast({{}} as text) as jsonb)) as w (job_kind text, tenant_id uuid, size int)
+    cross join lateral mdm.claim_job('test/1/test', array[w.job_kind],
+      case when w.tenant_id is not null then array[w.tenant_id] end, w.size) j"""
 # Batch callbacks and jobs that wait for a lock key or limit have later times than this.
 SKIP_DELAYS: Final = """
     select j.job_kind, mdm.run_job_now(j.id)

@@ -32,6 +32,7 @@ T = TypeVar("T")
 
 NUMBERS: Final = count()  # of prepared statements
 PARAMETER: Final = re.compile(r"%\((\w+)\)s")
+INTEGER_ARRAY: Final = re.compile(r"\{[-0-9,]*\}")
 WAKE_SECONDS: Final = 0.05  # how often a wait for statements checks whether to cancel them
 CANCEL_SECONDS: Final = 0.2  # the server ignores a request that arrives between two statements, so it is repeated
 
@@ -217,7 +218,7 @@ def _first_failure(pgconn: PGconn, positions: list[int], after_wait: Callable[[]
 
 
 def run_script(conn: psycopg.Connection[Any], parts: Sequence[str | Call[Any]]) -> bytes | None:
-    """Send statements as one message, and return the command status of the last. Parameters must be integers.
+    """Send statements as one message, and return the command status of the last. Parameters must be numbers.
 
     A cursor would cost each job with a transaction 0.2 ms more.
     """
@@ -239,11 +240,11 @@ def poll_notifications(conn: psycopg.Connection[Any]) -> list[PGnotify]:
     return list(iter(conn.pgconn.notifies, None))
 
 
-def _numbers(params: Mapping[str, Any]) -> Mapping[str, int]:
-    """Check that all parameters are integers, which can be written into SQL as they are."""
-    if not all(type(value) is int for value in params.values()):
+def _numbers(params: Mapping[str, Any]) -> Mapping[str, int | str]:
+    """Write the parameters as SQL. They must be integers or arrays of integers, which need no escaping."""
+    if not all(type(value) is int or INTEGER_ARRAY.fullmatch(str(value)) for value in params.values()):
         raise TypeError(f"only numbers can be written into a script: {params}")
-    return params
+    return {name: value if type(value) is int else f"'{value}'" for name, value in params.items()}
 
 
 def _dump(transformer: abc.Transformer, call: Call[Any], names: Sequence[str]) -> Sequence[abc.Buffer | None]:

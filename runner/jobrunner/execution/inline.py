@@ -46,6 +46,7 @@ class Attempt:
     progress: str | None = None
     result: str | None = None  # as given to finish()
     writes: InlineWrites | None = None
+    jobs: int = 1  # more in a call of a bulk handler
     has_connection: bool = False
     in_chunk: bool = False
     has_finished: bool = False
@@ -120,7 +121,7 @@ class FakeContext:
 
         attempt = self._attempt()
         require_may_write(in_chunk=attempt.in_chunk, has_finished=attempt.has_finished)
-        writes = attempt.writes or InlineWrites(self._get_transaction())
+        writes = attempt.writes or InlineWrites(self._get_transaction(), attempt.jobs)
         writes.add(sql, params)
         attempt.writes = writes
         if attempt.is_untracked:
@@ -211,9 +212,9 @@ def inline_job(job_kind: str, payload: dict[str, Any]) -> Job:
     return Job(0, 0, job_kind, None, 100, now, payload, None, 1, 1, None, 0, "inline", now, now, 0, 0, None)
 
 
-def run_attempt(run: Callable[[], Any]) -> Any:
+def run_attempt(run: Callable[[], Any], *, jobs: int = 1) -> Any:
     """Call a handler whose context is a `FakeContext`, as one attempt. Await the result of an async handler."""
-    attempt = Attempt()
+    attempt = Attempt(jobs=jobs)
 
     async def finish_async(awaitable: Awaitable[object]) -> object:
         with _calling(attempt):
@@ -232,6 +233,11 @@ def run_attempt(run: Callable[[], Any]) -> Any:
     attempt.check_return(result)
     writing = attempt.run_writes()
     return after(writing, result) if isawaitable(writing) else result
+
+
+def discard_writes() -> None:
+    """Drop the statements that the handler in `run_attempt` has recorded."""
+    (_called.get() or Attempt()).writes = None
 
 
 @contextmanager

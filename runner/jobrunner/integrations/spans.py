@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 
@@ -31,28 +31,48 @@ def job_span(row: ClaimedRow) -> Iterator[Callable[[Outcome], None]]:
         trace.get_tracer("jobrunner").start_as_current_span(
             f"process {row.job_kind}",
             kind=trace.SpanKind.CONSUMER,
-            attributes={
-                "messaging.system": "mdm_jobs",
-                "messaging.operation.name": "process",
-                "messaging.operation.type": "process",
-                "messaging.destination.name": row.job_kind,
-                "messaging.message.id": str(row.id),
-                "mdm_jobs.attempt": row.attempts,
-            },
+            attributes={**_attributes(row), "messaging.message.id": str(row.id), "mdm_jobs.attempt": row.attempts},
         ) as span,
     ):
         yield partial(_record, span)
 
 
 @contextmanager
-def _producer_context(row: ClaimedRow) -> Iterator[None]:
-    """Make the producer's trace and baggage current. A job's context may be any JSON."""
+def call_span(rows: Sequence[ClaimedRow]) -> Iterator[Callable[[Outcome], None]]:
+    """Do the same for one call of a bulk handler. A span has only one parent, so this one links to its producers."""
+    producers = [(row, trace.get_current_span(_extract(row)).get_span_context()) for row in rows if row.context]
+    with trace.get_tracer("jobrunner").start_as_current_span(
+        f"process {rows[0].job_kind}",
+        context=context.Context(),
+        kind=trace.SpanKind.CONSUMER,
+        attributes={**_attributes(rows[0]), "messaging.batch.message_count": len(rows)},
+        links=[trace.Link(span, {"messaging.message.id": str(row.id)}) for row, span in producers if span.is_valid],
+    ) as span:
+        yield partial(_record, span)
+
+
+def _attributes(row: ClaimedRow) -> dict[str, str]:
+    return {
+        "messaging.system": "mdm_jobs",
+        "messaging.operation.name": "process",
+        "messaging.operation.type": "process",
+        "messaging.destination.name": row.job_kind,
+    }
+
+
+def _extract(row: ClaimedRow) -> context.Context:
+    """Return the producer's trace and baggage. A job's context may be any JSON."""
     carrier = {}
     with suppress(ValueError, RecursionError):
         stored = json.loads(row.context or "{}")
         if isinstance(stored, dict):
             carrier = {key: value for key, value in stored.items() if isinstance(value, str)}
-    token = context.attach(propagate.extract(carrier, context.Context()))
+    return propagate.extract(carrier, context.Context())
+
+
+@contextmanager
+def _producer_context(row: ClaimedRow) -> Iterator[None]:
+    token = context.attach(_extract(row))
     try:
         yield
     finally:

@@ -37,7 +37,7 @@ class Parameters:
         self._known = {each.name: each.default for each in rest if each.kind is not Parameter.VAR_KEYWORD}
         self._needed = {name for name, default in self._known.items() if default is Parameter.empty}
         self._annotations = {each.name: each.annotation for each in rest if each.annotation is not Parameter.empty}
-        self._names = getattr(inspect.unwrap(function), "__globals__", {})
+        self._function = function
         self._rest = next((each.name for each in rest if each.kind is Parameter.VAR_KEYWORD), "")
         self._hints: dict[str, Any] = {}
 
@@ -109,7 +109,7 @@ class Parameters:
         name = key if key in self._known else self._rest
         if name not in self._hints:
             annotated = SimpleNamespace(__annotations__={name: self._annotations.get(name, Any)})
-            self._hints[name] = get_type_hints(annotated, self._names, include_extras=True)[name]
+            self._hints[name] = get_type_hints(annotated, _global_names(self._function), include_extras=True)[name]
         return self._hints[name]
 
     def _is_default_none(self, name: str, value: Any) -> bool:
@@ -160,6 +160,14 @@ def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -
 
         return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
     return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
+def _global_names(function: Callable[..., Any]) -> dict[str, Any]:
+    """Return the names that the annotations of a function, or of a class and its bases, may use."""
+    if not isinstance(function, type):
+        return getattr(inspect.unwrap(function), "__globals__", {})
+    modules = [sys.modules[each.__module__] for each in function.__mro__ if each.__module__ in sys.modules]
+    return {name: value for module in reversed(modules) for name, value in vars(module).items()}
 
 
 def _is_batch_counts(value: Any) -> bool:

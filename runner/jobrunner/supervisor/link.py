@@ -60,15 +60,18 @@ class _Observer(Observer):
         self._cleanup_seconds = {kind: getattr(each, "cleanup_seconds", 0.0) for kind, each in config.handlers.items()}
 
     def started(self, lease: Lease, timeout_seconds: float | None) -> None:
-        self._scoreboard.add(lease, *lease.key, timeout_seconds, self._cleanup_seconds[lease.row.job_kind])
+        for job in lease.jobs:
+            self._scoreboard.add(job, *job.key, timeout_seconds, self._cleanup_seconds[job.row.job_kind])
         if lease.cancelled_at:
             self.cancelled(lease)
 
     def cancelled(self, lease: Lease) -> None:
-        self._scoreboard.cancel(lease, excused=lease.excused)
+        for job in lease.jobs:
+            self._scoreboard.cancel(job, excused=lease.excused)
 
     def stopped(self, lease: Lease) -> None:
-        self._scoreboard.remove(lease)
+        for job in lease.jobs:
+            self._scoreboard.remove(job)
 
     def may_finish(self) -> bool:
         allowed: bool = self._link.ask(MayFinish())

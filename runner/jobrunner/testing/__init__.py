@@ -6,17 +6,19 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Coroutine, Mapping
+from collections.abc import Coroutine, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, overload
 
 from jobrunner.client.testing_queries import CLEAR, WAITING
 from jobrunner.client.transaction import query
 from jobrunner.client.uncommitted import expect_no_commit
+from jobrunner.execution.bulk import bulk_of
 from jobrunner.execution.inline import FakeContext, run_attempt
 from jobrunner.job import Handler, Job
 from jobrunner.kind import Asynchronous, Kind
 from jobrunner.payload.encoding import dump
+from jobrunner.testing.bulk_call import call_in_bulk
 from jobrunner.testing.draining import Drain
 from jobrunner.testing.eager_mode import eager
 
@@ -26,12 +28,19 @@ _THEN: Final = datetime(2030, 1, 31, 12, tzinfo=UTC)
 _JOB: Final = Job(1, 1, "test", None, 100, _THEN, {}, None, 1, 10, None, 0, "test", _THEN, _THEN, 0, 0, None)
 
 
-def call(handler: Handler | Kind[..., Any], payload: Mapping[str, Any], ctx: Any = None, /, **job: Any) -> Any:
+def call(
+    handler: Handler | Kind[..., Any],
+    payload: Mapping[str, Any] | Sequence[Mapping[str, Any]],
+    ctx: Any = None,
+    /,
+    **job: Any,
+) -> Any:
     """Call a handler with its middleware, without a database, and return its result. Await that of an async handler.
 
     Args:
         handler: The handler.
-        payload: Its arguments. They pass through JSON, as in a real job.
+        payload: Its arguments. They pass through JSON, as in a real job. A bulk handler also takes a list of payloads.
+            It is called once, and the result is a list with each job's result, or the exception that failed that job.
         ctx: The default is `FakeContext()`.
         **job: Fields of the `Job`.
 
@@ -42,8 +51,15 @@ def call(handler: Handler | Kind[..., Any], payload: Mapping[str, Any], ctx: Any
         call(ship_order, {"order_id": 7}, attempts=3)
     """
     run = handler.handler() if isinstance(handler, Kind) else handler
-    stand_in = _JOB._replace(payload=json.loads(dump(payload)), **job)
+    if isinstance(payload, list | tuple) and bulk_of(run):
+        stand_ins = [_stand_in(each, {"id": number, **job}) for number, each in enumerate(payload, 1)]
+        return call_in_bulk(run, stand_ins, ctx or FakeContext())
+    stand_in = _stand_in(payload, job)
     return run_attempt(lambda: run(stand_in, ctx or FakeContext()))
+
+
+def _stand_in(payload: object, fields: Mapping[str, Any]) -> Job:
+    return _JOB._replace(payload=json.loads(dump(payload)), **fields)
 
 
 @overload

@@ -5,88 +5,23 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import json
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from inspect import isawaitable
-from typing import Any, Final, get_type_hints
+from typing import Any, Final
 
 from jobrunner.client.default import awaited, is_django
-from jobrunner.client.testing_queries import CLAIM, FAIL, FINISH, RELEASE, SAVE_STEPS, SKIP_DELAYS
+from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, SKIP_DELAYS
 from jobrunner.client.transaction import query
-from jobrunner.execution.inline import Attempt, FakeContext
-from jobrunner.execution.outcome import DONE, Verdict, outcome_of, outcome_of_result
-from jobrunner.execution.steps import final_steps
+from jobrunner.execution.bulk import Search, bulk_of
 from jobrunner.execution.transactions import running_loop
 from jobrunner.job import Handler, Job
 from jobrunner.middleware import original_error
-from jobrunner.payload.decoding import load
 from jobrunner.payload.encoding import dump
+from jobrunner.testing.claimed import ClaimedCall, ClaimedJob
 
 MAX_SKIPPED_DELAYS: Final = 200  # in a row; far more than the retries of a job
-_ENDINGS: Final = {Verdict.DONE: FINISH, Verdict.FAILED: FAIL, Verdict.RELEASED: RELEASE}
-
-
-class _ClaimedJob(FakeContext):
-    """The context of a job in `run_due`. Steps, progress and result are stored when the job ends."""
-
-    def __init__(self, transaction: Any, claimed: str, *, raise_errors: bool) -> None:
-        super().__init__(transaction)
-        row = json.loads(claimed)
-        self.job = Job(**{name: load(hint, row[name]) for name, hint in get_type_hints(Job).items()})
-        self._earlier_steps: dict[str, str] = row["steps"] or {}
-        self.attempt = Attempt(dict(self._earlier_steps))
-        self._raise_errors = raise_errors
-        self.outcome = DONE
-        self._savepoint = ExitStack()
-        self._needs_savepoint = not raise_errors
-
-    def connection(self) -> Any:
-        connection = super().connection()
-        if self._needs_savepoint:
-            self._needs_savepoint = False
-            self._savepoint.enter_context(connection.transaction())
-        return connection
-
-    @contextmanager
-    def running(self) -> Iterator[Callable[[object], Any]]:
-        """Surround the handler, and yield the function that takes what it returns and runs its writes."""
-        try:
-            with self._savepoint:
-                yield self._returned
-        except BaseException as error:
-            if self._raise_errors or _interrupts_test(error):
-                raise
-            if not self.attempt.finished_in_chunk:
-                self.outcome = outcome_of(error).in_attempt(self.job.attempts, self.job.max_attempts)
-
-    def end(self) -> Iterator[Any]:
-        """Run the statements that end the job, and yield each answer."""
-        attempt = self.attempt
-        outcome = self.outcome
-        # What a handler returns after it has finished its job comes too late.
-        result = attempt.result if attempt.has_finished and outcome.verdict is Verdict.DONE else outcome.result
-        steps = {name: text for name, text in attempt.saved.items() if name not in self._earlier_steps}
-        steps |= final_steps(attempt.progress, result, outcome.traceback)
-        ending = {
-            "id": self.job.id,
-            "lease_no": self.job.lease_no,
-            "steps": list(steps.items()),
-            "message": outcome.text,
-            "retryable": outcome.retryable,
-            "seconds": outcome.after_seconds,
-        }
-        if steps:
-            yield query(self._transaction, SAVE_STEPS, dump(ending), list)
-        yield query(self._transaction, _ENDINGS[outcome.verdict], dump(ending), list)
-
-    def _returned(self, result: object) -> Any:
-        self.attempt.check_return(result)
-        self.outcome = outcome_of_result(result, self)
-        return self.attempt.run_writes(keep_transaction=not self._raise_errors)
-
-    def _attempt(self) -> Attempt:
-        return self.attempt
 
 
 class Drain:
@@ -107,28 +42,50 @@ class Drain:
         if isawaitable(rows):
             return self._run_async(rows)
         while rows := rows or self._claim_delayed():
-            ctx = _ClaimedJob(self._transaction, rows[0], raise_errors=self._raise_errors)
-            with ctx.running() as returned:
-                result = self._handlers[ctx.job.job_kind](ctx.job, ctx)
-                if isawaitable(result):
-                    result = _wait_for(ctx.attempt.await_handler(result), self._transaction)
-                returned(result)
-            with self._ending(ctx):
-                list(ctx.end())
+            for ctx in self._contexts(rows + self._claim_rest_of_call(rows[0])):
+                with ctx.running() as returned:
+                    result = ctx.call(self._handlers[ctx.job.job_kind])
+                    if isawaitable(result):
+                        result = _wait_for(ctx.attempt.await_handler(result), self._transaction)
+                    returned(result)
+                with self._ending(ctx):
+                    list(ctx.end())
             rows = self._claim()
         return self._ran
 
     async def _run_async(self, claiming: Awaitable[list[str]]) -> list[Job]:
         while rows := await claiming or await self._claim_delayed_async():
-            ctx = _ClaimedJob(self._transaction, rows[0], raise_errors=self._raise_errors)
-            with ctx.running() as returned:
-                result = self._handlers[ctx.job.job_kind](ctx.job, ctx)
-                await awaited(returned(await ctx.attempt.await_handler(result) if isawaitable(result) else result))
-            with self._ending(ctx):
-                for answer in ctx.end():
-                    await answer
+            for ctx in self._contexts(rows + await awaited(self._claim_rest_of_call(rows[0]))):
+                with ctx.running() as returned:
+                    result = ctx.call(self._handlers[ctx.job.job_kind])
+                    await awaited(returned(await ctx.attempt.await_handler(result) if isawaitable(result) else result))
+                with self._ending(ctx):
+                    for answer in ctx.end():
+                        await answer
             claiming = self._claim()
         return self._ran
+
+    def _claim_rest_of_call(self, first: str) -> Any:
+        """Claim the jobs that a bulk handler gets together with this one."""
+        job = json.loads(first)
+        bulk = bulk_of(self._handlers[job["job_kind"]])
+        if bulk is None or bulk.size == 1:
+            return []
+        wanted = {"job_kind": job["job_kind"], "tenant_id": job["tenant_id"], "size": bulk.size - 1}
+        return query(self._transaction, CLAIM_MORE, dump(wanted), list)
+
+    def _contexts(self, claimed: list[str]) -> Iterator[ClaimedJob]:
+        """Yield a context for each call of the handler. Each must have ended before the next is taken."""
+        jobs = {row: json.loads(row) for row in claimed}
+        if bulk_of(self._handlers[jobs[claimed[0]]["job_kind"]]) is None:
+            yield ClaimedJob(self._transaction, claimed[0], raise_errors=self._raise_errors)
+            return
+        # No claim can ask for only the jobs without a tenant.
+        for tenant_id in dict.fromkeys(job["tenant_id"] for job in jobs.values()):
+            rows = [row for row in claimed if jobs[row]["tenant_id"] == tenant_id]
+            search = Search(rows, min(jobs[row]["releases"] for row in rows))
+            while part := search.take():
+                yield ClaimedCall(self._transaction, part, search, raise_errors=self._raise_errors)
 
     def _claim_delayed(self) -> Any:
         if not self._delayed:
@@ -156,7 +113,7 @@ class Drain:
         return query(self._transaction, CLAIM, dump(list(self._handlers)), list)
 
     @contextmanager
-    def _ending(self, ctx: _ClaimedJob) -> Iterator[None]:
+    def _ending(self, ctx: ClaimedJob) -> Iterator[None]:
         """Record the attempt. If the handler has broken the shared transaction, its own error is the useful one."""
         try:
             yield
@@ -167,18 +124,11 @@ class Drain:
                 " roll back the transaction that enqueued it: use a savepoint."
             )
             raise reported from reported.__cause__
-        self._ran.append(ctx.job)
-        self.errors.pop(ctx.job.id, None)
-        if ctx.outcome.error is not None:
-            self.errors[ctx.job.id] = ctx.outcome.error
-
-
-def _interrupts_test(error: BaseException) -> bool:
-    """Recognize Ctrl-C, `pytest.fail` and the like. Unlike `sys.exit`, they are not failures of the handler."""
-    if isinstance(error, asyncio.CancelledError):
-        task = asyncio.current_task() if running_loop() else None
-        return task is not None and task.cancelling() > 0
-    return not isinstance(error, Exception | SystemExit)
+        for each in ctx.ended:
+            self._ran.append(each.job)
+            self.errors.pop(each.job.id, None)
+            if each.outcome.error is not None:
+                self.errors[each.job.id] = each.outcome.error
 
 
 def _wait_for(result: Awaitable[Any], transaction: Any) -> Any:

@@ -30,7 +30,7 @@ class _Eager:
             return kind.handler()(job, ctx)
 
         if kind.job_kind not in self._given:
-            self._handlers[kind.job_kind] = run
+            self._handlers[kind.job_kind] = kind._marked(run)
 
     def enqueued(self, transaction: Any, answer: Any) -> Any:
         if _is_draining.get():  # a handler enqueued it, and it runs when that handler's job has ended

@@ -84,7 +84,7 @@ class JobContext:
     def write(self, sql: Any, params: Any = None) -> None:
         self._require_running("write()")
         require_may_write(in_chunk=self._in_chunk, has_finished=self._lease.finish_sent)
-        writes = self.writes or Writes()
+        writes = self.writes or Writes(len(self._lease.jobs))
         writes.add(sql, params)
         self.writes = writes
 
@@ -159,12 +159,13 @@ class JobContext:
         if self._lease.cancelled_at:  # while it waited for a thread or a blocked event loop
             raise Cancelled("the job was cancelled before its handler started")
         row = self._lease.row
-        if row.payload is None:
-            try:
-                row = row._replace(payload=self._query(get_payload(*self._lease.key), session))
-            except psycopg.Error as error:
-                raise PermanentError(f"the payload cannot be read: {first_line(error)}") from error
-        return row
+        return self._with_payload(row, session) if row.payload is None else row
+
+    def _with_payload(self, row: ClaimedRow, session: Session | None) -> ClaimedRow:
+        try:
+            return row._replace(payload=self._query(get_payload(row.id, row.lease_no), session))
+        except psycopg.Error as error:
+            raise PermanentError(f"the payload cannot be read: {first_line(error)}") from error
 
     async def load_async(self) -> ClaimedRow:
         return await self._runtime.shared_sessions.run(self.load)

@@ -86,6 +86,11 @@ class EventLoop:
             while lease.cancelled_at and self._threads.is_working_for(lease):
                 await asyncio.sleep(THREAD_POLL_SECONDS)
 
+    def wait_for_job(self, lease: Lease, handler: Awaitable[T]) -> T:
+        """Block until the loop has run the awaitable that a plain handler returned."""
+        lease.on_loop = True
+        return asyncio.run_coroutine_threadsafe(self.run_job(lease, handler), self.get()).result()
+
     def in_thread(self, function: Callable[..., T], *args: Any) -> Awaitable[T]:
         """Run the runner's own blocking code in a thread, without using the executor of a borrowed loop."""
         return self.get().run_in_executor(self._threads, function, *args)

@@ -15,11 +15,12 @@ from jobrunner.db.session import Session
 from jobrunner.execution.outcome import Outcome, Verdict, await_outcome, failed, released, run_handler
 from jobrunner.integrations.spans import job_span, tracing
 from jobrunner.job import Job, job_builder
+from jobrunner.worker.bulk_executor import BulkExecutor
 from jobrunner.worker.committer import Committer
 from jobrunner.worker.completer import Completer
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.context import JobContext, Runtime
-from jobrunner.worker.leases import Lease, Leases
+from jobrunner.worker.leases import CallLease, Lease, Leases
 from jobrunner.worker.reporter import Reporter, note_left
 from jobrunner.worker.shared_commit import Uncommitted
 
@@ -48,10 +49,14 @@ class Executor:
         self._reporter = reporter
         self._runtime = runtime
         self._tracing = tracing()
+        self._bulk = BulkExecutor(config, kinds, leases, completer, reporter, runtime)
         self.async_kinds = frozenset(kind for kind, handler in self._handlers.items() if iscoroutinefunction(handler))
 
     def run(self, lease: Lease, session: Session) -> None:
         """Run a plain handler in the calling thread."""
+        if isinstance(lease, CallLease):
+            self._bulk.run(lease, session)
+            return
         context = self._begin(lease, session)
         handler = self._handlers[lease.row.job_kind]
         build = self._job_builders[lease.row.job_kind]
@@ -59,7 +64,7 @@ class Executor:
         def load() -> Job:
             return build(context.load())
 
-        wait_for = partial(self._wait_for, lease)
+        wait_for = partial(self._runtime.event_loop.wait_for_job, lease)
         if self._tracing:
             with job_span(lease.row) as record:
                 outcome = run_handler(handler, load, context, wait_for)
@@ -71,6 +76,9 @@ class Executor:
 
     async def run_async(self, lease: Lease, session: Session) -> None:
         """Run an async handler in the current task."""
+        if isinstance(lease, CallLease):
+            await self._bulk.run_async(lease, session)
+            return
         context = self._begin(lease, session)
         with job_span(lease.row) if self._tracing else NO_SPAN as record:
             outcome = await self._runtime.event_loop.run_job(lease, await_outcome(self._call(lease, context), context))
@@ -85,6 +93,12 @@ class Executor:
 
     def abort(self, lease: Lease) -> None:
         """End a job whose run was cut short by an error in the runner itself."""
+        if isinstance(lease, CallLease):
+            self._completer.release_unstarted(lease.members, "behind a worker that died")
+            for job in lease.jobs:
+                self.abort(job)
+            self._leases.stop_call(lease)
+            return
         if self._leases.revoke(lease):
             self._completer.end(lease, failed("WorkerDied: an error in the runner ended the worker; see its log"))
         elif not lease.cancelled_at:  # it was being completed, and the commit may or may not have gone through
@@ -101,12 +115,6 @@ class Executor:
         row = await context.load_async() if lease.row.payload is None else context.load()
         job = self._job_builders[row.job_kind](row)
         return await cast("Awaitable[object]", self._handlers[lease.row.job_kind](job, context))
-
-    def _wait_for(self, lease: Lease, outcome: Awaitable[Outcome]) -> Outcome:
-        """Block until the event loop has run the awaitable that a plain handler returned."""
-        event_loop = self._runtime.event_loop
-        lease.on_loop = True
-        return asyncio.run_coroutine_threadsafe(event_loop.run_job(lease, outcome), event_loop.get()).result()
 
     def _complete(self, lease: Lease, context: JobContext, outcome: Outcome) -> None:
         """Commit the job's transaction with its completion, or hand the job to the committer or the completer."""

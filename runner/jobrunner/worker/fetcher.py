@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from math import inf
 from time import monotonic
 from typing import Final
+from uuid import UUID
 
 import psycopg
 
@@ -21,6 +22,7 @@ from jobrunner.metrics.meter import Meter
 from jobrunner.worker.completer import Completer
 from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.floor import Floor
+from jobrunner.worker.gatherer import Gatherer, Key
 from jobrunner.worker.heartbeat import Heartbeat
 from jobrunner.worker.isolation import Isolation
 from jobrunner.worker.leases import Lease, Leases
@@ -67,6 +69,7 @@ class Fetcher(Service):
         self._floor = Floor(exact_only=config.mode is not Mode.SERVE)
         self._prefetch = Prefetch(config.concurrency, monotonic())
         self._isolation = Isolation(leases, workers, completer)
+        self._gatherer = Gatherer(config.handlers)
         self._schedules = ScheduleTimer(self.session)
         self._stopping = threading.Event()
         self._answer_lost = False
@@ -97,6 +100,7 @@ class Fetcher(Service):
         if self._active and now >= self._schedules.due_at:
             self._run_schedules()
         claimed = self._claim_and_dispatch(now)
+        self._dispatch_gathered()
         if not claimed:
             self._wait(now)
 
@@ -145,7 +149,8 @@ class Fetcher(Service):
             # A job or hold that ends during the claim may make a job due.
             was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds)
             began = monotonic()
-            rows = self._claim(size, began, may_be_last=was_idle and self._config.mode in (Mode.DRAIN, Mode.ONCE))
+            floor = self._floor.next(began)
+            rows = self._claim(size, floor, may_be_last=was_idle and self._config.mode in (Mode.DRAIN, Mode.ONCE))
             ended = monotonic()
             throttled = self._dispatch(rows)
         self._floor.claimed(rows, began, ended)
@@ -153,6 +158,8 @@ class Fetcher(Service):
         has_limits = self._limits.apply_to(rows) or any(row.limited for row in rows)
         self._prefetch.plan_top_up(full=full, has_limits=has_limits, now=ended)
         self._plan_next_claim(rows, full=full, throttled=throttled)
+        if full and not throttled:
+            self._refill_calls(rows, floor)
         if self._config.mode is Mode.ONCE or self._jobs_left <= 0:
             self.drained = True
         elif was_idle and not rows:
@@ -168,13 +175,23 @@ class Fetcher(Service):
             return 0
         return int(min(self._prefetch.claim_size(free=self._workers.free, held=self._leases.count), self._jobs_left))
 
-    def _claim(self, size: int, now: float, *, may_be_last: bool) -> Sequence[ClaimedRow]:
+    def _refill_calls(self, rows: Sequence[ClaimedRow], floor: str | None) -> None:
+        """Claim full calls for bulk handlers. The floor does not follow these claims, which skip other tenants."""
+        for key, wanted in self._gatherer.refills(rows).items():
+            with self._leases.claiming():
+                size = int(min(wanted, self._jobs_left, self._prefetch.max_held - self._leases.count))
+                if size > 0 and self._active and not self._isolation.active:
+                    self._dispatch(self._claim(size, floor, only=key))
+
+    def _claim(
+        self, size: int, floor: str | None, *, may_be_last: bool = False, only: Key | None = None
+    ) -> Sequence[ClaimedRow]:
         claim = claim_job(
             worker_id=self._config.runner_id,
-            kinds=self._config.kinds,
-            tenant_ids=self._config.tenant_ids,
+            kinds=[only[0]] if only else self._config.kinds,
+            tenant_ids=[UUID(only[1])] if only and only[1] else self._config.tenant_ids,
             limit=size,
-            floor=self._floor.next(now),
+            floor=floor,
             durable=not self._outages.trusted,
             force_sweep=may_be_last,
         )
@@ -192,9 +209,10 @@ class Fetcher(Service):
         self._leases.add(leases)
         if leases and leases[0].row.run_alone:
             self._isolation.begin(leases[0])
-        elif leases:
-            self._release_at = now + UNSTARTED_SECONDS
-            self._workers.dispatch(leases)
+        else:
+            # Jobs that have taken their tokens must start now, or they would exceed the rate together.
+            may_wait = self._config.mode is Mode.SERVE and not self._limits.apply_to(allowed)
+            self._start(self._gatherer.add(leases, now, may_wait=may_wait))
         for row, seconds in throttled:
             postponed = [Lease(row, now)]
             self._leases.add(postponed)
@@ -204,6 +222,18 @@ class Fetcher(Service):
         self._meter.claimed(allowed)
         self._meter.throttled([row for row, _ in throttled])
         return bool(throttled)
+
+    def _dispatch_gathered(self) -> None:
+        """Start the calls that have waited long enough, or all if no further job can join them."""
+        is_crowded = self._leases.count > self._prefetch.max_held // 2
+        is_urgent = self.drained or self._isolation.active or is_crowded
+        if not self._stopping.is_set():
+            self._start(self._gatherer.take_due(inf if is_urgent else monotonic()))
+
+    def _start(self, leases: Sequence[Lease]) -> None:
+        if leases:
+            self._release_at = monotonic() + UNSTARTED_SECONDS
+            self._workers.dispatch(leases)
 
     def _plan_next_claim(self, rows: Sequence[ClaimedRow], *, full: bool, throttled: bool) -> None:
         """Claim again at once if more jobs may be due; otherwise wait for a notification or the next poll."""
@@ -249,5 +279,5 @@ class Fetcher(Service):
         if self._isolation.active or self._leases.count >= self._prefetch.max_held or self._config.mode is Mode.DRAIN:
             return COMPLETER_POLL_SECONDS
         claim_at = self._claim_at if now < self._claim_at else now + LONGEST_POLL_SECONDS
-        schedules_at = self._schedules.due_at if self._active else inf
-        return max(0.0, min(claim_at, schedules_at, self._release_at) - now)
+        timers_at = min(self._schedules.due_at, self._gatherer.due_at) if self._active else inf
+        return max(0.0, min(claim_at, timers_at, self._release_at) - now)

@@ -45,6 +45,33 @@ class Lease:
         """The job ID and the lease number, which every call on the job must present."""
         return self.row.id, self.row.lease_no
 
+    @property
+    def jobs(self) -> Sequence[Lease]:
+        """The jobs that its handler runs for."""
+        return (self,)
+
+
+@dataclass(slots=True, eq=False)
+class CallLease(Lease):
+    """Stands for the jobs of a bulk handler in a worker, under the row of the first. It is not held itself.
+
+    Its jobs are ended and revoked one by one. When all that are running have been revoked, so is the call.
+    """
+
+    members: Sequence[Lease] = ()
+    running: Sequence[Lease] = ()  # those in the current call; after a failure, the others wait for theirs
+
+    @classmethod
+    def of(cls, members: Sequence[Lease]) -> CallLease:
+        for member in members:
+            member.dispatched = True
+        row = members[0].row._replace(limited=any(member.row.limited for member in members))
+        return cls(row, members[0].extended_at, members=members)
+
+    @property
+    def jobs(self) -> Sequence[Lease]:
+        return self.running
+
 
 def keys(leases: Iterable[Lease]) -> tuple[list[int], list[int]]:
     """Return job IDs and lease numbers as parallel lists."""
@@ -78,6 +105,7 @@ class Leases:
         self._lock = threading.RLock()
         self._held: set[Lease] = set()
         self._revoked: set[Lease] = set()
+        self._calls: set[CallLease] = set()  # whose handlers are running
 
     @contextmanager
     def claiming(self) -> Iterator[None]:
@@ -102,6 +130,42 @@ class Leases:
             lease.started_at = monotonic()
             return True
 
+    def start_call(self, call: CallLease, jobs: Iterable[Lease]) -> bool:
+        """Start a bulk handler's call for those of the jobs that are still waiting. False if none is."""
+        with self._lock:
+            running = [job for job in jobs if not job.ending]
+            if not running:
+                return False
+            call.started_at = monotonic()  # first, because the watchdog reads it last
+            call.excused = call.finish_sent = call.finished = False
+            call.running = running
+            for job in running:
+                job.started_at = call.started_at
+            self._calls.add(call)
+            return True
+
+    def stop_call(self, call: CallLease) -> None:
+        """Record that no code runs for this call any more. Its connection is not cut from now on."""
+        with self._lock:
+            self._calls.discard(call)
+            self.stopped(call)
+            call.running = ()
+
+    def unstart(self, jobs: Iterable[Lease]) -> None:
+        """Let those of the jobs that nobody has ended wait for another call."""
+        with self._lock:
+            for job in jobs:
+                if not job.ending:
+                    job.started_at = 0.0
+
+    def end_all(self, jobs: Iterable[Lease]) -> list[Lease]:
+        """Acquire the right to end these jobs. Returns those for which nobody else had it."""
+        with self._lock:
+            ours = [job for job in jobs if not job.ending]
+            for job in ours:
+                job.ending = True
+            return ours
+
     def end(self, lease: Lease, *, unless_started: bool = False) -> bool:
         """Acquire the right to end a job. False if somebody else has it, or if `unless_started` applies."""
         with self._lock:
@@ -119,7 +183,10 @@ class Leases:
             if not self.end(lease):
                 return False
             lease.cancelled_at = monotonic()
-            if lease.session is None:
+            if lease.session is None:  # it is waiting, or in a call
+                for call in self._calls:
+                    if all(job.cancelled_at for job in reversed(call.running)):
+                        self.revoke(call)
                 return True
             self._revoked.add(lease)
             self.observer.cancelled(lease)
@@ -152,7 +219,7 @@ class Leases:
     def lingering(self) -> set[Lease]:
         """The revoked jobs whose handlers are still running, forgotten or not."""
         with self._lock:
-            return set(self._revoked)
+            return {job for lease in (*self._revoked, *self._calls) for job in lease.jobs if job.cancelled_at}
 
     @property
     def has_blocker(self) -> bool:

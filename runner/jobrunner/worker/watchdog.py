@@ -6,6 +6,7 @@ A thread cannot be killed. Its worker is replaced, and if that is not enough the
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from time import monotonic
 from typing import Final
 
@@ -16,7 +17,7 @@ from jobrunner.logs import job_event
 from jobrunner.worker.completer import Completer
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.event_loop import EventLoop
-from jobrunner.worker.leases import Lease, Leases
+from jobrunner.worker.leases import CallLease, Lease, Leases
 from jobrunner.worker.loop_monitor import BLOCKED_SECONDS, Delay
 from jobrunner.worker.workers import Workers
 
@@ -54,6 +55,8 @@ class Watchdog:
                 self._check_timeout(lease, now)
             elif self.is_stuck(lease):
                 self._workers.replace(worker, lease)
+                if isinstance(lease, CallLease):
+                    self._completer.release_unstarted(lease.members, "behind a cancelled call")
         self.report_stopped()
         stuck = len(self._workers.stuck)
         if stuck > self._config.concurrency:
@@ -97,6 +100,7 @@ class Watchdog:
         limit = self._kinds[lease.row.job_kind].handler_timeout_seconds
         if limit is None:
             return
+        jobs = lease.jobs
         seconds = now - lease.started_at
         delay = self._loop_delay
         if delay is not None and delay.affects(lease):
@@ -105,12 +109,12 @@ class Watchdog:
             if seconds > limit or min(seconds, delay.seconds) > limit / 2:
                 lease.excused = True
         if seconds > limit:
-            self._time_out(lease, limit)
+            self._time_out(jobs, limit, excused=lease.excused)
 
-    def _time_out(self, lease: Lease, limit: float) -> None:
-        if lease.excused:
-            self.cancel(lease, released("it timed out because other code blocked the event loop"))
-            return
-        cancelled = self.cancel(lease, failed(f"HandlerTimeout: ran longer than {limit:g} s"))
-        if cancelled:
-            job_event(logging.ERROR, "handler_timeout", lease.row, limit_seconds=limit)
+    def _time_out(self, jobs: Sequence[Lease], limit: float, *, excused: bool) -> None:
+        outcome = failed(f"HandlerTimeout: ran longer than {limit:g} s")
+        if excused:
+            outcome = released("it timed out because other code blocked the event loop")
+        cancelled = [job for job in jobs if self.cancel(job, outcome)]
+        if cancelled and not excused:
+            job_event(logging.ERROR, "handler_timeout", cancelled[0].row, limit_seconds=limit)

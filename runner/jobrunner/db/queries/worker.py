@@ -113,6 +113,12 @@ def save_step(job_id: int, lease_no: int, *, name: str, value: str) -> Call[str 
     return function_call("save_step", lambda rows: rows[0][0], "save_step::text", **arguments)
 
 
+def save_steps(job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str) -> Call[None]:
+    """Save the steps of those jobs whose lease is valid. `steps` is as for `finish_jobs`."""
+    arguments = {"job_ids": _array(job_ids), "lease_nos": _array(lease_nos), "steps": steps}
+    return Call(f"select saved.jobs from {SAVED}", nothing, arguments)
+
+
 def finish_jobs(job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str | None = None) -> Call[set[int]]:
     """Finish many jobs and return the IDs whose lease was valid. `steps` is a JSON array with an object per job."""
     leases = {"job_ids": _array(job_ids), "lease_nos": _array(lease_nos)}

@@ -1,0 +1,180 @@
+"""The rules of a bulk handler's call: what the handler sees, and what becomes of each job."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Generic, NoReturn, TypeVar
+from uuid import UUID
+
+from jobrunner.errors import RetryLater
+from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, outcome_of, released
+from jobrunner.job import Context, Job
+from jobrunner.logs import event
+from jobrunner.middleware import Errors, permanent_unless_retried
+
+J = TypeVar("J")  # a job, in whatever form the caller holds it
+
+MAX_SIZE: Final = 1000
+OUTAGE_JOBS: Final = 4  # if this many fail alone before any succeeds, the jobs are probably not to blame
+MAX_OUTAGE_DELAY_SECONDS: Final = 300
+OUTAGE: Final = "every call of its bulk handler fails"
+
+
+@dataclass(frozen=True, slots=True)
+class Bulk:
+    """How the jobs of a kind are gathered into calls."""
+
+    size: int
+    wait_seconds: float
+
+
+def bulk_of(handler: object) -> Bulk | None:
+    """Return the settings of a bulk handler, or None for any other handler."""
+    return getattr(handler, "kind_bulk", None)
+
+
+def needs_own_call(last_error: str | None) -> bool:
+    """A timeout fails all jobs of a call. Their next attempts are separate, so that only the slow one fails again."""
+    return last_error is not None and last_error.startswith("HandlerTimeout:")
+
+
+class BulkCall:
+    """The `ctx` of one call, on top of an ordinary context. `BulkContext` documents the methods that handlers call."""
+
+    def __init__(self, jobs: Iterable[Job], context: Context) -> None:
+        self.jobs = list(jobs)
+        self.errors: dict[int, Exception] = {}  # by job ID, as are the results
+        self.results: dict[int, object] = {}
+        self.retry_on: Errors | None = None
+        self._context = context
+        self._items: dict[int, tuple[object, Job]] = {}  # by id(); keeping the item keeps its id() unique
+
+    # -- for the handler
+
+    def fail(self, item: object, error: Exception) -> None:
+        if not isinstance(error, Exception):
+            raise TypeError('fail() takes an exception: write ctx.fail(item, PermanentError("the reason"))')
+        self.errors[self.job(item).id] = permanent_unless_retried(error, self.retry_on)
+
+    def job(self, item: object) -> Job:
+        if id(item) not in self._items:
+            raise ValueError("the item is not one of this call: pass the object from the handler's list, not a copy")
+        return self._items[id(item)][1]
+
+    @property
+    def tenant_id(self) -> UUID | None:
+        return self.jobs[0].tenant_id
+
+    def write(self, sql: Any, params: Any = None) -> None:
+        self._context.write(sql, params)
+
+    def connection(self) -> Any:
+        return self._context.connection()
+
+    def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
+        self._context.progress(done, total, note)
+
+    @property
+    def cancelled(self) -> bool:
+        return self._context.cancelled
+
+    @property
+    def stopping(self) -> bool:
+        return self._context.stopping
+
+    def raise_if_cancelled(self) -> None:
+        self._context.raise_if_cancelled()
+
+    @property
+    def logger(self) -> logging.LoggerAdapter[logging.Logger]:
+        return self._context.logger
+
+    def chunk(self) -> NoReturn:
+        _refuse("chunk()")
+
+    def finish(self, session: Any, result: object = None) -> NoReturn:
+        _refuse("finish()")
+
+    def step(self, name: str, function: object) -> NoReturn:
+        _refuse("step()")
+
+    # -- for whoever makes the call
+
+    def add(self, item: object, job: Job) -> None:
+        """Note which job an item stands for."""
+        self._items[id(item)] = (item, job)
+
+    def returned(self, items: Sequence[object], results: object) -> None:
+        """Take what the handler has returned. `items` is its list, which it may have sorted."""
+        if results is None:
+            return
+        if isinstance(results, list | tuple) and len(results) == len(items):
+            self.results = {self.job(item).id: result for item, result in zip(items, results, strict=True)}
+        else:  # the work is done, so this is no reason to fail
+            reason = "a bulk handler returns None, or a list with one result for each item"
+            event(logging.WARNING, "result_dropped", **(self.logger.extra or {}), reason=reason)
+
+    def failures(self) -> dict[int, Outcome]:
+        """Return the outcomes of the jobs that have failed by themselves, by job ID."""
+        return {job_id: outcome_of(error) for job_id, error in self.errors.items()}
+
+    def success(self, job_id: int) -> Outcome:
+        """Return the outcome of a job that is done."""
+        result = self.results.get(job_id)
+        return DONE if result is None else Outcome(Verdict.DONE, result=encode_result(result, self.logger))
+
+
+class Search(Generic[J]):
+    """Runs some jobs in one call and, if that fails, in ever smaller ones, until only the bad jobs fail.
+
+    It follows a failure down to a single job, and then turns to the largest part that is left. The first jobs that fail
+    alone are therefore far apart, and a fair sample. `releases` is how often the jobs have been postponed before.
+    """
+
+    def __init__(self, jobs: Sequence[J], releases: int) -> None:
+        self._next = jobs
+        self._later: list[Sequence[J]] = []
+        self._has_succeeded = False
+        self._failed_alone = 0
+        self._delay_seconds = min(2 ** min(releases, 10), MAX_OUTAGE_DELAY_SECONDS)
+
+    def take(self) -> Sequence[J]:
+        """Return the jobs of the next call; none when the search is over."""
+        jobs, self._next = self._next, ()
+        if jobs or not self._later:
+            return jobs
+        self._later.sort(key=len, reverse=True)
+        return self._later.pop(0)
+
+    def succeeded(self) -> None:
+        self._has_succeeded = True
+
+    def repeat(self, jobs: Sequence[J]) -> None:
+        """Call these jobs again: their call was rolled back through no fault of theirs."""
+        self._next = jobs
+
+    def failed(self, jobs: Sequence[J], outcome: Outcome, *, called: int) -> list[tuple[J, Outcome]]:
+        """Take the failure of a call, and return the jobs that end now, with their outcomes.
+
+        `called` jobs were in the call. `jobs` are those of them that have no outcome of their own.
+        """
+        is_instruction = outcome.verdict is Verdict.RELEASED or isinstance(outcome.error, RetryLater)
+        if called > 1 and not is_instruction:
+            middle = (len(jobs) + 1) // 2
+            self._next = jobs[:middle]
+            self._later += filter(None, [jobs[middle:]])
+            return []
+        ended = [(job, outcome) for job in jobs]
+        if jobs and outcome.retryable and not is_instruction:
+            self._failed_alone += 1
+        if self._failed_alone >= OUTAGE_JOBS and not self._has_succeeded:
+            postponed = released(OUTAGE, self._delay_seconds)
+            ended += [(job, postponed) for part in self._later for job in part]
+            self._later = []
+        return ended
+
+
+def _refuse(what: str) -> NoReturn:
+    raise RuntimeError(f"{what} serves a single job: in a bulk handler, use ctx.write() or ctx.connection()")

@@ -1,0 +1,33 @@
+"""Calls a bulk handler once, without a database."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Sequence
+from inspect import isawaitable
+from typing import Any
+
+from jobrunner.execution.bulk import BulkCall
+from jobrunner.execution.inline import discard_writes, run_attempt
+from jobrunner.job import Context, Handler, Job
+
+
+def call_in_bulk(handler: Handler, jobs: Sequence[Job], ctx: Context) -> Any:
+    """Return each job's result, or the exception that failed it. Await that of an async handler."""
+    if not jobs or len({job.id for job in jobs}) < len(jobs):
+        raise ValueError("a call needs at least one job, and each its own ID: pass a payload, and leave out id=")
+    call = BulkCall(jobs, ctx)
+
+    def outcomes() -> list[object]:
+        if len(call.errors) == len(jobs):
+            discard_writes()
+        return [call.errors.get(job.id, call.results.get(job.id)) for job in jobs]
+
+    async def outcomes_later(pending: Awaitable[object]) -> list[object]:
+        await pending
+        return outcomes()
+
+    def run() -> object:
+        pending = handler(jobs[0], call)
+        return outcomes_later(pending) if isawaitable(pending) else outcomes()
+
+    return run_attempt(run, jobs=len(jobs))

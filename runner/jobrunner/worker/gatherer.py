@@ -1,0 +1,93 @@
+"""Gathers the claimed jobs of bulk handlers into calls, for one kind and tenant each."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from math import inf
+from typing import Final
+
+from jobrunner.execution.bulk import MAX_SIZE, bulk_of, needs_own_call
+from jobrunner.job import ClaimedRow, Handler
+from jobrunner.worker.leases import CallLease, Lease
+
+MAX_REFILL: Final = MAX_SIZE  # the most jobs that one claim adds to a group
+
+Key = tuple[str, str | None]  # a kind and a tenant
+
+
+@dataclass(slots=True)
+class Group:
+    """Jobs that are too few for a full call."""
+
+    leases: list[Lease] = field(default_factory=list)
+    due_at: float = inf
+
+
+class Gatherer:
+    """Belongs to the fetcher's thread. The jobs in it are held and unstarted, so others may release or revoke them."""
+
+    def __init__(self, handlers: Mapping[str, Handler]) -> None:
+        self._bulk = {kind: bulk for kind, handler in handlers.items() if (bulk := bulk_of(handler))}
+        self._groups: dict[Key, Group] = {}
+
+    @property
+    def due_at(self) -> float:
+        """When the next call has waited long enough."""
+        return min((group.due_at for group in self._groups.values()), default=inf)
+
+    def add(self, leases: Sequence[Lease], now: float, *, may_wait: bool) -> Sequence[Lease]:
+        """Keep the jobs of bulk handlers. Returns what can start: the other jobs, and calls that are full."""
+        if not self._bulk:
+            return leases
+        ready: list[Lease] = []
+        for lease in leases:
+            row = lease.row
+            bulk = self._bulk.get(row.job_kind)
+            if bulk is None:
+                ready.append(lease)
+                continue
+            if needs_own_call(row.last_error):
+                ready.append(CallLease.of([lease]))
+                continue
+            key = (row.job_kind, row.tenant_id)
+            group = self._groups.get(key) or self._groups.setdefault(key, Group())
+            group.leases.append(lease)
+            if len(group.leases) == bulk.size:
+                ready.append(CallLease.of(self._groups.pop(key).leases))
+            elif group.due_at > now:
+                wait_seconds = bulk.wait_seconds - _seconds_due(row) if may_wait else 0.0
+                group.due_at = min(group.due_at, now + wait_seconds)
+        return ready
+
+    def take_due(self, now: float) -> list[Lease]:
+        """Return the calls that have waited long enough by this time."""
+        due = [key for key, group in self._groups.items() if group.due_at <= now]
+        return [CallLease.of(self._groups.pop(key).leases) for key in due]
+
+    def refills(self, rows: Sequence[ClaimedRow]) -> dict[Key, int]:
+        """Return how many more jobs would turn each of these, which have just been added, into a full call.
+
+        A claim asks for one job per worker, because it cannot know which kinds it will get.
+        """
+        if not self._bulk:
+            return {}
+        jobs = Counter(
+            (row.job_kind, row.tenant_id)
+            for row in rows
+            if row.job_kind in self._bulk and not needs_own_call(row.last_error)
+        )
+        refills = {}
+        for key, count in jobs.items():
+            size = self._bulk[key[0]].size
+            lacking = size - len(self._groups[key].leases) if key in self._groups else 0
+            calls_begun = -(-count // size)
+            further_calls = min(count - calls_begun, (MAX_REFILL - lacking) // size)
+            refills[key] = lacking + further_calls * size
+        return refills
+
+
+def _seconds_due(row: ClaimedRow) -> float:
+    """Return how long a job had been due when it was claimed, by the server's clock."""
+    return max(0.0, row.claimed_epoch - max(row.available_epoch, row.created_epoch))
