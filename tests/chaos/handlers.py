@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import os
 import re
+from dataclasses import dataclass
 from pathlib import Path
 from time import monotonic, sleep
 
 import psycopg
 
 from chaos.kinds import CHUNKS, STORM, WINDOWS
+from jobrunner import BulkContext, Jobs
 from jobrunner.errors import PermanentError, Snooze
 from jobrunner.job import Context, Handler, Job
 
@@ -138,7 +140,30 @@ def timeouts(job: Job, ctx: Context) -> None:
         sleep(0.3)
 
 
+@dataclass
+class Item:
+    """The payload of a bulk handler's job."""
+
+    seconds: float = 0
+
+
+def in_bulk(ctx: BulkContext, items: list[Item]) -> None:
+    """One effect for each job, in one statement."""
+    sleep(max(item.seconds for item in items))
+    insert = "insert into public.effect (job_id, part, pid) select unnest(%s::bigint[]), 0, %s"
+    ctx.write(insert, ([ctx.job(item).id for item in items], os.getpid()))
+    stand(f"{ctx.job(items[0]).job_kind}-after")
+
+
+def flaky_in_bulk(ctx: BulkContext, items: list[Item]) -> None:
+    """The same, but every third job fails its call in the first attempt."""
+    in_bulk(ctx, items)
+    ctx.write("select 1 / %s", [min(job.attempts - 1 + job.id % 3 for job in map(ctx.job, items))])
+
+
 BASES: dict[str, Handler] = {
+    "bulk": Jobs().bulk(Item, size=10)(in_bulk).handler(),
+    "flaky_bulk": Jobs().bulk(Item, size=10, wait=0.2)(flaky_in_bulk).handler(),
     "effect": effect,
     "writes": writes,
     "slow_writes": slow_writes,

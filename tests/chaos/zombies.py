@@ -27,6 +27,7 @@ ALL: Final = (
     Freeze("z_begun", "effect", "in the handler, nothing written", "before"),
     Freeze("z_written", "effect", "in the handler, effect written", "after"),
     Freeze("z_writes", "writes", "in the handler, write recorded", "after"),
+    Freeze("z_bulk", "bulk", "in a bulk handler, write recorded", "after"),
     Freeze("z_chunks", "chunks", "between two chunks", "chunk0"),
 )
 

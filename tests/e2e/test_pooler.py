@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple
 
 import psycopg
 import pytest
@@ -15,6 +16,7 @@ import incli
 from factories.entities import make_type
 from factories.jobs import Connection, enqueue, make_job, make_kind, make_tenant, status, statuses, value, violations
 from handlers.basic import TABLE, noop
+from jobrunner import Jobs
 from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
@@ -83,6 +85,24 @@ def test_prepared_statements_fail_through_a_pooler(conn: Connection, pooled: str
             other.execute("select %s::text", (str(number),))
     session.close()
     other.close()
+
+
+def test_bulk_handler_works_through_a_pooler(conn: Connection, pooled: str) -> None:
+    ids = [enqueue(conn, "effect", {"divisor": number}) for number in range(40)]
+    jobs = Jobs()
+
+    @jobs.bulk(NamedTuple("Item", [("divisor", int)]), name="effect", size=10)
+    def handler(ctx, items):
+        ctx.write("insert into public.effect (job_id) select unnest(%s::int[])", [[ctx.job(each).id for each in items]])
+        ctx.write("select 1 / %s", [min(each.divisor for each in items)])
+        return [each.divisor for each in items]
+
+    make_kind(conn, "effect", base_delay="1 hour", max_delay="1 hour")
+    with serving(pooled, jobs, target=Target(pooled, pooler=True), listen=None, concurrency=4) as runner:
+        eventually(lambda: runner.tally.ran == len(ids))
+    assert statuses(conn) == {"done": 39, "pending": 1}
+    assert value(conn, "select array(select job_id from public.effect order by 1)") == ids[1:]
+    assert jobs.status(conn, ids[7]).result == 7
 
 
 def test_recorded_writes_work_through_a_pooler(conn: Connection, pooled: str) -> None:

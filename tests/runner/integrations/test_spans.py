@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from typing import NamedTuple
 
 import pytest
 from opentelemetry import baggage, propagate, trace
@@ -52,6 +53,21 @@ def test_span_of_a_run_is_a_child_of_the_enqueue(conn: Connection, dsn: str, spa
     assert inside == [span.context.span_id], "what the handler calls belongs to it"
     assert (span.name, span.attributes["messaging.message.id"]) == (f"process {KIND}", str(job_id))
     assert span.status.is_unset
+
+
+def test_span_of_a_bulk_call_links_to_its_producers(conn: Connection, dsn: str, spans: InMemorySpanExporter) -> None:
+    make_kind(conn, KIND)
+    traced = enqueue(conn, KIND, context=json.dumps({"traceparent": f"00-{TRACE}-{PARENT}-01"}))
+    enqueue(conn, KIND, context="7")
+    enqueue(conn, KIND)
+    jobs = Jobs()
+    jobs.bulk(NamedTuple("Item", []), name=KIND)(lambda items: None)
+
+    assert drain(dsn, jobs).done == 3
+    [span] = spans.get_finished_spans()
+    assert (span.name, span.parent, span.attributes["messaging.batch.message_count"]) == (f"process {KIND}", None, 3)
+    [link] = span.links
+    assert (f"{link.context.span_id:016x}", link.attributes["messaging.message.id"]) == (PARENT, str(traced))
 
 
 @pytest.mark.parametrize("context", [None, "7", "{}", '{"traceparent": 7}'])

@@ -188,6 +188,17 @@ def test_poison_job_is_found_without_waiting_for_the_stale_ttl(stage: Stage, con
     assert re.search(r"done 1, .*dead 1", command.out)
 
 
+@slow
+@pytest.mark.parametrize(("misbehaviour", "attempts"), [("hang", 2), ("hold the GIL", 1), ("crash", 1)])
+def test_only_the_bad_job_of_a_bulk_call_dies(stage, conn, misbehaviour, attempts):
+    stage.open("bulk")
+    make_kind(conn, "timed", max_attempts=attempts, base_delay="1 second", max_delay="1 second")
+    first, guilty, last = (enqueue(conn, "timed", {"then": then}) for then in (None, misbehaviour, None))
+    assert stage.start("--processes 1 --concurrency 1 --grace 0 --drain-all").end() == 0
+    assert [state(conn, each) for each in (first, last)] == [("done", attempts)] * 2
+    assert state(conn, guilty) == ("dlq", attempts)
+
+
 @pytest.fixture
 def db(fresh_dsn, connect):
     """A database that refuses to dead-letter jobs, and counts its refusals."""

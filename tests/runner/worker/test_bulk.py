@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import Counter
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
+from random import Random
 
 import psycopg
 import pytest
 
+from chaos.proxy import Gate, Proxy
+from chaos.world import socket_path
 from factories.jobs import actions, call, enqueue, job, make_kind, make_tenant, rows, statuses, value, violations
 from jobrunner import BulkContext, Jobs, PermanentError, RetryLater, Snooze
 from jobrunner.worker import watchdog
@@ -362,7 +366,7 @@ def test_timeout_fails_the_call_and_its_jobs_are_then_called_alone(conn, dsn, ti
     assert (bulk.sizes, written(conn)) == ([3, 1, 1, 1], [0, 1, 2])
 
 
-def test_timeout_stops_a_recorded_statement_that_is_blocked(conn, dsn, connect, time_out_only):
+def test_timeout_stops_a_recorded_statement_that_is_blocked(conn, dsn, time_out_only):
     make_kind(conn, KIND, handler_timeout="0.1 seconds")
     ids = add(conn, range(2))
     blocked = threading.Event()
@@ -410,6 +414,41 @@ def test_call_whose_connection_is_lost_costs_no_attempt(conn, dsn):
 
     drain(dsn, Bulk(body).jobs)
     assert (states(conn, ids), written(conn)) == ([("done", 1)] * 4, [0, 1, 2, 3])
+
+
+def test_call_is_not_repeated_if_only_the_answer_to_its_commit_is_lost(conn, pg_server):
+    ids = add(conn, range(4))
+    bulk = Bulk(write)
+    gate = Gate("commit", "mdm.finish_jobs_atomically(", answer=True)
+    with closing(Proxy(socket_path(pg_server.server))) as proxy:
+        proxy.arm(gate)
+        with serving(proxy.dsn(dbname=conn.info.dbname), bulk.jobs) as served:
+            assert gate.reached.wait(30)
+            proxy.cut()
+            eventually(lambda: served.tally.done == 4)
+    assert (bulk.sizes, states(conn, ids), written(conn)) == ([4], [("done", 1)] * 4, [0, 1, 2, 3])
+
+
+@both_ways
+@both_kinds
+def test_cancellations_and_lost_leases_race_with_commits(conn, dsn, writer, is_async):
+    """Whatever the order of events, a job has a row exactly if it is done, and only bad jobs use an attempt."""
+    numbers = [-n if n % 67 == 0 else n for n in range(1, 301)]
+    ids = add(conn, numbers)
+    random = Random(7)
+    lose = "select mdm.release_jobs(array[id], array[lease_no]) from mdm.aa_job where id = %s and status = 'running'"
+    cancel = "select mdm.cancel_job(id) from mdm.aa_job where id = %s and status = 'running' for update skip locked"
+    unsettled = (
+        "select array(select id from mdm.aa_job where status = 'running' or attempts = 0 and status = 'pending')"
+    )
+    with serving(dsn, Bulk(writer, is_async=is_async, size=10).jobs, concurrency=3):
+        for _ in range(100):
+            running = value(conn, "select array(select id from mdm.aa_job where status = 'running')")
+            conn.execute(random.choice([lose, cancel]), [random.choice(running or ids)])
+        eventually(lambda: not value(conn, unsettled))
+    ends = dict(zip(numbers, states(conn, ids), strict=True))
+    assert written(conn) == [n for n, (status, _) in ends.items() if status == "done"]
+    assert all(end in (("done" if n > 0 else "pending", 1), ("failed", 0), ("failed", 1)) for n, end in ends.items())
 
 
 @both_kinds

@@ -7,10 +7,11 @@ import os
 import re
 import signal
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 from time import sleep
 
-from jobrunner import Context, Job
+from jobrunner import Context, Job, Jobs
 from jobrunner.supervisor.link import REPORT_SECONDS
 from jobrunner.worker.runner import Runner
 
@@ -59,4 +60,17 @@ async def act_on_the_loop(job: Job, ctx: Context) -> None:
         act(job, ctx)
 
 
+@dataclass
+class Action:
+    then: str | None = None
+
+
+@Jobs().bulk(Action)
+def act_in_bulk(ctx, actions):
+    for action in actions:
+        act(ctx.job(action), ctx)
+
+
 HANDLERS = dict.fromkeys(("act", "timed"), act_on_the_loop if (MARKS / "async").exists() else act)
+if (MARKS / "bulk").exists():
+    HANDLERS = dict.fromkeys(HANDLERS, act_in_bulk.handler())
