@@ -157,21 +157,27 @@ begin
   select count(*),
     array_agg(w.id) filter (where case
       when mdm._limit_scope(w.limited_by) <> 'key' then false
-      -- A few probes rule out most keys, at a fraction of the cost of _next_of_key: a job of the key is running; or its
-      -- oldest job blocks it and is not parked; or it has only one kind, whose first job is due and not parked for it.
+      -- A few probes rule out most keys, at a fraction of the cost of _next_of_key.
       else not (
-        select f.claimed_at is not null or coalesce(
-          case when v_strict_kinds is not null then (
-            select b.is_oldest and not b.is_parked
-            from mdm._blocker_of_key(w.tenant_id, w.lock_key, v_strict_kinds) b)
-          end,
-          f.due_at <= v_now
+        select case
+          when f.claimed_at is not null then true
+          -- The key has only one kind, whose first job is due and not parked for the key.
+          when (f.job_kind = any (v_strict_kinds)) is not true
+            and f.due_at <= v_now
             and not (f.id = w.id and w.is_parked)
             and f.job_kind = (
               select l.job_kind
               from mdm._jobs_of_key(w.tenant_id, w.lock_key) l
               order by l.claimed_at desc, l.job_kind desc
-              limit 1))
+              limit 1)
+            then true
+          -- Under strict_order only the oldest job may run, and it is not parked.
+          else v_strict_kinds is not null and exists (
+            select
+            from mdm._blocker_of_key(w.tenant_id, w.lock_key, v_strict_kinds) b
+            where b.is_oldest
+              and not b.is_parked)
+        end
         from mdm._jobs_of_key(w.tenant_id, w.lock_key) f
         order by f.claimed_at, f.job_kind, f.priority, f.due_at, f.id
         limit 1)

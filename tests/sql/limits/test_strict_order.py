@@ -233,7 +233,9 @@ def test_backlog_of_a_blocked_key_is_parked_once(conn, how):
     before = value(conn, versions)
     assert run_all(conn) == run_all(conn) == []
     assert value(conn, versions) == before
-    assert value(conn, "select o_key_jobs from mdm._limits_to_check()") is None
+    with conn.transaction():
+        conn.execute("select set_config('role', mdm._owner()::regrole::text, true)")
+        assert conn.execute("select o_visited, o_key_jobs from mdm._limits_to_check()").fetchall() == [(1, None)]
 
 
 def test_retention_keeps_a_dead_job_that_blocks_its_key(conn):
