@@ -4,19 +4,22 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
 import psycopg
 
 from jobrunner.db.queries.worker import extend_jobs, finish_jobs_atomically, save_steps
 from jobrunner.db.session import Session
-from jobrunner.errors import LeaseLost, PermanentError
+from jobrunner.errors import Cancelled, LeaseLost, PermanentError
 from jobrunner.execution.bulk import BulkCall
-from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released
+from jobrunner.execution.outcome import DONE, Outcome, Verdict, released
 from jobrunner.execution.writes import write_failed
 from jobrunner.job import Job
 from jobrunner.worker.completer import Batch, steps_of
-from jobrunner.worker.context import UNUSABLE, JobContext, Runtime
+from jobrunner.worker.context import JobContext, Runtime
 from jobrunner.worker.leases import CallLease, Lease, keys
+
+DEADLOCK_DELAY_SECONDS: Final = 1.0
 
 
 @dataclass(slots=True)
@@ -88,7 +91,7 @@ class CallContext(JobContext):
         elif self.may_block and ending.others:
             self._commit_call(ending)
         if not ending.is_committed:
-            self.writes = None
+            self.writes = None  # or closing would send them
             self.close(outcome)
             self.rollback()
         return ending
@@ -97,17 +100,12 @@ class CallContext(JobContext):
 
     def _commit_call(self, ending: Ending) -> None:
         self._completing = ending.others
-        try:
-            if self.writes is not None:
-                self.connection()
-        except Exception as error:
-            ending.failure = self._review(write_failed(error))
+        ending.failure = self._send_writes()
+        if ending.failure is not None:
             return
         failure = self.settle(self.close(DONE))
         ending.is_committed = failure is None
-        if failure is DONE:  # the handler has ended its transaction with SQL
-            ending.failure = failed(UNUSABLE) if self.writes else None
-        if failure is None or failure is DONE:
+        if failure is None or failure is DONE:  # DONE: the handler has ended its transaction with SQL
             return
         lost = self._find_lost()  # also those whose commit went through, although its answer was lost
         if lost:
@@ -116,6 +114,21 @@ class CallContext(JobContext):
             ending.must_repeat = True
         else:
             ending.failure = failure
+
+    def _send_writes(self) -> Outcome | None:
+        """Run the recorded statements in the call's transaction. Returns an outcome only if that fails."""
+        writes, self.writes = self.writes, None
+        if writes is None:
+            return None
+        try:
+            self.connection()
+            self._session.write(writes.statements)
+        except (psycopg.Error, Cancelled) as error:
+            failure = write_failed(error)
+            if isinstance(error, psycopg.errors.DeadlockDetected) and len(self._jobs) == 1:
+                return released(failure.text, DEADLOCK_DELAY_SECONDS)  # a larger call is split, which costs nothing
+            return self._review(failure)
+        return None
 
     def _commit_and_finish(self, result: str | None) -> None:
         leases = keys(self._completing)

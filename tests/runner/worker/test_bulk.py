@@ -18,6 +18,7 @@ from chaos.world import socket_path
 from factories.jobs import actions, call, enqueue, job, make_kind, make_tenant, rows, statuses, value, violations
 from jobrunner import BulkContext, Jobs, PermanentError, RetryLater, Snooze
 from jobrunner.worker import watchdog
+from jobrunner.worker.bulk_context import CallContext
 from jobrunner.worker.config import Mode
 from runnerkit import drain, eventually, said, serving
 
@@ -267,6 +268,32 @@ def test_job_that_breaks_a_deferred_constraint_is_found(conn, dsn):
     ids = add(conn, range(8))
     drain(dsn, Bulk(write).jobs)
     assert states(conn, ids) == [("done", 1)] * 7 + [("pending", 1)]
+
+
+def test_deadlock_in_a_recorded_statement_costs_no_attempt(conn, dsn):
+    [job_id] = add(conn, [0])
+
+    def body(ctx, items):
+        ctx.connection().execute("set local deadlock_timeout = '10ms'")
+        ctx.connection().execute("select pg_advisory_xact_lock(1)")
+        locking.start()
+        eventually(lambda: value(conn, "select count(*) from pg_locks where not granted"))
+        ctx.write("select pg_advisory_xact_lock(2)")
+
+    with psycopg.connect(dsn, options="-c deadlock_timeout=1h") as other:
+        other.execute("select pg_advisory_xact_lock(2)")
+        locking = threading.Thread(target=other.execute, args=["select pg_advisory_xact_lock(1)"])
+        drain(dsn, Bulk(body).jobs, mode=Mode.ONCE)
+        locking.join()
+    assert states(conn, [job_id]) == [("pending", 0)]
+
+
+def test_error_in_the_runner_fails_the_jobs_of_the_call(conn, dsn, monkeypatch):
+    ids = add(conn, range(2))
+    monkeypatch.setattr(CallContext, "end", lambda *_: 1 / 0)
+    drain(dsn, Bulk(execute).jobs)
+    assert (states(conn, ids), written(conn)) == ([("pending", 1)] * 2, [])
+    assert job(conn, ids[1])["last_error"].startswith("WorkerDied")
 
 
 def test_outage_costs_few_calls_and_few_attempts(conn, dsn):
