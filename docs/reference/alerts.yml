@@ -7,6 +7,7 @@ groups:
         expr: >-
           max by (database, kind) (mdm_jobs_oldest_due_seconds) > 900
           unless max by (database, kind) (mdm_jobs_paused) == 1
+          unless max by (database, kind) (mdm_jobs_at_max_rate) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -71,9 +71,7 @@ begin
   perform mdm.write_audit('job_kind_changed', p_actor_principal_id, p_tenant_id, 'job_kind', p_job_kind, (
     select jsonb_object_agg(s.key, case when s.value = 'null' then '"null"' else s.value end)
     from jsonb_each(p_settings) s));
-  if p_settings ? 'max_running' then
-    perform mdm._notify_runners(p_job_kind);
-  end if;
+  perform mdm._notify_runners(p_job_kind);
 end
 $$;
 

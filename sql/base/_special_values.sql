@@ -82,6 +82,19 @@ $$;
 comment on function mdm._tenant_or_nil(uuid) is
   'Returns the tenant, or the nil UUID for NULL. Private.';
 
+-- A rate per tenant implies turns. Otherwise other tenants would wait until a large backlog has been parked.
+create or replace function mdm._is_fair(p_kind mdm.aa_job_kind)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_kind.fair or p_kind.max_rate_per_tenant is not null;
+$$;
+
+comment on function mdm._is_fair(mdm.aa_job_kind) is
+  'Returns whether the tenants of a kind take turns. Private.';
+
 -- In a fair kind the tenants take turns. Jobs without a tenant share the last turn, the highest UUID, because NULL in
 -- turn_of means that the kind was not fair at enqueue.
 create or replace function mdm._turn_of(p_fair boolean, p_tenant_id uuid)

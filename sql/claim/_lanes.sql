@@ -14,7 +14,8 @@ create or replace function mdm._starting_lanes(
   out o_all_floored boolean,
   out o_limited_kinds text[],
   out o_capped_kinds text[],
-  out o_fair_kinds text[])
+  out o_fair_kinds text[],
+  out o_rated_kinds text[])
 returns record
 language plpgsql
 stable
@@ -35,16 +36,18 @@ begin
       case when k.fair then '-infinity' else f.available_at end,
       f.priority is not null)::mdm._lane), '{}'),
     count(*) = count(f.priority),
-    array_agg(k.job_kind) filter (where k.limited),
-    array_agg(k.job_kind) filter (where k.max_running is not null),
-    array_agg(k.job_kind) filter (where k.fair)
-  into o_lanes, o_all_floored, o_limited_kinds, o_capped_kinds, o_fair_kinds
+    array_agg(k.job_kind) filter (where k.limited or mdm._has_rate(k)),
+    array_agg(k.job_kind) filter (where k.max_running is not null or k.max_rate is not null),
+    array_agg(k.job_kind) filter (where mdm._is_fair(k)),
+    array_agg(k.job_kind) filter (where mdm._has_rate(k))
+  into o_lanes, o_all_floored, o_limited_kinds, o_capped_kinds, o_fair_kinds, o_rated_kinds
   from mdm.aa_job_kind k
   -- A kind with a limit ignores its floor. Its slots are scarce, and a floor could hide the job that is next.
-  left join floor f on f.job_kind = k.job_kind and not k.limited
+  cross join lateral (select k.limited or k.max_rate_per_tenant is not null) i (ignores_floor)
+  left join floor f on f.job_kind = k.job_kind and not i.ignores_floor
   where k.job_kind = any (p_kinds)
     and (k.paused_until is null or k.paused_until <= p_now)
-    and (f.priority is not null or k.limited or (p_floor ? k.job_kind) is not true)
+    and (f.priority is not null or i.ignores_floor or (p_floor ? k.job_kind) is not true)
     -- Reads the whole floor, so that a malformed one is refused whatever the claim serves.
     and (select count(*) from floor) is not null;
 exception
@@ -56,7 +59,8 @@ $$;
 
 comment on function mdm._starting_lanes(text[], jsonb, timestamptz) is
   'The lanes at which a claim starts in its registered, unpaused kinds, and whether all come from the floor. Also the '
-  'kinds that have any limit, have max_running or are fair, NULL = none. Raises MJ005 for a malformed floor. Private.';
+  'kinds that have any limit, have max_running or max_rate, are fair, and have a rate; NULL = none. Raises MJ005 for a '
+  'malformed floor. Private.';
 
 create or replace function mdm._tenant_lanes(p_lanes mdm._lane[], p_tenant_ids uuid[], p_bound_tenant_ids uuid[])
 returns mdm._lane[]

@@ -1,5 +1,5 @@
 -- Claims the next due jobs. It waits for no row lock. sql/README.md has the call tree and the lock order, and explains
--- the planner settings. Writes aa_job; a sweep also writes aa_job_hold and aa_job_sweep.
+-- the planner settings. Writes aa_job, and aa_job_bucket for a rate; a sweep also writes aa_job_hold and aa_job_sweep.
 --
 -- Rejected: one statement with job_kind = any (p_kinds) sorts every due job, and filtering out busy lock keys in that
 -- statement reads past all blocked jobs in every claim.
@@ -52,9 +52,13 @@ begin
   end if;
 
   for i in 1 .. c_most_tries loop
-    -- 3. Find the lanes.
+    -- 3. Find the lanes, after waking the jobs that have waited for a token.
     v_now := clock_timestamp();
     v_start := mdm._starting_lanes(p_kinds, p_floor, v_now);
+    if v_start.o_rated_kinds && v_start.o_fair_kinds then
+      perform mdm._wake_by_timers(v_start.o_rated_kinds, p_tenant_ids);
+      v_now := clock_timestamp();
+    end if;
     v_lanes := v_start.o_lanes;
     if p_tenant_ids is not null or v_bound_tenant_ids is not null then
       v_lanes := mdm._tenant_lanes(v_lanes, p_tenant_ids, v_bound_tenant_ids);
@@ -75,6 +79,9 @@ begin
     v_woken := mdm._sweep(p_worker_id, p_kinds, p_tenant_ids);
     exit when v_woken = 0;
   end loop;
+  if v_start.o_rated_kinds is not null then
+    perform mdm._report_rates(v_start.o_rated_kinds, p_tenant_ids, v_lanes, v_ids);
+  end if;
   if cardinality(v_ids) = 0 then
     return;
   end if;
@@ -108,4 +115,7 @@ comment on function mdm.claim_job(text, text[], uuid[], int, jsonb) is
   'tenants; NULL = all tenants and jobs without one. p_floor: {kind: {priority: timestamptz}} restricts a kind without '
   'a concurrency limit to these priorities, from that available_at on; NULL = no restriction. Jobs that must wait for '
   'a lock key or limit are skipped, and a job marked run_alone is returned by itself, so a short batch does not mean '
-  'that the queue is empty. Raises MJ005 for an invalid argument.';
+  'that the queue is empty. If a kind has max_rate or max_rate_per_tenant, the setting mdm.claim_rates holds {kind: '
+  '{claim_in, start_within, per_tenant}} until the transaction ends: the seconds until a waiting job gets its token '
+  '(null = none waits), the seconds within which the claimed jobs must start to keep to the rate, and whether the '
+  'tenants'' own rates are enforced. Raises MJ005 for an invalid argument.';

@@ -171,7 +171,7 @@ begin
         select coalesce(p_new_id, nextval('mdm.aa_job_id_seq')), p_tenant_id, k.job_kind,
           coalesce(p_priority, k.priority), coalesce(p_available_at, clock_timestamp()),
           coalesce(p_payload, '{}'), p_context, coalesce(p_max_attempts, k.max_attempts), p_lock_key,
-          mdm._turn_of(k.fair, p_tenant_id), p_idempotency_key, coalesce(v_newest.o_key_no + 1, 0)
+          mdm._turn_of(mdm._is_fair(k), p_tenant_id), p_idempotency_key, coalesce(v_newest.o_key_no + 1, 0)
         from mdm.aa_job_kind k
         where k.job_kind = p_job_kind
         on conflict (tenant_id, job_kind, idempotency_key, key_no) where idempotency_key is not null do nothing

@@ -26,7 +26,7 @@ declare
   v_outcome text := 'inserted';
   v_job_id bigint;
 begin
-  select k.priority, k.max_attempts, k.enabled, k.tenant_required, k.audit_level, k.fair,
+  select k.priority, k.max_attempts, k.enabled, k.tenant_required, k.audit_level, mdm._is_fair(k) as fair,
     p_tenant_id is null or exists (select from mdm.aa_tenant t where t.id = p_tenant_id) as tenant_known,
     coalesce(
       mdm._tenant_or_nil(p_tenant_id) = any (nullif(array(

@@ -23,7 +23,8 @@ begin
 
   return query
     with request as materialized (
-      select r.*, k.priority as kind_priority, k.max_attempts as kind_max_attempts, k.audit_level, k.fair,
+      select r.*, k.priority as kind_priority, k.max_attempts as kind_max_attempts, k.audit_level,
+        mdm._is_fair(k) as fair,
         row_number() over (order by r.ord) as place
       from (select (u.job).*, u.lock_key from (select unnest(v_jobs) as job, unnest(v_lock_keys) as lock_key) u) r
       join mdm.aa_job_kind k on k.job_kind = r.job_kind

@@ -16,20 +16,16 @@ as $$
   cross join lateral jsonb_each(
     case when jsonb_typeof(t.metadata -> 'rate_limit') = 'object' then t.metadata -> 'rate_limit' else '{}' end)
     as l (job_kind, setting)
-  cross join lateral (
-    select case
-      when jsonb_typeof(l.setting) <> 'object' then 'not an object'
-      when jsonb_typeof(l.setting -> 'rps') is distinct from 'number' then 'rps is not a number'
-      when (l.setting ->> 'rps')::numeric not between 0 and 1000000 then 'rps is not within 0 .. 1000000'
-      when jsonb_typeof(l.setting -> 'burst') is distinct from 'number' then 'burst is not a number'
-      when (l.setting ->> 'burst')::numeric not between 1 and 1000000 then 'burst is not within 1 .. 1000000'
-    end as problem) c
+  cross join lateral (select mdm._rate_problem(l.setting) as problem) c
   where l.job_kind = any (p_kinds)
     and coalesce(t.id = any ((select mdm.bound_tenants())::uuid[]), true)
+    and (c.problem is not null
+      or l.job_kind not in (select k.job_kind from mdm.aa_job_kind k where k.max_rate_per_tenant is not null))
   order by t.id, l.job_kind;
 $$;
 
 comment on function mdm.rate_limits(text[]) is
   'Returns the rate limits stored as {"rps", "burst"} in aa_tenant.metadata.rate_limit.<job_kind>. rps is jobs per '
   'second (0 allows none), and burst is how many may start at once. For an invalid setting both are NULL, and '
-  'problem says why. A login that is bound to tenants sees only theirs.';
+  'problem says why. Valid settings of a kind with max_rate_per_tenant are left out, because claim_job enforces them. '
+  'A login that is bound to tenants sees only theirs.';

@@ -1,5 +1,5 @@
 -- Decides which jobs of a claim may run. Only claims lock the rows of aa_job_lock, and they never wait for one. Writes
--- aa_job, to park jobs.
+-- aa_job, to park jobs, and aa_job_bucket.
 
 -- Keeps two claims from taking the same slot. The locks are rows, because any login could take an advisory lock. Above
 -- READ COMMITTED a claim would count running jobs in an old snapshot, so it gets no lock.
@@ -39,12 +39,13 @@ begin
     select
     from mdm.aa_job_kind k
     where k.job_kind = p_job_kind
-      and k.max_running <= (select count(*) from mdm._running_jobs(p_job_kind)));
+      and mdm._free_kind_slots(k) <= 0);
 end
 $$;
 
 comment on function mdm._try_lock_kind_capacity(text) is
-  'Locks the max_running of a kind. Returns false if the kind is full, or another claim has the lock. Private.';
+  'Locks the max_running and max_rate of a kind. Returns false if either is reached, or another claim has the lock. '
+  'Private.';
 
 -- A job that shares its key with no other job costs one index probe.
 create or replace function mdm._admit_by_key(p_ids bigint[], p_kinds text[])
@@ -112,7 +113,8 @@ $$;
 comment on function mdm._admit_by_tenant(bigint[]) is
   'Keeps the locked jobs that get a slot of their tenant limit, or have none, and parks the others. Private.';
 
--- The claim has locked the kinds with max_running. The jobs that do not fit stay pending, and are not parked.
+-- The claim has locked the kinds with max_running or max_rate. The jobs that do not fit stay pending, and are not
+-- parked. A running job does not count against a rate, so a rate alone gives it no limit name.
 create or replace function mdm._admit_by_kind(
   p_ids bigint[],
   p_limit int,
@@ -126,20 +128,18 @@ parallel safe
 as $$
 begin
   with kind as materialized (
-    select k.job_kind, k as settings,
-      case
-        when k.max_running is not null then k.max_running - (select count(*) from mdm._running_jobs(k.job_kind))
-      end as free
+    select k.job_kind, k as settings, mdm._free_kind_slots(k) as free
     from mdm.aa_job_kind k
     where k.job_kind = any (p_kinds)
-      and k.limited),
+      and (k.limited or mdm._has_rate(k))),
   ranked as (
     select j.id, j.priority, coalesce(j.due_at, j.available_at) as due_at, k.free,
       row_number() over (partition by j.job_kind order by j.priority, coalesce(j.due_at, j.available_at), j.id) as rank,
       case
-        when mdm._tenant_max_running(k.settings, j.tenant_id, j.limited_by) is not null
+        when mdm._tenant_max_running(k.settings, j.tenant_id, j.limited_by) < mdm._unlimited()
+          or (mdm._limit_scope(j.limited_by) = 'tenant' and (k.settings).max_rate_per_tenant is null)
           then mdm._tenant_limit(j.tenant_id, j.job_kind)
-        when k.free is not null then mdm._kind_limit(j.job_kind)
+        when (k.settings).max_running is not null then mdm._kind_limit(j.job_kind)
       end as limited_by
     from mdm.aa_job j
     left join kind k on k.job_kind = j.job_kind
@@ -157,8 +157,8 @@ end
 $$;
 
 comment on function mdm._admit_by_kind(bigint[], int, text[]) is
-  'The first p_limit of these jobs that fit their kind''s max_running, and as {id: name} the tenant or kind limit that '
-  'each counts against. Private.';
+  'The first p_limit of these jobs that fit their kind''s max_running and max_rate, and as {id: name} the tenant or '
+  'kind limit that each counts against. Private.';
 
 create or replace function mdm._admit_jobs(
   p_ids bigint[],
@@ -172,6 +172,7 @@ as $$
 declare
   v_limits record := mdm._limits_of_batch(p_ids);
   v_locked int[];
+  v_checked bigint[];
   v_fitting record;
 begin
   o_ids := p_ids;
@@ -183,20 +184,28 @@ begin
       from unnest(v_limits.o_ids, v_limits.o_lock_nos) l (id, lock_no)
       where l.lock_no not in (select unnest(v_locked))));
   end if;
+  v_checked := o_ids;
   if v_limits.o_has_lock_key then
     o_ids := mdm._admit_by_key(o_ids, p_kinds);
   end if;
   if v_limits.o_has_tenant_limit then
     o_ids := mdm._admit_by_tenant(o_ids);
   end if;
-  if v_limits.o_has_tenant_limit or v_limits.o_capped_kinds is not null or cardinality(o_ids) > p_limit then
+  if v_limits.o_has_tenant_limit
+    or v_limits.o_capped_kinds is not null
+    or v_limits.o_has_rate
+    or cardinality(o_ids) > p_limit
+  then
     v_fitting := mdm._admit_by_kind(o_ids, p_limit, p_kinds);
     o_ids := v_fitting.o_ids;
     o_limits := v_fitting.o_limits;
+  end if;
+  if v_limits.o_has_rate then
+    perform mdm._take_tokens(v_checked, o_ids);
   end if;
 end
 $$;
 
 comment on function mdm._admit_jobs(bigint[], int, text[]) is
-  'Filters locked jobs by lock key, tenant limit and kind limit. Returns at most p_limit, and as {id: name} the tenant '
-  'or kind limit that each counts against. Private.';
+  'Filters locked jobs by lock key, tenant limit and kind limit, and takes their tokens. Returns at most p_limit, and '
+  'as {id: name} the tenant or kind limit that each counts against. Private.';

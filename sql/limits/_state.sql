@@ -79,7 +79,8 @@ comment on function mdm._running_jobs(text) is
   'One row for each running job of a kind, and for each hold that has outlasted its lease. Private.';
 
 -- A tenant's own limit overrides the kind's limit per tenant. For a job that still waits for a limit that was removed,
--- the limit is unbounded rather than absent, so that the job is woken.
+-- the limit is unbounded rather than absent, so that the job is woken. So it is under max_rate_per_tenant, whose jobs
+-- wait in the same queue.
 create or replace function mdm._tenant_max_running(p_kind mdm.aa_job_kind, p_tenant_id uuid, p_limited_by text)
 returns int
 language sql
@@ -89,13 +90,15 @@ as $$
   select coalesce(
     (p_kind.tenant_max_running ->> p_tenant_id::text)::int,
     p_kind.max_running_per_tenant,
-    case when mdm._limit_scope(p_limited_by) = 'tenant' then mdm._unlimited() end);
+    case
+      when mdm._limit_scope(p_limited_by) = 'tenant' or p_kind.max_rate_per_tenant is not null then mdm._unlimited()
+    end);
 $$;
 
 comment on function mdm._tenant_max_running(mdm.aa_job_kind, uuid, text) is
   'How many jobs of this kind a tenant may run at once; NULL = no limit. Private.';
 
--- The running jobs of a kind are read once for all its tenants.
+-- The running jobs of a kind are read once for all its tenants. Under a rate, a slot is free only if it has a token.
 create or replace function mdm._free_tenant_slots(p_ids bigint[])
 returns table (name text, free int, ids bigint[])
 language plpgsql
@@ -106,19 +109,24 @@ begin
   return query
     with tenant_limit as materialized (
       select mdm._tenant_limit(j.tenant_id, j.job_kind) as name, j.job_kind, array_agg(j.id) as ids,
-        min(mdm._tenant_max_running(k, j.tenant_id, j.limited_by)) as max_running
+        min(mdm._tenant_max_running(k, j.tenant_id, j.limited_by)) as max_running,
+        case when count(k.max_rate_per_tenant) > 0 then (
+          select (mdm._bucket(r, 'tenant', j.tenant_id)).o_available
+          from mdm.aa_job_kind r
+          where r.job_kind = j.job_kind)
+        end as tokens
       from mdm.aa_job j
       left join mdm.aa_job_kind k on k.job_kind = j.job_kind
       where j.id = any (p_ids)
-      group by 1, 2),
+      group by j.job_kind, j.tenant_id),
     running as materialized (
       select jsonb_object_agg(r.name, r.jobs) as by_name
-      from (select distinct t.job_kind from tenant_limit t where t.max_running is not null) k
+      from (select distinct t.job_kind from tenant_limit t where t.max_running < mdm._unlimited()) k
       cross join lateral (
         select mdm._tenant_limit(j.tenant_id, k.job_kind) as name, count(*) as jobs
         from mdm._running_jobs(k.job_kind) j
         group by 1) r)
-    select t.name, greatest(t.max_running - coalesce((r.by_name ->> t.name)::int, 0), 0), t.ids
+    select t.name, least(greatest(t.max_running - coalesce((r.by_name ->> t.name)::int, 0), 0), t.tokens), t.ids
     from tenant_limit t
     cross join running r
     where t.max_running is not null;
@@ -127,6 +135,28 @@ $$;
 
 comment on function mdm._free_tenant_slots(bigint[]) is
   'Groups these jobs by their tenant limit, and counts the free slots of each. Private.';
+
+create or replace function mdm._free_kind_slots(p_kind mdm.aa_job_kind)
+returns bigint
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_free bigint;
+begin
+  if p_kind.max_running is not null then
+    v_free := p_kind.max_running - (select count(*) from mdm._running_jobs(p_kind.job_kind));
+  end if;
+  if p_kind.max_rate is not null then
+    v_free := least(v_free, (mdm._bucket(p_kind, 'kind', null)).o_available);
+  end if;
+  return v_free;
+end
+$$;
+
+comment on function mdm._free_kind_slots(mdm.aa_job_kind) is
+  'How many more jobs a kind''s max_running and max_rate allow now; NULL if it has neither. Private.';
 
 -- Normally one job is next: the first due job in claim order, whatever its kind. A kind that is paused or has no runner
 -- must not block the key, so the first job of the next kind follows it, up to the first kind that is served. p_kinds
@@ -207,7 +237,8 @@ create or replace function mdm._limits_of_batch(
   out o_lock_nos int[],
   out o_has_lock_key boolean,
   out o_has_tenant_limit boolean,
-  out o_capped_kinds text[])
+  out o_capped_kinds text[],
+  out o_has_rate boolean)
 returns record
 language plpgsql
 stable
@@ -215,29 +246,30 @@ parallel safe
 as $$
 begin
   with job as materialized (
-    select j.id, j.job_kind, k.max_running,
+    select j.id, j.job_kind, k.max_running, mdm._has_rate(k) as has_rate,
       mdm._lock_no(mdm._key_limit(j.tenant_id, j.lock_key)) as key_lock,
       case
         when mdm._tenant_max_running(k, j.tenant_id, j.limited_by) is not null
           then mdm._lock_no(mdm._tenant_limit(j.tenant_id, j.job_kind))
       end as tenant_lock
     from mdm.aa_job j
-    left join mdm.aa_job_kind k on k.job_kind = j.job_kind and k.limited
+    left join mdm.aa_job_kind k on k.job_kind = j.job_kind and (k.limited or mdm._has_rate(k))
     where j.id = any (p_ids))
   select
     array_agg(j.id) filter (where j.key_lock is not null) || array_agg(j.id) filter (where j.tenant_lock is not null),
     array_remove(array_agg(j.key_lock) || array_agg(j.tenant_lock), null),
     count(j.key_lock) > 0,
     count(j.tenant_lock) > 0,
-    array_agg(distinct j.job_kind) filter (where j.max_running is not null)
-  into o_ids, o_lock_nos, o_has_lock_key, o_has_tenant_limit, o_capped_kinds
+    array_agg(distinct j.job_kind) filter (where j.max_running is not null),
+    bool_or(j.has_rate) is true
+  into o_ids, o_lock_nos, o_has_lock_key, o_has_tenant_limit, o_capped_kinds, o_has_rate
   from job j;
 end
 $$;
 
 comment on function mdm._limits_of_batch(bigint[]) is
   'The rows of aa_job_lock that these jobs need, as parallel arrays; whether any job has a lock key or a tenant limit; '
-  'and their kinds with max_running, NULL = none. Private.';
+  'their kinds with max_running, NULL = none; and whether any has a rate. Private.';
 
 create or replace function mdm._is_read_committed()
 returns boolean

@@ -25,7 +25,7 @@ begin
     select p.place, p.name, p.cleanup_function
     from (
       values (1, 'recover', null), (1, 'wake', null), (2, 'batches', null), (2, 'minutes', null), (3, 'purge', null),
-        (5, 'invariants', null), (6, 'schedules', null)
+        (3, 'buckets', null), (5, 'invariants', null), (6, 'schedules', null)
       union all
       select c_tables, r.table_name, null
       from mdm.aa_job_retention r
@@ -48,6 +48,7 @@ begin
           when 'minutes' then mdm._record_statistics()
           when 'purge' then mdm.purge_jobs(v_limit)
           when 'wake' then mdm._sweep(null, '{}', null)
+          when 'buckets' then mdm._drop_full_buckets()
           when 'batches' then mdm.close_batches()
           -- A schedule that is catching up gets one job per call, so ask for another round.
           when 'schedules'
@@ -55,7 +56,8 @@ begin
           else mdm.watch_invariants()
         end;
       end if;
-      v_more := v_more or (coalesce(v_count, 0) >= v_limit and v_part.name not in ('minutes', 'invariants'));
+      v_more := v_more
+        or (coalesce(v_count, 0) >= v_limit and v_part.name not in ('minutes', 'buckets', 'invariants'));
     exception
       when others then
         raise warning 'cleanup: % failed: %', v_part.name, sqlerrm using errcode = sqlstate;

@@ -151,6 +151,9 @@ begin
     limit c_counted) due
   where (due.tenant_id = any (v_served)) is not true
     and due.created_at <= v_since;  -- a job can be enqueued with a time in the past
+  -- Under a low rate, a worker shows itself only once for each token.
+  v_since := v_since - make_interval(secs => coalesce(
+    1 / least(mdm._per_second(p_kind.max_rate), mdm._per_second(p_kind.max_rate_per_tenant)), 0));
   if amount = 0 or mdm._has_unregistered_worker(p_kind, v_since) then
     return;
   end if;

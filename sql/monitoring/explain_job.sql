@@ -55,6 +55,9 @@ begin
     select e.reason, e.detail, null::timestamptz
     from mdm._explain_limits(v_job) e
     where not (v_is_blocked and e.reason = 'behind others');
+  if mdm._has_rate(v_kind) then
+    return query select e.reason, e.detail, null::timestamptz from mdm._explain_rates(v_job, v_kind) e;
+  end if;
   return query
     select 'waits for its batch'::text,
       case when o.jobs > 0
@@ -101,7 +104,7 @@ $$;
 
 comment on function mdm.explain_job(bigint) is
   'Returns every reason why a job is not running. For a pending job, reason is "waits for its batch", "not due", "lock '
-  'key taken", "limit reached", "kind paused", "no live runner", "workers busy", "behind others" or "next in line". '
-  'For other jobs it is "running", "finished", "stopped" or "dead". detail explains the reason, and until is the time '
-  'at which it ends, if known. Under strict_order, "lock key blocked" names the job that must finish first; a dead '
-  'job that blocks its key has that reason too. Raises MJ002 if the job does not exist.';
+  'key taken", "limit reached", "rate limited", "kind paused", "no live runner", "workers busy", "behind others" or '
+  '"next in line". For other jobs it is "running", "finished", "stopped" or "dead". detail explains the reason, and '
+  'until is the time at which it ends, if known. Under strict_order, "lock key blocked" names the job that must '
+  'finish first; a dead job that blocks its key has that reason too. Raises MJ002 if the job does not exist.';

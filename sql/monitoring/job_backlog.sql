@@ -74,13 +74,24 @@ begin
     select o.job_kind, d.due, coalesce((l.jobs -> 'later')::bigint, o.later),
       coalesce((l.jobs -> 'running')::bigint, o.running), coalesce((l.jobs -> 'dlq')::bigint, o.dlq),
       coalesce(l.estimated, '{}'), o.oldest_due,
-      -- Idle time before the backlog began says nothing about capacity.
-      case when d.due > 0 and o.state <> 'paused' then d.due / nullif(mdm._completion_rate(o.job_kind,
-        least(greatest(o.oldest_due, v_now - interval '15 minutes'), v_now - interval '10 seconds')), 0) end,
+      case
+        -- Nothing but a rate holds these jobs up, so it says more than the past.
+        when r.kind_limited or (r.tenants_limited and (o.oldest_due < v_now - interval '10 seconds') is not true)
+          then s.at_rate
+        when s.at_throughput is not null then greatest(s.at_throughput, s.at_rate)
+      end,
       o.state, o.paused_until, o.paused_reason
     from overview o
     left join large l on l.job_kind = o.job_kind
     cross join lateral (select coalesce((l.jobs -> 'due')::bigint, o.due)) d (due)
+    left join mdm.job_rates() r on r.job_kind = o.job_kind
+    left join lateral (
+      -- Idle time before the backlog began says nothing about capacity.
+      select d.due / nullif(mdm._completion_rate(o.job_kind,
+          least(greatest(o.oldest_due, v_now - interval '15 minutes'), v_now - interval '10 seconds')), 0),
+        (select mdm._seconds_at_rate(k, d.due, v_share) from mdm.aa_job_kind k where k.job_kind = r.job_kind)
+      where d.due > 0 and o.state <> 'paused'
+      offset 0) s (at_throughput, at_rate) on true
     order by o.job_kind;
 end
 $$;
@@ -88,4 +99,5 @@ $$;
 comment on function mdm.job_backlog() is
   'Like job_overview, but large counts are estimated from a sample instead of capped; "estimated" names those columns. '
   'drain_seconds is how long the jobs that are due now will take at the recent throughput (at most the last 15 '
-  'minutes), ignoring new arrivals. It is NULL if nothing is due, the kind is paused, or no job was done in that time.';
+  'minutes) and within the kind''s rates, ignoring new arrivals. It is NULL if nothing is due, the kind is paused, or '
+  'no job was done in that time although no rate is reached.';

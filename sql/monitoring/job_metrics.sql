@@ -54,6 +54,9 @@ as $$
     greatest(0, extract(epoch from clock_timestamp() - mdm.oldest_due(k.job_kind)))::double precision
   from mdm.aa_job_kind k
   union all
+  select 'mdm_jobs_at_max_rate', null, r.job_kind, r.kind_limited::int
+  from mdm.job_rates() r
+  union all
   select 'mdm_jobs_live_runners', null, r.job_kind, r.live::double precision
   from (
     select k.job_kind, mdm.count_runners(k.job_kind) as live

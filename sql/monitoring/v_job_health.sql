@@ -2,8 +2,9 @@
 create or replace view mdm.v_job_health with (security_barrier = true) as
 with kind as (
   select o.job_kind, o.due, o.waiting, o.running, o.dlq, o.state, o.oldest_due,
-    mdm.count_jobs(o.job_kind, 'restless', null) as released_often
-  from mdm.job_overview(1000) o),
+    mdm.count_jobs(o.job_kind, 'restless', null) as released_often, r.kind_limited, r.tenants_limited
+  from mdm.job_overview(1000) o
+  left join mdm.job_rates() r on r.job_kind = o.job_kind),
 incident as (
   select w.job_kind, w.name, w.value, w.warning
   from mdm.job_warnings() w),
@@ -17,6 +18,7 @@ item as (
   union all
   select 1, k.job_kind, 'oldest due', date_trunc('second', clock_timestamp() - k.oldest_due)::text,
     case when k.oldest_due < clock_timestamp() - interval '15 minutes' and k.state <> 'paused'
+        and k.kind_limited is not true
         and not exists (select from incident w where w.job_kind = k.job_kind and w.name = 'no_runner')
       then 'Jobs are waiting too long. Check mdm.explain_job, or add runners.' end
   from kind k
@@ -25,6 +27,10 @@ item as (
   select 1, k.job_kind, 'waiting for a lock key or limit', k.waiting::text, null
   from kind k
   where k.waiting > 0
+  union all
+  select 1, k.job_kind, 'rate limited', case when k.kind_limited then 'all jobs' else 'some tenants' end, null
+  from kind k
+  where k.due > 0 and (k.kind_limited or k.tenants_limited)
   union all
   select 2, k.job_kind, 'running', k.running::text, null
   from kind k

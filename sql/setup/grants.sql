@@ -165,6 +165,7 @@ grant execute on function
   mdm.job_minutes(timestamptz),
   mdm.first_job_at(),
   mdm.job_backlog(),
+  mdm.job_rates(),
   mdm.job_stats(text),
   mdm.job_batch(bigint),
   mdm.job_timeline(bigint, boolean),

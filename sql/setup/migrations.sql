@@ -20,3 +20,4 @@
 \ir ../migrations/0018_table_retention.sql
 \ir ../migrations/0019_rates_and_order.sql
 \ir ../migrations/0020_key_order.sql
+\ir ../migrations/0021_buckets.sql

@@ -32,8 +32,10 @@
 \ir ../limits/_names.sql
 \ir ../limits/_strict_order.sql
 \ir ../limits/_state.sql
+\ir ../limits/_buckets.sql
 \ir ../limits/_holds.sql
 \ir ../limits/_parking.sql
+\ir ../limits/_tokens.sql
 \ir ../limits/_admission.sql
 \ir ../limits/_sweep.sql
 \ir ../limits/_diagnostics.sql
@@ -52,6 +54,7 @@
 \ir ../claim/_lanes.sql
 \ir ../claim/_locking.sql
 \ir ../claim/_batch.sql
+\ir ../claim/_rate_report.sql
 \ir ../claim/claim_job.sql
 
 -- [execution]
@@ -126,6 +129,8 @@
 -- [monitoring]
 \ir ../monitoring/_batches.sql
 \ir ../monitoring/_explain.sql
+\ir ../monitoring/_rates.sql
+\ir ../monitoring/job_rates.sql
 \ir ../monitoring/_backlog.sql
 \ir ../monitoring/_search.sql
 \ir ../monitoring/_statistics.sql

@@ -41,7 +41,7 @@ ELSEWHERE = {
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview", "job_runners"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
-    *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs"),
+    *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs", "_seconds_at_rate"),
     *("job_tenants", "show_job", "stop_jobs"),
     *("_retrying_jobs", "_vanished_runners", "_warn_no_runner", "_warn_retrying", "oldest_transaction"),
     *("_jobs_of_key", "_line_of_key", "_waiting_jobs"),  # inlined, so their calls are not counted

@@ -35,10 +35,11 @@ from factories.jobs import (
     rows,
     violations,
 )
-from factories.limits import BLOCKER
+from factories.limits import BLOCKER, pass_time
 
 KINDS = ("limited", "limited_too")
 LIMITS = ("max_running", "max_running_per_tenant")
+RATES = ("max_rate", "max_rate_per_tenant")
 TENANTS = ("00000000-0000-0000-0000-00000000000a", None)
 FIRST = f"""
     select distinct on (lock_key, tenant_id) id
@@ -62,11 +63,15 @@ class Limited(RuleBasedStateMachine):
         super().__init__()
         self.conn = conn
         self.running: list[Row] = []
+        self.rates: set[tuple[str, str]] = set()  # the kinds and settings that allow one job per hour
+        self.used: set[tuple[str, str, Any]] = set()  # the buckets whose token has been taken in this hour
 
     @initialize(strict=st.sampled_from([(), KINDS[:1], KINDS]))
     def start(self, strict: tuple[str, ...]) -> None:
         self.conn.execute("delete from mdm.aa_job; delete from mdm.aa_job_step; delete from mdm.aa_audit_log")
+        self.conn.execute("delete from mdm.aa_job_bucket")
         for kind in KINDS:
+            make_kind(self.conn, kind, **dict.fromkeys(RATES))
             make_kind(self.conn, kind, max_running=None, max_running_per_tenant=None, max_attempts=3)
             self.order(kind, kind in strict)
 
@@ -85,6 +90,7 @@ class Limited(RuleBasedStateMachine):
         first = set(ids(rows(self.conn, FIRST, list(asked))))
         claimed = claim(self.conn, *asked, limit=limit)
         assert {row["id"] for row in claimed if row["lock_key"] is not None} <= first
+        self.take_tokens(claimed)
         self.running += claimed
 
     @precondition(lambda self: self.running)
@@ -133,6 +139,29 @@ class Limited(RuleBasedStateMachine):
     def order(self, kind: str, strict: bool) -> None:
         make_kind(self.conn, kind, strict_order=strict)
 
+    @rule(kind=kinds, setting=st.sampled_from(RATES), rate=st.sampled_from([None, "1/h", "1/h"]))
+    def rate(self, kind: str, setting: str, rate: str | None) -> None:
+        make_kind(self.conn, kind, **{setting: rate})
+        (self.rates.add if rate else self.rates.discard)((kind, setting))
+
+    @rule()
+    def pass_an_hour(self) -> None:
+        pass_time(self.conn, 3601)
+        self.used.clear()
+
+    def take_tokens(self, claimed: list[Row]) -> None:
+        for row in claimed:
+            for setting, tenant in zip(RATES, (None, row["tenant_id"]), strict=True):
+                if (row["job_kind"], setting) in self.rates:
+                    assert (row["job_kind"], setting, tenant) not in self.used
+                    self.used.add((row["job_kind"], setting, tenant))
+
+    def claim_next_hour(self) -> list[Row]:
+        self.pass_an_hour()
+        claimed = claim(self.conn, *KINDS, limit=100)
+        self.take_tokens(claimed)
+        return claimed
+
     @invariant()
     def no_invariant_is_violated(self) -> None:
         assert violations(self.conn) == {}
@@ -145,8 +174,8 @@ class Limited(RuleBasedStateMachine):
         while batch:
             for claimed in batch:
                 finish(self.conn, claimed)
-            batch = claim(self.conn, *KINDS, limit=100)
-        while batch := claim(self.conn, *KINDS, limit=100):
+            batch = self.claim_next_hour()
+        while batch := self.claim_next_hour():
             for claimed in batch:
                 finish(self.conn, claimed)
         assert rows(self.conn, "select id, limited_by from mdm.aa_job where status in ('pending', 'running')") == []

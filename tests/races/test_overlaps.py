@@ -1,4 +1,4 @@
-"""Random pairs of public calls overlap. Afterwards, claims alone must run every job that may run."""
+"""Random pairs of public calls overlap. No rate is exceeded, and afterwards claims alone run every job that may run."""
 
 import os
 from collections import Counter
@@ -7,13 +7,28 @@ from random import Random
 import psycopg
 import pytest
 
-from factories.jobs import age, call, claim, enqueue, fail, finish, ids, make_kind, make_tenant, recover, release, rows
-from factories.limits import BLOCKER
+from factories.jobs import (
+    age,
+    call,
+    claim,
+    enqueue,
+    fail,
+    finish,
+    ids,
+    make_kind,
+    make_tenant,
+    recover,
+    release,
+    rows,
+    value,
+)
+from factories.limits import BLOCKER, pass_time
 from runnerkit import eventually
 from sessions import background, is_blocked, result
 
 SEEDS = int(os.environ.get("JOBRUNNER_TEST_OVERLAPS", "200"))
 KINDS = ("first", "second")
+RATES = ("max_rate", "max_rate_per_tenant")
 LATER = "2100-01-01Z"
 # A call may lose its race: its lease is lost, its job is gone or has moved on, or its snapshot is too old.
 LOST_RACE = ("MJ001", "MJ002", "MJ004", "40001")
@@ -28,6 +43,16 @@ JOBS = f"""
     where j.completed_at is null
     order by case when b.id is not null then j.id end, j.priority, coalesce(j.due_at, j.available_at), j.id
 """
+# The hourly rates that gave out more than one token after a time.
+EXCEEDED = """
+    select j.job_kind, j.tenant_id
+    from mdm.aa_job j
+    join mdm.aa_job_kind k using (job_kind)
+    where j.claimed_at > %s
+    group by j.job_kind, k.max_rate, k.max_rate_per_tenant, rollup (j.tenant_id)
+    having count(*) > 1 and case grouping(j.tenant_id) when 1 then k.max_rate else k.max_rate_per_tenant end is not null
+"""
+HOUR = 3601
 
 
 def runnable(jobs):
@@ -56,7 +81,9 @@ def runnable(jobs):
 def prepare(conn, random, tenants):
     """Enqueue a few jobs that share keys and limits. Usually claim some, which parks others."""
     conn.execute("delete from mdm.aa_job; delete from mdm.aa_job_step; delete from mdm.aa_job_runner")
+    pass_time(conn, HOUR)
     for kind in KINDS:
+        make_kind(conn, kind, **{rate: random.choice([None, None, None, "1/h"]) for rate in RATES})
         per_tenant, per_kind = random.choice([None, None, 1, 2]), random.choice([None, None, None, 2])
         make_kind(conn, kind, max_running_per_tenant=per_tenant, max_running=per_kind)
         make_kind(conn, kind, strict_order=random.random() < 0.4)
@@ -76,6 +103,7 @@ def prepare(conn, random, tenants):
         for claimed in claim(conn, *KINDS, limit=random.choice([1, 10])):
             if random.random() < 0.2:
                 fail(conn, claimed, retryable=False)
+    pass_time(conn, random.choice([0, HOUR, HOUR]))
 
 
 def calls(conn, random, tenants):
@@ -94,6 +122,7 @@ def calls(conn, random, tenants):
         "tenant limit": lambda by: call(
             by, "set_tenant_limit", tenant_id=tenant, job_kind=kind, settings={"max_running": limit}
         ),
+        "remove rates": lambda by: make_kind(by, kind, **dict.fromkeys(RATES)),
         "runner exits": lambda by: call(by, "announce_runner", runner_id="other", kinds=[]),
         "strict order": lambda by: make_kind(by, kind, strict_order=size == 1),
     }
@@ -162,8 +191,10 @@ def overlap(conn, random, tenants, sessions):
 def stalled_jobs(conn):
     """Claim, and finish one job at a time. Returns the jobs that may run although a claim finds nothing."""
     while True:
-        while claimed := claim(conn, *KINDS, limit=10):
+        pass_time(conn, HOUR)
+        if claimed := claim(conn, *KINDS, limit=10):
             assert not [job for job in rows(conn, JOBS) if job["blocked"] and job["id"] in ids(claimed)]
+            continue
         jobs = rows(conn, JOBS)
         running = [job for job in jobs if job["status"] == "running"]
         if runnable(jobs) or not running:
@@ -179,7 +210,9 @@ def test_claims_alone_run_every_job_after_two_calls_overlap(conn, session):
     for seed in range(SEEDS):
         random = Random(seed)
         prepare(conn, random, tenants)
+        began = value(conn, "select clock_timestamp()")
         done = overlap(conn, random, tenants, sessions)
+        assert rows(conn, EXCEEDED, began) == [], f"seed {seed}: {done}"
         if stalled_jobs(conn):
             stalls[seed] = done
     assert not stalls, "\n".join(f"seed {seed}: {done}" for seed, done in stalls.items())

@@ -11,7 +11,7 @@ import pytest
 import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
-from factories.jobs import rows, value, violations
+from factories.jobs import make_kind, rows, value, violations
 from jobrunner import Jobs, RetryLater, Snooze
 from jobrunner.deploy.registration import register
 from jobrunner.testing import eager, enqueued, run_due
@@ -136,6 +136,13 @@ def test_run_due_skips_delays_only_on_request(conn):
     busy.options(at="1h").enqueue(conn, until=2)
     assert run_due(conn, jobs) == []
     assert [job.attempts for job in run_due(conn, jobs, delayed=True, raise_errors=False)] == [1, 2]
+
+
+def test_run_due_does_not_wait_for_rates(conn):
+    make_kind(conn, "note", max_rate="1/h", max_rate_per_tenant="1/h")
+    for _ in range(3):
+        note.enqueue(conn, "")
+    assert len(run_due(conn, jobs)) == 3
 
 
 def test_job_that_always_postpones_itself_does_not_hang_the_test(conn, monkeypatch):

@@ -75,6 +75,7 @@ WATCHING = {
     "job_minutes",
     "first_job_at",
     "job_backlog",
+    "job_rates",
     "job_batch",
     "job_timeline",
     "search_jobs",

@@ -31,7 +31,7 @@ ENGINE: Final = {
     "Find and inspect jobs": "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch",
     "Monitor the queue": (
         "job_overview job_backlog job_runners job_tenants job_stats job_minutes job_metrics count_jobs count_runners "
-        "oldest_due job_warnings oldest_transaction is_bound_login check_job_invariants"
+        "oldest_due job_rates job_warnings oldest_transaction is_bound_login check_job_invariants"
     ),
     "Run maintenance": (
         "cleanup_jobs schedule_cleanup unschedule_cleanup cleanup_step recover_stale_jobs purge_jobs run_schedules "

@@ -14,11 +14,12 @@ CLAIMED: Final = """
     select (to_jsonb(j) || jsonb_build_object('steps', (
       select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id)))::text"""
 # The claim refers to the result of close_batches, so that it runs second and sees the callbacks that became due.
+# A test does not wait for rates, so the buckets are refilled.
 CLAIM: Final = f"""{CLAIMED}
     from mdm.close_batches() c
     cross join lateral mdm.claim_job('test/1/test', array(
       select k.value from jsonb_array_elements_text(cast(cast({{}} as text) as jsonb)) k
-      where c is distinct from -1)) j"""
+      where c is distinct from -1 and mdm._refill_buckets(k.value) >= 0)) j"""
 CLAIM_MORE: Final = f"""{CLAIMED}
     from jsonb_to_record(cast(cast({{}} as text) as jsonb)) as w (job_kind text, tenant_id uuid, size int)
     cross join lateral mdm.claim_job('test/1/test', array[w.job_kind],

@@ -22,6 +22,7 @@ from jobrunner.web.stats import PERIODS, Stats
 JOB_ID: Final = re.compile(r"(#?)([0-9]{1,18})")
 OVERVIEW_KINDS: Final = 12
 WEBHOOK_ROWS: Final = 100
+KIND_REASONS: Final = ("no live runner", "workers busy", "limit reached", "rate limited")  # not about one job alone
 
 Fields = Mapping[str, Any]
 Page = tuple[str, dict[str, Any]]
@@ -130,7 +131,7 @@ def kind(login: Login, fields: Fields) -> Page:
         "stats": stats,
         "charts": charts(stats),
         "runners": [runner for runner in _live_runners(login) if name in runner.kinds],
-        "reasons": [each for each in reasons if each.reason in ("no live runner", "workers busy", "limit reached")],
+        "reasons": [each for each in reasons if each.reason in KIND_REASONS],
     }
 
 

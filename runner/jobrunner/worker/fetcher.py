@@ -15,12 +15,13 @@ import psycopg
 from jobrunner.db.backoff import OutageTracker, is_transient
 from jobrunner.db.connect import connect
 from jobrunner.db.queries.producer import count_open, count_waiting
-from jobrunner.db.queries.worker import claim_job, release_claims
+from jobrunner.db.queries.worker import Claimed, claim_job, release_claims
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.worker.completer import Completer
 from jobrunner.worker.config import Mode, RunnerConfig
+from jobrunner.worker.fleet_rates import FleetRates, start_seconds
 from jobrunner.worker.floor import Floor
 from jobrunner.worker.gatherer import Gatherer, Key
 from jobrunner.worker.heartbeat import Heartbeat
@@ -68,6 +69,7 @@ class Fetcher(Service):
         self.sessions += self._listener.sessions
         self._floor = Floor(exact_only=config.mode is not Mode.SERVE)
         self._prefetch = Prefetch(config.concurrency, monotonic())
+        self._rates = FleetRates()
         self._isolation = Isolation(leases, workers, completer)
         self._gatherer = Gatherer(config.handlers)
         self._schedules = ScheduleTimer(self.session)
@@ -123,6 +125,7 @@ class Fetcher(Service):
             event(logging.WARNING, "jobs_released", count=len(found), reason="the answer to their claim was lost")
 
     def _release_unstarted(self, now: float) -> None:
+        self._completer.release_unstarted(self._leases.take_late(), "too late for its rate")
         if now >= self._release_at:
             self._release_at = inf
             dispatched = [lease for lease in self._leases.held if lease.dispatched]
@@ -147,22 +150,23 @@ class Fetcher(Service):
             if size <= 0:
                 return False
             # A job or hold that ends during the claim may make a job due.
-            was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds)
+            was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds or self._rates.awaited)
             began = monotonic()
             floor = self._floor.next(began)
             rows = self._claim(size, floor, may_be_last=was_idle and self._config.mode in (Mode.DRAIN, Mode.ONCE))
             ended = monotonic()
+            self._follow_rates(rows, ended)
             throttled = self._dispatch(rows)
         self._floor.claimed(rows, began, ended)
         full = len(rows) >= size
-        has_limits = self._limits.apply_to(rows) or any(row.limited for row in rows)
+        has_limits = bool(start_seconds(rows)) or self._limits.apply_to(rows) or any(row.limited for row in rows)
         self._prefetch.plan_top_up(full=full, has_limits=has_limits, now=ended)
         self._plan_next_claim(rows, full=full, throttled=throttled)
         if full and not throttled:
             self._refill_calls(rows, floor)
         if self._config.mode is Mode.ONCE or self._jobs_left <= 0:
             self.drained = True
-        elif was_idle and not rows:
+        elif was_idle and not rows and not self._rates.awaited:
             self.drained = self._is_queue_drained() and self._leases.observer.may_finish()
         return True
 
@@ -183,9 +187,7 @@ class Fetcher(Service):
                 if size > 0 and self._active and not self._isolation.active:
                     self._dispatch(self._claim(size, floor, only=key))
 
-    def _claim(
-        self, size: int, floor: str | None, *, may_be_last: bool = False, only: Key | None = None
-    ) -> Sequence[ClaimedRow]:
+    def _claim(self, size: int, floor: str | None, *, may_be_last: bool = False, only: Key | None = None) -> Claimed:
         claim = claim_job(
             worker_id=self._config.runner_id,
             kinds=[only[0]] if only else self._config.kinds,
@@ -201,7 +203,14 @@ class Fetcher(Service):
             self._answer_lost = True
             raise
 
-    def _dispatch(self, rows: Sequence[ClaimedRow]) -> bool:
+    def _follow_rates(self, claimed: Claimed, now: float) -> None:
+        per_tenant_kinds = self._rates.per_tenant_kinds
+        self._rates.claimed(claimed.rates, found=bool(claimed))
+        if self._rates.per_tenant_kinds != per_tenant_kinds:  # the process keeps no tenant buckets for these
+            self._heartbeat.refresh_soon()
+        self._prefetch.expect_start_within(min(start_seconds(claimed).values(), default=inf), now)
+
+    def _dispatch(self, rows: Claimed) -> bool:
         """Pass jobs to the workers and postpone those over a rate limit. Returns whether any was postponed."""
         now = monotonic()
         allowed, throttled = self._limits.sort(rows)
@@ -211,7 +220,10 @@ class Fetcher(Service):
             self._isolation.begin(leases[0])
         else:
             # Jobs that have taken their tokens must start now, or they would exceed the rate together.
-            may_wait = self._config.mode is Mode.SERVE and not self._limits.apply_to(allowed)
+            within = start_seconds(rows)
+            for lease in leases if within else ():
+                lease.start_by = now + within.get(lease.row.job_kind, inf)
+            may_wait = self._config.mode is Mode.SERVE and not (within or self._limits.apply_to(allowed))
             self._start(self._gatherer.add(leases, now, may_wait=may_wait))
         for row, seconds in throttled:
             postponed = [Lease(row, now)]
@@ -235,15 +247,17 @@ class Fetcher(Service):
             self._release_at = monotonic() + UNSTARTED_SECONDS
             self._workers.dispatch(leases)
 
-    def _plan_next_claim(self, rows: Sequence[ClaimedRow], *, full: bool, throttled: bool) -> None:
+    def _plan_next_claim(self, rows: Claimed, *, full: bool, throttled: bool) -> None:
         """Claim again at once if more jobs may be due; otherwise wait for a notification or the next poll."""
         self._heartbeat.claimed(full=full)
         found = bool(rows)
         # A claim that had to park jobs is short although others may be due behind them.
         has_room = self._leases.count < self._config.concurrency
         cut_short = self._isolation.active or (has_room and any(row.limited for row in rows))
+        # A kind that ran out of tokens may have left places in the batch that another could fill.
+        cut_short = cut_short or (bool(start_seconds(rows)) and len(self._config.kinds) > 1)
         may_be_more = found and (full or throttled or cut_short or not self._listener.hears)
-        self._claim_at = 0.0 if may_be_more else monotonic() + self._poll_seconds
+        self._claim_at = 0.0 if may_be_more else monotonic() + min(self._poll_seconds, self._rates.claim_in_seconds)
         longest = THROTTLED_POLL_SECONDS if self._limits.awaited else LONGEST_POLL_SECONDS
         self._poll_seconds = FIRST_POLL_SECONDS if found else min(self._poll_seconds * 2, longest)
 
@@ -266,7 +280,7 @@ class Fetcher(Service):
         config = self._config
         heard = self._listener.wait(self._wait_seconds(now))
         may_be_due = config.runner_id in heard or not heard.isdisjoint(config.handlers)
-        if may_be_due or (config.mode is Mode.DRAIN and not self._leases.count):
+        if may_be_due or (config.mode is Mode.DRAIN and not self._leases.count and not self._rates.awaited):
             self._claim_at = 0.0
             self._poll_seconds = FIRST_POLL_SECONDS
         if not heard.isdisjoint((config.runner_id, "schedules")):

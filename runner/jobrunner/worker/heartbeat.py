@@ -59,6 +59,7 @@ class Heartbeat(Service):
         self._now = threading.Event()
         self._now.set()
         self._refreshed_at = monotonic()
+        self._outdated_at = 0.0
         self._progress_saved_at = monotonic()
         self._unflushed: list[Lease] = []  # the jobs that the last flush had no time for
         self._unregistered: set[str] = set()
@@ -80,13 +81,18 @@ class Heartbeat(Service):
         """Check all leases now, because one may have been revoked."""
         self._now.set()
 
+    def refresh_soon(self) -> None:
+        """Read the settings again, because they are known to have changed."""
+        self._outdated_at = monotonic()
+        self.wake()
+
     def turn(self) -> None:
         """Keep the leases alive, then do what is less urgent."""
         if woken := self._now.wait(TICK_SECONDS):
             self._now.clear()
         self._extend(every=woken)
         self.announcer.announce(self.session, force=woken)
-        if monotonic() - self._refreshed_at >= REFRESH_SECONDS:
+        if monotonic() - self._refreshed_at >= REFRESH_SECONDS or self._outdated_at > self._refreshed_at:
             self.refresh(self.session)
         if monotonic() - self._progress_saved_at >= PROGRESS_SECONDS:
             self._progress_saved_at = monotonic()
@@ -138,9 +144,10 @@ class Heartbeat(Service):
     def refresh(self, session: Session) -> None:
         """Read the settings of the kinds and the rate limits again; warn of new problems."""
         kinds = self._config.kinds
+        began = monotonic()
         self._kinds.update((each.job_kind, each) for each in session.run(job_kind_settings(kinds=kinds)))
         problems = self._limits.configure(session.run(rate_limits(kinds=kinds)))
-        self._refreshed_at = monotonic()
+        self._refreshed_at = began
         for kind in sorted(set(kinds) - self._kinds.keys() - self._unregistered):
             self._unregistered.add(kind)
             remedy = reworded("run `jobrunner kinds --register`, or call mdm.set_job_kind")

@@ -25,6 +25,7 @@ class Lease:
 
     row: ClaimedRow
     extended_at: float  # when it was claimed or last extended
+    start_by: float = inf  # after this, starting it could exceed its rate
     dispatched: bool = False  # it has been offered to the workers
     started_at: float = 0.0  # when a worker took it
     cancelled_at: float = 0.0  # when its handler was told to stop
@@ -66,7 +67,7 @@ class CallLease(Lease):
         for member in members:
             member.dispatched = True
         row = members[0].row._replace(limited=any(member.row.limited for member in members))
-        return cls(row, members[0].extended_at, members=members)
+        return cls(row, members[0].extended_at, start_by=min(member.start_by for member in members), members=members)
 
     @property
     def jobs(self) -> Sequence[Lease]:
@@ -106,6 +107,7 @@ class Leases:
         self._held: set[Lease] = set()
         self._revoked: set[Lease] = set()
         self._calls: set[CallLease] = set()  # whose handlers are running
+        self._late: list[Lease] = []
 
     @contextmanager
     def claiming(self) -> Iterator[None]:
@@ -122,12 +124,16 @@ class Leases:
             self._held.update(leases)
 
     def start(self, lease: Lease, session: Session) -> bool:
-        """Assign a job to the worker that owns the session. False if the job was released while it waited."""
+        """Assign a job to the worker that owns the session. False if it was released meanwhile, or is too late."""
         with self._lock:
             if lease.ending:
                 return False
+            now = monotonic()
+            if now > lease.start_by:
+                self._late += lease.members if isinstance(lease, CallLease) else [lease]
+                return False
             lease.session = session
-            lease.started_at = monotonic()
+            lease.started_at = now
             return True
 
     def start_call(self, call: CallLease, jobs: Iterable[Lease]) -> bool:
@@ -165,6 +171,12 @@ class Leases:
             for job in ours:
                 job.ending = True
             return ours
+
+    def take_late(self) -> list[Lease]:
+        """Return the jobs that were too late to start since the last call. The caller releases them."""
+        with self._lock:
+            late, self._late = self._late, []
+            return late
 
     def end(self, lease: Lease, *, unless_started: bool = False) -> bool:
         """Acquire the right to end a job. False if somebody else has it, or if `unless_started` applies."""

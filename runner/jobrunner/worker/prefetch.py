@@ -10,6 +10,7 @@ AHEAD_SECONDS: Final = 0.1  # about this much work is claimed in advance
 TOP_UP_SECONDS: Final = 0.25  # the most work that is added to a small claim
 MAX_TOP_UP: Final = 8
 LIMITS_SEEN_SECONDS: Final = 60.0  # after a job with a limit, more of them are expected for this long
+START_MARGIN: Final = 3  # a job with a rate should get a worker this many times sooner than it must
 MAX_CLAIM: Final = 500
 MAX_AHEAD: Final = 3 * MAX_CLAIM
 MAX_UNREPORTED: Final = 5000  # jobs that the process may hold beyond its concurrency
@@ -48,6 +49,8 @@ class Prefetch:
         self._max_claim = MAX_CLAIM
         self._may_top_up = False
         self._limits_seen_at = -inf
+        self._ahead_seconds = AHEAD_SECONDS
+        self._shortened_at = -inf
         self._current = Throughput(concurrency, AHEAD_SECONDS / 2, now)
         self._sustained = Throughput(concurrency, 2 * TOP_UP_SECONDS, now)
 
@@ -60,7 +63,15 @@ class Prefetch:
         """Update the speed from the total number of completed runs."""
         self._current.measure(completed, now)
         self._sustained.measure(completed, now)
-        self._ahead = min(MAX_AHEAD, int(self._current.per_second * AHEAD_SECONDS))
+        if now - self._shortened_at > LIMITS_SEEN_SECONDS:
+            self._ahead_seconds = AHEAD_SECONDS
+        self._ahead = min(MAX_AHEAD, int(self._current.per_second * self._ahead_seconds))
+
+    def expect_start_within(self, seconds: float, now: float) -> None:
+        """Claim less in advance for a while, if jobs that must start this soon would otherwise be late."""
+        if seconds / START_MARGIN <= self._ahead_seconds:
+            self._ahead_seconds = seconds / START_MARGIN
+            self._shortened_at = now
 
     def claim_size(self, *, free: int, held: int) -> int:
         """Return how many jobs to claim now, which may be none."""

@@ -21,6 +21,7 @@ from factories.jobs import (
     enqueue,
     fail,
     make_job,
+    make_kind,
     make_tenant,
     status,
     value,
@@ -342,6 +343,16 @@ def test_dashboard_follows_a_link_from_elsewhere(dashboard: str) -> None:
 
 def test_dashboard_refuses_an_oversized_form(dashboard: str) -> None:
     assert Browser(dashboard).post("/login", user="x" * 100_000).status_code == 413
+
+
+def test_dashboard_says_that_a_kind_waits_for_its_rate(dashboard: str, conn: Connection) -> None:
+    make_kind(conn, "reindex", max_rate="1/h")
+    for _ in range(3):
+        enqueue(conn)
+    claim_one(conn)
+    browser = Browser(dashboard).log_in(MONITOR)
+    assert ">rate limited<" in browser.get("/kinds").text
+    assert "max_rate of its kind is 1/h" in browser.get("/kinds/reindex").text
 
 
 def test_dashboard_refresh_can_be_paused(dashboard: str) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Any
 
@@ -25,6 +25,25 @@ def parked(conn: Connection) -> list[int]:
     """Return the ids of the jobs that are parked."""
     found = rows(conn, "select id from mdm.aa_job where status = 'pending' and available_at = 'infinity' order by id")
     return [row["id"] for row in found]
+
+
+def pass_time(conn: Connection, seconds: float) -> None:
+    """Let the token buckets be as they would be after this long."""
+    conn.execute(
+        "update mdm.aa_job_bucket set tokens_at = tokens_at - %(by)s, wake_at = wake_at - %(by)s",
+        {"by": timedelta(seconds=seconds)},
+    )
+
+
+def largest_burst(starts: Iterable[float], per_second: float) -> float:
+    """Return the most by which the starts in any period exceed what the rate allows in it."""
+    largest, lowest = 0.0, float("inf")
+    ordered = sorted(starts)
+    for number, at in enumerate(ordered):
+        ahead = number - per_second * (at - ordered[0])
+        lowest = min(lowest, ahead)
+        largest = max(largest, ahead - lowest + 1)
+    return largest
 
 
 def finish_many(conn: Connection, claimed: Row) -> None:

@@ -26,6 +26,7 @@ from factories.jobs import (
     release,
     rows,
 )
+from factories.limits import pass_time
 from planner.plans import Connection
 
 KIND = "planned"
@@ -236,6 +237,22 @@ def ordered(conn: Connection) -> Iterator[Step]:
     make_kind(conn, TWIN, strict_order=False)
 
 
+def rated(conn: Connection) -> Iterator[Step]:
+    """Rates of a kind and of its tenants; the kind is what it was afterwards."""
+    make_kind(conn, TWIN, max_rate="1/h")
+    for _ in range(2):
+        enqueue(conn, TWIN)
+    yield "claim, rate", {CLAIM, PKEY}, lambda by: claim_one(by, TWIN, limit=5)
+    yield "claim, rate reached", {CLAIM}, lambda by: claim(by, TWIN)
+    make_kind(conn, TWIN, max_rate=None, max_rate_per_tenant="1/h")
+    enqueue(conn, TWIN)
+    yield "claim, tenant's rate", {CLAIM, PKEY, TURN, WAITING}, lambda by: claim_one(by, TWIN, limit=5)
+    pass_time(conn, 4000)
+    yield "claim, tenant's token", {CLAIM, PKEY, TURN, WAITING}, lambda by: claim_one(by, TWIN)
+    make_kind(conn, TWIN, max_rate_per_tenant=None)
+    conn.execute("delete from mdm.aa_job_bucket")
+
+
 def interventions(conn: Connection) -> Iterator[Step]:
     """What applications and the supervisor do to single jobs."""
     job_id = enqueue(conn, TWIN, available_at=datetime.now(UTC) + timedelta(hours=1))
@@ -258,4 +275,5 @@ def whole_life(conn: Connection) -> Iterator[Step]:
     yield from windows(conn)
     yield from limited(conn)
     yield from ordered(conn)
+    yield from rated(conn)
     yield from interventions(conn)

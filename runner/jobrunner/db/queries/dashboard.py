@@ -124,9 +124,15 @@ def job_batch(job_id: int) -> Call[list[Any]]:
 
 def job_backlog() -> Call[list[Any]]:
     """Return the job counts and the time to drain of each kind."""
-    columns = """job_kind, due, later, running, dlq, estimated, oldest_due, drain_seconds, state, paused_until,
-                 paused_reason"""
-    return function_call("job_backlog", list, columns)
+    return Call(
+        """select job_kind, due, later, running, dlq, estimated, oldest_due, drain_seconds, state, paused_until,
+             paused_reason, due > 0 and (kind_limited or tenants_limited) is true as rate_limited
+           from mdm.job_backlog()
+           left join mdm.job_rates() using (job_kind)
+           order by job_kind""",
+        list,
+        named=True,
+    )
 
 
 def job_stats(period: str) -> Call[list[Any]]:

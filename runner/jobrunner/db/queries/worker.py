@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import json
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from psycopg.pq import Format
@@ -37,11 +38,34 @@ WITHOUT_WAIT: Final = """set_config('synchronous_commit', case
     else current_setting('synchronous_commit') end, true) s,"""
 # An empty claim then checks the parked jobs even if that is slow.
 FORCE_SWEEP: Final = "set_config('mdm.sweep', 'always', true) f,"
+# If a kind has a rate, a last row without an ID brings the claim's report. Even an empty claim has one.
+RATES: Final = f"""select null, null, current_setting('mdm.claim_rates', true){", null" * (len(ClaimedRow._fields) - 3)}
+    where current_setting('mdm.claim_rates', true) <> ''"""
 # Only a running job can save steps, so the calls that end jobs take their arguments from this subquery.
 SAVED: Final = """(
     select %(job_ids)s::bigint[] as ids, count(*) as jobs
     from mdm.save_steps(%(job_ids)s, %(lease_nos)s,
       nullif(array(select jsonb_array_elements(%(steps)s)), '{}'))) saved"""
+
+
+class KindRate(NamedTuple):
+    """What a claim reports about a kind with a rate, in seconds; see mdm.claim_job."""
+
+    claim_in: float | None
+    start_within: float | None
+    per_tenant: bool
+
+
+class Claimed(list[ClaimedRow]):
+    """The jobs of a claim, and its report on the kinds that have a rate."""
+
+    def __init__(self, rows: Sequence[Sequence[Any]]) -> None:
+        self.rates: Mapping[str, KindRate] = {}
+        if rows and rows[-1][0] is None:
+            report = json.loads(rows[-1][2])
+            self.rates = {kind: KindRate._make(map(rate.get, KindRate._fields)) for kind, rate in report.items()}
+            rows = rows[:-1]
+        super().__init__([tuple.__new__(ClaimedRow, row) for row in rows])
 
 
 def claim_job(
@@ -53,7 +77,7 @@ def claim_job(
     floor: str | None,
     durable: bool = True,
     force_sweep: bool = False,
-) -> Call[list[ClaimedRow]]:
+) -> Call[Claimed]:
     """Claim up to `limit` jobs, in order. `floor` is JSON text.
 
     Not `durable`: its commit does not wait for the disk. A server that crashes in the next half second forgets the
@@ -64,8 +88,10 @@ def claim_job(
     return Call(
         f"""select {CLAIMED}
             from {settings} mdm.claim_job(p_worker_id => %(worker_id)s, p_kinds => %(kinds)s,
-              p_tenant_ids => %(tenant_ids)s, p_limit => %(limit)s, p_floor => %(floor)s) j""",
-        lambda rows: [tuple.__new__(ClaimedRow, row) for row in rows],
+              p_tenant_ids => %(tenant_ids)s, p_limit => %(limit)s, p_floor => %(floor)s) j
+            union all
+            {RATES}""",
+        Claimed,
         {
             "worker_id": worker_id,
             "kinds": _texts(tuple(kinds)),

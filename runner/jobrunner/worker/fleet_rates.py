@@ -1,0 +1,54 @@
+"""Follows the rates that the database enforces for all runners: `max_rate` and `max_rate_per_tenant`.
+
+No notification announces a token, so each claim says when to claim again. It also says how soon its jobs must start:
+any later, and their handlers could start together with those of later tokens.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf
+from typing import Final
+
+from jobrunner.db.queries.worker import Claimed, KindRate
+
+FIRST_RETRY_SECONDS: Final = 0.002  # when another claim had the bucket locked; doubles while claims stay empty
+LONGEST_WAIT_SECONDS: Final = 0.25  # so that a raised rate is noticed
+START_SHARE: Final = 0.75  # of the time to start; the rest is for the claim's commit, and for waking a worker
+MIN_START_SECONDS: Final = 0.02  # a runner cannot be more punctual
+
+
+def start_seconds(claimed: Claimed) -> dict[str, float]:
+    """Return how long the jobs of a claim may wait for a worker, for those of their kinds that have a rate."""
+    return {
+        kind: max(START_SHARE * rate.start_within, MIN_START_SECONDS)
+        for kind, rate in claimed.rates.items()
+        if rate.start_within is not None and any(row.job_kind == kind for row in claimed)
+    }
+
+
+class FleetRates:
+    """What the last claim has reported. Belongs to the fetcher's thread."""
+
+    def __init__(self) -> None:
+        self.claim_in_seconds = inf  # until a waiting job gets its token
+        self.per_tenant_kinds: set[str] = set()
+        self._retry_seconds = FIRST_RETRY_SECONDS
+
+    @property
+    def awaited(self) -> bool:
+        """Whether a due job is waiting for nothing but a token."""
+        return self.claim_in_seconds < inf
+
+    def claimed(self, rates: Mapping[str, KindRate], *, found: bool) -> None:
+        self.per_tenant_kinds = {kind for kind, rate in rates.items() if rate.per_tenant}
+        waits = [rate.claim_in for rate in rates.values() if rate.claim_in is not None]
+        if found or 0 not in waits:
+            self._retry_seconds = FIRST_RETRY_SECONDS
+        elif self._retry_seconds < LONGEST_WAIT_SECONDS:
+            self._retry_seconds *= 2
+        else:  # those jobs are not held up by their rate, but by a lock or by max_running
+            waits = [wait for wait in waits if wait > 0]
+        self.claim_in_seconds = min(
+            (min(wait or self._retry_seconds, LONGEST_WAIT_SECONDS) for wait in waits), default=inf
+        )

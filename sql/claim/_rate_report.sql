@@ -1,0 +1,49 @@
+-- Tells a worker about the rates of its kinds. The result of claim_job has no room for that, and an empty one has no
+-- row, so it goes into the setting mdm.claim_rates, until the end of the transaction.
+
+create or replace function mdm._report_rates(
+  p_rated_kinds text[],
+  p_tenant_ids uuid[],
+  p_lanes mdm._lane[],
+  p_claimed_ids bigint[])
+returns void
+language plpgsql
+as $$
+declare
+  v_now timestamptz := clock_timestamp();
+  v_kind mdm.aa_job_kind;
+  v_bucket record;
+  v_job_at timestamptz;
+  v_start_seconds float8;
+  v_report jsonb := '{}'::jsonb;
+begin
+  for v_kind in select k.* from mdm.aa_job_kind k where k.job_kind = any (p_rated_kinds) loop
+    v_bucket := mdm._bucket(v_kind, 'kind', null);
+    v_start_seconds := v_bucket.o_start_seconds;
+    v_job_at := (
+      select v_now
+      from unnest(p_lanes) l
+      where case when l.job_kind = v_kind.job_kind
+        then (mdm._peek_lanes(array[l], 1, p_claimed_ids, v_now)).o_lane_nos <> '{}' end
+      limit 1);
+    if v_kind.max_rate_per_tenant is not null then
+      v_job_at := coalesce(v_job_at, mdm._next_timer(v_kind.job_kind, p_tenant_ids));
+      select least(v_start_seconds, min((mdm._bucket(v_kind, 'tenant', t.tenant_id)).o_start_seconds))
+      into v_start_seconds
+      from (select distinct j.tenant_id, j.job_kind from mdm.aa_job j where j.id = any (p_claimed_ids) offset 0) t
+      where t.job_kind = v_kind.job_kind;
+    end if;
+    if v_job_at is not null and v_bucket.o_available = 0 then
+      v_job_at := greatest(v_job_at, v_bucket.o_ready_at);
+    end if;
+    v_report := v_report || jsonb_build_object(v_kind.job_kind, jsonb_build_object(
+      'claim_in', case when v_job_at < v_now then 0 else date_part('epoch', v_job_at - v_now) end,
+      'start_within', v_start_seconds,
+      'per_tenant', v_kind.max_rate_per_tenant is not null));
+  end loop;
+  perform set_config('mdm.claim_rates', v_report::text, true);
+end
+$$;
+
+comment on function mdm._report_rates(text[], uuid[], mdm._lane[], bigint[]) is
+  'Sets mdm.claim_rates at the end of a claim; see claim_job. Private.';

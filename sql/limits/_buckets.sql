@@ -1,0 +1,171 @@
+-- The token buckets of max_rate (scope kind) and max_rate_per_tenant (scope tenant). A job that is claimed takes a
+-- token, and never returns it. These functions only read; _tokens.sql writes.
+
+-- Inlined.
+create or replace function mdm._has_rate(p_kind mdm.aa_job_kind)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_kind.max_rate is not null or p_kind.max_rate_per_tenant is not null;
+$$;
+
+comment on function mdm._has_rate(mdm.aa_job_kind) is 'Whether a kind has max_rate or max_rate_per_tenant. Private.';
+
+-- The platform can write anything into a tenant's metadata. Inlined.
+create or replace function mdm._rate_problem(p_setting jsonb)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case
+    when jsonb_typeof(p_setting) <> 'object' then 'not an object'
+    when jsonb_typeof(p_setting -> 'rps') is distinct from 'number' then 'rps is not a number'
+    when (p_setting ->> 'rps')::numeric not between 0 and 1000000 then 'rps is not within 0 .. 1000000'
+    when jsonb_typeof(p_setting -> 'burst') is distinct from 'number' then 'burst is not a number'
+    when (p_setting ->> 'burst')::numeric not between 1 and 1000000 then 'burst is not within 1 .. 1000000'
+  end;
+$$;
+
+comment on function mdm._rate_problem(jsonb) is
+  'Why a tenant''s {"rps", "burst"} is invalid; NULL if it is valid. Private.';
+
+create or replace function mdm._rate_of(
+  p_kind mdm.aa_job_kind,
+  p_scope text,
+  p_tenant_id uuid,
+  out o_per_second double precision,
+  out o_burst double precision,
+  out o_text text)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_own jsonb;
+begin
+  o_text := case p_scope when 'kind' then p_kind.max_rate else p_kind.max_rate_per_tenant end;
+  if o_text is null then
+    return;
+  elsif p_scope = 'tenant' then
+    v_own := (select t.metadata -> 'rate_limit' -> p_kind.job_kind from mdm.aa_tenant t where t.id = p_tenant_id);
+  end if;
+  if mdm._rate_problem(v_own) is null then
+    -- Rounded, because a number too small for a double would raise an error and stop all tenants.
+    o_per_second := round((v_own ->> 'rps')::numeric, 9);
+    o_burst := round((v_own ->> 'burst')::numeric);
+    o_text := o_per_second::text || '/s';
+  else
+    o_per_second := mdm._per_second(o_text);
+    o_burst := greatest(o_per_second, 1);
+  end if;
+end
+$$;
+
+comment on function mdm._rate_of(mdm.aa_job_kind, text, uuid) is
+  'The rate of a kind, or of a tenant in it, with its burst and as text; NULL = none. A tenant''s own valid setting '
+  'overrides max_rate_per_tenant. Private.';
+
+-- Two things set this apart from a plain token bucket.
+--
+-- A handler starts a little after its claim. If one started late and the next on time, they would be closer than the
+-- rate allows. So tokens are booked at the latest time at which their jobs start, o_start_seconds from now. That time
+-- is as long as it can be without wasting more than 5% of the rate. o_spare keeps the rest of a burst available
+-- meanwhile.
+--
+-- An empty bucket opens again only when it has a tenth of a second's tokens. Otherwise every claim would find a token
+-- or two of a high rate, and would neither go on to other kinds nor park the backlog.
+create or replace function mdm._bucket(
+  p_kind mdm.aa_job_kind,
+  p_scope text,
+  p_tenant_id uuid,
+  p_taken int default 0,
+  out o_available int,
+  out o_ready_at timestamptz,
+  out o_start_seconds double precision,
+  out o_name text,
+  out o_id bigint,
+  out o_spare int,
+  out o_tokens double precision,
+  out o_tokens_at timestamptz,
+  out o_wake_at timestamptz)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_longest_start constant float8 := 0.5;
+  c_now constant timestamptz := clock_timestamp();
+  v_rate record := mdm._rate_of(p_kind, p_scope, p_tenant_id);
+  v_opens_with float8 := greatest(floor(least(v_rate.o_per_second / 10, v_rate.o_burst / 4)), 1);
+  v_tokens float8;
+begin
+  if coalesce(v_rate.o_per_second, 0) = 0 then
+    o_available := v_rate.o_per_second;
+    return;
+  end if;
+  o_start_seconds := least(greatest((v_rate.o_burst - 1) / 2, 0.05) / v_rate.o_per_second, c_longest_start);
+
+  o_name := case p_scope
+    when 'kind' then mdm._kind_limit(p_kind.job_kind)
+    else mdm._tenant_limit(p_tenant_id, p_kind.job_kind)
+  end;
+  select b.id, b.spare, b.tokens, b.tokens_at, b.wake_at
+  into o_id, o_spare, o_tokens, o_tokens_at, o_wake_at
+  from mdm.aa_job_bucket b
+  where b.name = o_name
+  order by b.id desc
+  limit 1;
+  -- A row from further in the future means that the clock was set back. It is ignored.
+  v_tokens := case
+    when o_tokens_at <= c_now + make_interval(secs => 2 * c_longest_start)
+      then o_tokens + v_rate.o_per_second * date_part('epoch', c_now - o_tokens_at)
+    else v_rate.o_burst
+  end;
+  o_available := floor(
+    least(greatest(o_spare, case when v_tokens >= v_opens_with then v_tokens end, 0), v_rate.o_burst));
+
+  if p_taken > 0 then
+    o_available := greatest(o_available - p_taken, 0);
+    o_spare := o_available;
+    o_tokens := least(v_tokens + v_rate.o_per_second * o_start_seconds, v_rate.o_burst) - p_taken;
+    o_tokens_at := c_now + make_interval(secs => o_start_seconds);
+  end if;
+  o_ready_at := case
+    when o_available > 0 then c_now
+    else o_tokens_at + make_interval(secs => (v_opens_with - o_tokens) / v_rate.o_per_second)
+  end;
+end
+$$;
+
+comment on function mdm._bucket(mdm.aa_job_kind, text, uuid, int) is
+  'A bucket as it is now, less p_taken tokens: how many jobs may be claimed, NULL without a rate; when the next may '
+  'be, NULL = never; within how many seconds a claimed job has to start; and the columns of its row. Private.';
+
+-- A timer can outlive the jobs that it was set for, so each is checked. That also hides the timers of other tenants
+-- from a bound login.
+create or replace function mdm._next_timer(p_job_kind text, p_tenant_ids uuid[])
+returns timestamptz
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select b.wake_at
+    from mdm.aa_job_bucket b
+    where b.job_kind = p_job_kind
+      and b.wake_at is not null
+      and (p_tenant_ids is null or b.tenant_id = any (p_tenant_ids))
+      and exists (select from mdm._waiting_jobs(b.name, 1))
+    order by b.wake_at
+    limit 1);
+end
+$$;
+
+comment on function mdm._next_timer(text, uuid[]) is
+  'When the next of these tenants (NULL = all) gets a token for a parked job of the kind; NULL = none waits. Private.';

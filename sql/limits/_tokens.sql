@@ -1,0 +1,171 @@
+-- Takes tokens for the jobs of a claim, and wakes the jobs that were parked for lack of one. A bucket is guarded by the
+-- same row of aa_job_lock as the concurrency limit of its name. Writes aa_job_bucket, and aa_job to wake jobs.
+--
+-- Rejected: updating a bucket in place. A claim could have to wait for the row, and under an old snapshot each read
+-- would walk through all its versions. So a claim inserts a new row, and deletes the old one unless that is locked.
+
+-- A tenant needs a timer only while its next job is parked; otherwise the claim of that job sets one. Timers are
+-- rounded up, so that one claim serves many tenants.
+create or replace function mdm._take_from_bucket(
+  p_kind mdm.aa_job_kind,
+  p_scope text,
+  p_tenant_id uuid,
+  p_ids bigint[])
+returns void
+language plpgsql
+as $$
+declare
+  c_taken constant int := coalesce(cardinality(p_ids), 0);
+  v_bucket record := mdm._bucket(p_kind, p_scope, p_tenant_id, c_taken);
+  v_rounding interval := make_interval(secs => least(greatest(v_bucket.o_start_seconds / 2, 0.001), 0.02));
+  v_wake_at timestamptz;
+begin
+  if v_bucket.o_ready_at is null or (c_taken = 0 and (v_bucket.o_available > 0 or v_bucket.o_wake_at is not null)) then
+    return;
+  end if;
+  if p_scope = 'tenant' then
+    select case
+        when (select j.available_at from mdm.aa_job j where j.id = w.id) = mdm._parked()
+          then date_bin(v_rounding, v_bucket.o_ready_at + v_rounding, 'epoch')
+      end
+    into v_wake_at
+    from mdm._waiting_jobs(v_bucket.o_name, c_taken + 1) w
+    where (w.id = any (p_ids)) is not true
+    limit 1;
+  end if;
+
+  with replaced as (
+    delete from mdm.aa_job_bucket d
+    where d.name = v_bucket.o_name
+      and d.id = (
+        select b.id
+        from mdm.aa_job_bucket b
+        where b.name = v_bucket.o_name
+          and b.id = v_bucket.o_id
+        for update skip locked))
+  insert into mdm.aa_job_bucket (name, job_kind, tenant_id, spare, tokens, tokens_at, wake_at)
+  values (v_bucket.o_name, p_kind.job_kind, p_tenant_id, v_bucket.o_spare, v_bucket.o_tokens, v_bucket.o_tokens_at,
+    v_wake_at);
+end
+$$;
+
+comment on function mdm._take_from_bucket(mdm.aa_job_kind, text, uuid, bigint[]) is
+  'Takes a token for each of these jobs (NULL = none), and sets a tenant''s timer if its next job is parked. Private.';
+
+create or replace function mdm._take_tokens(p_checked_ids bigint[], p_admitted_ids bigint[])
+returns void
+language plpgsql
+as $$
+begin
+  perform mdm._take_from_bucket(b.kind, b.scope, b.tenant_id, b.ids)
+  from (
+    select (select k from mdm.aa_job_kind k where k.job_kind = j.job_kind) as kind,
+      case grouping(j.tenant_id) when 1 then 'kind' else 'tenant' end as scope, j.tenant_id,
+      array_agg(j.id) filter (where j.id in (select unnest(p_admitted_ids))) as ids
+    from mdm.aa_job j
+    where j.id = any (p_checked_ids)
+    group by j.job_kind, rollup (j.tenant_id)
+    offset 0) b
+  where case b.scope
+    when 'kind' then (b.kind).max_rate is not null and b.ids is not null
+    else (b.kind).max_rate_per_tenant is not null
+  end;
+end
+$$;
+
+comment on function mdm._take_tokens(bigint[], bigint[]) is
+  'Takes the tokens of the admitted jobs. The claim has locked the limits of all the checked ones. Private.';
+
+-- A shortcut like _wake_next: without it a parked job would get its token only at the next sweep. Other runners know
+-- when the timers end, so they are not notified.
+create or replace function mdm._wake_by_timers(p_kinds text[], p_tenant_ids uuid[])
+returns void
+language plpgsql
+as $$
+declare
+  c_most_timers constant int := 1000;
+  c_notify constant text := coalesce(current_setting('mdm.notify', true), '');
+  v_now timestamptz := clock_timestamp();
+  v_bound uuid[] := mdm.bound_tenants();
+  v_timer record;
+  v_job_ids bigint[];
+begin
+  if not mdm._is_read_committed() then
+    return;
+  end if;
+  for v_timer in
+    select t.name, t.id, (select w.id from mdm._waiting_jobs(t.name, 1) w) as job_id
+    from unnest(p_kinds) k (job_kind)
+    cross join lateral (
+      select b.name, b.id
+      from mdm.aa_job_bucket b
+      where b.job_kind = k.job_kind
+        and b.wake_at <= v_now
+        and (p_tenant_ids is null or b.tenant_id = any (p_tenant_ids))
+        and (v_bound is null or b.tenant_id = any (v_bound))
+      order by b.wake_at
+      limit c_most_timers
+      for update skip locked) t
+  loop
+    update mdm.aa_job_bucket b set wake_at = null where b.name = v_timer.name and b.id = v_timer.id;
+    v_job_ids := v_job_ids || v_timer.job_id;
+  end loop;
+
+  if v_job_ids is not null then
+    perform set_config('mdm.notify', 'off', true);
+    perform mdm._wake_tenants(v_job_ids);
+    perform set_config('mdm.notify', c_notify, true);
+  end if;
+end
+$$;
+
+comment on function mdm._wake_by_timers(text[], uuid[]) is
+  'Wakes the parked jobs of those of the tenants (NULL = all) whose timer in one of these kinds has ended. Private.';
+
+-- For jobrunner.testing, which does not wait for rates.
+create or replace function mdm._refill_buckets(p_job_kind text)
+returns int
+language plpgsql
+as $$
+declare
+  v_count int;
+begin
+  delete from mdm.aa_job_bucket d
+  where d.ctid = any (array(
+    select b.ctid from mdm.aa_job_bucket b where b.job_kind = p_job_kind for update skip locked));
+  get diagnostics v_count = row_count;
+  return v_count;
+end
+$$;
+
+comment on function mdm._refill_buckets(text) is 'Deletes the buckets of a kind, and returns how many. Private.';
+
+-- A full bucket needs no row. Only a long unused one is dropped, so that this visits few.
+create or replace function mdm._drop_full_buckets()
+returns int
+language plpgsql
+set jit = off
+as $$
+declare
+  v_unused_since timestamptz := clock_timestamp() - interval '1 hour';
+  v_count int;
+begin
+  delete from mdm.aa_job_bucket d
+  where d.ctid = any (array(
+    select b.ctid
+    from mdm.aa_job_bucket b
+    where b.tokens_at < v_unused_since
+      and not exists (
+        select
+        from mdm.aa_job_kind k
+        cross join lateral mdm._rate_of(k, mdm._limit_scope(b.name), b.tenant_id) r
+        where k.job_kind = b.job_kind
+          and b.tokens + r.o_per_second * date_part('epoch', clock_timestamp() - b.tokens_at) < r.o_burst)
+    for update skip locked));
+  get diagnostics v_count = row_count;
+  return v_count;
+end
+$$;
+
+comment on function mdm._drop_full_buckets() is
+  'Deletes the buckets that have been unused for an hour and are full, or have no rate. Returns how many. Private.';

@@ -1,0 +1,99 @@
+"""Runners under max_rate and max_rate_per_tenant. bin/bench measures how much of a rate they use."""
+
+import threading
+from math import inf
+from time import monotonic
+
+import pytest
+
+from factories.jobs import claim_one, enqueue, enqueue_many, make_kind, make_tenant, rows, statuses, value
+from jobrunner.db.queries.worker import KindRate
+from jobrunner.worker.fleet_rates import LONGEST_WAIT_SECONDS, FleetRates
+from jobrunner.worker.prefetch import Prefetch
+from runnerkit import drain, eventually, serving
+
+pytestmark = pytest.mark.any_version
+
+KIND = "rated"
+
+
+def noop(job, ctx):
+    pass
+
+
+def test_next_claim_is_when_the_first_token_comes():
+    rates = FleetRates()
+    rates.claimed({KIND: KindRate(0.1, 0.4, False), "other": KindRate(0.05, 0.4, True)}, found=True)
+    assert rates.claim_in_seconds == 0.05
+    rates.claimed({KIND: KindRate(3600, 0.5, False)}, found=False)
+    assert rates.claim_in_seconds == LONGEST_WAIT_SECONDS
+    rates.claimed({KIND: KindRate(None, 0.5, False)}, found=False)
+    assert not rates.awaited
+
+
+def test_retries_end_if_a_token_is_not_what_the_jobs_lack():
+    rates, waits = FleetRates(), []
+    for _ in range(10):
+        rates.claimed({KIND: KindRate(0, 0.5, False)}, found=False)
+        waits.append(rates.claim_in_seconds)
+    assert waits == sorted(waits)
+    assert waits[0] < 0.01
+    assert waits[-1] == inf
+
+
+def test_prefetch_is_shorter_for_a_while_after_jobs_that_must_start_soon():
+    prefetch = Prefetch(1, 0)
+    prefetch.expect_start_within(0.03, 0)
+    prefetch.measure(1000, 1)
+    assert prefetch.claim_size(free=0, held=0) == 10
+    prefetch.measure(101_000, 101)
+    assert prefetch.claim_size(free=0, held=0) == 100
+
+
+@pytest.mark.parametrize("setting", ["max_rate", "max_rate_per_tenant"])
+def test_drain_waits_for_the_rate(conn, dsn, setting):
+    make_kind(conn, KIND, **{setting: "20/s"})
+    enqueue_many(conn, KIND, 23)
+    assert drain(dsn, {KIND: noop}, concurrency=30).done == 23
+    assert value(conn, "select max(attempts) from mdm.aa_job") == 1
+
+
+def test_drain_does_not_wait_for_a_slot_or_for_a_rate_of_zero(conn, dsn):
+    make_kind(conn, KIND, max_rate="100/s", max_running=1)
+    enqueue_many(conn, KIND, 2)
+    claim_one(conn, KIND)
+    make_kind(conn, "held", max_rate_per_tenant="100/s")
+    enqueue(conn, "held", tenant_id=make_tenant(conn, metadata={"rate_limit": {"held": {"rps": 0, "burst": 1}}}))
+    assert drain(dsn, {KIND: noop, "held": noop}).done == 0
+
+
+def test_job_that_waited_too_long_for_a_worker_takes_a_new_token(conn, dsn, monkeypatch):
+    """Otherwise prefetched jobs would start in a clump after a slow one, along with the next tokens."""
+    monkeypatch.setattr(Prefetch, "claim_size", lambda self, *, free, held: 2 if free > 0 else 0)
+    monkeypatch.setattr("jobrunner.worker.fetcher.UNSTARTED_SECONDS", 3600)
+    make_kind(conn, KIND, max_rate="100/s")
+    slow, late = enqueue(conn, KIND), enqueue(conn, KIND)
+    releases = {}
+
+    def handler(job, ctx):
+        releases[job.id] = job.releases
+        if job.id == slow:
+            threading.Event().wait(0.5)
+
+    drain(dsn, {KIND: handler})
+    assert releases[late] > releases[slow]
+    assert rows(conn, "select distinct status::text, attempts from mdm.aa_job") == [{"status": "done", "attempts": 1}]
+
+
+def test_tenant_rate_moves_from_the_process_to_the_database_at_once(conn, dsn, monkeypatch):
+    monkeypatch.setattr("jobrunner.worker.heartbeat.REFRESH_SECONDS", 3600)
+    make_kind(conn, KIND)
+    tenant = make_tenant(conn, metadata={"rate_limit": {KIND: {"rps": 0.0001, "burst": 1}}})
+    with serving(dsn, {KIND: noop}) as runner:
+        enqueue(conn, KIND, tenant_id=tenant)
+        eventually(lambda: statuses(conn) == {"done": 1})
+        changed_at = monotonic()
+        make_kind(conn, KIND, max_rate_per_tenant="1/s")
+        eventually(lambda: runner.pool._heartbeat._refreshed_at > changed_at)
+        enqueue(conn, KIND, tenant_id=tenant)  # the bucket of the process would have no token for it
+        eventually(lambda: statuses(conn) == {"done": 2})
