@@ -6,7 +6,7 @@ import argparse
 import sys
 from time import monotonic
 
-from chaos import beats, disk, failover, order, patroni, returns, silent, storm, supervisor, windows, zombies
+from chaos import beats, disk, failover, order, patroni, rates, returns, silent, storm, supervisor, windows, zombies
 from chaos.world import world
 from devkit.leftovers import begin_run
 
@@ -17,6 +17,7 @@ CHAPTERS = {
     "silent": silent.run,
     "returns": returns.run,
     "order": order.run,
+    "rates": rates.run,
     "disk": disk.run,
     "failover": failover.run,
     "patroni": patroni.run,

@@ -9,7 +9,7 @@ import os
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from time import monotonic, sleep
+from time import monotonic, sleep, time
 
 import psycopg
 
@@ -71,6 +71,13 @@ def busy(job: Job, ctx: Context) -> None:
 def noop(job: Job, ctx: Context) -> None:
     """Nothing: such jobs are finished together."""
     stand(f"{job.job_kind}-before")
+
+
+def timed(job: Job, ctx: Context) -> None:
+    """Note the tenant and the time of the start."""
+    line = f"{job.tenant_id} {time()}\n"
+    with (MARKS / "starts").open("a") as file:
+        file.write(line)
 
 
 def result(job: Job, ctx: Context) -> int:
@@ -170,6 +177,7 @@ BASES: dict[str, Handler] = {
     "flaky_writes": flaky_writes,
     "busy": busy,
     "noop": noop,
+    "timed": timed,
     "result": result,
     "chunks": chunks,
     "flaky": flaky,

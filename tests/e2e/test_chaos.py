@@ -31,7 +31,7 @@ def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
         ("windows", "zombies"),
         ("silent", "returns", "failover"),
         ("order", "disk", "storm"),
-        ("supervisor",),
+        ("rates", "supervisor"),
         ("patroni",),
     ],
     ids="-".join,
