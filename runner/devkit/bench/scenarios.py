@@ -13,6 +13,7 @@ from imports import import_rows
 from kit import Bench
 from pages import dashboard
 from pickups import pickup
+from rates import rates
 from reindexing import reindex
 from retention import retention
 from scaling import scale
@@ -38,6 +39,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "backlog": backlog,
     "scale": scale,
     "throttled": throttled,
+    "rates": rates,
     "fair": fair,
     "sweep": sweep,
     "retention": retention,

@@ -34,7 +34,8 @@ def fill(dsn: str, kind: str, jobs: int) -> float:
 
 def fill_with(dsn: str, work: Work, jobs: int) -> None:
     """Register the kind and the tenants of a workload, and enqueue its jobs."""
-    settings = {name: getattr(work, name) for name in ("max_running", "max_running_per_tenant", "fair", "audit_level")}
+    names = ("max_running", "max_running_per_tenant", "max_rate", "max_rate_per_tenant", "fair", "audit_level")
+    settings = {name: getattr(work, name) for name in names}
     requests = [
         {
             "job_kind": work.handler,

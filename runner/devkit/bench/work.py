@@ -21,6 +21,8 @@ class Work:
     idempotency_keys: bool = False
     max_running: int | None = None
     max_running_per_tenant: int | None = None
+    max_rate: str | None = None
+    max_rate_per_tenant: str | None = None
     fair: bool = False
     audit_level: str = "full"
     bulk_size: int | None = None  # jobs per call of a bulk handler
