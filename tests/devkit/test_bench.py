@@ -104,6 +104,8 @@ def test_bench_gives_the_guarantee_of_each_way_to_write_over_a_network() -> None
     rows = [[cell.strip() for cell in line.split("|")] for line in done.stdout.splitlines() if line.startswith("| mdm")]
     assert {row[1]: row[2] for row in rows} == {
         "mdm jobs, `ctx.write`": "exactly once",
+        "mdm jobs, bulk handler, one insert per 100 jobs": "exactly once",
+        "mdm jobs, bulk handler, one insert per 1,000 jobs": "exactly once",
         "mdm jobs, `ctx.connection()`": "exactly once",
         "mdm jobs, separate commits": "at least once",
         "mdm jobs, no-op jobs": "",

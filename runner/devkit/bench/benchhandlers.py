@@ -6,12 +6,13 @@ import asyncio
 import os
 import struct
 import threading
+from dataclasses import dataclass
 from time import sleep, time
 from typing import Final
 
 import psycopg
 
-from jobrunner import Context, Jobs
+from jobrunner import BulkContext, Context, Jobs
 
 RECORD: Final = struct.Struct("<dd")  # the "t" of the payload, the wall clock at the handler's start
 _file = os.open(f"{os.environ['BENCH_LOG']}/{os.getpid()}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -65,6 +66,21 @@ async def wait_async(n: int) -> None:
 def write(ctx: Context, n: int) -> None:
     record()
     ctx.write(INSERT, (n,))
+
+
+@dataclass
+class Row:
+    n: int
+
+
+def write_bulk(ctx: BulkContext, rows: list[Row]) -> None:
+    for _ in rows:
+        record()
+    ctx.write("insert into bench_effect (job_id) select unnest(%s::bigint[])", [[row.n for row in rows]])
+
+
+jobs.bulk(Row, size=100)(write_bulk)
+jobs.bulk(Row, size=1_000, name="write_bulk_1000")(write_bulk)
 
 
 @jobs.handler

@@ -68,6 +68,8 @@ WRITES: Final = {
     work.name: work
     for work in (
         replace(WRITE, name="write", handler="write", jobs=40_000),
+        replace(WRITE, name="write-bulk", handler="write_bulk", jobs=50_000, bulk_size=100),
+        replace(WRITE, name="write-bulk-1000", handler="write_bulk_1000", jobs=50_000, bulk_size=1_000),
         replace(WRITE, name="write-connection", handler="write_connection", jobs=5_000),
         replace(WRITE, name="write-separately", handler="write_separately", jobs=15_000),
     )

@@ -22,13 +22,15 @@ from work import PLAIN, WRITES, Work
 from devkit.devserver import Server
 
 ROUND_TRIP_SECONDS: Final = 0.001
-# How a queue runs a workload, for those that it runs in its own way.
-METHODS: Final = {
+# The ways that commit the row together with the completion, by queue and workload.
+EXACTLY_ONCE: Final = {
     (OURS.name, "write"): "`ctx.write`",
     (OURS.name, "write-bulk"): "bulk handler, one insert per 100 jobs",
+    (OURS.name, "write-bulk-1000"): "bulk handler, one insert per 1,000 jobs",
     (OURS.name, "write-connection"): "`ctx.connection()`",
     ("pg-boss", "write"): "`transactional`, one insert per job",
-    ("pg-boss", "write-bulk"): "`transactional`, one insert per batch",
+    ("pg-boss", "write-bulk"): "`transactional`, one insert per 100 jobs",
+    ("pg-boss", "write-bulk-1000"): "`transactional`, one insert per 1,000 jobs",
 }
 
 
@@ -70,8 +72,8 @@ def _compare(bench: Bench, scenario: str, queues: Sequence[Queue]) -> None:
         what = f"{queue.work.name}, {queue.name}"
         bench.report(scenario, what, rates[key], "jobs/s", baseline, f"{queue.work.baseline}, {REFERENCE}")
         bench.report(scenario, f"{what}: CPU of the machine", cpu, "µs/job")
-        method = METHODS.get(key, "separate commits" if queue.work.writes else "no-op jobs")
-        guarantee = "exactly once" if key in METHODS else "at least once"
+        method = EXACTLY_ONCE.get(key, "separate commits" if queue.work.writes else "no-op jobs")
+        guarantee = "exactly once" if key in EXACTLY_ONCE else "at least once"
         figures = [spread(rates[key]), ratio_spread(rates[key], baseline), number(round(median(cpu)))]
         rows.append([f"{label(bench, queue)}, {method}", guarantee if queue.work.writes else "", *figures])
     bench.table(["System", "Row is written", "Jobs per second", f"Against {REFERENCE}", "CPU per job, µs"], rows)

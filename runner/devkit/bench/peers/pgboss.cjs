@@ -66,14 +66,14 @@ async function work() {
     batchSize: BATCH,
     localConcurrency: WORKERS,
     perJobResults: ["result", "flaky"].includes(WORK.handler),
-    transactional: ["write", "write_bulk"].includes(WORK.handler),
+    transactional: WORK.writes && WORK.handler !== "write_separately",
     burstWhenBatchFull: true,
     pollingIntervalSeconds: 0.5,
     notifyPollingIntervalSeconds: 0.5,
   };
   await boss.work("noop", settings, async (jobs, transaction) => {
     if (settings.perJobResults) return jobs.map(outcome);
-    if (WORK.handler === "write_bulk") {
+    if (WORK.bulk_size) {
       const numbers = jobs.map((job) => handle(job.data, (n) => n));
       await transaction.executeSql("insert into bench_effect select unnest($1::bigint[])", [numbers]);
     } else if (settings.transactional) {
