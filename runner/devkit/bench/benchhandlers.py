@@ -57,6 +57,13 @@ def wait(n: int) -> None:
 
 
 @jobs.handler
+def rarely_slow(n: int) -> None:
+    record(n)
+    if n % 1_013 == 0:  # a prime, so that the slow job's place in a claim varies
+        sleep(0.1)
+
+
+@jobs.handler
 async def wait_async(n: int) -> None:
     record()
     await asyncio.sleep(600)

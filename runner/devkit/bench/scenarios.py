@@ -17,6 +17,7 @@ from rates import rates
 from reindexing import reindex
 from retention import retention
 from scaling import scale
+from slow_jobs import slow_job
 from staging import import_file, import_xlsx
 from streams import held_snapshot, steady
 from supervised import databases, processes
@@ -34,6 +35,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "write": write,
     "network": network,
     "pickup": pickup,
+    "slow-job": slow_job,
     "steady": steady,
     "held-snapshot": held_snapshot,
     "backlog": backlog,
