@@ -31,6 +31,7 @@ T = TypeVar("T")
 BEGIN: Final = Call("begin isolation level read committed", nothing)
 COMMIT: Final = Call("commit", nothing)
 ROLLBACK: Final = Call("rollback", nothing)
+STATUSES: Final = {status.value: status for status in TransactionStatus}  # conn.info is slower
 READ_ONLY: Final = "25006"  # after a failover this server may be a standby, so connect again to find the primary
 # A prepared statement is gone or outdated: psycopg deallocates all after a rollback, a handler may do so too, and an
 # upgrade may change a function's types.
@@ -138,7 +139,7 @@ class Session:
             return TransactionStatus.UNKNOWN
         if conn.pgconn.pipeline_status != PipelineStatus.OFF:
             return TransactionStatus.ACTIVE
-        return conn.info.transaction_status
+        return STATUSES[conn.pgconn.transaction_status]
 
     def run(self, call: Call[T]) -> T:
         """Run a call in a transaction of its own, in one round trip.

@@ -27,7 +27,7 @@ class Histograms(Collector):
         self._sums = dict.fromkeys(self._counts, 0.0)
 
     def observe(self, kind: str, values: Sequence[float]) -> None:
-        """Count the values of one kind."""
+        """Count the values of one kind. Negative ones, as after a step of the clock, count as zero."""
         ordered = sorted(values)
         counted = 0
         with self._lock:
@@ -37,7 +37,7 @@ class Histograms(Collector):
                 end = bisect_right(ordered, self._bounds[bucket]) if bucket < len(self._bounds) else len(ordered)
                 counts[bucket] += end - counted
                 counted = end
-            self._sums[kind] += sum(values)
+            self._sums[kind] += sum(ordered[bisect_left(ordered, 0) :])
 
     def observe_one(self, kind: str, value: float) -> None:
         bucket = bisect_left(self._bounds, value)

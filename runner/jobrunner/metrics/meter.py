@@ -86,9 +86,9 @@ class PrometheusMeter(Meter):
             by_kind[row.job_kind].append(row)
         for job_kind, claimed in by_kind.items():
             kind = self._folded(job_kind)
-            self._latency.observe(kind, [max(0.0, row.claimed_epoch - row.created_epoch) for row in claimed])
+            self._latency.observe(kind, [row.claimed_epoch - row.created_epoch for row in claimed])
             self._waited.observe(
-                kind, [max(0.0, row.claimed_epoch - max(row.available_epoch, row.created_epoch)) for row in claimed]
+                kind, [row.claimed_epoch - max(row.available_epoch, row.created_epoch) for row in claimed]
             )
 
     def ran(self, job_kind: str, seconds: float) -> None:

@@ -119,7 +119,8 @@ class Workers:
             lease.dispatched = True
         self._waiting.extend(leases)
         self._fill()
-        sleep(0)  # let a worker begin before the caller goes on
+        if self._solo is None:  # a solo worker could keep the GIL for milliseconds, and delay the next claim
+            sleep(0)  # let a worker begin before the caller goes on
 
     def replace(self, worker: Worker, lease: Lease) -> bool:
         """Give the place of a stuck worker to a new one. False if it has left this job meanwhile."""
@@ -201,7 +202,7 @@ class Workers:
             if self._solo is None:
                 self._consider_solo(worker)
             lease = self._assign(worker)
-        if self.free >= self._wanted:
+        if self._wanted < inf and self.free >= self._wanted:
             self._notify_if_free()
         return lease
 
