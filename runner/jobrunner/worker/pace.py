@@ -1,7 +1,7 @@
 """Decides when one worker should take all waiting jobs.
 
 Threads take turns at the GIL. When handlers return within microseconds, the turns cost about as much as the jobs, and
-one thread is faster than many. That must end quickly once a handler blocks.
+one thread is faster than many. That must end quickly once a handler blocks, and stay rare if handlers often block.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ from math import inf
 from typing import Final
 
 SHORT_SECONDS: Final = 100e-6  # a run that takes longer may be waiting for something, which other threads could use
+MAX_LONG_SHARE: Final = 0.05  # of a sample; any run can be long because it lost the GIL or the CPU
 SAMPLE_RUNS: Final = 100
-MAX_LONG_RUNS: Final = 5  # in a sample; any run can be long because it lost the GIL or the CPU
+MAX_SAMPLE_RUNS: Final = 64 * SAMPLE_RUNS
 CHECK_SECONDS: Final = 0.004  # a blocked handler is noticed by the second check at the latest
 MIN_CHECK_RUNS: Final = 40  # as many as short runs make between two checks
+WORTHWHILE_RUNS: Final = 500  # so many runs in one thread save about the time that a failed check has lost
 
 
 class Pace:
@@ -23,32 +25,42 @@ class Pace:
         self.is_fast = False  # nearly all runs of the last sample were short, and no check has failed since
         self.check_at = inf
         self._runs = 0
-        self._long_runs = 0
-        self._unchecked_runs = 0
+        self._long_runs = 0  # in the current sample
+        self._sample_size = SAMPLE_RUNS
+        # The value of `_runs` when each of these began:
+        self._sample_from = 0
+        self._check_from = 0
+        self._fast_from = 0
 
     def ran(self, seconds: float) -> None:
         """Count a run that took this long."""
         self._runs += 1
-        self._unchecked_runs += 1
         if seconds > SHORT_SECONDS:
             self._long_runs += 1
-        if self._runs == SAMPLE_RUNS:
-            self._begin_sample(is_fast=self._long_runs <= MAX_LONG_RUNS)
+        if self._runs - self._sample_from == self._sample_size:
+            self._begin_sample(is_fast=self._long_runs <= MAX_LONG_SHARE * self._sample_size)
 
     def begin_check(self, now: float) -> None:
         """Count the runs from now until `check_at`."""
         self.check_at = now + CHECK_SECONDS
-        self._unchecked_runs = 0
+        self._check_from = self._runs
 
     def check(self, now: float) -> None:
-        """If a check is due, end the fast pace unless enough runs were counted, and begin the next."""
+        """If a check is due, end the fast pace unless enough runs were counted, and begin the next.
+
+        If the pace ended too soon to pay off, the samples become twice as long, which delays the next try.
+        """
         if now < self.check_at:
             return
-        if self._unchecked_runs < MIN_CHECK_RUNS:
+        if self.is_fast and self._runs - self._check_from < MIN_CHECK_RUNS:
+            paid_off = self._runs - self._fast_from >= WORTHWHILE_RUNS
+            self._sample_size = SAMPLE_RUNS if paid_off else min(2 * self._sample_size, MAX_SAMPLE_RUNS)
             self._begin_sample(is_fast=False)
         self.begin_check(now)
 
     def _begin_sample(self, *, is_fast: bool) -> None:
+        if not self.is_fast:
+            self._fast_from = self._runs
         self.is_fast = is_fast
-        self._runs = 0
+        self._sample_from = self._runs
         self._long_runs = 0

@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 import threading
+from itertools import count
 from math import inf
 
 import pytest
 
 from factories.jobs import Connection, enqueue_many, make_kind, statuses
 from jobrunner.worker import pace
-from jobrunner.worker.pace import CHECK_SECONDS, MAX_LONG_RUNS, MIN_CHECK_RUNS, SAMPLE_RUNS, SHORT_SECONDS, Pace
+from jobrunner.worker.pace import (
+    CHECK_SECONDS,
+    MAX_SAMPLE_RUNS,
+    MIN_CHECK_RUNS,
+    SAMPLE_RUNS,
+    SHORT_SECONDS,
+    WORTHWHILE_RUNS,
+    Pace,
+)
 from jobrunner.worker.prefetch import Throughput
 from runnerkit import drain, eventually, serving
 
@@ -33,7 +42,7 @@ def test_pace_is_fast_only_after_a_whole_sample():
     assert run(measured, 1).is_fast
 
 
-@pytest.mark.parametrize(("long", "is_fast"), [(MAX_LONG_RUNS, True), (MAX_LONG_RUNS + 1, False)])
+@pytest.mark.parametrize(("long", "is_fast"), [(5, True), (6, False)])
 def test_pace_tolerates_a_few_long_runs(long, is_fast):
     assert run(run(Pace(), SAMPLE_RUNS), SAMPLE_RUNS - long, long).is_fast == is_fast
 
@@ -49,12 +58,17 @@ def test_blocked_handler_is_noticed_by_the_second_check():
     assert 2 * CHECK_SECONDS < 0.01  # as the manual promises
 
 
-def test_failed_check_begins_a_new_sample():
-    measured = run(Pace(), 2 * SAMPLE_RUNS - MIN_CHECK_RUNS)
+def runs_until_fast_after_failed_check(measured):
     measured.begin_check(0.0)
     run(measured, MIN_CHECK_RUNS - 1).check(CHECK_SECONDS)
-    assert not run(measured, SAMPLE_RUNS - 1).is_fast
-    assert run(measured, 1).is_fast
+    return next(runs for runs in count(1) if run(measured, 1).is_fast)
+
+
+def test_handlers_that_often_block_make_the_tries_rare_until_one_pays_off():
+    measured = run(Pace(), SAMPLE_RUNS)
+    waits = [runs_until_fast_after_failed_check(measured) for _ in range(7)]
+    assert waits == [200, 400, 800, 1600, 3200, MAX_SAMPLE_RUNS, MAX_SAMPLE_RUNS]
+    assert runs_until_fast_after_failed_check(run(measured, WORTHWHILE_RUNS)) == SAMPLE_RUNS
 
 
 @pytest.fixture
