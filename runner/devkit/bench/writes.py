@@ -44,7 +44,7 @@ def network(bench: Bench) -> None:
     with _delay_proxy(bench) as proxy:
         added = _round_trip_seconds(proxy) - _round_trip_seconds(bench.server)
         bench.report("network", "time added to each round trip, when idle", added * 1000, "ms")
-        queues = _queues(bench, [*WRITES.values(), PLAIN])
+        queues = _queues(bench, [*WRITES.values(), replace(PLAIN, jobs=50_000)])
         _compare(bench, "network", [replace(queue, worker_port=proxy.port) for queue in queues])
 
 
