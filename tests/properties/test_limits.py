@@ -110,6 +110,16 @@ class Limited(RuleBasedStateMachine):
             after = timedelta(0) if how == "again" else timedelta(hours=1)
             fail(self.conn, claimed, retryable=how != "die", retry_after=after)
 
+    @rule(kind=kinds, later_kind=kinds, key=st.sampled_from("abc"), how=st.sampled_from(["fail", "die", "crash"]))
+    def try_to_overtake(self, kind: str, later_kind: str, key: str, how: str) -> None:
+        """Chance alone seldom puts these steps in a row."""
+        self.enqueue(kind, None, key, priority=2, n=1)
+        self.claim(KINDS, limit=100)
+        self.enqueue(later_kind, None, key, priority=1, n=1)
+        if self.running:
+            self.end(-1, how)
+        self.claim(KINDS, limit=100)
+
     @precondition(lambda self: self.running)
     @rule(count=st.integers(1, 5), fails=st.booleans())
     def end_many(self, count: int, fails: bool) -> None:

@@ -286,3 +286,19 @@ def test_warning_names_the_dead_jobs_until_they_are_dealt_with(conn, connect):
     ]
     call(conn, "replay_jobs", filter={"all": True}, dry_run=False)
     assert monitor.execute(gauges).fetchall() == []
+
+
+def test_bound_login_keeps_the_order_and_sees_only_its_own_blocked_keys(conn, connect):
+    mine, theirs = make_tenant(conn), make_tenant(conn)
+    add_dead(conn, tenant_id=theirs, lock_key="secret")
+    dead, second = add_dead(conn, tenant_id=mine), add(conn, tenant_id=mine)
+    conn.execute(
+        "with p as (insert into mdm.aa_principal (name, role_name) values ('bound', 'test_mdm_admin') returning id)"
+        " insert into mdm.aa_principal_tenant select p.id, %s from p",
+        (mine,),
+    )
+    admin = connect(role="mdm_admin")
+    assert claim(admin, STRICT) == []
+    assert [row["value"] for row in blocked_keys(admin)] == [f"job {dead} blocks customer:42"]
+    call(admin, "discard_job", job_id=dead)
+    assert ids(claim(admin, STRICT)) == [second]
