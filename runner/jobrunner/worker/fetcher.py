@@ -219,12 +219,10 @@ class Fetcher(Service):
         if leases and leases[0].row.run_alone:
             self._isolation.begin(leases[0])
         else:
-            # Jobs that have taken their tokens must start now, or they would exceed the rate together.
             within = start_seconds(rows)
             for lease in leases if within else ():
                 lease.start_by = now + within.get(lease.row.job_kind, inf)
-            may_wait = self._config.mode is Mode.SERVE and not (within or self._limits.apply_to(allowed))
-            self._start(self._gatherer.add(leases, now, may_wait=may_wait))
+            self._start(self._gatherer.add(leases, now, self._may_wait))
         for row, seconds in throttled:
             postponed = [Lease(row, now)]
             self._leases.add(postponed)
@@ -234,6 +232,10 @@ class Fetcher(Service):
         self._meter.claimed(allowed)
         self._meter.throttled([row for row, _ in throttled])
         return bool(throttled)
+
+    def _may_wait(self, lease: Lease) -> bool:
+        """Jobs that have taken their tokens must start now, or they would exceed the rate together."""
+        return self._config.mode is Mode.SERVE and lease.start_by == inf and not self._limits.apply_to([lease.row])
 
     def _dispatch_gathered(self) -> None:
         """Start the calls that have waited long enough, or all if no further job can join them."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final
@@ -37,7 +37,7 @@ class Gatherer:
         """When the next call has waited long enough."""
         return min((group.due_at for group in self._groups.values()), default=inf)
 
-    def add(self, leases: Sequence[Lease], now: float, *, may_wait: bool) -> Sequence[Lease]:
+    def add(self, leases: Sequence[Lease], now: float, may_wait: Callable[[Lease], bool]) -> Sequence[Lease]:
         """Keep the jobs of bulk handlers. Returns what can start: the other jobs, and calls that are full."""
         if not self._bulk:
             return leases
@@ -57,7 +57,7 @@ class Gatherer:
             if len(group.leases) == bulk.size:
                 ready.append(CallLease.of(self._groups.pop(key).leases))
             elif group.due_at > now:
-                wait_seconds = bulk.wait_seconds - _seconds_due(row) if may_wait else 0.0
+                wait_seconds = bulk.wait_seconds - _seconds_due(row) if may_wait(lease) else 0.0
                 group.due_at = min(group.due_at, now + wait_seconds)
         return ready
 

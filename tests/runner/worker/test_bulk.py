@@ -200,6 +200,27 @@ def test_rate_limited_jobs_do_not_wait_with_their_tokens(conn, dsn):
         eventually(lambda: statuses(conn) == {"done": 3})
 
 
+def test_max_rate_counts_jobs_and_ends_the_wait_only_for_its_own_kind(conn, dsn):
+    make_kind(conn, KIND, max_rate="5/h")
+    make_kind(conn, "unlimited")
+    rated = Bulk(size=10, wait="1h")
+    rated.jobs.bulk(Number, name="unlimited", wait="1h")(lambda items: None)
+    waiting = enqueue(conn, "unlimited", {"n": 0})
+    add(conn, range(20))
+    with serving(dsn, rated.jobs, concurrency=4):
+        eventually(lambda: statuses(conn).get("done") and job(conn, waiting)["status"] != "pending")
+    assert job(conn, waiting)["status"] == "pending"
+    assert 1 <= sum(rated.sizes) <= 5
+
+
+def test_backlog_of_a_kind_with_max_rate_is_drained(conn, dsn):
+    make_kind(conn, KIND, max_rate="200/s")
+    add(conn, range(250))
+    bulk = Bulk(write, size=20)
+    drain(dsn, bulk.jobs, concurrency=2)
+    assert (statuses(conn), written(conn)) == ({"done": 250}, list(range(250)))
+
+
 @pytest.mark.parametrize("writer", [write, lambda ctx, items: None])
 def test_handler_fails_single_jobs_and_returns_results(conn, dsn, writer):
     ids = add(conn, range(6))
