@@ -151,6 +151,16 @@ def test_first_job_keeps_its_place_while_it_waits_for_a_tenant_limit(conn):
     assert run_all(conn) == jobs
 
 
+@pytest.mark.parametrize("setting", ["max_rate", "max_rate_per_tenant"])
+def test_first_job_keeps_its_place_while_it_waits_for_its_rate(conn, setting):
+    make_kind(conn, STRICT, **{setting: "1/h"})
+    tenant = make_tenant(conn)
+    first, *others = (add(conn, kind, tenant_id=tenant) for kind in (STRICT, STRICT, PLAIN))
+    assert run_all(conn) == [first]
+    make_kind(conn, STRICT, **{setting: None})
+    assert run_all(conn) == others
+
+
 def test_updated_job_keeps_its_place(conn):
     first, second = add(conn, idempotency_key="k"), add(conn)
     assert add(conn, idempotency_key="k", on_conflict="update", available_at="now", priority=500) == first
