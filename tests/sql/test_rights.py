@@ -101,7 +101,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | WITHOUT_A_RUNNER
     | SETTINGS
     | {"check_lease", "lease_state", "finish_job", "finish_jobs", "release_job", "release_jobs", "extend_jobs"}
-    | {"get_payload", "release_claims", "save_step", "save_steps", "get_step", "fail_jobs"}
+    | {"get_payload", "release_claims", "save_step", "save_steps", "get_step", "fail_jobs", "finish_jobs_atomically"}
     | {
         "job_metrics",
         "count_jobs",

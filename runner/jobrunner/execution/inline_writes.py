@@ -3,26 +3,16 @@
 from __future__ import annotations
 
 from inspect import isawaitable, iscoroutine
-from typing import Any, Final, LiteralString, cast
+from typing import Any, LiteralString, cast
 
 from psycopg import errors
 
 from jobrunner.client.default import is_django
+from jobrunner.client.testing_queries import READ_SETTING, RUN_WRITES, TRY_WRITES
 from jobrunner.client.transaction import execute, query
 from jobrunner.db.libpq import as_script
 from jobrunner.execution.transactions import running_loop
 from jobrunner.execution.writes import Writes
-
-# The script is written in hex, so that no driver takes a part of it for a placeholder.
-RUN: Final = "do $$ begin execute convert_from(decode('{}', 'hex'), 'utf8'); end $$"
-TRY: Final = """do $$
-    begin
-      perform set_config('mdm.write_error', '', false);
-      execute convert_from(decode('{}', 'hex'), 'utf8');
-    exception when others then
-      perform set_config('mdm.write_error', sqlstate || sqlerrm, false);
-    end $$"""
-READ_ERROR: Final = "select current_setting(cast({} as text))"
 
 
 class InlineWrites:
@@ -48,7 +38,7 @@ class InlineWrites:
             from asgiref.sync import sync_to_async
 
             return sync_to_async(self.run)(keep_transaction=keep_transaction)
-        block = (TRY if keep_transaction else RUN).format(b"".join(self._scripts).hex())
+        block = (TRY_WRITES if keep_transaction else RUN_WRITES).format(b"".join(self._scripts).hex())
         answer = execute(self._transaction, cast("LiteralString", block))  # type: ignore[redundant-cast]
         if not keep_transaction:
             return answer
@@ -62,7 +52,7 @@ class InlineWrites:
             raise RuntimeError("write() on an asynchronous connection: run the handler with jobrunner.testing.call")
 
     def _check(self) -> Any:
-        return query(self._transaction, READ_ERROR, "mdm.write_error", _raise_if_any)
+        return query(self._transaction, READ_SETTING, "mdm.write_error", _raise_if_any)
 
     async def _check_later(self, answer: Any) -> None:
         await answer
