@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -46,6 +47,7 @@ class Attempt:
     progress: str | None = None
     result: str | None = None  # as given to finish()
     writes: InlineWrites | None = None
+    writes_lock: threading.Lock = field(default_factory=threading.Lock)  # the handler's threads share `writes`
     jobs: int = 1  # more in a call of a bulk handler
     has_connection: bool = False
     in_chunk: bool = False
@@ -121,9 +123,9 @@ class FakeContext:
 
         attempt = self._attempt()
         require_may_write(in_chunk=attempt.in_chunk, has_finished=attempt.has_finished)
-        writes = attempt.writes or InlineWrites(self._get_transaction(), attempt.jobs)
+        with attempt.writes_lock:
+            writes = attempt.writes = attempt.writes or InlineWrites(self._get_transaction(), attempt.jobs)
         writes.add(sql, params)
-        attempt.writes = writes
         if attempt.is_untracked:
             writes.run_now()
 

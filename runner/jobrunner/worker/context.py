@@ -67,6 +67,7 @@ class JobContext:
     def __init__(self, lease: Lease, session: Session, runtime: Runtime, ttl_seconds: float) -> None:
         self.has_used_connection = False  # if not, `settle` and `rollback` never block
         self.writes: Writes | None = None
+        self._lock = threading.Lock()  # the handler's threads must all add to the same `writes`
         self._lease = lease
         self._session = session
         self._runtime = runtime
@@ -84,9 +85,9 @@ class JobContext:
     def write(self, sql: Any, params: Any = None) -> None:
         self._require_running("write()")
         require_may_write(in_chunk=self._in_chunk, has_finished=self._lease.finish_sent)
-        writes = self.writes or Writes(len(self._lease.jobs))
+        with self._lock:
+            writes = self.writes = self.writes or Writes(len(self._lease.jobs))
         writes.add(sql, params)
-        self.writes = writes
 
     def connection(self) -> psycopg.Connection[Any]:
         if self._connection is None or self._closed:

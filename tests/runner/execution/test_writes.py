@@ -2,6 +2,8 @@
 
 import asyncio
 import inspect
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -81,6 +83,20 @@ def test_parameters_are_captured_at_the_call(run, conn):
 
     run(handler)
     assert notes(conn) == ['a{"n": [1]}']
+
+
+def test_threads_of_a_handler_may_write_at_the_same_time(run, conn):
+    both = threading.Barrier(2)
+
+    def dumps(number):
+        both.wait()
+        return str(number)
+
+    def handler(job, ctx):
+        with ThreadPoolExecutor(2) as threads:
+            list(threads.map(lambda number: ctx.write(INSERT, [Jsonb(number, dumps)]), [1, 2]))
+
+    assert (run(handler).status, sorted(notes(conn))) == ("done", ["1", "2"])
 
 
 @pytest.mark.parametrize(
