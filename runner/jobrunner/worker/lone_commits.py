@@ -34,8 +34,9 @@ from jobrunner.worker.reporter import Reporter, note_refused
 from jobrunner.worker.shared_commit import Setback, Uncommitted, commit
 
 THREADS: Final = 8  # each has a connection
+SLOW_THREADS: Final = THREADS - 1  # may run slow transactions, so that quick ones never wait for those
 IDLE_SECONDS: Final = 5.0  # an idle thread closes its connection after this long
-PATIENCE_SECONDS: Final = 0.2  # no transaction is cancelled sooner
+PATIENCE_SECONDS: Final = 0.2  # a transaction that takes longer is slow, and none is cancelled sooner
 # A job waits this long for a lock, and then leaves its thread to others for a while. Each wait is twice the last.
 FIRST_LOCK_SECONDS: Final = 0.2
 LONGEST_LOCK_SECONDS: Final = 2.0
@@ -53,6 +54,7 @@ class Lone:
     spent_seconds: float = 0.0  # of the kind's timeout
     lock_seconds: float = FIRST_LOCK_SECONDS
     transient_errors: int = 0
+    is_slow: bool = False
 
 
 class LoneCommits:
@@ -76,7 +78,9 @@ class LoneCommits:
         self._runtime = runtime
         self._on_progress = on_progress
         self._changed = threading.Condition()
-        self._waiting: list[Lone] = []  # a heap
+        self._quick: list[Lone] = []  # two heaps of waiting jobs
+        self._slow: list[Lone] = []
+        self._slow_sessions: set[Session] = set()  # those in a slow job's transaction
         self._unused = list(self.sessions)
         self._count = 0  # waiting or in a transaction
         self._closed = False
@@ -95,7 +99,7 @@ class LoneCommits:
                 self._completer.end(job.lease, released("the runner cannot start a thread"))
                 return
             self._count += 1
-            heapq.heappush(self._waiting, Lone(monotonic(), job, refusals))
+            heapq.heappush(self._quick, Lone(monotonic(), job, refusals))
             self._changed.notify()
 
     def report_lost(self, job: Uncommitted) -> None:
@@ -126,24 +130,35 @@ class LoneCommits:
                     lone, failed("WorkerDied: an error in the runner ended the commit; see its log")
                 )
             with self._changed:
+                self._slow_sessions.discard(session)
                 if pause_seconds is None:
                     self._count -= 1
                 else:
                     lone.due_at = monotonic() + pause_seconds
-                    heapq.heappush(self._waiting, lone)
+                    heapq.heappush(self._slow if lone.is_slow else self._quick, lone)
             self._on_progress()
 
     def _next(self, session: Session) -> Lone | None:
         """Wait for a job that is due. None means that the thread is no longer needed."""
         idle_until = monotonic() + IDLE_SECONDS
         with self._changed:
-            while not self._closed and (self._waiting or monotonic() < idle_until):
-                if self._waiting and (self._waiting[0].due_at <= monotonic() or self._runtime.stopped.is_set()):
-                    return heapq.heappop(self._waiting)
+            while not self._closed and (self._quick or self._slow or monotonic() < idle_until):
+                due_at = inf if self._runtime.stopped.is_set() else monotonic()
+                if self._slow and self._slow[0].due_at <= due_at and self._admit_slow(session):
+                    return heapq.heappop(self._slow)
+                if self._quick and self._quick[0].due_at <= due_at:
+                    return heapq.heappop(self._quick)
                 self._changed.wait(PATIENCE_SECONDS)
             session.close()
             self._unused.append(session)
         return None
+
+    def _admit_slow(self, session: Session) -> bool:
+        """Let a thread run a slow transaction, unless it is the last one that is left for quick ones."""
+        with self._changed:
+            if len(self._slow_sessions) < SLOW_THREADS:
+                self._slow_sessions.add(session)
+            return session in self._slow_sessions
 
     def _try(self, session: Session, lone: Lone, backoff: Backoff) -> float | None:
         """Try the job's transaction once. Returns the pause before the next try, or None if the job has ended."""
@@ -151,10 +166,18 @@ class LoneCommits:
         settings = self._kinds[lease.row.job_kind]
         limit_seconds = settings.handler_timeout_seconds or inf
         began = monotonic()
+        gives_way = False
 
-        def is_over() -> bool:
-            is_late = lone.spent_seconds + monotonic() - began > limit_seconds
-            return is_late or lease.is_lost or self._runtime.stopped.is_set()
+        def must_cancel() -> bool:
+            nonlocal gives_way
+            seconds = monotonic() - began
+            if seconds <= PATIENCE_SECONDS:
+                return False
+            if not lone.is_slow:
+                lone.is_slow = True
+                gives_way = not self._admit_slow(session)
+            is_late = lone.spent_seconds + seconds > limit_seconds
+            return gives_way or is_late or lease.is_lost or self._runtime.stopped.is_set()
 
         if self._runtime.stopped.is_set():
             return self._end(lone, released("the runner ends"))
@@ -163,7 +186,7 @@ class LoneCommits:
                 session,
                 [lone.job],
                 idle_seconds=settings.stale_ttl_seconds,
-                must_cancel=lambda: monotonic() - began > PATIENCE_SECONDS and is_over(),
+                must_cancel=must_cancel,
                 lock_seconds=lone.lock_seconds,
             )
         except psycopg.Error as error:
@@ -176,6 +199,8 @@ class LoneCommits:
             self._reporter.note_done([lease.row])
             self._leases.forget([lease])
             return None
+        if gives_way and isinstance(setback.error, psycopg.errors.QueryCanceled):
+            return 0.0
         lone.spent_seconds += monotonic() - began
         return self._recover(lone, setback, limit_seconds)
 

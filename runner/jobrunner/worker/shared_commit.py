@@ -8,9 +8,10 @@ from typing import Final
 
 import psycopg
 
+from jobrunner.db.call import Call
 from jobrunner.db.libpq import Statement, capture
 from jobrunner.db.queries.worker import finish_jobs_atomically
-from jobrunner.db.session import CLEAN, Session, idle_limit
+from jobrunner.db.session import CLEAN, READ_ONLY, Session, idle_limit
 from jobrunner.execution.outcome import Outcome
 from jobrunner.execution.writes import Writes
 from jobrunner.worker.completer import steps_of
@@ -20,6 +21,7 @@ from jobrunner.worker.leases import Lease, keys
 RESET: Final = ("reset session authorization", "reset role", "reset all", "discard temp")
 # Deferred triggers can be slow, and COMMIT must not be cancelled: that would end its wait for a synchronous standby.
 RUN_DEFERRED: Final = "set constraints all immediate"
+IS_READ_ONLY: Final = Call("show transaction_read_only", lambda rows: rows[0][0] == "on")
 
 
 @dataclass(slots=True, eq=False)
@@ -48,7 +50,9 @@ def commit(
     must_cancel: Callable[[], bool],
     lock_seconds: float = 0,
 ) -> Setback | None:
-    """Commit the writes of all these jobs with their completion, or nothing. Raises psycopg.Error if it cannot begin.
+    """Commit the writes of all these jobs with their completion, or nothing.
+
+    Raises psycopg.Error if the server cannot be reached or is read-only, which is no job's fault.
 
     If the connection is lost at the commit, the leases have `finish_sent`. A repeat is safe even then, because
     the completion fails for a job that is done.
@@ -70,6 +74,9 @@ def commit(
     except psycopg.Error as error:
         setback = Setback(error)
     session.rollback()
+    if setback.error.sqlstate == READ_ONLY and session.run(IS_READ_ONLY):
+        session.close()  # after a failover, a new connection finds the primary
+        raise setback.error
     return setback
 
 

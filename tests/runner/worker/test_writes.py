@@ -117,12 +117,14 @@ def test_result_and_progress_are_stored_with_the_writes(conn, dsn):
         ("select 1 / 0", "DivisionByZero in write(): division by zero"),
         ("insert into nowhere values (1)", 'UndefinedTable in write(): relation "nowhere" does not exist'),
         ("insert into public.written (note) values ('twice'), ('twice')", "UniqueViolation in write()"),  # deferred
+        ("select set_config('transaction_read_only', 'on', true), nextval('counter')", "ReadOnlySqlTransaction"),
         ("select pg_terminate_backend(pg_backend_pid()), pg_sleep(60)", "AdminShutdown in write()"),
     ],
 )
 def test_failing_statement_costs_only_its_own_job_an_attempt(conn, dsn, one_group, monkeypatch, sql, error):
     monkeypatch.setattr(lone_commits, "PAUSE_SECONDS", 0)
     conn.execute("alter table public.written add unique (note) deferrable initially deferred")
+    conn.execute("create sequence public.counter owned by public.written.job_id")
     ids = jobs_of(conn, 9)
     bad = ids[2], ids[6]
     runs = Counter()
@@ -236,6 +238,55 @@ def test_blocked_statements_hold_up_no_other_job(conn, dsn, one_group, blocked):
     assert (written(conn), runs) == (ids, Counter(ids))
 
 
+def test_slow_statements_leave_a_thread_for_quick_ones(conn, dsn, monkeypatch):
+    monkeypatch.setattr(committer.Committer, "_commit", committer.Committer._separate)  # as after slow transactions
+    conn.execute(  # its parameter makes it disappear with the table
+        """create function public.wait(public.written) returns void language plpgsql as $$
+        begin while not pg_try_advisory_xact_lock_shared(7) loop perform pg_sleep(0.05); end loop; end $$"""
+    )
+    sleeping = "select count(*) from pg_stat_activity where wait_event = 'PgSleep' and datname = current_database()"
+    slow = jobs_of(conn, lone_commits.THREADS + 2)
+    runs = Counter()
+
+    def handler(job, ctx):
+        insert(job, ctx)
+        if job.id in slow:
+            ctx.write("select public.wait(null)")
+
+    conn.execute("select pg_advisory_lock(7)")
+    with serving(dsn, {KIND: counting(runs, handler)}, concurrency=20):
+        try:
+            eventually(lambda: value(conn, sleeping) >= lone_commits.THREADS - 1)
+            quick = jobs_of(conn, 10)
+            eventually(lambda: len(written(conn)) >= 3)  # on a busy machine, some of them count as slow
+        finally:
+            conn.execute("select pg_advisory_unlock(7)")
+        eventually(lambda: statuses(conn) == {"done": len(slow + quick)})
+    assert (written(conn), runs) == (slow + quick, Counter(slow + quick))
+
+
+@pytest.mark.parametrize("alone", [False, True])
+def test_read_only_server_costs_no_attempt(conn, dsn, caplog, monkeypatch, alone):
+    """As during a failover, new connections cannot write, and will never be able to."""
+    if alone:
+        monkeypatch.setattr(committer.Committer, "_commit", committer.Committer._separate)
+    monkeypatch.setattr(lone_commits, "PAUSE_SECONDS", 0)
+    alter = f"alter database {conn.info.dbname} "
+
+    def handler(job, ctx):
+        conn.execute(alter + "set default_transaction_read_only = on")
+        insert(job, ctx)
+
+    ids = jobs_of(conn, 1)
+    with serving(dsn, {KIND: handler}) as runner:
+        try:
+            eventually(lambda: said(caplog, "database_lost") or runner.tally.ran)
+        finally:
+            conn.execute(alter + "reset default_transaction_read_only")
+        eventually(lambda: runner.tally.ran)
+    assert (written(conn), statuses(conn)) == (ids, {"done": 1})
+
+
 def test_locked_job_row_holds_up_no_other_job(conn, dsn, one_group):
     ids = jobs_of(conn, 6)
     with psycopg.connect(dsn) as other:
@@ -282,14 +333,14 @@ def test_endless_statement_is_stopped(conn, dsn, patient_shutdown, end, with_con
     if end == "timeout":
         make_kind(conn, KIND, handler_timeout="1 second")
     [job_id] = jobs_of(conn, 1)
-    with serving(dsn, {KIND: handler}, grace_seconds=0):
+    with serving(dsn, {KIND: handler}, grace_seconds=0) as runner:
         if end == "timeout":
             eventually(lambda: (job(conn, job_id)["last_error"] or "").startswith("HandlerTimeout"))
         else:
             eventually(lambda: value(conn, sleeping))
         if end == "cancellation":
             call(conn, "stop_job", job_id=job_id, reason="test")
-            eventually(lambda: not value(conn, sleeping))
+            eventually(lambda: runner.tally.lost and not value(conn, sleeping))
     eventually(lambda: not value(conn, sleeping))
     found = job(conn, job_id)
     expected = {"timeout": ("pending", 1), "cancellation": ("failed", 1), "shutdown": ("pending", 0)}
