@@ -172,6 +172,7 @@ create or replace function mdm._lock_batch(
   p_limited_kinds text[],
   p_capped_kinds text[],
   p_fair_kinds text[],
+  p_rated_kinds text[],
   p_limit int,
   p_now timestamptz,
   out o_ids bigint[],
@@ -180,7 +181,8 @@ returns record
 language plpgsql
 as $$
 declare
-  c_largest_try constant int := 4096;
+  -- A claim does not see the jobs that arrive while it parks, and other tenants must not wait for one tenant's rate.
+  c_largest_try constant int := case when p_rated_kinds && p_fair_kinds then 128 else 4096 end;
   v_size int := p_limit;
   v_excluded_ids bigint[] := array[]::bigint[];
   v_locked record;
@@ -217,5 +219,5 @@ begin
 end
 $$;
 
-comment on function mdm._lock_batch(mdm._lane[], text[], text[], text[], text[], int, timestamptz) is
+comment on function mdm._lock_batch(mdm._lane[], text[], text[], text[], text[], text[], int, timestamptz) is
   'Locks up to p_limit jobs of the lanes that may run now. Returns what _admit_jobs returns. Private.';

@@ -28,7 +28,7 @@ begin
       limit 1);
     if v_kind.max_rate_per_tenant is not null then
       v_job_at := coalesce(v_job_at, mdm._next_timer(v_kind.job_kind, p_tenant_ids));
-      select least(v_start_seconds, min((mdm._bucket(v_kind, 'tenant', t.tenant_id)).o_start_seconds))
+      select least(v_start_seconds, min((mdm._rate_of(v_kind, 'tenant', t.tenant_id)).o_start_seconds))
       into v_start_seconds
       from (select distinct j.tenant_id, j.job_kind from mdm.aa_job j where j.id = any (p_claimed_ids) offset 0) t
       where t.job_kind = v_kind.job_kind;

@@ -69,7 +69,7 @@ begin
 
     -- 4. Lock the next jobs and their limits. Park the jobs that must wait.
     v_batch := mdm._lock_batch(v_lanes, p_kinds, v_start.o_limited_kinds, v_start.o_capped_kinds, v_start.o_fair_kinds,
-      v_limit, v_now);
+      v_start.o_rated_kinds, v_limit, v_now);
     v_ids := v_batch.o_ids;
     v_limits := v_batch.o_limits;
     exit when cardinality(v_ids) > 0;

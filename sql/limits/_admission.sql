@@ -173,6 +173,7 @@ declare
   v_limits record := mdm._limits_of_batch(p_ids);
   v_locked int[];
   v_checked bigint[];
+  v_next bigint[];
   v_fitting record;
 begin
   o_ids := p_ids;
@@ -189,7 +190,11 @@ begin
     o_ids := mdm._admit_by_key(o_ids, p_kinds);
   end if;
   if v_limits.o_has_tenant_limit then
-    o_ids := mdm._admit_by_tenant(o_ids);
+    v_next := mdm._admit_by_tenant(o_ids);
+    if v_limits.o_has_rate and cardinality(v_next) < cardinality(o_ids) then
+      perform mdm._park_backlogs(mdm._array_except(o_ids, v_next), v_next);
+    end if;
+    o_ids := v_next;
   end if;
   if v_limits.o_has_tenant_limit
     or v_limits.o_capped_kinds is not null

@@ -32,12 +32,15 @@ $$;
 comment on function mdm._rate_problem(jsonb) is
   'Why a tenant''s {"rps", "burst"} is invalid; NULL if it is valid. Private.';
 
+-- A handler starts a little after its claim. If one started late and the next on time, they would be closer than the
+-- rate allows. So a job has o_start_seconds to start: as long as is possible without wasting more than 5% of the rate.
 create or replace function mdm._rate_of(
   p_kind mdm.aa_job_kind,
   p_scope text,
   p_tenant_id uuid,
   out o_per_second double precision,
   out o_burst double precision,
+  out o_start_seconds double precision,
   out o_text text)
 returns record
 language plpgsql
@@ -62,19 +65,18 @@ begin
     o_per_second := mdm._per_second(o_text);
     o_burst := greatest(o_per_second, 1);
   end if;
+  o_start_seconds := least(greatest((o_burst - 1) / 2, 0.05) / nullif(o_per_second, 0), 0.5);
 end
 $$;
 
 comment on function mdm._rate_of(mdm.aa_job_kind, text, uuid) is
-  'The rate of a kind, or of a tenant in it, with its burst and as text; NULL = none. A tenant''s own valid setting '
-  'overrides max_rate_per_tenant. Private.';
+  'The rate of a kind, or of a tenant in it, with its burst, its time to start and as text; NULL = none. A tenant''s '
+  'own valid setting overrides max_rate_per_tenant. Private.';
 
 -- Two things set this apart from a plain token bucket.
 --
--- A handler starts a little after its claim. If one started late and the next on time, they would be closer than the
--- rate allows. So tokens are booked at the latest time at which their jobs start, o_start_seconds from now. That time
--- is as long as it can be without wasting more than 5% of the rate. o_spare keeps the rest of a burst available
--- meanwhile.
+-- Tokens are booked at the latest time at which their jobs may start. o_spare keeps the rest of a burst available until
+-- then.
 --
 -- An empty bucket opens again only when it has a tenth of a second's tokens. Otherwise every claim would find a token
 -- or two of a high rate, and would neither go on to other kinds nor park the backlog.
@@ -98,7 +100,6 @@ stable
 parallel safe
 as $$
 declare
-  c_longest_start constant float8 := 0.5;
   c_now constant timestamptz := clock_timestamp();
   v_rate record := mdm._rate_of(p_kind, p_scope, p_tenant_id);
   v_opens_with float8 := greatest(floor(least(v_rate.o_per_second / 10, v_rate.o_burst / 4)), 1);
@@ -108,7 +109,7 @@ begin
     o_available := v_rate.o_per_second;
     return;
   end if;
-  o_start_seconds := least(greatest((v_rate.o_burst - 1) / 2, 0.05) / v_rate.o_per_second, c_longest_start);
+  o_start_seconds := v_rate.o_start_seconds;
 
   o_name := case p_scope
     when 'kind' then mdm._kind_limit(p_kind.job_kind)
@@ -122,7 +123,7 @@ begin
   limit 1;
   -- A row from further in the future means that the clock was set back. It is ignored.
   v_tokens := case
-    when o_tokens_at <= c_now + make_interval(secs => 2 * c_longest_start)
+    when o_tokens_at <= c_now + interval '1 second'
       then o_tokens + v_rate.o_per_second * date_part('epoch', c_now - o_tokens_at)
     else v_rate.o_burst
   end;

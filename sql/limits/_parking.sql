@@ -23,6 +23,44 @@ $$;
 comment on function mdm._park_jobs(bigint[], text) is
   'Parks locked jobs behind their lock key (p_scope key) or tenant limit (p_scope tenant). Private.';
 
+-- Tenants take turns, so a claim meets only a job or two of each. Parking a backlog at that pace would take a long
+-- time, during which the tenants that have a token wait for their turn. Jobs with a lock key are left to their claim,
+-- which may park them for the key. The row comparisons are explained in claim/_lanes.sql.
+create or replace function mdm._park_backlogs(p_parked_ids bigint[], p_admitted_ids bigint[])
+returns void
+language plpgsql
+as $$
+declare
+  c_most_jobs constant int := 400;
+  v_now timestamptz := clock_timestamp();
+  v_ids bigint[];
+begin
+  with lane as materialized (
+    select j.tenant_id, j.job_kind, j.priority, max(j.due_at) as since, count(*) over () as lanes
+    from mdm.aa_job j
+    where j.id = any (p_parked_ids)
+      and (select k.max_rate_per_tenant is not null from mdm.aa_job_kind k where k.job_kind = j.job_kind)
+    group by j.tenant_id, j.job_kind, j.priority)
+  select array_agg(n.id) filter (where n.lock_key is null and n.due_at is null)
+  into v_ids
+  from lane l
+  cross join lateral (
+    select j.id, j.lock_key, j.due_at
+    from mdm.aa_job j
+    where j.status = 'pending'
+      and j.tenant_id is not null
+      and (j.tenant_id, j.job_kind, j.priority, j.available_at) >= (l.tenant_id, l.job_kind, l.priority, l.since)
+      and (j.tenant_id, j.job_kind, j.priority, j.available_at) <= (l.tenant_id, l.job_kind, l.priority, v_now)
+    order by j.tenant_id, j.job_kind, j.priority, j.available_at, j.id
+    limit c_most_jobs / l.lanes
+    for update skip locked) n;
+  perform mdm._park_jobs(mdm._array_except(v_ids, p_admitted_ids), 'tenant');
+end
+$$;
+
+comment on function mdm._park_backlogs(bigint[], bigint[]) is
+  'Parks more of the due jobs behind these, which have just been parked for their tenant''s rate. Private.';
+
 -- A woken job goes ahead of the other due jobs of its lane: at the back, each job of a key would wait for the whole
 -- backlog. Its original time may lie below a runner's floor, so it goes no further back than p_not_before.
 create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text, p_not_before jsonb)

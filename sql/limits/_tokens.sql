@@ -17,7 +17,7 @@ as $$
 declare
   c_taken constant int := coalesce(cardinality(p_ids), 0);
   v_bucket record := mdm._bucket(p_kind, p_scope, p_tenant_id, c_taken);
-  v_rounding interval := make_interval(secs => least(greatest(v_bucket.o_start_seconds / 2, 0.001), 0.02));
+  v_rounding interval := make_interval(secs => least(greatest(v_bucket.o_start_seconds / 5, 0.001), 0.02));
   v_wake_at timestamptz;
 begin
   if v_bucket.o_ready_at is null or (c_taken = 0 and (v_bucket.o_available > 0 or v_bucket.o_wake_at is not null)) then

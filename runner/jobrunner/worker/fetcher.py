@@ -219,9 +219,9 @@ class Fetcher(Service):
         if leases and leases[0].row.run_alone:
             self._isolation.begin(leases[0])
         else:
-            within = start_seconds(rows)
-            for lease in leases if within else ():
-                lease.start_by = now + within.get(lease.row.job_kind, inf)
+            start_by = self._rates.start_by(rows, now)
+            for lease in leases if start_by else ():
+                lease.start_by = start_by.get(lease.row.job_kind, inf)
             self._start(self._gatherer.add(leases, now, self._may_wait))
         for row, seconds in throttled:
             postponed = [Lease(row, now)]

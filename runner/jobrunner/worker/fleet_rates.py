@@ -6,6 +6,7 @@ any later, and their handlers could start together with those of later tokens.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping
 from math import inf
 from typing import Final
@@ -14,8 +15,9 @@ from jobrunner.db.queries.worker import Claimed, KindRate
 
 FIRST_RETRY_SECONDS: Final = 0.002  # when another claim had the bucket locked; doubles while claims stay empty
 LONGEST_WAIT_SECONDS: Final = 0.25  # so that a raised rate is noticed
-START_SHARE: Final = 0.75  # of the time to start; the rest is for the claim's commit, and for waking a worker
+START_SHARE: Final = 0.75  # of the time to start; the rest is for waking a worker
 MIN_START_SECONDS: Final = 0.02  # a runner cannot be more punctual
+LAG_SAMPLES: Final = 3  # claims that stay slow for this long are usual, and their jobs start
 
 
 def start_seconds(claimed: Claimed) -> dict[str, float]:
@@ -34,11 +36,25 @@ class FleetRates:
         self.claim_in_seconds = inf  # until a waiting job gets its token
         self.per_tenant_kinds: set[str] = set()
         self._retry_seconds = FIRST_RETRY_SECONDS
+        self._lags: deque[float] = deque(maxlen=LAG_SAMPLES)
 
     @property
     def awaited(self) -> bool:
         """Whether a due job is waiting for nothing but a token."""
         return self.claim_in_seconds < inf
+
+    def start_by(self, claimed: Claimed, now: float) -> dict[str, float]:
+        """Return by when the jobs of a claim must start, for those of their kinds that have a rate.
+
+        A claim that arrives later than usual has used up some of that time. The usual lag does no harm, because it
+        delays all jobs alike. It includes the difference between the server's clock and ours.
+        """
+        within = start_seconds(claimed)
+        if not within:
+            return {}
+        claimed_at = claimed[0].claimed_epoch
+        self._lags.append(now - claimed_at)
+        return {kind: claimed_at + min(self._lags) + seconds for kind, seconds in within.items()}
 
     def claimed(self, rates: Mapping[str, KindRate], *, found: bool) -> None:
         self.per_tenant_kinds = {kind for kind, rate in rates.items() if rate.per_tenant}

@@ -6,8 +6,9 @@ from time import monotonic
 
 import pytest
 
-from factories.jobs import claim_one, enqueue, enqueue_many, make_kind, make_tenant, rows, statuses, value
-from jobrunner.db.queries.worker import KindRate
+from factories.jobs import claim_one, enqueue, enqueue_many, make_kind, make_tenant, rows, status, statuses, value
+from jobrunner.db.queries.worker import Claimed, KindRate
+from jobrunner.job import ClaimedRow
 from jobrunner.worker.fleet_rates import LONGEST_WAIT_SECONDS, FleetRates
 from jobrunner.worker.prefetch import Prefetch
 from runnerkit import drain, eventually, serving
@@ -41,6 +42,20 @@ def test_retries_end_if_a_token_is_not_what_the_jobs_lack():
     assert waits[-1] == inf
 
 
+def test_slow_claim_leaves_its_jobs_less_time_unless_all_claims_are_slow():
+    rates = FleetRates()
+
+    def seconds_left(claimed_at, lag):
+        row = ClaimedRow(1, 1, KIND, None, 0, 0.0, "{}", None, 1, 5, None, 0, "w", claimed_at, 0.0, 0, 0, False, None)
+        claimed = Claimed([row])
+        claimed.rates = {KIND: KindRate(None, 0.4, False), "other": KindRate(None, 0.1, False)}
+        now = claimed_at - 1000 + lag
+        return {kind: round(at - now, 3) for kind, at in rates.start_by(claimed, now).items()}
+
+    found = [seconds_left(2000 + 10 * number, lag) for number, lag in enumerate([0, 0, 2, 2, 2])]
+    assert found == [{KIND: seconds} for seconds in (0.3, 0.3, -1.7, -1.7, 0.3)]
+
+
 def test_prefetch_is_shorter_for_a_while_after_jobs_that_must_start_soon():
     prefetch = Prefetch(1, 0)
     prefetch.expect_start_within(0.03, 0)
@@ -65,6 +80,16 @@ def test_drain_does_not_wait_for_a_slot_or_for_a_rate_of_zero(conn, dsn):
     make_kind(conn, "held", max_rate_per_tenant="100/s")
     enqueue(conn, "held", tenant_id=make_tenant(conn, metadata={"rate_limit": {"held": {"rps": 0, "burst": 1}}}))
     assert drain(dsn, {KIND: noop, "held": noop}).done == 0
+
+
+@pytest.mark.parametrize("setting", ["max_rate", "max_rate_per_tenant"])
+def test_older_backlog_at_its_rate_does_not_hold_up_another_kind(conn, dsn, setting):
+    make_kind(conn, KIND, **{setting: "100/s"})
+    enqueue_many(conn, KIND, 3000)
+    other = enqueue(conn, make_kind(conn, "other"))
+    with serving(dsn, {KIND: noop, "other": noop}, concurrency=4):
+        eventually(lambda: status(conn, other) == "done")
+        assert statuses(conn)["pending"] > 1000
 
 
 def test_job_that_waited_too_long_for_a_worker_takes_a_new_token(conn, dsn, monkeypatch):

@@ -155,6 +155,16 @@ def test_tenant_does_not_wait_for_the_backlog_of_another_to_be_parked(conn):
     assert len(parked(conn)) < 4
 
 
+def test_claim_parks_the_backlog_behind_the_jobs_that_it_meets(conn):
+    make_kind(conn, KIND, max_rate_per_tenant="1/h")
+    tenant = make_tenant(conn)
+    first, *backlog = [enqueue(conn, tenant_id=tenant) for _ in range(20)]
+    enqueue(conn, tenant_id=tenant, lock_key="a")
+    enqueue(conn, tenant_id=tenant, available_at="2100-01-01Z")
+    assert ids(claim(conn, limit=2)) == [first]
+    assert parked(conn) == backlog
+
+
 def test_job_that_the_kind_has_no_token_for_keeps_that_of_its_tenant(conn):
     make_kind(conn, KIND, max_rate="1/h", max_rate_per_tenant="0.1/h")
     for tenant in (make_tenant(conn), make_tenant(conn)):

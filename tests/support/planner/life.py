@@ -246,9 +246,14 @@ def rated(conn: Connection) -> Iterator[Step]:
     yield "claim, rate reached", {CLAIM}, lambda by: claim(by, TWIN)
     make_kind(conn, TWIN, max_rate=None, max_rate_per_tenant="1/h")
     enqueue(conn, TWIN)
-    yield "claim, tenant's rate", {CLAIM, PKEY, TURN, WAITING}, lambda by: claim_one(by, TWIN, limit=5)
+    backlog = {CLAIM, CLAIM_TENANT, PKEY, TURN, WAITING}
+    yield "claim, tenant's rate", backlog, lambda by: claim_one(by, TWIN, limit=5)
     pass_time(conn, 4000)
     yield "claim, tenant's token", {CLAIM, PKEY, TURN, WAITING}, lambda by: claim_one(by, TWIN)
+    for _ in range(3):
+        enqueue(conn, TWIN, tenant_id=TENANTS[-1])
+    yield "claim, tenant's backlog", backlog, lambda by: claim_one(by, TWIN, limit=2)
+    conn.execute("delete from mdm.aa_job where job_kind = %s and due_at is not null and status = 'pending'", (TWIN,))
     make_kind(conn, TWIN, max_rate_per_tenant=None)
     conn.execute("delete from mdm.aa_job_bucket")
 
