@@ -30,6 +30,7 @@ as $$
     ('mdm_jobs_due', coalesce(d.claimable + d.parked, 0)::double precision),
     ('mdm_jobs_waiting', coalesce(d.parked, 0)),
     ('mdm_jobs_paused', (k.paused_until > clock_timestamp() is true)::int),
+    ('mdm_jobs_at_max_rate', (k.max_rate is not null and mdm._is_rate_reached(k, 'kind', null))::int),
     ('mdm_jobs_recently_dead', (
       select count(*)
       from mdm.aa_job j
@@ -53,9 +54,6 @@ as $$
   select 'mdm_jobs_oldest_due_seconds', null, k.job_kind,
     greatest(0, extract(epoch from clock_timestamp() - mdm.oldest_due(k.job_kind)))::double precision
   from mdm.aa_job_kind k
-  union all
-  select 'mdm_jobs_at_max_rate', null, r.job_kind, r.kind_limited::int
-  from mdm.job_rates() r
   union all
   select 'mdm_jobs_live_runners', null, r.job_kind, r.live::double precision
   from (

@@ -49,7 +49,7 @@ def test_old_backlog_is_a_warning_only_if_its_rate_is_not_used(conn):
         "update mdm.aa_job set created_at = created_at - interval '2 h', available_at = available_at - interval '2 h',"
         " claimed_at = claimed_at - interval '30 min', completed_at = completed_at - interval '30 min'"
     )
-    gauge = "select value from mdm.job_metrics() where metric = 'mdm_jobs_at_max_rate'"
+    gauge = "select value from mdm.job_metrics() where metric = 'mdm_jobs_at_max_rate' and job_kind = 'reindex'"
     assert (warnings(conn), rows(conn, gauge)) == ([], [{"value": 1}])
     pass_time(conn, 4000)
     assert (warnings(conn), rows(conn, gauge)) == (["oldest due"], [{"value": 0}])
