@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Any
 
@@ -11,8 +12,9 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 from sqlalchemy.pool import StaticPool
 
-from factories.jobs import Connection, enqueue, job, make_due, make_kind, value
+from factories.jobs import Connection, enqueue, enqueue_many, job, make_due, make_kind, value
 from jobrunner.job import Context, Job
+from jobrunner.worker import reporter, runner
 from runnerkit import drain, said
 
 KIND = "tried"
@@ -138,3 +140,20 @@ def test_commit_needs_the_lease_and_begins_a_new_transaction(
     drain(dsn, {KIND: handler})
     assert (job(conn, job_id)["status"], value(conn, "select count(*) from public.points")) == (state, rows)
     assert len(said(lines, "handler_committed")) == 1
+
+
+def test_jobs_that_commit_in_quick_succession_share_a_log_line(conn: Connection, dsn: str, caplog, monkeypatch):
+    monkeypatch.setattr(reporter, "GATHER_SECONDS", 3600)
+    monkeypatch.setattr(runner, "FAST_TICK_SECONDS", 0.5)
+
+    def begin(job, ctx):
+        ctx.connection()
+
+    make_kind(conn, "logged")
+    enqueue_many(conn, "logged", 30)
+    with caplog.at_level(logging.INFO, "jobrunner"):
+        totals = drain(dsn, {"logged": begin})
+    alone, shared = said(caplog, "job_done"), said(caplog, "jobs_done")
+    assert alone  # the first job waits for no other
+    assert shared
+    assert totals.done == len(alone) + sum(line["count"] for line in shared) == 30
