@@ -44,6 +44,11 @@ CLEAN: Final = (
     "close all; reset session authorization; reset role; reset all; unlisten *; select pg_advisory_unlock_all();"
     " discard temp; set local lock_timeout = '30s'; set local statement_timeout = 0"
 )
+# A recorded statement, or a trigger, may have changed these. The next job in the transaction must not see that.
+RESET: Final = ("reset session authorization", "reset role", "reset all", "discard temp")
+# Deferred triggers can be slow, and COMMIT must not be cancelled: that would end its wait for a synchronous standby.
+RUN_DEFERRED: Final = "set constraints all immediate"
+IS_READ_ONLY: Final = Call("show transaction_read_only", lambda rows: rows[0][0] == "on")
 
 
 class CommitLost(psycopg.OperationalError):
@@ -318,6 +323,10 @@ def _is_refusal(error: psycopg.Error) -> bool:
 def idle_limit(seconds: float) -> str:
     milliseconds = max(1, min(int(seconds * 1000), 2_147_483_647))  # 0 would switch the timeout off
     return f"set local idle_in_transaction_session_timeout = {milliseconds}"
+
+
+def lock_limit(seconds: float) -> str:
+    return f"set local lock_timeout = {seconds * 1000:.0f}"
 
 
 def _in_transaction(conn: psycopg.Connection[Any], call: Call[T], lock_seconds: float) -> T:

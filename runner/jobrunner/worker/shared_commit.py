@@ -4,24 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
 
 import psycopg
 
-from jobrunner.db.call import Call
 from jobrunner.db.libpq import Statement, capture
 from jobrunner.db.queries.worker import finish_jobs_atomically
-from jobrunner.db.session import CLEAN, READ_ONLY, Session, idle_limit
+from jobrunner.db.session import CLEAN, IS_READ_ONLY, READ_ONLY, RESET, RUN_DEFERRED, Session, idle_limit, lock_limit
 from jobrunner.execution.outcome import Outcome
 from jobrunner.execution.writes import Writes
 from jobrunner.worker.completer import steps_of
 from jobrunner.worker.leases import Lease, keys
-
-# A statement, or a trigger that it fires, may have changed these. The next job must not see that.
-RESET: Final = ("reset session authorization", "reset role", "reset all", "discard temp")
-# Deferred triggers can be slow, and COMMIT must not be cancelled: that would end its wait for a synchronous standby.
-RUN_DEFERRED: Final = "set constraints all immediate"
-IS_READ_ONLY: Final = Call("show transaction_read_only", lambda rows: rows[0][0] == "on")
 
 
 @dataclass(slots=True, eq=False)
@@ -60,7 +52,7 @@ def commit(
     session.begin(idle_seconds)
     settings = list(session.client_check)
     if lock_seconds:
-        settings.append(f"set local lock_timeout = {lock_seconds * 1000:.0f}")
+        settings.append(lock_limit(lock_seconds))
     statements, owners = _statements(jobs, settings, idle_seconds)
     try:
         failure = session.try_write(statements, prepare=True, must_cancel=must_cancel)
