@@ -186,6 +186,7 @@ declare
   v_size int := p_limit;
   v_excluded_ids bigint[] := array[]::bigint[];
   v_locked record;
+  v_is_admitted boolean;
   v_admitted record;
 begin
   loop
@@ -195,6 +196,18 @@ begin
       or not (v_locked.o_has_lock_key or (v_locked.o_kinds && p_limited_kinds) is true or cardinality(o_ids) > p_limit)
     then
       return;
+    end if;
+
+    if v_locked.o_kinds[1] = any (p_rated_kinds)
+      and v_locked.o_kinds[1] = all (v_locked.o_kinds)
+      and not v_locked.o_has_lock_key
+      and cardinality(o_ids) <= p_limit
+    then
+      v_is_admitted := mdm._try_admit_all(v_locked.o_kinds[1], o_ids);
+      if v_is_admitted then
+        o_limits := null;
+        return;
+      end if;
     end if;
 
     v_admitted := mdm._admit_jobs(o_ids, p_limit, p_kinds);

@@ -24,7 +24,7 @@ begin
       select v_now
       from unnest(p_lanes) l
       where case when l.job_kind = v_kind.job_kind
-        then (mdm._peek_lanes(array[l], 1, p_claimed_ids, v_now)).o_lane_nos <> '{}' end
+        then (mdm._peek_lanes(array[l], 1, '{}', v_now)).o_lane_nos <> '{}' end
       limit 1);
     if v_kind.max_rate_per_tenant is not null then
       v_job_at := coalesce(v_job_at, mdm._next_timer(v_kind.job_kind, p_tenant_ids));

@@ -79,33 +79,32 @@ begin
     v_woken := mdm._sweep(p_worker_id, p_kinds, p_tenant_ids);
     exit when v_woken = 0;
   end loop;
+
+  -- 6. Start the attempts.
+  if cardinality(v_ids) > 0 then
+    return query
+      with claimed as (
+        update mdm._all_jobs_whole j
+        set status = 'running',
+          claimed_by = p_worker_id,
+          claimed_at = v_now,
+          heartbeat_at = null,
+          lease_no = uuid_hash_extended((select gen_random_uuid()), j.id) & c_lease_mask,
+          attempts = mdm._increment(j.attempts),
+          claimed_together = cardinality(v_ids),
+          limited_by = case
+            when j.lock_key is not null then mdm._key_limit(j.tenant_id, j.lock_key)
+            when v_limits is not null then v_limits ->> j.id::text
+          end
+        where j.id = any (v_ids)
+        returning (j.job).*)
+      select c.*
+      from claimed c
+      order by c.priority, c.available_at, c.id;
+  end if;
   if v_start.o_rated_kinds is not null then
     perform mdm._report_rates(v_start.o_rated_kinds, p_tenant_ids, v_lanes, v_ids);
   end if;
-  if cardinality(v_ids) = 0 then
-    return;
-  end if;
-
-  -- 6. Start the attempts.
-  return query
-    with claimed as (
-      update mdm._all_jobs_whole j
-      set status = 'running',
-        claimed_by = p_worker_id,
-        claimed_at = v_now,
-        heartbeat_at = null,
-        lease_no = uuid_hash_extended((select gen_random_uuid()), j.id) & c_lease_mask,
-        attempts = mdm._increment(j.attempts),
-        claimed_together = cardinality(v_ids),
-        limited_by = case
-          when j.lock_key is not null then mdm._key_limit(j.tenant_id, j.lock_key)
-          when v_limits is not null then v_limits ->> j.id::text
-        end
-      where j.id = any (v_ids)
-      returning (j.job).*)
-    select c.*
-    from claimed c
-    order by c.priority, c.available_at, c.id;
 end
 $$;
 

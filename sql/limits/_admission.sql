@@ -160,6 +160,57 @@ comment on function mdm._admit_by_kind(bigint[], int, text[]) is
   'The first p_limit of these jobs that fit their kind''s max_running and max_rate, and as {id: name} the tenant or '
   'kind limit that each counts against. Private.';
 
+-- The shortcut for a rate that is not reached, which would otherwise double the cost of a claim. The jobs are of one
+-- kind and have no lock key, and the claim has locked the kind's max_rate.
+create or replace function mdm._try_admit_all(p_job_kind text, p_ids bigint[])
+returns boolean
+language plpgsql
+as $$
+declare
+  v_kind mdm.aa_job_kind := (select k from mdm.aa_job_kind k where k.job_kind = p_job_kind);
+  v_tenant_ids uuid[];
+  v_counts bigint[];
+  v_lock_nos int[];
+  v_has_waited boolean;
+  v_locked int[];
+begin
+  if v_kind.limited or (mdm._bucket(v_kind, 'kind', null)).o_available < cardinality(p_ids) then
+    return false;
+  end if;
+  if v_kind.max_rate_per_tenant is null then
+    perform mdm._take_from_bucket(v_kind, 'kind', null, p_ids);
+    return true;
+  end if;
+
+  select array_agg(t.tenant_id), array_agg(t.jobs), array_agg(mdm._lock_no(mdm._tenant_limit(t.tenant_id, p_job_kind))),
+    bool_or(t.has_waited)
+  into v_tenant_ids, v_counts, v_lock_nos, v_has_waited
+  from (
+    select j.tenant_id, count(*) as jobs, count(j.due_at) > 0 as has_waited
+    from mdm.aa_job j
+    where j.id = any (p_ids)
+    group by j.tenant_id) t;
+  if v_has_waited then
+    return false;
+  end if;
+  v_locked := mdm._try_lock_limits(v_lock_nos);
+  if not v_lock_nos <@ v_locked or exists (
+    select
+    from unnest(v_tenant_ids, v_counts) t (tenant_id, jobs)
+    where (mdm._bucket(v_kind, 'tenant', t.tenant_id)).o_available < t.jobs
+      or exists (select from mdm._waiting_jobs(mdm._tenant_limit(t.tenant_id, p_job_kind), 1)))
+  then
+    return false;
+  end if;
+  perform mdm._take_tokens(p_ids, p_ids);
+  return true;
+end
+$$;
+
+comment on function mdm._try_admit_all(text, bigint[]) is
+  'Takes tokens for all these locked jobs if their kind has only rates, and no job has to wait for them. Otherwise it '
+  'takes none, and returns false. Private.';
+
 create or replace function mdm._admit_jobs(
   p_ids bigint[],
   p_limit int,

@@ -165,6 +165,18 @@ def test_claim_parks_the_backlog_behind_the_jobs_that_it_meets(conn):
     assert parked(conn) == backlog
 
 
+def test_new_job_does_not_take_the_token_of_a_parked_one(conn):
+    make_kind(conn, KIND, max_rate_per_tenant="1/h")
+    pause_sweeps(conn)
+    _, waiting = enqueue(conn), enqueue(conn)
+    claim_one(conn, limit=2)
+    new = enqueue(conn)
+    make_kind(conn, KIND, max_rate_per_tenant="1/s")
+    pass_time(conn, 2)
+    assert new not in ids(claim(conn))
+    assert parked(conn) == [waiting, new]
+
+
 def test_job_that_the_kind_has_no_token_for_keeps_that_of_its_tenant(conn):
     make_kind(conn, KIND, max_rate="1/h", max_rate_per_tenant="0.1/h")
     for tenant in (make_tenant(conn), make_tenant(conn)):

@@ -254,6 +254,8 @@ def rated(conn: Connection) -> Iterator[Step]:
         enqueue(conn, TWIN, tenant_id=TENANTS[-1])
     yield "claim, tenant's backlog", backlog, lambda by: claim_one(by, TWIN, limit=2)
     conn.execute("delete from mdm.aa_job where job_kind = %s and due_at is not null and status = 'pending'", (TWIN,))
+    enqueue(conn, TWIN, tenant_id=TENANTS[-2])
+    yield "claim, rate not reached", {CLAIM, PKEY, TURN, WAITING}, lambda by: claim_one(by, TWIN)
     make_kind(conn, TWIN, max_rate_per_tenant=None)
     conn.execute("delete from mdm.aa_job_bucket")
 
