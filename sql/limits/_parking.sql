@@ -63,11 +63,15 @@ comment on function mdm._park_backlogs(bigint[], bigint[]) is
 
 -- A woken job goes ahead of the other due jobs of its lane: at the back, each job of a key would wait for the whole
 -- backlog. Its original time may lie below a runner's floor, so it goes no further back than p_not_before.
+--
+-- A kind with max_rate_per_tenant has no floor, and its lanes are empty once its backlog is parked. Its jobs get their
+-- original time back, or each token would wait for the backlogs of the other kinds.
 create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text, p_not_before jsonb)
 returns int
 language plpgsql
 as $$
 declare
+  c_furthest_back constant interval := interval '10 minutes';  -- too recent for the warning about old due jobs
   v_now timestamptz := clock_timestamp();
   v_ids bigint[];
   v_times timestamptz[];
@@ -84,7 +88,7 @@ begin
       and mdm._limit_scope(w.limited_by) = p_scope
     for update skip locked),
   place as materialized (
-    select array_agg(p.id) as ids, p.job_kind, coalesce((
+    select array_agg(p.id) as ids, p.job_kind, least(v_now, (
         select d.available_at
         from mdm.aa_job d
         where d.status = 'pending'
@@ -92,7 +96,10 @@ begin
           and d.priority = p.priority
           and d.available_at between greatest(min(p.due_at), (p_not_before ->> p.limited_by)::timestamptz) and v_now
         order by d.available_at, d.id
-        limit 1), v_now) as available_at
+        limit 1),
+      case when (select k.max_rate_per_tenant is not null from mdm.aa_job_kind k where k.job_kind = p.job_kind)
+        then greatest(min(p.due_at), v_now - c_furthest_back)
+      end) as available_at
     from parked p
     group by p.limited_by, p.job_kind, p.priority)
   select array_agg(u.id order by u.id), array_agg(p.available_at order by u.id), array_agg(distinct p.job_kind)

@@ -76,6 +76,37 @@ $$;
 comment on function mdm._take_tokens(bigint[], bigint[]) is
   'Takes the tokens of the admitted jobs. The claim has locked the limits of all the checked ones. Private.';
 
+-- After a rate has been lowered, a timer ends before its token has come. The caller does not have the limit's lock,
+-- so it must not insert a row, which could undo another claim's.
+create or replace function mdm._reset_early_timers(p_bucket_ids bigint[], p_job_ids bigint[])
+returns void
+language plpgsql
+as $$
+declare
+  v_job mdm.aa_job;
+  v_bucket record;
+begin
+  for v_job in
+    select j.*
+    from mdm.aa_job j
+    where j.id = any (p_job_ids)
+      and (j.available_at = mdm._parked()) is true  -- IS TRUE keeps the planner to the primary key
+  loop
+    v_bucket := mdm._bucket(
+      (select k from mdm.aa_job_kind k where k.job_kind = v_job.job_kind), 'tenant', v_job.tenant_id);
+    if v_bucket.o_available = 0 and v_bucket.o_id = any (p_bucket_ids) then
+      update mdm.aa_job_bucket b
+      set wake_at = v_bucket.o_ready_at
+      where b.name = v_bucket.o_name
+        and b.id = v_bucket.o_id;
+    end if;
+  end loop;
+end
+$$;
+
+comment on function mdm._reset_early_timers(bigint[], bigint[]) is
+  'Sets the timers of these locked buckets again, for those of the jobs that still lack a token. Private.';
+
 -- A shortcut like _wake_next: without it a parked job would get its token only at the next sweep. Other runners know
 -- when the timers end, so they are not notified.
 create or replace function mdm._wake_by_timers(p_kinds text[], p_tenant_ids uuid[])
@@ -89,6 +120,7 @@ declare
   v_bound uuid[] := mdm.bound_tenants();
   v_timer record;
   v_job_ids bigint[];
+  v_bucket_ids bigint[];
 begin
   if not mdm._is_read_committed() then
     return;
@@ -109,12 +141,14 @@ begin
   loop
     update mdm.aa_job_bucket b set wake_at = null where b.name = v_timer.name and b.id = v_timer.id;
     v_job_ids := v_job_ids || v_timer.job_id;
+    v_bucket_ids := v_bucket_ids || v_timer.id;
   end loop;
 
   if v_job_ids is not null then
     perform set_config('mdm.notify', 'off', true);
     perform mdm._wake_tenants(v_job_ids);
     perform set_config('mdm.notify', c_notify, true);
+    perform mdm._reset_early_timers(v_bucket_ids, v_job_ids);
   end if;
 end
 $$;

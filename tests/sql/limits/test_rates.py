@@ -177,6 +177,21 @@ def test_new_job_does_not_take_the_token_of_a_parked_one(conn):
     assert parked(conn) == [waiting, new]
 
 
+@pytest.mark.parametrize("by_sweep", [False, True])
+def test_job_that_gets_its_token_goes_before_newer_jobs_of_other_kinds(conn, by_sweep):
+    make_kind(conn, KIND, max_rate_per_tenant="1/h")
+    pause_sweeps(conn)
+    _, waiting = enqueue(conn, priority=1), enqueue(conn, priority=1)
+    claim_one(conn, limit=10)
+    enqueue(conn, OTHER, priority=1)
+    pass_time(conn, HOUR)
+    if by_sweep:
+        conn.execute("delete from mdm.aa_job_sweep")
+        call(conn, "cleanup_step")
+        assert parked(conn) == []
+    assert claim_one(conn, KIND, OTHER)["id"] == waiting
+
+
 def test_job_that_the_kind_has_no_token_for_keeps_that_of_its_tenant(conn):
     make_kind(conn, KIND, max_rate="1/h", max_rate_per_tenant="0.1/h")
     for tenant in (make_tenant(conn), make_tenant(conn)):
@@ -247,6 +262,18 @@ def test_claim_reports_when_to_claim_again(conn, setting):
     assert 3500 < report(conn)[1][KIND]["claim_in"] < HOUR
     call(conn, "cancel_job", job_id=waiting)
     assert report(conn)[1][KIND]["claim_in"] is None
+
+
+def test_timer_that_ends_before_the_token_of_a_lowered_rate_is_set_again(conn):
+    """Otherwise --drain would exit, and the dashboard would not know what the backlog waits for."""
+    make_kind(conn, KIND, max_rate_per_tenant="1/h")
+    enqueue_many(conn, KIND, 2)
+    claim_one(conn, limit=10)
+    make_kind(conn, KIND, max_rate_per_tenant="0.5/h")
+    pass_time(conn, HOUR)
+    claimed, rates = report(conn)
+    assert claimed == []
+    assert 3500 < rates[KIND]["claim_in"] < HOUR
 
 
 def test_timer_wakes_a_job_without_notifying_and_leaves_notifications_on(conn, connect):

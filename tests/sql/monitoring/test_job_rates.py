@@ -3,7 +3,7 @@
 import pytest
 
 from factories.jobs import KIND, call, claim, claim_one, enqueue, enqueue_many, finish, make_kind, make_tenant, rows
-from factories.limits import pass_time
+from factories.limits import parked, pass_time
 
 
 def reasons(conn, job_id):
@@ -53,6 +53,17 @@ def test_old_backlog_is_a_warning_only_if_its_rate_is_not_used(conn):
     assert (warnings(conn), rows(conn, gauge)) == ([], [{"value": 1}])
     pass_time(conn, 4000)
     assert (warnings(conn), rows(conn, gauge)) == (["oldest due"], [{"value": 0}])
+
+
+def test_old_job_that_has_just_got_its_tenants_token_is_no_warning(conn):
+    make_kind(conn, KIND, max_rate_per_tenant="1/h")
+    for _ in range(2):
+        enqueue(conn, available_at="2020-01-01Z")
+    claim_one(conn, limit=10)
+    pass_time(conn, 4000)
+    call(conn, "cleanup_step")
+    assert parked(conn) == []
+    assert warnings(conn) == []
 
 
 def test_time_to_drain_follows_the_rate_of_the_kind(conn):
