@@ -47,6 +47,9 @@ def _about_kind(check: Any, kind: Any) -> Alert:
             return Alert(f"{name} is paused with {jobs} due.", "Review and resume", f"/kinds/{name}")
         case "no runner":
             return Alert(f"{name}: {check.warning} ({check.value})", "Find out why", f"/kinds/{name}")
+        case "blocked key":
+            text = f"Later jobs are waiting for dead {name} jobs: {check.value}."
+            return Alert(text, "Replay or discard", link("/jobs", job_kind=name, status="dlq"))
         case "retrying":
             delayed = link("/jobs", job_kind=name, status="pending", delayed=1)
             return Alert(f"{name}: {check.warning} ({check.value})", "Review and retry", delayed)

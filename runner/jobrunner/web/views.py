@@ -125,13 +125,17 @@ def kind(login: Login, fields: Fields) -> Page:
     stats = _stats(login, fields, backlog)
     first = login.ask(operator.list_jobs({"job_kind": name, "status": "pending"}, limit=1))
     reasons = [reason for job in first for reason in _reasons(login, job)] if backlog[0].due else []
+    reasons = [each for each in reasons if each.reason in KIND_REASONS]
+    if settings[0].strict_order and backlog[0].dlq:
+        dead_jobs = login.ask(operator.list_jobs({"job_kind": name, "status": "dlq"}, limit=1))
+        reasons += [reason for job in dead_jobs for reason in _reasons(login, job)]
     return "kind.html", {
         "kind": settings[0],
         "backlog": backlog,
         "stats": stats,
         "charts": charts(stats),
         "runners": [runner for runner in _live_runners(login) if name in runner.kinds],
-        "reasons": [each for each in reasons if each.reason in KIND_REASONS],
+        "reasons": reasons,
     }
 
 
@@ -206,8 +210,10 @@ def _live_runners(login: Login) -> list[Any]:
 
 
 def _reasons(login: Login, job: Any) -> list[Any]:
-    """Return why a pending job is not running, without the error that its timeline shows."""
-    if job.status != "pending":
+    """Return why a pending job waits, without the error that its timeline shows, or which key a dead job blocks."""
+    if job.status not in ("pending", "dlq"):
         return []
     reasons = login.ask(operator.explain_job(job_id=job.job_id))
+    if job.status == "dlq":
+        return [each for each in reasons if each.reason == "lock key blocked"]
     return [reason._replace(detail=reason.detail.removesuffix(f": {job.last_error}")) for reason in reasons]

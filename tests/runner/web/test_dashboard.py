@@ -355,6 +355,16 @@ def test_dashboard_says_that_a_kind_waits_for_its_rate(dashboard: str, conn: Con
     assert "max_rate of its kind is 1/h" in browser.get("/kinds/reindex").text
 
 
+def test_dashboard_says_that_a_dead_job_blocks_its_key(dashboard: str, conn: Connection) -> None:
+    make_kind(conn, "reindex", strict_order=True)
+    dead, waiting = enqueue(conn, lock_key="customer:42"), enqueue(conn, lock_key="customer:42")
+    fail(conn, claim_one(conn), retryable=False)
+    browser = Browser(dashboard).log_in(MONITOR)
+    assert f"waiting for dead reindex jobs: job {dead} blocks customer:42." in browser.get("/").text
+    for path in (f"/jobs/{dead}", f"/jobs/{waiting}", "/kinds/reindex"):
+        assert f"job {dead} is dead, and the later jobs" in browser.get(path).text, path
+
+
 def test_dashboard_refresh_can_be_paused(dashboard: str) -> None:
     browser = Browser(dashboard).log_in(MONITOR)
     assert 'hx-trigger="every 5s"' in browser.get("/").text
