@@ -82,7 +82,7 @@ def run(
     cap: Annotated[
         list[str] | None,
         typer.Option(
-            help="Limit the jobs per second of a kind: KIND=RPS or KIND=RPS/BURST, as a,b or repeated.",
+            help="Limit the rate of a kind: KIND=14/s, KIND=100/m, KIND=5/h or KIND=RPS/BURST, as a,b or repeated.",
             envvar="JOBRUNNER_CAPS",
         ),
     ] = None,
