@@ -12,8 +12,8 @@ as $$
 declare
   v_rps numeric := round(coalesce(p_rps, 10)::numeric, 9);
   v_burst int := coalesce(p_burst, 20);
-  v_kinds text[] := coalesce(p_kinds,
-    array(select k.job_kind from mdm.aa_job_kind k where k.tenant_required and k.enabled));
+  v_kinds text[] := coalesce(p_kinds, array(
+    select k.job_kind from mdm.aa_job_kind k where k.tenant_required and k.enabled and k.max_rate_per_tenant is null));
   v_metadata jsonb;
   v_unknown text;
   v_set jsonb;
@@ -57,6 +57,6 @@ $$;
 
 comment on function mdm.set_default_rate_limits(uuid, text[], double precision, int) is
   'Gives a new tenant default rate limits in aa_tenant.metadata.rate_limit, and returns how many were added. Existing '
-  'limits stay. p_kinds defaults to the kinds that require a tenant. p_rps is jobs per second, and p_burst the burst '
-  'size. Errors: MJ003 unknown kind; MJ005 invalid number or unknown tenant; MJ007 the login is bound to other '
-  'tenants.';
+  'limits stay. p_kinds defaults to the kinds that require a tenant and have no max_rate_per_tenant. p_rps is jobs '
+  'per second, and p_burst the burst size. Errors: MJ003 unknown kind; MJ005 invalid number or unknown tenant; MJ007 '
+  'the login is bound to other tenants.';

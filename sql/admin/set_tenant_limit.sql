@@ -14,6 +14,10 @@ declare
   v_metadata jsonb;
   v_rate jsonb;
   v_bad text;
+  v_kind_rps numeric := (
+    select round(mdm._per_second(k.max_rate_per_tenant)::numeric, 9)
+    from mdm.aa_job_kind k
+    where k.job_kind = p_job_kind);
 begin
   perform mdm._refuse_bound_login();
   select string_agg(format('%s = %s', s.key, s.value), ', ' order by s.key)
@@ -60,7 +64,7 @@ begin
     end;
     v_rate := case
       when p_settings -> 'rps' = 'null' then v_rate - p_job_kind
-      else v_rate || jsonb_build_object(p_job_kind, '{"rps": 10, "burst": 20}'
+      else v_rate || jsonb_build_object(p_job_kind, jsonb_build_object('rps', coalesce(v_kind_rps, 10), 'burst', 20)
         || case when jsonb_typeof(v_rate -> p_job_kind) = 'object' then v_rate -> p_job_kind else '{}' end
         || jsonb_strip_nulls(p_settings - 'max_running'))
     end;
@@ -77,6 +81,7 @@ $$;
 
 comment on function mdm.set_tenant_limit(uuid, text, jsonb, uuid) is
   'Limits one tenant''s jobs of a kind. max_running caps concurrent jobs across all runners and overrides the kind''s '
-  'max_running_per_tenant; 0 holds all of them. rps and burst set a rate limit in aa_tenant.metadata.rate_limit, and '
-  'default to 10 and 20. Omitted settings stay, and null removes a limit. Audited as job_kind_changed. Errors: MJ003 '
-  'unknown kind; MJ005 invalid setting or unknown tenant; MJ007 the login is bound to tenants.';
+  'max_running_per_tenant; 0 holds all of them. rps and burst set a rate limit in aa_tenant.metadata.rate_limit. rps '
+  'defaults to the kind''s max_rate_per_tenant or else 10, and burst to 20. Omitted settings stay, and null removes a '
+  'limit. Audited as job_kind_changed. Errors: MJ003 unknown kind; MJ005 invalid setting or unknown tenant; MJ007 the '
+  'login is bound to tenants.';

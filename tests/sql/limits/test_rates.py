@@ -135,6 +135,16 @@ def test_each_tenant_has_its_own_bucket_and_may_override_it(conn):
     assert [row["tenant_id"] for row in claim(conn, limit=100)] == [own]
 
 
+def test_defaults_of_a_tenant_do_not_raise_the_rate_of_its_kind(conn):
+    make_kind(conn, KIND, max_rate_per_tenant="36/h", tenant_required=True)
+    tenant = make_tenant(conn)
+    call(conn, "set_default_rate_limits", tenant_id=tenant)
+    own = "select metadata -> 'rate_limit' -> %s from mdm.aa_tenant where id = %s"
+    assert value(conn, own, KIND, tenant) is None
+    own_rate(conn, tenant, burst=3)
+    assert value(conn, own, KIND, tenant) == {"rps": 0.01, "burst": 3}
+
+
 def test_runners_get_no_tenant_rate_that_claims_enforce(conn):
     valid = make_tenant(conn, metadata={"rate_limit": {KIND: {"rps": 1, "burst": 1}}})
     invalid = make_tenant(conn, metadata={"rate_limit": {KIND: 5}})
