@@ -2,7 +2,6 @@
 
 import json
 from collections import Counter
-from time import time
 
 import pytest
 
@@ -77,10 +76,11 @@ def test_claims_keep_to_the_rate_even_if_some_jobs_start_late(conn, setting):
     enqueue_many(conn, KIND, 600)
     starts, skipped = [], 0.0
     for step in range(100):
-        began = time()
         claimed, rates = report(conn, limit=(1, 3, 100)[step % 3])
-        is_late = claimed and step % 20 < 10
-        starts += [skipped + max(time(), began + (rates[KIND]["start_within"] if is_late else 0))] * len(claimed)
+        if claimed:
+            deadline = value(conn, "select date_part('epoch', max(tokens_at)) from mdm.aa_job_bucket")
+            is_late = step % 20 < 10
+            starts += [skipped + deadline - (0 if is_late else rates[KIND]["start_within"])] * len(claimed)
         pause = 3 if step % 40 == 0 else 0.03
         pass_time(conn, pause)
         skipped += pause
