@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager, closing, contextmanager
 from typing import Any
 
 import asyncpg
-import django.conf
 import django.db
 import pg8000.dbapi
 import pg8000.native
@@ -19,7 +18,7 @@ from psycopg.rows import dict_row
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from orms import url_of
+from orms import configure_django, url_of
 
 
 def parts(dsn: str) -> dict[str, Any]:
@@ -94,9 +93,7 @@ def by_sqlalchemy_connection(dsn: str) -> Iterator[Any]:
 
 @contextmanager
 def by_django(dsn: str) -> Iterator[Any]:
-    if not django.conf.settings.configured:
-        django.conf.settings.configure(USE_TZ=True)
-        django.setup()
+    configure_django()
     where = {key.upper(): parts(dsn)[key] for key in ("host", "port", "user")}
     engine = {"ENGINE": "django.db.backends.postgresql", "NAME": parts(dsn)["dbname"]}
     connection = django.db.ConnectionHandler({"default": {**where, **engine}})["default"]

@@ -51,18 +51,24 @@ def django_connection(dsn: str) -> Iterator[Opened]:
         connection.close()  # Django keeps one for each thread
 
 
-def configured_django(dsn: str) -> Any:
-    """Django's connection of this thread, to this database."""
+def configure_django() -> None:
+    """Set Django up once per process. It needs the engine now: the first use of `connection` fixes its class."""
     from django.conf import settings
-    from django.db import connection, connections
 
     if not settings.configured:
-        settings.configure(USE_TZ=True)
+        settings.configure(USE_TZ=True, DATABASES={"default": {"ENGINE": "django.db.backends.postgresql"}})
         django.setup()
+
+
+def configured_django(dsn: str) -> Any:
+    """Django's connection of this thread, to this database."""
+    from django.db import connection, connections
+
+    configure_django()
     parts = conninfo_to_dict(dsn)
     names = {"NAME": "dbname", "HOST": "host", "PORT": "port", "USER": "user"}
     where = {key: parts[name] for key, name in names.items()}
-    connections.settings["default"].update(where, ENGINE="django.db.backends.postgresql")
+    connections.settings["default"].update(where)
     return connection
 
 

@@ -188,7 +188,7 @@ def test_suspect_waits_briefly_for_the_outcome_of_the_previous_one(
             clock.now = monotonic() + isolation.ALONE_SECONDS
             good = enqueue(conn, KIND)
             eventually(lambda: status(conn, good) == "done")
-            assert job(conn, second)["releases"]
+            eventually(lambda: job(conn, second)["releases"])  # the completer reports it after the finished jobs
             assert ran == [first, good]
         end(*reports.pop())
         if report == "arrives":
