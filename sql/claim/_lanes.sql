@@ -42,12 +42,10 @@ begin
     array_agg(k.job_kind) filter (where mdm._has_rate(k))
   into o_lanes, o_all_floored, o_limited_kinds, o_capped_kinds, o_fair_kinds, o_rated_kinds
   from mdm.aa_job_kind k
-  -- A kind with a limit ignores its floor. Its slots are scarce, and a floor could hide the job that is next.
-  cross join lateral (select k.limited or k.max_rate_per_tenant is not null) i (ignores_floor)
-  left join floor f on f.job_kind = k.job_kind and not i.ignores_floor
+  left join floor f on f.job_kind = k.job_kind and not mdm._ignores_floor(k)
   where k.job_kind = any (p_kinds)
     and (k.paused_until is null or k.paused_until <= p_now)
-    and (f.priority is not null or i.ignores_floor or (p_floor ? k.job_kind) is not true)
+    and (f.priority is not null or mdm._ignores_floor(k) or (p_floor ? k.job_kind) is not true)
     -- Reads the whole floor, so that a malformed one is refused whatever the claim serves.
     and (select count(*) from floor) is not null;
 exception

@@ -61,11 +61,24 @@ $$;
 comment on function mdm._park_backlogs(bigint[], bigint[]) is
   'Parks more of the due jobs behind these, which have just been parked for their tenant''s rate. Private.';
 
+-- The slots and tokens of these kinds are scarce, and a floor could hide the job that is next. Inlined.
+create or replace function mdm._ignores_floor(p_kind mdm.aa_job_kind)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_kind.limited or p_kind.max_rate_per_tenant is not null;
+$$;
+
+comment on function mdm._ignores_floor(mdm.aa_job_kind) is
+  'Whether claims ignore p_floor for a kind: it has a concurrency limit or max_rate_per_tenant. Private.';
+
 -- A woken job goes ahead of the other due jobs of its lane: at the back, each job of a key would wait for the whole
 -- backlog. Its original time may lie below a runner's floor, so it goes no further back than p_not_before.
 --
--- A kind with max_rate_per_tenant has no floor, and its lanes are empty once its backlog is parked. Its jobs get their
--- original time back, or each token would wait for the backlogs of the other kinds.
+-- The lanes of a limited kind are empty once its backlog is parked. As it has no floor, its jobs get their original
+-- time back, or each would wait for the backlogs of the other kinds.
 create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text, p_not_before jsonb)
 returns int
 language plpgsql
@@ -97,8 +110,9 @@ begin
           and d.available_at between greatest(min(p.due_at), (p_not_before ->> p.limited_by)::timestamptz) and v_now
         order by d.available_at, d.id
         limit 1),
-      case when (select k.max_rate_per_tenant is not null from mdm.aa_job_kind k where k.job_kind = p.job_kind)
-        then greatest(min(p.due_at), v_now - c_furthest_back)
+      case
+        when (select mdm._ignores_floor(k) from mdm.aa_job_kind k where k.job_kind = p.job_kind)
+          then greatest(min(p.due_at), v_now - c_furthest_back)
       end) as available_at
     from parked p
     group by p.limited_by, p.job_kind, p.priority)
