@@ -186,8 +186,8 @@ class Jobs(Mapping[str, Handler]):
         """Register a plain or async function that handles many jobs in one call. The decorator returns a `BulkKind`.
 
         The function takes a list with one item for each job, and optionally `ctx`, a `BulkContext`. It returns None, or
-        a list with each item's result. All jobs of a call have the same tenant. If it raises, it is called again with
-        fewer jobs, until only the bad ones fail.
+        a list with each item's result or exception. All jobs of a call have the same tenant. If it raises, it is called
+        again with fewer jobs, until only the bad ones fail.
 
         Args:
             item: A class such as a dataclass, named tuple or pydantic model. Its fields are the arguments of `enqueue`.

@@ -219,7 +219,7 @@ def _check_limits(name: str, bulk: Bulk, settings: Mapping[str, Any]) -> None:
         if isinstance(settings.get(limit), int) and settings[limit] < bulk.size:
             raise ValueError(
                 f"{name}: {limit} counts jobs, not calls, so no call could reach size={bulk.size}: "
-                f"for one call at a time, set {limit}={bulk.size}"
+                f"lower size, or set {limit}={bulk.size}"
             )
     for limit in RATE_LIMITS:
         if settings.get(limit) is not None and bulk.wait_seconds:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import date
 from typing import NamedTuple, TypedDict
 
@@ -12,7 +12,7 @@ import pydantic
 import pytest
 
 from factories.jobs import job, make_kind, make_tenant, value
-from jobrunner import BulkContext, Jobs, PayloadError, PermanentError
+from jobrunner import BulkContext, Jobs, PayloadError, PermanentError, Snooze
 from jobrunner.testing import FakeContext, call, eager, enqueued, run_due
 from runnerkit import said
 
@@ -147,6 +147,32 @@ def test_results_that_do_not_match_the_items_are_dropped(lines):
     assert len(said(lines, "result_dropped")) == 1
 
 
+def test_results_are_dropped_if_the_list_holds_other_objects(lines):
+    @Jobs().bulk(Visit)
+    def normalize(visits):
+        visits[:] = [replace(visit, page=visit.page.lower()) for visit in visits]
+        return [visit.page for visit in visits]
+
+    assert call(normalize, [{"page": "A"}]) == [None]
+    assert len(said(lines, "result_dropped")) == 1
+
+
+def test_exception_among_the_results_fails_its_job(test):
+    jobs = Jobs()
+
+    async def fetch(visit):
+        return int(visit.page)
+
+    @jobs.bulk(Visit, name=KIND)
+    async def fetch_all(visits):
+        return await asyncio.gather(*map(fetch, visits), return_exceptions=True)
+
+    ids = [fetch_all.enqueue(test, page=page) for page in ("1", "x")]
+    run_due(test, jobs, raise_errors=False)
+    assert [job(test, job_id)["status"] for job_id in ids] == ["done", "pending"]
+    assert job(test, ids[1])["last_error"].startswith("ValueError")
+
+
 def test_fail_needs_an_item_of_the_call():
     kind = Jobs().bulk(Visit)(lambda ctx, visits: ctx.fail(Visit("a"), ValueError()))
     with pytest.raises(ValueError, match="not a copy"):
@@ -170,6 +196,18 @@ def test_run_due_finds_the_bad_job_as_a_runner_does(test, options):
     assert calls == [["a", "refused", "bad", "d"], ["a", "bad"], ["a"], ["d"], ["bad"]]
     assert [job(test, job_id)["status"] for job_id in ids] == ["done", "dlq", "pending", "done"]
     assert pages(test) == ["a", "d"]
+
+
+def test_run_due_postpones_the_jobs_of_a_call_that_snoozes(test):
+    jobs = Jobs()
+
+    @jobs.bulk(Visit, name=KIND)
+    def snooze(visits):
+        raise Snooze(600, "busy")
+
+    ids = [snooze.enqueue(test, page=page) for page in "ab"]
+    run_due(test, jobs, raise_errors=False)
+    assert [(job(test, job_id)["status"], job(test, job_id)["attempts"]) for job_id in ids] == [("pending", 0)] * 2
 
 
 def test_run_due_raises_the_error_of_a_single_job(test):

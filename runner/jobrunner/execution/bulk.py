@@ -9,7 +9,7 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 from uuid import UUID
 
 from jobrunner.errors import RetryLater
-from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, outcome_of, released
+from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed, outcome_of, released
 from jobrunner.job import Context, Job
 from jobrunner.logs import event
 from jobrunner.middleware import Errors, permanent_unless_retried
@@ -35,9 +35,15 @@ def bulk_of(handler: object) -> Bulk | None:
     return getattr(handler, "kind_bulk", None)
 
 
+def timed_out(limit_seconds: float, *, shares_call: bool) -> Outcome:
+    """Return the outcome of a job whose handler ran too long. In a shared call, another job may be the slow one."""
+    text = f"HandlerTimeout: ran longer than {limit_seconds:g} s"
+    return released(f"{text} in a call with other jobs") if shares_call else failed(text)
+
+
 def needs_own_call(last_error: str | None) -> bool:
-    """A timeout fails all jobs of a call. Their next attempts are separate, so that only the slow one fails again."""
-    return last_error is not None and last_error.startswith("HandlerTimeout:")
+    """After a timeout the jobs of a call run separately, so that only the slow one fails."""
+    return last_error is not None and last_error.removeprefix("released: ").startswith("HandlerTimeout:")
 
 
 class BulkCall:
@@ -110,11 +116,17 @@ class BulkCall:
         """Take what the handler has returned. `items` is its list, which it may have sorted."""
         if results is None:
             return
-        if isinstance(results, list | tuple) and len(results) == len(items):
-            self.results = {self.job(item).id: result for item, result in zip(items, results, strict=True)}
-        else:  # the work is done, so this is no reason to fail
-            reason = "a bulk handler returns None, or a list with one result for each item"
+        has_own_items = all(id(item) in self._items for item in items)
+        if not (has_own_items and isinstance(results, list | tuple) and len(results) == len(items)):
+            # The work is done, so this is no reason to fail.
+            reason = "a bulk handler returns None, or a list with one result for each item that it was given"
             event(logging.WARNING, "result_dropped", **(self.logger.extra or {}), reason=reason)
+            return
+        for item, result in zip(items, results, strict=True):
+            if isinstance(result, Exception):
+                self.fail(item, result)
+            else:
+                self.results[self.job(item).id] = result
 
     def failures(self) -> dict[int, Outcome]:
         """Return the outcomes of the jobs that have failed by themselves, by job ID."""

@@ -60,8 +60,10 @@ class _Observer(Observer):
         self._cleanup_seconds = {kind: getattr(each, "cleanup_seconds", 0.0) for kind, each in config.handlers.items()}
 
     def started(self, lease: Lease, timeout_seconds: float | None) -> None:
-        for job in lease.jobs:
-            self._scoreboard.add(job, *job.key, timeout_seconds, self._cleanup_seconds[job.row.job_kind])
+        jobs = lease.jobs
+        cleanup_seconds = self._cleanup_seconds[lease.row.job_kind]
+        for job in jobs:
+            self._scoreboard.add(job, *job.key, timeout_seconds, cleanup_seconds, shares_call=len(jobs) > 1)
         if lease.cancelled_at:
             self.cancelled(lease)
 

@@ -9,9 +9,11 @@ from collections.abc import Sequence
 import psycopg
 
 from jobrunner.db.queries.supervisor import describe_job, fail_job, recover_runner
-from jobrunner.db.queries.worker import release_claims
+from jobrunner.db.queries.worker import release_claims, release_job
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
+from jobrunner.execution.bulk import timed_out
+from jobrunner.execution.outcome import Verdict
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.supervisor.scoreboard import Running
@@ -28,15 +30,22 @@ class Recovery:
         self._runner_id = runner_id
         self._meter = meter
 
-    def fail_timed_out(self, jobs: Sequence[Running]) -> None:
+    def end_timed_out(self, jobs: Sequence[Running]) -> None:
+        """Fail these jobs, or release those that shared a call."""
+        released = 0
         for job in jobs:
-            error = f"HandlerTimeout: ran longer than {job.timeout_seconds:g} s"
+            key = (job.job_id, job.lease_no)
+            outcome = timed_out(job.timeout_seconds, shares_call=bool(job.shares_call))
             try:
-                failed = self._session.run(fail_job(job.job_id, job.lease_no, error=error))
+                if outcome.verdict is Verdict.RELEASED:
+                    released += self._session.run(release_job(*key, retry_after_seconds=None, reason=outcome.text))
+                    continue
+                failed = self._session.run(fail_job(*key, error=outcome.text))
             except (LeaseLost, psycopg.errors.LockNotAvailable):
                 continue
             for status, retry_in_seconds in failed:
                 self._report_failure(job.job_id, status, retry_in_seconds)
+        self._report_release(released)
 
     def release_others(self, jobs: Sequence[Running]) -> None:
         """Release all of the child's jobs except these."""

@@ -15,7 +15,7 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 CAPACITY: Final = 65_536  # well above the highest concurrency plus stuck handlers; unused pages take no memory
-ENTRY: Final = struct.Struct("qqqdddq")  # the fields of Running, without cancelled_at
+ENTRY: Final = struct.Struct("qqqdddqq")  # the fields of Running, without cancelled_at
 EXCUSED: Final = struct.Struct("q")  # the last of them
 # The memory starts with an array of doubles, each of which is written atomically: three counters, then one state for
 # each entry. The state is FREE, infinity while the handler may run, or the time of its cancellation.
@@ -37,6 +37,7 @@ class Running(NamedTuple):
     started_at: float
     timeout_seconds: float
     cleanup_seconds: float  # what the handler needs after its deadline, however short the grace period is
+    shares_call: int  # 1 if a bulk handler runs for it and for other jobs
     excused: int  # 1 if it is late because another job has blocked the event loop
     cancelled_at: float
 
@@ -75,10 +76,17 @@ class Scoreboard:
         return int(self._numbers[STARTS])
 
     def add(
-        self, key: Hashable, job_id: int, lease_no: int, timeout_seconds: float | None, cleanup_seconds: float
+        self,
+        key: Hashable,
+        job_id: int,
+        lease_no: int,
+        timeout_seconds: float | None,
+        cleanup_seconds: float,
+        *,
+        shares_call: bool,
     ) -> None:
         """List a handler that the calling thread is about to run."""
-        fields = (job_id, lease_no, _thread_id(), monotonic(), timeout_seconds or inf, cleanup_seconds, 0)
+        fields = (job_id, lease_no, _thread_id(), monotonic(), timeout_seconds or inf, cleanup_seconds, shares_call, 0)
         with self._lock:
             index = self._free.pop() if self._free else len(self._indexes)
             self._indexes[key] = index

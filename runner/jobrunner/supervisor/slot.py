@@ -210,7 +210,7 @@ class Slot(threading.Thread):
                 try:
                     if timed_out and not crashed:  # first, because the failure of a culprit may be refused
                         recovery.release_others(timed_out)
-                    recovery.fail_timed_out(timed_out)
+                    recovery.end_timed_out(timed_out)
                     recovery.recover_rest(crashed=crashed)
                     break
                 except psycopg.Error as error:

@@ -115,8 +115,10 @@ class ClaimedCall(ClaimedJob):
         ids = {row: member.job.id for row, member in self._members.items()}
         own = [(row, failures[job_id]) for row, job_id in ids.items() if job_id in failures]
         others = [row for row, job_id in ids.items() if job_id not in failures]
-        if self.outcome.error is not None:
-            return own + self._search.failed(others, outcome_of(self.outcome.error), called=len(ids))
+        if self.outcome.verdict is not Verdict.DONE:
+            error = self.outcome.error  # the outcome itself may name the attempts of the first job
+            failure = self.outcome if error is None else outcome_of(error)
+            return own + self._search.failed(others, failure, called=len(ids))
         self._search.succeeded()
         return own + [(row, self._call.success(ids[row])) for row in others]
 

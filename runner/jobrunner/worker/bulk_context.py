@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 import psycopg
+from psycopg.pq import TransactionStatus
 
 from jobrunner.db.queries.worker import extend_jobs, finish_jobs_atomically, save_steps
 from jobrunner.db.session import Session
@@ -15,6 +17,7 @@ from jobrunner.execution.bulk import BulkCall
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, released
 from jobrunner.execution.writes import write_failed
 from jobrunner.job import Job
+from jobrunner.logs import job_event
 from jobrunner.worker.completer import Batch, steps_of
 from jobrunner.worker.context import JobContext, Runtime
 from jobrunner.worker.leases import CallLease, Lease, keys
@@ -30,6 +33,7 @@ class Ending:
     others: Batch  # with their results. They have succeeded, unless one of the next two is set
     failure: Outcome | None = None
     must_repeat: bool = False  # the writes were rolled back, because one of their jobs was lost
+    may_split: bool = True  # not if the handler has committed by itself: smaller calls would repeat those writes
     is_committed: bool = False  # together with the completion of `others`
 
 
@@ -84,11 +88,17 @@ class CallContext(JobContext):
             own=[(job, self._review(failures[job.row.id])) for job in alive if job.row.id in failures],
             others={job: call.success(job.row.id) for job in alive if job.row.id not in failures},
         )
+        if self._connection is not None and self._session.status is TransactionStatus.IDLE:
+            job_event(logging.ERROR, "handler_committed", self._lease.row)
+            ending.may_split = False
+            self._session.on_commit(None)
+            self._connection = None  # recorded statements get a new transaction
+        has_writes = self._connection is not None or self.writes is not None
         if outcome.verdict is not Verdict.DONE:
             ending.failure = self._review(outcome)
-        elif self.may_block and len(ending.others) + len(failures) < len(self._jobs):
+        elif has_writes and len(ending.others) + len(failures) < len(self._jobs):
             ending.must_repeat = True
-        elif self.may_block and ending.others:
+        elif has_writes and ending.others:
             self._commit_call(ending)
         if not ending.is_committed:
             self.writes = None  # or closing would send them
@@ -104,8 +114,8 @@ class CallContext(JobContext):
         if ending.failure is not None:
             return
         failure = self.settle(self.close(DONE))
-        ending.is_committed = failure is None
-        if failure is None or failure is DONE:  # DONE: the handler has ended its transaction with SQL
+        if failure is None:
+            ending.is_committed = True
             return
         lost = self._find_lost()  # also those whose commit went through, although its answer was lost
         if lost:

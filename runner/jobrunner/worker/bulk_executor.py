@@ -119,6 +119,8 @@ class BulkExecutor:
         self, search: Search[Lease], ending: Ending, failure: Outcome, called: int
     ) -> list[tuple[Lease, Outcome]]:
         jobs = list(ending.others)
+        if not ending.may_split:
+            return [(job, failure) for job in jobs]
         ended = search.failed(jobs, failure, called=called)
         if jobs and not ended:
             job_event(logging.INFO, "call_split", jobs[0].row, jobs=called, error=failure.text)

@@ -239,10 +239,12 @@ class Fetcher(Service):
 
     def _dispatch_gathered(self) -> None:
         """Start the calls that have waited long enough, or all if no further job can join them."""
-        is_crowded = self._leases.count > self._prefetch.max_held // 2
-        is_urgent = self.drained or self._isolation.active or is_crowded
-        if not self._stopping.is_set():
-            self._start(self._gatherer.take_due(inf if is_urgent else monotonic()))
+        if self._stopping.is_set():
+            return
+        is_urgent = self.drained or self._isolation.active
+        self._start(self._gatherer.take_due(inf if is_urgent else monotonic()))
+        if self._gatherer.count > self._prefetch.max_held // 2:  # make room, with no more calls than can start now
+            self._start(self._gatherer.take_fullest(self._workers.free))
 
     def _start(self, leases: Sequence[Lease]) -> None:
         if leases:

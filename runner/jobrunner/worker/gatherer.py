@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from heapq import nlargest
 from math import inf
 from typing import Final
 
@@ -37,6 +38,11 @@ class Gatherer:
         """When the next call has waited long enough."""
         return min((group.due_at for group in self._groups.values()), default=inf)
 
+    @property
+    def count(self) -> int:
+        """How many jobs are waiting for their calls."""
+        return sum(len(group.leases) for group in self._groups.values())
+
     def add(self, leases: Sequence[Lease], now: float, may_wait: Callable[[Lease], bool]) -> Sequence[Lease]:
         """Keep the jobs of bulk handlers. Returns what can start: the other jobs, and calls that are full."""
         if not self._bulk:
@@ -66,6 +72,11 @@ class Gatherer:
         due = [key for key, group in self._groups.items() if group.due_at <= now]
         return [CallLease.of(self._groups.pop(key).leases) for key in due]
 
+    def take_fullest(self, calls: int) -> list[Lease]:
+        """Return up to this many calls before they are due, the largest first."""
+        keys = nlargest(calls, self._groups, key=lambda key: len(self._groups[key].leases))
+        return [CallLease.of(self._groups.pop(key).leases) for key in keys]
+
     def refills(self, rows: Sequence[ClaimedRow]) -> dict[Key, int]:
         """Return how many more jobs would turn each of these, which have just been added, into a full call.
 
@@ -90,4 +101,6 @@ class Gatherer:
 
 def _seconds_due(row: ClaimedRow) -> float:
     """Return how long a job had been due when it was claimed, by the server's clock."""
-    return max(0.0, row.claimed_epoch - max(row.available_epoch, row.created_epoch))
+    # Waking a job that has waited for a lock key or limit may reset its available_at.
+    due_epoch = row.created_epoch if row.limited else max(row.available_epoch, row.created_epoch)
+    return max(0.0, row.claimed_epoch - due_epoch)

@@ -12,7 +12,8 @@ from typing import Final
 
 from jobrunner.db.queries.process import Kinds
 from jobrunner.errors import StuckError
-from jobrunner.execution.outcome import Outcome, failed, released
+from jobrunner.execution.bulk import timed_out
+from jobrunner.execution.outcome import Outcome, released
 from jobrunner.logs import job_event
 from jobrunner.worker.completer import Completer
 from jobrunner.worker.config import RunnerConfig
@@ -112,7 +113,7 @@ class Watchdog:
             self._time_out(jobs, limit, excused=lease.excused)
 
     def _time_out(self, jobs: Sequence[Lease], limit: float, *, excused: bool) -> None:
-        outcome = failed(f"HandlerTimeout: ran longer than {limit:g} s")
+        outcome = timed_out(limit, shares_call=len(jobs) > 1)
         if excused:
             outcome = released("it timed out because other code blocked the event loop")
         cancelled = [job for job in jobs if self.cancel(job, outcome)]

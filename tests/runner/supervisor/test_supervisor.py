@@ -189,14 +189,14 @@ def test_poison_job_is_found_without_waiting_for_the_stale_ttl(stage: Stage, con
 
 
 @slow
-@pytest.mark.parametrize(("misbehaviour", "attempts"), [("hang", 2), ("hold the GIL", 1), ("crash", 1)])
-def test_only_the_bad_job_of_a_bulk_call_dies(stage, conn, misbehaviour, attempts):
+@pytest.mark.parametrize("misbehaviour", ["hang", "hold the GIL", "crash"])
+def test_only_the_bad_job_of_a_bulk_call_dies(stage, conn, misbehaviour):
     stage.open("bulk")
-    make_kind(conn, "timed", max_attempts=attempts, base_delay="1 second", max_delay="1 second")
+    make_kind(conn, "timed", max_attempts=1, base_delay="1 second", max_delay="1 second")
     first, guilty, last = (enqueue(conn, "timed", {"then": then}) for then in (None, misbehaviour, None))
     assert stage.start("--processes 1 --concurrency 1 --grace 0 --drain-all").end() == 0
-    assert [state(conn, each) for each in (first, last)] == [("done", attempts)] * 2
-    assert state(conn, guilty) == ("dlq", attempts)
+    assert [state(conn, each) for each in (first, last)] == [("done", 1)] * 2
+    assert state(conn, guilty) == ("dlq", 1)
 
 
 @pytest.fixture

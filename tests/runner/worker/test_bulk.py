@@ -17,7 +17,7 @@ from chaos.proxy import Gate, Proxy
 from chaos.world import socket_path
 from factories.jobs import actions, call, enqueue, job, make_kind, make_tenant, rows, statuses, value, violations
 from jobrunner import BulkContext, Jobs, PermanentError, RetryLater, Snooze
-from jobrunner.worker import watchdog
+from jobrunner.worker import prefetch, watchdog
 from jobrunner.worker.bulk_context import CallContext
 from jobrunner.worker.config import Mode
 from runnerkit import drain, eventually, said, serving
@@ -161,6 +161,23 @@ def test_call_starts_when_its_oldest_job_has_waited_long_enough(conn, dsn):
         add(conn, range(3))
         eventually(lambda: statuses(conn) == {"done": 3})
     assert value(conn, "select min(completed_at - created_at) >= interval '0.15 s' from mdm.aa_job")
+
+
+def test_time_behind_a_lock_key_counts_towards_the_wait(conn, dsn):
+    add(conn, range(3), lock_key="key")
+    conn.execute("update mdm.aa_job set created_at = now() - interval '2 h', available_at = now() - interval '2 h'")
+    with serving(dsn, Bulk(wait="1h").jobs, concurrency=3):
+        eventually(lambda: statuses(conn) == {"done": 3})
+
+
+def test_crowded_runner_starts_only_the_fullest_calls_that_have_a_worker(conn, dsn, monkeypatch):
+    monkeypatch.setattr(prefetch, "MAX_UNREPORTED", 12)  # with one worker, seven jobs are a crowd
+    for numbers in ([0], [1, 2, 3], [4], [5], [6]):
+        add(conn, numbers, tenant_id=make_tenant(conn))
+    bulk = Bulk(wait="1h")
+    with serving(dsn, bulk.jobs):
+        eventually(lambda: statuses(conn).get("done"))
+    assert bulk.calls == [[1, 2, 3]]
 
 
 def test_job_that_is_cancelled_while_it_waits_is_left_out(conn, dsn):
@@ -396,37 +413,39 @@ def test_async_call_is_interrupted_once_all_its_jobs_are_cancelled(conn, dsn):
         assert interrupted.wait(30)
 
 
-def test_timeout_fails_the_call_and_its_jobs_are_then_called_alone(conn, dsn, time_out_only, monkeypatch):
-    monkeypatch.setattr(watchdog, "STUCK_SECONDS", 0.1)
-    make_kind(conn, KIND, handler_timeout="0.1 seconds")
+@both_kinds
+def test_timeout_costs_only_the_slow_job_an_attempt(conn, dsn, time_out_only, is_async):
+    make_kind(conn, KIND, handler_timeout="0.1 seconds", max_attempts=1)
     ids = add(conn, range(3))
-    pause = Pause(execute)
-    bulk = Bulk(pause)
-    time_out_only(lambda job_id: pause.inside.is_set() and len(bulk.calls) == 1)
+    hanging = set()
+
+    def body(ctx, items):
+        execute(ctx, items)
+        if Number(1) in items:
+            hanging.add(ctx)
+            eventually(lambda: ctx.cancelled)
+
+    bulk = Bulk(body, is_async=is_async)
+    time_out_only(lambda job_id: any(not ctx.cancelled for ctx in list(hanging)))
     with serving(dsn, bulk.jobs):
-        eventually(lambda: states(conn, ids) == [("pending", 1)] * 3)
-        assert job(conn, ids[2])["last_error"] == "HandlerTimeout: ran longer than 0.1 s"
-        assert pause.ctx.cancelled
-        pause.out.set()
-        for job_id in ids:
-            call(conn, "run_job_now", job_id=job_id)
-        eventually(lambda: statuses(conn) == {"done": 3})
-    assert (bulk.sizes, written(conn)) == ([3, 1, 1, 1], [0, 1, 2])
+        eventually(lambda: states(conn, ids) == [("done", 1), ("dlq", 1), ("done", 1)])
+    assert job(conn, ids[1])["last_error"] == "HandlerTimeout: ran longer than 0.1 s"
+    assert (bulk.sizes, written(conn)) == ([3, 1, 1, 1], [0, 2])
 
 
 def test_timeout_stops_a_recorded_statement_that_is_blocked(conn, dsn, time_out_only):
     make_kind(conn, KIND, handler_timeout="0.1 seconds")
     ids = add(conn, range(2))
     blocked = threading.Event()
-    time_out_only(lambda job_id: blocked.is_set())
+    time_out_only(lambda job_id: blocked.is_set() and (job_id == ids[1] or not job(conn, job_id)["releases"]))
     with psycopg.connect(dsn) as other:
         other.execute(INSERT, [[1]])
         with serving(dsn, Bulk(write).jobs):
             eventually(lambda: value(conn, "select count(*) from pg_locks where not granted"))
             blocked.set()
-            eventually(lambda: states(conn, ids) == [("pending", 1)] * 2)
+            eventually(lambda: states(conn, ids) == [("done", 1), ("pending", 1)])
         other.rollback()
-    assert written(conn) == []
+    assert written(conn) == [0]
 
 
 def test_jobs_behind_a_stuck_call_of_a_search_are_released(conn, dsn, time_out_only, monkeypatch):
@@ -435,9 +454,9 @@ def test_jobs_behind_a_stuck_call_of_a_search_are_released(conn, dsn, time_out_o
     ids = add(conn, range(4))
     pause = Pause(lambda ctx, items: 1 / (4 - len(items)))
     bulk = Bulk(pause)
-    time_out_only(lambda job_id: pause.inside.is_set() and len(bulk.calls) == 2)
+    time_out_only(lambda job_id: pause.inside.is_set() and not pause.ctx.cancelled)
     with serving(dsn, bulk.jobs):
-        eventually(lambda: states(conn, ids) == [("pending", 1)] * 2 + [("done", 1)] * 2)
+        eventually(lambda: states(conn, ids) == [("done", 1)] * 4)
         pause.out.set()
 
 
@@ -450,6 +469,29 @@ def test_call_that_outlasts_the_grace_period_is_released(conn, dsn, patient_shut
     assert pause.ctx.cancelled
     pause.out.set()
     assert (states(conn, ids), written(conn)) == ([("pending", 0)] * 3, [])
+
+
+@pytest.mark.parametrize(
+    ("then", "state", "stored"),
+    [
+        (lambda ctx: None, "done", [0, 1]),
+        (lambda ctx: ctx.write(INSERT, [[2]]), "done", [0, 1, 2]),
+        (lambda ctx: ctx.write(INSERT, [[-1]]), "pending", [0, 1]),
+        (lambda ctx: 1 / 0, "pending", [0, 1]),
+    ],
+)
+def test_call_is_not_split_after_its_handler_has_committed_in_sql(conn, dsn, lines, then, state, stored):
+    ids = add(conn, range(2))
+
+    def body(ctx, items):
+        execute(ctx, items)
+        ctx.connection().execute("commit")
+        then(ctx)
+
+    bulk = Bulk(body)
+    drain(dsn, bulk.jobs)
+    assert (bulk.sizes, states(conn, ids), written(conn)) == ([2], [(state, 1)] * 2, stored)
+    assert len(said(lines, "handler_committed")) == 1
 
 
 def test_call_whose_connection_is_lost_costs_no_attempt(conn, dsn):
