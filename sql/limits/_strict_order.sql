@@ -33,7 +33,7 @@ $$;
 comment on function mdm._is_dead_blocker(mdm.aa_job) is
   'Whether this job of a kind with strict_order is dead, and keeps the later jobs of its lock key waiting. Private.';
 
--- A batch's callback is older than its members, so it would wait for them for ever if it blocked their key. Callers
+-- A batch's callback is older than its members, so it would wait for them forever if it blocked their key. Callers
 -- order by job_kind and id: with id alone, the planner could walk the primary key. Inlined.
 create or replace function mdm._line_of_key(p_tenant_id uuid, p_lock_key text)
 returns table (id bigint, job_kind text, is_pending boolean, is_parked boolean, due_at timestamptz, may_block boolean)

@@ -106,7 +106,7 @@ class BulkCall:
     def step(self, name: str, function: object) -> NoReturn:
         _refuse("step()")
 
-    # -- for whoever makes the call
+    # -- for the runner and for tests
 
     def add(self, item: object, job: Job) -> None:
         """Note which job an item stands for."""

@@ -127,7 +127,7 @@ class BulkExecutor:
         return ended
 
     def _end(self, ended: Sequence[tuple[Lease, Outcome]]) -> None:
-        """Hand outcomes to the completer. Whoever has revoked a job reports it instead."""
+        """Hand outcomes to the completer. A revoked job is reported by the thread that revoked it."""
         ours = set(self._leases.end_all([job for job, _ in ended]))
         for job, outcome in ended:
             if job in ours:

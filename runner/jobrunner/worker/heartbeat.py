@@ -131,7 +131,7 @@ class Heartbeat(Service):
         for lease in due:
             lease.extended_at = now
             lease.is_lost = lease.row.lease_no in lost
-            if not lease.is_lost or lease.ending:  # whoever ends it will know how it ended
+            if not lease.is_lost or lease.ending:  # the thread that ends it finds out
                 continue
             state = self.session.run(lease_state(*lease.key))
             if state == "done":  # its handler finished it, and is still running

@@ -102,7 +102,7 @@ class Reporter(Totals):
     def note_ended(self, row: ClaimedRow, state: str, outcome: Outcome, *, expected: bool = False) -> None:
         """Report a job that had already ended: through its handler, a call whose answer was lost, or another session.
 
-        `state` comes from mdm.lease_state. `expected` means that a commit which finishes the job was under way, so only
+        `state` comes from mdm.lease_state. `expected` means that a commit that finishes the job was sent, so only
         an error of the handler itself is logged.
         """
         if state == "done":
