@@ -41,7 +41,7 @@ class Context(Protocol):
             ctx.write("update orders set shipped = true where id = %s", [order_id])
     """
 
-    def write(self, sql: psycopg.abc.Query, params: psycopg.abc.Params | None = None) -> None:
+    def write(self, sql: psycopg.abc.QueryNoTemplate, params: psycopg.abc.Params | None = None) -> None:
         """Record a statement that commits together with the job's completion, or not at all.
 
         It runs after the handler has returned, in a transaction that many jobs may share. If it fails, this job's

@@ -47,13 +47,13 @@ RELEASE: Final = f"""
 CLEAR: Final = "select mdm._delete_jobs(array(select j.id from mdm.aa_job j), cast({} as text), null)::text"
 NOTHING: Final = "select cast({} as text)"
 
-# These run the statements of ctx.write. The script is written in hex, so that no driver takes a part of it for a
-# placeholder.
-RUN_WRITES: Final = "do $$ begin execute convert_from(decode('{}', 'hex'), 'utf8'); end $$"
+# These run the statements of ctx.write. Each is written in hex, so that no driver takes a part of it for a placeholder.
+RUN_STEP: Final = "execute convert_from(decode('{}', 'hex'), 'utf8');"
+RUN_WRITES: Final = "do $$ begin {} end $$"
 TRY_WRITES: Final = """do $$
     begin
       perform set_config('mdm.write_error', '', false);
-      execute convert_from(decode('{}', 'hex'), 'utf8');
+      {}
     exception when others then
       perform set_config('mdm.write_error', sqlstate || sqlerrm, false);
     end $$"""

@@ -11,18 +11,18 @@ from __future__ import annotations
 import contextlib
 import re
 import threading
-from collections import Counter, namedtuple
+from collections import namedtuple
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache, partial
+from datetime import timedelta
+from functools import cache, lru_cache, partial
 from itertools import count
 from time import monotonic, sleep
 from typing import Any, Final, LiteralString, NamedTuple, TypeVar
-from uuid import uuid4
 
 import psycopg
-from psycopg import abc, errors, generators, waiting
-from psycopg._queries import PostgresQuery
-from psycopg.adapt import PyFormat, Transformer
+from psycopg import abc, dbapi20, errors, generators, waiting
+from psycopg._queries import PostgresQuery, QueryPart, _query2pg_nocache
+from psycopg.adapt import AdaptersMap, Dumper, PyFormat, Transformer
 from psycopg.pq import ExecStatus, PGnotify
 from psycopg.pq.abc import PGconn, PGresult
 
@@ -33,25 +33,45 @@ T = TypeVar("T")
 NUMBERS: Final = count()  # of prepared statements
 PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 INTEGER_ARRAY: Final = re.compile(r"\{[-0-9,]*\}")
+CACHED_CHARACTERS: Final = 4096  # a longer statement was probably built for one job
 WAKE_SECONDS: Final = 0.05  # how often a wait for statements checks whether to cancel them
 CANCEL_SECONDS: Final = 0.2  # the server ignores a request that arrives between two statements, so it is repeated
 
 
+class _BytesDumper(Dumper):
+    """psycopg's text dumpers of this type and the next are right only if they can ask a connection for settings."""
+
+    oid = psycopg.adapters.types["bytea"].oid
+
+    def dump(self, obj: abc.Buffer | dbapi20.Binary) -> bytes:
+        return b"\\x" + bytes(obj.obj if isinstance(obj, dbapi20.Binary) else obj).hex().encode()
+
+
+class _IntervalDumper(Dumper):
+    oid = psycopg.adapters.types["interval"].oid
+
+    def dump(self, obj: timedelta) -> bytes:
+        return b"%+d day %+d second %+d microsecond" % (obj.days, obj.seconds, obj.microseconds)
+
+
 class _PerThread(threading.local):
     def __init__(self) -> None:
-        self.transformer = Transformer()  # it caches dumpers, and has psycopg's global adapters
+        adapters = AdaptersMap(psycopg.adapters)
+        for kind in (bytes, bytearray, memoryview, dbapi20.Binary):
+            adapters.register_dumper(kind, _BytesDumper)
+        adapters.register_dumper(timedelta, _IntervalDumper)
+        self.transformer = Transformer(adapters)  # it caches dumpers
 
 
 _per_thread: Final = _PerThread()
 
 
 class Statement(NamedTuple):
-    """A statement whose parameters are already encoded. It belongs to no connection."""
+    """A statement with numbered parameters, their values as text, and their types. It belongs to no connection."""
 
-    sql: bytes
-    params: Sequence[bytes | None] = ()
+    sql: str
+    params: Sequence[str | None] = ()
     types: tuple[int, ...] = ()
-    formats: Sequence[int] | None = None
 
 
 class Failure(NamedTuple):
@@ -116,42 +136,41 @@ def run_pipeline(conn: psycopg.Connection[Any], calls: Sequence[Call[Any]], want
     return _load(transformer, wanted, results[calls.index(wanted)]), results[-1].command_status
 
 
-def capture(sql: abc.Query, params: abc.Params | None) -> Statement:
-    """Encode a statement as `execute` would. Later changes to the parameters do not affect the result."""
-    query = PostgresQuery(_per_thread.transformer)
-    query.convert(sql, params)
-    values = [None if value is None else bytes(value) for value in query.params or ()]  # a buffer is not a copy
-    return Statement(query.query, values, query.types, query.formats)
-
-
-def as_script(sql: abc.Query, params: abc.Params | None) -> bytes:
-    """Write a statement and its parameters as plain SQL. PREPARE makes the server resolve types as for `capture`."""
+def capture(sql: abc.QueryNoTemplate, params: abc.Params | None) -> Statement:
+    """Encode a statement and its parameters. Later changes to those do not affect the result."""
     transformer = _per_thread.transformer
-    query = PostgresQuery(transformer)
-    query.convert(sql, params)
-    name = b"write_" + uuid4().hex.encode()
-    types = arguments = b""
-    if params is not None and query.types:
-        values = query.validate_and_reorder_params(query._parts, params, query._order)
-        types = b"(%s)" % b", ".join(map(_type_name, query.types))
-        arguments = b"(%s)" % b", ".join(b"null" if each is None else transformer.as_literal(each) for each in values)
-    return b"prepare %s%s as %s\n; execute %s%s; deallocate %s;" % (name, types, query.query, name, arguments, name)
+    if not isinstance(sql, str):
+        sql = sql.decode() if isinstance(sql, bytes) else sql.as_string(transformer)
+    if params is None:
+        return Statement(sql)
+    text, order, parts = (_convert_cached if len(sql) <= CACHED_CHARACTERS else _convert)(sql)
+    values = PostgresQuery.validate_and_reorder_params(parts, params, order)
+    dumped = transformer.dump_sequence(values, [PyFormat.TEXT] * len(values))
+    return Statement(text, [None if each is None else str(each, "utf-8") for each in dumped], transformer.types or ())
 
 
-def _type_name(oid: int) -> bytes:
-    found = psycopg.adapters.types.get(oid) if oid else None
-    if found is None:
-        return b"unknown"
-    return found.regtype.encode() + (b"[]" if oid == found.array_oid else b"")
+def _convert(sql: str) -> tuple[str, list[str] | None, list[QueryPart]]:
+    text, _, order, parts = _query2pg_nocache(sql.encode(), "utf-8")
+    return text.decode(), order, parts
+
+
+_convert_cached: Final = lru_cache(maxsize=1024)(_convert)
+
+
+def type_name(oid: int) -> str:
+    """Return a parameter's type for PREPARE. The server infers one that is not registered."""
+    if not oid:
+        return "unknown"
+    found = psycopg.adapters.types.get(oid)
+    return "unknown" if found is None else found.regtype + ("[]" if oid == found.array_oid else "")
 
 
 def run_statements(
-    conn: psycopg.Connection[Any], statements: Sequence[Statement], *, prepare: bool, must_cancel: Callable[[], bool]
+    conn: psycopg.Connection[Any], statements: Sequence[Statement], *, must_cancel: Callable[[], bool]
 ) -> Failure | None:
     """Run statements in one round trip, up to the first that fails. Raises psycopg.Error if the connection is lost.
 
-    With `prepare`, a statement that repeats is planned once, and all prepared statements of the session are dropped
-    first. While `must_cancel` returns True, the server is asked to cancel the running statement.
+    While `must_cancel` returns True, the server is asked to cancel the running statement.
     """
     cancel_at = 0.0
 
@@ -163,43 +182,23 @@ def run_statements(
 
     with conn.lock:
         conn.pgconn.enter_pipeline_mode()
-        positions = _queue(conn.pgconn, statements, prepare=prepare)
+        for sql, params, types in statements:
+            values = [None if each is None else each.encode() for each in params]
+            conn.pgconn.send_query_params(sql.encode(), values, types)
         conn.pgconn.pipeline_sync()
-        failure = conn.wait(_first_failure(conn.pgconn, positions, cancel_if_needed), interval=WAKE_SECONDS)
+        failure = conn.wait(_first_failure(conn.pgconn, len(statements), cancel_if_needed), interval=WAKE_SECONDS)
         conn.pgconn.exit_pipeline_mode()
     return failure
 
 
-def _queue(pgconn: PGconn, statements: Sequence[Statement], *, prepare: bool) -> list[int]:
-    """Put statements into the pipeline. Returns, for each result to come, the position of its statement."""
-    positions = []
-    uses = Counter((each.sql, each.types) for each in statements) if prepare else {}
-    names: dict[tuple[bytes, tuple[int, ...]], bytes] = {}
-    if prepare:
-        pgconn.send_query_params(b"deallocate all", None)
-        positions.append(0)
-    for position, (sql, params, types, formats) in enumerate(statements):
-        name = names.get((sql, types))
-        if name is None and uses.get((sql, types), 1) > 1:
-            name = names[sql, types] = b"write_%d" % len(names)
-            pgconn.send_prepare(name, sql, types)
-            positions.append(position)
-        if name is None:
-            pgconn.send_query_params(sql, params, types, formats)
-        else:
-            pgconn.send_query_prepared(name, params, formats)
-        positions.append(position)
-    return positions
-
-
-def _first_failure(pgconn: PGconn, positions: list[int], after_wait: Callable[[], None]) -> abc.PQGen[Failure | None]:
+def _first_failure(pgconn: PGconn, statements: int, after_wait: Callable[[], None]) -> abc.PQGen[Failure | None]:
     """Send what is queued, and read all results of the pipeline."""
     while pgconn.flush():
         if (yield waiting.Wait.RW) & waiting.Ready.R:
             pgconn.consume_input()
         after_wait()
     failure = None
-    for position in (*positions, None):  # the last result answers the Sync
+    for position in (*range(statements), None):  # the last result answers the Sync
         while pgconn.is_busy():
             if (yield waiting.Wait.R):
                 pgconn.consume_input()

@@ -192,14 +192,11 @@ class Session:
             raise failure.error
 
     def try_write(
-        self, statements: Sequence[Statement], *, prepare: bool = False, must_cancel: Callable[[], bool] = lambda: False
+        self, statements: Sequence[Statement], *, must_cancel: Callable[[], bool] = lambda: False
     ) -> Failure | None:
-        """Like `write`, but return a statement's error. `prepare` is only for a session that no handler borrows."""
+        """Like `write`, but return a statement's error."""
         self._require_transaction()
         assert self._conn is not None
-        prepare = prepare and not self.is_pooled
-        if prepare:
-            self._prepared.clear()
 
         def is_cancelled() -> bool:
             """A handler's statements may take long, but their cancellation may not."""
@@ -209,7 +206,7 @@ class Session:
             return cancelled
 
         try:
-            return libpq.run_statements(self._conn, statements, prepare=prepare, must_cancel=is_cancelled)
+            return libpq.run_statements(self._conn, statements, must_cancel=is_cancelled)
         finally:
             self._busy_since = None
 

@@ -8,9 +8,9 @@ from typing import Any, LiteralString, cast
 from psycopg import errors
 
 from jobrunner.client.default import is_django
-from jobrunner.client.testing_queries import READ_SETTING, RUN_WRITES, TRY_WRITES
+from jobrunner.client.testing_queries import READ_SETTING, RUN_STEP, RUN_WRITES, TRY_WRITES
 from jobrunner.client.transaction import execute, query
-from jobrunner.db.libpq import as_script
+from jobrunner.db.write_loop import Script
 from jobrunner.execution.transactions import running_loop
 from jobrunner.execution.writes import Writes
 
@@ -21,11 +21,9 @@ class InlineWrites:
     def __init__(self, transaction: Any, jobs: int = 1) -> None:
         self._transaction = transaction
         self._writes = Writes(jobs)
-        self._scripts: list[bytes] = []
 
     def add(self, sql: Any, params: Any) -> None:
         self._writes.add(sql, params)
-        self._scripts.append(as_script(sql, params))
 
     def run(self, *, keep_transaction: bool = False) -> Any:
         """Run all statements or none. Returns an awaitable for an asynchronous driver.
@@ -38,7 +36,10 @@ class InlineWrites:
             from asgiref.sync import sync_to_async
 
             return sync_to_async(self.run)(keep_transaction=keep_transaction)
-        block = (TRY_WRITES if keep_transaction else RUN_WRITES).format(b"".join(self._scripts).hex())
+        script = Script()
+        steps = [*script.steps(self._writes.statements), *script.closing_steps()]
+        body = " ".join(RUN_STEP.format(step.encode().hex()) for step in steps)
+        block = (TRY_WRITES if keep_transaction else RUN_WRITES).format(body)
         answer = execute(self._transaction, cast("LiteralString", block))  # type: ignore[redundant-cast]
         if not keep_transaction:
             return answer

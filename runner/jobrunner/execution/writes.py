@@ -6,7 +6,7 @@ import re
 from functools import lru_cache
 from typing import Any, Final
 
-from jobrunner.db.libpq import Statement, capture
+from jobrunner.db.libpq import CACHED_CHARACTERS, Statement, capture
 from jobrunner.errors import PermanentError
 from jobrunner.execution.outcome import Outcome, failed
 from jobrunner.execution.steps import is_in_step
@@ -21,7 +21,6 @@ COMMENTS_AND_QUOTES: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 COMMENT_DELIMITERS: Final = re.compile(rb"/\*|\*/")
-CACHED_BYTES: Final = 4096  # a longer text was probably built for one job
 
 
 class Writes:
@@ -32,7 +31,7 @@ class Writes:
         self.size_bytes = 0
         self._jobs = jobs
 
-    def add(self, sql: Any, params: Any = None) -> Statement:
+    def add(self, sql: Any, params: Any = None) -> None:
         """Record a statement with the current values of its parameters. `Context.write` lists what is raised."""
         if is_in_step():
             raise RuntimeError(
@@ -40,8 +39,8 @@ class Writes:
                 "return the values from the step, and write after it"
             )
         statement = capture(sql, params)
-        (_check_cached if len(statement.sql) <= CACHED_BYTES else _check)(statement.sql)
-        size_bytes = self.size_bytes + len(statement.sql) + sum(map(len, filter(None, statement.params)))
+        (_check_cached if len(statement.sql) <= CACHED_CHARACTERS else _check)(statement.sql)
+        size_bytes = self.size_bytes + len(statement.sql) + sum(map(_size_bytes, filter(None, statement.params)))
         if len(self.statements) >= MAX_STATEMENTS * self._jobs or size_bytes > MAX_BYTES * self._jobs:
             raise PermanentError(
                 f"write() takes at most {MAX_STATEMENTS} statements and {MAX_BYTES // 2**20} MiB for each job: "
@@ -49,7 +48,10 @@ class Writes:
             )
         self.statements.append(statement)
         self.size_bytes = size_bytes
-        return statement
+
+
+def _size_bytes(text: str) -> int:
+    return len(text) if text.isascii() else len(text.encode())
 
 
 def write_failed(error: Exception) -> Outcome:
@@ -57,16 +59,16 @@ def write_failed(error: Exception) -> Outcome:
     return failed(f"{type(error).__name__} in write(): {error}")
 
 
-def _check(sql: bytes) -> None:
+def _check(sql: str) -> None:
     """Explain at the call what the server would refuse later, or what could end the shared transaction."""
-    code = _without_comments_and_quotes(sql)
+    code = _without_comments_and_quotes(sql.encode())
     if not COMMANDS.match(code):
         raise ValueError(
             "write() takes an INSERT, UPDATE, DELETE, MERGE or SELECT statement: use ctx.connection() for any other"
         )
     if b";" in code.rstrip(b"; \t\r\n"):
         raise ValueError("write() takes one statement: call it once for each")
-    if b"\0" in sql:
+    if "\0" in sql:
         raise ValueError("the statement has a NUL character: pass values as parameters")
 
 

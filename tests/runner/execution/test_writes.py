@@ -22,6 +22,8 @@ from factories.jobs import enqueue, make_kind, value
 from jobrunner import Jobs
 from jobrunner.execution import writes
 from jobrunner.testing import FakeContext, call, run_due
+from jobrunner.worker import committer
+from jobrunner.worker.lone_commits import LoneCommits
 from runnerkit import drain
 
 pytestmark = pytest.mark.any_version
@@ -56,12 +58,31 @@ def notes(conn):
     return [note for (note,) in conn.execute("select note from public.noted order by id")]
 
 
-def test_parameters_arrive_as_with_execute(run, conn):
+@pytest.mark.parametrize("setting", ["", "standard_conforming_strings=off", "intervalstyle=sql_standard"])
+def test_parameters_arrive_as_with_execute(run, conn, monkeypatch, setting):
+    monkeypatch.setattr(committer, "PATIENCE_SECONDS", 600)
+    monkeypatch.setattr(LoneCommits, "submit", lambda self, job: self.report_lost(job))  # no second chance
     values = [TEXT, None, True, -7, 2**40, 2**70, 0.1, float("inf"), Decimal("-1.50"), b"\\\0\xff", uuid4()]
     values += [datetime.now(UTC), timedelta(days=-1, seconds=5), [1, None], ["a,b", TEXT], Jsonb({TEXT: [1]})]
-    statement = "insert into public.noted (note) select format('%%s %%s', %(n)s, cast(%(v)s as text))"
-    for number, each in enumerate(values):
-        conn.execute(statement, {"n": number, "v": each})
+    values += [
+        "",
+        "\\'); commit; --",
+        "$$",
+        "a\n\t😀",
+        [b"\\'"],
+        memoryview(b"'"),
+        psycopg.Binary(b"x"),
+        [],
+        float("nan"),
+    ]
+    statement = "insert into public.noted (note) select format('%%s %%L', %(n)s, cast(%(v)s as text))"
+    if setting:
+        monkeypatch.setenv("PGOPTIONS", f"-c {setting}")
+        conn.execute(f"set {setting}")
+    with conn.transaction():
+        conn.execute("set local standard_conforming_strings = on")  # otherwise psycopg garbles a list of bytes
+        for number, each in enumerate(values):
+            conn.execute(statement, {"n": number, "v": each})
     expected = notes(conn)
     conn.execute("truncate public.noted")
 
@@ -145,6 +166,7 @@ MISTAKES = [
     (writing("/* /* */ select */ rollback"), "INSERT, UPDATE"),
     (writing("select 1; commit"), "one statement"),
     (writing("select '\0'"), "NUL"),
+    (writing("select 'unclosed %s", ["'"]), "unterminated"),
     (writing(INSERT, ["a\0"]), "NUL"),
     (writing(INSERT, []), "1 placeholders but 0 parameters"),
     (writing("select interval %s", ["1 day"]), "syntax error"),

@@ -12,6 +12,9 @@ from psycopg.conninfo import make_conninfo
 from chaos.proxy import Gate, Proxy
 from factories.jobs import actions, call, enqueue, job, make_kind, statuses, value, violations
 from jobrunner import Jobs, Snooze
+from jobrunner.db.libpq import capture, run_statements
+from jobrunner.db.session import RESET
+from jobrunner.db.write_loop import failed_job, loop_over
 from jobrunner.worker import committer, lone_commits
 from runnerkit import drain, eventually, said, serving
 
@@ -141,6 +144,16 @@ def test_failing_statement_costs_only_its_own_job_an_attempt(conn, dsn, one_grou
     assert written(conn) == [job_id for job_id in ids if job_id not in bad]
     assert {job(conn, job_id)["attempts"] for job_id in ids} == {1}
     assert all(error in job(conn, job_id)["last_error"] for job_id in bad)
+
+
+def test_error_of_a_shared_transaction_names_its_job_but_no_value(conn):
+    jobs = [[capture("select 1 / %s, %s", [divisor, "secret"])] for divisor in (1, 1, 0, 1)]
+    conn.execute("begin")
+    failure = run_statements(conn, loop_over(jobs, RESET), must_cancel=lambda: False)
+    conn.execute("rollback")
+    assert (failure.error.sqlstate, failed_job(failure.error)) == ("22012", 2)
+    assert "secret" not in str(failure.error) + failure.error.diag.context
+    assert value(conn, "select count(*) from pg_prepared_statements where from_sql") == 0
 
 
 @pytest.mark.parametrize("error", [ValueError("no"), Snooze(3600, "later")])
