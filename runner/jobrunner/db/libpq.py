@@ -54,13 +54,36 @@ class _IntervalDumper(Dumper):
         return b"%+d day %+d second %+d microsecond" % (obj.days, obj.seconds, obj.microseconds)
 
 
+class _TextAdapters(AdaptersMap):
+    """psycopg's global adapters, for a transformer that dumps text and has no connection."""
+
+    def get_dumper(self, cls: type, format: PyFormat) -> type[abc.Dumper]:
+        dumper = super().get_dumper(cls, format)
+        if not _is_built_in(dumper):
+            return dumper
+        if not _is_built_in(super().get_dumper(cls, PyFormat.AUTO)):  # `execute` would store another value
+            raise psycopg.ProgrammingError(
+                f"cannot adapt type {cls.__name__!r}: write() sends values as text, so register a text dumper for it"
+            )
+        if issubclass(cls, (bytes, bytearray, memoryview, dbapi20.Binary)):
+            return _BytesDumper
+        return _IntervalDumper if issubclass(cls, timedelta) else dumper
+
+
+def _is_built_in(dumper: type[abc.Dumper]) -> bool:
+    return dumper.__module__.startswith(("psycopg.", "psycopg_binary.", "psycopg_c."))
+
+
 class _PerThread(threading.local):
-    def __init__(self) -> None:
-        adapters = AdaptersMap(psycopg.adapters)
-        for kind in (bytes, bytearray, memoryview, dbapi20.Binary):
-            adapters.register_dumper(kind, _BytesDumper)
-        adapters.register_dumper(timedelta, _IntervalDumper)
-        self.transformer = Transformer(adapters)  # it caches dumpers
+    _dumpers: object = None
+
+    def transformer(self) -> abc.Transformer:
+        """Return this thread's transformer. It caches dumpers, so it is replaced when one has been registered."""
+        dumpers = psycopg.adapters._dumpers[PyFormat.AUTO]  # psycopg copies it on write once another map shares it
+        if dumpers is not self._dumpers:
+            self._transformer = Transformer(_TextAdapters(psycopg.adapters))
+            self._dumpers = dumpers
+        return self._transformer
 
 
 _per_thread: Final = _PerThread()
@@ -138,7 +161,7 @@ def run_pipeline(conn: psycopg.Connection[Any], calls: Sequence[Call[Any]], want
 
 def capture(sql: abc.QueryNoTemplate, params: abc.Params | None) -> Statement:
     """Encode a statement and its parameters. Later changes to those do not affect the result."""
-    transformer = _per_thread.transformer
+    transformer = _per_thread.transformer()
     if not isinstance(sql, str):
         sql = sql.decode() if isinstance(sql, bytes) else sql.as_string(transformer)
     if params is None:

@@ -14,6 +14,8 @@ import pg8000.native
 import psycopg
 import pytest
 from psycopg import sql
+from psycopg.adapt import AdaptersMap, Dumper
+from psycopg.pq import Format
 from psycopg.types.json import Jsonb
 from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
@@ -91,6 +93,46 @@ def test_parameters_arrive_as_with_execute(run, conn, monkeypatch, setting):
             ctx.write(statement, {"n": number, "v": each})
 
     assert (run(handler).last_error, notes(conn)) == (None, expected)
+
+
+class Secret(str):
+    pass
+
+
+class Masked(Dumper):
+    oid = psycopg.adapters.types["text"].oid
+
+    def dump(self, obj):
+        return b"***"
+
+
+class MaskedBinary(Masked):
+    format = Format.BINARY
+
+
+@pytest.fixture
+def adapters(monkeypatch):
+    """The global adapters, for one test."""
+    monkeypatch.setattr(psycopg, "adapters", AdaptersMap(psycopg.adapters))
+    return psycopg.adapters
+
+
+@pytest.mark.parametrize("each", [Secret("a"), bytearray(b"a"), timedelta(1)])
+def test_dumper_applies_from_its_registration(run, conn, adapters, each):
+    def handler(job, ctx):
+        ctx.write(INSERT, [each])
+        adapters.register_dumper(type(each), Masked)
+        adapters.register_dumper(type(each), MaskedBinary)
+        ctx.write(INSERT, [each])
+
+    assert (run(handler).last_error, notes(conn)[1:]) == (None, ["***"])
+
+
+@pytest.mark.parametrize("each", [Secret("a"), [Secret("a")]])
+def test_binary_dumper_is_not_bypassed(run, conn, adapters, each):
+    adapters.register_dumper(Secret, MaskedBinary)
+    assert "register a text dumper" in run(writing(INSERT, [each])).last_error
+    assert notes(conn) == []
 
 
 def test_parameters_are_captured_at_the_call(run, conn):
