@@ -6,6 +6,7 @@ Sending each statement and reset by itself would cost the runner about as much a
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 from uuid import uuid4
@@ -15,6 +16,8 @@ import psycopg
 from jobrunner.db.libpq import Statement, type_name
 
 PREFIX: Final = "mdm_write_"  # of prepared statements
+# These decide what PREPARE makes of a literal, and which types it infers for parameters.
+PARSER_SETTINGS: Final = re.compile("search_path|timezone|datestyle|intervalstyle", re.IGNORECASE)
 # A DO block takes no parameter, and values in its text would show in pg_stat_activity.
 PASS_STEPS: Final = "select length(set_config('mdm.write_steps', $1, true))"
 # A null step ends a job. The error is raised anew, without its context, which quotes the values. Prepared statements
@@ -55,17 +58,20 @@ class Script:
 
     def __init__(self) -> None:
         self._prefix = PREFIX + uuid4().hex
-        self._names: dict[tuple[str, tuple[int, ...]], str] = {}
+        self._names: dict[tuple[str, tuple[int, ...], tuple[str, ...]], str] = {}
 
     def steps(self, statements: Iterable[Statement]) -> list[str]:
         """Return texts to run one by one. If they were joined, an unclosed quote could reach into the values."""
         steps = []
+        settings: tuple[str, ...] = ()  # the calls by which this job has changed parser settings
         for sql, params, types in statements:
-            name = self._names.get((sql, types))
+            name = self._names.get((sql, types, settings))
             if name is None:
-                name = self._names[sql, types] = f"{self._prefix}_{len(self._names)}"
+                name = self._names[sql, types, settings] = f"{self._prefix}_{len(self._names)}"
                 steps.append(f"prepare {name}{_listed(map(type_name, types))} as {sql}")
             steps.append(f"execute {name}{_listed(map(_literal, params))}")
+            if "set_config" in sql.lower() and PARSER_SETTINGS.search(call := f"{sql} {params}"):
+                settings += (call,)
         return steps
 
     def closing_steps(self) -> list[str]:

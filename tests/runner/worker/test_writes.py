@@ -208,6 +208,22 @@ def test_timeout_discards_the_writes(conn, dsn):
     assert (written(conn), job(conn, job_id)["last_error"][:14]) == ([], "HandlerTimeout")
 
 
+@pytest.mark.parametrize(
+    ("setting", "values", "expression", "expected"),
+    [
+        ("TimeZone", ["UTC", "Asia/Tokyo"], "date_part('epoch', timestamptz '1970-01-01')", ["0", "-32400"]),
+        ("search_path", ["public", "mdm"], "coalesce(%(text)s, (select n from typed))", ["7", "007"]),
+    ],
+)
+def test_statement_is_parsed_with_its_own_jobs_settings(conn, setting, values, expression, expected):
+    insert = capture(f"insert into public.written (note) select {expression}", {"text": "007"})
+    jobs = [[capture("select set_config(%s, %s, true)", [setting, each]), insert] for each in values]
+    with conn.transaction(force_rollback=True):
+        conn.execute("create table public.typed (n int); create table mdm.typed (n text)")
+        assert run_statements(conn, loop_over(jobs, RESET), must_cancel=lambda: False) is None
+        assert value(conn, "select array(select note from public.written)") == expected
+
+
 def test_statement_leaves_no_state_for_the_next_job(conn, dsn, one_group):
     state = "concat_ws(',', current_user, session_user, nullif(current_setting('app.tenant', true), ''), {})"
     state = state.format("current_setting('search_path'), to_regclass('scratch')")
