@@ -33,7 +33,7 @@ from jobrunner.db.connect import Target
 from jobrunner.job import Context, Job
 from jobrunner.worker import heartbeat, maintenance, watchdog
 from runnerkit import drain, eventually, jobrunner, options, said, serving
-from watched import SESSIONS, blocked, looked
+from watched import SESSIONS, blocked
 
 pytestmark = pytest.mark.any_version
 
@@ -128,13 +128,15 @@ def test_workers_survive_a_read_only_period(db: Connection, fresh_dsn: str) -> N
 def test_claim_whose_answer_was_lost_is_released_after_the_reconnect(
     db: Connection, fresh_dsn: str, proxy: Proxy, lines: pytest.LogCaptureFixture
 ) -> None:
-    held = Held()
-    with serving(through(proxy, fresh_dsn), {KIND: held}, concurrency=2) as served:
-        first = enqueue(db, KIND)
+    held, filler = Held(), Held()
+    first = enqueue(db, KIND)
+    enqueue(db, make_kind(db, "filler"))
+    with serving(through(proxy, fresh_dsn), {KIND: held, "filler": filler}, concurrency=2) as served:
         held.entered()
-        looked(db)  # the next claim comes after the job
+        filler.entered()  # both workers are busy, so the next claim comes when this job ends
         proxy.arm(gate := Gate("mdm.claim_job(", answer=True))
         lost = enqueue(db, KIND)
+        filler.out.set()
         eventually(lambda: gate.reached.is_set() and status(db, lost) == "running")
         proxy.cut()
         held.entered()
@@ -142,7 +144,7 @@ def test_claim_whose_answer_was_lost_is_released_after_the_reconnect(
         assert job(db, lost)["releases"] == 1
         assert status(db, first) == "running", "what the runner knows of stays with it"
         held.out.set()
-        eventually(lambda: statuses(db) == {"done": 2})
+        eventually(lambda: statuses(db) == {"done": 3})
     assert served.tally.lost == 0
     assert [line["count"] for line in said(lines, "jobs_released")] == [1]
 
