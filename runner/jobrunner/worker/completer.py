@@ -169,7 +169,7 @@ class Completer(Service):
             retry.due_at = monotonic() + RETRY_SECONDS
         else:
             if outcome.verdict is Verdict.DONE:
-                outcome = failed(f"{type(error).__name__} while completing the job: {first_line(error)}")
+                outcome = completion_refused(error)
             lease.progress = None  # the steps may be what is refused
             retry.outcome = replace(outcome, traceback=None)
             retry.is_last = True
@@ -238,6 +238,11 @@ def steps_of(batch: Batch) -> str | None:
     """Return a JSON array with the steps of each job, or None if no job has any."""
     steps = [_steps(lease, outcome) for lease, outcome in batch.items()]
     return "[{" + "},{".join(steps) + "}]" if any(steps) else None
+
+
+def completion_refused(error: psycopg.Error) -> Outcome:
+    """Return the outcome of a job whose completion the database has kept refusing."""
+    return failed(f"{type(error).__name__} while completing the job: {first_line(error)}")
 
 
 def without_unreadable_steps(lease: Lease, outcome: Outcome, error: psycopg.Error) -> Outcome | None:

@@ -26,7 +26,7 @@ from jobrunner.execution.outcome import Outcome, failed, released
 from jobrunner.execution.refusals import PAUSE_SECONDS, Refusals
 from jobrunner.execution.writes import write_failed
 from jobrunner.logs import event, job_event
-from jobrunner.worker.completer import Completer, without_unreadable_steps
+from jobrunner.worker.completer import Completer, completion_refused, without_unreadable_steps
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.context import UNCOMMITTED, Runtime
 from jobrunner.worker.leases import Leases
@@ -239,7 +239,7 @@ class LoneCommits:
             return 0.0
         lone.refusals.record(error)
         if lone.refusals.is_exhausted:
-            return self._end(lone, failed(f"{type(error).__name__} while completing the job: {first_line(error)}"))
+            return self._end(lone, completion_refused(error))
         return PAUSE_SECONDS
 
     def _end(self, lone: Lone, outcome: Outcome) -> float | None:
