@@ -8,9 +8,7 @@ import psycopg
 import pytest
 
 from factories.jobs import enqueue, make_kind, value
-from jobrunner import Jobs
 from jobrunner.testing import FakeContext, call, run_due
-from runnerkit import drain
 
 pytestmark = pytest.mark.any_version
 
@@ -21,21 +19,6 @@ KIND = "ruled"
 def job_id(conn):
     make_kind(conn, KIND, base_delay="1 hour")
     return enqueue(conn, KIND)
-
-
-@pytest.fixture(params=["runner", "run_due"])
-def run(request, conn, dsn, job_id):
-    """Run the job with a handler, and return its status."""
-
-    def run_with(handler):
-        if request.param == "runner":
-            drain(dsn, {KIND: handler})
-        else:
-            with conn.transaction():
-                run_due(conn, {KIND: handler}, raise_errors=False)
-        return Jobs().status(conn, job_id)
-
-    return run_with
 
 
 def call_to_the_end(handler, ctx):

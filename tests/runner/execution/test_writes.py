@@ -21,12 +21,10 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
 from factories.jobs import enqueue, make_kind, value
-from jobrunner import Jobs
 from jobrunner.execution import writes
 from jobrunner.testing import FakeContext, call, run_due
 from jobrunner.worker import committer
 from jobrunner.worker.lone_commits import LoneCommits
-from runnerkit import drain
 
 pytestmark = pytest.mark.any_version
 
@@ -41,19 +39,6 @@ def job_id(conn):
     conn.execute("create table public.noted (id serial, note text unique)")
     yield enqueue(conn, KIND)
     conn.execute("drop table public.noted")
-
-
-@pytest.fixture(params=["runner", "run_due"])
-def run(request, conn, dsn, job_id):
-    def run_with(handler):
-        if request.param == "runner":
-            drain(dsn, {KIND: handler})
-        else:
-            with conn.transaction():
-                run_due(conn, {KIND: handler}, raise_errors=False)
-        return Jobs().status(conn, job_id)
-
-    return run_with
 
 
 def notes(conn):
