@@ -70,7 +70,7 @@ class BulkContext(Protocol):
     def tenant_id(self) -> UUID | None:
         """The tenant of all jobs in the call."""
 
-    def write(self, sql: psycopg.abc.Query, params: psycopg.abc.Params | None = None) -> None:
+    def write(self, sql: psycopg.abc.QueryNoTemplate, params: psycopg.abc.Params | None = None) -> None:
         """Record a statement that commits together with the completion of the call's jobs. See `Context.write`."""
 
     def connection(self) -> psycopg.Connection[Any]:
