@@ -10,7 +10,9 @@ import pytest
 from runnerkit import PATH
 
 PATIENT = """
-from jobrunner.worker import fetcher, prefetch, runner
+from jobrunner.worker.claim import fetcher
+from jobrunner.worker.claim import prefetch
+from jobrunner.worker import runner
 
 fetcher.UNSTARTED_SECONDS *= 30
 runner.HURRY_SECONDS *= 30

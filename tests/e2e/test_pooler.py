@@ -24,8 +24,8 @@ from jobrunner.db.queries.process import notify
 from jobrunner.db.queries.worker import claim_job, finish_jobs
 from jobrunner.db.session import Session
 from jobrunner.web.logins import Logins
+from jobrunner.worker.claim.listener import Listener
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.listener import Listener
 from runnerkit import TERM, eventually, jobrunner, options, run, said, serving
 from servers.cluster import PgServer
 from servers.pgbouncer import pgbouncer, through

@@ -8,7 +8,7 @@ import pytest
 
 import incli
 from factories.jobs import Connection, enqueue, job, make_kind, make_tenant, value, violations
-from jobrunner.worker.rate_limits import LATE_SECONDS, SOON_JOBS
+from jobrunner.worker.local_rates import LATE_SECONDS, SOON_JOBS
 from runnerkit import TERM, eventually, jobrunner, options, run
 
 pytestmark = pytest.mark.any_version

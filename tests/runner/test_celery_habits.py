@@ -16,7 +16,7 @@ from jobrunner import JobCounts, Jobs, RetryLater, Snooze
 from jobrunner.cli.run.caps import read_caps
 from jobrunner.client.default import DefaultConnection
 from jobrunner.testing import run_due
-from jobrunner.worker.rate_limits import Cap
+from jobrunner.worker.local_rates import Cap
 from orms import django_connection
 from runnerkit import drain
 

@@ -18,7 +18,7 @@ from jobrunner.cli.commands import (
     doctor,
     enqueue,
     exporter,
-    import_history,
+    import_file,
     imports,
     jobs,
     kinds,
@@ -55,8 +55,8 @@ for command in (
 ):
     app.command()(command)
 jobs.group.command()(search.search)
-app.command("import")(imports.import_command)
-app.add_typer(import_history.group, name="imports")
+app.command("import")(import_file.import_command)
+app.add_typer(imports.group, name="imports")
 app.add_typer(jobs.group, name="jobs")
 app.add_typer(dlq.group, name="dlq")
 app.add_typer(webhooks.group, name="webhooks")

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from jobrunner.worker.config import Mode
-from jobrunner.worker.rate_limits import Cap
+from jobrunner.worker.local_rates import Cap
 
 
 @dataclass(frozen=True, slots=True)

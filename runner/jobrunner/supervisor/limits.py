@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from itertools import chain
 
 from jobrunner.db.queries.process import RateLimit
-from jobrunner.worker.rate_limits import Cap, RateLimits
+from jobrunner.worker.local_rates import Cap, RateLimits
 
 
 class SharedLimits:

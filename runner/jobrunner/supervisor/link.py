@@ -21,7 +21,7 @@ from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, T
 from jobrunner.supervisor.scoreboard import Scoreboard
 from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.leases import Lease, Observer
-from jobrunner.worker.rate_limits import Cap, Key, RateLimits
+from jobrunner.worker.local_rates import Cap, Key, RateLimits
 from jobrunner.worker.runner import Runner
 
 REPORT_SECONDS: Final = 0.2

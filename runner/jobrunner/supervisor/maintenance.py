@@ -14,7 +14,7 @@ from jobrunner.db.queries.maintenance import cleanup_jobs
 from jobrunner.db.session import Session
 from jobrunner.logs import event
 from jobrunner.supervisor.group import Group
-from jobrunner.worker.maintenance import CLEANUP_SECONDS
+from jobrunner.worker.background.maintenance import CLEANUP_SECONDS
 
 
 def maintain(group: Group) -> None:

@@ -11,7 +11,7 @@ from uuid import UUID
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import make_id
 from jobrunner.job import Handler
-from jobrunner.worker.rate_limits import Cap
+from jobrunner.worker.local_rates import Cap
 
 MAX_CONCURRENCY: Final = 10_000
 

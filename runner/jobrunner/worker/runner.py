@@ -21,20 +21,20 @@ from jobrunner.execution.outcome import released
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.schema import require_schema
-from jobrunner.worker.committer import Committer
-from jobrunner.worker.completer import SLOW, Completer
+from jobrunner.worker.background.heartbeat import Heartbeat
+from jobrunner.worker.background.maintenance import Maintenance
+from jobrunner.worker.claim.fetcher import Fetcher
+from jobrunner.worker.commit.committer import Committer
+from jobrunner.worker.commit.completer import SLOW, Completer
 from jobrunner.worker.config import Mode, RunnerConfig
-from jobrunner.worker.context import Runtime
-from jobrunner.worker.event_loop import EventLoop
-from jobrunner.worker.executor import Executor
-from jobrunner.worker.fetcher import Fetcher
-from jobrunner.worker.heartbeat import Heartbeat
 from jobrunner.worker.leases import Lease, Leases, Observer
-from jobrunner.worker.maintenance import Maintenance
-from jobrunner.worker.rate_limits import RateLimits
+from jobrunner.worker.local_rates import RateLimits
+from jobrunner.worker.loop.event_loop import EventLoop
 from jobrunner.worker.reporter import Reporter, Totals, note_left
-from jobrunner.worker.watchdog import Watchdog
-from jobrunner.worker.workers import Workers
+from jobrunner.worker.run.executor import Executor
+from jobrunner.worker.run.watchdog import Watchdog
+from jobrunner.worker.run.workers import Workers
+from jobrunner.worker.runtime import Runtime
 
 TICK_SECONDS: Final = 0.2
 FAST_TICK_SECONDS: Final = 0.02  # when the runner may be about to exit

@@ -34,7 +34,7 @@ def frames(*names: str) -> Any:
         ([CALLER, "/usr/lib/python3/dist-packages/shop.py"], "/usr/lib/python3/dist-packages/shop.py:2"),
         ([CALLER, f"{RUNNER}/kinds/email/handler.py", f"{PYTHON}/smtplib.py"], f"{RUNNER}/kinds/email/handler.py:2"),
         ([CALLER, f"{PYTHON}/asyncio/runners.py", "/srv/shop/jobs.py"], "/srv/shop/jobs.py:3"),
-        ([CALLER, f"{RUNNER}/worker/event_loop.py"], None),
+        ([CALLER, f"{RUNNER}/worker/loop/event_loop.py"], None),
         ([], None),
     ],
 )

@@ -23,8 +23,8 @@ from sqlalchemy.orm import Session
 from factories.jobs import enqueue, make_kind, value
 from jobrunner.execution import writes
 from jobrunner.testing import FakeContext, call, run_due
-from jobrunner.worker import committer
-from jobrunner.worker.lone_commits import LoneCommits
+from jobrunner.worker.commit import committer
+from jobrunner.worker.commit.lone_commits import LoneCommits
 
 pytestmark = pytest.mark.any_version
 

@@ -6,10 +6,11 @@ from collections.abc import Callable
 
 import pytest
 
-from jobrunner.worker import heartbeat, runner
-from jobrunner.worker.announcer import Announcer
+from jobrunner.worker import runner
+from jobrunner.worker.background import heartbeat
+from jobrunner.worker.background.announcer import Announcer
 from jobrunner.worker.leases import Lease
-from jobrunner.worker.watchdog import Watchdog
+from jobrunner.worker.run.watchdog import Watchdog
 
 PATIENCE_SECONDS = 20.0  # less than Serving.end waits
 

@@ -13,8 +13,8 @@ from factories.jobs import Connection, enqueue, job, make_due, make_kind, status
 from handlers.basic import TABLE
 from handlers.held import Held
 from jobrunner.job import Context, Job
-from jobrunner.worker import isolation
-from jobrunner.worker.completer import Completer
+from jobrunner.worker.claim import isolation
+from jobrunner.worker.commit.completer import Completer
 from runnerkit import TERM, drain, eventually, hurried, options, serving
 
 pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]

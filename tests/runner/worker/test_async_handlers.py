@@ -20,7 +20,7 @@ from sqlalchemy.pool import NullPool
 from factories.jobs import Connection, call, enqueue, enqueue_many, job, make_kind, make_tenant, name_of, status, value
 from jobrunner.errors import PermanentError, RetryLater
 from jobrunner.job import Context, Job
-from jobrunner.worker import watchdog
+from jobrunner.worker.run import watchdog
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
 

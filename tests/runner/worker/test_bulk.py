@@ -17,9 +17,10 @@ from chaos.proxy import Gate, Proxy
 from chaos.world import socket_path
 from factories.jobs import actions, call, enqueue, job, make_kind, make_tenant, rows, statuses, value, violations
 from jobrunner import BulkContext, Jobs, PermanentError, RetryLater, Snooze
-from jobrunner.worker import prefetch, watchdog
-from jobrunner.worker.bulk_context import CallContext
+from jobrunner.worker.claim import prefetch
 from jobrunner.worker.config import Mode
+from jobrunner.worker.run import watchdog
+from jobrunner.worker.run.bulk_context import CallContext
 from runnerkit import drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version

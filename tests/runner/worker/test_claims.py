@@ -31,7 +31,7 @@ from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import notify
 from jobrunner.db.session import Session
 from jobrunner.job import Context, Handler, Job
-from jobrunner.worker import fetcher, listener
+from jobrunner.worker.claim import fetcher, listener
 from jobrunner.worker.config import RunnerConfig
 from runnerkit import drain, eventually, said, serving
 from watched import SESSIONS, blocked, last_look, listening, wants_notify

@@ -12,7 +12,7 @@ from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.worker import claim_job
 from jobrunner.execution.outcome import Outcome, Verdict, released
-from jobrunner.worker import completer
+from jobrunner.worker.commit import completer
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.reporter import Reporter

@@ -12,8 +12,8 @@ from factories.jobs import Connection, enqueue, job, make_kind, statuses
 from handlers.held import Held
 from jobrunner.errors import StuckError
 from jobrunner.job import Context, Job
-from jobrunner.worker import watchdog
 from jobrunner.worker.embedded import running
+from jobrunner.worker.run import watchdog
 from runnerkit import eventually, said
 
 pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]

@@ -31,7 +31,8 @@ from factories.jobs import (
 from handlers.held import Held
 from jobrunner.db.connect import Target
 from jobrunner.job import Context, Job
-from jobrunner.worker import heartbeat, maintenance, watchdog
+from jobrunner.worker.background import heartbeat, maintenance
+from jobrunner.worker.run import watchdog
 from runnerkit import drain, eventually, jobrunner, options, said, serving
 from watched import SESSIONS, blocked
 

@@ -9,8 +9,8 @@ import pytest
 from factories.jobs import claim_one, enqueue, enqueue_many, make_kind, make_tenant, rows, status, statuses, value
 from jobrunner.db.queries.worker import Claimed, KindRate
 from jobrunner.job import ClaimedRow
-from jobrunner.worker.fleet_rates import LONGEST_WAIT_SECONDS, FleetRates
-from jobrunner.worker.prefetch import Prefetch
+from jobrunner.worker.claim.fleet_rates import LONGEST_WAIT_SECONDS, FleetRates
+from jobrunner.worker.claim.prefetch import Prefetch
 from runnerkit import drain, eventually, serving
 
 pytestmark = pytest.mark.any_version
@@ -95,7 +95,7 @@ def test_older_backlog_at_its_rate_does_not_hold_up_another_kind(conn, dsn, sett
 def test_job_that_waited_too_long_for_a_worker_takes_a_new_token(conn, dsn, monkeypatch):
     """Otherwise prefetched jobs would start in a clump after a slow one, along with the next tokens."""
     monkeypatch.setattr(Prefetch, "claim_size", lambda self, *, free, held: 2 if free > 0 else 0)
-    monkeypatch.setattr("jobrunner.worker.fetcher.UNSTARTED_SECONDS", 3600)
+    monkeypatch.setattr("jobrunner.worker.claim.fetcher.UNSTARTED_SECONDS", 3600)
     make_kind(conn, KIND, max_rate="100/s")
     slow, late = enqueue(conn, KIND), enqueue(conn, KIND)
     releases = {}
@@ -111,7 +111,7 @@ def test_job_that_waited_too_long_for_a_worker_takes_a_new_token(conn, dsn, monk
 
 
 def test_tenant_rate_moves_from_the_process_to_the_database_at_once(conn, dsn, monkeypatch):
-    monkeypatch.setattr("jobrunner.worker.heartbeat.REFRESH_SECONDS", 3600)
+    monkeypatch.setattr("jobrunner.worker.background.heartbeat.REFRESH_SECONDS", 3600)
     make_kind(conn, KIND)
     tenant = make_tenant(conn, metadata={"rate_limit": {KIND: {"rps": 0.0001, "burst": 1}}})
     with serving(dsn, {KIND: noop}) as runner:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from jobrunner.job import ClaimedRow
-from jobrunner.worker.floor import Floor
+from jobrunner.worker.claim.floor import Floor
 
 pytestmark = pytest.mark.any_version
 

@@ -28,7 +28,7 @@ from factories.jobs import (
 from handlers.basic import TABLE
 from handlers.held import Held
 from jobrunner.job import Context, Job
-from jobrunner.worker import announcer, heartbeat
+from jobrunner.worker.background import announcer, heartbeat
 from runnerkit import TERM, eventually, hurried, options, serving
 from watched import blocked, wants_notify
 

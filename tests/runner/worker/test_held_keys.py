@@ -13,9 +13,11 @@ from factories.jobs import Connection, call, claim, enqueue, job, make_kind, sta
 from handlers.held import Held
 from jobrunner.errors import StuckError, UnfinishedError
 from jobrunner.job import Context, Job
-from jobrunner.worker import announcer, runner, watchdog
+from jobrunner.worker import runner
+from jobrunner.worker.background import announcer
 from jobrunner.worker.embedded import running
 from jobrunner.worker.leases import Leases
+from jobrunner.worker.run import watchdog
 from runnerkit import Mode, drain, eventually, said, serving
 
 pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]

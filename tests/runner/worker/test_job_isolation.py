@@ -15,8 +15,8 @@ import pytest
 
 from factories.jobs import Connection, enqueue, enqueue_many, job, make_kind, status, statuses
 from jobrunner.job import Context, Job
-from jobrunner.worker import job_threads
-from jobrunner.worker.watchdog import Watchdog
+from jobrunner.worker.loop import job_threads
+from jobrunner.worker.run.watchdog import Watchdog
 from runnerkit import drain, eventually, said, serving
 from watched import sessions
 

@@ -9,8 +9,9 @@ from math import inf
 import pytest
 
 from factories.jobs import Connection, enqueue_many, make_kind, statuses
-from jobrunner.worker import pace
-from jobrunner.worker.pace import (
+from jobrunner.worker.claim.prefetch import Throughput
+from jobrunner.worker.run import pace
+from jobrunner.worker.run.pace import (
     CHECK_SECONDS,
     MAX_SAMPLE_RUNS,
     MIN_CHECK_RUNS,
@@ -19,7 +20,6 @@ from jobrunner.worker.pace import (
     WORTHWHILE_RUNS,
     Pace,
 )
-from jobrunner.worker.prefetch import Throughput
 from runnerkit import drain, eventually, serving
 
 pytestmark = pytest.mark.any_version

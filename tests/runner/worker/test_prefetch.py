@@ -3,9 +3,9 @@
 import pytest
 
 from factories.jobs import enqueue_many, make_kind, value
-from jobrunner.worker import fetcher, prefetch
-from jobrunner.worker.prefetch import Prefetch
-from jobrunner.worker.rate_limits import Cap
+from jobrunner.worker.claim import fetcher, prefetch
+from jobrunner.worker.claim.prefetch import Prefetch
+from jobrunner.worker.local_rates import Cap
 from runnerkit import drain
 
 pytestmark = pytest.mark.any_version

@@ -8,7 +8,7 @@ import pytest
 
 from jobrunner.db.queries.process import RateLimit
 from jobrunner.job import ClaimedRow
-from jobrunner.worker.rate_limits import HORIZON_SECONDS, Cap, RateLimits
+from jobrunner.worker.local_rates import HORIZON_SECONDS, Cap, RateLimits
 
 pytestmark = pytest.mark.any_version
 

@@ -15,7 +15,7 @@ from handlers.held import Held
 from jobrunner.client.transaction import query
 from jobrunner.execution import refusals
 from jobrunner.job import Context, Job
-from jobrunner.worker import watchdog
+from jobrunner.worker.run import watchdog
 from runnerkit import drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version

@@ -11,7 +11,7 @@ from psycopg.types.json import Jsonb
 from factories.jobs import Connection, call, enqueue, job, make_kind, status, statuses, value
 from jobrunner.errors import PermanentError
 from jobrunner.job import Context, Job
-from jobrunner.worker import fetcher, schedule_timer
+from jobrunner.worker.claim import fetcher, schedule_timer
 from runnerkit import drain, eventually, said, serving
 from watched import last_look
 

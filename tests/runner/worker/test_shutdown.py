@@ -27,10 +27,10 @@ from jobrunner.db.connect import Target
 from jobrunner.db.session import Session
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import ClaimedRow, Context, Job
-from jobrunner.worker import fetcher, schedule_timer
+from jobrunner.worker.claim import fetcher, schedule_timer
+from jobrunner.worker.claim.listener import Listener
 from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.listener import Listener
-from jobrunner.worker.watchdog import Watchdog
+from jobrunner.worker.run.watchdog import Watchdog
 from runnerkit import TERM, Mode, eventually, jobrunner, options, said, serving
 from watched import blocked
 

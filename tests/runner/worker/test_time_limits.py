@@ -13,7 +13,7 @@ from factories.jobs import Connection, call, enqueue, enqueue_many, job, make_ki
 from handlers.held import Held, InFront
 from jobrunner.errors import Cancelled, StuckError
 from jobrunner.job import Context, Job
-from jobrunner.worker import watchdog
+from jobrunner.worker.run import watchdog
 from runnerkit import eventually, serving
 from watched import wants_notify
 

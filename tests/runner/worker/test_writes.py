@@ -15,7 +15,7 @@ from jobrunner import Jobs, Snooze
 from jobrunner.db.libpq import capture, run_statements
 from jobrunner.db.session import RESET
 from jobrunner.db.write_loop import failed_job, loop_over
-from jobrunner.worker import committer, lone_commits
+from jobrunner.worker.commit import committer, lone_commits
 from runnerkit import drain, eventually, said, serving
 
 KIND = "writes"
@@ -190,7 +190,7 @@ def test_lost_lease_discards_only_that_jobs_writes(conn, dsn, one_group):
 
     one_group(5)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("jobrunner.worker.heartbeat.Heartbeat._extend", lambda self, every: None)
+        patch.setattr("jobrunner.worker.background.heartbeat.Heartbeat._extend", lambda self, every: None)
         drain(dsn, {KIND: handler}, concurrency=5)
     assert written(conn) == ids[1:]
     assert statuses(conn) == {"pending": 1, "done": 4}

@@ -1,193 +1,152 @@
-"""The subcommand import."""
+"""The subcommand `imports`: list imports, show one, and export its rejected rows."""
 
 from __future__ import annotations
 
-import os
-import sys
-from contextlib import ExitStack
-from dataclasses import asdict
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from time import monotonic, sleep
-from typing import IO, Annotated, Any, Final
+from typing import Annotated, Any, Final
+from uuid import UUID
 
 import psycopg
 import typer
 
-from jobrunner.cli.commands.import_history import find_import, import_session, summarise, summary_lines, summary_of
-from jobrunner.cli.common import AsJson, Dsn
-from jobrunner.cli.output import cell, say
+from jobrunner.cli.common import AsJson, Dsn, open_session
+from jobrunner.cli.output import cell, say, show, show_json, show_one
+from jobrunner.cli.tenants import tenant_ids
+from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, UsageError
-from jobrunner.kinds.bulk_import import ReadOptions, StagedImport, db
+from jobrunner.kinds.bulk_import import db
 from jobrunner.kinds.bulk_import.columns import listed
 from jobrunner.kinds.bulk_import.export import check_destination, export_rejects
-from jobrunner.kinds.bulk_import.staging import UnknownTenant, UnknownType, Upload, open_upload
 
-POLL_SECONDS: Final = 0.2
-PROGRESS_SECONDS: Final = 2.0
+SHOWN_REJECTS: Final = 10
+OUTCOMES: Final = ("new", "changed", "unchanged", "superseded")
+
+ImportId = Annotated[UUID, typer.Argument(metavar="ID", help="The id of the import.")]
+
+group = typer.Typer(rich_markup_mode=None, help="List imports, show one, or export its rejected rows.")
 
 
-def import_command(
-    file: Annotated[Path, typer.Argument(help="A CSV, TSV, xlsx or JSON file; - reads stdin.")],
-    tenant: Annotated[str, typer.Option(help="Name or id of the tenant.")],
-    entity_type: Annotated[str, typer.Option("--type", metavar="KEY", help="Key of the entity type.")],
-    key: Annotated[str, typer.Option(metavar="COLUMN", help="The column that identifies an entity.")],
-    merge: Annotated[
-        bool, typer.Option("--merge", help="Keep the attributes that have no column. Default: erase them.")
-    ] = False,
-    exact_keys: Annotated[
-        bool, typer.Option("--exact-keys", help="Treat keys that differ in case as different entities.")
-    ] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would change, and store nothing.")] = False,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait for a runner, and show progress and a summary.")] = False,
-    rejects: Annotated[Path | None, typer.Option(help="Write rejected rows to this CSV file. Implies --wait.")] = None,
-    decimal: Annotated[str | None, typer.Option(metavar="point|comma", help="The decimal mark.")] = None,
-    dates: Annotated[str | None, typer.Option(metavar="dmy|mdy|ymd", help="The order of day, month and year.")] = None,
-    years_from: Annotated[
-        int | None, typer.Option(metavar="YEAR", help="The earliest year that two digits mean.")
-    ] = None,
-    encoding: Annotated[str | None, typer.Option(help="The encoding, such as cp1250. Default: detected.")] = None,
-    delimiter: Annotated[str | None, typer.Option(help="One character, or tab. Default: detected.")] = None,
-    sheet: Annotated[str | None, typer.Option(help="The worksheet. Default: the one with the key column.")] = None,
-    rename: Annotated[
-        list[str] | None, typer.Option(metavar="COLUMN=ATTRIBUTE", help="Store a column in this attribute. Repeatable.")
-    ] = None,
-    ignore: Annotated[list[str] | None, typer.Option(metavar="COLUMN", help="Skip a column. Repeatable.")] = None,
-    ignore_unknown: Annotated[
-        bool, typer.Option("--ignore-unknown", help="Skip columns that match no attribute.")
-    ] = False,
-    null: Annotated[
-        list[str] | None, typer.Option(metavar="TEXT", help="A text that means no value, such as NULL. Repeatable.")
-    ] = None,
-    ragged: Annotated[bool, typer.Option("--ragged", help="Accept CSV rows of different widths.")] = False,
-    backslash_escapes: Annotated[
-        bool, typer.Option("--backslash-escapes", help="In CSV, a backslash escapes a quote or a backslash.")
-    ] = False,
+@group.command("list")
+def list_imports(
+    tenant: Annotated[str | None, typer.Option(help="Name or id of a tenant.")] = None,
+    limit: Annotated[int, typer.Option(min=1, max=10_000, help="The number of imports to list.")] = 20,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Import a file as entities. With --wait or --dry-run, exit with code 1 if rows are rejected."""
-    options = ReadOptions(
-        encoding=encoding,
-        delimiter="\t" if delimiter in ("tab", r"\t") else delimiter,
-        sheet=sheet,
-        decimal=decimal,
-        dates=dates,
-        years_from=years_from,
-        rename=dict(map(_renaming, rename or [])),
-        ignore=ignore or (),
-        ignore_unknown=ignore_unknown,
-        null=null or (),
-        ragged=ragged,
-        backslash_escapes=backslash_escapes,
-    )
-    source = sys.stdin.buffer if str(file) == "-" else file
-    if rejects:
-        if _is_same_file(rejects, source):
-            raise UsageError("--rejects would overwrite the file being imported: choose another name")
-        check_destination(rejects)
-    with ExitStack() as stack:
-        connection = stack.enter_context(import_session(dsn)).connection()
+    """List imports, newest first."""
+    with import_session(dsn) as session:
+        tenant_id = None if tenant is None else tenant_ids(session, [tenant])[0]
+        found = db.list_imports(session.connection(), tenant_id=tenant_id, limit=limit)
+    head = ["import_id", "submitted_at", "tenant", "type", "file", "status", *OUTCOMES[:3], "rejected", "waits_for"]
+    rows = [
+        [
+            *(one.import_id, one.submitted_at, one.tenant, one.entity_type, one.file_name, one.status),
+            *((one.report or {}).get(outcome) for outcome in OUTCOMES[:3]),
+            *(one.rows_rejected, one.waits_for),
+        ]
+        for one in found
+    ]
+    show(head, rows, as_json=as_json)
+
+
+@group.command("show")
+def show_import(import_id: ImportId, dsn: Dsn = None, as_json: AsJson = False) -> None:
+    """Show the status of an import, what it changed, and its first rejected rows."""
+    with import_session(dsn) as session:
+        found = find_import(session.connection(), import_id)
+        summary = summary_of(session.connection(), found)
+    fields = {
+        "import_id": found.import_id,
+        "tenant": found.tenant,
+        "type": found.entity_type,
+        "file": found.file_name or None,
+        "merge": found.is_merge,
+        "exact_keys": found.exact_keys,
+        "submitted_at": found.submitted_at,
+        "job_id": found.job_id,
+        "status": found.status,
+        "waits_for": found.waits_for,
+        "error": found.error,
+    }
+    if as_json:
+        show_json(fields | summary)
+    else:
+        show_one(fields)
+        print("", *summary_lines(summary, f"`jobrunner imports rejects {import_id} FILE`", is_dry_run=False), sep="\n")
+
+
+@group.command("rejects")
+def export(
+    import_id: ImportId,
+    file: Annotated[Path, typer.Argument(help="The CSV file to write.")],
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Write the rejected rows of an import to a file that you can correct and import."""
+    check_destination(file)
+    with import_session(dsn) as session:
+        found = find_import(session.connection(), import_id)
+        if found.status not in ("done", "failed"):
+            raise JobrunnerError(f"import {import_id} is {found.status}: export its rejects when it has finished")
+        rows = export_rejects(session.connection(), found, file)
+    if found.status == "failed":
+        typer.echo("the import failed, so it has not checked all rows", err=True)
+    say(f"wrote {rows:,} {'row' if rows == 1 else 'rows'} to {file}", {"rows": rows}, as_json=as_json)
+
+
+@contextmanager
+def import_session(dsn: str | None) -> Iterator[Session]:
+    """Open a session for one of the import commands."""
+    with open_session(dsn, "mdm_producer and mdm_platform") as session:
         try:
-            upload = stack.enter_context(
-                open_upload(connection, source, tenant, entity_type, key, options, merge=merge, exact_keys=exact_keys)
-            )
-        except (UnknownTenant, UnknownType) as error:
-            raise _with_choices(connection, error) from None
-        rows = "1 row" if upload.reader.rows == 1 else f"{upload.reader.rows:,} rows"
-        typer.echo(f"read {rows} ({upload.reader.table.format})", err=True)
-        for note in upload.reader.notes:
-            typer.echo(f"note: {cell(note, None)}", err=True)
-        if dry_run:
-            fields = {"dry_run": True, "rows": upload.reader.rows, "notes": upload.reader.notes}
-            _report(fields | _try(upload, rejects), rejects, as_json=as_json)
-            return
-        if upload.reader.layout.missing and not upload.reader.merge:
-            missing = listed(upload.reader.layout.missing)
-            typer.echo(f"warning: no column for {missing}; without --merge, stored values there are erased", err=True)
-        staged = upload.submit()
-        enqueued = f"import {staged.import_id} is enqueued as job {staged.job_id}"
-        if wait or rejects:
-            typer.echo(enqueued, err=True)
-            _report(
-                {"dry_run": False} | asdict(staged) | _follow(connection, staged, rejects), rejects, as_json=as_json
-            )
-        else:
-            say(enqueued, asdict(staged), as_json=as_json)
+            yield session
+        except psycopg.errors.UndefinedFunction:
+            raise UsageError("the built-in kinds are not installed: run `jobrunner migrate` without --engine") from None
 
 
-def _renaming(text: str) -> tuple[str, str]:
-    column, separator, attribute = text.rpartition("=")
-    if not separator:
-        raise UsageError(f"--rename must be COLUMN=ATTRIBUTE, got {text!r}")
-    return column, attribute
+def find_import(connection: psycopg.Connection[Any], import_id: UUID) -> db.Import:
+    """Return an import, or raise JobrunnerError."""
+    found = db.list_imports(connection, import_id=import_id)
+    if not found:
+        raise JobrunnerError(f"import {import_id} does not exist or was deleted: see `jobrunner imports list`")
+    return found[0]
 
 
-def _is_same_file(path: Path, source: Path | IO[bytes]) -> bool:
-    try:
-        return os.path.samestat(path.stat(), source.stat() if isinstance(source, Path) else os.fstat(source.fileno()))
-    except OSError:  # a new file, or a stream without a descriptor
-        return False
+def summary_of(connection: psycopg.Connection[Any], found: db.Import) -> dict[str, Any]:
+    """Summarise an import as far as it has come."""
+    report = {"imported": found.rows_imported, "rejected": found.rows_rejected} | (found.report or {})
+    return summarise(report, db.first_rejects(connection, found.import_id, SHOWN_REJECTS))
 
 
-def _with_choices(connection: psycopg.Connection[Any], error: UnknownTenant | UnknownType) -> UsageError:
-    tenants, entity_types = db.import_targets(connection)
-    if isinstance(error, UnknownTenant):
-        remedy = "To add one, create a row with an id and a name in mdm.aa_tenant."
-        return UsageError(f"{error} Known tenants: {listed(tenants)}. {remedy}")
-    remedy = "To add one, create a row there, and a row for each attribute in mdm.ddm_entity_type_attribute."
-    return UsageError(f"{error}. Known types: {listed(entity_types)}. {remedy}")
+def summarise(report: Mapping[str, Any], rejects: Sequence[tuple[int, str]]) -> dict[str, Any]:
+    """Return the fields of a summary. Imports of earlier releases did not count their changes."""
+    counted = ("imported", "rejected", *OUTCOMES, "erased", "erased_attributes", "changes")
+    errors = [{"line": line, "error": error} for line, error in rejects]
+    return {name: report[name] for name in counted if name in report} | {"errors": errors}
 
 
-def _try(upload: Upload, rejects: Path | None) -> dict[str, Any]:
-    """Return the summary of a dry run, and write its rejects."""
-    with upload.dry_run() as import_id:
-        report = db.preview_import(upload.connection, import_id)
-        if rejects:
-            export_rejects(upload.connection, find_import(upload.connection, import_id), rejects)
-    return summarise(report, [(one["row"], one["error"]) for one in report["first_rejects"]])
-
-
-def _follow(connection: psycopg.Connection[Any], staged: StagedImport, rejects: Path | None) -> dict[str, Any]:
-    """Return the summary of an import when it is done, and write its rejects."""
-    try:
-        found = _wait(connection, staged)
-        if rejects:
-            export_rejects(connection, found, rejects)
-    except KeyboardInterrupt:
-        later = f"rejects {staged.import_id} {rejects}" if rejects else f"show {staged.import_id}"
-        typer.echo(f"the import goes on; run `jobrunner imports {later}` later", err=True)
-        raise
-    return summary_of(connection, found)
-
-
-def _wait(connection: psycopg.Connection[Any], staged: StagedImport) -> db.Import:
-    """Print the progress until the import is done. Raises JobrunnerError if it fails."""
-    shown = ""
-    next_at = monotonic() + PROGRESS_SECONDS
-    while True:
-        found = find_import(connection, staged.import_id)
-        if found.status == "done":
-            return found
-        if found.status == "failed":
-            raise JobrunnerError(
-                f"the import failed after {found.rows_imported:,} rows: {found.error}: "
-                f"see `jobrunner explain {staged.job_id}`"
-            )
-        line = f"{found.rows_imported + found.rows_rejected:,} of {staged.rows:,} rows"
-        if found.waits_for:
-            line = f"waiting for an earlier import; see `jobrunner imports show {found.waits_for}`"
-        elif found.status == "pending":
-            line = "waiting for the import to start; it needs a runner such as `jobrunner --kinds bulk_import`"
-        if line != shown and monotonic() >= next_at:
-            typer.echo(line, err=True)
-            shown = line
-            next_at = monotonic() + PROGRESS_SECONDS
-        sleep(POLL_SECONDS)
-
-
-def _report(summary: dict[str, Any], rejects: Path | None, *, as_json: bool) -> None:
-    """Print the summary, and exit with code 1 if rows were rejected."""
-    lines = summary_lines(summary, None if rejects else "--rejects FILE", is_dry_run=summary["dry_run"])
-    say("\n".join(lines), summary, as_json=as_json)
-    if summary["rejected"]:
-        raise typer.Exit(1)
+def summary_lines(summary: Mapping[str, Any], export_command: str | None, *, is_dry_run: bool) -> Iterator[str]:
+    """Describe a summary: sample changes, the first rejected rows, a warning about erased values, and the counts."""
+    would_be = "would be " if is_dry_run else ""
+    for change in summary.get("changes", ()):
+        old, new = (cell(json.dumps(change[side], ensure_ascii=False)) for side in ("old", "new"))
+        yield f"line {change['row']}: {cell(change['key'])}: {cell(change['attribute'])} changes from {old} to {new}"
+    for one in summary["errors"]:
+        line, error = f"line {one['line']}", cell(one["error"], None)
+        yield error if error.startswith(f"{line} ") else f"{line}: {error}"
+    more = summary["rejected"] - len(summary["errors"])
+    if more > 0:
+        yield f"and {more:,} more" + (f"; {export_command} exports them" if export_command else "")
+    if summary.get("erased"):
+        values = "value" if summary["erased"] == 1 else "values"
+        yield (
+            f"warning: {summary['erased']:,} stored {values} {would_be}erased, in "
+            f"{listed(summary['erased_attributes'])}; --merge keeps attributes that have no column"
+        )
+    if "new" in summary:
+        later = f", {summary['superseded']:,} superseded by later imports" if summary["superseded"] else ""
+        yield f"{summary['new']:,} new, {summary['changed']:,} changed, {summary['unchanged']:,} unchanged{later}"
+    yield f"{summary['imported']:,} {would_be}imported, {summary['rejected']:,} rejected"

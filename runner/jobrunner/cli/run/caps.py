@@ -9,7 +9,7 @@ from typing import Final
 from jobrunner.cli import common
 from jobrunner.errors import UsageError
 from jobrunner.logs import event
-from jobrunner.worker.rate_limits import Cap
+from jobrunner.worker.local_rates import Cap
 
 UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 

@@ -23,7 +23,7 @@ from jobrunner.metrics.exporter import Export, exporting
 from jobrunner.selection import choose
 from jobrunner.supervisor.supervisor import Supervisor
 from jobrunner.worker.config import Mode, RunnerConfig
-from jobrunner.worker.rate_limits import Cap
+from jobrunner.worker.local_rates import Cap
 from jobrunner.worker.runner import Runner
 
 

@@ -49,7 +49,7 @@ def reset_in_children() -> None:
 
 def exit_process(code: int) -> NoReturn:
     """Exit, and run the application's atexit hooks unless a handler is still running. No thread can prevent it."""
-    workers = sys.modules.get("jobrunner.worker.workers")  # only a process that ran jobs has imported it
+    workers = sys.modules.get("jobrunner.worker.run.workers")  # only a process that ran jobs has imported it
     if workers is not None and workers.has_running_handlers():
         _exit_now(code)  # its job has been released, and must not run twice at the same time
     if threading.active_count() == 1:

@@ -19,7 +19,7 @@ from factories.cities import CLEAN, imported, nothing_is_stored, register_cities
 from factories.jobs import Connection, call, claim, fail, make_tenant, value
 from factories.uploads import claimed_import, entities, run_chunks, upload
 from handlers.context import run
-from jobrunner.cli.commands import imports
+from jobrunner.cli.commands import import_file
 from jobrunner.kinds.bulk_import import export
 from jobrunner.kinds.bulk_import.handler import bulk_import
 from runnerkit import eventually
@@ -182,7 +182,7 @@ def test_interrupted_command_keeps_the_rejects_file_and_a_later_one_exports_it(
 
     path = tmp_path / "out.csv"
     path.write_text("earlier rejects")
-    monkeypatch.setattr(imports, "sleep", interrupt)
+    monkeypatch.setattr(import_file, "sleep", interrupt)
     code, _, err = command(FAULTY, "--rejects", str(path))
     import_id = str(value(conn, "select id from mdm.aa_import"))
     assert (code, f"jobrunner imports rejects {import_id} {path}" in err) == (130, True)

@@ -18,9 +18,10 @@ from jobrunner.execution.outcome import DONE, Outcome, Verdict, released
 from jobrunner.execution.writes import write_failed
 from jobrunner.job import Job
 from jobrunner.logs import job_event
-from jobrunner.worker.completer import Batch, steps_of
-from jobrunner.worker.context import JobContext, Runtime
+from jobrunner.worker.commit.completer import Batch, steps_of
 from jobrunner.worker.leases import CallLease, Lease, keys
+from jobrunner.worker.run.context import JobContext
+from jobrunner.worker.runtime import Runtime
 
 DEADLOCK_DELAY_SECONDS: Final = 1.0
 

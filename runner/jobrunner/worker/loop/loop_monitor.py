@@ -14,8 +14,8 @@ from weakref import WeakKeyDictionary
 
 from jobrunner.execution.tracebacks import place
 from jobrunner.logs import event
-from jobrunner.worker.job_threads import current_job
 from jobrunner.worker.leases import Lease
+from jobrunner.worker.loop.job_threads import current_job
 
 BLOCKED_SECONDS: Final = 1.0  # a shorter delay may be ordinary load
 

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from jobrunner.worker.job_threads import JobThreads, current_job
 from jobrunner.worker.leases import Lease
-from jobrunner.worker.loop_monitor import Delay, LoopMonitor
+from jobrunner.worker.loop.job_threads import JobThreads, current_job
+from jobrunner.worker.loop.loop_monitor import Delay, LoopMonitor
 
 T = TypeVar("T")
 

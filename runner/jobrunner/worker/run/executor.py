@@ -15,14 +15,15 @@ from jobrunner.db.session import Session
 from jobrunner.execution.outcome import Outcome, Verdict, await_outcome, failed, released, run_handler
 from jobrunner.integrations.spans import job_span, tracing
 from jobrunner.job import Job, job_builder
-from jobrunner.worker.bulk_executor import BulkExecutor
-from jobrunner.worker.committer import Committer
-from jobrunner.worker.completer import Completer
+from jobrunner.worker.commit.committer import Committer
+from jobrunner.worker.commit.completer import Completer
+from jobrunner.worker.commit.shared_commit import Uncommitted
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.context import JobContext, Runtime
 from jobrunner.worker.leases import CallLease, Lease, Leases
 from jobrunner.worker.reporter import Reporter, note_left
-from jobrunner.worker.shared_commit import Uncommitted
+from jobrunner.worker.run.bulk_executor import BulkExecutor
+from jobrunner.worker.run.context import JobContext
+from jobrunner.worker.runtime import Runtime
 
 NO_SPAN: Final[AbstractContextManager[Callable[[Outcome], None]]] = nullcontext(lambda outcome: None)
 

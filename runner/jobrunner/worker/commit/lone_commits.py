@@ -26,13 +26,14 @@ from jobrunner.execution.outcome import Outcome, failed, released
 from jobrunner.execution.refusals import PAUSE_SECONDS, Refusals
 from jobrunner.execution.writes import write_failed
 from jobrunner.logs import event, job_event
-from jobrunner.worker.completer import Completer, completion_refused, without_unreadable_steps
+from jobrunner.worker.commit.completer import Completer, completion_refused, without_unreadable_steps
+from jobrunner.worker.commit.shared_commit import Setback, Uncommitted, commit
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.context import UNCOMMITTED, Runtime
 from jobrunner.worker.leases import Leases
 from jobrunner.worker.reporter import Reporter, note_refused
-from jobrunner.worker.shared_commit import Setback, Uncommitted, commit
+from jobrunner.worker.runtime import Runtime
 
+UNCOMMITTED: Final = "the last transaction of the handler was not committed: its writes are lost"
 THREADS: Final = 8  # each has a connection
 SLOW_THREADS: Final = THREADS - 1  # may run slow transactions, so that quick ones never wait for those
 IDLE_SECONDS: Final = 5.0  # an idle thread closes its connection after this long

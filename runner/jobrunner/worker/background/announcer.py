@@ -16,7 +16,7 @@ from jobrunner.db.queries.process import announce_runner
 from jobrunner.db.session import Session
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.workers import Workers
+from jobrunner.worker.run.workers import Workers
 
 ANNOUNCE_SECONDS: Final = 5.0
 FULL_SECONDS: Final = 1.0  # once claims have come back full for this long, notifications are of no use

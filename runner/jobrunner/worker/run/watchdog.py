@@ -15,12 +15,12 @@ from jobrunner.errors import StuckError
 from jobrunner.execution.bulk import timed_out
 from jobrunner.execution.outcome import Outcome, released
 from jobrunner.logs import job_event
-from jobrunner.worker.completer import Completer
+from jobrunner.worker.commit.completer import Completer
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.event_loop import EventLoop
 from jobrunner.worker.leases import CallLease, Lease, Leases
-from jobrunner.worker.loop_monitor import BLOCKED_SECONDS, Delay
-from jobrunner.worker.workers import Workers
+from jobrunner.worker.loop.event_loop import EventLoop
+from jobrunner.worker.loop.loop_monitor import BLOCKED_SECONDS, Delay
+from jobrunner.worker.run.workers import Workers
 
 STUCK_SECONDS: Final = 1.0  # for a cancelled handler to stop, unless it declares `cleanup_seconds`
 

@@ -13,7 +13,7 @@ from jobrunner.db.session import CLEAN, IS_READ_ONLY, READ_ONLY, RESET, RUN_DEFE
 from jobrunner.db.write_loop import failed_job, loop_over
 from jobrunner.execution.outcome import Outcome
 from jobrunner.execution.writes import Writes
-from jobrunner.worker.completer import steps_of
+from jobrunner.worker.commit.completer import steps_of
 from jobrunner.worker.leases import Lease, keys
 
 

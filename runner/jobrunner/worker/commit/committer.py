@@ -20,14 +20,14 @@ from jobrunner.db.backoff import is_login_refused, is_transient
 from jobrunner.db.queries.process import Kinds
 from jobrunner.db.queries.worker import extend_jobs
 from jobrunner.errors import LEASE_LOST
-from jobrunner.worker.completer import GATHER_SECONDS, GATHERED_ENOUGH, SLOW, Completer
+from jobrunner.worker.commit.completer import GATHER_SECONDS, GATHERED_ENOUGH, SLOW, Completer
+from jobrunner.worker.commit.lone_commits import IDLE_SECONDS, PATIENCE_SECONDS, LoneCommits
+from jobrunner.worker.commit.shared_commit import Setback, Uncommitted, commit
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.context import Runtime
 from jobrunner.worker.leases import Leases, keys
-from jobrunner.worker.lone_commits import IDLE_SECONDS, PATIENCE_SECONDS, LoneCommits
 from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.runtime import Runtime
 from jobrunner.worker.service import Service
-from jobrunner.worker.shared_commit import Setback, Uncommitted, commit
 
 MAX_JOBS: Final = 500  # in one transaction
 MAX_BYTES: Final = 8 * 2**20  # a transaction takes no further job beyond this

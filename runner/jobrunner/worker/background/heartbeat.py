@@ -20,13 +20,13 @@ from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
 from jobrunner.launcher import reworded
 from jobrunner.logs import event
-from jobrunner.worker.announcer import Announcer
+from jobrunner.worker.background.announcer import Announcer
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases, keys
-from jobrunner.worker.rate_limits import RateLimits
+from jobrunner.worker.local_rates import RateLimits
 from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.run.workers import Workers
 from jobrunner.worker.service import Service
-from jobrunner.worker.workers import Workers
 
 TICK_SECONDS: Final = 0.25
 LONGEST_SECONDS: Final = 30.0  # between heartbeats, which also discover cancellations when notifications do not arrive

@@ -18,12 +18,12 @@ from jobrunner.execution.outcome import Outcome, Verdict, await_outcome, release
 from jobrunner.integrations.spans import call_span, tracing
 from jobrunner.job import Handler
 from jobrunner.logs import job_event
-from jobrunner.worker.bulk_context import CallContext, Ending
-from jobrunner.worker.completer import Completer
+from jobrunner.worker.commit.completer import Completer
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.context import Runtime
 from jobrunner.worker.leases import CallLease, Lease, Leases
 from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.run.bulk_context import CallContext, Ending
+from jobrunner.worker.runtime import Runtime
 
 
 class BulkExecutor:

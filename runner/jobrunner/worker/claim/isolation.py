@@ -5,9 +5,9 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from jobrunner.worker.completer import Completer
+from jobrunner.worker.commit.completer import Completer
 from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.workers import Workers
+from jobrunner.worker.run.workers import Workers
 
 # Most poison jobs crash early. After this long other jobs follow, or one slow job would stall the runner.
 ALONE_SECONDS: Final = 10.0

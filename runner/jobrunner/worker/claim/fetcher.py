@@ -19,20 +19,20 @@ from jobrunner.db.queries.worker import Claimed, claim_job, release_claims
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
-from jobrunner.worker.completer import Completer
+from jobrunner.worker.background.heartbeat import Heartbeat
+from jobrunner.worker.claim.fleet_rates import FleetRates, start_seconds
+from jobrunner.worker.claim.floor import Floor
+from jobrunner.worker.claim.gatherer import Gatherer, Key
+from jobrunner.worker.claim.isolation import Isolation
+from jobrunner.worker.claim.listener import Listener
+from jobrunner.worker.claim.prefetch import Prefetch
+from jobrunner.worker.claim.schedule_timer import ScheduleTimer
+from jobrunner.worker.commit.completer import Completer
 from jobrunner.worker.config import Mode, RunnerConfig
-from jobrunner.worker.fleet_rates import FleetRates, start_seconds
-from jobrunner.worker.floor import Floor
-from jobrunner.worker.gatherer import Gatherer, Key
-from jobrunner.worker.heartbeat import Heartbeat
-from jobrunner.worker.isolation import Isolation
 from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.listener import Listener
-from jobrunner.worker.prefetch import Prefetch
-from jobrunner.worker.rate_limits import RateLimits
-from jobrunner.worker.schedule_timer import ScheduleTimer
+from jobrunner.worker.local_rates import RateLimits
+from jobrunner.worker.run.workers import Workers
 from jobrunner.worker.service import Service
-from jobrunner.worker.workers import Workers
 
 UNSTARTED_SECONDS: Final = 1.0  # a job that waits this long for a worker is released: another runner may be free
 COMPLETER_POLL_SECONDS: Final = 0.01  # while the next claim has to wait for the completer

@@ -6,7 +6,6 @@ import logging
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final, TypeVar
@@ -14,11 +13,10 @@ from typing import Any, Final, TypeVar
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from jobrunner.db.backoff import Backoff, OutageTracker, is_login_refused, is_transient
+from jobrunner.db.backoff import Backoff, is_login_refused, is_transient
 from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries.worker import check_lease, finish_job, get_payload, get_step, save_step
 from jobrunner.db.session import CommitLost, Session
-from jobrunner.db.shared import SharedSessions
 from jobrunner.errors import Cancelled, LeaseLost, PermanentError
 from jobrunner.execution.completion import Completion
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed, released
@@ -34,31 +32,19 @@ from jobrunner.execution.transactions import (
 from jobrunner.execution.writes import Writes, write_failed
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import job_event, job_logger
-from jobrunner.worker.event_loop import EventLoop
+from jobrunner.worker.commit.lone_commits import UNCOMMITTED
 from jobrunner.worker.leases import Lease
 from jobrunner.worker.reporter import note_late_error, note_refused
+from jobrunner.worker.runtime import Runtime
 
 T = TypeVar("T")
 
 ABORTED: Final = "the handler left its transaction aborted: it swallowed the error of an SQL statement"
 UNUSABLE: Final = "the connection of the job's transaction is closed or busy: its writes are lost"
-UNCOMMITTED: Final = "the last transaction of the handler was not committed: its writes are lost"
 LATE_RESULT: Final = (
     "the result was returned after the job had finished, and is lost: "
     "give it to chunk.finish() or ctx.finish(session, result)"
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Runtime:
-    """What the contexts of all jobs share."""
-
-    outages: OutageTracker
-    event_loop: EventLoop
-    shared_sessions: SharedSessions
-    commit_backoff: Backoff  # delays jobs whose commit met a transient error
-    stopping: threading.Event = field(default_factory=threading.Event)  # the shutdown has begun
-    stopped: threading.Event = field(default_factory=threading.Event)  # and the grace period is over
 
 
 class JobContext:

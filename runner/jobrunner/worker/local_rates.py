@@ -15,12 +15,12 @@ from typing import Final
 from jobrunner.db.queries.process import RateLimit
 from jobrunner.job import ClaimedRow
 
-HORIZON_SECONDS: Final = 900.0  # a refused job is put off by at most this
+HORIZON_SECONDS: Final = 900.0  # a refused job is postponed by at most this
 JITTER: Final = 0.1  # of the time of one token; of the horizon, where all meet
 SOON_SECONDS: Final = 1.0  # the short queue is so long,
 SOON_JOBS: Final = 20  # or has so many jobs
-LATE_SECONDS: Final = 0.25  # a job that was put off may come so late without the loss of a token
-SLOW_RPS: Final = 0.05  # below that the second until the next look is not missed
+LATE_SECONDS: Final = 0.25  # a job that was postponed may come so late without the loss of a token
+SLOW_RPS: Final = 0.05  # at slower rates, polling once a second is enough
 
 Key = tuple[str, str]
 
@@ -41,7 +41,7 @@ class Bucket:
     burst: int
     tokens: float
     filled_at: float
-    soon_until: float = 0.0  # jobs of the short queue have been put off up to here
+    soon_until: float = 0.0  # jobs of the short queue have been postponed up to here
     later_until: float = 0.0  # and the rest of them up to here
 
     def fill(self, now: float) -> None:
@@ -51,7 +51,7 @@ class Bucket:
         self.tokens = min(room, self.tokens + self.rps * max(0.0, now - self.filled_at))
         self.filled_at = now
 
-    def put_off(self, now: float, drawn: float) -> float:
+    def postpone(self, now: float, drawn: float) -> float:
         """Say in how many seconds a refused job has to come back."""
         # a rate of 0, or next to it, must not divide
         step = 1 / self.rps if self.rps * HORIZON_SECONDS > 1 else HORIZON_SECONDS
@@ -98,7 +98,7 @@ class RateLimits:
 
     @property
     def awaited(self) -> bool:
-        """Whether jobs that were put off are still to come, so many that it pays to look more often."""
+        """Whether jobs that were postponed are still to come, so many that it pays to look more often."""
         return self._clock() < self._awaited_until
 
     def apply_to(self, rows: Sequence[ClaimedRow]) -> bool:
@@ -123,7 +123,7 @@ class RateLimits:
         for bucket in buckets:
             bucket.fill(now)
             if bucket.tokens < 1:
-                delay = bucket.put_off(now, self._random())
+                delay = bucket.postpone(now, self._random())
                 if bucket.rps > SLOW_RPS:
                     self._awaited_until = max(self._awaited_until, now + delay)
                 return delay

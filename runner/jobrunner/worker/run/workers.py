@@ -25,12 +25,12 @@ from weakref import WeakSet
 
 from jobrunner.db.session import Session
 from jobrunner.logs import event
-from jobrunner.worker.committer import Committer
+from jobrunner.worker.commit.committer import Committer
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.event_loop import EventLoop
-from jobrunner.worker.executor import Executor
 from jobrunner.worker.leases import Lease, Leases
-from jobrunner.worker.pace import Pace
+from jobrunner.worker.loop.event_loop import EventLoop
+from jobrunner.worker.run.executor import Executor
+from jobrunner.worker.run.pace import Pace
 
 IDLE_SECONDS: Final = 5.0  # an idle worker closes its connection after this long
 

@@ -1,0 +1,1 @@
+"""Keeps the leases and the registry current, and recovers the jobs of dead runners."""

@@ -1,0 +1,1 @@
+"""Claims jobs, and decides how many and when."""

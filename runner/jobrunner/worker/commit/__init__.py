@@ -1,0 +1,1 @@
+"""Stores the outcomes of jobs, together with their writes."""

@@ -1,0 +1,1 @@
+"""The event loop of async handlers, and the threads that serve it."""

@@ -1,0 +1,1 @@
+"""Runs handlers in workers, and enforces their timeouts."""
