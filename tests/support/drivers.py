@@ -17,8 +17,9 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import dict_row
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.pool import NullPool
 
-from orms import configure_django, url_of
+from orms import IS_SQLALCHEMY_1, SYNC_DRIVER, configure_django, url_of
 
 
 def parts(dsn: str) -> dict[str, Any]:
@@ -29,7 +30,7 @@ def socket(dsn: str) -> str:
     return f"{parts(dsn)['host']}/.s.PGSQL.{parts(dsn)['port']}"
 
 
-def url(dsn: str, driver: str) -> sqlalchemy.URL:
+def url(dsn: str, driver: str = SYNC_DRIVER.__name__) -> sqlalchemy.engine.URL:
     return url_of(dsn, driver).set(username=parts(dsn)["user"])
 
 
@@ -71,14 +72,14 @@ def by_pg8000_dbapi(dsn: str) -> Iterator[Any]:
 
 @contextmanager
 def by_sqlalchemy_session(dsn: str) -> Iterator[Any]:
-    engine = sqlalchemy.create_engine(url(dsn, "psycopg"), poolclass=sqlalchemy.NullPool)
+    engine = sqlalchemy.create_engine(url(dsn), poolclass=NullPool)
     with Session(engine) as session, session.begin():
         yield session
 
 
 @contextmanager
 def by_sqlalchemy_scoped_session(dsn: str) -> Iterator[Any]:
-    engine = sqlalchemy.create_engine(url(dsn, "psycopg"), poolclass=sqlalchemy.NullPool)
+    engine = sqlalchemy.create_engine(url(dsn), poolclass=NullPool)
     session = scoped_session(sessionmaker(engine))
     with session.begin():
         yield session
@@ -87,7 +88,7 @@ def by_sqlalchemy_scoped_session(dsn: str) -> Iterator[Any]:
 
 @contextmanager
 def by_sqlalchemy_connection(dsn: str) -> Iterator[Any]:
-    with sqlalchemy.create_engine(url(dsn, "psycopg"), poolclass=sqlalchemy.NullPool).begin() as connection:
+    with sqlalchemy.create_engine(url(dsn), poolclass=NullPool).begin() as connection:
         yield connection
 
 
@@ -122,14 +123,15 @@ async def by_asyncpg(dsn: str) -> AsyncIterator[Any]:
 
 @asynccontextmanager
 async def by_async_session(dsn: str) -> AsyncIterator[Any]:
-    engine = create_async_engine(url(dsn, "asyncpg"), poolclass=sqlalchemy.NullPool)
+    engine = create_async_engine(url(dsn, "asyncpg"), poolclass=NullPool)
     async with AsyncSession(engine) as session, session.begin():
         yield session
 
 
 @asynccontextmanager
 async def by_async_connection(dsn: str) -> AsyncIterator[Any]:
-    async with create_async_engine(url(dsn, "psycopg"), poolclass=sqlalchemy.NullPool).begin() as connection:
+    driver = "asyncpg" if IS_SQLALCHEMY_1 else "psycopg"
+    async with create_async_engine(url(dsn, driver), poolclass=NullPool).begin() as connection:
         yield connection
 
 

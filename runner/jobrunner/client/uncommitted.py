@@ -46,7 +46,7 @@ class _Watcher:
         if transaction.parent is not None:
             return
         # A session that has joined its connection's transaction leaves that open, with the jobs in it.
-        has_savepoint = session.join_transaction_mode == "create_savepoint"
+        has_savepoint = getattr(session, "join_transaction_mode", None) == "create_savepoint"  # since SQLAlchemy 2.0
         enqueues = set().union(*self.enqueues.values())
         lost = {each.site for each in enqueues if has_savepoint or not each.root.is_active}
         self.enqueues.clear()
