@@ -46,7 +46,7 @@ $$;
 comment on function mdm._keep_job_kind() is
   'Trigger function of aa_job_kind: raises MJ007 when a kind with jobs or schedules is deleted or renamed. Private.';
 
--- Validates the keys and rates of a kind's settings, and rewrites their durations in a form that a cast cannot misread.
+-- Validates the keys of a kind's settings, and rewrites their durations and rates in the form that the table takes.
 create or replace function mdm._parse_settings(p_job_kind text, p_settings jsonb)
 returns jsonb
 language plpgsql
@@ -87,13 +87,12 @@ begin
   end loop;
 
   foreach v_key in array c_rates loop
-    -- The column has the same check, but its error would not say how to write a rate.
-    if v_settings ->> v_key !~ '^(?=.*[1-9])[0-9]{1,9}([.][0-9]{1,6})?/[smh]$' then
-      perform mdm._raise('MJ005', format('bad setting for kind %s: %s is not a rate: %L', p_job_kind, v_key,
-        left(v_settings ->> v_key, 100)), null,
-        'Use a number above 0 per second, minute or hour, such as "14/s", "100/m" or "0.5/h", with at most 9 digits '
-        'and 6 decimals. null removes the limit, and pause_kind stops a kind.');
-    end if;
+    -- A kind keeps a rate that an earlier release accepted.
+    continue when v_settings ->> v_key is null
+      or exists (
+        select from mdm.aa_job_kind k where k.job_kind = p_job_kind and to_jsonb(k) -> v_key = v_settings -> v_key);
+    v_settings := v_settings || jsonb_build_object(
+      v_key, mdm._parse_rate(v_settings ->> v_key, format('bad setting for kind %s: %s', p_job_kind, v_key)));
   end loop;
   return v_settings;
 end

@@ -1,4 +1,4 @@
--- Parsing the durations and times that arrive as text in JSON arguments.
+-- Parsing the durations, times and rates that arrive as text in JSON arguments.
 
 -- The duration grammar of jobrunner/durations.py. A cast to interval guesses: it reads '1,5 hours' as 29 hours.
 create or replace function mdm._parse_duration(p_text text)
@@ -136,6 +136,44 @@ $$;
 comment on function mdm._parse_time(text, text, boolean) is
   'Parses a time inside JSON. A plain duration counts backward if p_past is true. Raises MJ005, naming p_name, for '
   'an ambiguous form, and a data exception for an impossible date. Private.';
+
+-- aa_job_kind stores rates per s, m or h. Any other period becomes a rate per hour, rounded down.
+create or replace function mdm._parse_rate(p_text text, p_name text)
+returns text
+language plpgsql
+as $$
+declare
+  v_parts text[] := regexp_match(
+    btrim(regexp_replace(p_text, E'[ \t\r\n\\u00a0]+', ' ', 'g')), '^([0-9.,]{1,30}) ?/ ?([0-9.]*) ?([A-Za-z]+)$');
+  v_seconds numeric := extract(epoch from mdm._parse_duration(coalesce(nullif(v_parts[2], ''), '1') || v_parts[3]));
+  v_rate text;
+begin
+  -- Nobody writes three decimals that end in a zero, but many write thousands like that.
+  if v_parts[1] ~ ',|^[1-9][0-9]{0,2}[.]([0-9]{2}0|[0-9]{3}([.][0-9]{3})+)$' then
+    perform mdm._raise('MJ005', format('%s has an ambiguous number: %L', p_name, left(p_text, 100)),
+      'A point or a comma can separate thousands or decimals.',
+      'Write no thousands separator, and decimals with a point and no final zero, such as "1500/h" or "1.5/h".');
+  end if;
+  if v_parts[1] ~ '^[0-9]+([.][0-9]+)?$' and v_seconds > 0 then
+    v_rate := case v_seconds
+      when 1 then v_parts[1] || '/s'
+      when 60 then v_parts[1] || '/m'
+      when 3600 then v_parts[1] || '/h'
+      else trim_scale(trunc(v_parts[1]::numeric * 3600 / v_seconds, 6)) || '/h'
+    end;
+  end if;
+  -- The columns have the same check, but its error would not say how to write a rate.
+  if v_rate is null or v_rate !~ '^(?=.*[1-9])[0-9]{1,9}([.][0-9]{1,6})?/[smh]$' then
+    perform mdm._raise('MJ005', format('%s is not a rate: %L', p_name, left(p_text, 100)), null,
+      'Use a number above 0 per unit of time, such as "14/s", "100/min" or "500/day", with at most 9 digits '
+      'and 6 decimals. null removes the limit, and pause_kind stops a kind.');
+  end if;
+  return v_rate;
+end
+$$;
+
+comment on function mdm._parse_rate(text, text) is
+  'Rewrites a rate such as 100/min or 500/day as aa_job_kind stores it. Raises MJ005, naming p_name. Private.';
 
 -- The constraints of aa_job_kind have validated the rate. Inlined.
 create or replace function mdm._per_second(p_rate text)

@@ -49,6 +49,29 @@ $$;
 comment on function mdm._cron_field(text, text, int, int, text[]) is
   'Returns the numbers that a cron field matches; -1 is the last day of the month. Raises MJ005 if invalid. Private.';
 
+create or replace function mdm._split_cron(p_cron text)
+returns text[]
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  v_fields text[] := regexp_split_to_array(btrim(left(p_cron, 200), E' \t\r\n'), '\s+');
+begin
+  if cardinality(v_fields) is distinct from 5 or length(p_cron) > 200 then
+    perform mdm._raise('MJ005',
+      format('%L has %s than the five fields of a cron expression', left(p_cron, 50),
+        case when cardinality(v_fields) > 5 or length(p_cron) > 200 then 'more' else 'fewer' end),
+      null,
+      'The fields are minute, hour, day of the month, month and weekday. '
+      'You can also use a macro such as @daily, or an interval such as 30s.');
+  end if;
+  return v_fields;
+end
+$$;
+
+comment on function mdm._split_cron(text) is 'Returns the five fields of a cron expression, or raises MJ005. Private.';
+
 -- Walks the calendar day by day, and evaluates all times of a matching day at once.
 create or replace function mdm._next_cron_time(p_cron text, p_timezone text, p_after timestamptz)
 returns timestamptz
@@ -58,7 +81,7 @@ parallel safe
 as $$
 declare
   c_last_day constant int := -1;  -- as _cron_field returns it
-  v_fields text[] := regexp_split_to_array(btrim(left(p_cron, 200), E' \t\r\n'), '\s+');
+  v_fields text[] := mdm._split_cron(p_cron);
   v_minutes int[] := mdm._cron_field(v_fields[1], 'minute', 0, 59, '{}');
   v_hours int[] := mdm._cron_field(v_fields[2], 'hour', 0, 23, '{}');
   v_dates int[] := mdm._cron_field(v_fields[3], 'day of the month', 1, 31, '{}');
@@ -72,11 +95,6 @@ declare
   v_on_weekday boolean;
   v_next timestamptz;
 begin
-  if cardinality(v_fields) > 5 or length(p_cron) > 200 then
-    perform mdm._raise('MJ005',
-      format('%L has more than the five fields of a cron expression', left(p_cron, 50)), null,
-      'The fields are minute, hour, day of the month, month and weekday. For seconds, use an interval such as 30s.');
-  end if;
   -- leap days are at most eight years apart
   for i in 0 .. 3000 loop
     v_on_date := extract(day from v_day) = any (v_dates)

@@ -94,6 +94,11 @@ def test_rate_limit_may_be_per_minute_or_hour():
     }
 
 
+def test_rate_limit_takes_the_units_of_durations():
+    caps = read_caps(["a=30/min,b=14/sec,c=86400/day,d=10/5s"])
+    assert caps == {"a": Cap(0.5, 1), "b": Cap(14, 14), "c": Cap(1, 1), "d": Cap(2, 2)}
+
+
 def test_lazy_string_is_sent_as_text():
     @Jobs().handler
     def send(subject: str, extra=None): ...

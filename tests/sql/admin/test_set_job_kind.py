@@ -199,12 +199,31 @@ def test_rate_is_stored_as_written_and_null_removes_it(conn: Connection, setting
 
 @pytest.mark.parametrize("setting", ["max_rate", "max_rate_per_tenant"])
 def test_bad_rate_is_refused_with_examples(conn: Connection, setting: str) -> None:
-    wrong = [14, True, ["1/s"], "", "14", "0/s", "0.0/m", "-1/s", "1/d", "1/sec", "1e3/s", "NaN/s", "1/s\n", "٣/s"]
+    wrong = [14, True, ["1/s"], "", "14", "0/s", "0.0/m", "-1/s", "1/M", "1/0s", "1/x", "1e3/s", "NaN/s", "1./s", "٣/s"]
     for rate in [*wrong, "1000000000/s", "0.0000001/s"]:
         with refused("MJ005", match=f"bad setting for kind reindex: {setting} is not a rate"):
             make_kind(conn, "reindex", **{setting: rate})
         with refused("23514"):
             conn.execute(f"update mdm.aa_job_kind set {setting} = %s".encode(), [str(rate)])
+
+
+def test_rate_takes_the_units_of_durations(conn: Connection) -> None:
+    stored = {"100/min": "100/m", " 14 / Sec\n": "14/s", "2/hours": "2/h", "1.667/s": "1.667/s", "0.250/s": "0.250/s"}
+    for rate, expected in (stored | {"1000/day": "41.666666/h", "168/w": "1/h", "100/15min": "400/h"}).items():
+        make_kind(conn, "reindex", max_rate=rate)
+        assert rows(conn, "select max_rate from mdm.v_job_kind where job_kind = 'reindex'") == [{"max_rate": expected}]
+
+
+@pytest.mark.parametrize("rate", ["1.000/h", "2.500/min", "1,000/h", "1,5/s", "1.234.567/d"])
+def test_rate_with_an_ambiguous_number_is_refused(conn: Connection, rate: str) -> None:
+    with refused("MJ005", match="max_rate has an ambiguous number"):
+        make_kind(conn, "reindex", max_rate=rate)
+
+
+def test_kind_keeps_an_ambiguous_rate_that_it_already_has(conn: Connection) -> None:
+    conn.execute("update mdm.aa_job_kind set max_rate = '2.500/s' where job_kind = 'reindex'")
+    make_kind(conn, "reindex", max_rate="2.500/s")
+    assert rows(conn, "select max_rate from mdm.v_job_kind where job_kind = 'reindex'") == [{"max_rate": "2.500/s"}]
 
 
 @pytest.mark.parametrize("name", ["", "9lives", "a b", "a;b", ".x", "a*", "a" * 201, "é", "a\n", None])

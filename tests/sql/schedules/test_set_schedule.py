@@ -69,7 +69,7 @@ def test_set_schedule_corrects_a_next_run_from_a_clock_that_was_ahead(conn: Conn
         ({"name": None}, "MJ005", "the name of a schedule has 0 bytes"),
         ({"name": "ü" * 101}, "MJ005", "the name of a schedule has 202 bytes"),
         ({"cron": "0 0 31 2 *"}, "MJ005", "never matches"),
-        ({"cron": "x" * 2**20}, "MJ005", "is not a valid minute"),
+        ({"cron": "x" * 2**20}, "MJ005", "five fields of a cron expression"),
         ({"timezone": "Mars/Base"}, "MJ005", "there is no time zone 'Mars/Base'"),
         ({"timezone": "UTC+2"}, "MJ005", "there is no time zone 'UTC+2'"),
         ({"timezone": None}, "MJ005", "there is no time zone NULL"),

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Container, Iterable
-from typing import Final
 
 from jobrunner.cli import common
+from jobrunner.durations import parse_duration
 from jobrunner.errors import UsageError
 from jobrunner.logs import event
 from jobrunner.worker.local_rates import Cap
-
-UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 
 
 def read_caps(values: list[str] | None) -> dict[str, Cap]:
@@ -22,7 +20,7 @@ def read_caps(values: list[str] | None) -> dict[str, Cap]:
         rate, _, suffix = limit.partition("/")
         try:
             cap = _cap(float(rate), suffix)
-        except (ValueError, OverflowError):
+        except (ValueError, ArithmeticError):
             raise UsageError(
                 f"--cap {name!r} is not valid: use kind=10, kind=10/m, or kind=10/20 for a burst of 20"
             ) from None
@@ -34,8 +32,9 @@ def read_caps(values: list[str] | None) -> dict[str, Cap]:
 
 def _cap(rate: float, suffix: str) -> Cap:
     """After the slash comes either a unit of time, as in Celery, or a burst."""
-    if suffix in UNIT_SECONDS:
-        return _cap(rate / UNIT_SECONDS[suffix], "")
+    if suffix[-1:].isalpha():
+        period = parse_duration(f"1{suffix}" if suffix.strip().isalpha() else suffix)
+        return _cap(rate / period.total_seconds(), "")
     return Cap(rate, int(suffix or max(1, rate)))
 
 
