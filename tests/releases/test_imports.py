@@ -1,14 +1,31 @@
-"""Imports that a release has begun finish after the upgrade, and its runners keep the order of submission."""
+"""Imports that a release has begun finish after the upgrade, in order, and its files keep their meaning."""
+
+import json
 
 import pytest
 
 from factories.entities import make_type
 from factories.jobs import fail, job, make_due, make_tenant, rows, value
+from factories.saved_files import import_saved, register_products, saved_file
 from factories.uploads import add_attribute, chunk, claimed_import, entities, upload
-from releases.versions import CHECKOUT, FIRST
+from releases.versions import CHECKOUT, FIRST, RELEASED, execute
 from runnerkit import eventually
 
 pytestmark = pytest.mark.any_version
+
+SAVED_FILES = 80
+STAGE_FILES = """
+import json, sys, psycopg
+from jobrunner.kinds.bulk_import import ImportFileError, ReadOptions, import_file
+with psycopg.connect(sys.argv[1], autocommit=True) as connection:
+    for tenant, answers in json.loads(sys.argv[3]).items():
+        options = ReadOptions(**{name: one for name, one in answers.items() if name in ReadOptions.__slots__})
+        try:
+            path = f"{sys.argv[2]}/{tenant}"
+            import_file(connection, path, tenant=tenant, entity_type="product", key="code", options=options)
+        except ImportFileError:
+            pass
+"""
 
 
 def test_half_done_and_staged_imports_finish_in_order(own_server, release, connect):
@@ -41,3 +58,24 @@ def test_half_done_and_staged_imports_finish_in_order(own_server, release, conne
         {"status": "done", "rows_imported": 3},
         {"status": "done", "rows_imported": 1},
     ]
+
+
+@pytest.mark.parametrize("release", RELEASED[2:], indirect=True)  # the first two read no files
+def test_file_that_a_release_imported_correctly_gives_the_same_entities(own_server, release, connect, tmp_path):
+    dsn = own_server.dsn()
+    release.install_schema(own_server, dsn, "psql")
+    conn = connect(dsn=dsn)
+    register_products(conn)
+    files = {make_tenant(conn, f"seed {seed}"): saved_file(seed) for seed in range(SAVED_FILES)}
+    (tmp_path / "files").mkdir()
+    for tenant, saved in files.items():
+        (tmp_path / "files" / str(tenant)).write_bytes(saved.content)
+    answers = json.dumps({str(tenant): saved.answers for tenant, saved in files.items()})
+    execute(release.bin / "python", "-c", STAGE_FILES, dsn, tmp_path / "files", answers)
+    release.run(dsn, "--kinds", "bulk_import", "--drain")
+    correct = {tenant: saved for tenant, saved in files.items() if entities(conn, tenant) == saved.entities}
+    assert len(correct) >= SAVED_FILES // 8
+
+    CHECKOUT.install_schema(own_server, dsn, "psql")
+    for tenant, saved in correct.items():
+        assert import_saved(conn, tenant, saved) == saved.entities, f"seed {list(files).index(tenant)}"

@@ -1,5 +1,5 @@
--- A chunk goes through four steps: _read_chunk, _validate_chunk, _plan_chunk and _apply_chunk. Each calls the one
--- before it, and only the last writes.
+-- A chunk goes through five steps: _read_chunk, _check_values, _validate_chunk, _plan_chunk and _apply_chunk. Each
+-- calls the one before it, and only the last writes.
 --
 -- The statistics never describe a running import: the planner expects one row where there are thousands. So nested
 -- loops are switched off, and each lookup by key is a lateral subquery that "offset 0" or "limit" keeps apart.
@@ -47,7 +47,7 @@ comment on function mdm._next_import_rows(mdm.aa_import, int) is
   'Returns the last row number and the size of the next chunk. Private.';
 
 -- Adds the later rows that this chunk refers to, so that no commit leaves a reference dangling.
-create or replace function mdm._read_chunk(p_import mdm.aa_import, p_until int)
+create or replace function mdm._read_chunk(p_import mdm.aa_import, p_until int, p_only int[])
 returns table (row_no int, entity_key text, attributes jsonb)
 language sql
 stable
@@ -60,6 +60,7 @@ as $$
       and r.row_no > p_import.last_row_no
       and r.row_no <= p_until
       and r.status = 'pending'
+      and (p_only is null or r.row_no in (select unnest(p_only)))
     union
     select t.row_no, t.entity_key, t.attributes
     from rows r
@@ -96,21 +97,21 @@ as $$
   ) c;
 $$;
 
-comment on function mdm._read_chunk(mdm.aa_import, int) is
-  'Returns the pending rows after last_row_no up to p_until and those that they need, with converted values. Private.';
+comment on function mdm._read_chunk(mdm.aa_import, int, int[]) is
+  'Returns the pending rows after last_row_no up to p_until and those that they need, with converted values. p_only, '
+  'if given, selects among them. Private.';
 
 -- The file reader stages a line that it cannot split into columns as import_error, and an error cell as an object.
-create or replace function mdm._validate_chunk(
-  p_import mdm.aa_import,
-  p_until int,
-  p_is_merge boolean,
-  p_dry_run boolean)
-returns table (row_no int, entity_key text, attributes jsonb, entity_id uuid, stored jsonb, error text)
+create or replace function mdm._check_values(p_import mdm.aa_import, p_until int, p_only int[], p_is_merge boolean)
+returns table (
+  row_no int, entity_key text, attributes jsonb, entity_id uuid, stored jsonb, is_readable boolean, problems text[])
 language sql
+stable
+parallel safe
 as $$
-  with recursive chunk as materialized (
+  with chunk as materialized (
     select c.row_no, c.entity_key, c.attributes
-    from mdm._read_chunk(p_import, p_until) c
+    from mdm._read_chunk(p_import, p_until, p_only) c
   ),
   rows as materialized (
     select c.row_no, c.entity_key, c.attributes, e.id as entity_id, e.attributes as stored,
@@ -124,7 +125,7 @@ as $$
     ) e on e.entity_key = c.entity_key
   ),
   registered as materialized (
-    select a.attribute_key::text, a.data_type::text, a.required, a.reference_type_id
+    select a.attribute_key::text, a.data_type::text, a.required
     from mdm.ddm_entity_type_attribute a
     where a.entity_type_id = p_import.entity_type_id
   ),
@@ -181,13 +182,39 @@ as $$
         when 'timestamp' then g.value_type <> 'string' or not mdm._is_moment(g.value #>> '{}', 'timestamp')
         else true
       end
+  )
+  select r.row_no, r.entity_key, r.attributes, r.entity_id, r.stored, r.unreadable is null, p.errors
+  from rows r
+  left join (select p.row_no, array_agg(p.error) as errors from problems p group by p.row_no) p on p.row_no = r.row_no;
+$$;
+
+comment on function mdm._check_values(mdm.aa_import, int, int[], boolean) is
+  'Returns the rows of a chunk with their stored entities, and their problems apart from references. Private.';
+
+create or replace function mdm._validate_chunk(
+  p_import mdm.aa_import,
+  p_until int,
+  p_is_merge boolean,
+  p_dry_run boolean)
+returns table (row_no int, entity_key text, attributes jsonb, entity_id uuid, stored jsonb, error text)
+language sql
+as $$
+  with recursive rows as materialized (
+    select c.row_no, c.entity_key, c.attributes, c.entity_id, c.stored, c.is_readable, c.problems
+    from mdm._check_values(p_import, p_until, null, p_is_merge) c
+  ),
+  problems as materialized (
+    select r.row_no, unnest(r.problems) as error
+    from rows r
+    where r.problems is not null
   ),
   referenced as materialized (
-    select r.row_no, a.attribute_key, a.reference_type_id as type_id, f.key
-    from registered a
-    join rows r on r.unreadable is null
+    select r.row_no, a.attribute_key::text, a.reference_type_id as type_id, f.key
+    from mdm.ddm_entity_type_attribute a
+    join rows r on r.is_readable
     cross join lateral mdm._referenced_keys(r.attributes -> a.attribute_key) f (key)
-    where a.reference_type_id is not null
+    where a.entity_type_id = p_import.entity_type_id
+      and a.reference_type_id is not null
   ),
   existing as materialized (
     select t.type_id, e.entity_key as key
@@ -452,7 +479,7 @@ returns int
 language plpgsql
 as $$
 declare
-  v_needs_others boolean := (select count(*) > 1 from mdm._read_chunk(p_import, p_row_no));
+  v_needs_others boolean := (select count(*) > 1 from mdm._read_chunk(p_import, p_row_no, null));
 begin
   update mdm.aa_import_row r
   set status = 'rejected',

@@ -90,9 +90,7 @@ comment on function mdm._match_spellings(mdm.aa_import, uuid, text) is
   'Finds the stored spelling of the key of each pending row, or of the references in p_attribute_key. Returns no row '
   'for a new key. Private.';
 
--- Of several rows for one entity the last counts, even if it is rejected later.
-create or replace function mdm._resolve_keys(p_import mdm.aa_import)
-returns void
+create or replace function mdm._spell_keys(p_import mdm.aa_import, out o_repeated int[], out o_last int[])
 language sql
 as $$
   with matched as materialized (
@@ -108,25 +106,31 @@ as $$
     select m.row_no, m.key, m.entity_id,
       case
         when m.is_ambiguous then 'entity_key matches several entities: spell it exactly like one of them'
-        when m.key <> '' and m.row_no < max(m.row_no) over entity
-          then format('row %s has the same entity_key', max(m.row_no) over entity)
-      end as error
+      end as error,
+      case when m.key <> '' and count(*) over entity > 1 then max(m.row_no) over entity end as last_row_no
     from matched m
     window entity as (partition by m.is_ambiguous, case when m.keeps_case then m.key else lower(m.key) end)
+  ),
+  spelled as (
+    update mdm.aa_import_row r
+    set status = case when k.error is null then r.status else 'rejected' end,
+      error = k.error,
+      entity_key = case when k.error is null then k.key else r.entity_key end,
+      entity_id = case when k.error is null and k.key <> btrim(k.key) then k.entity_id end
+    from resolved k
+    where r.import_id = p_import.id
+      and r.row_no = k.row_no
+      and (k.error is not null or k.key <> mdm._staged_key(r.entity_key, r.entity_id))
   )
-  update mdm.aa_import_row r
-  set status = case when k.error is null then r.status else 'rejected' end,
-    error = k.error,
-    entity_key = case when k.error is null then k.key else r.entity_key end,
-    entity_id = case when k.error is null and k.key <> btrim(k.key) then k.entity_id end
+  select array_agg(k.row_no), array_agg(k.last_row_no)
   from resolved k
-  where r.import_id = p_import.id
-    and r.row_no = k.row_no
-    and (k.error is not null or k.key <> mdm._staged_key(r.entity_key, r.entity_id));
+  where k.last_row_no is not null
+    and k.error is null;
 $$;
 
-comment on function mdm._resolve_keys(mdm.aa_import) is
-  'Gives each pending row the key of its entity, and rejects duplicate and ambiguous keys. Private.';
+comment on function mdm._spell_keys(mdm.aa_import) is
+  'Gives each pending row the key of its entity, and rejects ambiguous keys. Returns the rows that share their key, '
+  'and for each the last row that has it. Private.';
 
 -- References follow the rule for keys. Whether their entities exist is checked when the row is stored.
 create or replace function mdm._respell_references(p_import mdm.aa_import)

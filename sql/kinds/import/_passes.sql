@@ -105,6 +105,7 @@ as $$
 declare
   v_total int;
   v_rejected int;
+  v_keys record;
 begin
   select count(*)
   into v_total
@@ -113,25 +114,27 @@ begin
     and r.status = 'pending';
 
   perform mdm._match_attributes(p_import);
-  perform mdm._resolve_keys(p_import);
-
-  select count(*)
-  into v_rejected
-  from mdm.aa_import_row r
-  where r.import_id = p_import.id
-    and r.status = 'rejected';
+  select k.o_repeated, k.o_last into v_keys from mdm._spell_keys(p_import) k;
 
   -- From here on, mdm._match_spellings knows this import's keys too.
   update mdm.aa_import i
   set status = 'running',
     rows_total = v_total,
     rows_imported = 0,
-    rows_rejected = v_rejected,
     last_row_no = 0,
     error = null,
     report = null,
     completed_at = null
   where i.id = p_import.id;
+  p_import.last_row_no := 0;
+  if v_keys.o_repeated is not null then
+    perform mdm._reject_repeats(p_import, v_keys.o_repeated, v_keys.o_last);
+  end if;
+
+  update mdm.aa_import i
+  set rows_rejected = (select count(*) from mdm.aa_import_row r where r.import_id = i.id and r.status = 'rejected')
+  where i.id = p_import.id
+  returning i.rows_rejected into v_rejected;
   perform mdm._respell_references(p_import);
   perform mdm._track_import(p_import);
   return v_rejected;

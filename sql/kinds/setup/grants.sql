@@ -24,6 +24,7 @@ grant execute on function
   mdm.configure_import(uuid, boolean, boolean, jsonb),
   mdm.preview_import(uuid),
   mdm.list_imports(uuid, uuid, int),
+  mdm.export_import_rejects(uuid),
   mdm.import_rejected_rows(uuid),
   mdm.import_targets()
 to mdm_producer, mdm_platform;

@@ -27,6 +27,7 @@
 \ir ../import/_keys.sql
 \ir ../import/_order.sql
 \ir ../import/_chunks.sql
+\ir ../import/_reject_repeats.sql
 \ir ../import/import_progress.sql
 \ir ../import/import_rejects.sql
 \ir ../import/_passes.sql
@@ -42,6 +43,7 @@
 \ir ../import/preview_import.sql
 \ir ../import/submit_import.sql
 \ir ../import/list_imports.sql
+\ir ../import/export_import_rejects.sql
 \ir ../import/import_rejected_rows.sql
 \ir ../import/settle_imports.sql
 

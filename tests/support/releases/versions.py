@@ -65,4 +65,5 @@ def install_release(commit, folder):
     execute("git", "-C", ROOT, "archive", "--prefix=source/", "--output", folder / "source.tar", commit)
     execute("tar", "-xf", folder / "source.tar", "-C", folder)
     source = folder / "source"
-    return Version(commit, source, make_environment(folder / "venv", source if commit == FIRST else f"{source}[web]"))
+    requirement = source if commit == FIRST else f"{source}[web,import]"
+    return Version(commit, source, make_environment(folder / "venv", requirement))

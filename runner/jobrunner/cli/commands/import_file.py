@@ -48,6 +48,9 @@ def import_command(
     encoding: Annotated[str | None, typer.Option(help="The encoding, such as cp1250. Default: detected.")] = None,
     delimiter: Annotated[str | None, typer.Option(help="One character, or tab. Default: detected.")] = None,
     sheet: Annotated[str | None, typer.Option(help="The worksheet. Default: the one with the key column.")] = None,
+    header_line: Annotated[
+        int | None, typer.Option(metavar="LINE", help="The line of the header. Default: detected.")
+    ] = None,
     rename: Annotated[
         list[str] | None, typer.Option(metavar="COLUMN=ATTRIBUTE", help="Store a column in this attribute. Repeatable.")
     ] = None,
@@ -62,6 +65,12 @@ def import_command(
     backslash_escapes: Annotated[
         bool, typer.Option("--backslash-escapes", help="In CSV, a backslash escapes a quote or a backslash.")
     ] = False,
+    unformatted: Annotated[
+        list[str] | None, typer.Option(metavar="COLUMN", help="Ignore the number format of an xlsx column. Repeatable.")
+    ] = None,
+    trust_formulas: Annotated[
+        bool, typer.Option("--trust-formulas", help="Accept a formula's 0 in a workbook that may be uncalculated.")
+    ] = False,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
@@ -70,6 +79,7 @@ def import_command(
         encoding=encoding,
         delimiter="\t" if delimiter in ("tab", r"\t") else delimiter,
         sheet=sheet,
+        header_line=header_line,
         decimal=decimal,
         dates=dates,
         years_from=years_from,
@@ -79,6 +89,8 @@ def import_command(
         null=null or (),
         ragged=ragged,
         backslash_escapes=backslash_escapes,
+        unformatted=unformatted or (),
+        trust_formulas=trust_formulas,
     )
     source = sys.stdin.buffer if str(file) == "-" else file
     if rejects:

@@ -133,10 +133,10 @@ def summary_lines(summary: Mapping[str, Any], export_command: str | None, *, is_
     would_be = "would be " if is_dry_run else ""
     for change in summary.get("changes", ()):
         old, new = (cell(json.dumps(change[side], ensure_ascii=False)) for side in ("old", "new"))
-        yield f"line {change['row']}: {cell(change['key'])}: {cell(change['attribute'])} changes from {old} to {new}"
-    for one in summary["errors"]:
-        line, error = f"line {one['line']}", cell(one["error"], None)
-        yield error if error.startswith(f"{line} ") else f"{line}: {error}"
+        entity = f"entity {cell(change['key'])} (line {change['row']})"
+        yield f"{entity}: {cell(change['attribute'])} changes from {old} to {new}"
+    for one in summary["errors"]:  # scripts take each "line N:" for a rejected row
+        yield f"line {one['line']}: {cell(one['error'], None)}"
     more = summary["rejected"] - len(summary["errors"])
     if more > 0:
         yield f"and {more:,} more" + (f"; {export_command} exports them" if export_command else "")

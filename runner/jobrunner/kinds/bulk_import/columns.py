@@ -1,4 +1,4 @@
-"""Finds the header of a file, and matches its columns to the attributes of an entity type."""
+"""Matches the columns of a file to the attributes of an entity type."""
 
 from __future__ import annotations
 
@@ -36,45 +36,23 @@ class ColumnMatcher:
         self._attributes = attributes
         self._key = key
         self._options = options
+        self.key_name = fold(key)
+        self.header_line = options.header_line
         self._renamed = {fold(header): target for header, target in options.rename.items()}
         self._known = {fold(name) for one in attributes for name in (one.key, one.name) if name} | set(self._renamed)
 
     def score(self, cells: Sequence[Any]) -> int:
         """Rate a row as a header: 0 without the key column, otherwise the number of columns it names."""
         names = {fold(str(cell)) for cell in cells}
-        key = fold(self._key)
-        return len(names & (self._known | {key})) if key in names else 0
+        return len(names & (self._known | {self.key_name})) if self.key_name in names else 0
 
     def best_score(self, rows: Iterable[Row]) -> int:
         """Return the score of the likeliest header among the rows."""
         return max((self.score(cells) for _, cells in rows), default=0)
 
-    def find_header(self, rows: Sequence[Row]) -> tuple[int, list[Any], tuple[str, ...]]:
-        """Return the line and cells of the header, and a note if it skips lines.
-
-        The best row wins, unless an earlier header has rows of its own. Those must not be dropped as a title.
-        """
-        filled = [row for row in rows if any(row[1])]
-        best = max(range(len(filled)), key=lambda at: self.score(filled[at][1]))
-        header = [str(cell) for cell in filled[best][1]]
-        for at in range(best - 1):
-            if self._opens_table(filled[at][1], header) and not self.is_header(filled[at + 1][1], header):
-                best = at
-                break
-        line, cells = filled[best]
-        note = f"skipped {best} {'line' if best == 1 else 'lines'} of text above the header in line {line}"
-        return line, cells, (note,) if best else ()
-
-    def is_header(self, cells: Sequence[Any], other_header: Sequence[str]) -> bool:
-        """Whether a row names the key and another column, and is not data that happens to contain such names."""
-        names = [fold(str(cell)) for cell in cells if cell]
-        key = fold(self._key)
-        known = set(names) & {*self._known, *map(fold, other_header), key}
-        return (
-            key in names
-            and len(known) > 1
-            and (2 * len(known) >= len(names) or self._has_key_like(cells, other_header))
-        )
+    def known_names(self, header: Sequence[str]) -> set[str]:
+        """Return the folded names of the attributes, and of the columns of a header."""
+        return {*self._known, *map(fold, header)} - {""}
 
     def names_same_columns(self, cells: Sequence[Any], header: Sequence[str]) -> bool:
         """Whether two headers differ only in how they spell their columns."""
@@ -92,6 +70,11 @@ class ColumnMatcher:
         """Return the error for a file in which no row names the key column."""
         filled = ([str(cell) for cell in row if cell] for row in rows)
         likeliest = max(filled, key=lambda row: (len(self._known & set(map(fold, row))), len(row)), default=[])
+        if self.header_line:
+            return ImportFileError(
+                f"line {self.header_line} has no column {self._key!r}, but {listed(likeliest)}: "
+                "correct --key or --header-line"
+            )
         if not likeliest:
             return ImportFileError("the file is empty: it needs a header and at least one row")
         return ImportFileError(f"the file has no column {self._key!r}: set --key to one of {listed(likeliest)}")
@@ -99,7 +82,7 @@ class ColumnMatcher:
     def key_position(self, header: Sequence[str]) -> int:
         """Return the key column. Raises ImportFileError if there are several."""
         keys = [position for position, name in enumerate(header) if name == self._key]
-        keys = keys or [position for position, name in enumerate(header) if fold(name) == fold(self._key)]
+        keys = keys or [position for position, name in enumerate(header) if fold(name) == self.key_name]
         if len(keys) > 1:
             raise ImportFileError(f"the key column {self._key!r} appears more than once: remove or rename one")
         if not keys:
@@ -111,7 +94,7 @@ class ColumnMatcher:
         key = self.key_position(header)
         ignore = (*self._options.ignore, *also_ignore)
         ignored = {position for position, name in enumerate(header) if _is_among(name, ignore, header)}
-        # A value beyond the last header is a sign of shifted cells, so no option ignores it.
+        # A value beyond the last header may be a shifted cell, so Shape decides on it.
         last_named = max(position for position, name in enumerate(header) if name or position == key)
         attributes: dict[int, Attribute] = {}
         for position, name in enumerate(header):
@@ -138,14 +121,6 @@ class ColumnMatcher:
             f"the type has {listed([one.key for one in self._attributes])}; "
             "pass --rename COLUMN=ATTRIBUTE, --ignore COLUMN or --ignore-unknown"
         )
-
-    def _opens_table(self, cells: Sequence[Any], header: Sequence[str]) -> bool:
-        """A title may be just the name of the key, but then it is alone in its row."""
-        return self.is_header(cells, header) or (self._has_key_like(cells, header) and sum(map(bool, cells)) > 1)
-
-    def _has_key_like(self, cells: Sequence[Any], header: Sequence[str]) -> bool:
-        key = fold(self._key)
-        return any(fold(str(cell)) == fold(name) == key for cell, name in zip(cells, header, strict=False))
 
     def _candidates(self, header: str) -> list[Attribute]:
         name = self._renamed.get(fold(header), header)

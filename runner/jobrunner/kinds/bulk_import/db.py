@@ -85,6 +85,8 @@ class RejectedRow(NamedTuple):
     error: str | None
     entity_key: str | None
     attributes: str | None  # JSON text, so that numbers keep their digits
+    superseded_by: int | None  # the later row that counts for its key
+    has_repeats: bool  # whether any row of the import is superseded
 
 
 def find_tenant(conn: psycopg.Connection[Any], tenant: str) -> UUID:
@@ -169,5 +171,9 @@ def has_rejected_rows(conn: psycopg.Connection[Any], import_id: UUID) -> bool:
 
 def rejected_rows(conn: psycopg.Connection[Any], import_id: UUID) -> Generator[RejectedRow, None, None]:
     """Stream the rows that belong in a rejects file. The connection is blocked until the stream is closed."""
-    query = "select row_no, error, entity_key, attributes::text from mdm.import_rejected_rows(%s)"
+    query = """
+        select row_no, error, entity_key, attributes::text, superseded_by, count(superseded_by) over () > 0
+        from mdm.export_import_rejects(%s)
+        order by row_no
+    """
     yield from conn.cursor(row_factory=args_row(RejectedRow)).stream(query, (import_id,))

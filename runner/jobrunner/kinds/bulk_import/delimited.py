@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Final
 
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher
+from jobrunner.kinds.bulk_import.header import find_header
 from jobrunner.kinds.bulk_import.options import ImportFileError, ReadOptions
 from jobrunner.kinds.bulk_import.table import HEADER_SEARCH_ROWS, Malformed, Row, Table
 
@@ -25,11 +26,11 @@ Lines = Callable[[], Iterator[str]]
 
 def read_delimited(lines: Lines, matcher: ColumnMatcher, encoding: str, options: ReadOptions) -> Table:
     """Choose the delimiter and the header together: the pair that names the most attributes."""
-    starts = {delimiter: _first_rows(lines, delimiter) for delimiter in options.delimiter or DELIMITERS}
+    starts = {one: _header_candidates(lines, one, options.header_line) for one in options.delimiter or DELIMITERS}
     delimiter = max(starts, key=lambda one: matcher.best_score(starts[one]))
     if not matcher.best_score(starts[delimiter]):
         raise matcher.no_header(cells for rows in starts.values() for _, cells in rows)
-    header_line, header, notes = matcher.find_header(starts[delimiter])
+    header_line, header, notes = find_header(starts[delimiter], matcher)
 
     def rows() -> Iterator[Row]:
         body: Iterator[str] = islice(lines(), header_line, None)
@@ -41,14 +42,21 @@ def read_delimited(lines: Lines, matcher: ColumnMatcher, encoding: str, options:
     return Table(description, header, rows, header_line, is_delimited=True, notes=notes)
 
 
-def _first_rows(lines: Lines, delimiter: str) -> list[Row]:
-    """Return each row with the line in which it ends."""
-    rows: list[Row] = []
-    reader = csv.reader(lines(), delimiter=delimiter, skipinitialspace=True)
+def _header_candidates(lines: Lines, delimiter: str, header_line: int | None) -> list[Row]:
+    if header_line is None:
+        return list(islice(_loose_rows(lines(), delimiter), HEADER_SEARCH_ROWS))
+    # The line may end a header of several lines, or follow a title with an unclosed quote.
+    ending = list(islice((row for row in _loose_rows(lines(), delimiter) if row[0] >= header_line), 1))
+    starting = islice(_loose_rows(islice(lines(), header_line - 1, None), delimiter), 1)
+    return [row for row in ending if row[0] == header_line] + [(header_line - 1 + at, cells) for at, cells in starting]
+
+
+def _loose_rows(lines: Iterator[str], delimiter: str) -> Iterator[Row]:
+    """Yield each row with the line in which it ends."""
+    reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True)
     with suppress(csv.Error):  # reported by _rows, if this is the right delimiter
-        for cells in islice(reader, HEADER_SEARCH_ROWS):
-            rows.append((reader.line_num, [cell.strip() for cell in cells]))
-    return rows
+        for cells in reader:
+            yield reader.line_num, [cell.strip() for cell in cells]
 
 
 def _rows(lines: Iterator[tuple[int, str]], delimiter: str, width: int) -> Iterator[Row]:
@@ -123,8 +131,9 @@ def _swallows_rows(cells: list[str], spanned: list[str], delimiter: str, width: 
     """Tell two stray quotes, such as ditto marks, from a cell with line breaks. Tabs are rare inside real cells."""
     if any(one.count(delimiter) + 1 != width for one in spanned):
         return False
+    edges = ("\n", delimiter)
     return any(
-        "\n" in cell and delimiter in cell and (delimiter == "\t" or cell.startswith(("\n", delimiter)))
+        "\n" in cell and delimiter in cell and (delimiter == "\t" or (cell.startswith(edges) and cell.endswith(edges)))
         for cell in cells
     )
 

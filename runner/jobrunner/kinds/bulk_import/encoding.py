@@ -24,6 +24,8 @@ UTF8_SEQUENCE: Final = re.compile(
     rb"[\xc2-\xc5\xcc\xce-\xd1][\x80-\xbf]|\xc8[\x98-\x9b]|[\xe1\xe2\xef][\x80-\xbf]{2}|\xf0\x9f[\x80-\xbf]{2}"
     rb"|(?:[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}){2}"
 )
+# In Windows-1252, the end of a word in capitals such as UMEÅ, and a dash, quote or ellipsis.
+CAPITALS_AND_PUNCTUATION: Final = re.compile(rb"(?<=[A-Z]{2})[\xc4\xc5\xcc\xce-\xd1][\x85\x92-\x94\x96\x97]")
 # Almost any bytes decode as Windows-1252, so the words must show whether that is right. These never occur in it.
 GARBLED: Final = re.compile(
     r"(?![ÄÖÜäöüßéèàçñ]{4})[À-ÿ]{4}"  # another script
@@ -54,6 +56,8 @@ def detect_encoding(file: IO[bytes], given: str | None) -> tuple[str, tuple[str,
 
     Raises ImportFileError if it is unclear, or if the file is not text within the limits.
     """
+    if given:
+        _check_mark(file, given)
     declared = given or _declared(file)
     for encoding in [declared] if declared else ["utf-8", WESTERN]:
         try:
@@ -62,6 +66,18 @@ def detect_encoding(file: IO[bytes], given: str | None) -> tuple[str, tuple[str,
             continue
         return encoding, (_confirm_western(file),) if encoding == WESTERN and not declared else ()
     raise ImportFileError(f"the file is not valid {declared or 'UTF-8 or Windows-1252'}: {REMEDY}")
+
+
+def _check_mark(file: IO[bytes], given: str) -> None:
+    """Raise ImportFileError if a byte order mark contradicts the given encoding."""
+    file.seek(0)
+    start = file.read(4)
+    found = next(((name, mark) for name, marks in BYTE_ORDER_MARKS for mark in marks if start.startswith(mark)), None)
+    if found and found[1].decode(given, "replace") not in ("", "\ufeff"):
+        raise ImportFileError(
+            f"the file starts with the byte order mark of {found[0].upper()}, so it is not {given}: "
+            "leave out --encoding"
+        )
 
 
 def _declared(file: IO[bytes]) -> str | None:
@@ -109,7 +125,7 @@ def _confirm_western(file: IO[bytes]) -> str:
         for line, text in enumerate(block.split("\n"), first_line):
             if text.isascii():
                 continue
-            if UTF8_SEQUENCE.search(text.encode(WESTERN)):
+            if UTF8_SEQUENCE.search(CAPITALS_AND_PUNCTUATION.sub(b"", text.encode(WESTERN))):
                 raise ImportFileError(f"line {line} is UTF-8, but other parts of the file are not: {REMEDY}")
             garbled = GARBLED.search(text)
             if garbled:

@@ -63,4 +63,4 @@ def _open_workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions
     except ModuleNotFoundError as error:
         package = str(error.name).partition(".")[0]
         raise ImportFileError(f"xlsx needs the package {package}: run pip install '.[import]'") from None
-    return open_workbook(file, matcher, options.sheet)
+    return open_workbook(file, matcher, options)

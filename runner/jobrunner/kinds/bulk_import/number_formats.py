@@ -1,14 +1,20 @@
-"""Shows a number as a spreadsheet's number format does, with a decimal point and commas between thousands."""
+"""Applies the number formats that shape an identifier, such as a postcode or a telephone number.
+
+Formats for quantities are cosmetic. They group, round or scale, so applying them would change keys and lose digits.
+"""
 
 from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Callable
+import unicodedata
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from decimal import ROUND_HALF_UP, Context, Decimal
+from decimal import Decimal
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
+
+from jobrunner.kinds.bulk_import.table import Formatted, Number
 
 TOKEN: Final = re.compile(r'"[^"]*"|\[[^\]]*\]|[\\_*].|general|e[+-]|.', re.IGNORECASE | re.DOTALL)
 CONDITION: Final = re.compile(r"\[(<=|>=|<>|<|>|=)(-?\d+(?:\.\d+)?)\]")
@@ -16,8 +22,49 @@ COMPARISONS: Final[dict[str, Callable[[Decimal, Decimal], bool]]] = {
     "<=": operator.le, ">=": operator.ge, "<>": operator.ne, "<": operator.lt, ">": operator.gt, "=": operator.eq,
 }  # fmt: skip
 # What each digit placeholder shows when the number has no digit for it.
-PADDING: Final = {"0": "0", "#": "", "?": " "}
-EXACT: Final = Context(prec=1000, rounding=ROUND_HALF_UP)
+PADDING: Final = {"0": "0", "#": ""}
+# Thousands separators, percentages, scientific notation, fractions and amounts such as [$CHF-807].
+QUANTITY: Final = re.compile(r"[,%?]$|e[+-]$|\[\$[^-\]]", re.IGNORECASE)
+# Thousands separators that are written out, as in # ##0.
+GROUPED: Final = re.compile(r"#\W##0|#,#|(?<![#0])(?<![#0]\W)##?(\W###)+(?!\W?[#0])")
+
+
+class ColumnFormat:
+    """Turns the numbers of a key or text column into text."""
+
+    def __init__(self, column: str, *, is_applied: bool) -> None:
+        self._column = column
+        self._is_applied = is_applied
+        # 250.00 is a code beside 250.10, but in a column of whole numbers its zeros are only decoration.
+        self._has_fractions = False
+        self._examples: dict[bool, tuple[int, Formatted]] = {}  # by whether the format only adds those zeros
+
+    def observe(self, lines: Sequence[int], cells: Sequence[Any]) -> None:
+        """Note which cells their format changes."""
+        for line, cell in zip(lines, cells, strict=True):
+            if isinstance(cell, Number):
+                self._has_fractions |= "." in cell
+                if isinstance(cell, Formatted) and cell.shown != cell:
+                    self._examples.setdefault(_adds_decimals(cell), (line, cell))
+
+    def notes(self) -> list[str]:
+        """Give an example, if a format changes any cell."""
+        return [
+            f"column {self._column!r} is read with its number format, so {cell} in line {line} becomes "
+            f"{cell.shown!r}; to store plain numbers, pass --unformatted {self._column!r}"
+            for line, cell in self._examples.values()
+            if self.text(cell) != cell
+        ][:1]
+
+    def text(self, cell: Number) -> str:
+        """Return the text to store."""
+        if isinstance(cell, Formatted) and self._is_applied and (self._has_fractions or not _adds_decimals(cell)):
+            return cell.shown
+        return str(cell)
+
+
+def _adds_decimals(cell: Formatted) -> bool:
+    return cell.shown.rstrip("0") == f"{cell}."
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,45 +74,30 @@ class Section:
     whole: tuple[str, ...]
     fraction: tuple[str, ...]
     condition: tuple[str, Decimal] | None
-    is_grouped: bool
-    exponent: int  # 2 for each percent sign, -3 for each comma after the last digit
-    is_approximate: bool  # scientific notation or a fraction
+    is_quantity: bool
 
 
-def show(text: str, number_format: str) -> tuple[str, bool]:
-    """Return the text that a cell shows, and whether that is rounded.
-
-    Scientific notation and fractions do not shape an identifier, so they give the full number.
-    """
-    value = Decimal(text)
-    section, sign = _choose(_sections(number_format), value)
-    if section.is_approximate:
-        return text, False
+def show(text: str, number_format: str) -> str:
+    """Return a number in its format, or as it is if the format is for quantities or would hide any of it."""
+    section = None if text.startswith("-") else _choose(_sections(number_format), text)
+    if section is None or section.is_quantity:
+        return text
     tokens = section.whole + section.fraction
+    whole, _, fraction = text.partition(".")
     if not any(token in PADDING for token in tokens):
-        parts = [text.lstrip("-") if token.lower() in ("general", "@") else _literal(token) for token in tokens]
-        shown = "".join(parts).strip()
-        return (sign + shown if shown else text), False
-    exact = value.copy_abs().scaleb(section.exponent, EXACT)
-    places = sum(token in PADDING for token in section.fraction)
-    rounded = exact.quantize(Decimal(1).scaleb(-places), context=EXACT)
-    whole, _, fraction = f"{rounded:f}".partition(".")
-    shown = _whole(section, whole.lstrip("0")) + _fraction(section, fraction.rstrip("0"))
-    return (sign if rounded else "") + shown.strip(), rounded != exact
+        shown = "".join(text if token.lower() in ("general", "@") else _literal(token) for token in tokens)
+        return shown.strip() if text in shown else text
+    if len(fraction) > sum(token in PADDING for token in section.fraction) or PADDING.keys().isdisjoint(section.whole):
+        return text
+    return (_whole(section, whole) + _fraction(section, fraction)).strip()
 
 
-def _choose(sections: tuple[Section, ...], value: Decimal) -> tuple[Section, str]:
-    """Return the section for a value, and the sign that it does not supply itself."""
-    sign = "-" if value < 0 else ""
+def _choose(sections: tuple[Section, ...], text: str) -> Section:
     if any(section.condition for section in sections):
         for section in sections:
-            if section.condition is None or COMPARISONS[section.condition[0]](value, section.condition[1]):
-                return section, sign
-    elif value < 0 and len(sections) > 1:
-        return sections[1], ""
-    elif value == 0 and len(sections) > 2:
-        return sections[2], ""
-    return sections[0], sign
+            if section.condition is None or COMPARISONS[section.condition[0]](Decimal(text), section.condition[1]):
+                return section
+    return sections[2] if text == "0" and len(sections) > 2 else sections[0]
 
 
 @lru_cache(maxsize=1024)
@@ -80,18 +112,15 @@ def _sections(number_format: str) -> tuple[Section, ...]:
 
 
 def _section(tokens: list[str]) -> Section:
-    digits = [at for at, token in enumerate(tokens) if token in PADDING] or [len(tokens)]
-    commas = [at for at, token in enumerate(tokens) if token == "," and at > digits[0]]
     condition = next(filter(None, map(CONDITION.fullmatch, tokens)), None)
-    kept = [token for at, token in enumerate(tokens) if at not in commas]
-    point = kept.index(".") if "." in kept else len(kept)
+    point = tokens.index(".") if "." in tokens else len(tokens)
+    is_money = any(unicodedata.category(character) == "Sc" for token in tokens for character in _literal(token))
+    is_grouped = bool(GROUPED.search("".join(map(_literal, tokens[:point]))))
     return Section(
-        whole=tuple(kept[:point]),
-        fraction=tuple(kept[point:]),
+        whole=tuple(tokens[:point]),
+        fraction=tuple(tokens[point:]),
         condition=(condition[1], Decimal(condition[2])) if condition else None,
-        is_grouped=any(at < digits[-1] for at in commas),
-        exponent=2 * tokens.count("%") - 3 * sum(at > digits[-1] for at in commas),
-        is_approximate=any(token.lower() in ("e+", "e-") for token in tokens) or {"/", "?"} <= set(tokens),
+        is_quantity=is_money or is_grouped or any(map(QUANTITY.match, tokens)),
     )
 
 
@@ -99,28 +128,22 @@ def _whole(section: Section, digits: str) -> str:
     """Fill the placeholders from the right. The first one takes all remaining digits."""
     places = [at for at, token in enumerate(section.whole) if token in PADDING]
     parts = [_literal(token) for token in section.whole]
-    if not places:
-        return "".join(parts) + digits
     for at in reversed(places):
         size = len(digits) if at == places[0] else 1
         parts[at] = digits[-size:] or PADDING[section.whole[at]]
         digits = digits[:-size]
-    number = "".join(parts[places[0] : places[-1] + 1])
-    if section.is_grouped:
-        number = re.sub(r"(?<=\d)(?=(\d{3})+$)", ",", number)
-    return "".join([*parts[: places[0]], number, *parts[places[-1] + 1 :]])
+    return "".join(parts)
 
 
 def _fraction(section: Section, digits: str) -> str:
     remaining = iter(digits)
-    return "".join(
+    shown = "".join(
         next(remaining, PADDING[token]) if token in PADDING else _literal(token) for token in section.fraction
     )
+    return shown if any(map(str.isdigit, shown)) else shown.removeprefix(".")
 
 
 def _literal(token: str) -> str:
     if len(token) == 1:
         return token
-    if token.startswith("[$"):  # a currency symbol and its locale
-        return token[2:-1].partition("-")[0]
     return {'"': token[1:-1], "\\": token[1:], "_": " "}.get(token[0], "")

@@ -27,6 +27,7 @@ class ReadOptions:
         encoding: The encoding of a text file, such as "cp1250".
         delimiter: The character between cells.
         sheet: The worksheet to read.
+        header_line: The line of the header. All lines above it are skipped, and all below it are data.
         decimal: The decimal mark: "point" or "comma".
         dates: The order of day, month and year: "dmy", "mdy" or "ymd".
         years_from: The earliest year that two digits can mean. With 1950, 49 is 2049.
@@ -36,11 +37,14 @@ class ReadOptions:
         null: Texts that mean no value, such as "NULL".
         ragged: Accept CSV rows of different widths. A short row then ends with empty cells.
         backslash_escapes: In CSV, a backslash escapes a quote or another backslash.
+        unformatted: Headers of xlsx columns whose numbers are stored without their format, as 1067 instead of D-01067.
+        trust_formulas: Take a formula's 0 as its result, even if the workbook may never have been calculated.
     """
 
     encoding: str | None = None
     delimiter: str | None = None
     sheet: str | None = None
+    header_line: int | None = None
     decimal: str | None = None
     dates: str | None = None
     years_from: int | None = None
@@ -50,10 +54,16 @@ class ReadOptions:
     null: Collection[str] = ()
     ragged: bool = False
     backslash_escapes: bool = False
+    unformatted: Collection[str] = ()
+    trust_formulas: bool = False
 
     def __post_init__(self) -> None:
         if isinstance(self.null, str):
             raise TypeError(f"null must be a list of texts, such as [{self.null!r}]")
+        if isinstance(self.unformatted, str):
+            raise TypeError(f"unformatted must be a list of headers, such as [{self.unformatted!r}]")
+        if self.header_line is not None and not 1 <= self.header_line <= MAX_LINES:
+            raise ImportFileError(f"--header-line must be a line number from 1, got {self.header_line}")
         if self.decimal not in (None, "point", "comma"):
             raise ImportFileError(f"--decimal must be point or comma, got {self.decimal!r}")
         if self.dates not in (None, "dmy", "mdy", "ymd"):

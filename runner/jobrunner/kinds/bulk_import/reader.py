@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice, zip_longest
 from typing import Any, Final
 
-from jobrunner.kinds.bulk_import.columns import ColumnMatcher
+from jobrunner.kinds.bulk_import.columns import ColumnMatcher, fold, listed
+from jobrunner.kinds.bulk_import.header import LaterHeaders
+from jobrunner.kinds.bulk_import.number_formats import ColumnFormat
 from jobrunner.kinds.bulk_import.options import MAX_COLUMNS, ImportFileError, ReadOptions
 from jobrunner.kinds.bulk_import.rejects import FileLayout, unreadable_row
 from jobrunner.kinds.bulk_import.shape import ROUNDED, Shape
@@ -18,6 +20,7 @@ from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Formatted, N
 from jobrunner.kinds.bulk_import.values import Spelling, spell_number, spelling_for
 
 BATCH_ROWS: Final = 200
+NUMERIC_TYPES: Final = ("number", "boolean")
 NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
 TOTAL: Final = re.compile(r"((grand |sub)?totals?|totale|totaal|sum|summe|gesamt(summe|ergebnis)?):?", re.IGNORECASE)
 
@@ -48,7 +51,9 @@ class Reader:
         self.rows = 0
         self.merge = merge or bool(recorded.get("merge"))
         self.layout = matcher.layout(table.header, recorded.get("ignore", ()), merge=self.merge)
-        self._shape = Shape(table, self.layout, matcher, is_ragged=options.ragged)
+        self._shape = Shape(table, self.layout, options)
+        self._headers = LaterHeaders(table, matcher)
+        self._formats = self._column_formats(options.unformatted) if table.is_typed else {}
         self._nulls = frozenset(options.null)
         self._spellings: dict[int, Spelling] = {}
         for position, attribute in self.layout.attributes.items():
@@ -69,7 +74,7 @@ class Reader:
             header=header + [""] * ((self._shape.width or 0) - len(header)),
             key=self.layout.key,
             columns=[(at, one.key, one.data_type) for at, one in self.layout.attributes.items()],
-            formats={header[at]: one.convention for at, one in self._spellings.items() if one.convention},
+            formats={header[at]: one.record for at, one in self._spellings.items() if one.record},
             ignore=[header[at] for at in sorted(self.layout.ignored) if header[at]],
             is_typed=self.table.is_typed,
         )
@@ -80,11 +85,11 @@ class Reader:
         names = [attribute.key for attribute in self.layout.attributes.values()]
         omits_absent = self.merge and self.table.is_typed
         for batch in self._batches():
-            keys = batch.columns[self.layout.key]
+            keys = self._as_text(self.layout.key, batch.columns[self.layout.key])
             values = {position: self._values(batch, position) for position in self.layout.attributes}
             for position, spelling in self._spellings.items():
                 values[position] = spelling.rewrite(values[position])
-            for line, key, *cells in zip(batch.lines, self._as_shown(keys), *values.values(), strict=True):
+            for line, key, *cells in zip(batch.lines, keys, *values.values(), strict=True):
                 attributes = dict(zip(names, cells, strict=True))
                 if omits_absent:
                     attributes = {name: cell for name, cell in attributes.items() if cell is not ABSENT}
@@ -92,6 +97,17 @@ class Reader:
             for line, problem, cells in batch.malformed:
                 portable = [self._portable(position, cell) for position, cell in enumerate(cells)]
                 yield line, self._shape.certain_key(cells), encode(unreadable_row(problem, portable))
+
+    def _column_formats(self, unformatted: Collection[str]) -> dict[int, ColumnFormat]:
+        """Return a ColumnFormat for the key, and for each attribute that takes numbers as text."""
+        header = self.table.header
+        plain = set(map(fold, unformatted))
+        if not plain <= set(map(fold, header)):
+            raise ImportFileError(f"--unformatted must be one of {listed(header)}, got {listed(list(unformatted))}")
+        texts = [at for at, one in self.layout.attributes.items() if one.data_type not in NUMERIC_TYPES]
+        return {
+            at: ColumnFormat(header[at], is_applied=fold(header[at]) not in plain) for at in (self.layout.key, *texts)
+        }
 
     def _survey(self, matcher: ColumnMatcher) -> None:
         """Make the first pass: count the rows, check the columns, and settle the formats."""
@@ -101,6 +117,8 @@ class Reader:
         warnings: dict[int, str] = {}
         is_tidy = not self._nulls
         last_key = ""
+        rejected = 0
+        first_reject = ""
         for batch in self._batches():
             filled = [header[at] for at in unknown if any(batch.columns[at])]
             if filled:
@@ -111,6 +129,10 @@ class Reader:
             for _, _, cells in batch.malformed:
                 strays.update(self._shape.stray_columns(cells))
             self._observe(batch, warnings)
+            rejects = self._certain_rejects(batch)
+            if rejects and not rejected:
+                first_reject = f"line {min(rejects)}: {rejects[min(rejects)]}"
+            rejected += len(rejects)
         self._is_tidy = is_tidy
 
         for position, count in strays.items():
@@ -118,7 +140,12 @@ class Reader:
                 raise ImportFileError(f"column {position + 1} has no header: give it one, or pass --ignore-unknown")
         for spelling in self._spellings.values():
             self.notes += spelling.decide()
-        self.notes += warnings.values()
+        for column_format in self._formats.values():
+            self.notes += column_format.notes()
+        self.notes += [*self._headers.notes(), *warnings.values()]
+        if rejected:
+            rows = "1 row will be rejected, in" if rejected == 1 else f"{rejected:,} rows will be rejected, such as"
+            self.notes.append(f"{rows} {first_reject}")
         if TOTAL.fullmatch(last_key):  # it may also be a real key
             self.notes.append(f"the last row becomes the entity {last_key!r}; if it is a sum, remove it")
         if not self.rows:
@@ -126,6 +153,8 @@ class Reader:
 
     def _observe(self, batch: Batch, warnings: dict[int, str]) -> None:
         """Learn the formats of numbers and dates, and add at most one warning for each text column."""
+        for position, column_format in self._formats.items():
+            column_format.observe(batch.lines, batch.columns[position])
         for position, attribute in self.layout.attributes.items():
             if position in self._spellings:
                 self._spellings[position].observe(batch.lines, self._values(batch, position))
@@ -133,6 +162,20 @@ class Reader:
                 warning = _suspicious_text(self.table.header[position], batch.lines, batch.columns[position])
                 if warning:
                     warnings[position] = warning
+
+    def _certain_rejects(self, batch: Batch) -> dict[int, str]:
+        """Return the reason for each line that the job will reject, as far as that needs no database."""
+        reasons = {line: problem for line, problem, _ in batch.malformed}
+        keys = batch.columns[self.layout.key]
+        if not all(keys):
+            reasons |= {line: "the key is missing" for line, key in zip(batch.lines, keys, strict=True) if not key}
+        for position, attribute in self.layout.attributes.items():
+            cells = self._with_errors(batch.columns[position])
+            if dict in set(map(type, cells)):
+                for line, cell in zip(batch.lines, cells, strict=True):
+                    if isinstance(cell, dict):
+                        reasons.setdefault(line, f"{attribute.key}: {cell.get('error', 'an object is no value')}")
+        return reasons
 
     def _batches(self) -> Iterator[Batch]:
         """Yield the lines below the header, without empty ones and repeated headers."""
@@ -147,9 +190,9 @@ class Reader:
 
     def _sort_out(self, rows: list[Row]) -> tuple[list[Row], list[tuple[int, str, list[Any]]]]:
         good, malformed = [], []
-        for line, written in self._shape.without_headers(rows):
+        for line, written in self._headers.without_repeats(rows):
             cells = self._without_nulls(written) if self._nulls else written
-            problem = self._shape.problem(line, cells)
+            problem = self._shape.problem(cells)
             if problem:
                 malformed.append((line, problem, cells))
             else:
@@ -158,7 +201,8 @@ class Reader:
 
     def _without_nulls(self, cells: list[Any]) -> list[Any]:
         for position, cell in enumerate(cells):
-            text = cell.get("error") if isinstance(cell, dict) else cell
+            # An error may be followed by its remedy.
+            text = str(cell.get("error", "")).partition(": ")[0] if isinstance(cell, dict) else cell
             if isinstance(text, str) and text and text in self._nulls:
                 cells[position] = ""
         return cells
@@ -166,16 +210,20 @@ class Reader:
     def _values(self, batch: Batch, position: int) -> Sequence[Any]:
         """Return the cells of a column as its attribute sees them."""
         cells = batch.columns[position]
-        if self.layout.attributes[position].data_type not in ("number", "boolean"):
-            cells = self._as_shown(cells)
+        if self.layout.attributes[position].data_type not in NUMERIC_TYPES:
+            cells = self._as_text(position, cells)
+        return self._with_errors(cells)
+
+    def _with_errors(self, cells: Sequence[Any]) -> Sequence[Any]:
         if self.table.is_delimited and not ERROR_VALUES.isdisjoint(map(str, cells)):
             return [error_cell(cell) if type(cell) is str and cell in ERROR_VALUES else cell for cell in cells]
         return cells
 
-    def _as_shown(self, cells: Sequence[Any]) -> Sequence[Any]:
-        if not self.table.is_typed:
+    def _as_text(self, position: int, cells: Sequence[Any]) -> Sequence[Any]:
+        if position not in self._formats:
             return cells
-        return [str(getattr(cell, "shown", cell)) if isinstance(cell, Number) else cell for cell in cells]
+        text = self._formats[position].text
+        return [text(cell) if isinstance(cell, Number) else cell for cell in cells]
 
     def _portable(self, position: int, cell: Any) -> Any:
         """Return a cell of a malformed line so that it means the same in a rejects file."""
@@ -186,7 +234,7 @@ class Reader:
         attribute = self.layout.attributes.get(position)
         if attribute and attribute.data_type == "number":
             return spell_number(cell, self._spellings[position].convention)
-        return getattr(cell, "shown", cell)
+        return self._as_text(position, [cell])[0]
 
 
 def _suspicious_text(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:

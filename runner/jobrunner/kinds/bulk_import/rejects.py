@@ -11,9 +11,11 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from itertools import chain, islice
 from typing import IO, Any, Final
 
 from jobrunner.kinds.bulk_import.db import Attribute, RejectedRow
+from jobrunner.kinds.bulk_import.fingerprint import fingerprint
 from jobrunner.kinds.bulk_import.options import ImportFileError
 from jobrunner.kinds.bulk_import.records import JSON, NOT_STORABLE, json_cell
 from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Malformed, Number, Row, Table, error_cell
@@ -25,7 +27,9 @@ ERROR_COLUMN: Final = "import_error"
 OPTIONS_COLUMN: Final = "import_options"
 # CSV has no types, so this column names the cells of its row that are JSON values, or that their record lacked.
 TYPED_COLUMN: Final = "import_typed"
-OWN_COLUMNS: Final = (LINE_COLUMN, ERROR_COLUMN, OPTIONS_COLUMN, TYPED_COLUMN)
+# Importing a row that lost to a later one would undo that one. So it has a checksum here, and is skipped until edited.
+SKIP_COLUMN: Final = "import_skip"
+OWN_COLUMNS: Final = (LINE_COLUMN, ERROR_COLUMN, OPTIONS_COLUMN, TYPED_COLUMN, SKIP_COLUMN)
 OPTION_TYPES: Final = {"merge": bool, "exact_keys": bool, "formats": dict, "ignore": list}
 CELLS_KEY: Final = "import_cells"
 
@@ -72,10 +76,13 @@ def write_rejects(
     options = {"merge": merge, "exact_keys": exact_keys, "formats": layout.formats, "ignore": layout.ignore}
     options = {name: value for name, value in options.items() if value}
     own = [LINE_COLUMN, ERROR_COLUMN] + [OPTIONS_COLUMN] * bool(options) + [TYPED_COLUMN] * layout.is_typed
+    remaining = iter(rows)
+    first = list(islice(remaining, 1))
+    own += [SKIP_COLUMN for row in first if row.has_repeats]
     writer = csv.writer(out)
     writer.writerow(map(_escape, [*own, *layout.header]))
     count = 0
-    for row in rows:
+    for row in chain(first, remaining):
         cells = _cells(row, layout)
         typed = [name for name, cell in zip(layout.header, cells, strict=False) if _needs_type(cell, merge=merge)]
         values = {
@@ -83,6 +90,7 @@ def write_rejects(
             ERROR_COLUMN: row.error or "",
             OPTIONS_COLUMN: options,
             TYPED_COLUMN: typed or "",
+            SKIP_COLUMN: fingerprint(map(_text, cells)) if row.superseded_by else "",
         }
         writer.writerow(map(_escape, [*(values[name] for name in own), *cells]))
         count += 1
@@ -117,9 +125,13 @@ def _needs_type(cell: Any, *, merge: bool) -> bool:
     return not isinstance(cell, str) or (merge and cell is ABSENT)
 
 
+def _text(cell: Any) -> str:
+    return cell if isinstance(cell, str) else json.dumps(cell, ensure_ascii=False)
+
+
 def _escape(cell: Any) -> str:
     """Put an apostrophe before anything that a spreadsheet would take for a formula."""
-    text = cell if isinstance(cell, str) else json.dumps(cell, ensure_ascii=False)
+    text = _text(cell)
     return text if NEGATIVE_NUMBER.fullmatch(text) else TO_ESCAPE.sub(r"\1'", text)
 
 
@@ -134,9 +146,23 @@ def restored(table: Table) -> Table:
         cell = row[1][own[name]] if name in own and own[name] < len(row[1]) else ""
         return _decode(_unescape(cell)) if cell and cell != name else None
 
+    def data(written: list[Any]) -> list[Any]:
+        return [_unescape(cell) for at, cell in enumerate(written) if at not in own.values()]
+
+    skipped: list[int] = []
+    edited: list[int] = []
+    for row in table.rows() if SKIP_COLUMN in own else ():
+        mark = own_value(row, SKIP_COLUMN)
+        if mark:
+            is_unchanged = mark == fingerprint(_text(_plain_error(cell)) for cell in data(row[1]))
+            (skipped if is_unchanged else edited).append(row[0])
+
     def rows() -> Iterator[Row]:
+        skipped_lines = set(skipped)
         for line, written in table.rows():
-            cells = [_unescape(cell) for at, cell in enumerate(written) if at not in own.values()]
+            if line in skipped_lines:
+                continue
+            cells = data(written)
             typed = own_value((line, written), TYPED_COLUMN) or []
             if not isinstance(typed, list):
                 raise ImportFileError(f"line {line}: {TYPED_COLUMN} is not a list of columns: restore or clear it")
@@ -146,15 +172,24 @@ def restored(table: Table) -> Table:
             yield line, Malformed(cells, written.problem) if isinstance(written, Malformed) else cells
 
     recorded = _common_options((row[0], own_value(row, OPTIONS_COLUMN)) for row in table.rows())
-    note = f"the file is imported like its source: {json.dumps(recorded, ensure_ascii=False)}"
+    notes = [f"the file is imported like its source: {json.dumps(recorded, ensure_ascii=False)}"] if recorded else []
+    if skipped:
+        notes.append(f"skipped {_repeats(skipped, 'unchanged')}; clear {SKIP_COLUMN} to import such a row")
+    if edited:
+        notes.append(f"importing {_repeats(edited, 'edited')}; if its key is the same, it replaces the stored row")
     return replace(
         table,
         header=header,
         rows=rows,
         is_typed=table.is_typed or TYPED_COLUMN in own,
         recorded=recorded,
-        notes=(*table.notes, note) if recorded else table.notes,
+        notes=(*table.notes, *notes),
     )
+
+
+def _repeats(lines: list[int], state: str) -> str:
+    rows = f"1 {state} row" if len(lines) == 1 else f"{len(lines):,} {state} rows"
+    return f"{rows} that had a repeated key, {'in' if len(lines) == 1 else 'such as'} line {lines[0]}"
 
 
 def _common_options(rows: Iterable[tuple[int, Any]]) -> Mapping[str, Any]:

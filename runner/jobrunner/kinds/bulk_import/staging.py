@@ -23,7 +23,8 @@ from jobrunner.kinds.bulk_import.reader import Reader
 class StagedImport:
     """A staged file: its row in mdm.aa_import, its job, and its number of data rows.
 
-    `notes` lists each guess that changes values, such as the decimal mark. Show them to the user.
+    `notes` lists each guess that changes values, such as the decimal mark, and counts the rows that are already
+    known to be rejected. Show them to the user.
     """
 
     import_id: UUID

@@ -25,7 +25,7 @@ class Number(str):
 
 
 class Formatted(Number):
-    """A number that a spreadsheet shows differently, or that has lost digits."""
+    """A number whose format shapes it as an identifier, or that has lost digits."""
 
     __slots__ = ("is_rounded", "shown")
     shown: str

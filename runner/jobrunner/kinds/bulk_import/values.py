@@ -33,6 +33,7 @@ NUMBERS: Final = tuple(
 # No slip of a digit turns a number like 1,234 into one like 0,5 or 1.234,5 or 1,234,567.
 UNMISTAKABLE: Final = re.compile(r"[-+(]?(0?[.,]\d+|\d+(\D\d{3})+[.,]\d+)\)?-?$")
 MAX_DOUBTS_PER_PROOF: Final = 100
+SEPARATOR: Final = re.compile(r"(?<=\d)\D|$")
 DECIMAL_FRACTION: Final = re.compile(r"[+-]?\d*\.\d+([eE][+-]?\d+)?")
 ACCOUNTING_NEGATIVE: Final = re.compile(r"^\((.+)\)$|^(.+)-$")
 
@@ -87,6 +88,7 @@ class Spelling:
         self._remedy = " or ".join(f"{flag} {convention}" for convention in conventions)
         self._chosen = conventions.index(given) if given else None
         self._assumed: int | None = None
+        self._assumed_separators = ""
         # Both are kept by separator, because 31.01.2026 says little about 03/04/2026.
         self._proofs: tuple[dict[str, Evidence], dict[str, Evidence]] = ({}, {})
         self._ambiguous: dict[str, Evidence] = {}
@@ -98,9 +100,20 @@ class Spelling:
         known = [at for at in (self._chosen, self._assumed, self._proven()) if at is not None]
         return self._conventions[known[0]] if known else None
 
-    def assume(self, convention: object) -> None:
+    @property
+    def record(self) -> str | None:
+        """What a rejects file remembers: the convention, followed by the separators of the dates that needed it."""
+        if self.convention not in ("dmy", "mdy"):
+            return self.convention
+        separators = set(self._assumed_separators).union(self._ambiguous, *self._proofs)
+        return self.convention + "".join(sorted(separators))
+
+    def assume(self, record: object) -> None:
         """Read ambiguous cells as an earlier import of this column did, unless an option says otherwise."""
-        self._assumed = self._conventions.index(convention) if convention in self._conventions else None
+        for at, convention in enumerate(self._conventions):
+            if isinstance(record, str) and record.startswith(convention):
+                self._assumed = at
+                self._assumed_separators = record.removeprefix(convention)
 
     def observe(self, lines: Sequence[int], cells: Sequence[Any]) -> None:
         """Note which cells prove a convention, and which depend on the choice."""
@@ -119,7 +132,7 @@ class Spelling:
             if first == second:
                 continue
             found = self._ambiguous if first and second else self._proofs[0 if first else 1]
-            separator = text.lstrip("0123456789+-(")[:1]
+            separator = SEPARATOR.findall(text)[0]
             if separator not in found:
                 found[separator] = Evidence(lines[cells.index(text)], text)
             found[separator].count += count
@@ -129,17 +142,26 @@ class Spelling:
 
         Raises ImportFileError if it matters and the evidence is missing, contradictory or weak.
         """
-        if self._chosen is not None or self._assumed is not None:
+        if self._chosen is not None:
             return []
         proven = self._proven()
         for separator, doubt in self._ambiguous.items():
-            weakness = "" if proven is None else self._weakness(self._proofs[proven], separator, doubt)
+            if self._assumed is not None:
+                weakness = self._contradiction(self._assumed, separator)
+            else:
+                weakness = "" if proven is None else self._weakness(proven, separator, doubt)
             if weakness is not None:
                 first, second = self._read(doubt.text)
                 raise ImportFileError(
                     f"column {self._column!r}, line {doubt.line}: {doubt.text!r} can mean {first} or {second}"
                     f"{weakness}: pass {self._remedy}"
                 )
+        if self._assumed is not None:
+            return [
+                f"column {self._column!r} is read with {self._flag} {self.convention} like its source, "
+                f"so {doubt.text!r} in line {doubt.line} is {self._read(doubt.text)[self._assumed]}"
+                for doubt in self._ambiguous.values()
+            ][:1]
         if proven is None or not any(self._rewrites):
             return []
         proof = next(iter(self._proofs[proven].values()))
@@ -152,11 +174,24 @@ class Spelling:
         proven = [at for at, proofs in enumerate(self._proofs) if proofs]
         return proven[0] if len(proven) == 1 else None
 
-    def _weakness(self, proofs: dict[str, Evidence], separator: str, doubt: Evidence) -> str | None:
+    def _contradiction(self, assumed: int, separator: str) -> str | None:
+        """Say why the source's convention does not settle the cells in doubt: a spreadsheet may have rewritten them."""
+        source = f", and the source had {self._flag} {self._conventions[assumed]}"
+        proof = next(iter(self._proofs[1 - assumed].values()), None)
+        if proof:
+            return f"{source}, which {proof.text!r} in line {proof.line} contradicts"
+        if self._assumed_separators and separator not in {*self._assumed_separators, *self._proofs[assumed]}:
+            return f"{source} with another separator"
+        return None
+
+    def _weakness(self, proven: int, separator: str, doubt: Evidence) -> str | None:
         """Say why the proofs do not settle the cells in doubt: they may be typos, or come from another source."""
+        proofs = self._proofs[proven]
         proof = next(iter(proofs.values()))
         if self._flag == "--dates" and separator not in proofs:
             return f", and {proof.text!r} in line {proof.line} has another separator"
+        if self._conventions[proven] == "dmy" and separator == ".":  # as is customary for dates with points
+            return None
         count = sum(one.count for one in proofs.values())
         is_outlier = (count == 1 and doubt.count > 1) or count * MAX_DOUBTS_PER_PROOF < doubt.count
         if is_outlier and not any(UNMISTAKABLE.match(one.text) for one in proofs.values()):

@@ -12,9 +12,12 @@ from tempfile import TemporaryFile
 from typing import IO, Final
 
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher, fold, listed
-from jobrunner.kinds.bulk_import.options import MAX_FILE_BYTES, ImportFileError
-from jobrunner.kinds.bulk_import.table import HEADER_SEARCH_ROWS, Malformed, Row, Table
-from jobrunner.kinds.bulk_import.xlsx import MergedRange, Workbook
+from jobrunner.kinds.bulk_import.formulas import Formulas
+from jobrunner.kinds.bulk_import.header import find_header
+from jobrunner.kinds.bulk_import.merged import MergedRange, merge_notes, share_merged
+from jobrunner.kinds.bulk_import.options import MAX_FILE_BYTES, ImportFileError, ReadOptions
+from jobrunner.kinds.bulk_import.table import HEADER_SEARCH_ROWS, Row, Table
+from jobrunner.kinds.bulk_import.xlsx import Sheet, Workbook
 
 # Worksheets are streamed, but shared strings and styles are held in memory.
 MAX_SHARED_BYTES: Final = 128 << 20
@@ -26,7 +29,7 @@ OTHER_FORMATS: Final = {"content.xml": "an OpenDocument file", "xl/workbook.bin"
 
 
 @contextmanager
-def open_workbook(file: IO[bytes], matcher: ColumnMatcher, sheet_name: str | None) -> Iterator[Table]:
+def open_workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions) -> Iterator[Table]:
     """Read the named sheet, or the only visible one that has the key column.
 
     Parsing is the slow part, so it happens once, and the rows wait in a temporary file.
@@ -36,17 +39,21 @@ def open_workbook(file: IO[bytes], matcher: ColumnMatcher, sheet_name: str | Non
         with _readable(), zipfile.ZipFile(file) as archive:
             _check_archive(archive)
             book = Workbook(archive)
-            title, start = _choose_sheet(book, matcher, sheet_name)
-            header_line, cells, notes = matcher.find_header(start)
-            body = (row for row in book.rows(book.sheets[title], merged) if row[0] > header_line and row[1])
+            title, start = _choose_sheet(book, matcher, options.sheet)
+            header_line, cells, notes = find_header(start, matcher)
+            formulas = Formulas(doubts_zeros=book.may_be_uncalculated and not options.trust_formulas)
+            body = (row for row in book.rows(book.sheets[title], merged, formulas) if row[0] > header_line and row[1])
             while batch := list(islice(body, SPOOLED_ROWS)):
                 pickle.dump(batch, spool)
         header = [str(cell) for cell in cells]
         below_header = sorted(one for one in merged if one.first_line > header_line)
+        key = matcher.key_position(header)
 
         def rows() -> Iterator[Row]:
-            return _share_merged(_unspool(spool), below_header, header, matcher.key_position(header))
+            settled = ((line, formulas.settle(row)) for line, row in _unspool(spool))
+            return share_merged(settled, below_header, header, key)
 
+        notes += merge_notes(below_header, header, key) + formulas.notes()
         description = f"xlsx, sheet {title!r}, header in line {header_line}"
         yield Table(description, header, rows, header_line, is_typed=True, notes=notes)
 
@@ -85,16 +92,19 @@ def _choose_sheet(book: Workbook, matcher: ColumnMatcher, name: str | None) -> t
         titles = [name] if name in book.sheets else [title for title in book.sheets if fold(title) == fold(name)]
     if not titles:
         raise ImportFileError(f"--sheet must be one of {listed(list(book.sheets))}")
-    starts = {
-        title: list(takewhile(lambda row: row[0] <= HEADER_SEARCH_ROWS, book.rows(book.sheets[title], [])))
-        for title in titles
-    }
+    starts = {title: _header_candidates(book, book.sheets[title], matcher.header_line) for title in titles}
     titles = [title for title in titles if matcher.best_score(starts[title])]
     if not titles:
         raise matcher.no_header(cells for rows in starts.values() for _, cells in rows)
     if len(titles) > 1:
         raise ImportFileError(f"the sheets {listed(titles)} all have the key column: choose one with --sheet")
     return titles[0], starts[titles[0]]
+
+
+def _header_candidates(book: Workbook, sheet: Sheet, header_line: int | None) -> list[Row]:
+    rows = book.rows(sheet, [], Formulas(doubts_zeros=False))
+    start = takewhile(lambda row: row[0] <= (header_line or HEADER_SEARCH_ROWS), rows)
+    return [row for row in start if header_line in (None, row[0])]
 
 
 def _unspool(spool: IO[bytes]) -> Iterator[Row]:
@@ -104,27 +114,3 @@ def _unspool(spool: IO[bytes]) -> Iterator[Row]:
             yield from pickle.load(spool)
         except EOFError:
             return
-
-
-def _share_merged(rows: Iterator[Row], merged: list[MergedRange], header: list[str], key: int) -> Iterator[Row]:
-    """Copy the value of each merged range to its other cells that have a header."""
-    waiting = merged[::-1]
-    active: dict[MergedRange, object] = {}
-    for line, cells in rows:
-        while waiting and waiting[-1].first_line <= line:
-            new = waiting.pop()
-            if new.first_line == line and new.first_column < len(cells):
-                active[new] = cells[new.first_column]
-        if not active:
-            yield line, cells
-            continue
-        active = {one: value for one, value in active.items() if one.last_line >= line}
-        shared = cells + [""] * (len(header) - len(cells))
-        for one, value in active.items():
-            columns = [at for at in range(one.first_column, min(one.last_column + 1, len(header))) if header[at]]
-            if key in columns and len(columns) > 1:
-                shared = Malformed(cells, "a merged cell spans the key and other columns: split it, or remove the row")
-                break
-            for at in columns:
-                shared[at] = value
-        yield line, shared

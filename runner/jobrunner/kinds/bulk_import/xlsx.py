@@ -21,6 +21,8 @@ from openpyxl.styles.numbers import BUILTIN_FORMATS, is_date_format, is_timedelt
 from openpyxl.utils.cell import column_index_from_string, range_boundaries
 from openpyxl.utils.datetime import MAC_EPOCH, WINDOWS_EPOCH, from_excel, from_ISO8601
 
+from jobrunner.kinds.bulk_import.formulas import Formulas
+from jobrunner.kinds.bulk_import.merged import MergedRange
 from jobrunner.kinds.bulk_import.number_formats import show
 from jobrunner.kinds.bulk_import.options import MAX_LINES, ImportFileError
 from jobrunner.kinds.bulk_import.table import Formatted, Number, Row, error_cell
@@ -45,16 +47,6 @@ class Sheet:
     is_visible: bool
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class MergedRange:
-    """Cells that show the value of the first. Columns count from 0."""
-
-    first_line: int
-    last_line: int
-    first_column: int
-    last_column: int
-
-
 class Workbook:
     """An open workbook, in the usual or the strict variant of the format. It holds the shared strings in memory."""
 
@@ -70,14 +62,17 @@ class Workbook:
             if kind == "worksheet" and target in archive.namelist():
                 self.sheets[sheet.attrib["name"]] = Sheet(target, sheet.get("state", "visible") == "visible")
         self._epoch = MAC_EPOCH if _has_flag(book, "workbookPr", "date1904") else WINDOWS_EPOCH
-        # Libraries that cannot calculate set this flag, and store 0 as the result of each formula.
-        self._is_uncalculated = _has_flag(book, "calcPr", "fullCalcOnLoad")
+        # Libraries that cannot calculate store 0 as the result of each formula, and leave one of these signs.
+        self.may_be_uncalculated = any(
+            one.get("fullCalcOnLoad") in TRUE or one.get("calcOnSave") in ("0", "false")
+            for one in book.iterfind("{*}calcPr")
+        )
         parts = {kind: path for kind, path in (*USUAL_PARTS, *relations.values()) if path in archive.namelist()}
         self._formats = self._read_formats(parts["styles"]) if "styles" in parts else {}
         self._date_styles = {style for style, code in self._formats.items() if is_date_format(code)}
         self._strings = self._read_strings(parts["sharedStrings"]) if "sharedStrings" in parts else []
 
-    def rows(self, sheet: Sheet, merged: list[MergedRange]) -> Iterator[Row]:
+    def rows(self, sheet: Sheet, merged: list[MergedRange], formulas: Formulas) -> Iterator[Row]:
         """Yield the rows without their empty last cells. The merged ranges follow them, and are added to `merged`."""
         line = 0
         for element in self._elements(sheet.path, depth=2):
@@ -89,28 +84,33 @@ class Workbook:
                     raise ValueError(f"row {line} is out of order")
                 if line > MAX_LINES:
                     raise ImportFileError(f"the sheet has more than {MAX_LINES:,} rows: split it")
-                yield line, self._cells(element, namespace)
+                yield line, self._cells(line, element, namespace, formulas)
             elif name == "mergeCell":
                 left, top, right, bottom = (bound or 1 for bound in range_boundaries(element.attrib["ref"]))
                 merged.append(MergedRange(top, bottom, left - 1, right - 1))
 
-    def _cells(self, row: Element, namespace: str) -> list[Any]:
+    def _cells(self, line: int, row: Element, namespace: str, formulas: Formulas) -> list[Any]:
         cells: list[Any] = []
+        present: set[int] = set()
         column = 0
+        formula_tag = namespace + "f"
         for cell in row:
             reference = cell.get("r")
             column = column_index_from_string(reference.rstrip("0123456789")) if reference else column + 1
             value = self._value(cell, namespace)
+            if formulas.arrays or cell.find(formula_tag) is not None:
+                value = formulas.check(line, column, cell, namespace, value)
+                present.add(column)
             if value:
                 cells += [""] * (column - len(cells))
                 cells[column - 1] = value
+        if formulas.arrays:
+            formulas.mark_missing(line, cells, present)
         return cells
 
     def _value(self, cell: Element, namespace: str) -> Any:
         kind = cell.get("t", "n")
         text = cell.findtext(namespace + "v")
-        if not self._is_result(kind, text) and cell.find(namespace + "f") is not None:
-            return error_cell("formula without a saved result")
         if kind == "n":
             return self._number(text, cell.get("s", "0")) if text else ""
         if kind == "inlineStr":
@@ -125,14 +125,6 @@ class Workbook:
             return _moment(from_ISO8601(text))
         return error_cell(text) if kind == "e" else _clean(text)
 
-    def _is_result(self, kind: str, text: str | None) -> bool:
-        """Return whether a value can be the result of a formula. Only a text result can be empty."""
-        if kind == "inlineStr":
-            return True
-        if not text:
-            return kind == "str" and text is not None
-        return not (kind == "n" and self._is_uncalculated and float(text) == 0)
-
     def _number(self, stored: str, style: str) -> Any:
         number_format = self._formats.get(style, GENERAL)
         if style in self._date_styles:
@@ -144,12 +136,12 @@ class Workbook:
         # Beyond 15 digits, a spreadsheet fills a whole number with zeros or stores it with an exponent.
         surplus = text.lstrip("-")[PRECISION_DIGITS:] if "." not in text else ""
         has_lost_digits = bool(surplus) and (stored != text or not surplus.strip("0"))
-        shown, is_rounded = (text, False) if number_format == GENERAL else show(text, number_format)
+        shown = text if number_format == GENERAL else show(text, number_format)
         if shown == text and not has_lost_digits:
             return Number(text)
         formatted = Formatted(text)
         formatted.shown = shown
-        formatted.is_rounded = is_rounded or has_lost_digits
+        formatted.is_rounded = has_lost_digits
         return formatted
 
     def _relations(self, path: str) -> dict[str, tuple[str, str]]:

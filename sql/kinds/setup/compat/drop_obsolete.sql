@@ -10,6 +10,8 @@ drop function if exists
   mdm._convert_rows(mdm.aa_import, int),
   mdm._import_problems(mdm.aa_import, int),
   mdm._match_keys(mdm.aa_import, uuid, text),
+  mdm._read_chunk(mdm.aa_import, int),
+  mdm._resolve_keys(mdm.aa_import),
   mdm._resolve_references(mdm.aa_import),
   mdm._store_import(mdm.aa_import, int),
   mdm._abandon_scans(bigint[], boolean),

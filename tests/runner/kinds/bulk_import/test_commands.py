@@ -134,8 +134,8 @@ def test_summary_counts_and_shows_changes_and_warns_of_erased_values(conn, comma
     imported(conn, b"code,name\npar,Paris\n")
     text = "code,name\nber,Berlin\npar,Paris\nrom,Rome\nosl,Oslo\nx,\n"
     expected = [
-        "line 2: ber: area_km2 changes from 891 to null",
-        'line 4: rom: name changes from "Roma" to "Rome"',
+        "entity ber (line 2): area_km2 changes from 891 to null",
+        'entity rom (line 4): name changes from "Roma" to "Rome"',
         "line 6: name is required",
         "warning: 1 stored value would be erased, in 'area_km2'; --merge keeps attributes that have no column",
         "1 new, 2 changed, 1 unchanged",
@@ -158,6 +158,13 @@ def test_command_prints_its_guesses(command):
         "note: column 'area_km2' is read with --decimal comma, because line 3 has '1,5'",
         "note: column 'founded' is read with --dates dmy, because line 3 has '31.01.2026'",
     ]
+
+
+def test_known_rejects_are_reported_without_waiting(command):
+    code, out, err = command("code,name,capital\na,Ann,yes\nb,Bob\nc,Cy,no\n", "--json")
+    [note] = json.loads(out)["notes"]
+    assert note.startswith("1 row will be rejected, in line 3: the row has 2 cells")
+    assert (code, f"note: {note}" in err) == (0, True)
 
 
 def test_list_shows_what_an_import_waits_for(conn, command, dsn):

@@ -7,11 +7,13 @@ from datetime import date, datetime
 
 import pytest
 from openpyxl import Workbook
+from openpyxl.worksheet.formula import ArrayFormula
 
 from jobrunner.kinds.bulk_import import ImportFileError, ReadOptions
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher
 from jobrunner.kinds.bulk_import.db import Attribute
 from jobrunner.kinds.bulk_import.files import open_table
+from jobrunner.kinds.bulk_import.formulas import NO_CERTAIN_RESULT, NO_RESULT
 from jobrunner.kinds.bulk_import.number_formats import show
 from jobrunner.kinds.bulk_import.reader import Reader
 
@@ -65,11 +67,11 @@ def xlsx(rows, formats=None, merged=(), edits=()):
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("code,price,stock\na,1,250,\nb,3,7\n", {2: "line 2 has 4 cells, but the header has 3"}),
-        ("code,name,city\na,Ann,Rome\nb,Oslo\n", {3: "line 3 has 2 cells"}),
-        ("code,name,city\na,Ann,Rome\nb,Bo", {3: "line 3 has 2 cells"}),
-        ("code,name,city\na,Ann,Rome,\nb,Oslo,\nc,Cy,Rome,\n", {3: "line 3 has 3 cells, but the other rows have 4"}),
-        ("code,name,city,\na,Ann,Rome,\nb,Oslo,\n", {3: "line 3 has 3 cells"}),
+        ("code,price,stock\na,1,250,\nb,3,7\n", {2: "the row has 4 cells, but the header has 3"}),
+        ("code,name,city\na,Ann,Rome\nb,Oslo\n", {3: "the row has 2 cells"}),
+        ("code,name,city\na,Ann,Rome\nb,Bo", {3: "the row has 2 cells"}),
+        ("code,name\na,Ann,\nb,Berg, Bo,\nc,Cy,\n", {3: "the row has 4 cells, but the other rows have 3"}),
+        ("code,name,city,\na,Ann,Rome,\nb,Oslo,\n", {3: "the row has 3 cells"}),
         ("code,name\na;Ann\nb;Bob\n", {2: "has 1 cell,", 3: "has 1 cell,"}),
         ('code\tname\na\t"\nb\t"\nc\tCy\n', {2: "a quote joins lines 2 to 3", 3: "a quote joins"}),
         ('code,name,city\na,",Rome\nb,",Oslo\n', {2: "a quote joins", 3: "a quote joins"}),
@@ -93,6 +95,9 @@ def test_line_that_is_no_row_is_rejected_with_its_cause(text, expected):
     [
         "code,name\na,Ann,\nb,Bob,\n",
         "code,name,\na,Ann\nb,Bob\n",
+        "code,name\na,Ann,\ncode,name\nb,Bob,\n",
+        "Customers\nCode,1000 to 1999\nPrinted,2026-01-31\ncode,name\na,Ann\nb,Bob\n",
+        "code,the customer number\nname,the full name\n\ncode,name\na,Ann\nb,Bob\n",
         "code,name\na,Ann\nb,Bob\n\x1a",
         "code,name\na,Ann\nb,Bob\x1a",
         'code,name\na,Ann\n\ufeff"CODE",Name \nb,Bob\n',
@@ -118,8 +123,10 @@ def test_harmless_differences_give_the_same_rows(text):
         ('code,name\na,"' + "x" * 200_000 + '"', ["a", "x" * 200_000]),
         ("code,name,city\na,#N/A,#1\n", ["a", {"error": "#N/A"}, "#1"]),
         ('{"code": "a", "name": NaN}', ["a", {"error": "NaN"}]),
+        ('code,name\na,"\nred, green"', ["a", "red, green"]),
+        ("code,name\nname,Code\n", ["name", "Code"]),
     ],
-    ids=range(8),
+    ids=range(10),
 )
 def test_cells_keep_their_meaning(text, row):
     assert rows_of(text) == [row]
@@ -141,8 +148,12 @@ def test_cells_keep_their_meaning(text, row):
         ('code,import_options\na,"{""merge"": 1}"', "line 2: import_options was changed"),
         (xlsx([["code"]], edits=[("<worksheet", '<!DOCTYPE x [<!ENTITY e "e">]><worksheet')]), "EntitiesForbidden"),
         (xlsx([["code"], ["a"]], edits=[("</sheetData>", "")]), "not a readable xlsx"),
+        ("code,name,city\na,Ann,Rome\nid,city,name\nb,Oslo,Bob\n", "line 3 is a header .* --header-line 1"),
+        ("code,name,city\na,Berg, Ann,\nb,Stone, Bob,\nc,Acme,\n", "line 4 has 3, but most .* line 2 with 4: quote"),
+        ("code,name,city\na,Berg, Ann,,\nb,Stone, Bob,,\nc,Acme,,\n", "line 4 has 4, but most .* line 2 with 5"),
+        ("code,name,city\n" + "a,Berg, Ann,\n" * 6000 + "c,Acme,\n", "line 6002 has 3, but most rows differ"),
     ],
-    ids=range(13),
+    ids=range(17),
 )
 def test_file_is_refused_with_its_cause(text, message):
     with pytest.raises(ImportFileError, match=message):
@@ -156,12 +167,23 @@ def test_file_is_refused_with_its_cause(text, message):
         (r'code,name' "\n" r'a,"5\" nail \\ \N"', {"backslash_escapes": True}, [["a", r'5" nail \ \N']]),
         ("code,name,city\na,Ann,Rome\nb,Bob\n", {"ragged": True}, [["a", "Ann", "Rome"], ["b", "Bob", ""]]),
         ("code,name,price\na,NULL,\\N\n", {"null": ["NULL", r"\N"]}, [["a", "", ""]]),
+        ("code,name,city\na,Ann,Rome,\nb,Bob,\nc,Cy,,\n", {"ragged": True},
+         [["a", "Ann", "Rome"], ["b", "Bob", ""], ["c", "Cy", ""]]),
+        ("Code,all\nPrinted,today\ncode,name\na,Ann\n", {"header_line": 3}, [["a", "Ann"]]),
+        ('code,all\nx,y\ncode,"na\nme"\na,Ann\n', {"header_line": 4}, [["a", "Ann"]]),
+        ("code,name\nname,Code\nb,Bob\n", {"header_line": 1}, [["name", "Code"], ["b", "Bob"]]),
+        (xlsx([["Code", "all"], ["x"], ["code", "name"], ["a", "Ann"]]), {"header_line": 3}, [["a", "Ann"]]),
+        (xlsx([["code", "name"], ["a", "Ann", "check!"]]), {"ignore_unknown": True}, [["a", "Ann"]]),
+        ("code,name,\na,Ann,check!\nb,Bob,\n", {"ignore_unknown": True}, [["a", "Ann"], ["b", "Bob"]]),
+        (xlsx([["code"], [1067]], {"A2": '"D-"00000'}), {"unformatted": ["Code"]}, [["1067"]]),
+        (xlsx([["code", "price"], ["a", "=1-1"]], edits=[("<v />", "<v>0</v>")]), {"trust_formulas": True},
+         [["a", "0"]]),
     ],
+    ids=range(13),
 )  # fmt: skip
 def test_message_names_the_option_that_reads_the_file(text, option, rows):
     try:
-        _, problems, notes = read(text)
-        [message] = [*problems.values(), *notes]
+        [message] = read(text)[2]
     except ImportFileError as error:
         message = str(error)
     assert "--" + next(iter(option)).replace("_", "-") in message
@@ -172,6 +194,10 @@ def test_message_names_the_option_that_reads_the_file(text, option, rows):
     ("content", "note"),
     [
         ("code,price\na,1\nb,2\nTotal,3\n", "the last row becomes the entity 'Total'"),
+        ("code,name\na,Ann,\nb,Bob,\n", "the header has 2 cells, but the rows have 3"),
+        ("code,name\na,Ann\nname,Code\n", "line 3 looks like a header, but is read as data"),
+        ("code,name,city\na,Ann,Rome\nb,Bob\n", "1 row will be rejected, in line 3: the row has 2 cells"),
+        ("code,name\na,#N/A\n,Bob\nc,C,y\n", "3 rows will be rejected, such as line 2: name: #N/A"),
         ("code,name\n", "the file has a header, but no rows"),
         ("code,name,city\na,Ann\nb,Bob\n", "all rows end before column 'city'"),
         ("a,Ann\ncode,name\nb,Bob\n", "skipped 1 line of text above the header in line 2"),
@@ -189,8 +215,31 @@ def test_file_that_always_omits_empty_last_cells_is_read():
     rows, problems, notes = read(text + "(5 rows)\n")
     assert [row[1:] for row in rows.values()] == [["Ann", ""], ["Bob", "Rome"], ["Cy", ""], ["Di", ""], ["", ""]]
     assert list(problems) == [7]
-    assert notes == ["many rows end early, such as line 2, so their last cells are read as empty"]
+    assert notes[0] == "many rows end early, such as line 2, so their last cells are read as empty"
     assert list(read(text + "f,Flo,\n")[1]) == [2, 4, 5, 6], "this program does write empty last cells"
+
+
+@pytest.mark.parametrize(
+    ("text", "ragged"),
+    [
+        ("code,name\na,Berg, Ann\n", False),
+        ("code,name,\na,Berg, Ann,\n", True),
+        ("code,name,\na,Berg, Ann\nb,Bob\n", False),
+        ("import_line,code,name,\n2,a,Berg, Ann\n", False),
+    ],
+)
+def test_no_option_skips_a_value_that_may_have_shifted(text, ragged):
+    rows, problems, _ = read(text, ignore_unknown=True, ragged=ragged)
+    assert 2 in problems
+    assert 2 not in rows
+
+
+def test_header_line_reaches_below_a_long_or_broken_title():
+    assert rows_of("title\n" * 150 + "code,name\na,Ann\n", header_line=151) == [["a", "Ann"]]
+    assert rows_of('"title\ncode,name\na,Ann\n', header_line=2) == [["a", "Ann"]]
+    for line in (2, 9):
+        with pytest.raises(ImportFileError, match=f"line {line} has no column 'code'.* --header-line"):
+            read("code,name\na,Ann\n", header_line=line)
 
 
 def test_merge_leaves_out_the_fields_that_a_record_lacks():
@@ -218,10 +267,32 @@ def test_other_code_page_is_not_taken_for_windows_1252(word, encoding):
 
 @pytest.mark.parametrize(
     "text",
-    ["Nový Bor", "Camões", "A Coruña", "Jõhvi", "Þórshöfn", "„Spaß“", "«\xa0été\xa0»", "d’Œuf", "5 m² 3 €", "Nº 1"],
+    [
+        "Nový Bor",
+        "Camões",
+        "A Coruña",
+        "Jõhvi",
+        "Þórshöfn",
+        "„Spaß“",
+        "«\xa0été\xa0»",
+        "d’Œuf",
+        "5 m² 3 €",
+        "Nº 1",
+        "UMEÅ–LULEÅ",
+    ],
 )
 def test_western_text_is_read_as_windows_1252(text):
     assert rows_of(f"code,name\na,{text}\n".encode("cp1252")) == [["a", text]]
+
+
+@pytest.mark.parametrize(
+    ("saved_as", "right", "wrong"), [("utf-8-sig", "UTF8", "cp1252"), ("utf-16", "utf-16-le", "utf-16-be")]
+)
+def test_byte_order_mark_must_agree_with_the_given_encoding(saved_as, right, wrong):
+    content = "code,name\na,Köln\n".encode(saved_as)
+    assert rows_of(content, encoding=right) == rows_of(content, encoding=saved_as) == [["a", "Köln"]]
+    with pytest.raises(ImportFileError, match=f"byte order mark .* not {wrong}: leave out --encoding"):
+        read(content, encoding=wrong)
 
 
 def test_file_that_is_partly_utf8_is_refused():
@@ -242,35 +313,48 @@ def test_file_that_is_partly_utf8_is_refused():
         ("5551234", r"[<=9999999]###\-####;\(###\)\ ###\-####", "555-1234"),
         ("2125551234", r"[<=9999999]###\-####;\(###\)\ ###\-####", "(212) 555-1234"),
         ("123456789", r'0#" "##" "##" "##" "##', "01 23 45 67 89"),
-        ("-1234.5", "#,##0.00_);[Red](#,##0.00)", "(1,234.50)"),
-        ("-1234.5", r"#,##0.0#\ [$€-407]", "-1,234.5 €"),
-        ("0.07", "0%", "7%"),
-        ("12000", '0,"k"', "12k"),
-        ("0", '0;-0;"none"', "none"),
-        ("0.5", ".00", ".50"),
+        ("612345678", "### ### ###", "612 345 678"),
+        ("1067", "[$-407]00000", "01067"),
         ("7", '"No. "General', "No. 7"),
         ("7.25", "@", "7.25"),
         ("4006381333931", "0.00E+00", "4006381333931"),
     ],
 )
 def test_number_is_shown_in_its_format(number, number_format, shown):
-    assert show(number, number_format) == (shown, False)
+    assert show(number, number_format) == shown
 
 
-def test_keys_and_texts_get_what_is_shown_and_numbers_their_value():
-    formats = {"A2": '"D-"00000', "B2": "0.0", "C2": "0.0", "A3": "0.00"}
-    rows = [["code", "name", "price", "day"], [1067, 2.25, 2.25, 20260131], [1.1, None, 1e-7, date(2026, 1, 31)]]
-    assert rows_of(xlsx(rows, formats)) == [
-        ["D-01067", "2.3", "2.25", "2026-01-31"],
-        ["1.10", "", "0.0000001", "2026-01-31"],
-    ]
+@pytest.mark.parametrize("number", ["10450", "1234567", "2.5", "0.055", "-5", "0"])
+@pytest.mark.parametrize(
+    "number_format",
+    ["0", "#", "#,##0", "#,##0.00_);(#,##0.00)", "0%", '0,"k"', '0;0;"none"', ";;;", '"x"', "# ?/?", ".00", "0.##",
+     r"0.00\ [$€-407]", '"$"0', "[$CHF-807] 0", r"#\ ###\ ##0", "#'##0", r"#\.###", r"##\,##\,##0"],
+)  # fmt: skip
+def test_format_never_groups_rounds_or_drops_anything(number, number_format):
+    assert show(number, number_format) == number
 
 
-def test_rounded_keys_are_rejected():
+def test_formats_shape_keys_and_texts_with_a_note_and_leave_numbers_alone():
+    formats = {"A2": '"D-"00000', "B2": "0.0", "C2": "0.0", "A3": "#,##0"}
+    rows = [["code", "name", "price", "day"], [1067, 2.25, 2.25, 20260131], [10450, None, 1e-7, date(2026, 1, 31)]]
+    found, _, [note, *others] = read(xlsx(rows, formats))
+    assert found == {2: ["D-01067", "2.25", "2.25", "2026-01-31"], 3: ["10450", "", "0.0000001", "2026-01-31"]}
+    assert "column 'code' is read with its number format, so 1067 in line 2 becomes 'D-01067'" in note
+    assert others == []
+
+
+@pytest.mark.parametrize(("numbers", "keys"), [([250, 7], ["250", "7"]), ([250, 1.1], ["250.00", "1.10"])])
+def test_decimals_are_padded_only_in_a_column_that_has_some(numbers, keys):
+    rows, _, notes = read(xlsx([["code"], *zip(numbers)], {"A2": "0.00", "A3": "0.00"}))
+    assert [key for [key] in rows.values()] == keys
+    assert len(notes) == ("." in keys[0])
+
+
+def test_keys_that_have_lost_digits_are_rejected():
     content = xlsx([["code"], [1.234], [4006381333931230000], [1234567890123456], [10**14]], {"A2": "0.0"})
     rows, problems, _ = read(content)
-    assert rows == {4: ["1234567890123456"], 5: ["100000000000000"]}
-    assert [problem[:35] for problem in problems.values()] == ["the spreadsheet has rounded the key"] * 2
+    assert rows == {2: ["1.234"], 4: ["1234567890123456"], 5: ["100000000000000"]}
+    assert [problem[:35] for problem in problems.values()] == ["the spreadsheet has rounded the key"]
 
 
 def test_merged_cells_share_their_value():
@@ -280,11 +364,19 @@ def test_merged_cells_share_their_value():
     assert "a merged cell spans the key" in problems[4]
 
 
+def test_merged_cells_share_neither_the_key_nor_sideways():
+    rows = [["code", "name", "price", "stock"], ["a", "Bolt", 1.5], [None, "zinc plated"], ["b", "Nut", 200], ["c"]]
+    found, problems, notes = read(xlsx(rows, merged=["A2:A3", "C4:D5"]))
+    assert found == {2: ["a", "Bolt", "1.5", ""], 4: ["b", "Nut", "200", ""], 5: ["c", "", "200", ""]}
+    assert "the key cell is merged with the one above" in problems[3]
+    assert "merged cells such as C4:D5 fill only their first column" in notes[1]
+
+
 @pytest.mark.parametrize(
     ("result", "flag", "cell"),
     [
-        ("0", "1", {"error": "formula without a saved result"}),
-        ("", "0", {"error": "formula without a saved result"}),
+        ("0", "1", {"error": NO_CERTAIN_RESULT}),
+        ("", "0", {"error": NO_RESULT}),
         ("0", "0", "0"),
         ("42", "1", "42"),
     ],
@@ -294,12 +386,35 @@ def test_formula_needs_a_calculated_result(result, flag, cell):
     assert rows_of(xlsx([["code", "price", "stock"], ["a", "=2*21", 0]], edits=edits)) == [["a", cell, "0"]]
 
 
+def test_zero_is_a_result_if_its_column_has_others():
+    edits = [(f"<f>{text}</f><v />", f"<f>{text}</f><v>{result}</v>") for text, result in (("1-1", 0), ("2*2", 4))]
+    rows, _, notes = read(xlsx([["code", "price", "stock"], ["a", "=1-1"], ["b", "=2*2", "=1-1"]], edits=edits))
+    assert rows == {2: ["a", "0", ""], 3: ["b", "4", {"error": NO_CERTAIN_RESULT}]}
+    assert "0 is taken as its result" in notes[0]
+
+
+def test_zero_is_no_result_if_the_workbook_is_saved_without_calculating():
+    edits = [("<v />", "<v>0</v>"), ('fullCalcOnLoad="1"', 'calcMode="manual" calcOnSave="0"')]
+    content = xlsx([["code", "price"], ["a", "=2*21"]], edits=edits)
+    assert rows_of(content) == [["a", {"error": NO_CERTAIN_RESULT}]]
+    assert rows_of(content, null=["formula without a saved result"]) == [["a", ""]]
+
+
+@pytest.mark.parametrize(
+    ("others", "cells"),
+    [([0, 0], [{"error": NO_CERTAIN_RESULT}] * 2), ([None, None], [{"error": NO_RESULT}] * 2), ([0, 5], ["0", "5"])],
+)
+def test_each_cell_of_an_array_formula_needs_a_result(others, cells):
+    rows = zip(["code", *"abcd"], ["price", ArrayFormula("B2:B4", "=X1:X3"), *others, 0], strict=True)
+    assert [price for _, price in rows_of(xlsx(rows, edits=[("<v />", "<v>4</v>")]))] == ["4", *cells, "0"]
+
+
 @pytest.mark.parametrize(
     ("kind", "result", "cell"),
     [
-        ("str", "", {"error": "formula without a saved result"}),
-        ("b", "", {"error": "formula without a saved result"}),
-        ("e", "<v />", {"error": "formula without a saved result"}),
+        ("str", "", {"error": NO_RESULT}),
+        ("b", "", {"error": NO_RESULT}),
+        ("e", "<v />", {"error": NO_RESULT}),
         ("str", "<v />", ""),
         ("str", "<v>Ann</v>", "Ann"),
     ],

@@ -10,7 +10,7 @@ import pytest
 from factories.cities import register_cities, workbook
 from factories.jobs import make_tenant, value
 from factories.uploads import add_attribute, claimed_import, entities, run_chunks
-from jobrunner.kinds.bulk_import import ReadOptions, db, import_file
+from jobrunner.kinds.bulk_import import ImportFileError, ReadOptions, db, import_file
 from jobrunner.kinds.bulk_import.export import export_rejects
 
 HEADER = ["Code", "name", "area_km2", "founded", "parent"]
@@ -77,27 +77,95 @@ def test_corrected_rejects_equal_the_corrected_original(conn, tenant, tmp_path, 
             conn, one, as_csv([["code", "name", "area_km2", "capital"], *([key, "Old", 1, "x"] for key in keys[5:25])])
         )
 
+    if merge and form == "json":  # fields that a corrected record omits keep what an earlier record for its key stored
+        load(conn, other, FORMATS[form]([HEADER, *PROOFS, *faulty]), merge=merge)
     load(conn, other, FORMATS[form]([HEADER, *PROOFS, *correct]), merge=merge)
     import_id = load(conn, tenant, FORMATS[form]([HEADER, *PROOFS, *faulty]), merge=merge)
     assert entities(conn, tenant) != entities(conn, other)
     rejects = rejects_of(conn, import_id, tmp_path)
     deleted = chance.choice([0, 1, None])  # import_line or import_error
+    # The reason of a superseded row names no fault, so nobody corrects it.
     corrected = [
-        [corrections.get(cell, cell) for at, cell in enumerate(row) if at != deleted and cell != "surplus"]
+        row if "same entity_key" in row[1] else [corrections.get(cell, cell) for cell in row if cell != "surplus"]
         for row in rejects
     ]
+    corrected = [[cell for at, cell in enumerate(row) if at != deleted] for row in corrected]
     load(conn, tenant, as_csv(corrected))
     assert entities(conn, tenant) == entities(conn, other)
 
 
-def test_untouched_cells_keep_their_meaning_and_superseded_rows_stay_out(conn, tenant, tmp_path):
-    text = "code;name;area_km2;capital\na;Old;1,5;\nb;Bob;x;\na;New;2,5;\nc;Cy;1.200;?\nd;Di;1,200;?\n"
+def test_untouched_cells_keep_their_meaning(conn, tenant, tmp_path):
+    text = "code;name;area_km2;capital\n\nb;Bob;x;\na;New;2,5;\nc;Cy;1.200;?\nd;Di;1,200;?\n"
     header, *rows = rejects_of(conn, load(conn, tenant, text.encode()), tmp_path)
     assert header == ["import_line", "import_error", "import_options", "code", "name", "area_km2", "capital"]
     corrected = [[{"x": "2.5", "?": ""}.get(cell, cell) for cell in row[3:]] for row in [header, *rows]]
     load(conn, tenant, as_csv(corrected))  # even without the file's own columns
     stored = {key: (one["name"], one["area_km2"]) for key, one in entities(conn, tenant).items()}
     assert stored == {"a": ("New", 2.5), "b": ("Bob", 2.5), "c": ("Cy", 1200), "d": ("Di", 1.2)}
+
+
+def names(conn, tenant):
+    return {key: one["name"] for key, one in entities(conn, tenant).items()}
+
+
+@pytest.mark.parametrize(
+    ("edits", "expected"),
+    [
+        ({}, {"007": "Bob"}),
+        ({"007": "7", "1.50": "1,5", "2026-03-04": "04.03.2026", "true": "WAHR"}, {"007": "Bob"}),
+        ({"2026-03-04": "3/4/26", "4006381333931": "4.00638E+12"}, {"007": "Bob"}),
+        ({"007": "008"}, {"007": "Bob", "008": "4006381333931"}),
+        ({"4006381333931": "Ann"}, {"007": "Ann"}),
+        ({"1.50": "15"}, {"007": "4006381333931"}),
+        ({"repeat-": ""}, {"007": "4006381333931"}),
+    ],
+    ids=["untouched", "saved in German", "saved in English", "key", "text", "number", "mark"],
+)
+def test_repeated_key_is_exported_and_skipped_until_it_is_edited(conn, tenant, tmp_path, edits, expected):
+    text = b"code,name,area_km2,founded,capital\n007,4006381333931,1.50,2026-03-04,true\n007,Bob,,,\n"
+    header, row = rejects_of(conn, load(conn, tenant, text), tmp_path)
+    assert (row[1], row[header.index("import_skip")][:7]) == ("row 3 has the same entity_key", "repeat-")
+    load(conn, tenant, as_csv([header, [edits.get("repeat-" if "repeat-" in cell else cell, cell) for cell in row]]))
+    assert names(conn, tenant) == expected
+
+
+@pytest.mark.parametrize("faulty", ["a,Bob,x,", "a,Bob,2,,surplus", "a,,2,", "a,Bob,2,nobody"])
+def test_faulty_row_does_not_displace_a_good_one(conn, tenant, tmp_path, faulty):
+    import_id = load(conn, tenant, f"code,name,area_km2,parent\na,Ann,1,C\n{faulty}\nc,Cy,3,a\n".encode())
+    assert names(conn, tenant) == {"a": "Ann", "c": "Cy"}
+    _, row = rejects_of(conn, import_id, tmp_path)
+    assert row[0] == "3"
+
+
+def test_repeated_key_is_not_skipped_if_the_later_row_fails_after_all(conn, tenant, tmp_path):
+    text = b"code,name,parent\na,Ann,\na,Bob,c\nc,,\n"
+    rejects = rejects_of(conn, load(conn, tenant, text), tmp_path)
+    load(conn, tenant, as_csv(rejects[:2]))
+    assert names(conn, tenant) == {"a": "Ann"}
+
+
+@pytest.mark.parametrize(
+    ("source", "saved", "order", "cause"),
+    [
+        (["03/04/2026", "01/31/2026"], ["04.03.2026", "31.01.2026"], "dmy", "'31.01.2026' in line 3 contradicts"),
+        (["04/03/2026", "31/01/2026"], ["3/4/2026", "1/31/2026"], "mdy", "'1/31/2026' in line 3 contradicts"),
+        (["03/04/2026", "01/31/2026"], ["04.03.2026", ""], "dmy", "--dates mdy with another separator"),
+    ],
+)
+def test_dates_that_a_spreadsheet_has_rewritten_need_an_option(conn, tenant, tmp_path, source, saved, order, cause):
+    rows = [["code", "name", "founded"], *([key, "", day] for key, day in zip("ab", source, strict=True))]
+    header, *rejects = rejects_of(conn, load(conn, tenant, as_csv(rows)), tmp_path)
+    corrected = as_csv([header, *([*row[:-2], "Ann", day] for row, day in zip(rejects, saved, strict=True))])
+    with pytest.raises(ImportFileError, match=cause):
+        load(conn, tenant, corrected)
+    load(conn, tenant, corrected, options=ReadOptions(dates=order))
+    assert entities(conn, tenant)["a"]["founded"] == "2026-03-04"
+
+
+def test_numbers_against_the_remembered_decimal_mark_need_an_option(conn, tenant, tmp_path):
+    rejects = as_csv(rejects_of(conn, load(conn, tenant, b"code;name;area_km2\na;A;x\nb;B;y\nc;C;0,5\n"), tmp_path))
+    with pytest.raises(ImportFileError, match=r"--decimal comma, which '2\.5' in line 3 contradicts"):
+        load(conn, tenant, rejects.replace(b",x", b",1.125").replace(b",y", b",2.5"))
 
 
 def test_rejects_remember_ignored_columns_and_exact_keys(conn, tenant, tmp_path):
@@ -121,7 +189,7 @@ def test_rejects_remember_that_dates_start_with_the_year(conn, tenant, tmp_path)
     "content",
     [
         b"code,name,parent\nok,A,\nb,Oslo\n",
-        b"code,name,parent\nok,A,,\nb,Oslo,\nok2,A,,\n",
+        b"code,name,parent\nok,A,,\nb,Berg, Bo,,\nok2,A,,\n",
         b"code,name\nok,A\n4.00638E+12,B\nc,#N/A\n",
         b'{"code": "ok", "name": "A"}\n{"code": "b", "name": NaN}\n{"code": NaN, "name": "C"}',
         workbook(cities=[["code", "name"], ["ok", "A"], [4006381333931230000, "B"], ["c", "=A1"], ["#REF!", "D"]]),

@@ -150,7 +150,8 @@ def test_reviewing_needs_access_to_staged_rows_and_respects_tenant_bindings(conn
     foreign = value(conn, "select mdm.create_import(%s, %s, '')", make_tenant(conn, "other"), unit)
     producer, platform = connect(role="mdm_producer"), connect(role="mdm_platform")
     reviewing = {"list_imports": {}, "import_targets": {}}
-    reviewing |= {function: {"import_id": own} for function in ("preview_import", "import_rejected_rows")}
+    for function in ("preview_import", "export_import_rejects", "import_rejected_rows"):
+        reviewing[function] = {"import_id": own}
     for function, arguments in reviewing.items():
         with refused("MJ007", match="aa_import_row"):
             call(producer, function, **arguments)
@@ -166,6 +167,7 @@ def test_reviewing_needs_access_to_staged_rows_and_respects_tenant_bindings(conn
     conn.execute("insert into mdm.aa_import_row (import_id, row_no) values (%s, 1)", (foreign,))
     assert len(call(conn, "import_rejected_rows", import_id=foreign)) == 1
     assert call(platform, "import_rejected_rows", import_id=foreign) == []
+    assert call(platform, "export_import_rejects", import_id=foreign) == []
     for function in ("preview_import", "configure_import"):
         with refused("MJ005"):
             call(platform, function, import_id=foreign)

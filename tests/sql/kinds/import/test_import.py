@@ -192,7 +192,7 @@ def test_import_chunk_checks_references_within_the_upload(conn: Connection, tena
     assert outcomes(conn, import_id)[2][1] == "parent: there is no entity gone"
 
 
-def test_last_row_with_a_duplicate_key_wins(conn: Connection, tenant: UUID, thing: UUID) -> None:
+def test_last_valid_row_with_a_duplicate_key_wins(conn: Connection, tenant: UUID, thing: UUID) -> None:
     given = [
         ("a", {"name": "1"}),
         ("b", {"name": "2"}),
@@ -202,12 +202,12 @@ def test_last_row_with_a_duplicate_key_wins(conn: Connection, tenant: UUID, thin
     ]
     assert imported(conn, tenant, thing, given) == [
         ("rejected", "row 3 has the same entity_key"),
-        ("rejected", "row 4 has the same entity_key"),
+        ("imported", None),
         ("imported", None),
         ("rejected", 'name must be text, got "{}"'),
         ("imported", None),
     ]
-    assert entities(conn, tenant) == {"A": {"name": "3"}, "c": {"name": "5"}}
+    assert entities(conn, tenant) == {"A": {"name": "3"}, "b": {"name": "2"}, "c": {"name": "5"}}
     assert value(conn, "select status from mdm.aa_job where job_kind = 'bulk_import'") == "done"
 
 
@@ -466,3 +466,12 @@ def test_import_chunk_reads_each_entity_a_few_times_however_many_there_are(
             finish(conn, claimed)
             fetched = value(conn, "select idx_tup_fetch from pg_stat_xact_user_tables where relname = 'ddm_entity'")
     assert fetched < 10 * 3000
+
+
+def test_export_tells_superseded_rows_from_the_others(conn: Connection, tenant: UUID, thing: UUID) -> None:
+    given = [("a", {"name": "1"}), ("a", {"name": "2"}), ("b", {"name": {}}), ("b", {"name": {}})]
+    import_id = upload(conn, tenant, thing, given)
+    run_chunks(conn, claimed_import(conn))
+    exported = call(conn, "export_import_rejects", import_id=import_id)
+    assert [(row["row_no"], row["superseded_by"]) for row in exported] == [(1, 2), (3, None), (4, None)]
+    assert [row["row_no"] for row in call(conn, "import_rejected_rows", import_id=import_id)] == [3, 4]

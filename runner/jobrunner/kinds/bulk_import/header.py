@@ -1,0 +1,114 @@
+"""Finds the header of a table, and recognises further headers among its rows."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from itertools import chain, pairwise
+from typing import Any, Final
+
+from jobrunner.kinds.bulk_import.columns import ColumnMatcher, fold, listed
+from jobrunner.kinds.bulk_import.options import ImportFileError
+from jobrunner.kinds.bulk_import.table import Row, Table
+
+# One or two words, unlike the value of a report's filter or the explanation in a legend.
+NAME_LIKE: Final = re.compile(r"[^\W\d]\S*( \S+)?")
+
+
+def find_header(rows: Sequence[Row], matcher: ColumnMatcher) -> tuple[int, list[Any], tuple[str, ...]]:
+    """Return the line and cells of the row that names the most columns, and a note if it skips lines.
+
+    Raises ImportFileError if those lines may be a table of their own.
+    """
+    filled = [row for row in rows if any(row[1])]
+    best = max(range(len(filled)), key=lambda at: matcher.score(filled[at][1]))
+    line, cells = filled[best]
+    if best == 0 or matcher.header_line:
+        return line, cells, ()
+    header = [str(cell) for cell in cells]
+    for (earlier, above), (_, below) in pairwise(filled[:best]):
+        if _opens_table(above, below, header, matcher):
+            raise _second_header(earlier, line, cells)
+    skipped = "1 line" if best == 1 else f"{best} lines"
+    note = f"skipped {skipped} of text above the header in line {line}; --header-line chooses another header"
+    return line, cells, (note,)
+
+
+def _opens_table(cells: Sequence[Any], below: Sequence[Any], header: Sequence[str], matcher: ColumnMatcher) -> bool:
+    """Tell a header with a row below it from titles, filters and legends, which may name the key too."""
+    known = matcher.known_names(header)
+    if not matcher.score(cells) or fold(str(next(filter(None, below)))) in known:
+        return False
+    others = [str(cell) for cell in cells if cell and fold(str(cell)) != matcher.key_name]
+    is_above_key = any(
+        fold(str(cell)) == fold(name) == matcher.key_name for cell, name in zip(cells, header, strict=False)
+    )
+    return any(fold(cell) in known or (is_above_key and NAME_LIKE.fullmatch(cell)) for cell in others)
+
+
+class LaterHeaders:
+    """Watches the rows of a table for headers, as in files that were joined."""
+
+    def __init__(self, table: Table, matcher: ColumnMatcher) -> None:
+        self._table = table
+        self._matcher = matcher
+        self._key = matcher.key_position(table.header)
+        self._names = folded_names(table.header)
+        self._known = matcher.known_names(table.header)
+        self._lookalike: Row | None = None  # the first row that resembles a header with other columns
+
+    def without_repeats(self, rows: list[Row]) -> list[Row]:
+        """Drop repetitions of the header. Raises ImportFileError for a header with other columns."""
+        if self._table.header_line is None:
+            return rows
+        # One search per batch, because folding each cell would take longer than all the rest.
+        texts = fold("\0".join(map(str, chain.from_iterable(cells for _, cells in rows)))).split("\0")
+        found = self._known.intersection(texts)
+        kept = rows
+        if len(found) > 1 or self._matcher.key_name in found:
+            kept = [row for row in rows if not self._is_repeat(row)]
+        if self._lookalike and not self._matcher.header_line:
+            line, cells = self._lookalike
+            # A last row heads nothing, so it is data unless its key is the name of the key column.
+            if rows[-1][0] > line or self._names_key(cells):
+                raise _second_header(self._table.header_line, line, cells)
+        return kept
+
+    def notes(self) -> list[str]:
+        """Say so if a row that resembles a header is read as data."""
+        return [f"line {self._lookalike[0]} looks like a header, but is read as data"] if self._lookalike else []
+
+    def _is_repeat(self, row: Row) -> bool:
+        names = folded_names(row[1])
+        if names == self._names:
+            return True
+        known = len(self._known.intersection(names))
+        filled = sum(map(bool, names))
+        is_header = 2 * known > max(filled, sum(map(bool, self._names))) or (
+            self._matcher.key_name in names and (2 * known >= filled or self._names_key(row[1]))
+        )
+        if known < 2 or not is_header:
+            return False
+        if self._matcher.names_same_columns(row[1], self._table.header):
+            return True
+        self._lookalike = self._lookalike or row
+        return False
+
+    def _names_key(self, cells: Sequence[Any]) -> bool:
+        return self._key < len(cells) and fold(str(cells[self._key])) == self._matcher.key_name
+
+
+def folded_names(cells: Iterable[Any]) -> list[str]:
+    """Return the cells of a row as column names, without the empty ones at its end."""
+    names = [fold(str(cell)) for cell in cells]
+    while names and not names[-1]:
+        names.pop()
+    return names
+
+
+def _second_header(first: int, second: int, cells: Sequence[Any]) -> ImportFileError:
+    return ImportFileError(
+        f"line {second} is a header with other columns than line {first} "
+        f"({listed([str(cell) for cell in cells if cell])}): pass --header-line {second} to skip the lines above it, "
+        f"or --header-line {first} if it is data, or import each table from a file of its own"
+    )

@@ -1,0 +1,50 @@
+-- Of several rows for one entity the last valid one counts, so they are checked before the others. A row can still
+-- fail later, through a trigger or a row that it refers to. mdm.export_import_rejects then offers its rivals again.
+create or replace function mdm._reject_repeats(p_import mdm.aa_import, p_repeated int[], p_last int[])
+returns void
+language sql
+as $$
+  with checked as materialized (
+    select c.row_no, c.attributes, c.is_readable, c.problems
+    from mdm._check_values(p_import, (select max(l.row_no) from unnest(p_last) l (row_no)), p_repeated,
+      exists (select from mdm.aa_import_state s where s.import_id = p_import.id and s.is_merge)) c
+  ),
+  dangling as (
+    select d.row_no, format('%s: there is no entity %s', a.attribute_key, left(d.key, 100)) as error
+    from mdm.ddm_entity_type_attribute a
+    cross join lateral (
+      select c.row_no, f.key
+      from checked c
+      cross join lateral mdm._referenced_keys(c.attributes -> a.attribute_key) f (key)
+      where c.is_readable
+      except
+      select m.row_no, m.given_key
+      from mdm._match_spellings(p_import, a.reference_type_id, a.attribute_key) m) d
+    where a.entity_type_id = p_import.entity_type_id
+      and a.reference_type_id is not null
+  ),
+  errors as (
+    select e.row_no, left(string_agg(e.error, '; ' order by e.error), 2000) as error
+    from (
+      select c.row_no, unnest(c.problems) as error from checked c
+      union
+      select d.row_no, d.error from dangling d) e
+    group by e.row_no
+  ),
+  judged as materialized (
+    select g.row_no, e.error, max(g.row_no) filter (where e.error is null) over (partition by g.last_row_no) as winner
+    from unnest(p_repeated, p_last) g (row_no, last_row_no)
+    left join errors e on e.row_no = g.row_no
+  )
+  update mdm.aa_import_row r
+  set status = 'rejected',
+    error = case when j.row_no < j.winner then format('row %s has the same entity_key', j.winner) else j.error end,
+    entity_id = null
+  from judged j
+  where r.import_id = p_import.id
+    and r.row_no = j.row_no
+    and j.row_no is distinct from j.winner;
+$$;
+
+comment on function mdm._reject_repeats(mdm.aa_import, int[], int[]) is
+  'Of the rows that share a key, rejects all but the last valid one. Private.';

@@ -1,0 +1,18 @@
+"""Generated files give the entities that they were made from, at once or with the options that a message names."""
+
+import pytest
+
+from factories.jobs import make_tenant
+from factories.saved_files import import_saved, register_products, saved_file
+
+pytestmark = pytest.mark.any_version
+
+FILES_PER_TEST = 10
+
+
+@pytest.mark.parametrize("batch", [*range(4), *(pytest.param(one, marks=pytest.mark.slow) for one in range(4, 30))])
+def test_saved_file_gives_its_entities(conn, batch):
+    register_products(conn)
+    for seed in range(batch * FILES_PER_TEST, (batch + 1) * FILES_PER_TEST):
+        saved = saved_file(seed)
+        assert import_saved(conn, make_tenant(conn, f"seed {seed}"), saved) == saved.entities, f"seed {seed}"
