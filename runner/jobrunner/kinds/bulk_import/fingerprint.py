@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Sequence
 from hashlib import blake2s
 from typing import Final
 
@@ -19,18 +19,28 @@ LONG_DIGITS: Final = 12
 SHORT_YEARS_FROM: Final = 1930  # as in Excel
 
 
-def fingerprint(cells: Iterable[str]) -> str:
-    """Return the checksum. It starts with a word, so that no spreadsheet takes it for a number."""
-    text = "\0".join(map(_canonical, cells)).rstrip("\0")
-    return "repeat-" + blake2s(text.encode(errors="replace"), digest_size=4).hexdigest()
+def fingerprint(cells: Sequence[str]) -> str:
+    """Return the checksums with exact and with rounded long numbers, after a word so that they are no number."""
+    return f"repeat-{_checksum(cells, rounds=False)}-{_checksum(cells, rounds=True)}"
 
 
-def _canonical(cell: str) -> str:
+def is_unedited(cells: Sequence[str], mark: str) -> bool:
+    """Whether a row still has its fingerprint. All digits count, unless a spreadsheet has dropped some."""
+    rounds = any(number and number[4] for number in map(NUMBER.fullmatch, cells))
+    return _checksum(cells, rounds=rounds) in mark.split("-")
+
+
+def _checksum(cells: Sequence[str], *, rounds: bool) -> str:
+    text = "\0".join(_canonical(cell, rounds=rounds) for cell in cells).rstrip("\0")
+    return blake2s(text.encode(errors="replace"), digest_size=4).hexdigest()
+
+
+def _canonical(cell: str, *, rounds: bool) -> str:
     text = " ".join(cell.split())
     number = NUMBER.fullmatch(text)
     if number:
         sign, whole, fraction, exponent = number.groups("")
-        if exponent or len(whole.lstrip("0")) >= LONG_DIGITS:
+        if exponent or (rounds and len(whole.lstrip("0")) >= LONG_DIGITS):
             return f"{float(text.replace(',', '.')):.5e}"
         return f"{sign.strip('+')}{whole.lstrip('0')}.{fraction.rstrip('0')}"
     # Without the order of day and month, and without seconds.

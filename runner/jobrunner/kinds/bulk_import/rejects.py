@@ -15,7 +15,7 @@ from itertools import chain, islice
 from typing import IO, Any, Final
 
 from jobrunner.kinds.bulk_import.db import Attribute, RejectedRow
-from jobrunner.kinds.bulk_import.fingerprint import fingerprint
+from jobrunner.kinds.bulk_import.fingerprint import fingerprint, is_unedited
 from jobrunner.kinds.bulk_import.options import ImportFileError
 from jobrunner.kinds.bulk_import.records import JSON, NOT_STORABLE, json_cell
 from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Malformed, Number, Row, Table, error_cell
@@ -90,7 +90,7 @@ def write_rejects(
             ERROR_COLUMN: row.error or "",
             OPTIONS_COLUMN: options,
             TYPED_COLUMN: typed or "",
-            SKIP_COLUMN: fingerprint(map(_text, cells)) if row.superseded_by else "",
+            SKIP_COLUMN: fingerprint(list(map(_text, cells))) if row.superseded_by else "",
         }
         writer.writerow(map(_escape, [*(values[name] for name in own), *cells]))
         count += 1
@@ -154,8 +154,8 @@ def restored(table: Table) -> Table:
     for row in table.rows() if SKIP_COLUMN in own else ():
         mark = own_value(row, SKIP_COLUMN)
         if mark:
-            is_unchanged = mark == fingerprint(_text(_plain_error(cell)) for cell in data(row[1]))
-            (skipped if is_unchanged else edited).append(row[0])
+            texts = [_text(_plain_error(cell)) for cell in data(row[1])]
+            (skipped if is_unedited(texts, str(mark)) else edited).append(row[0])
 
     def rows() -> Iterator[Row]:
         skipped_lines = set(skipped)

@@ -116,10 +116,11 @@ def names(conn, tenant):
         ({"2026-03-04": "3/4/26", "4006381333931": "4.00638E+12"}, {"007": "Bob"}),
         ({"007": "008"}, {"007": "Bob", "008": "4006381333931"}),
         ({"4006381333931": "Ann"}, {"007": "Ann"}),
+        ({"4006381333931": "4006381333932"}, {"007": "4006381333932"}),
         ({"1.50": "15"}, {"007": "4006381333931"}),
         ({"repeat-": ""}, {"007": "4006381333931"}),
     ],
-    ids=["untouched", "saved in German", "saved in English", "key", "text", "number", "mark"],
+    ids=["untouched", "saved in German", "saved in English", "key", "text", "last digit", "number", "mark"],
 )
 def test_repeated_key_is_exported_and_skipped_until_it_is_edited(conn, tenant, tmp_path, edits, expected):
     text = b"code,name,area_km2,founded,capital\n007,4006381333931,1.50,2026-03-04,true\n007,Bob,,,\n"
