@@ -6,7 +6,7 @@ import contextvars
 import inspect
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from jobrunner.errors import Cancelled, LeaseLost, PayloadError, PermanentError, RetryLater, Snooze, UsageError
 from jobrunner.job import Context, Job
@@ -21,10 +21,35 @@ CONNECTION_LOST: Final = ("08000", "08001", "08003", "08006", "57P01", "57P02", 
 
 
 class Hook(NamedTuple):
-    """A function of (job, ctx) that returns a context manager."""
+    """A generator function of (job, ctx)."""
 
-    enter: Call
+    function: Call
     is_async: bool = False
+
+    def enter(self, job: Job, ctx: Context, result: list[object]) -> Any:
+        """Return its context manager. On leaving, the hook's `yield` gives what has been put in `result`."""
+        return (_async_manager if self.is_async else _manager)(self.function(job, ctx), result)
+
+
+class _Resumed:
+    """A generator, plain or async, that is sent the handler's result where contextlib would send it None."""
+
+    def __init__(self, generator: Any, result: list[object]) -> None:
+        self._generator = generator
+        self._result = result
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._generator, name)
+
+    def __next__(self) -> Any:
+        return self._generator.send(self._result[0] if self._result else None)
+
+    def __anext__(self) -> Any:
+        return self._generator.asend(self._result[0] if self._result else None)
+
+
+_manager: Final = contextmanager(cast(Any, _Resumed))
+_async_manager: Final = asynccontextmanager(cast(Any, _Resumed))
 
 
 def hook_of(function: Call) -> Hook:
@@ -35,9 +60,9 @@ def hook_of(function: Call) -> Hook:
     except TypeError:
         raise TypeError(usage) from None
     if inspect.isasyncgenfunction(function):
-        return Hook(asynccontextmanager(function), is_async=True)
+        return Hook(function, is_async=True)
     if inspect.isgeneratorfunction(function):
-        return Hook(contextmanager(function))
+        return Hook(function)
     raise TypeError(usage)
 
 
@@ -63,6 +88,11 @@ def permanent_unless_retried(error: Exception, retry_on: Errors | None) -> Excep
     """Return the error, or a PermanentError in its place if `retry_on` does not cover it."""
     if isinstance(error, PermanentError) or is_retried(error, retry_on):
         return error
+    return as_permanent(error)
+
+
+def as_permanent(error: BaseException) -> PermanentError:
+    """Return a PermanentError that stands for this error."""
     permanent = PermanentError(f"{type(error).__name__}: {error}")
     permanent.__cause__ = error
     vars(permanent)[ORIGINAL] = error
@@ -100,17 +130,20 @@ def surround(kind: str, call: Call, hooks: Sequence[Hook], *, is_async: bool) ->
     for hook in hooks:
         if hook.is_async:
             raise UsageError(
-                f"the async hook {hook.enter.__name__} cannot wrap the plain handler of {kind}:"
+                f"the async hook {hook.function.__name__} cannot wrap the plain handler of {kind}:"
                 " make the hook a plain function, or the handler async"
             )
 
     def run_in(variables: contextvars.Context, job: Job, ctx: Context) -> Any:
+        returned: list[object] = []
         with ExitStack() as stack:
             for hook in hooks:
-                stack.enter_context(hook.enter(job, ctx))
+                stack.enter_context(hook.enter(job, ctx, returned))
             result = call(job, ctx)
-            # A plain decorator may hide a coroutine function, whose work has not begun yet.
-            return _await_within(stack.pop_all(), variables, result) if inspect.isawaitable(result) else result
+            if inspect.isawaitable(result):  # a plain decorator may hide a coroutine function, which has not begun yet
+                return _await_within(stack.pop_all(), variables, result, returned)
+            returned.append(result)
+            return result
 
     def run(job: Job, ctx: Context) -> Any:
         variables = contextvars.copy_context()
@@ -123,21 +156,26 @@ def _surround_async(call: Call, hooks: Sequence[Hook]) -> Call:
     async def run(job: Job, ctx: Context) -> Any:
         if not hooks:
             return await call(job, ctx)
+        returned: list[object] = []
         async with AsyncExitStack() as stack:
             for hook in hooks:
                 if hook.is_async:
-                    await stack.enter_async_context(hook.enter(job, ctx))
+                    await stack.enter_async_context(hook.enter(job, ctx, returned))
                 else:
-                    stack.enter_context(hook.enter(job, ctx))
-            return await call(job, ctx)
+                    stack.enter_context(hook.enter(job, ctx, returned))
+            returned.append(await call(job, ctx))
+            return returned[0]
 
     return run
 
 
-async def _await_within(hooks: ExitStack, variables: contextvars.Context, result: Awaitable[Any]) -> Any:
+async def _await_within(
+    hooks: ExitStack, variables: contextvars.Context, result: Awaitable[Any], returned: list[object]
+) -> Any:
     """Await with the hooks' context variables, then leave the hooks in the context whose tokens they hold."""
     for variable, value in variables.items():
         variable.set(value)
     with ExitStack() as stack:
         stack.push(lambda *error: variables.run(hooks.__exit__, *error))
-        return await result
+        returned.append(await result)
+        return returned[0]

@@ -8,6 +8,7 @@ import pytest
 
 from factories.jobs import enqueue, make_kind
 from jobrunner import Jobs, RetryLater, Snooze
+from jobrunner.client.default import awaited
 from jobrunner.deploy.registration import register
 from jobrunner.errors import UsageError
 from jobrunner.testing import call
@@ -31,6 +32,28 @@ async def awaiting(fail):
 
 def returning_a_coroutine(fail):
     return awaiting(fail)
+
+
+@pytest.mark.parametrize("function", [plain, awaiting, returning_a_coroutine])
+def test_hook_sees_the_result_and_cannot_replace_it(function):
+    jobs = Jobs()
+    work = jobs.handler(function)
+    seen = []
+
+    @jobs.around
+    def watch(job, ctx):
+        current.set(42)
+        seen.append((yield))
+        return "other"
+
+    async def watch_async(job, ctx):
+        seen.append((yield))
+
+    if function is awaiting:
+        jobs.around(watch_async)
+    result = call(work, {"fail": False})
+    assert (result if function is plain else asyncio.run(awaited(result))) == 42
+    assert seen == [42] * (2 if function is awaiting else 1)
 
 
 @pytest.mark.parametrize("function", [plain, awaiting, returning_a_coroutine])
