@@ -87,7 +87,7 @@ declare
   v_dates int[] := mdm._cron_field(v_fields[3], 'day of the month', 1, 31, '{}');
   v_months int[] := mdm._cron_field(v_fields[4], 'month', 1, 12,
     '{january,february,march,april,may,june,july,august,september,october,november,december}');
-  v_weekdays int[] := mdm._cron_field(v_fields[5], 'weekday', 0, 7,
+  v_weekdays int[] := mdm._cron_field(regexp_replace(v_fields[5], '^[+]', ''), 'weekday', 0, 7,
     '{sunday,monday,tuesday,wednesday,thursday,friday,saturday}');
   v_wall timestamp := p_after at time zone p_timezone;
   v_day date := v_wall;
@@ -100,10 +100,10 @@ begin
     v_on_date := extract(day from v_day) = any (v_dates)
       or (c_last_day = any (v_dates) and extract(day from v_day + 1) = 1);
     v_on_weekday := extract(dow from v_day) = any (v_weekdays) or extract(isodow from v_day) = any (v_weekdays);
-    -- as in cron: if both day fields are restricted, either one may match
+    -- as in cron: if both day fields are restricted, either one may match, unless the weekday begins with +
     if extract(month from v_day) = any (v_months)
       and (case
-        when v_fields[3] ~ '^\*' or v_fields[5] ~ '^\*' then v_on_date and v_on_weekday
+        when v_fields[3] ~ '^\*' or v_fields[5] ~ '^[*+]' then v_on_date and v_on_weekday
         else v_on_date or v_on_weekday
       end)
     then

@@ -184,6 +184,12 @@ def test_next_time_takes_macros_names_last_days_and_intervals(conn: Connection, 
     assert next_time(conn, text, wednesday) == datetime.fromisoformat(first).replace(tzinfo=UTC)
 
 
+def test_plus_before_the_weekday_requires_both_day_fields(conn: Connection) -> None:
+    after = datetime(2031, 1, 1, 12, tzinfo=UTC)
+    assert next_time(conn, "0 3 1-7 * mon", after) == datetime(2031, 1, 2, 3, tzinfo=UTC)
+    assert next_time(conn, "0 3 1-7 * +mon", after) == datetime(2031, 1, 6, 3, tzinfo=UTC)
+
+
 def test_a_range_may_end_on_sunday(conn: Connection) -> None:
     assert series(conn, "0 0 * * sat-sun", "2028-02-09T00:00Z", "UTC", 3) == ["12 00:00", "13 00:00", "19 00:00"]
 
