@@ -81,6 +81,8 @@ begin
     heartbeat_at = null,
     completed_at = null
   where j.id = p_job.id;
+  -- A handler that must not run twice keeps this record to tell a recovery from a first run. A replay is a first run.
+  delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.run';
   perform mdm.write_audit('job_replay', p_actor_principal_id, p_job.tenant_id, 'job', p_job.id::text,
     jsonb_build_object(
       'job_kind', p_job.job_kind, 'status', p_job.status, 'last_error', p_job.last_error, 'reason', p_reason));

@@ -34,6 +34,7 @@ begin
   for i in 1 .. jobs by c_chunk loop
     perform mdm._erase_jobs(v_ids[i : i + c_chunk - 1]);
   end loop;
+  delete from mdm.aa_job_value v where v.tenant_id = p_tenant_id;
 
   audit_rows := 0;
   if has_column_privilege('mdm.aa_audit_log', 'payload', 'update') then
@@ -55,7 +56,8 @@ end
 $$;
 
 comment on function mdm.purge_tenant(uuid, text, uuid) is
-  'Permanently deletes a tenant''s jobs, steps, results and schedules, and removes payload snapshots, error texts and '
-  'idempotency keys from its audit rows. Returns the counts. Audited as one job_discard row for the tenant, with the '
-  'reason and the counts. Scans the job table and the audit log once. Errors: MJ004 jobs are running; MJ005 missing '
-  'tenant or reason; MJ007 the login is bound to other tenants, or the platform''s audit log may not be updated.';
+  'Permanently deletes a tenant''s jobs, steps, results, values and schedules, and removes payload snapshots, error '
+  'texts and idempotency keys from its audit rows. Returns the counts. Audited as one job_discard row for the '
+  'tenant, with the reason and the counts. Scans the jobs, the values and the audit log once. Errors: MJ004 jobs are '
+  'running; MJ005 missing tenant or reason; MJ007 the login is bound to other tenants, or the platform''s audit log '
+  'may not be updated.';

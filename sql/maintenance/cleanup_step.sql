@@ -25,7 +25,7 @@ begin
     select p.place, p.name, p.cleanup_function
     from (
       values (1, 'recover', null), (1, 'wake', null), (2, 'batches', null), (2, 'minutes', null), (3, 'purge', null),
-        (3, 'buckets', null), (5, 'invariants', null), (6, 'schedules', null)
+        (3, 'buckets', null), (3, 'values', null), (5, 'invariants', null), (6, 'schedules', null)
       union all
       select c_tables, r.table_name, null
       from mdm.aa_job_retention r
@@ -49,6 +49,7 @@ begin
           when 'purge' then mdm.purge_jobs(v_limit)
           when 'wake' then mdm._sweep(null, '{}', null)
           when 'buckets' then mdm._drop_full_buckets()
+          when 'values' then mdm._purge_values(c_log_rows_per_job * v_limit)
           when 'batches' then mdm.close_batches()
           -- A schedule that is catching up gets one job per call, so ask for another round.
           when 'schedules'

@@ -55,6 +55,15 @@ grant execute on function
   mdm.get_job(bigint)
 to mdm_producer, mdm_worker, mdm_admin;
 
+-- Shared values
+grant execute on function
+  mdm.put_value(text, bytea, interval, boolean, uuid),
+  mdm.add_value_part(text, text, bytea, int, interval, uuid),
+  mdm.get_values(text[]),
+  mdm.get_value_parts(text),
+  mdm.delete_values(text[])
+to mdm_producer, mdm_worker, mdm_admin;
+
 -- Workers
 grant execute on function
   mdm.claim_job(text, text[], uuid[], int, jsonb),

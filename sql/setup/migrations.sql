@@ -21,3 +21,4 @@
 \ir ../migrations/0019_rates_and_order.sql
 \ir ../migrations/0020_key_order.sql
 \ir ../migrations/0021_buckets.sql
+\ir ../migrations/0022_values.sql

@@ -86,6 +86,14 @@
 \ir ../execution/rate_limits.sql
 \ir ../execution/check_tenants.sql
 
+-- [values]
+\ir ../values/_values.sql
+\ir ../values/put_value.sql
+\ir ../values/add_value_part.sql
+\ir ../values/get_values.sql
+\ir ../values/get_value_parts.sql
+\ir ../values/delete_values.sql
+
 -- [schedules]
 \ir ../schedules/_timing.sql
 \ir ../schedules/_schedules.sql

@@ -30,7 +30,18 @@ ROUTINES = [
     path for path in FILES if "/" in path.removeprefix("kinds/") and not APART.match(path) and path not in LISTS
 ]
 # A function may call those of its own folder and of the folders before it.
-LAYERS = ("base", "limits", "enqueue", "claim", "execution", "schedules", "admin", "monitoring", "maintenance")
+LAYERS = (
+    "base",
+    "limits",
+    "enqueue",
+    "claim",
+    "execution",
+    "values",
+    "schedules",
+    "admin",
+    "monitoring",
+    "maintenance",
+)
 # Around each part of the cleanup and each schedule, in the fallback of a sweep or a heartbeat that takes less at a
 # time, and around a SQL handler.
 WHEN_OTHERS = {

@@ -44,6 +44,7 @@ UPKEEP = {
 }
 WITHOUT_A_RUNNER = {"run_sql_jobs", "run_sql_job_step", "sql_job_kinds"}
 PRODUCING = {
+    *("put_value", "get_values", "delete_values", "add_value_part", "get_value_parts"),
     "job_schema_revision",
     "enqueue_batch",
     "enqueue_job",

@@ -1,0 +1,84 @@
+"""Shared values: storing, collecting parts, expiry and tenants."""
+
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import pytest
+
+from factories.jobs import call, make_tenant, refused, value
+from installed import bind_to_tenant
+
+GONE = timedelta(seconds=-1)
+
+
+@pytest.fixture
+def producer(connect):
+    return connect(role="mdm_producer")
+
+
+def put(conn, name, content, **more):
+    return call(conn, "put_value", name=name, value=content, **more)[0]["put_value"]
+
+
+def add(conn, name, part, **more):
+    return call(conn, "add_value_part", name=name, part=part, **{"value": b"", **more})[0]["add_value_part"]
+
+
+def get(conn, *names):
+    return {row["name"]: (row["value"], row["parts"]) for row in call(conn, "get_values", names=list(names))}
+
+
+def test_value_is_replaced_until_it_is_final_or_deleted(producer):
+    assert [put(producer, "a", b"1"), put(producer, "a", b"2", is_final=True), put(producer, "a", b"3")] == [1, 1, 0]
+    assert get(producer, "a", "b") == {"a": (b"2", 0)}
+    assert call(producer, "delete_values", names=["a", "b"]) == [{"delete_values": 1}]
+    assert put(producer, "a", b"4")
+
+
+def test_parts_are_counted_once_and_read_in_order(producer):
+    places = [("x", 2), ("y", None), ("z", 1), ("x", 0)]
+    assert [add(producer, "a", part, place=place) for part, place in places] == [1, 2, 3, 3]
+    put(producer, "a", b"head")
+    assert get(producer, "a") == {"a": (b"head", 3)}
+    assert [row["part"] for row in call(producer, "get_value_parts", name="a")] == ["x", "z", "y"]
+
+
+def test_concurrent_parts_each_see_their_own_count(connect):
+    def add_ten(conn):
+        return [add(conn, "a", f"{id(conn)} {number}") for number in range(10)]
+
+    with ThreadPoolExecutor(4) as threads:
+        counts = [count for some in threads.map(add_ten, [connect() for _ in range(4)]) for count in some]
+    assert sorted(counts) == list(range(1, 41))
+
+
+def test_expired_value_is_absent_and_maintenance_deletes_it(conn):
+    put(conn, "final", b"1", keep=GONE, is_final=True)
+    add(conn, "parts", "x", keep=GONE)
+    add(conn, "old", "x", keep=GONE)
+    assert (get(conn, "final", "parts"), call(conn, "get_value_parts", name="parts")) == ({}, [])
+    assert (put(conn, "final", b"2"), add(conn, "parts", "y", keep=timedelta(hours=1))) == (True, 1)
+    call(conn, "cleanup_step")
+    assert value(conn, "select array_agg(name order by name) from mdm.aa_job_value") == ["final", "parts"]
+
+
+@pytest.mark.parametrize("name", ["", "x" * 1001, None])
+def test_invalid_name_is_refused(producer, name):
+    with refused("MJ005"):
+        put(producer, name, b"")
+
+
+def test_bound_login_has_only_the_values_of_its_tenants(conn, producer, tenant):
+    other = make_tenant(conn, "other")
+    add(conn, "theirs", "x", tenant_id=other)
+    put(conn, "nobody's", b"")
+    bind_to_tenant(conn, "test_mdm_producer", tenant)
+    put(producer, "mine", b"1")
+    assert get(producer, "mine", "theirs", "nobody's") == {"mine": (b"1", 0)}
+    assert call(producer, "get_value_parts", name="theirs") == []
+    assert call(producer, "delete_values", names=["theirs"]) == [{"delete_values": 0}]
+    for name, options in (("theirs", {}), ("new", {"tenant_id": other})):
+        with refused("MJ007"):
+            put(producer, name, b"", **options)
+    call(conn, "purge_tenant", tenant_id=tenant, reason="left")
+    assert get(conn, "mine", "theirs").keys() == {"theirs"}
