@@ -12,6 +12,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, TypeVar, Unpack, overload
+from weakref import WeakValueDictionary
 
 from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
 from jobrunner.client.default import DefaultConnection
@@ -32,6 +33,8 @@ Item = TypeVar("Item")
 MAX_JOBS_PER_CALL: Final = 500_000
 MAX_BYTES_PER_CALL: Final = 256 * 2**20  # the largest jsonb value
 QUEUE_NAME: Final = re.compile(r"[^\s,]+")  # what --queues and JOBRUNNER_QUEUES can express
+# By id(). An integration lists its `Jobs` here, so that a Django project finds them in whichever module they are.
+PROJECT_JOBS: Final[WeakValueDictionary[int, Jobs]] = WeakValueDictionary()
 
 
 class HandlerSettings(Settings, total=False):
@@ -223,8 +226,8 @@ class Jobs(Mapping[str, Handler]):
         The hook registered first is the outermost. If a hook swallows the handler's exception, the job succeeds.
 
         Args:
-            function: A generator function of `(job, ctx)`. The handler runs at its `yield`. It may be async if all
-                handlers are.
+            function: A generator function of `(job, ctx)`. The handler runs at its `yield`, which evaluates to the
+                handler's result. It may be async if all handlers are.
 
         Raises:
             TypeError: The function does not yield, or has other parameters.

@@ -184,9 +184,7 @@ class Kind(Generic[Q, R]):
         job: dict[str, Any] = {"job_kind": self.job_kind, "payload": payload}
         if self._options:
             job |= columns(self._options, Options)
-        context = job.get("context") or {}
-        if (headers := _trace_headers()) and "traceparent" not in context:
-            job["context"] = {**headers, **context}
+        job = with_trace(job)
         return BatchCallback(job) if self._parameters.lacks_batch(payload) else job
 
     @overload
@@ -316,11 +314,12 @@ def send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callabl
     return OBSERVERS[-1].enqueued(transaction, answer) if OBSERVERS else answer
 
 
-def _trace_headers() -> dict[str, str]:
-    """Return the current trace and baggage, if the application uses OpenTelemetry."""
+def with_trace(job: dict[str, Any]) -> dict[str, Any]:
+    """Add the current trace and baggage to a new job's context, if the application uses OpenTelemetry."""
     carrier: dict[str, str] = {}
     if "opentelemetry.trace" in sys.modules:
         from opentelemetry import propagate
 
         propagate.inject(carrier)
-    return carrier
+    context = job.get("context") or {}
+    return {**job, "context": {**carrier, **context}} if carrier and "traceparent" not in context else job

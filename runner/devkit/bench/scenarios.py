@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from backlogs import backlog
+from celery_tasks import celery
 from drains import drain
 from enqueueing import enqueue
 from fair import fair
@@ -51,6 +52,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "webhooks": webhooks,
     "reindex": reindex,
     "processes": processes,
+    "celery": celery,
     "databases": databases,
     "dashboard": dashboard,
 }

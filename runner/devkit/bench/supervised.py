@@ -44,7 +44,7 @@ def _compare(bench: Bench, what: str, *, cpu_seconds: float) -> None:
             with psycopg.connect(dsn) as conn:
                 conn.execute("select mdm.enqueue_job('noop') from generate_series(1, %s)", (jobs,))
             with bench.runner(dsn, *arguments, handlers="cpu_job", environ=environ) as process:
-                rate = _steady_rate(bench, jobs)
+                rate = steady_rate(bench, jobs)
                 if arguments:
                     memory.append(resident_mb(process.pid))
                 return rate
@@ -85,7 +85,7 @@ def _celery(bench: Bench, python: str, jobs: int, environ: Mapping[str, str]) ->
     bench.forget()
     driver = str(HERE / "peers" / "cpu_celery.py")
     with bench.redis() as url, bench.process([python, driver, url, str(jobs)], environ):
-        return _steady_rate(bench, jobs)
+        return steady_rate(bench, jobs)
 
 
 def _drain(benches: Sequence[Bench]) -> float:
@@ -100,10 +100,10 @@ def _drain(benches: Sequence[Bench]) -> float:
             stack.enter_context(bench.runner(dsns[0], *(f"--database=d{i}={dsn}" for i, dsn in enumerate(dsns))))
         for index, each in enumerate(benches):
             stack.enter_context(_slowed(each.server, phase=index / len(benches)))
-        return _steady_rate(bench, jobs * len(dsns))
+        return steady_rate(bench, jobs * len(dsns))
 
 
-def _steady_rate(bench: Bench, jobs: int) -> float:
+def steady_rate(bench: Bench, jobs: int) -> float:
     """Wait for the jobs, and return their rate without the first and the last tenth."""
 
     def all_ran() -> bool:

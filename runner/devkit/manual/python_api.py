@@ -8,7 +8,13 @@ from typing import Final
 
 import griffe
 
-MODULES: Final = ("jobrunner", "jobrunner.testing", "jobrunner.django", "jobrunner.kinds.bulk_import")
+MODULES: Final = (
+    "jobrunner",
+    "jobrunner.testing",
+    "jobrunner.django",
+    "jobrunner.celery",
+    "jobrunner.kinds.bulk_import",
+)
 MAX_SIGNATURE_WIDTH: Final = 100
 Member = griffe.Object | griffe.Alias
 

@@ -16,7 +16,7 @@ from django.apps import apps
 from django.conf import settings
 from django.utils.module_loading import module_has_submodule
 
-from jobrunner.app import Jobs
+from jobrunner.app import PROJECT_JOBS, Jobs
 from jobrunner.django.config import config
 from jobrunner.django.project import jobs
 from jobrunner.django.task_api import installed_apis
@@ -49,7 +49,7 @@ def discover(on_error: Callable[[DiscoveryError], None] | None = None) -> dict[s
     """Return the handlers by kind. With `on_error`, a module that cannot be imported is reported and left out."""
     values = [value for module in _modules(on_error) for value in vars(module).values()]
     found: dict[str, Kind[..., Any]] = {}
-    for kind in [*_kinds_in([jobs, *values]), *_task_kinds()]:
+    for kind in [*_kinds_in([jobs, *values, *_integrated(on_error)]), *_task_kinds()]:
         first = found.setdefault(kind.job_kind, kind)
         if first._function is not kind._function:
             raise UsageError(
@@ -80,6 +80,21 @@ def _modules(on_error: Callable[[DiscoveryError], None] | None) -> list[ModuleTy
             on_error(error)
     packages = tuple(f"{name}." for name in modules)
     return [*modules.values(), *(module for name, module in sys.modules.copy().items() if name.startswith(packages))]
+
+
+def _integrated(on_error: Callable[[DiscoveryError], None] | None) -> Iterator[Jobs]:
+    """Yield the `Jobs` of integrations. Reading one may import more of the project."""
+    for each in list(PROJECT_JOBS.values()):
+        try:
+            len(each)
+        except UsageError as cause:
+            if on_error is None or cause.__cause__ is None:
+                raise
+            error = DiscoveryError(str(cause))
+            error.__cause__ = cause.__cause__
+            on_error(error)
+        else:
+            yield each
 
 
 @cache

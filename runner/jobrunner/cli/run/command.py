@@ -46,8 +46,13 @@ def run(
         ),
     ] = None,
     concurrency: Annotated[
-        int, typer.Option(min=1, max=MAX_CONCURRENCY, help="Number of jobs that each process runs at the same time.")
-    ] = 4,
+        int | None,
+        typer.Option(
+            min=1,
+            max=MAX_CONCURRENCY,
+            help="Number of jobs that each process runs at the same time. Default: 4, or 1 for prefork-style tasks.",
+        ),
+    ] = None,
     processes: Annotated[
         int | None,
         typer.Option(

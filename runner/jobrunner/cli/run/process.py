@@ -11,6 +11,7 @@ from time import monotonic
 from jobrunner.cli.discovery import load_handlers, load_programs
 from jobrunner.cli.run import progress
 from jobrunner.cli.run.caps import warn_of_unused_caps
+from jobrunner.cli.run.main_thread import MainThread, default_concurrency
 from jobrunner.cli.run.signals import on_stop_signal, reset_in_children
 from jobrunner.cli.run.startup import look_up_kinds
 from jobrunner.cli.tenants import served_tenants
@@ -40,7 +41,7 @@ class RunnerOptions:
     modules: list[str]
     programs: list[str] | None
     caps: dict[str, Cap]
-    concurrency: int
+    concurrency: int | None
     mode: Mode
     grace_seconds: float
     max_jobs: int | None
@@ -65,7 +66,7 @@ def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
         target=target,
         handlers=able(chosen, os.environ, named=named),
         tenant_ids=served_tenants(target, options.tenants),
-        concurrency=options.concurrency,
+        concurrency=options.concurrency or default_concurrency(chosen),
         mode=options.mode,
         grace_seconds=options.grace_seconds,
         caps=options.caps,
@@ -78,14 +79,15 @@ def run_process(config: RunnerConfig, export: Export | None = None) -> int:
     """Run jobs until done or stopped by a signal, and show progress. Returns how many jobs were dead-lettered."""
     started = monotonic()
     reset_in_children()
+    main_thread = MainThread(config)
     with (
         exporting(export, config.target, config.kinds) as (meter, health),
-        on_stop_signal((runner := Runner(config, meter)).stop),
+        on_stop_signal((runner := Runner(main_thread.config, meter)).stop),
     ):
         health.alive, health.ready = (lambda: runner.alive), (lambda: runner.ready)
         with on_stop_signal(sys.exit):  # nothing is claimed yet, and another session's lock may delay this
             due = sum(each.due for each in runner.prepare())
-        return run_with_progress(runner, config.mode, due, started)
+        return main_thread.serve(lambda: run_with_progress(runner, config.mode, due, started))
 
 
 def run_with_progress(runner: Runner | Supervisor, mode: Mode, due: int, started_at: float) -> int:

@@ -16,6 +16,7 @@ import psycopg
 from jobrunner import logs
 from jobrunner.cli import databases
 from jobrunner.cli.failures import command_error
+from jobrunner.cli.run.main_thread import MainThread
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_with_progress
 from jobrunner.cli.run.signals import SIGNALS, exit_process, on_stop_signal, reset_in_children
 from jobrunner.errors import JobrunnerError, UsageError
@@ -75,11 +76,12 @@ def _run_assignment(assignment: Assignment, link: Link) -> None:
     logs.setup(options.log_format, options.log_level, database=assignment.name)
     config = replace(make_config(options, assignment.dsn), supervised=True)
     reset_in_children()
-    runner = SupervisedRunner(config, link, metered=assignment.metered)
+    main_thread = MainThread(config)
+    runner = SupervisedRunner(main_thread.config, link, metered=assignment.metered)
     due = runner.prepare()
     for number in SIGNALS:  # never restored: a late signal must not interrupt the application's atexit hooks
         signal.signal(number, lambda *_: runner.stop())
-    runner.run(due)
+    main_thread.serve(lambda: runner.run(due))
 
 
 def _check(options: RunnerOptions, database_count: int, processes: int) -> None:

@@ -1,0 +1,113 @@
+"""Turns the entries of `beat_schedule` into schedules of the queue."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from itertools import groupby
+from typing import Any, Final
+
+from celery import schedules
+from celery.beat import BeatLazyFunc
+
+from jobrunner.celery.db import Database
+from jobrunner.celery.routing import kind_name
+from jobrunner.errors import UsageError
+from jobrunner.job import Context, Job
+from jobrunner.settings import schedule
+
+DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
+CLEANUP: Final = "celery.backend_cleanup"
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A periodic task. The job of its kind only sends it."""
+
+    kind: str
+    schedule: Mapping[str, Any]
+    task: str
+    args: Any
+    kwargs: Mapping[str, Any]
+    options: Mapping[str, Any]
+
+
+def is_ours(app: Any, chosen: bool | None) -> bool:
+    """Return whether runners send `beat_schedule`. Another scheduler would send its entries too."""
+    if chosen is not None:
+        return chosen
+    django_apps = sys.modules.get("django.apps")
+    if django_apps and django_apps.apps.ready and django_apps.apps.is_installed("django_celery_beat"):
+        return False
+    return bool(app.conf.beat_scheduler == DEFAULT_SCHEDULER)
+
+
+def entries(app: Any) -> list[Entry]:
+    """Return the application's periodic tasks. Raises UsageError for a schedule that the queue cannot follow."""
+    given = dict(app.conf.beat_schedule or {})
+    if app.conf.result_expires and not app.backend.supports_autoexpire:
+        given.setdefault(CLEANUP, {"task": CLEANUP, "schedule": schedules.crontab("0", "4")})
+    return [
+        Entry(
+            kind_name(f"beat:{name}"),
+            _schedule_of(app, name, entry["schedule"]),
+            entry["task"],
+            entry.get("args") or (),
+            entry.get("kwargs") or {},
+            entry.get("options") or {},
+        )
+        for name, entry in given.items()
+    ]
+
+
+def send(app: Any, database: Database, entry: Entry, job: Job, ctx: Context) -> None:
+    """Send an entry's task in the transaction that completes this job, and so exactly once."""
+    args = [_evaluated(each) for each in entry.args]
+    kwargs = {name: _evaluated(each) for name, each in entry.kwargs.items()}
+    options = {**entry.options, "headers": {**entry.options.get("headers", {}), "celery_beat_task": True}}
+    if isinstance(options.get("expires"), int | float):  # this job may have waited behind others
+        options["expires"] = job.available_at + timedelta(seconds=options["expires"])
+    with database.pinned(ctx.connection()):
+        app.signature(entry.task).apply_async(args, kwargs, **options)
+
+
+def _evaluated(value: Any) -> Any:
+    return value() if isinstance(value, BeatLazyFunc) else value
+
+
+def _schedule_of(app: Any, name: str, when: Any) -> dict[str, Any]:
+    if type(when) is schedules.crontab and when.nowfun is None:
+        return schedule(_cron(when), timezone=_timezone(app))
+    every = when.run_every if type(when) is schedules.schedule else when
+    seconds = every.total_seconds() if isinstance(every, timedelta) else every
+    if isinstance(seconds, int | float) and seconds >= 1 and seconds % 1 == 0:
+        return schedule(seconds)
+    raise UsageError(
+        f"beat_schedule[{name!r}] has the schedule {when!r}, but runners follow only a plain crontab or whole seconds:"
+        " change it, or write attach(app, beat=False) and keep `celery beat`"
+    )
+
+
+def _cron(when: Any) -> str:
+    """Write a crontab from its parsed fields. In Celery both day fields must match, which `+` asks for here."""
+    dates = _field(when.day_of_month, 31)
+    weekdays = _field(when.day_of_week, 7)
+    both = "+" if "*" not in (dates, weekdays) else ""
+    return (
+        f"{_field(when.minute, 60)} {_field(when.hour, 24)} {dates} {_field(when.month_of_year, 12)} {both}{weekdays}"
+    )
+
+
+def _field(numbers: Collection[int], possible: int) -> str:
+    if len(numbers) == possible:
+        return "*"
+    runs = [[number for _, number in run] for _, run in groupby(enumerate(sorted(numbers)), lambda at: at[1] - at[0])]
+    return ",".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
+
+
+def _timezone(app: Any) -> str:
+    if not app.conf.timezone and not app.conf.enable_utc:
+        raise UsageError("a crontab needs a time zone that all runners share: set Celery's timezone or enable_utc")
+    return str(app.timezone)

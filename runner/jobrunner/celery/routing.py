@@ -1,0 +1,142 @@
+"""Maps Celery's tasks, queues and priorities to kinds.
+
+A queue belongs to a kind here, and every kind costs each claim a little, so there is none for each pair of task and
+queue. A task has a kind of its own in the queue that its route names. A call that chooses another queue goes to the
+kind `celery:QUEUE`, which all tasks share. Only a task with limits gets `TASK:QUEUE` instead, to keep them.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from hashlib import sha256
+from typing import Any, Final
+
+from celery.utils.time import rate
+
+from jobrunner.app import QUEUE_NAME
+from jobrunner.celery import internals
+from jobrunner.celery.messages import MESSAGE_KEY
+from jobrunner.errors import UsageError
+
+KIND_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.:-]{0,199}")
+DEFAULT_PRIORITY: Final = 100
+# Celery counts a task's retries itself, and a crash needs another attempt to call the error callbacks.
+MAX_ATTEMPTS: Final = 100
+DECIDED_BY_CELERY: Final = {
+    "max_attempts": "max_retries",
+    "retry_on": "autoretry_for",
+    "base_delay": "default_retry_delay",
+    "max_delay": "retry_backoff_max",
+    "jitter": "retry_jitter",
+    "timeout": "time_limit",
+    "queue": "task_routes",
+}
+
+
+def kind_name(text: str) -> str:
+    """Return the text if a kind may have this name, and otherwise a similar name that no other text gets."""
+    if KIND_NAME.fullmatch(text):
+        return text
+    allowed = re.sub(r"[^A-Za-z0-9_.:-]", "_", text)[:180]
+    return f"{'' if re.match('[A-Za-z_]', allowed) else '_'}{allowed}-{sha256(text.encode()).hexdigest()[:8]}"
+
+
+def attribute(task: Any, name: str) -> Any:
+    """Read an attribute of a task. A function among them is returned as it was given, not as a method."""
+    value = inspect.getattr_static(task, name, None)
+    return value if inspect.isfunction(value) else getattr(task, name, None)
+
+
+class Routing:
+    """Decides the same in a producer and in a runner, from the application's configuration alone."""
+
+    def __init__(self, app: Any) -> None:
+        self._app = app
+        self._homes: dict[str, str] = {}
+
+    def kind_of(self, task_name: str, queue: str) -> str:
+        """Return the kind for a call of a task."""
+        task = self._app.tasks.get(task_name)
+        if _is_built_in(task_name):
+            return kind_name(f"celery:{queue}")
+        if queue == self._home_of(task_name):
+            return kind_name(task_name)
+        return kind_name(f"{task_name}:{queue}" if task is not None and self._settings_of(task) else f"celery:{queue}")
+
+    def kinds(self, more_queues: Iterable[Any]) -> Iterator[tuple[str, dict[str, Any]]]:
+        """Yield every kind that `kind_of` returns for a known queue, with its settings. Raises UsageError."""
+        tasks = {name: task for name, task in sorted(self._app.tasks.items()) if not _is_built_in(name)}
+        named = [*internals.configured_queues(self._app), *map(self._home_of, tasks), *filter(None, more_queues)]
+        queues = sorted({getattr(queue, "name", queue) for queue in named})
+        for queue in queues:
+            if not QUEUE_NAME.fullmatch(queue):
+                raise UsageError(f"the queue {queue!r} has a space or comma, which --queues cannot express: rename it")
+            yield kind_name(f"celery:{queue}"), _in_queue(queue, {"description": f"Other Celery tasks in {queue}"})
+        for name, task in tasks.items():
+            settings = self._settings_of(task)
+            for queue in queues if settings else [self._home_of(name)]:
+                yield self.kind_of(name, queue), _in_queue(queue, settings)
+
+    def queue_of(self, exchange: Any, routing_key: str | None) -> str:
+        """Return the one queue that a broker would deliver to. Raises UsageError if there is none, or several."""
+        name = getattr(exchange, "name", exchange)
+        if not name:
+            return routing_key or self._app.conf.task_default_queue
+        queues = internals.bound_queues(self._app, name, routing_key or "")
+        if len(queues) != 1:
+            raise UsageError(
+                f"exchange {name!r} and routing key {routing_key!r} lead to {len(queues)} queues of task_queues, but a"
+                " job runs once: name one with queue=, and do not use a Broadcast queue"
+            )
+        return queues[0]
+
+    def queue_of_call(self, task_name: str, options: Mapping[str, Any]) -> str:
+        """Return the queue of a call with these options."""
+        queue = options.get("queue") or self._home_of(task_name)
+        return str(getattr(queue, "name", queue))
+
+    def priority_of(self, priority: int | None, queue: str) -> int | None:
+        """Return a job's priority. 0 is the most urgent as on Redis, unless the queue has RabbitMQ's priorities."""
+        if priority is None:
+            return None
+        return DEFAULT_PRIORITY + (-priority if internals.has_amqp_priorities(self._app, queue) else priority)
+
+    def _home_of(self, task_name: str) -> str:
+        if task_name not in self._homes:
+            try:
+                home = self.queue_of(*internals.route(self._app, task_name))
+            except Exception:  # a router that needs the call's arguments
+                home = self._app.conf.task_default_queue
+            if task_name not in self._app.tasks:  # its own `queue` may become known later
+                return str(home)
+            self._homes[task_name] = home
+        return self._homes[task_name]
+
+    def _settings_of(self, task: Any) -> dict[str, Any]:
+        settings = attribute(task, "job_settings") or {}
+        if not isinstance(settings, Mapping):
+            raise UsageError(f'job_settings of {task.name} must be a dict, such as {{"max_running": 2}}')
+        for name in settings.keys() & DECIDED_BY_CELERY.keys():
+            raise UsageError(f"job_settings of {task.name} cannot have {name}: use Celery's {DECIDED_BY_CELERY[name]}")
+        per_second = 0 if self._app.conf.worker_disable_rate_limits else rate(task.rate_limit)
+        return ({"max_rate": _rate(task.rate_limit)} if per_second else {}) | dict(settings)
+
+
+def _in_queue(queue: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        **settings,
+        "queue": queue,
+        "max_attempts": MAX_ATTEMPTS,
+        "redact": [MESSAGE_KEY, *settings.get("redact", ())],
+    }
+
+
+def _rate(limit: str | float) -> str:
+    count, _, unit = str(limit).partition("/")
+    return f"{float(count):f}".rstrip("0").rstrip(".") + f"/{unit or 's'}"
+
+
+def _is_built_in(task_name: str) -> bool:
+    return task_name.startswith("celery.")

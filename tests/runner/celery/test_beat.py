@@ -1,0 +1,81 @@
+"""`beat_schedule` as schedules of the queue."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from celery.beat import Service
+from celery.schedules import crontab, schedule
+
+from celerykit import all_jobs, fates, shop_of
+from factories.jobs import call, rows, value
+from jobrunner.errors import UsageError
+
+pytestmark = pytest.mark.any_version
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        ("0", "3", "mon", "1-7"),
+        ("*/25", "22-2", "sat,sun"),
+        ("1-59/2", "*/5", "*", "*/10", "2,3"),
+        ("30", "4", "fri", "13", "*/2"),
+    ],
+)
+def test_crontab_has_the_run_times_that_celery_gives_it(shop, add, conn, fields):
+    shop.conf.update(timezone="Asia/Kolkata", beat_schedule={"x": {"task": "add", "schedule": crontab(*fields)}})
+    shop.deploy()
+    [stored] = rows(conn, "select cron, timezone from mdm.aa_job_schedule where job_kind = 'beat:x'")
+    at = datetime(2031, 1, 1, tzinfo=UTC).astimezone(shop.app.timezone)
+    for _ in range(12):
+        expected = at + crontab(*fields, app=shop.app, nowfun=lambda at=at: at).remaining_estimate(at)
+        assert value(conn, "select mdm.next_time(%s, %s, %s)", stored["cron"], stored["timezone"], at) == expected
+        at = expected
+
+
+def test_entry_sends_its_task_to_its_queue(shop, noted, conn):
+    entry = {"task": "note", "schedule": timedelta(hours=1), "args": [7], "options": {"queue": "night", "expires": 600}}
+    shop.conf.beat_schedule = {"every hour": entry}
+    shop.deploy()
+    [name] = [kind for kind in shop.jobs if kind.startswith("beat:every_hour")]
+    for late in ("0 s", "1 hour"):
+        call(conn, "run_schedule", name=name)
+        conn.execute("update mdm.aa_job set available_at = now() - %s::interval where status = 'pending'", [late])
+        shop.work("night")
+    assert (noted, fates(conn)) == ([(7,)], [(name, "done"), ("celery:night", "done")] * 2)
+
+
+def test_backend_that_does_not_expire_results_is_cleaned_up(shop, conn, tmp_path):
+    shop.conf.result_backend = f"file://{tmp_path}"
+    shop.deploy()
+    call(conn, "run_schedule", name="beat:celery.backend_cleanup")
+    shop.work()
+    assert (all_jobs(conn)[1]["payload"]["task"], all_jobs(conn)[1]["status"]) == ("celery.backend_cleanup", "done")
+
+
+class Moody(schedule):
+    pass
+
+
+@pytest.mark.parametrize("when", [0.5, Moody(60)])
+def test_schedule_that_the_queue_cannot_follow_is_refused(shop, when):
+    shop.conf.beat_schedule = {"odd": {"task": "add", "schedule": when}}
+    with pytest.raises(UsageError, match=r"'odd'.*beat=False"):
+        shop.deploy()
+
+
+def test_only_one_scheduler_sends_the_entries(dsn, conn):
+    def start_beat(shop):
+        shop.task(name="tick")(lambda: None)
+        shop.conf.beat_schedule = {"tick": {"task": "tick", "schedule": 3600}}
+        shop.deploy()
+        service = Service(shop.app, scheduler_cls="celery.beat:Scheduler")
+        service.stop()
+        service.start()
+        service.scheduler.apply_entry(service.scheduler.schedule["tick"], service.scheduler.producer)
+
+    with shop_of(dsn, beat=False) as shop:
+        start_beat(shop)
+        assert (fates(conn), "beat:tick" in shop.jobs) == ([("tick", "pending")], False)
+    with shop_of(dsn) as shop, pytest.raises(SystemExit, match="twice"):
+        start_beat(shop)

@@ -1,0 +1,29 @@
+"""Celery in the Django project tests/support/celerysite."""
+
+import sys
+
+import pytest
+
+from factories.jobs import rows
+from runnerkit import jobrunner
+from servers.cluster import ROOT
+
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
+
+MANAGE = str(ROOT / "tests" / "support" / "celerysite" / "manage.py")
+
+
+def manage(dsn, *arguments):
+    with jobrunner("dbname=absent", MANAGE, *arguments, program=sys.executable, SITE_DSN=dsn) as command:
+        assert command.end(120) == 0
+        return command.out
+
+
+def test_manage_py_registers_and_runs_the_tasks(empty_dsn, connect):
+    assert "Job kind store.tasks.total: registered" in manage(empty_dsn, "migrate")
+    schedules = rows(
+        connect(dsn=empty_dsn), "select cron, timezone from mdm.aa_job_schedule where name = 'beat:nightly'"
+    )
+    assert schedules == [{"cron": "0 3 * * *", "timezone": "Europe/Berlin"}]
+    program = "import unittest; assert unittest.main('store.cases', argv=['cases'], exit=False).result.wasSuccessful()"
+    manage(empty_dsn, "shell", "-c", program)

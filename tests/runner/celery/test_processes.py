@@ -1,0 +1,121 @@
+"""Celery tasks under the `jobrunner` command: crashes, time limits and shutdown."""
+
+import sys
+
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from celerykit import all_jobs, fates
+from factories.jobs import call, enqueue
+from runnerkit import TERM, eventually, jobrunner, run
+
+pytestmark = [pytest.mark.slow, pytest.mark.any_version]
+
+HANDLERS = ("--handlers", "handlers.prefork", "--queues", "celery,default")
+
+
+class Site:
+    """Runs each part with its documented role."""
+
+    def __init__(self, dsn, log):
+        self.dsn, self.log = dsn, log
+        log.touch()
+        assert run(self.login("admin"), "kinds", "--register", *HANDLERS[:2])[0] == 0
+
+    def login(self, role):
+        return make_conninfo(self.dsn, user=f"test_mdm_{role}")
+
+    def send(self, code):
+        code = f"from handlers.prefork import *; {code}"
+        with jobrunner(self.login("producer"), "-c", code, program=sys.executable) as producer:
+            assert producer.end() == 0
+
+    def runner(self, *options, **environ):
+        return jobrunner(self.login("worker"), *HANDLERS, *options, PREFORK_LOG=str(self.log), **environ)
+
+    def drain(self, *options, **environ):
+        with self.runner("--drain-all", *options, **environ) as runner:
+            assert runner.end(120) == 0
+            return runner.log
+
+    @property
+    def lines(self):
+        return self.log.read_text().splitlines()
+
+
+@pytest.fixture
+def site(dsn, tmp_path):
+    return Site(dsn, tmp_path / "log")
+
+
+def test_crash_fails_its_task_once_and_neighbours_neither_fail_nor_repeat(site, conn):
+    site.send(
+        "[mail.delay(n, fail=n == 39) for n in range(40)]; crash.apply_async(link_error=alert.s());"
+        "[mail.delay(n) for n in range(40, 50)]"
+    )
+    site.drain("--processes", "1")
+    assert sorted(site.lines) == sorted([*map(str, range(50)), "crash", "alert WorkerLostError"])
+    dead = [job for job in all_jobs(conn) if job["status"] != "done"]
+    assert [(job["status"], job["last_error"].split(": ")[1]) for job in dead] == [
+        ("dlq", "KeyError"),
+        ("dlq", "WorkerLostError"),
+    ]
+    call(conn, "replay_job", job_id=dead[1]["id"])
+    site.drain("--processes", "1")
+    assert site.lines[-2:] == ["crash", "alert WorkerLostError"]
+
+
+def test_task_with_acks_late_runs_again_after_a_crash_but_not_forever(site, conn):
+    site.send("crash_late.apply_async(link_error=alert.s())")
+    site.drain("--processes", "1")
+    assert (site.lines, fates(conn)) == (["crash"] * 4 + ["alert WorkerLostError"], [("crash_late", "dlq")])
+
+
+def test_limits_interrupt_a_blocking_call_and_kill_a_task_that_goes_on(site, conn):
+    site.send(
+        "nap.apply_async([600], soft_time_limit=0.2); nap.apply_async([600], time_limit=0.2, link_error=alert.s());"
+        "stubborn.apply_async(time_limit=0.2, link_error=alert.s()); mail.delay('next')"
+    )
+    site.drain("--processes", "1")
+    expected = ["nap", "woken", "nap", "stubborn", "next", *["alert TimeLimitExceeded"] * 2]
+    assert (sorted(site.lines), [status for _, status in fates(conn)]) == (
+        sorted(expected),
+        ["done", "dlq", "dlq", "done"],
+    )
+
+
+def test_runner_is_like_a_prefork_child_unless_it_is_given_threads(site, conn):
+    site.send("look_around.delay()")
+    enqueue(conn, "native")
+    assert "looking around" in site.drain("--log-level", "info", PREFORK_SIGNALS="yes")
+    start = ["worker_init", "worker_process_init", "worker_ready"]
+    assert site.lines == [*start, "main thread: True", "no waiting", "native", "child", "worker_shutdown"]
+    site.send("look_around.delay()")
+    site.drain("--concurrency", "2")
+    assert "main thread: False" in site.lines
+
+
+@pytest.mark.parametrize("supervised", [(), ("--processes", "1")])
+def test_task_that_outlasts_the_shutdown_does_not_start_again(site, conn, supervised):
+    site.send("nap.apply_async([600], link_error=alert.s())")
+    with site.runner("--grace", "0.2", *supervised) as runner:
+        eventually(lambda: site.lines)
+        runner.signal(TERM)
+        assert runner.end() == 5
+    site.drain()
+    assert (site.lines, fates(conn)) == (["nap", "alert WorkerLostError"], [("nap", "dlq")])
+
+
+def test_runner_exits_although_a_task_keeps_its_main_thread(site, conn):
+    site.send("stubborn.delay()")
+    with site.runner("--grace", "0.2") as runner:
+        eventually(lambda: site.lines)
+        runner.signal(TERM)
+        assert runner.end() == 5
+    assert fates(conn) == [("stubborn", "pending")]
+
+
+def test_time_limit_kills_a_task_that_holds_the_gil(site, conn):
+    site.send("hog.apply_async(time_limit=0.2, link_error=alert.s())")
+    site.drain("--processes", "1")
+    assert (site.lines, fates(conn)) == (["hog", "alert WorkerLostError"], [("hog", "dlq")])

@@ -1,0 +1,296 @@
+"""Sending Celery tasks: transactions, payloads, queues and priorities."""
+
+import asyncio
+import os
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+
+import psycopg
+import pytest
+from celery import Celery, chord, group
+from kombu import Exchange, Queue
+from kombu.common import Broadcast
+from kombu.exceptions import OperationalError
+from psycopg.conninfo import make_conninfo
+from sqlalchemy.orm import Session
+
+from celerykit import all_jobs, fates, shop_of
+from factories.jobs import enqueue, rows, value
+from jobrunner.celery import attach
+from jobrunner.errors import UsageError
+from jobrunner.testing import eager, run_due
+from orms import engine_of
+
+pytestmark = pytest.mark.any_version
+
+
+@pytest.fixture
+def session(dsn):
+    with Session(engine_of(dsn)) as opened:
+        yield opened
+
+
+@pytest.fixture
+def joined(dsn, session):
+    """An application whose tasks join the session."""
+    with shop_of(dsn, connection=lambda: session) as shop:
+        shop.task(name="double")(lambda x: 2 * x)
+        shop.deploy()
+        yield shop
+
+
+def test_task_commits_and_rolls_back_with_its_caller(joined, session, conn):
+    double = joined.app.tasks["double"]
+    lost = double.delay(1)
+    session.rollback()
+    kept = double.delay(2)
+    assert fates(conn) == []
+    session.commit()
+    joined.work()
+    assert (kept.get(), fates(conn)) == (4, [("double", "done")])
+    with pytest.raises(RuntimeError, match="rolled back"):
+        lost.get()
+
+
+@pytest.mark.parametrize("shape", ["task", "chain", "group", "chord"])
+def test_waiting_for_an_uncommitted_task_raises(joined, session, shape):
+    double = joined.app.tasks["double"]
+    both = (double.s(1), double.s(2))
+    canvas = {"task": both[0], "chain": both[0] | double.s(), "group": group(both), "chord": chord(both, double.s())}
+    result = canvas[shape].delay()
+    with pytest.raises(RuntimeError, match="commit before"):
+        result.get()
+    session.commit()
+    joined.work()  # the session stays open, and must not swallow what Celery sends next
+    assert result.get() == {"task": 2, "chain": 4, "group": [2, 4], "chord": [2, 4, 2, 4]}[shape]
+
+
+def test_wait_is_also_refused_with_a_backend_of_its_own(dsn, session):
+    with shop_of(dsn, connection=lambda: session) as shop:
+        shop.conf.result_backend = "cache+memory://"
+        task = shop.task(name="one")(lambda: 1)
+        shop.deploy()
+        result = task.delay()
+        with pytest.raises(RuntimeError, match="commit before"):
+            result.get()
+        session.commit()
+        shop.work()
+        assert result.get() == 1
+
+
+def test_replacement_survives_the_rollback_of_its_task(joined, session):
+    @joined.task(name="swap", bind=True)
+    def swap(self):
+        with session.begin():
+            self.replace(joined.app.signature("double", [4]))
+
+    joined.deploy()
+    result = swap.delay()
+    session.commit()
+    joined.work()
+    assert result.get() == 8
+
+
+def test_asynchronous_connection_is_refused(dsn):
+    async def view():
+        async with await psycopg.AsyncConnection.connect(dsn) as connection:
+            with shop_of(dsn, connection=lambda: connection) as shop, pytest.raises(TypeError, match="asynchronous"):
+                shop.app.send_task("any")
+
+    asyncio.run(view())
+
+
+def test_test_helpers_run_a_canvas_in_the_transaction_of_the_test(joined, session, conn):
+    seen = []
+    joined.task(name="see")(lambda x: seen.append(x))
+    joined.deploy()
+    canvas = joined.app.signature("double", [1]) | joined.app.signature("see")
+    canvas.delay()
+    assert [job.job_kind for job in run_due(session, joined.jobs)] == ["double", "see"]
+    with eager():
+        canvas.delay()
+    session.rollback()
+    assert (seen, fates(conn), value(conn, "select count(*) from mdm.aa_job_value")) == ([2, 2], [], 0)
+
+
+def test_eager_and_direct_calls_need_no_database(monkeypatch):
+    monkeypatch.setattr(os, "environ", {})
+    with Celery(set_as_current=False) as app:
+        attach(app)
+
+        @app.task(bind=True, shared=False)
+        def report(self):
+            self.update_state(state="PROGRESS")
+            return 1
+
+        assert report() == 1
+        with pytest.raises(UsageError, match="JOBRUNNER_DSN"):
+            report.delay()
+        app.conf.task_always_eager = True
+        assert report.delay().get() == 1
+
+
+def test_own_connection_is_replaced_after_the_server_has_closed_it(shop, add, conn):
+    shop.deploy()
+    add.delay(1, 1)
+    conn.execute("select pg_terminate_backend(pid, 9000) from pg_stat_activity where application_name like '% celery'")
+    add.delay(1, 1)
+    assert len(fates(conn)) == 2
+
+
+def test_unreachable_database_raises_the_error_of_a_broker(dsn):
+    with shop_of(make_conninfo(dsn, dbname="absent")) as shop, pytest.raises(OperationalError, match="absent"):
+        shop.app.send_task("any")
+
+
+def test_arguments_arrive_as_the_serializer_wrote_them(shop, noted):
+    shop.deploy()
+    sent = ({"b": 1, "a": 1e23}, "nul\0 \udc80", b"\xff", Decimal("1.10"), datetime(2030, 1, 1, tzinfo=UTC))
+    shop.app.send_task("note", sent)
+    shop.app.send_task("note", sent, compression="gzip")
+    shop.work()
+    assert repr(noted) == repr([sent, sent])
+
+
+def test_operators_see_the_arguments_unless_the_call_hides_them(shop, add, conn):
+    shop.deploy()
+    add.delay("tea", y="pot")
+    add.apply_async(["secret", "word"], argsrepr="(hidden)")
+    first, second = (value(conn, "select payload from mdm.show_job(%s)", job["id"]) for job in all_jobs(conn))
+    assert (first["task"], first["args"], first["kwargs"]) == ("add", "('tea',)", "{'y': 'pot'}")
+    assert second["args"] == "(hidden)"
+    assert "secret" not in str(second)
+
+
+@pytest.mark.parametrize(("accepted", "status"), [(["json"], "dlq"), (["json", "pickle"], "done")])
+def test_pickle_is_read_only_where_it_is_accepted(shop, noted, conn, accepted, status):
+    shop.conf.accept_content = accepted
+    shop.deploy()
+    shop.app.send_task("note", [{1, 2}], serializer="pickle")
+    shop.work()
+    [job] = all_jobs(conn)
+    assert (job["status"], noted) == (status, [({1, 2},)] if status == "done" else [])
+    assert status == "done" or "accept_content" in job["last_error"]
+
+
+def test_payload_that_is_no_message_is_dead(shop, add, conn):
+    shop.deploy()
+    enqueue(conn, "add", {"x": 1})
+    shop.work()
+    assert "not a Celery message" in all_jobs(conn)[0]["last_error"]
+
+
+def test_countdown_and_eta_delay_the_job(shop, add, conn):
+    shop.deploy()
+    eta = datetime.now(UTC) + timedelta(days=3)
+    add.apply_async([1, 1], eta=eta)
+    add.apply_async([1, 1], countdown=3 * 86400)
+    first, second = (job["available_at"] for job in all_jobs(conn))
+    assert first == eta <= second < eta + timedelta(hours=1)
+
+
+def test_routes_and_queues_of_calls_are_served_by_queue(shop, conn):
+    shop.conf.update(task_routes={"mail.*": {"queue": "mail"}}, task_queues=[Queue("celery"), Queue("urgent")])
+    seen = []
+    for name, options in (("mail.send", {}), ("plain", {}), ("limited", {"rate_limit": "100/s"})):
+        shop.task(name=name, bind=True, **options)(lambda self: seen.append(self.request.delivery_info["routing_key"]))
+    shop.deploy()
+    for name in ("mail.send", "plain", "limited"):
+        shop.app.send_task(name)
+        shop.app.send_task(name, queue="urgent")
+    kinds = ["mail.send", "celery:urgent", "plain", "celery:urgent", "limited", "limited:urgent"]
+    assert [kind for kind, _ in fates(conn)] == kinds
+    for queue, count in (("urgent", 3), ("mail", 1), ("celery", 2)):
+        seen.clear()
+        shop.work(queue)
+        assert seen == [queue] * count
+
+
+def test_kinds_grow_with_the_sum_of_tasks_and_queues(shop):
+    shop.conf.task_queues = [Queue("celery"), *(Queue(f"queue{number}") for number in range(9))]
+    for number in range(100):
+        shop.task(name=f"task{number}")(lambda: None)
+    assert len(shop.jobs) == 110
+
+
+def test_undeclared_queue_is_refused_with_the_remedy(shop, add):
+    shop.deploy()
+    with pytest.raises(psycopg.Error, match=r"queue nowhere.*task_queues"):
+        add.apply_async([1, 1], queue="nowhere")
+
+
+def test_topic_exchange_must_lead_to_one_queue(shop, add, conn):
+    topic = Exchange("feeds", "topic")
+    shop.conf.task_queues = [Queue("celery"), Queue("all", topic, "feed.#"), Queue("rss", topic, "*.rss")]
+    shop.deploy()
+    add.apply_async([1, 1], exchange="feeds", routing_key="feed.atom")
+    assert fates(conn) == [("celery:all", "pending")]
+    with pytest.raises(UsageError, match="2 queues"):
+        add.apply_async([1, 1], exchange="feeds", routing_key="feed.rss")
+
+
+@pytest.mark.parametrize(("maximum", "order"), [(None, [0, 5, 9]), (9, [9, 5, 0])])
+def test_priorities_mean_what_they_meant_on_the_broker(shop, noted, maximum, order):
+    shop.conf.task_queue_max_priority = maximum
+    shop.deploy()
+    for priority in (5, 0, 9):
+        shop.app.send_task("note", [priority], priority=priority)
+    shop.work()
+    assert [priority for (priority,) in noted] == order
+
+
+def test_limits_and_lock_keys_come_from_annotations(shop, conn, tenant):
+    options = {"job_settings": {"max_running": 2}, "job_options": lambda account: {"lock_key": f"account-{account}"}}
+    shop.conf.task_annotations = {"sync": {"rate_limit": "10/m", **options}}
+    sync = shop.task(name="sync")(lambda account: None)
+    shop.deploy()
+    sync.delay(7)
+    sync.apply_async([8], job_options={"tenant_id": tenant})
+    assert [(job["lock_key"], job["tenant_id"]) for job in all_jobs(conn)] == [
+        ("account-7", None),
+        ("account-8", tenant),
+    ]
+    settings = rows(conn, "select max_rate, max_running from mdm.aa_job_kind where job_kind = 'sync'")
+    assert settings == [{"max_rate": "10/m", "max_running": 2}]
+    with pytest.raises(TypeError, match="lock_key, tenant_id"):
+        sync.apply_async([8], job_options={"key": "once"})
+
+
+def test_any_task_name_gets_a_kind(shop):
+    tasks = [shop.task(name=name, bind=True)(lambda self: self.name) for name in ("send mail", "send/mail", "2fa")]
+    shop.deploy()
+    results = [task.delay() for task in tasks]
+    shop.work()
+    assert [result.get() for result in results] == ["send mail", "send/mail", "2fa"]
+
+
+@pytest.mark.parametrize(
+    ("spoil", "named"),
+    [
+        (lambda shop: shop.conf.update(task_protocol=1), "task_protocol"),
+        (lambda shop: shop.conf.update(task_queues=[Broadcast("everyone")]), "Broadcast queue everyone"),
+        (lambda shop: shop.app.steps["worker"].add("shop:Probe"), "bootstep shop:Probe"),
+        (lambda shop: shop.task(name="t", Strategy="batches:Strategy")(lambda: None), "Strategy"),
+        (lambda shop: shop.task(name="t", job_settings={"max_attempts": 2})(lambda: None), "max_retries"),
+        (lambda shop: shop.task(name="t", job_settings={"colour": 2})(lambda: None), "colour is unknown"),
+        (lambda shop: [shop.task(name="t")(lambda: None), shop.jobs.handler("t")(lambda: None)], "native handler"),
+        (lambda shop: shop.conf.update(imports=["absent_tasks"]), "absent_tasks"),
+    ],
+)
+def test_what_cannot_be_honoured_is_refused_at_the_start(shop, spoil, named):
+    spoil(shop)
+    with pytest.raises(UsageError, match=named):
+        shop.deploy()
+
+
+def test_what_needs_a_broker_is_refused_at_the_call(shop):
+    with pytest.raises(NotImplementedError, match="command active"):
+        shop.app.control.inspect().active()
+    with pytest.raises(NotImplementedError, match="jobrunner jobs stop"):
+        shop.app.control.purge()
+    with shop.app.producer_or_acquire() as producer, pytest.raises(UsageError, match="no broker"):
+        producer.publish({"hello": "world"}, routing_key="greetings")
+    with shop.app.connection_for_read() as connection, pytest.raises(UsageError, match="no broker"):
+        connection.SimpleQueue("greetings")
+    with pytest.raises(ValueError, match="attached already"):
+        attach(shop.app)

@@ -1,0 +1,64 @@
+"""A Celery application for one test, with a runner in the test's process."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from celery import Celery
+from psycopg.conninfo import make_conninfo
+
+from factories.jobs import Connection, Row, rows
+from jobrunner.celery import attach
+from jobrunner.deploy.registration import register
+from jobrunner.selection import choose
+from jobrunner.worker.config import Mode
+from runnerkit import drain
+
+
+class Shop:
+    """The application logs in as a worker, because its tasks run in this process."""
+
+    def __init__(self, dsn: str, login: str = "test_mdm_worker", own_dsn: str = "", **options: Any) -> None:
+        self.dsn = dsn
+        self.login_dsn = make_conninfo(dsn, user=login)
+        self.app = Celery("shop", set_as_current=False)
+        self.jobs = attach(self.app, dsn=own_dsn or self.login_dsn, **options)
+        self.conf = self.app.conf
+
+    def task(self, **options: Any) -> Callable[[Any], Any]:
+        """Like `app.task`, but it takes a lambda, and later applications do not get the task too."""
+
+        def register(function: Any) -> Any:
+            function.__name__ = function.__name__.strip("<>").replace("lambda", "anonymous")
+            return self.app.task(function, shared=False, lazy=False, **options)
+
+        return register
+
+    def deploy(self) -> None:
+        register(self.dsn, self.jobs)
+
+    def work(self, *queues: str, wait: bool = False, **options: Any) -> None:
+        """Run what is due or, with `wait`, all."""
+        handlers = choose(dict(self.jobs), (), queues)
+        drain(self.login_dsn, handlers, mode=Mode.DRAIN_ALL if wait else Mode.DRAIN, **options)
+
+
+@contextmanager
+def shop_of(dsn: str, **options: Any) -> Iterator[Shop]:
+    shop = Shop(dsn, **options)
+    try:
+        yield shop
+    finally:
+        shop.jobs._database.close()
+        shop.app.close()
+
+
+def all_jobs(conn: Connection) -> list[Row]:
+    return rows(conn, "select * from mdm.aa_job order by id")
+
+
+def fates(conn: Connection) -> list[tuple[str, str]]:
+    """The kind and status of each job."""
+    return [(job["job_kind"], job["status"]) for job in all_jobs(conn)]

@@ -1,0 +1,88 @@
+"""A Celery application for runners in processes of their own. Its tasks append lines to the file PREFORK_LOG."""
+
+import ctypes
+import os
+import signal
+import threading
+from functools import partial
+from time import sleep
+
+from celery import Celery, signals
+from celery.exceptions import SoftTimeLimitExceeded
+from celery.utils.log import get_task_logger
+
+from jobrunner.celery import attach
+
+app = Celery("prefork", set_as_current=False)
+jobs = attach(app)
+task = partial(app.task, shared=False)
+
+
+def write(line):
+    with open(os.environ["PREFORK_LOG"], "a") as log:
+        log.write(f"{line}\n")
+
+
+if os.environ.get("PREFORK_SIGNALS"):
+    for name in ("worker_init", "worker_process_init", "worker_ready", "worker_shutdown"):
+        getattr(signals, name).connect(lambda name=name, **_: write(name), weak=False)
+
+
+@task(name="mail")
+def mail(line, fail=False):
+    write(line)
+    if fail:
+        raise KeyError(line)
+
+
+@task(name="alert")
+def alert(request, error, traceback):
+    write(f"alert {type(error).__name__}")
+
+
+@task(name="crash")
+def crash():
+    write("crash")
+    os._exit(9)
+
+
+@task(name="crash_late", acks_late=True)
+def crash_late():
+    crash()
+
+
+@task(name="nap")
+def nap(seconds):
+    write("nap")
+    try:
+        sleep(seconds)
+    except SoftTimeLimitExceeded:
+        write("woken")
+
+
+@task(name="stubborn", acks_late=True)
+def stubborn():
+    write("stubborn")
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+    sleep(600)
+
+
+@task(name="hog")
+def hog():
+    write("hog")
+    ctypes.PyDLL(None).sleep(600)  # keeps the GIL
+
+
+@task(name="look_around")
+def look_around():
+    get_task_logger(__name__).info("looking around")
+    write(f"main thread: {threading.current_thread() is threading.main_thread()}")
+    try:
+        mail.delay("child").get()
+    except RuntimeError:
+        write("no waiting")
+
+
+@jobs.handler
+def native():
+    write("native")
