@@ -12,7 +12,7 @@ from uuid import UUID
 
 from jobrunner.durations import parse_duration
 from jobrunner.execution.bulk import MAX_SIZE, Bulk, BulkCall
-from jobrunner.execution.outcome import await_result, refuse_generator
+from jobrunner.execution.outcome import await_result
 from jobrunner.job import Context, Handler, Job
 from jobrunner.kind import Kind
 from jobrunner.middleware import Errors, permanent_unless_retried, surround
@@ -39,7 +39,7 @@ class BulkContext(Protocol):
             ctx.write("insert into visit select unnest(%s::text[])", [[visit.page for visit in visits]])
     """
 
-    def fail(self, item: object, error: Exception) -> None:
+    def fail(self, item: object, error: BaseException) -> None:
         """End one job as if its handler had raised this error. The call's writes still commit with the other jobs.
 
         Args:
@@ -171,17 +171,13 @@ class BulkKind(Kind[P, Any], Generic[P, Q, R]):
             await pending
 
     def _call_with(self, items: list[object], ctx: BulkCall) -> Awaitable[None] | None:
-        def returned(results: object) -> None:
-            refuse_generator(results)
-            ctx.returned(items, results)
-
         async def returned_later(results: Awaitable[object]) -> None:
-            returned(await await_result(results))
+            ctx.returned(items, await await_result(results))
 
         results = self._function(**{self._list_name: items}, **({"ctx": ctx} if self._takes_ctx else {}))
         if inspect.isawaitable(results):
             return returned_later(results)
-        returned(results)
+        ctx.returned(items, results)
         return None
 
 

@@ -56,8 +56,8 @@ class Observer(Protocol):
     def described(self, kind: Kind[..., Any]) -> None:
         """Note a kind that is about to be enqueued."""
 
-    def enqueued(self, transaction: Any, answer: Any) -> Any:
-        """Return what the enqueue is to return. `answer` is awaitable if the driver is asynchronous."""
+    def enqueue(self, transaction: Any, send: Callable[[], Any]) -> Any:
+        """Call `send`, and return what it returns. That is awaitable if the driver is asynchronous."""
 
 
 OBSERVERS: Final[list[Observer]] = []  # only the last one is told
@@ -128,7 +128,7 @@ class Kind(Generic[Q, R]):
         Example:
             ship_order.run(order_id=7)
         """
-        from jobrunner.execution.inline import InlineContext, inline_job, run_attempt
+        from jobrunner.execution.fake_context import InlineContext, inline_job, run_attempt
 
         has_transaction = bool(args) and is_database_handle(args[0])
         arguments = self._parameters.bind(*(args[1:] if has_transaction else args), **kwargs)
@@ -303,15 +303,19 @@ class Kind(Generic[Q, R]):
 
 def send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callable[[list[Any]], Any]) -> Any:
     """Run a statement that enqueues jobs, as `query` does."""
+    send = functools.partial(_send_jobs, transaction, sql, document, read)
+    return OBSERVERS[-1].enqueue(transaction, send) if OBSERVERS else send()
+
+
+def _send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callable[[list[Any]], Any]) -> Any:
     try:
-        answer = query(transaction, sql, document, read, enqueues=True)
+        return query(transaction, sql, document, read, enqueues=True)
     except Exception as error:
         if DefaultConnection.of_framework and server_error(error).sqlstate in (NO_SCHEMA, UNKNOWN_KIND):
             alias = DefaultConnection.of_framework().alias
             option = "" if alias == "default" else f" --database {alias}"
             error.add_note(f"Run `manage.py migrate{option}`: it installs the queue and registers new handlers.")
         raise
-    return OBSERVERS[-1].enqueued(transaction, answer) if OBSERVERS else answer
 
 
 def with_trace(job: dict[str, Any]) -> dict[str, Any]:

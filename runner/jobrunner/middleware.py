@@ -84,7 +84,7 @@ def retry_only(errors: Errors) -> Hook:
     return hook_of(convert)
 
 
-def permanent_unless_retried(error: Exception, retry_on: Errors | None) -> Exception:
+def permanent_unless_retried(error: BaseException, retry_on: Errors | None) -> BaseException:
     """Return the error, or a PermanentError in its place if `retry_on` does not cover it."""
     if isinstance(error, PermanentError) or is_retried(error, retry_on):
         return error

@@ -62,6 +62,7 @@
 \ir ../execution/_release.sql
 \ir ../execution/_recovery.sql
 \ir ../execution/_steps.sql
+\ir ../execution/_end_writes.sql
 \ir ../execution/lease_state.sql
 \ir ../execution/backoff.sql
 \ir ../execution/check_lease.sql

@@ -15,6 +15,7 @@ from typing import Final
 
 PROTOCOL_3: Final = 196608
 CHUNK_BYTES: Final = 65536
+FLUSH: Final = b"H\0\0\0\4"
 SYNC: Final = "(sync)"  # what commits a statement that stands alone
 
 
@@ -175,6 +176,9 @@ class Proxy:
         if message[:1] == b"Q" and "; " in text[:at]:
             link.held.set()
             link.server.sendall(_query(text[:at].rpartition("; ")[0]))
+        elif message[:1] == b"B" and text == "commit":  # in a pipeline: wait until the statements before it have run
+            link.held.set()
+            link.server.sendall(FLUSH)
         else:
             gate.reached.set()
         return True

@@ -45,7 +45,7 @@ def deaf(kind: str, where: str, left: str, after: str, at: str = "commit", **mor
 
 CLAIM, FINISH, BATCH = "mdm.claim_job(", "mdm.finish_job(", "mdm.finish_jobs("
 FAIL, RELEASE, EXTEND = "mdm.fail_jobs(", "mdm.release_job", "mdm.extend_jobs("  # released one by one or together
-SHARED = "mdm.finish_jobs_atomically("
+SHARED = "mdm.finish_job"  # finish_jobs_atomically, or finish_job for a transaction with only one
 STOP: Final = {"at": SYNC, "place": "before", "stops": True}
 # Puts bad rows into the batches: the result of every third job is refused for a second after its claim.
 REFUSE: Final = """

@@ -149,7 +149,7 @@ def test_job_that_always_postpones_itself_does_not_hang_the_test(conn, monkeypat
     def snooze(job, ctx):
         raise Snooze(60, "not yet")
 
-    monkeypatch.setattr("jobrunner.testing.draining.MAX_SKIPPED_DELAYS", 5)
+    monkeypatch.setattr("jobrunner.testing.delays.MAX_SKIPPED_DELAYS", 5)
     with eager({"note": snooze}), pytest.raises(RuntimeError, match="note is still postponing itself"):
         note.enqueue(conn, "")
 

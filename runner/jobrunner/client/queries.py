@@ -39,3 +39,15 @@ SAVE_AND_FINISH: Final = (
       having count(mdm.save_step(j.id, j.lease_no, s.key, cast(s.value as jsonb))) >= 0)) as text)"""
     + JOB
 )
+
+# Returns a statement that sets again what has been set in this session. PostgreSQL does not list custom settings.
+SESSION_SETTINGS: Final = """
+    select 'select ' || string_agg(concat('pg_catalog.set_config(', quote_literal(s.name), ', ',
+      quote_literal(current_setting(s.name)), ', false)'), ', ' order by s.place)
+    from (
+      select g.name, 0
+      from pg_catalog.pg_settings g
+      where g.source = 'session'
+        and not starts_with(g.name, 'transaction_')
+      union all
+      values ('session_authorization', 1), ('role', 2)) s (name, place)"""

@@ -25,14 +25,17 @@ CLAIM_MORE: Final = f"""{CLAIMED}
     cross join lateral mdm.claim_job('test/1/test', array[w.job_kind],
       case when w.tenant_id is not null then array[w.tenant_id] end, w.size) j"""
 # Batch callbacks and jobs that wait for a lock key or limit have later times than this.
+# Returns the ID and kind of every pending job, and whether it was delayed.
 SKIP_DELAYS: Final = """
-    select j.job_kind, mdm.run_job_now(j.id)
-    from mdm.aa_job j
-    where j.job_kind in (select jsonb_array_elements_text(cast(cast({} as text) as jsonb)))
-      and j.status = 'pending'
-      and j.available_at > statement_timestamp()
-      and j.available_at < '9999-12-30 00:00+00'
-    order by j.available_at, j.id"""
+    select json_build_array(j.id, j.job_kind, j.is_delayed)::text, case when j.is_delayed then mdm.run_job_now(j.id) end
+    from (
+      select p.id, p.job_kind,
+        p.available_at > statement_timestamp() and p.available_at < '9999-12-30 00:00+00' as is_delayed
+      from mdm.aa_job p
+      where p.job_kind in (select jsonb_array_elements_text(cast(cast({} as text) as jsonb)))
+        and p.status = 'pending'
+      order by p.available_at, p.id
+      offset 0) j"""
 ENDED_JOB: Final = """
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (
       id bigint, lease_no bigint, steps jsonb, message text, retryable boolean, seconds float)"""
@@ -47,14 +50,81 @@ RELEASE: Final = f"""
 CLEAR: Final = "select mdm._delete_jobs(array(select j.id from mdm.aa_job j), cast({} as text), null)::text"
 NOTHING: Final = "select cast({} as text)"
 
-# These run the statements of ctx.write. Each is written in hex, so that no driver takes a part of it for a placeholder.
-RUN_STEP: Final = "execute convert_from(decode('{}', 'hex'), 'utf8');"
-RUN_WRITES: Final = "do $$ begin {} end $$"
-TRY_WRITES: Final = """do $$
-    begin
-      perform set_config('mdm.write_error', '', false);
-      {}
-    exception when others then
-      perform set_config('mdm.write_error', sqlstate || sqlerrm, false);
-    end $$"""
 READ_SETTING: Final = "select current_setting(cast({} as text))"
+
+# Runs the deferred checks, and then undoes that: the test's own transaction must keep its constraints deferred.
+CHECK_DEFERRED: Final = """
+    begin
+      set constraints all immediate;
+      raise sqlstate 'MJ000';
+    exception when sqlstate 'MJ000' then
+      null;
+    end;"""
+# Notes the settings before a job. If the test has left a deferred constraint violated, the job cannot be checked.
+READ_SESSION: Final = f"""
+    v_session = jsonb_build_object('may_check', true,
+      'login', current_setting('session_authorization'), 'role', current_setting('role'),
+      'settings', (select jsonb_object_agg(s.name, s.setting) from pg_catalog.pg_settings s));
+    begin
+      {CHECK_DEFERRED}
+    exception when others or assert_failure then
+      v_session = v_session || jsonb_build_object('may_check', false);
+    end;"""
+NOTE_SESSION: Final = f"""do $$
+    declare
+      v_session jsonb;
+    begin
+      {READ_SESSION}
+      perform set_config('mdm.session', v_session::text, false);
+    end $$"""
+# Runs the statements of ctx.write and the deferred checks, and restores the settings. Its document is written in hex,
+# so that no driver takes a part of it for a placeholder. PREPARE resolves the types of parameters as the protocol does.
+END_JOB: Final = f"""do $$
+    declare
+      v_job jsonb = convert_from(decode('{{}}', 'hex'), 'utf8');
+      v_session jsonb = nullif(v_job -> 'session', 'null');
+      v_statement jsonb;
+      v_detail text;
+      v_error text = '';
+    begin
+      if v_session is null then
+        {READ_SESSION}
+      end if;
+      begin
+        for v_statement in select jsonb_array_elements(v_job -> 'statements') loop
+          execute concat('prepare mdm_write', (
+            select '(' || string_agg(
+              coalesce(format_type(nullif(t.id::oid, 0), -1), 'unknown'), ',' order by t.n) || ')'
+            from jsonb_array_elements_text(v_statement -> 'types') with ordinality t (id, n)),
+            ' as ', v_statement ->> 'sql');
+          execute concat('execute mdm_write', (
+            select '(' || string_agg(quote_nullable(v.text), ',' order by v.n) || ')'
+            from jsonb_array_elements_text(v_statement -> 'values') with ordinality v (text, n)));
+          deallocate mdm_write;
+        end loop;
+        if (v_session -> 'may_check')::boolean then
+          {CHECK_DEFERRED}
+        end if;
+      exception when others or assert_failure or query_canceled then
+        if exists (select from pg_catalog.pg_prepared_statements p where p.name = 'mdm_write') then
+          deallocate mdm_write;
+        end if;
+        if (v_job -> 'raises')::boolean then
+          raise;
+        end if;
+        get stacked diagnostics v_detail = pg_exception_detail;
+        v_error = concat(sqlstate, sqlerrm, chr(10) || 'DETAIL:  ' || nullif(v_detail, ''));
+      end;
+      perform set_config('mdm.write_error', v_error, false);
+      if (v_job -> 'restores')::boolean then
+        perform set_config('session_authorization', v_session ->> 'login', false)
+        where current_setting('session_authorization') <> v_session ->> 'login';
+        perform set_config('role', v_session ->> 'role', false)
+        where current_setting('role') <> v_session ->> 'role';
+        perform set_config(s.name, v_session -> 'settings' ->> s.name, false)
+        from pg_catalog.pg_settings s
+        where s.source = 'session'
+          and s.setting <> v_session -> 'settings' ->> s.name
+          and not starts_with(s.name, 'transaction_');
+      end if;
+    end $$"""

@@ -12,7 +12,7 @@ import contextlib
 import re
 import threading
 from collections import namedtuple
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from datetime import timedelta
 from functools import cache, lru_cache, partial
 from itertools import count
@@ -35,6 +35,7 @@ PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 INTEGER_ARRAY: Final = re.compile(r"\{[-0-9,]*\}")
 CACHED_CHARACTERS: Final = 4096  # a longer statement was probably built for one job
 WAKE_SECONDS: Final = 0.05  # how often a wait for statements checks whether to cancel them
+FATAL_ERROR: Final = ExecStatus.FATAL_ERROR.value  # looking it up would cost as much as reading a result
 CANCEL_SECONDS: Final = 0.2  # the server ignores a request that arrives between two statements, so it is repeated
 
 
@@ -51,7 +52,8 @@ class _IntervalDumper(Dumper):
     oid = psycopg.adapters.types["interval"].oid
 
     def dump(self, obj: timedelta) -> bytes:
-        return b"%+d day %+d second %+d microsecond" % (obj.days, obj.seconds, obj.microseconds)
+        plain = timedelta.__add__(timedelta(0), obj)  # a subclass may give `days` and `seconds` another meaning
+        return b"%+d day %+d second %+d microsecond" % (plain.days, plain.seconds, plain.microseconds)
 
 
 class _TextAdapters(AdaptersMap):
@@ -93,8 +95,9 @@ class Statement(NamedTuple):
     """A statement with numbered parameters, their values as text, and their types. It belongs to no connection."""
 
     sql: str
-    params: Sequence[str | None] = ()
+    params: Sequence[bytes | None] = ()
     types: tuple[int, ...] = ()
+    name: bytes = b""  # under which it is prepared at its first use
 
 
 class Failure(NamedTuple):
@@ -102,6 +105,13 @@ class Failure(NamedTuple):
 
     position: int
     error: psycopg.Error
+
+
+class Answers(NamedTuple):
+    """What several statements have returned."""
+
+    failure: Failure | None
+    values: list[bytes | None]  # of the statements whose value was wanted
 
 
 class Prepared(NamedTuple):
@@ -169,7 +179,7 @@ def capture(sql: abc.QueryNoTemplate, params: abc.Params | None) -> Statement:
     text, order, parts = (_convert_cached if len(sql) <= CACHED_CHARACTERS else _convert)(sql)
     values = PostgresQuery.validate_and_reorder_params(parts, params, order)
     dumped = transformer.dump_sequence(values, [PyFormat.TEXT] * len(values))
-    return Statement(text, [None if each is None else str(each, "utf-8") for each in dumped], transformer.types or ())
+    return Statement(text, [None if each is None else bytes(each) for each in dumped], transformer.types or ())
 
 
 def _convert(sql: str) -> tuple[str, list[str] | None, list[QueryPart]]:
@@ -180,20 +190,17 @@ def _convert(sql: str) -> tuple[str, list[str] | None, list[QueryPart]]:
 _convert_cached: Final = lru_cache(maxsize=1024)(_convert)
 
 
-def type_name(oid: int) -> str:
-    """Return a parameter's type for PREPARE. The server infers one that is not registered."""
-    if not oid:
-        return "unknown"
-    found = psycopg.adapters.types.get(oid)
-    return "unknown" if found is None else found.regtype + ("[]" if oid == found.array_oid else "")
-
-
 def run_statements(
-    conn: psycopg.Connection[Any], statements: Sequence[Statement], *, must_cancel: Callable[[], bool]
-) -> Failure | None:
+    conn: psycopg.Connection[Any],
+    statements: Sequence[Statement],
+    *,
+    must_cancel: Callable[[], bool] = lambda: False,
+    wanted: Container[int] = (),
+) -> Answers:
     """Run statements in one round trip, up to the first that fails. Raises psycopg.Error if the connection is lost.
 
-    While `must_cancel` returns True, the server is asked to cancel the running statement.
+    While `must_cancel` returns True, the server is asked to cancel the running statement. `wanted` has the positions
+    of the statements whose value is returned.
     """
     cancel_at = 0.0
 
@@ -203,25 +210,38 @@ def run_statements(
             CancelRequest(conn).cancel()
             cancel_at = monotonic() + CANCEL_SECONDS
 
+    pgconn = conn.pgconn
+    prepared = set()
+    positions = []  # of the statement behind each result
     with conn.lock:
-        conn.pgconn.enter_pipeline_mode()
-        for sql, params, types in statements:
-            values = [None if each is None else each.encode() for each in params]
-            conn.pgconn.send_query_params(sql.encode(), values, types)
-        conn.pgconn.pipeline_sync()
-        failure = conn.wait(_first_failure(conn.pgconn, len(statements), cancel_if_needed), interval=WAKE_SECONDS)
-        conn.pgconn.exit_pipeline_mode()
-    return failure
+        pgconn.enter_pipeline_mode()
+        for position, (sql, params, types, name) in enumerate(statements):
+            if name and name not in prepared:
+                prepared.add(name)
+                pgconn.send_prepare(name, sql.encode(), types)
+                positions.append(position)
+            if name:
+                pgconn.send_query_prepared(name, params)
+            else:
+                pgconn.send_query_params(sql.encode(), params, types)
+            positions.append(position)
+        pgconn.pipeline_sync()
+        answers = conn.wait(_answers(pgconn, positions, wanted, cancel_if_needed), interval=WAKE_SECONDS)
+        pgconn.exit_pipeline_mode()
+    return answers
 
 
-def _first_failure(pgconn: PGconn, statements: int, after_wait: Callable[[], None]) -> abc.PQGen[Failure | None]:
+def _answers(
+    pgconn: PGconn, positions: Sequence[int], wanted: Container[int], after_wait: Callable[[], None]
+) -> abc.PQGen[Answers]:
     """Send what is queued, and read all results of the pipeline."""
     while pgconn.flush():
         if (yield waiting.Wait.RW) & waiting.Ready.R:
             pgconn.consume_input()
         after_wait()
     failure = None
-    for position in (*range(statements), None):  # the last result answers the Sync
+    values = []
+    for position in (*positions, None):  # the last result answers the Sync
         while pgconn.is_busy():
             if (yield waiting.Wait.R):
                 pgconn.consume_input()
@@ -229,18 +249,20 @@ def _first_failure(pgconn: PGconn, statements: int, after_wait: Callable[[], Non
         result = pgconn.get_result()
         if result is None:
             raise psycopg.OperationalError("the connection was lost")
-        if result.status == ExecStatus.FATAL_ERROR and failure is None:
+        if result.status == FATAL_ERROR and failure is None:
             error = errors.error_from_result(result)
             if position is None or error.diag.severity_nonlocalized != "ERROR":  # the server closes the connection
                 raise error
             failure = Failure(position, error)
         if position is not None:
             pgconn.get_result()  # None, which ends the results of a statement
-    return failure
+            if position in wanted and failure is None:
+                values.append(result.get_value(0, 0))
+    return Answers(failure, values)
 
 
-def run_script(conn: psycopg.Connection[Any], parts: Sequence[str | Call[Any]]) -> bytes | None:
-    """Send statements as one message, and return the command status of the last. Parameters must be numbers.
+def run_script(conn: psycopg.Connection[Any], parts: Sequence[str | Call[Any]]) -> PGresult:
+    """Send statements as one message, and return the result of the last. Parameters must be numbers.
 
     A cursor would cost each job with a transaction 0.2 ms more.
     """
@@ -248,7 +270,7 @@ def run_script(conn: psycopg.Connection[Any], parts: Sequence[str | Call[Any]]) 
     with conn.lock:  # a thread that the handler left behind may be using the connection
         result = conn.pgconn.exec_("; ".join(texts).encode())
     _check(result)
-    return result.command_status
+    return result
 
 
 def collect_notifications(conn: psycopg.Connection[Any], received: list[PGnotify]) -> None:

@@ -11,19 +11,18 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from time import monotonic
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import psycopg
 from psycopg import errors
 from psycopg.pq import PGnotify, PipelineStatus, TransactionStatus
 
-from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
-from jobrunner.client.server_error import server_error
 from jobrunner.db import libpq
-from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import Call, lease_lost, nothing, read, send
 from jobrunner.db.connect import JobConnection, Target, connect
-from jobrunner.db.libpq import CancelRequest, Failure, Prepared, Statement
+from jobrunner.db.libpq import Answers, CancelRequest, Failure, Prepared, Statement
+from jobrunner.db.session_state import CLEAN, CLIENT_CHECK, NOTE_SETTINGS, idle_limit, read_state
+from jobrunner.db.write_plan import WritePlan
 from jobrunner.errors import LEASE_LOST
 
 T = TypeVar("T")
@@ -36,18 +35,7 @@ READ_ONLY: Final = "25006"  # after a failover this server may be a standby, so 
 # A prepared statement is gone or outdated: psycopg deallocates all after a rollback, a handler may do so too, and an
 # upgrade may change a function's types.
 STALE: Final = (errors.InvalidSqlStatementName, errors.UndefinedFunction, errors.FeatureNotSupported)
-# Without it, the statement of a killed runner would go on and keep its locks.
-CLIENT_CHECK: Final = "set local client_connection_check_interval = '1s'"
 LOCK_TIMEOUT: Final = "select set_config('lock_timeout', %(ms)s, true)"
-# Removes what a handler may leave behind in a session: like DISCARD ALL, but keeps prepared plans and sequences.
-CLEAN: Final = (
-    "close all; reset session authorization; reset role; reset all; unlisten *; select pg_advisory_unlock_all();"
-    " discard temp; set local lock_timeout = '30s'; set local statement_timeout = 0"
-)
-# A recorded statement, or a trigger, may have changed these. The next job in the transaction must not see that.
-RESET: Final = ("reset session authorization", "reset role", "reset all", "discard temp")
-# Deferred triggers can be slow, and COMMIT must not be cancelled: that would end its wait for a synchronous standby.
-RUN_DEFERRED: Final = "set constraints all immediate"
 IS_READ_ONLY: Final = Call("show transaction_read_only", lambda rows: rows[0][0] == "on")
 
 
@@ -55,10 +43,11 @@ class CommitLost(psycopg.OperationalError):
     """The transaction could not be committed, because the code that ran in it had aborted or closed it."""
 
 
-class Retrier(Protocol):
-    """Decides for how long a refused completion is repeated. `Refusals` is one."""
+class WriteFailure(NamedTuple):
+    """The first error among recorded statements."""
 
-    def retry(self, complete: Callable[[bool], object], can_repeat: Callable[[Exception], bool]) -> None: ...
+    job: int | None  # the index of the job whose statement it was
+    error: psycopg.Error
 
 
 class Session:
@@ -73,7 +62,9 @@ class Session:
         self._prepared: dict[bytes, Prepared] = {}  # by statement text
         self._notified: list[PGnotify] = []
         self._severed = False
-        self.client_check = [CLIENT_CHECK]
+        self._client_check = [CLIENT_CHECK]
+        self._settings: str | None = None  # behind a pooler: restores those from before the current job
+        self._constraint_modes = ""  # restores those of the current shared transaction
         self._busy_since: float | None = None
 
     def connection(self) -> psycopg.Connection[Any]:
@@ -115,6 +106,7 @@ class Session:
         """Close the connection, if there is one."""
         with self._lock:
             conn, self._conn = self._conn, None
+        self._settings = None
         if conn is not None:
             conn.close()
 
@@ -173,30 +165,46 @@ class Session:
             send(conn, ROLLBACK)
             return found
 
-    def begin(self, idle_seconds: float, *calls: Call[Any]) -> psycopg.Connection[Any]:
-        """Open a transaction and run the calls in it. The server ends it when it is idle for `idle_seconds`."""
+    def begin(self, idle_seconds: float, *calls: str | Call[Any], is_shared: bool = False) -> psycopg.Connection[Any]:
+        """Open a transaction and run the calls in it. The server ends it when it is idle for `idle_seconds`.
+
+        With `is_shared`, it can take the writes of several jobs.
+        """
         try:
             with self._own_call() as conn:
-                _script(conn, BEGIN.sql, idle_limit(idle_seconds), *self.client_check, *calls)
+                self._begin(conn, [idle_limit(idle_seconds), *self._client_check, *calls], is_shared)
                 return conn
         except errors.InvalidParameterValue:  # a server on Windows cannot check
-            if not self.client_check:
+            if not self._client_check:
                 raise
-            self.client_check = []
-            return self.begin(idle_seconds, *calls)
+            self._client_check = []
+            return self.begin(idle_seconds, *calls, is_shared=is_shared)
 
-    def write(self, statements: Sequence[Statement]) -> None:
-        """Run a handler's statements in the open transaction, in one round trip. Raises the first error."""
-        failure = self.try_write(statements)
-        if failure is not None:
-            raise failure.error
+    def _begin(self, conn: psycopg.Connection[Any], calls: Sequence[str | Call[Any]], is_shared: bool) -> None:
+        must_note = self.is_pooled and self._settings is None
+        if not (must_note or is_shared):
+            _script(conn, BEGIN.sql, *calls)
+            return
+        note = [NOTE_SETTINGS] if must_note else []
+        state = libpq.run_script(
+            conn, [BEGIN.sql, *note, *calls, read_state(settings=must_note, constraints=is_shared)]
+        )
+        settings, self._constraint_modes = ((state.get_value(0, column) or b"").decode() for column in (0, 1))
+        if must_note:
+            self._settings = settings
 
-    def try_write(
-        self, statements: Sequence[Statement], *, must_cancel: Callable[[], bool] = lambda: False
-    ) -> Failure | None:
-        """Like `write`, but return a statement's error."""
-        self._require_transaction()
-        assert self._conn is not None
+    def write(
+        self, jobs: Sequence[Sequence[Statement]], must_cancel: Callable[[], bool]
+    ) -> tuple[WriteFailure | None, float]:
+        """Run the recorded statements and deferred checks of some jobs in the open transaction, in one round trip.
+
+        Returns the first error, and how many seconds the server took. Raises psycopg.Error if the connection is lost.
+        """
+        restore = "; ".join([self._constraint_modes, *self._restoring, *self._client_check])
+        may_prepare = len(jobs) > 1 and not self.is_pooled
+        if may_prepare:
+            self._prepared.clear()
+        plan = WritePlan(jobs, restore, may_prepare=may_prepare)
 
         def is_cancelled() -> bool:
             """A handler's statements may take long, but their cancellation may not."""
@@ -205,10 +213,41 @@ class Session:
                 self._busy_since = monotonic()
             return cancelled
 
+        failure, clocks = self._send(plan.statements, must_cancel=is_cancelled, wanted=plan.clocks)
+        if failure is not None:
+            return WriteFailure(plan.job_at(failure.position), failure.error), 0.0
+        began, ended = (float(clock or 0) for clock in clocks)
+        return None, ended - began
+
+    def send(self, statements: Sequence[Statement]) -> Failure | None:
+        """Run the runner's own statements in the open transaction, in one round trip, and return the first error.
+
+        Raises psycopg.Error if the connection is lost.
+        """
+        self._busy_since = monotonic()
+        failure = self._send(statements).failure
+        if failure is None and self.status is TransactionStatus.IDLE:
+            self._settings = None
+        return failure
+
+    def _send(self, statements: Sequence[Statement], **options: Any) -> Answers:
         try:
-            return libpq.run_statements(self._conn, statements, must_cancel=is_cancelled)
+            if self._conn is None or self.status not in (TransactionStatus.INTRANS, TransactionStatus.INERROR):
+                raise self._commit_lost()
+            return libpq.run_statements(self._conn, statements, **options)
         finally:
             self._busy_since = None
+
+    @property
+    def cleaning(self) -> list[str]:
+        """The statements that remove what a job has left in the session."""
+        if self.is_pooled and self._settings is None:  # no job has begun, and a reset would harm the pool
+            return []
+        return [*CLEAN, *self._restoring]
+
+    @property
+    def _restoring(self) -> list[str]:
+        return [self._settings] if self._settings else []
 
     def on_commit(self, function: Callable[[], None] | None) -> None:
         """Set what `commit()` on the current connection does; with None it raises."""
@@ -217,7 +256,7 @@ class Session:
 
     def commit_and_continue(self, idle_seconds: float, fence: Call[Any]) -> None:
         """Commit unless the fence raises, and begin the next transaction. A failed commit closes the connection."""
-        self._require_transaction()
+        self.require_transaction()
         try:
             with self._own_call(self._conn) as conn:
                 _script(conn, fence)
@@ -231,41 +270,9 @@ class Session:
 
     def commit(self) -> None:
         """Commit. Raises CommitLost when there is no valid transaction, and the same errors as `run`."""
-        self._require_transaction()
+        self.require_transaction()
         with self._own_call(self._conn) as conn:
             _script(conn, COMMIT.sql)
-
-    def commit_with_retries(
-        self, calls: Sequence[Call[Any]], last: Call[Any], idle_seconds: float, refusals: Retrier
-    ) -> None:
-        """Clean the session, run the calls and `last`, and commit. Without calls, that is one round trip.
-
-        The cleaning comes first: after a handler's SET ROLE the calls might lack their privileges, and the role's
-        timeouts are not for them.
-
-        A savepoint keeps the earlier writes while a refusal is retried. All calls run under it: locking a row outside a
-        savepoint and updating it inside would create a multixact for every job. A finishing chunk, which has locked
-        the row, pays that cost.
-        """
-        self._require_transaction()
-        with self._own_call(self._conn) as conn:
-
-            def complete(is_repeat: bool) -> None:
-                opening = [] if is_repeat else [CLEAN, SAVEPOINT]
-                if calls and opening:
-                    _script(conn, *opening)
-                    opening = []
-                try:
-                    for call in calls:
-                        send(conn, call)
-                    _script(conn, *opening, last, COMMIT.sql)
-                except psycopg.Error as error:
-                    if self.status is TransactionStatus.INERROR and _is_refusal(error):
-                        _script(conn, ROLLBACK_TO_SAVEPOINT, idle_limit(idle_seconds))
-                    raise
-
-            # An error of the commit itself has ended the transaction.
-            refusals.retry(complete, can_repeat=lambda error: self.status is TransactionStatus.INTRANS)
 
     def rollback(self) -> None:
         """Roll back and clean the session, or close it if that fails; never raises."""
@@ -273,9 +280,12 @@ class Session:
         if status in (TransactionStatus.ACTIVE, TransactionStatus.UNKNOWN):
             self.close()
             return
+        statements = self.cleaning if status is TransactionStatus.IDLE else [ROLLBACK.sql, *self.cleaning]
+        self._settings = None
         try:
             with self._own_call(self._conn) as conn:
-                _script(conn, *([] if status is TransactionStatus.IDLE else ["rollback"]), CLEAN)
+                if statements:
+                    _script(conn, *statements)
         except psycopg.Error:
             self.close()
 
@@ -298,9 +308,13 @@ class Session:
         finally:
             self._busy_since = None
 
-    def _require_transaction(self) -> None:
+    def require_transaction(self) -> None:
+        """Raise CommitLost unless a transaction is open and can be committed."""
         if self.status is not TransactionStatus.INTRANS:
-            raise CommitLost(f"the transaction cannot be committed: it is {self.status.name}")
+            raise self._commit_lost()
+
+    def _commit_lost(self) -> CommitLost:
+        return CommitLost(f"the transaction cannot be committed: it is {self.status.name}")
 
     def _after_error(self) -> None:
         """Roll back after an error; close the connection if that fails."""
@@ -313,19 +327,6 @@ class Session:
             self.close()
 
 
-def _is_refusal(error: psycopg.Error) -> bool:
-    return server_error(error).is_refusal and not is_transient(error)
-
-
-def idle_limit(seconds: float) -> str:
-    milliseconds = max(1, min(int(seconds * 1000), 2_147_483_647))  # 0 would switch the timeout off
-    return f"set local idle_in_transaction_session_timeout = {milliseconds}"
-
-
-def lock_limit(seconds: float) -> str:
-    return f"set local lock_timeout = {seconds * 1000:.0f}"
-
-
 def _in_transaction(conn: psycopg.Connection[Any], call: Call[T], lock_seconds: float) -> T:
     """Run the call in a transaction that sets its isolation and lock_timeout itself, in one round trip."""
     limit = [Call(LOCK_TIMEOUT, nothing, {"ms": f"{lock_seconds * 1000:.0f}"})] if lock_seconds else []
@@ -335,7 +336,7 @@ def _in_transaction(conn: psycopg.Connection[Any], call: Call[T], lock_seconds: 
 
 
 def _script(conn: psycopg.Connection[Any], *parts: str | Call[Any]) -> None:
-    status = libpq.run_script(conn, parts)
+    status = libpq.run_script(conn, parts).command_status
     if parts[-1] == COMMIT.sql:
         _require_commit(status)
 

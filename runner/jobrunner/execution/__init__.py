@@ -1,4 +1,5 @@
 """The rules of an attempt: what a handler may do with `ctx`, and how the attempt ends.
 
-The runner (`worker.context`) and `jobrunner.testing` both apply them, so that a handler behaves alike in either.
+The runner and `jobrunner.testing` share the context (`attempt`), the call of the handler (`outcome`) and the rules of
+bulk calls (`bulk`). They differ only in storage and connection: `worker.run.context` or `inline`.
 """

@@ -9,16 +9,21 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 from uuid import UUID
 
 from jobrunner.errors import RetryLater
+from jobrunner.execution.attempt import Attempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed, outcome_of, released
+from jobrunner.execution.unfinished import errors_in, raise_if_unfinished
 from jobrunner.job import Context, Job
 from jobrunner.logs import event
-from jobrunner.middleware import Errors, permanent_unless_retried
+from jobrunner.middleware import Errors, original_error, permanent_unless_retried
 
 J = TypeVar("J")  # a job, in whatever form the caller holds it
 
 MAX_SIZE: Final = 1000
 OUTAGE_JOBS: Final = 4  # if this many fail alone before any succeeds, the jobs are probably not to blame
 MAX_OUTAGE_DELAY_SECONDS: Final = 300
+# Begins the last_error of a job that has timed out. Runners read it, so it is stored data: see sql/README.md.
+TIMEOUT_CODE: Final = "HandlerTimeout"
+NO_COMMIT: Final = "commit() in a bulk handler: its writes commit when it returns"
 OUTAGE: Final = "every call of its bulk handler fails"
 
 
@@ -37,13 +42,13 @@ def bulk_of(handler: object) -> Bulk | None:
 
 def timed_out(limit_seconds: float, *, shares_call: bool) -> Outcome:
     """Return the outcome of a job whose handler ran too long. In a shared call, another job may be the slow one."""
-    text = f"HandlerTimeout: ran longer than {limit_seconds:g} s"
+    text = f"{TIMEOUT_CODE}: ran longer than {limit_seconds:g} s"
     return released(f"{text} in a call with other jobs") if shares_call else failed(text)
 
 
 def needs_own_call(last_error: str | None) -> bool:
     """After a timeout the jobs of a call run separately, so that only the slow one fails."""
-    return last_error is not None and last_error.removeprefix("released: ").startswith("HandlerTimeout:")
+    return last_error is not None and TIMEOUT_CODE in last_error.split(": ", 2)[:2]  # a release adds a code of its own
 
 
 class BulkCall:
@@ -51,18 +56,22 @@ class BulkCall:
 
     def __init__(self, jobs: Iterable[Job], context: Context) -> None:
         self.jobs = list(jobs)
-        self.errors: dict[int, Exception] = {}  # by job ID, as are the results
+        self.errors: dict[int, BaseException] = {}  # by job ID, as are the results
         self.results: dict[int, object] = {}
         self.retry_on: Errors | None = None
         self._context = context
+        self._failed_while_aborted: set[int] = set()
         self._items: dict[int, tuple[object, Job]] = {}  # by id(); keeping the item keeps its id() unique
 
     # -- for the handler
 
-    def fail(self, item: object, error: Exception) -> None:
-        if not isinstance(error, Exception):
+    def fail(self, item: object, error: BaseException) -> None:
+        if not isinstance(error, BaseException):
             raise TypeError('fail() takes an exception: write ctx.fail(item, PermanentError("the reason"))')
-        self.errors[self.job(item).id] = permanent_unless_retried(error, self.retry_on)
+        job_id = self.job(item).id
+        self.errors[job_id] = permanent_unless_retried(error, self.retry_on)
+        if self._is_aborted:
+            self._failed_while_aborted.add(job_id)
 
     def job(self, item: object) -> Job:
         if id(item) not in self._items:
@@ -113,24 +122,35 @@ class BulkCall:
         self._items[id(item)] = (item, job)
 
     def returned(self, items: Sequence[object], results: object) -> None:
-        """Take what the handler has returned. `items` is its list, which it may have sorted."""
+        """Take what the handler has returned. `items` is its list, which it may have sorted.
+
+        Raises if the value shows that work is undone, but not whose.
+        """
         if results is None:
             return
         has_own_items = all(id(item) in self._items for item in items)
         if not (has_own_items and isinstance(results, list | tuple) and len(results) == len(items)):
-            # The work is done, so this is no reason to fail.
+            raise_if_unfinished(results, known=[original_error(error) for error in self.errors.values()])
             reason = "a bulk handler returns None, or a list with one result for each item that it was given"
             event(logging.WARNING, "result_dropped", **(self.logger.extra or {}), reason=reason)
             return
-        for item, result in zip(items, results, strict=True):
-            if isinstance(result, Exception):
-                self.fail(item, result)
-            else:
+        for item, result, error in zip(items, results, errors_in(results), strict=True):
+            if error is None:
                 self.results[self.job(item).id] = result
+            else:
+                self.fail(item, error)
 
     def failures(self) -> dict[int, Outcome]:
-        """Return the outcomes of the jobs that have failed by themselves, by job ID."""
-        return {job_id: outcome_of(error) for job_id, error in self.errors.items()}
+        """Return the outcomes of the jobs that have failed by themselves, by job ID.
+
+        Once one job has aborted the call's transaction, the statements of all others fail too. That proves nothing.
+        """
+        unproven = self._failed_while_aborted if len(self.jobs) > 1 and self._is_aborted else ()
+        return {job_id: outcome_of(error) for job_id, error in self.errors.items() if job_id not in unproven}
+
+    @property
+    def _is_aborted(self) -> bool:
+        return isinstance(self._context, Attempt) and self._context.is_aborted
 
     def success(self, job_id: int) -> Outcome:
         """Return the outcome of a job that is done."""
@@ -138,22 +158,23 @@ class BulkCall:
         return DONE if result is None else Outcome(Verdict.DONE, result=encode_result(result, self.logger))
 
 
-class Search(Generic[J]):
+class Bisection(Generic[J]):
     """Runs some jobs in one call and, if that fails, in ever smaller ones, until only the bad jobs fail.
 
     It follows a failure down to a single job, and then turns to the largest part that is left. The first jobs that fail
     alone are therefore far apart, and a fair sample. `releases` is how often the jobs have been postponed before.
+    Without `may_postpone`, it goes on even if every call fails.
     """
 
-    def __init__(self, jobs: Sequence[J], releases: int) -> None:
+    def __init__(self, jobs: Sequence[J], releases: int, *, may_postpone: bool = True) -> None:
         self._next = jobs
         self._later: list[Sequence[J]] = []
-        self._has_succeeded = False
+        self._may_postpone = may_postpone  # until a call succeeds
         self._failed_alone = 0
         self._delay_seconds = min(2 ** min(releases, 10), MAX_OUTAGE_DELAY_SECONDS)
 
     def take(self) -> Sequence[J]:
-        """Return the jobs of the next call; none when the search is over."""
+        """Return the jobs of the next call; none when the bisection is over."""
         jobs, self._next = self._next, ()
         if jobs or not self._later:
             return jobs
@@ -161,7 +182,7 @@ class Search(Generic[J]):
         return self._later.pop(0)
 
     def succeeded(self) -> None:
-        self._has_succeeded = True
+        self._may_postpone = False
 
     def repeat(self, jobs: Sequence[J]) -> None:
         """Call these jobs again: their call was rolled back through no fault of theirs."""
@@ -181,7 +202,7 @@ class Search(Generic[J]):
         ended = [(job, outcome) for job in jobs]
         if jobs and outcome.retryable and not is_instruction:
             self._failed_alone += 1
-        if self._failed_alone >= OUTAGE_JOBS and not self._has_succeeded:
+        if self._failed_alone >= OUTAGE_JOBS and self._may_postpone:
             postponed = released(OUTAGE, self._delay_seconds)
             ended += [(job, postponed) for part in self._later for job in part]
             self._later = []

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from inspect import isawaitable
-from typing import Any, Final
+from typing import Any, Final, LiteralString
 
-from jobrunner.client.queries import FINISH, ROLLBACK_TO_SAVEPOINT, SAVE_AND_FINISH, SAVEPOINT
+from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import execute, is_pipelined, query
 from jobrunner.execution.refusals import Refusals
@@ -21,21 +20,19 @@ NO_TRANSACTION: Final = (
 
 
 class Completion:
-    """Saves the steps (JSON texts) and finishes the job, under a savepoint that keeps the application's writes.
+    """Runs the statement that finishes a job, under a savepoint that keeps the application's writes.
 
     After a refusal the transaction stays aborted until the next try, so every error that reaches the handler leaves it
     aborted. `report` receives True once the server has accepted the completion, and False while it has not.
     """
 
-    def __init__(
-        self, transaction: Any, key: tuple[int, int], steps: Mapping[str, str], report: Callable[[bool], None]
-    ) -> None:
+    def __init__(self, transaction: Any, sql: LiteralString, document: str, report: Callable[[bool], None]) -> None:
         self._transaction = transaction
-        self._sql: Final = SAVE_AND_FINISH if steps else FINISH
-        self._document = json.dumps({"id": key[0], "lease_no": key[1], "steps": steps})
+        self._sql: Final = sql
+        self._document = document
         self._report = report
 
-    def run(self, refusals: Refusals, *, may_block: bool) -> Any:
+    def run(self, refusals: Refusals | None, *, may_block: bool) -> Any:
         """Finish the job. Returns an awaitable for an asynchronous driver.
 
         Raises RuntimeError, and changes nothing, if no transaction is open.
@@ -44,23 +41,25 @@ class Completion:
             savepoint = execute(self._transaction, SAVEPOINT)
             if isawaitable(savepoint):
                 return self._run_async(savepoint, refusals)
-            refusals.retry(self._try, lambda error: may_block and self._can_roll_back())
-            return None
+            while True:
+                try:
+                    return self._finish()
+                except Exception as error:
+                    if not (refusals and may_block and self._can_roll_back() and refusals.pause_after(error)):
+                        raise
+                execute(self._transaction, ROLLBACK_TO_SAVEPOINT)
 
-    async def _run_async(self, savepoint: Awaitable[object], refusals: Refusals) -> None:
+    async def _run_async(self, savepoint: Awaitable[object], refusals: Refusals | None) -> None:
         with self._requiring_transaction():
             await savepoint
-            await refusals.retry_async(self._try_async, lambda error: self._can_roll_back())
-
-    def _try(self, is_repeat: bool) -> None:
-        if is_repeat:
-            execute(self._transaction, ROLLBACK_TO_SAVEPOINT)
-        self._finish()
-
-    async def _try_async(self, is_repeat: bool) -> None:
-        if is_repeat:
-            await execute(self._transaction, ROLLBACK_TO_SAVEPOINT)
-        await self._finish()
+            while True:
+                try:
+                    await self._finish()
+                    return
+                except Exception as error:
+                    if not (refusals and self._can_roll_back() and await refusals.pause_after_async(error)):
+                        raise
+                await execute(self._transaction, ROLLBACK_TO_SAVEPOINT)
 
     def _finish(self) -> Any:
         self._report(False)

@@ -10,17 +10,22 @@ import traceback
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, replace
 from enum import Enum
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from jobrunner.errors import PayloadError, PermanentError, RetryLater, Snooze
 from jobrunner.execution.tracebacks import clear_locals, handler_part, place
+from jobrunner.execution.unfinished import raise_if_unfinished
 from jobrunner.job import Context, Handler, Job
 from jobrunner.logs import event
 from jobrunner.payload.encoding import dump
 
+T = TypeVar("T")
+
 ERROR_BYTES: Final = 8192
 VALUE_BYTES: Final = 65536  # of a result or a step, as JSON
 TRACEBACK_CHARACTERS: Final = 8000  # the end is kept, because it has the error
+
+PLAIN: Final = frozenset({type(None), dict, list, str, int, float, bool})  # asking whether to await them is slow
 
 _encode: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
@@ -60,26 +65,30 @@ def run_handler(
     handler: Handler,
     job: Callable[[], Job],
     context: Context,
-    wait_for: Callable[[Coroutine[Any, Any, Outcome]], Outcome],
-) -> Outcome:
-    """Call a handler with the job that `job` loads; never raises. `wait_for` runs an awaitable that it returns."""
+    wait_for: Callable[[Coroutine[Any, Any, Outcome]], T],
+    keep_locals: bool = False,
+) -> Outcome | T:
+    """Call a handler with the job that `job` loads; never raises. `wait_for` runs an awaitable that it returns.
+
+    The frames of an error keep their variables only with `keep_locals`, which is for a test's debugger.
+    """
     pid = os.getpid()
     try:
         result = handler(job(), context)
-        if result is not None and inspect.isawaitable(result):
-            return wait_for(await_outcome(result, context))
+        if type(result) not in PLAIN and inspect.isawaitable(result):
+            return wait_for(await_outcome(result, context, keep_locals))
         return _unless_forked(pid, outcome_of_result(result, context))
     except BaseException as error:
-        return _unless_forked(pid, _raised(error))
+        return _unless_forked(pid, _raised(error, keep_locals))
 
 
-async def await_outcome(handler: Awaitable[object], context: Context) -> Outcome:
+async def await_outcome(handler: Awaitable[object], context: Context, keep_locals: bool = False) -> Outcome:
     """Await an async handler; never raises."""
     pid = os.getpid()
     try:
         return _unless_forked(pid, outcome_of_result(await await_result(handler), context))
     except BaseException as error:
-        return _unless_forked(pid, _raised(error))
+        return _unless_forked(pid, _raised(error, keep_locals))
 
 
 async def await_result(handler: Awaitable[object]) -> object:
@@ -99,27 +108,23 @@ def _unless_forked(pid: int, outcome: Outcome) -> Outcome:
 
 
 def outcome_of_result(result: object, context: Context) -> Outcome:
-    """Return the outcome of a handler that has returned this value. Raises TypeError for a generator."""
+    """Return the outcome of a handler that has returned this value. Raises as `raise_if_unfinished` does."""
     if result is None:
         return DONE
-    refuse_generator(result)
     try:
         return Outcome(Verdict.DONE, result=to_json(result, "the result"))
-    except PermanentError as error:  # context.logger is built on demand, so only this path reads it
-        _warn_of_dropped_result(error, context.logger)
-        return DONE
+    except PermanentError as error:
+        reason = error
+    raise_if_unfinished(result)  # whatever shows unfinished work is not JSON, so only this path needs to look
+    _warn_of_dropped_result(reason, context.logger)
+    return DONE
 
 
-def refuse_generator(result: object) -> None:
-    """Raise TypeError if a handler has returned a generator."""
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError("the handler returned a generator, so its code never ran: use return instead of yield")
-
-
-def _raised(error: BaseException) -> Outcome:
+def _raised(error: BaseException, keep_locals: bool) -> Outcome:
     try:
         outcome = outcome_of(error)
-        clear_locals(error)
+        if not keep_locals:
+            clear_locals(error)
         return outcome
     except BaseException as broken:
         return failed(f"{type(error).__name__}, which cannot be read: {type(broken).__name__}")
@@ -128,7 +133,7 @@ def _raised(error: BaseException) -> Outcome:
 def outcome_of(error: BaseException) -> Outcome:
     """Return the outcome of a handler that has raised this error."""
     if isinstance(error, Snooze):
-        return released(error.reason, error.seconds)
+        return replace(released(error.reason, error.seconds), error=error)
     details = traceback.TracebackException(type(error), error, handler_part(error.__traceback__), compact=True)
     # An error that was raised on purpose needs no traceback, unless another error caused it.
     on_purpose = isinstance(error, PermanentError | RetryLater) and not (error.__cause__ or error.__context__)
@@ -184,6 +189,11 @@ def _encode_any(value: object) -> str:
 def failed(text: str) -> Outcome:
     """Return the outcome of a run that the runner itself fails."""
     return Outcome(Verdict.FAILED, clean(text))
+
+
+def write_failed(error: Exception) -> Outcome:
+    """Return the outcome of a job whose recorded statement has failed."""
+    return failed(f"{type(error).__name__} in write(): {error}")
 
 
 def released(text: str, after_seconds: float | None = None) -> Outcome:

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import count
 from time import monotonic
 from typing import Final
 
@@ -50,34 +49,22 @@ class Refusals:
         is_late = self.first_at is not None and monotonic() - self.first_at >= limit_seconds
         return is_late or self.stopping.is_set() or self.is_cancelled()
 
-    def retry(self, complete: Callable[[bool], object], can_repeat: Callable[[Exception], bool]) -> None:
-        """Call `complete` until it is accepted, or raise its last error. Its argument is True from the second call on.
+    def pause_after(self, error: Exception) -> bool:
+        """Return whether to try again after this error, and if so wait first."""
+        if not self._accept(error):
+            return False
+        self.stopping.wait(PAUSE_SECONDS)
+        return True
 
-        `can_repeat` says whether the transaction can go on after this error.
-        """
-        for tries in count():
-            try:
-                complete(tries > 0)
-                return
-            except Exception as error:
-                self._raise_unless_retried(error, can_repeat)
-            self.stopping.wait(PAUSE_SECONDS)
+    async def pause_after_async(self, error: Exception) -> bool:
+        """Do the same as `pause_after` on the event loop."""
+        if not self._accept(error):
+            return False
+        await asyncio.sleep(PAUSE_SECONDS)
+        return True
 
-    async def retry_async(
-        self, complete: Callable[[bool], Awaitable[object]], can_repeat: Callable[[Exception], bool]
-    ) -> None:
-        """Do the same as `retry` for an asynchronous driver."""
-        for tries in count():
-            try:
-                await complete(tries > 0)
-                return
-            except Exception as error:
-                self._raise_unless_retried(error, can_repeat)
-            await asyncio.sleep(PAUSE_SECONDS)
-
-    def _raise_unless_retried(self, error: Exception, can_repeat: Callable[[Exception], bool]) -> None:
-        if not (server_error(error).is_refusal and can_repeat(error)):
-            raise error
+    def _accept(self, error: Exception) -> bool:
+        if not server_error(error).is_refusal:
+            return False
         self.record(error)
-        if self.is_exhausted:
-            raise error
+        return not self.is_exhausted

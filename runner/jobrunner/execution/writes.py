@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Hashable
 from functools import lru_cache
 from typing import Any, Final
 
+import psycopg
+
 from jobrunner.db.libpq import CACHED_CHARACTERS, Statement, capture
 from jobrunner.errors import PermanentError
-from jobrunner.execution.outcome import Outcome, failed
 from jobrunner.execution.steps import is_in_step
 
 MAX_STATEMENTS: Final = 1000  # of one job
 MAX_BYTES: Final = 8 * 2**20  # of their texts and parameters
+MAX_PARAMETERS: Final = 65535  # of one statement, in PostgreSQL's protocol
+BYTEA: Final = (17, 1001)  # the type, and its array
 # None of these can end the transaction. They are also the statements that PREPARE accepts.
 COMMANDS: Final = re.compile(rb"[\s(]*(insert|update|delete|merge|select|with)\b", re.IGNORECASE)
+# Every byte outside ASCII is a letter. A string goes on after a line break, and then keeps its escapes.
 COMMENTS_AND_QUOTES: Final = re.compile(
-    rb"""--[^\n\r]* | /\* | (?<![\w$])[eE]'(?:[^'\\]|\\.|'')*' | '[^']*' | "[^"]*"
-    | (?<![\w$])(\$(?:[^\W\d]\w*)?\$).*?\1""",
+    rb"""--[^\n\r]* | /\* | '[^']*' | "[^"]*"
+    | (?<![\w$\x80-\xff])[eE]'(?:[^'\\]|\\.|''|'(?:[ \t\f]|--[^\n\r]*+)*+[\n\r](?:\s|--[^\n\r]*+)*+')*'
+    | (?<![\w$\x80-\xff])(\$(?:[A-Za-z_\x80-\xff][\w\x80-\xff]*)?\$).*?\1""",
     re.VERBOSE | re.DOTALL,
 )
 COMMENT_DELIMITERS: Final = re.compile(rb"/\*|\*/")
@@ -29,6 +35,7 @@ class Writes:
     def __init__(self, jobs: int = 1) -> None:
         self.statements: list[Statement] = []
         self.size_bytes = 0
+        self.notifications: tuple[Hashable, ...] = ()  # the statements that call pg_notify, with their values
         self._jobs = jobs
 
     def add(self, sql: Any, params: Any = None) -> None:
@@ -39,8 +46,12 @@ class Writes:
                 "return the values from the step, and write after it"
             )
         statement = capture(sql, params)
-        (_check_cached if len(statement.sql) <= CACHED_CHARACTERS else _check)(statement.sql)
-        size_bytes = self.size_bytes + len(statement.sql) + sum(map(_size_bytes, filter(None, statement.params)))
+        notifies = (_check_cached if len(statement.sql) <= CACHED_CHARACTERS else _check)(statement.sql)
+        if len(statement.params) > MAX_PARAMETERS:
+            raise psycopg.OperationalError(
+                f"a statement takes at most {MAX_PARAMETERS} parameters, got {len(statement.params)}: pass lists"
+            )
+        size_bytes = self.size_bytes + _size_bytes(statement)
         if len(self.statements) >= MAX_STATEMENTS * self._jobs or size_bytes > MAX_BYTES * self._jobs:
             raise PermanentError(
                 f"write() takes at most {MAX_STATEMENTS} statements and {MAX_BYTES // 2**20} MiB for each job: "
@@ -48,19 +59,24 @@ class Writes:
             )
         self.statements.append(statement)
         self.size_bytes = size_bytes
+        if notifies:
+            self.notifications += ((statement.sql, *statement.params),)
 
 
-def _size_bytes(text: str) -> int:
-    return len(text) if text.isascii() else len(text.encode())
+def _size_bytes(statement: Statement) -> int:
+    """Count bytes as the handler gave them. They travel in hex, which is twice as long."""
+    size_bytes = len(statement.sql)
+    for text, oid in zip(statement.params, statement.types, strict=True):
+        if text:
+            size_bytes += len(text) // 2 if oid in BYTEA else len(text)
+    return size_bytes
 
 
-def write_failed(error: Exception) -> Outcome:
-    """Return the outcome of a job whose recorded statement has failed."""
-    return failed(f"{type(error).__name__} in write(): {error}")
+def _check(sql: str) -> bool:
+    """Explain at the call what the server would refuse later, or what could end the shared transaction.
 
-
-def _check(sql: str) -> None:
-    """Explain at the call what the server would refuse later, or what could end the shared transaction."""
+    Returns whether the statement sends a notification.
+    """
     code = _without_comments_and_quotes(sql.encode())
     if not COMMANDS.match(code):
         raise ValueError(
@@ -70,6 +86,7 @@ def _check(sql: str) -> None:
         raise ValueError("write() takes one statement: call it once for each")
     if "\0" in sql:
         raise ValueError("the statement has a NUL character: pass values as parameters")
+    return b"pg_notify" in code.lower()
 
 
 _check_cached: Final = lru_cache(maxsize=1024)(_check)

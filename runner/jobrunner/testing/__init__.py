@@ -14,7 +14,7 @@ from jobrunner.client.testing_queries import CLEAR, WAITING
 from jobrunner.client.transaction import query
 from jobrunner.client.uncommitted import expect_no_commit
 from jobrunner.execution.bulk import bulk_of
-from jobrunner.execution.inline import FakeContext, run_attempt
+from jobrunner.execution.fake_context import FakeContext, run_attempt
 from jobrunner.job import Handler, Job
 from jobrunner.kind import Asynchronous, Kind
 from jobrunner.payload.encoding import dump

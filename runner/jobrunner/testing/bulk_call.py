@@ -7,7 +7,7 @@ from inspect import isawaitable
 from typing import Any
 
 from jobrunner.execution.bulk import BulkCall
-from jobrunner.execution.inline import discard_writes, run_attempt
+from jobrunner.execution.fake_context import run_attempt
 from jobrunner.job import Context, Handler, Job
 
 
@@ -18,8 +18,6 @@ def call_in_bulk(handler: Handler, jobs: Sequence[Job], ctx: Context) -> Any:
     call = BulkCall(jobs, ctx)
 
     def outcomes() -> list[object]:
-        if len(call.errors) == len(jobs):
-            discard_writes()
         return [call.errors.get(job.id, call.results.get(job.id)) for job in jobs]
 
     async def outcomes_later(pending: Awaitable[object]) -> list[object]:
@@ -30,4 +28,4 @@ def call_in_bulk(handler: Handler, jobs: Sequence[Job], ctx: Context) -> Any:
         pending = handler(jobs[0], call)
         return outcomes_later(pending) if isawaitable(pending) else outcomes()
 
-    return run_attempt(run, jobs=len(jobs))
+    return run_attempt(run, bulk_jobs=len(jobs))

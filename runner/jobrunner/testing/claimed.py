@@ -1,75 +1,126 @@
-"""The contexts of jobs that run in a test's own transaction, and the statements that end them."""
+"""One call of a handler for jobs that are claimed in a test's own transaction, and the statements that end them."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from typing import Any, Final, get_type_hints
 
 from jobrunner.client.testing_queries import FAIL, FINISH, RELEASE, SAVE_STEPS
 from jobrunner.client.transaction import query
-from jobrunner.execution.bulk import BulkCall, Search
-from jobrunner.execution.inline import Attempt, FakeContext
-from jobrunner.execution.outcome import DONE, Outcome, Verdict, outcome_of, outcome_of_result
+from jobrunner.execution.attempt import running_loop
+from jobrunner.execution.bulk import Bisection, BulkCall
+from jobrunner.execution.fake_context import FakeContext
+from jobrunner.execution.inline import InlineAttempt
+from jobrunner.execution.outcome import DONE, Outcome, Verdict, run_handler, write_failed
 from jobrunner.execution.steps import final_steps
-from jobrunner.execution.transactions import running_loop
-from jobrunner.job import Handler, Job
+from jobrunner.job import Context, Handler, Job
 from jobrunner.payload.decoding import load
 from jobrunner.payload.encoding import dump
 
 _ENDINGS: Final = {Verdict.DONE: FINISH, Verdict.FAILED: FAIL, Verdict.RELEASED: RELEASE}
 
 
-class ClaimedJob(FakeContext):
-    """The context of a job in `run_due`. Steps, progress and result are stored when the job ends."""
+@dataclass(frozen=True, slots=True, eq=False)
+class Claimed:
+    """A running job, with the JSON texts of the steps that its earlier attempts have saved."""
 
-    def __init__(self, transaction: Any, claimed: str, *, raise_errors: bool) -> None:
-        super().__init__(transaction)
-        row = json.loads(claimed)
-        self.job = Job(**{name: load(hint, row[name]) for name, hint in get_type_hints(Job).items()})
-        self._earlier_steps: dict[str, str] = row["steps"] or {}
-        self.attempt = Attempt(dict(self._earlier_steps))
-        self._raise_errors = raise_errors
+    job: Job
+    steps: dict[str, str]
+
+    @classmethod
+    def from_json(cls, text: str) -> Claimed:
+        row = json.loads(text)
+        job = Job(**{name: load(hint, row[name]) for name, hint in get_type_hints(Job).items()})
+        return cls(job, row["steps"] or {})
+
+
+class ClaimedCall:
+    """Use `run`, `commit` within `committing`, `outcomes` and `end`, in that order.
+
+    A bulk handler's call has a `bisection`, which takes the jobs that have to be called again.
+    """
+
+    def __init__(
+        self, transaction: Any, jobs: Sequence[Claimed], bisection: Bisection[Claimed] | None, *, raise_errors: bool
+    ) -> None:
+        self.job = jobs[0].job
         self.outcome = DONE
-        self.ended: list[ClaimedJob] = []
-        self._savepoint = ExitStack()
-        self._needs_savepoint = not raise_errors
+        self._transaction = transaction
+        self._jobs = jobs
+        self._bisection = bisection
+        self._raise_errors = raise_errors
+        self._attempt = InlineAttempt(FakeContext(transaction), is_atomic=not raise_errors)
+        self._attempt.saved.update(jobs[0].steps)
+        self._attempt.job_count = len(jobs)
+        self._attempt.is_bulk = bisection is not None
+        self._bulk = BulkCall((each.job for each in jobs), self._attempt)
+        self._failures: dict[int, Outcome] = {}  # of the jobs in a bulk call that fail by themselves
 
-    def connection(self) -> Any:
-        connection = super().connection()
-        if self._needs_savepoint:
-            self._needs_savepoint = False
-            self._savepoint.enter_context(connection.transaction())
-        return connection
+    def run(self, handler: Handler, wait_for: Callable[[Coroutine[Any, Any, None]], Any]) -> Any:
+        """Call the handler. If it is async, return what `wait_for` returns."""
+        context: Context = self._attempt if self._bisection is None else self._bulk
 
-    def call(self, handler: Handler) -> object:
-        return handler(self.job, self)
+        async def returned_later(handler: Awaitable[Outcome]) -> None:
+            self._returned(await self._attempt.on_loop(handler))
+
+        answer = run_handler(handler, lambda: self.job, context, lambda pending: pending, keep_locals=True)
+        return self._returned(answer) if isinstance(answer, Outcome) else wait_for(returned_later(answer))
+
+    def _returned(self, outcome: Outcome) -> None:
+        self.outcome = self._attempt.close(outcome)
+        self._failures = self._bulk.failures()
+        error = outcome.error or next(iter(self._bulk.errors.values()), None)
+        if error is None and self.outcome.verdict is not Verdict.DONE:
+            error = RuntimeError(self.outcome.text)
+            self.outcome = replace(self.outcome, error=error)
+        if error is not None and (self._raise_errors or (error is outcome.error and _interrupts_test(error))):
+            self._attempt.roll_back()
+            raise error
+
+    def commit(self) -> Any:
+        """Keep the writes if any job has succeeded. Returns an awaitable if that has to wait."""
+        if self.outcome.verdict is Verdict.DONE and len(self._failures) < len(self._jobs):
+            return self._attempt.commit()
+        return self._attempt.roll_back()
 
     @contextmanager
-    def running(self) -> Iterator[Callable[[object], Any]]:
-        """Surround the handler, and yield the function that takes what it returns and runs its writes."""
+    def committing(self) -> Iterator[None]:
+        """Turn the error of a write into the call's outcome."""
         try:
-            with self._savepoint:
-                yield self._returned
-        except BaseException as error:
-            if self._raise_errors or _interrupts_test(error):
+            yield
+        except Exception as error:
+            if self._raise_errors:
                 raise
-            if not self.attempt.finished_in_chunk:
-                self.outcome = outcome_of(error).in_attempt(self.job.attempts, self.job.max_attempts)
+            if self.outcome.verdict is Verdict.DONE:
+                self.outcome = replace(write_failed(error), error=error)
+                self._attempt.roll_back()
 
-    def end(self) -> Iterator[Any]:
-        """Run the statements that end the job, and yield each answer."""
-        attempt = self.attempt
-        outcome = self.outcome
-        # What a handler returns after it has finished its job comes too late.
-        result = attempt.result if attempt.has_finished and outcome.verdict is Verdict.DONE else outcome.result
-        steps = {name: text for name, text in attempt.saved.items() if name not in self._earlier_steps}
-        steps |= final_steps(attempt.progress, result, outcome.traceback)
+    def outcomes(self) -> list[tuple[Claimed, Outcome]]:
+        """Return the jobs that end now."""
+        own = [(each, self._failures[each.job.id]) for each in self._jobs if each.job.id in self._failures]
+        others = [each for each in self._jobs if each.job.id not in self._failures]
+        if self._bisection is None:
+            ended = [(self._jobs[0], self.outcome)]
+        elif self.outcome.verdict is not Verdict.DONE:
+            ended = own + self._bisection.failed(others, self.outcome, called=len(self._jobs))
+        else:
+            if others:
+                self._bisection.succeeded()
+            ended = own + [(each, self._bulk.success(each.job.id)) for each in others]
+        return [(each, outcome.in_attempt(each.job.attempts, each.job.max_attempts)) for each, outcome in ended]
+
+    def end(self, claimed: Claimed, outcome: Outcome) -> Iterator[Any]:
+        """Run the statements that end a job, and yield each answer."""
+        attempt = self._attempt
+        steps = {name: text for name, text in attempt.saved.items() if name not in self._jobs[0].steps}
+        steps |= final_steps(attempt.last_progress, outcome.result, outcome.traceback)
         ending = {
-            "id": self.job.id,
-            "lease_no": self.job.lease_no,
+            "id": claimed.job.id,
+            "lease_no": claimed.job.lease_no,
             "steps": list(steps.items()),
             "message": outcome.text,
             "retryable": outcome.retryable,
@@ -78,58 +129,6 @@ class ClaimedJob(FakeContext):
         if steps:
             yield query(self._transaction, SAVE_STEPS, dump(ending), list)
         yield query(self._transaction, _ENDINGS[outcome.verdict], dump(ending), list)
-        self.ended.append(self)
-
-    def _returned(self, result: object) -> Any:
-        self.attempt.check_return(result)
-        self.outcome = outcome_of_result(result, self)
-        return self.attempt.run_writes(keep_transaction=not self._raise_errors)
-
-    def _attempt(self) -> Attempt:
-        return self.attempt
-
-
-class ClaimedCall(ClaimedJob):
-    """The context behind one call of a bulk handler. `search` takes the jobs that have to be called again."""
-
-    def __init__(self, transaction: Any, claimed: Sequence[str], search: Search[str], *, raise_errors: bool) -> None:
-        super().__init__(transaction, claimed[0], raise_errors=raise_errors)
-        self.attempt.jobs = len(claimed)
-        self._search = search
-        self._members = {row: self._member(row) for row in claimed}
-        self._call = BulkCall((member.job for member in self._members.values()), self)
-
-    def call(self, handler: Handler) -> object:
-        return handler(self.job, self._call)
-
-    def end(self) -> Iterator[Any]:
-        for row, outcome in self._outcomes():
-            member = self._members.get(row) or self._member(row)
-            member.outcome = outcome.in_attempt(member.job.attempts, member.job.max_attempts)
-            member.attempt.progress = self.attempt.progress
-            yield from member.end()
-            self.ended.append(member)
-
-    def _outcomes(self) -> list[tuple[str, Outcome]]:
-        failures = self._call.failures()
-        ids = {row: member.job.id for row, member in self._members.items()}
-        own = [(row, failures[job_id]) for row, job_id in ids.items() if job_id in failures]
-        others = [row for row, job_id in ids.items() if job_id not in failures]
-        if self.outcome.verdict is not Verdict.DONE:
-            error = self.outcome.error  # the outcome itself may name the attempts of the first job
-            failure = self.outcome if error is None else outcome_of(error)
-            return own + self._search.failed(others, failure, called=len(ids))
-        self._search.succeeded()
-        return own + [(row, self._call.success(ids[row])) for row in others]
-
-    def _returned(self, result: object) -> Any:
-        errors = list(self._call.errors.values())
-        if errors and (self._raise_errors or len(errors) == len(self._members)):  # which also discards the writes
-            raise errors[0]
-        return super()._returned(result)
-
-    def _member(self, claimed: str) -> ClaimedJob:
-        return ClaimedJob(self._transaction, claimed, raise_errors=self._raise_errors)
 
 
 def _interrupts_test(error: BaseException) -> bool:

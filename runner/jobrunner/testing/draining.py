@@ -4,88 +4,106 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import json
-from collections.abc import Awaitable, Iterator, Mapping
+from collections.abc import Awaitable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from inspect import isawaitable
-from typing import Any, Final
+from typing import Any, Final, LiteralString
 
 from jobrunner.client.default import awaited, is_django
 from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, SKIP_DELAYS
 from jobrunner.client.transaction import query
-from jobrunner.execution.bulk import Search, bulk_of
-from jobrunner.execution.transactions import running_loop
+from jobrunner.execution.attempt import running_loop
+from jobrunner.execution.bulk import Bisection, bulk_of
+from jobrunner.execution.outcome import Verdict
 from jobrunner.job import Handler, Job
 from jobrunner.middleware import original_error
 from jobrunner.payload.encoding import dump
-from jobrunner.testing.claimed import ClaimedCall, ClaimedJob
+from jobrunner.testing.claimed import Claimed, ClaimedCall
+from jobrunner.testing.delays import SkippedDelays
 
-MAX_SKIPPED_DELAYS: Final = 200  # in a row; far more than the retries of a job
+in_eager_job: Final = contextvars.ContextVar("in_eager_job", default=False)  # the one variable that a job inherits
 
 
 class Drain:
-    """Runs the jobs of some handlers until none is left."""
+    """Runs the jobs of some handlers until none is left.
+
+    Attributes:
+        errors: Those of the jobs whose latest attempt has failed, by job ID.
+        claimed_ids: The jobs that it has claimed so far. Other threads may read this and `is_claiming`.
+    """
 
     def __init__(self, transaction: Any, handlers: Mapping[str, Handler], *, raise_errors: bool, delayed: bool) -> None:
+        self.errors: dict[int, BaseException] = {}
+        self.claimed_ids: set[int] = set()
+        self.is_claiming = False
         self._transaction = transaction
         self._handlers = handlers
         self._raise_errors = raise_errors
         self._delayed = delayed
-        self._skipped_delays = 0
+        self._skipped_delays = SkippedDelays()
         self._ran: list[Job] = []
-        self.errors: dict[int, BaseException] = {}  # of the jobs whose latest attempt failed
 
     def run(self) -> Any:
         """Return the jobs that ran. With an asynchronous driver it returns an awaitable."""
-        rows = self._claim()
-        if isawaitable(rows):
-            return self._run_async(rows)
-        while rows := rows or self._claim_delayed():
-            for ctx in self._contexts(rows + self._claim_rest_of_call(rows[0])):
-                with ctx.running() as returned:
-                    result = ctx.call(self._handlers[ctx.job.job_kind])
-                    if isawaitable(result):
-                        result = _wait_for(ctx.attempt.await_handler(result), self._transaction)
-                    returned(result)
-                with self._ending(ctx):
-                    list(ctx.end())
-            rows = self._claim()
+        claimed = self._claim()
+        if isawaitable(claimed):
+            return self._run_async(claimed)
+        while claimed := claimed or self._claim_delayed():
+            for call in self._calls(claimed + self._claim_rest_of_call(claimed[0].job)):
+                _job_variables().run(call.run, self._handlers[call.job.job_kind], self._wait_for)
+                with call.committing():
+                    call.commit()
+                with self._explaining(call):
+                    list(self._end(call))
+            claimed = self._claim()
         return self._ran
 
-    async def _run_async(self, claiming: Awaitable[list[str]]) -> list[Job]:
-        while rows := await claiming or await self._claim_delayed_async():
-            for ctx in self._contexts(rows + await awaited(self._claim_rest_of_call(rows[0]))):
-                with ctx.running() as returned:
-                    result = ctx.call(self._handlers[ctx.job.job_kind])
-                    await awaited(returned(await ctx.attempt.await_handler(result) if isawaitable(result) else result))
-                with self._ending(ctx):
-                    for answer in ctx.end():
+    async def _run_async(self, claiming: Awaitable[list[Claimed]]) -> list[Job]:
+        while claimed := await claiming or await self._claim_delayed_async():
+            for call in self._calls(claimed + await awaited(self._claim_rest_of_call(claimed[0].job))):
+                await awaited(_job_variables().run(call.run, self._handlers[call.job.job_kind], asyncio.create_task))
+                with call.committing():
+                    await awaited(call.commit())
+                with self._explaining(call):
+                    for answer in self._end(call):
                         await answer
             claiming = self._claim()
         return self._ran
 
-    def _claim_rest_of_call(self, first: str) -> Any:
+    def _wait_for(self, handler: Coroutine[Any, Any, None]) -> None:
+        if is_django(self._transaction):  # its ORM calls must come back to this thread, which has the transaction
+            from asgiref.sync import async_to_sync
+
+            async_to_sync(awaited)(handler)
+        elif running_loop() is None:
+            asyncio.run(handler)
+        else:  # a coroutine is using a synchronous connection, and blocks its own loop
+            with ThreadPoolExecutor(1) as thread:
+                thread.submit(contextvars.copy_context().run, asyncio.run, handler).result()
+
+    # -- claims
+
+    def _claim(self) -> Any:
+        return self._claim_with(CLAIM, list(self._handlers))
+
+    def _claim_rest_of_call(self, first: Job) -> Any:
         """Claim the jobs that a bulk handler gets together with this one."""
-        job = json.loads(first)
-        bulk = bulk_of(self._handlers[job["job_kind"]])
+        bulk = bulk_of(self._handlers[first.job_kind])
         if bulk is None or bulk.size == 1:
             return []
-        wanted = {"job_kind": job["job_kind"], "tenant_id": job["tenant_id"], "size": bulk.size - 1}
-        return query(self._transaction, CLAIM_MORE, dump(wanted), list)
+        wanted = {"job_kind": first.job_kind, "tenant_id": first.tenant_id, "size": bulk.size - 1}
+        return self._claim_with(CLAIM_MORE, wanted)
 
-    def _contexts(self, claimed: list[str]) -> Iterator[ClaimedJob]:
-        """Yield a context for each call of the handler. Each must have ended before the next is taken."""
-        jobs = {row: json.loads(row) for row in claimed}
-        if bulk_of(self._handlers[jobs[claimed[0]]["job_kind"]]) is None:
-            yield ClaimedJob(self._transaction, claimed[0], raise_errors=self._raise_errors)
-            return
-        # No claim can ask for only the jobs without a tenant.
-        for tenant_id in dict.fromkeys(job["tenant_id"] for job in jobs.values()):
-            rows = [row for row in claimed if jobs[row]["tenant_id"] == tenant_id]
-            search = Search(rows, min(jobs[row]["releases"] for row in rows))
-            while part := search.take():
-                yield ClaimedCall(self._transaction, part, search, raise_errors=self._raise_errors)
+    def _claim_with(self, sql: LiteralString, argument: object) -> Any:
+        def read(rows: list[str]) -> list[Claimed]:
+            claimed = [Claimed.from_json(row) for row in rows]
+            self.claimed_ids.update([each.job.id for each in claimed])
+            self.is_claiming = False
+            return claimed
+
+        self.is_claiming = True
+        return query(self._transaction, sql, dump(argument), read)
 
     def _claim_delayed(self) -> Any:
         if not self._delayed:
@@ -100,43 +118,48 @@ class Drain:
         return await self._claim()
 
     def _skip_delays(self) -> Any:
-        def count(job_kinds: list[str]) -> None:
-            self._skipped_delays += 1
-            if job_kinds and self._skipped_delays > MAX_SKIPPED_DELAYS:
-                raise RuntimeError(
-                    f"{job_kinds[0]} is still postponing itself after {MAX_SKIPPED_DELAYS} delays: pass delayed=False"
-                )
+        return query(self._transaction, SKIP_DELAYS, dump(list(self._handlers)), self._skipped_delays.count)
 
-        return query(self._transaction, SKIP_DELAYS, dump(list(self._handlers)), count)
+    # -- calls
 
-    def _claim(self) -> Any:
-        return query(self._transaction, CLAIM, dump(list(self._handlers)), list)
+    def _calls(self, claimed: Sequence[Claimed]) -> Iterator[ClaimedCall]:
+        """Yield each call of the handler. Each must have ended before the next is taken."""
+        if bulk_of(self._handlers[claimed[0].job.job_kind]) is None:
+            yield ClaimedCall(self._transaction, claimed, None, raise_errors=self._raise_errors)
+            return
+        # No claim can ask for only the jobs without a tenant.
+        for tenant_id in dict.fromkeys(each.job.tenant_id for each in claimed):
+            jobs = [each for each in claimed if each.job.tenant_id == tenant_id]
+            # Postponing gains nothing if delays are skipped.
+            bisection = Bisection(jobs, min(each.job.releases for each in jobs), may_postpone=not self._delayed)
+            while part := bisection.take():
+                yield ClaimedCall(self._transaction, part, bisection, raise_errors=self._raise_errors)
+
+    def _end(self, call: ClaimedCall) -> Iterator[Any]:
+        """Run the statements that end the jobs of a call, and yield each answer."""
+        for claimed, outcome in call.outcomes():
+            self.errors.pop(claimed.job.id, None)  # first, because another thread may run the next attempt
+            if outcome.verdict is Verdict.FAILED and outcome.error is not None:
+                self.errors[claimed.job.id] = outcome.error
+            yield from call.end(claimed, outcome)
+            self._ran.append(claimed.job)
 
     @contextmanager
-    def _ending(self, ctx: ClaimedJob) -> Iterator[None]:
-        """Record the attempt. If the handler has broken the shared transaction, its own error is the useful one."""
+    def _explaining(self, call: ClaimedCall) -> Iterator[None]:
+        """If the handler has broken the shared transaction, its own error is the useful one."""
         try:
             yield
         except Exception as error:
-            reported = original_error(ctx.outcome.error or error)
+            reported = original_error(call.outcome.error or error)
             reported.add_note(
-                f"Job {ctx.job.id} ({ctx.job.job_kind}) could not be ended. In a test, its handler must not abort or"
+                f"Job {call.job.id} ({call.job.job_kind}) could not be ended. In a test, its handler must not abort or"
                 " roll back the transaction that enqueued it: use a savepoint."
             )
             raise reported from reported.__cause__
-        for each in ctx.ended:
-            self._ran.append(each.job)
-            self.errors.pop(each.job.id, None)
-            if each.outcome.error is not None:
-                self.errors[each.job.id] = each.outcome.error
 
 
-def _wait_for(result: Awaitable[Any], transaction: Any) -> Any:
-    if is_django(transaction):  # its ORM calls must come back to this thread, which has the test's transaction
-        from asgiref.sync import async_to_sync
-
-        return async_to_sync(awaited)(result)
-    if running_loop() is None:
-        return asyncio.run(awaited(result))
-    with ThreadPoolExecutor(1) as thread:  # a coroutine is using a synchronous connection, and blocks its own loop
-        return thread.submit(contextvars.copy_context().run, asyncio.run, awaited(result)).result()
+def _job_variables() -> contextvars.Context:
+    """Return fresh context variables, as a runner gives each job."""
+    variables = contextvars.Context()
+    variables.run(in_eager_job.set, in_eager_job.get())
+    return variables

@@ -2,18 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterator, Mapping
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
-from contextvars import ContextVar
+from dataclasses import dataclass, field
 from inspect import isawaitable
+from time import monotonic, sleep
 from typing import Any, Final
 
 from jobrunner.job import Context, Handler, Job
 from jobrunner.kind import OBSERVERS, Kind
 from jobrunner.middleware import original_error
-from jobrunner.testing.draining import Drain
+from jobrunner.testing.draining import Drain, in_eager_job
 
-_is_draining: Final = ContextVar("is_draining", default=False)
+POLL_SECONDS: Final = 0.002
+# An enqueue waits no longer for a job that another thread runs, or to learn whose an error is. That thread may itself
+# be waiting for this one.
+JOB_SECONDS: Final = 30.0
+OWNER_SECONDS: Final = 2.0
+
+
+@dataclass(slots=True, eq=False)
+class _Enqueue:
+    """An enqueue in progress. Once it has committed, the drain of any other may claim its jobs."""
+
+    drain: Drain
+    thread: int = field(default_factory=threading.get_ident)
+    job_ids: frozenset[int] | None = None  # None until the database has answered
+    is_draining: bool = True
+
+    def may_run(self, job_ids: frozenset[int]) -> bool:
+        drain = self.drain
+        return self.is_draining and (drain.is_claiming or not job_ids.isdisjoint(drain.claimed_ids))
 
 
 class _Eager:
@@ -24,6 +45,8 @@ class _Eager:
         self._handlers = dict(handlers)
         self._raise_errors = raise_errors
         self._delayed = delayed
+        self._enqueues: set[_Enqueue] = set()
+        self._errors: dict[int, BaseException] = {}  # of all drains
 
     def described(self, kind: Kind[..., Any]) -> None:
         def run(job: Job, ctx: Context) -> object:
@@ -32,31 +55,78 @@ class _Eager:
         if kind.job_kind not in self._given:
             self._handlers[kind.job_kind] = kind._marked(run)
 
-    def enqueued(self, transaction: Any, answer: Any) -> Any:
-        if _is_draining.get():  # a handler enqueued it, and it runs when that handler's job has ended
-            return answer
-        drain = Drain(transaction, self._handlers, raise_errors=False, delayed=self._delayed)
-        if isawaitable(answer):
-            return self._drain_async(drain, answer)
-        with self._draining(drain):
-            drain.run()
+    def enqueue(self, transaction: Any, send: Callable[[], Any]) -> Any:
+        if in_eager_job.get():  # a handler enqueued it, and it runs when that handler's job has ended
+            return send()
+        enqueue = _Enqueue(Drain(transaction, self._handlers, raise_errors=False, delayed=self._delayed))
+        enqueue.drain.errors = self._errors
+        with self._registered(enqueue):
+            answer = send()
+            if isawaitable(answer):
+                return self._enqueue_async(enqueue, answer)
+            with _draining(enqueue, answer):
+                enqueue.drain.run()
+            for seconds in self._pauses(enqueue, blocks_thread=True):
+                sleep(seconds)
+            self._raise_error(enqueue)
         return answer
 
-    async def _drain_async(self, drain: Drain, enqueuing: Awaitable[Any]) -> Any:
-        answer = await enqueuing
-        with self._draining(drain):
-            await drain.run()
+    async def _enqueue_async(self, enqueue: _Enqueue, sending: Awaitable[Any]) -> Any:
+        with self._registered(enqueue):
+            answer = await sending
+            with _draining(enqueue, answer):
+                await enqueue.drain.run()
+            for seconds in self._pauses(enqueue, blocks_thread=False):
+                await asyncio.sleep(seconds)
+            self._raise_error(enqueue)
         return answer
 
     @contextmanager
-    def _draining(self, drain: Drain) -> Iterator[None]:
-        token = _is_draining.set(True)
+    def _registered(self, enqueue: _Enqueue) -> Iterator[None]:
+        self._enqueues.add(enqueue)
         try:
             yield
         finally:
-            _is_draining.reset(token)
-        if self._raise_errors and drain.errors:
-            raise original_error(next(iter(drain.errors.values())))
+            self._enqueues.discard(enqueue)
+
+    def _others(self, enqueue: _Enqueue) -> set[_Enqueue]:
+        return self._enqueues.copy() - {enqueue}
+
+    def _pauses(self, enqueue: _Enqueue, *, blocks_thread: bool) -> Iterator[float]:
+        """Yield pauses until no other drain has this enqueue's jobs, and the owners of its errors are known."""
+        job_ids = enqueue.job_ids or frozenset()
+
+        def others() -> list[_Enqueue]:
+            return [each for each in self._others(enqueue) if not (blocks_thread and each.thread == enqueue.thread)]
+
+        deadline = monotonic() + JOB_SECONDS
+        while any(each.may_run(job_ids) for each in others()) and monotonic() < deadline:
+            yield POLL_SECONDS
+        has_foreign_errors = not (enqueue.drain.claimed_ids - job_ids).isdisjoint(self._errors.copy())
+        sending = others() if has_foreign_errors else []
+        deadline = monotonic() + OWNER_SECONDS
+        while any(each.job_ids is None and each in self._enqueues for each in sending) and monotonic() < deadline:
+            yield POLL_SECONDS
+
+    def _raise_error(self, enqueue: _Enqueue) -> None:
+        """Raise the first error of this enqueue's own jobs, and of those that it ran and no other enqueue awaits."""
+        awaited_by_others = frozenset[int]().union(*(each.job_ids or () for each in self._others(enqueue)))
+        job_ids = (enqueue.drain.claimed_ids - awaited_by_others).union(enqueue.job_ids or ())
+        errors = [self._errors.pop(job_id, None) for job_id in self._errors.copy() if job_id in job_ids]
+        error = next((each for each in errors if each is not None), None)
+        if self._raise_errors and error is not None:
+            raise original_error(error)
+
+
+@contextmanager
+def _draining(enqueue: _Enqueue, answer: Any) -> Iterator[None]:
+    enqueue.job_ids = frozenset(answer if isinstance(answer, list) else [answer])
+    token = in_eager_job.set(True)
+    try:
+        yield
+    finally:
+        in_eager_job.reset(token)
+        enqueue.is_draining = False
 
 
 @contextmanager

@@ -12,11 +12,20 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from enum import Enum, auto
 from math import inf
 from time import monotonic
 
 from jobrunner.db.session import Session
 from jobrunner.job import ClaimedRow
+
+
+class Finish(Enum):
+    """What is known of a completion that was sent together with the handler's writes."""
+
+    NONE = auto()  # none was sent, or it was rolled back
+    SENT = auto()  # it may have been committed
+    COMMITTED = auto()  # the job is done, though its handler may go on
 
 
 @dataclass(slots=True, eq=False)
@@ -27,6 +36,7 @@ class Lease:
     extended_at: float  # when it was claimed or last extended
     start_by: float = inf  # after this, starting it could exceed its rate
     dispatched: bool = False  # it has been offered to the workers
+    in_bisection: bool = False  # a worker has its bulk call, and will get to it
     started_at: float = 0.0  # when a worker took it
     cancelled_at: float = 0.0  # when its handler was told to stop
     session: Session | None = None  # its worker's
@@ -34,8 +44,7 @@ class Lease:
     excused: bool = False  # another job has blocked the loop, so a timeout is not its fault
     cancel: Callable[[], object] | None = None  # cancels the task of an async handler
     ending: bool = False  # somebody has the right to end it
-    finish_sent: bool = False  # finish_job was sent with the handler's writes; whether that was committed is not known
-    finished: bool = False  # it was, though the handler may go on
+    finish: Finish = Finish.NONE
     is_lost: bool = False  # the heartbeat has found that it is no longer running under this lease
     refusal_logged: bool = False
     progress: str | None = None  # the latest that the handler reported, as JSON
@@ -53,7 +62,7 @@ class Lease:
 
 
 @dataclass(slots=True, eq=False)
-class CallLease(Lease):
+class BulkLease(Lease):
     """Stands for the jobs of a bulk handler in a worker, under the row of the first. It is not held itself.
 
     Its jobs are ended and revoked one by one. When all that are running have been revoked, so is the call.
@@ -63,7 +72,7 @@ class CallLease(Lease):
     running: Sequence[Lease] = ()  # those in the current call; after a failure, the others wait for theirs
 
     @classmethod
-    def of(cls, members: Sequence[Lease]) -> CallLease:
+    def of(cls, members: Sequence[Lease]) -> BulkLease:
         for member in members:
             member.dispatched = True
         row = members[0].row._replace(limited=any(member.row.limited for member in members))
@@ -106,7 +115,7 @@ class Leases:
         self._lock = threading.RLock()
         self._held: set[Lease] = set()
         self._revoked: set[Lease] = set()
-        self._calls: set[CallLease] = set()  # whose handlers are running
+        self._calls: set[BulkLease] = set()  # whose handlers are running
         self._late: list[Lease] = []
 
     @contextmanager
@@ -130,27 +139,27 @@ class Leases:
                 return False
             now = monotonic()
             if now > lease.start_by:
-                self._late += lease.members if isinstance(lease, CallLease) else [lease]
+                self._late += lease.members if isinstance(lease, BulkLease) else [lease]
                 return False
             lease.session = session
             lease.started_at = now
             return True
 
-    def start_call(self, call: CallLease, jobs: Iterable[Lease]) -> bool:
+    def start_call(self, call: BulkLease, jobs: Iterable[Lease]) -> bool:
         """Start a bulk handler's call for those of the jobs that are still waiting. False if none is."""
         with self._lock:
             running = [job for job in jobs if not job.ending]
             if not running:
                 return False
             call.started_at = monotonic()  # first, because the watchdog reads it last
-            call.excused = call.finish_sent = call.finished = False
+            call.excused = False
             call.running = running
             for job in running:
                 job.started_at = call.started_at
             self._calls.add(call)
             return True
 
-    def stop_call(self, call: CallLease) -> None:
+    def stop_call(self, call: BulkLease) -> None:
         """Record that no code runs for this call any more. Its connection is not cut from now on."""
         with self._lock:
             self._calls.discard(call)

@@ -64,12 +64,16 @@ class Runner:
         self.reporter = Reporter(meter=meter)
         self._config = config
         self._leases = leases
-        self._runtime = Runtime(outages, EventLoop(loop), SharedSessions(config.target), Backoff(outages))
+        event_loop = EventLoop(loop)
+        shared_sessions = SharedSessions(config.target)
+        self._runtime = Runtime(
+            config, kinds, leases, self.reporter, outages, event_loop, shared_sessions, Backoff(outages)
+        )
         self._completer = Completer(config, leases, self.reporter, outages)
-        self._committer = Committer(config, kinds, leases, self._completer, self.reporter, self._runtime)
-        executor = Executor(config, kinds, leases, self._completer, self._committer, self.reporter, self._runtime)
-        self._workers = Workers(config, leases, executor, self._runtime.event_loop, self._committer)
-        self._watchdog = Watchdog(config, kinds, leases, self._workers, self._completer, self._runtime.event_loop)
+        self._committer = Committer(self._runtime, self._completer, lambda: self._workers.notify_if_free())
+        executor = Executor(self._runtime, self._completer, self._committer)
+        self._workers: Workers = Workers(config, leases, executor, event_loop, self._committer)
+        self._watchdog = Watchdog(config, kinds, leases, self._workers, self._completer, event_loop)
         self._heartbeat = Heartbeat(config, kinds, leases, self._workers, limits, self.reporter, outages)
         self._fetcher = Fetcher(config, leases, self._workers, self._completer, self._heartbeat, limits, meter, outages)
         self._maintenance = Maintenance(config, kinds, self.reporter, outages)

@@ -6,14 +6,22 @@ import threading
 from dataclasses import dataclass, field
 
 from jobrunner.db.backoff import Backoff, OutageTracker
+from jobrunner.db.queries.process import Kinds
 from jobrunner.db.shared import SharedSessions
+from jobrunner.worker.config import RunnerConfig
+from jobrunner.worker.leases import Leases
 from jobrunner.worker.loop.event_loop import EventLoop
+from jobrunner.worker.reporter import Reporter
 
 
 @dataclass(frozen=True, slots=True)
 class Runtime:
-    """What the contexts of all jobs share."""
+    """The parts of a runner that have no thread of their own. Each is safe to use from any thread."""
 
+    config: RunnerConfig
+    kinds: Kinds
+    leases: Leases
+    reporter: Reporter
     outages: OutageTracker
     event_loop: EventLoop
     shared_sessions: SharedSessions

@@ -14,12 +14,15 @@ from factories.invariants import plant
 from factories.jobs import Connection, claim_one, enqueue, job, status, value
 from jobrunner.db.call import Call, nothing
 from jobrunner.db.connect import Target
+from jobrunner.db.libpq import Statement
 from jobrunner.db.queries.maintenance import cleanup_jobs
 from jobrunner.db.queries.operator import stop_job
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.errors import LeaseLost
-from jobrunner.execution.refusals import Refusals
+from jobrunner.execution.outcome import DONE
+from jobrunner.worker.commit.transaction import Committed, commit
+from jobrunner.worker.leases import Lease
 from runnerkit import eventually, said
 
 Open = Callable[..., Session]
@@ -37,6 +40,16 @@ def opened(dsn: str) -> Iterator[Open]:
     yield open_one
     for session in sessions:
         session.close()
+
+
+def claimed(conn: Connection, session: Session) -> Lease:
+    kind = job(conn, enqueue(conn))["job_kind"]
+    [row] = session.run(claim_job(worker_id="w", kinds=[kind], tenant_ids=None, limit=1, floor=None))
+    return Lease(row, 0.0)
+
+
+def commit_with(session: Session, lease: Lease) -> None:
+    assert isinstance(commit(session, {lease: DONE}, [], idle_seconds=10), Committed)
 
 
 def ask(text: Any) -> Call[Any]:
@@ -223,14 +236,11 @@ def test_session_commit_of_an_aborted_transaction_is_an_error(opened: Open) -> N
 
 
 def test_session_commit_runs_its_calls_in_the_open_transaction(conn: Connection, opened: Open) -> None:
-    job_id = enqueue(conn)
-    row = claim_one(conn)
     session = opened()
+    lease = claimed(conn, session)
     session.begin(10).execute("update mdm.aa_tenant set name = name")
-    session.commit_with_retries(
-        [], finish_job(job_id=job_id, lease_no=row["lease_no"]), 10, Refusals(pytest.fail, threading.Event())
-    )
-    assert job(conn, job_id)["status"] == "done"
+    commit_with(session, lease)
+    assert job(conn, lease.row.id)["status"] == "done"
 
 
 def test_session_claims_kinds_of_any_name(opened: Open) -> None:
@@ -254,13 +264,14 @@ LEFT = (
 @pytest.mark.parametrize("way", ["commit", "rollback", "handler commits"])
 def test_session_resets_the_state_that_a_handler_left(conn: Connection, opened: Open, way: str) -> None:
     session = opened()
+    lease = claimed(conn, session)
     given = session.begin(10)
     for statement in [*LEFT.split("; "), "set role mdm_monitor"]:
         given.execute(statement.encode())
     if way == "handler commits":
         given.execute("commit")
     if way == "commit":
-        session.commit_with_retries([], ask("select 1"), 10, Refusals(pytest.fail, threading.Event()))
+        commit_with(session, lease)
     else:
         session.rollback()
     after = session.connection()
@@ -351,7 +362,7 @@ def test_session_logs_server_warnings_but_not_notices(
 
     session.run(Call(SAY.format("warning"), nothing))
     session.begin(10).execute(SAY.format("warning").encode())
-    session.commit_with_retries([], Call(SAY.format("warning"), nothing), 10, Refusals(pytest.fail, threading.Event()))
+    session.send([Statement(SAY.format("warning"))])
     line = {"session": "test", "sqlstate": "MJ999", "message": "no ink left", "detail": "two", "hint": "buy some"}
     assert said(lines, "server_warning") == [line] * 3
     assert {record.levelname for record in lines.records} == {"WARNING"}

@@ -20,7 +20,7 @@ from jobrunner import BulkContext, Jobs, PermanentError, RetryLater, Snooze
 from jobrunner.worker.claim import prefetch
 from jobrunner.worker.config import Mode
 from jobrunner.worker.run import watchdog
-from jobrunner.worker.run.bulk_context import CallContext
+from jobrunner.worker.run.bulk_context import BulkJobContext
 from runnerkit import drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version
@@ -329,7 +329,7 @@ def test_deadlock_in_a_recorded_statement_costs_no_attempt(conn, dsn):
 
 def test_error_in_the_runner_fails_the_jobs_of_the_call(conn, dsn, monkeypatch):
     ids = add(conn, range(2))
-    monkeypatch.setattr(CallContext, "end", lambda *_: 1 / 0)
+    monkeypatch.setattr(BulkJobContext, "end", lambda *_: 1 / 0)
     drain(dsn, Bulk(execute).jobs)
     assert (states(conn, ids), written(conn)) == ([("pending", 1)] * 2, [])
     assert job(conn, ids[1])["last_error"].startswith("WorkerDied")

@@ -12,9 +12,6 @@ from psycopg.conninfo import make_conninfo
 from chaos.proxy import Gate, Proxy
 from factories.jobs import actions, call, enqueue, job, make_kind, statuses, value, violations
 from jobrunner import Jobs, Snooze
-from jobrunner.db.libpq import capture, run_statements
-from jobrunner.db.session import RESET
-from jobrunner.db.write_loop import failed_job, loop_over
 from jobrunner.worker.commit import committer, lone_commits
 from runnerkit import drain, eventually, said, serving
 
@@ -146,16 +143,6 @@ def test_failing_statement_costs_only_its_own_job_an_attempt(conn, dsn, one_grou
     assert all(error in job(conn, job_id)["last_error"] for job_id in bad)
 
 
-def test_error_of_a_shared_transaction_names_its_job_but_no_value(conn):
-    jobs = [[capture("select 1 / %s, %s", [divisor, "secret"])] for divisor in (1, 1, 0, 1)]
-    conn.execute("begin")
-    failure = run_statements(conn, loop_over(jobs, RESET), must_cancel=lambda: False)
-    conn.execute("rollback")
-    assert (failure.error.sqlstate, failed_job(failure.error)) == ("22012", 2)
-    assert "secret" not in str(failure.error) + failure.error.diag.context
-    assert value(conn, "select count(*) from pg_prepared_statements where from_sql") == 0
-
-
 @pytest.mark.parametrize("error", [ValueError("no"), Snooze(3600, "later")])
 def test_handler_that_raises_writes_nothing(conn, dsn, error):
     def handler(job, ctx):
@@ -215,13 +202,19 @@ def test_timeout_discards_the_writes(conn, dsn):
         ("search_path", ["public", "mdm"], "coalesce(%(text)s, (select n from typed))", ["7", "007"]),
     ],
 )
-def test_statement_is_parsed_with_its_own_jobs_settings(conn, setting, values, expression, expected):
-    insert = capture(f"insert into public.written (note) select {expression}", {"text": "007"})
-    jobs = [[capture("select set_config(%s, %s, true)", [setting, each]), insert] for each in values]
-    with conn.transaction(force_rollback=True):
-        conn.execute("create table public.typed (n int); create table mdm.typed (n text)")
-        assert run_statements(conn, loop_over(jobs, RESET), must_cancel=lambda: False) is None
-        assert value(conn, "select array(select note from public.written)") == expected
+def test_statement_is_parsed_with_its_own_jobs_settings(conn, dsn, one_group, setting, values, expression, expected):
+    ids = jobs_of(conn, 6)
+
+    def handler(job, ctx):
+        ctx.write("select set_config(%s, %s, true)", [setting, values[ids.index(job.id) // 3]])
+        ctx.write(f"insert into public.written select %(id)s, {expression}", {"id": job.id, "text": "007"})
+
+    conn.execute("create table public.typed (n int); create table mdm.typed (n text)")
+    one_group(6)
+    drain(dsn, {KIND: handler}, concurrency=6)
+    conn.execute("drop table public.typed, mdm.typed")
+    found = conn.execute("select array_agg(note order by job_id), count(distinct xid) from public.written").fetchone()
+    assert found == ([expected[0]] * 3 + [expected[1]] * 3, 1)
 
 
 def test_statement_leaves_no_state_for_the_next_job(conn, dsn, one_group):
@@ -417,7 +410,7 @@ def test_connection_lost_at_the_commit_stores_each_write_once(conn, dsn, one_gro
         monkeypatch.setattr(committer.Committer, "_commit", committer.Committer._separate)
     ids = jobs_of(conn, 3)
     runs = Counter()
-    gate = Gate("commit", "mdm.finish_jobs_atomically(", answer=committed)
+    gate = Gate("commit", "mdm.finish_job", answer=committed)
     one_group(3)
     with closing(Proxy(f"{conn.info.host}/.s.PGSQL.{conn.info.port}")) as proxy:
         proxy.arm(gate)

@@ -22,7 +22,7 @@ from jobrunner.launcher import reworded
 from jobrunner.logs import event
 from jobrunner.worker.background.announcer import Announcer
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.leases import Lease, Leases, keys
+from jobrunner.worker.leases import Finish, Lease, Leases, keys
 from jobrunner.worker.local_rates import RateLimits
 from jobrunner.worker.reporter import Reporter
 from jobrunner.worker.run.workers import Workers
@@ -125,7 +125,7 @@ class Heartbeat(Service):
             if self._outages.login_refused and lease.ending and lease not in self._leases.lingering:
                 continue  # the completer may be locked out: let recovery have the job
             pause = min(self._kinds[lease.row.job_kind].stale_ttl_seconds / 3, LONGEST_SECONDS)
-            if not lease.finished and (every or now - lease.extended_at >= pause):
+            if lease.finish is not Finish.COMMITTED and (every or now - lease.extended_at >= pause):
                 due.append(lease)
         lost = self.session.run(extend_jobs(*keys(due))) if due else ()
         for lease in due:
@@ -135,7 +135,7 @@ class Heartbeat(Service):
                 continue
             state = self.session.run(lease_state(*lease.key))
             if state == "done":  # its handler finished it, and is still running
-                lease.finished = True
+                lease.finish = Finish.COMMITTED
             elif self._leases.revoke(lease):
                 self.announcer.lost(lease)
                 self._reporter.note_lost(lease.row, state, ran=lease.started_at > 0)

@@ -128,7 +128,7 @@ class Fetcher(Service):
         self._completer.release_unstarted(self._leases.take_late(), "too late for its rate")
         if now >= self._release_at:
             self._release_at = inf
-            dispatched = [lease for lease in self._leases.held if lease.dispatched]
+            dispatched = [lease for lease in self._leases.held if lease.dispatched and not lease.in_bisection]
             self._completer.release_unstarted(dispatched, "behind a long handler")
 
     def _check_login(self) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 
 from jobrunner.execution.bulk import MAX_SIZE, bulk_of, needs_own_call
 from jobrunner.job import ClaimedRow, Handler
-from jobrunner.worker.leases import CallLease, Lease
+from jobrunner.worker.leases import BulkLease, Lease
 
 MAX_REFILL: Final = MAX_SIZE  # the most jobs that one claim adds to a group
 
@@ -55,13 +55,13 @@ class Gatherer:
                 ready.append(lease)
                 continue
             if needs_own_call(row.last_error):
-                ready.append(CallLease.of([lease]))
+                ready.append(BulkLease.of([lease]))
                 continue
             key = (row.job_kind, row.tenant_id)
             group = self._groups.get(key) or self._groups.setdefault(key, Group())
             group.leases.append(lease)
             if len(group.leases) == bulk.size:
-                ready.append(CallLease.of(self._groups.pop(key).leases))
+                ready.append(BulkLease.of(self._groups.pop(key).leases))
             elif group.due_at > now:
                 wait_seconds = bulk.wait_seconds - _seconds_due(row) if may_wait(lease) else 0.0
                 group.due_at = min(group.due_at, now + wait_seconds)
@@ -70,12 +70,12 @@ class Gatherer:
     def take_due(self, now: float) -> list[Lease]:
         """Return the calls that have waited long enough by this time."""
         due = [key for key, group in self._groups.items() if group.due_at <= now]
-        return [CallLease.of(self._groups.pop(key).leases) for key in due]
+        return [BulkLease.of(self._groups.pop(key).leases) for key in due]
 
     def take_fullest(self, calls: int) -> list[Lease]:
         """Return up to this many calls before they are due, the largest first."""
         keys = nlargest(calls, self._groups, key=lambda key: len(self._groups[key].leases))
-        return [CallLease.of(self._groups.pop(key).leases) for key in keys]
+        return [BulkLease.of(self._groups.pop(key).leases) for key in keys]
 
     def refills(self, rows: Sequence[ClaimedRow]) -> dict[Key, int]:
         """Return how many more jobs would turn each of these, which have just been added, into a full call.

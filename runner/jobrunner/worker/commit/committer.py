@@ -7,7 +7,7 @@ A shared transaction never fails a job, and is cancelled if it takes long. A job
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from math import inf
 from queue import Empty, SimpleQueue
@@ -17,24 +17,25 @@ from typing import Final
 import psycopg
 
 from jobrunner.db.backoff import is_login_refused, is_transient
-from jobrunner.db.queries.process import Kinds
 from jobrunner.db.queries.worker import extend_jobs
-from jobrunner.errors import LEASE_LOST
 from jobrunner.worker.commit.completer import GATHER_SECONDS, GATHERED_ENOUGH, SLOW, Completer
-from jobrunner.worker.commit.lone_commits import IDLE_SECONDS, PATIENCE_SECONDS, LoneCommits
-from jobrunner.worker.commit.shared_commit import Setback, Uncommitted, commit
-from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.leases import Leases, keys
-from jobrunner.worker.reporter import Reporter
+from jobrunner.worker.commit.lone_commits import IDLE_SECONDS, PATIENCE_SECONDS, LoneCommits, Uncommitted
+from jobrunner.worker.commit.transaction import Cause, CommitFailure, Committed, commit
+from jobrunner.worker.leases import Finish, keys
 from jobrunner.worker.runtime import Runtime
 from jobrunner.worker.service import Service
 
 MAX_JOBS: Final = 500  # in one transaction
 MAX_BYTES: Final = 8 * 2**20  # a transaction takes no further job beyond this
-# A transaction is slow if it is cancelled, or exceeds both of these: its jobs would be done sooner side by side.
+# A transaction is slow if it is cancelled, or if its statements exceed both of these on the server: its jobs would be
+# done sooner side by side. The network and the commit do not count, because sharing saves those.
 SLOW_SECONDS: Final = 0.1
 SLOW_SECONDS_PER_JOB: Final = 0.002
 UNSHARED_SECONDS: Final = 5.0  # after two slow transactions within this time, a kind commits job by job for as long
+# So many jobs, for each one of the last round, may wait for their commit without counting against the concurrency.
+# However long a commit takes, the groups then grow until they keep up with the handlers.
+ALLOWANCE: Final = 3
+MAX_ALLOWANCE: Final = 2 * MAX_JOBS
 
 Group = list[Uncommitted]  # jobs of one kind
 
@@ -42,33 +43,25 @@ Group = list[Uncommitted]  # jobs of one kind
 class Committer(Service):
     """Commits the writes of all threads. The caller must hold the right to end the job (`Leases.end`)."""
 
-    def __init__(
-        self,
-        config: RunnerConfig,
-        kinds: Kinds,
-        leases: Leases,
-        completer: Completer,
-        reporter: Reporter,
-        runtime: Runtime,
-    ) -> None:
-        super().__init__("committer", config, runtime.outages)
-        self.on_progress: Callable[[], None] = lambda: None  # `backlog` has shrunk
-        self._kinds = kinds
-        self._leases = leases
-        self._reporter = reporter
-        self._stopped = runtime.stopped
-        self._alone = LoneCommits(config, kinds, leases, completer, reporter, runtime, lambda: self.on_progress())
+    def __init__(self, runtime: Runtime, completer: Completer, on_progress: Callable[[], None]) -> None:
+        """`on_progress` is called when `backlog` has shrunk."""
+        super().__init__("committer", runtime.config, runtime.outages)
+        self._runtime = runtime
+        self._on_progress = on_progress
+        self._alone = LoneCommits(runtime, completer, on_progress)
         self._inbox: SimpleQueue[Uncommitted | None] = SimpleQueue()
         self._groups: deque[Group] = deque()
         self._grouped = 0  # jobs that have left the inbox, and are still this thread's
+        self._committed = 0  # jobs, since the last collection
+        self._allowance = 0
         self._slow_at: dict[str, float] = {}  # by kind
         self._unshared_until: dict[str, float] = {}
         self.sessions += self._alone.sessions
 
     @property
     def backlog(self) -> int:
-        """How many jobs wait for their commit. They count against the concurrency, so that they cannot pile up."""
-        return self._inbox.qsize() + self._grouped + self._alone.backlog
+        """How many of the jobs that wait for their commit count against the concurrency, so that none pile up."""
+        return max(0, self._inbox.qsize() + self._grouped - self._allowance) + self._alone.backlog
 
     def submit(self, job: Uncommitted) -> None:
         """Take over a job whose handler has returned."""
@@ -86,13 +79,16 @@ class Committer(Service):
         try:
             repeats = self._commit(group)
         except psycopg.Error as error:
-            if is_transient(error) and not (is_login_refused(error) or self._stopped.is_set()):
+            if is_transient(error) and not (is_login_refused(error) or self._runtime.stopped.is_set()):
                 raise
             repeats = self._separate(group)
         self._groups.popleft()
         self._groups.extend(filter(None, repeats))  # behind the other kinds, which have waited for this one
         self._grouped -= len(group) - sum(map(len, repeats))
-        self.on_progress()
+        if not self._groups:
+            self._allowance = min(ALLOWANCE * self._committed, MAX_ALLOWANCE)
+            self._committed = 0
+        self._on_progress()
 
     def close(self) -> None:
         self.session.close()
@@ -114,6 +110,7 @@ class Committer(Service):
         try:
             first = self._inbox.get(timeout=IDLE_SECONDS if self.session.current else None)
         except Empty:
+            self._allowance = 0
             self.session.close()
             raise
         if first is not None and not first.lease.row.limited and self._inbox.qsize() < GATHERED_ENOUGH:
@@ -125,32 +122,44 @@ class Committer(Service):
         kind = group[0].lease.row.job_kind
         if monotonic() < self._unshared_until.get(kind, 0.0):
             return self._separate(group)
-        if any(job.lease.finish_sent for job in group):  # the answer to their commit was lost
+        if any(job.lease.finish is Finish.SENT for job in group):  # the answer to their commit was lost
             return [self._without_lost(group)]
-        self.session.connection()  # the time for connecting says nothing about the statements
-        began = monotonic()
-        setback = commit(
-            self.session,
-            group,
-            idle_seconds=self._kinds[kind].stale_ttl_seconds,
-            must_cancel=lambda: monotonic() - began > PATIENCE_SECONDS,
-        )
-        is_late = monotonic() - began > max(SLOW_SECONDS, SLOW_SECONDS_PER_JOB * len(group))
-        if is_late or (setback is not None and setback.error.sqlstate in SLOW):
+        result = self._try(group)
+        if isinstance(result, CommitFailure):
+            if result.error.sqlstate in SLOW:
+                self._note_slow(kind)
+            return self._recover(group, result)
+        if result.write_seconds > max(SLOW_SECONDS, SLOW_SECONDS_PER_JOB * len(group)):
             self._note_slow(kind)
-        if setback is not None:
-            return self._recover(group, setback)
-        self._reporter.note_done([job.lease.row for job in group])
-        self._leases.forget(job.lease for job in group)
+        self._committed += len(group)
+        self._runtime.reporter.note_done([job.lease.row for job in group])
+        self._runtime.leases.forget(job.lease for job in group)
         return []
 
-    def _recover(self, group: Group, setback: Setback) -> list[Group]:
-        """Take out the job that may have caused a setback, or else halve the group to find it."""
-        if setback.culprit is not None:
-            position = group.index(setback.culprit)
-            self._alone.submit(setback.culprit)
-            return [group[:position], *_halves(group[position + 1 :])]  # many of the rest may fail too
-        if setback.error.sqlstate == LEASE_LOST:
+    def _try(self, group: Group) -> Committed | CommitFailure:
+        idle_seconds = self._runtime.kinds[group[0].lease.row.job_kind].stale_ttl_seconds
+        self.session.connection()
+        began = monotonic()
+        self.session.begin(idle_seconds, is_shared=len(group) > 1)
+        round_trip_seconds = monotonic() - began
+        cancel_at = began + 2 * round_trip_seconds + PATIENCE_SECONDS
+        return commit(
+            self.session,
+            {job.lease: job.outcome for job in group},
+            [job.writes.statements for job in group],
+            idle_seconds=idle_seconds,
+            lock_seconds=PATIENCE_SECONDS,
+            must_cancel=lambda: monotonic() > cancel_at,
+        )
+
+    def _recover(self, group: Group, failure: CommitFailure) -> list[Group]:
+        """Take out the job that may have caused a failure, or else halve the group to find it."""
+        if failure.cause is Cause.READ_ONLY:
+            raise failure.error
+        if failure.culprit is not None:
+            self._alone.submit(group[failure.culprit])
+            return [group[: failure.culprit], *_halves(group[failure.culprit + 1 :])]  # many of the rest may fail too
+        if failure.cause is Cause.LEASE_LOST:
             valid = self._without_lost(group)
             if len(valid) < len(group):
                 return [valid]
@@ -164,7 +173,7 @@ class Committer(Service):
             if job.lease.row.lease_no in lost:
                 self._alone.report_lost(job)
             else:
-                job.lease.finish_sent = False
+                job.lease.finish = Finish.NONE
                 valid.append(job)
         return valid
 
@@ -181,16 +190,19 @@ class Committer(Service):
 
 
 def _groups(jobs: Group) -> Iterator[Group]:
-    """Cut jobs into groups that fit one transaction."""
+    """Cut jobs into groups that fit one transaction. PostgreSQL would merge equal notifications within one."""
     group: Group = []
     size_bytes = 0
+    notifications: set[Hashable] = set()
     for job in jobs:
-        if len(group) >= MAX_JOBS or size_bytes >= MAX_BYTES:
+        if len(group) >= MAX_JOBS or size_bytes >= MAX_BYTES or not notifications.isdisjoint(job.writes.notifications):
             yield group
             group = []
             size_bytes = 0
+            notifications.clear()
         group.append(job)
         size_bytes += job.writes.size_bytes
+        notifications.update(job.writes.notifications)
     yield group
 
 

@@ -27,7 +27,7 @@ from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import final_steps
 from jobrunner.logs import job_event
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.leases import Lease, Leases, keys
+from jobrunner.worker.leases import Finish, Lease, Leases, keys
 from jobrunner.worker.reporter import Reporter, note_left, note_refused
 from jobrunner.worker.service import Service
 
@@ -223,7 +223,7 @@ class Completer(Service):
         """Account for jobs that had already ended. All are looked up first, so that a repeat counts none twice."""
         states = {lease: self.session.run(lease_state(*lease.key)) for lease in leases}
         for lease, state in states.items():
-            self._reporter.note_ended(lease.row, state, batch[lease], expected=lease.finish_sent or lease.finished)
+            self._reporter.note_ended(lease.row, state, batch[lease], expected=lease.finish is not Finish.NONE)
 
 
 def _steps(lease: Lease, outcome: Outcome) -> str:

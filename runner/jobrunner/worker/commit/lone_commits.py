@@ -19,34 +19,43 @@ import psycopg
 
 from jobrunner.db.backoff import Backoff, is_login_refused, is_transient
 from jobrunner.db.call import first_line
-from jobrunner.db.queries.process import Kinds
 from jobrunner.db.session import Session
-from jobrunner.errors import LEASE_LOST
-from jobrunner.execution.outcome import Outcome, failed, released
+from jobrunner.db.session_state import lock_limit
+from jobrunner.execution.attempt import UNCOMMITTED
+from jobrunner.execution.bulk import TIMEOUT_CODE
+from jobrunner.execution.outcome import Outcome, failed, released, write_failed
 from jobrunner.execution.refusals import PAUSE_SECONDS, Refusals
-from jobrunner.execution.writes import write_failed
+from jobrunner.execution.writes import Writes
 from jobrunner.logs import event, job_event
 from jobrunner.worker.commit.completer import Completer, completion_refused, without_unreadable_steps
-from jobrunner.worker.commit.shared_commit import Setback, Uncommitted, commit
-from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.leases import Leases
-from jobrunner.worker.reporter import Reporter, note_refused
+from jobrunner.worker.commit.transaction import Cause, CommitFailure, Committed, commit
+from jobrunner.worker.leases import Lease
+from jobrunner.worker.reporter import note_refused
 from jobrunner.worker.runtime import Runtime
 
-UNCOMMITTED: Final = "the last transaction of the handler was not committed: its writes are lost"
 THREADS: Final = 8  # each has a connection
 SLOW_THREADS: Final = THREADS - 1  # may run slow transactions, so that quick ones never wait for those
-IDLE_SECONDS: Final = 5.0  # an idle thread closes its connection after this long
-PATIENCE_SECONDS: Final = 0.2  # a transaction that takes longer is slow, and none is cancelled sooner
-# A job waits this long for a lock, and then leaves its thread to others for a while. Each wait is twice the last.
+# These wait for a lock as long as it takes, and so keep their place in its queue. On the others, jobs take turns, so
+# that a table which stays locked cannot hold up the slow jobs of other tables. Each turn is twice as long as the last.
+PATIENT_THREADS: Final = SLOW_THREADS - 1
 FIRST_LOCK_SECONDS: Final = 0.2
-LONGEST_LOCK_SECONDS: Final = 2.0
-CONFLICTS: Final = ("55P03", "40P01")  # a lock timeout or a deadlock
+LONGEST_PAUSE_SECONDS: Final = 2.0  # between turns; a completion waits for its job's row no longer than this either
+IDLE_SECONDS: Final = 5.0  # an idle thread closes its connection after this long
+PATIENCE_SECONDS: Final = 0.2  # statements that take longer are slow, and none is cancelled sooner
 MAX_TRANSIENT_ERRORS: Final = 3  # beyond that, the job's own statement is probably the cause
 
 
+@dataclass(slots=True, eq=False)
+class Uncommitted:
+    """A job whose handler has returned, and whose writes wait for their commit."""
+
+    lease: Lease
+    outcome: Outcome
+    writes: Writes
+
+
 @dataclass(slots=True, order=True)
-class Lone:
+class PendingCommit:
     """A job, and how its transactions have fared so far."""
 
     due_at: float
@@ -61,27 +70,16 @@ class Lone:
 class LoneCommits:
     """A few threads, which start on demand and exit when idle. Safe to use from any thread."""
 
-    def __init__(
-        self,
-        config: RunnerConfig,
-        kinds: Kinds,
-        leases: Leases,
-        completer: Completer,
-        reporter: Reporter,
-        runtime: Runtime,
-        on_progress: Callable[[], None],
-    ) -> None:
-        self.sessions = [Session(config.target, f"committer-{number + 1}") for number in range(THREADS)]
-        self._kinds = kinds
-        self._leases = leases
-        self._completer = completer
-        self._reporter = reporter
+    def __init__(self, runtime: Runtime, completer: Completer, on_progress: Callable[[], None]) -> None:
+        self.sessions = [Session(runtime.config.target, f"committer-{number + 1}") for number in range(THREADS)]
         self._runtime = runtime
+        self._completer = completer
         self._on_progress = on_progress
         self._changed = threading.Condition()
-        self._quick: list[Lone] = []  # two heaps of waiting jobs
-        self._slow: list[Lone] = []
+        self._quick: list[PendingCommit] = []  # two heaps of waiting jobs
+        self._slow: list[PendingCommit] = []
         self._slow_sessions: set[Session] = set()  # those in a slow job's transaction
+        self._patient_sessions: set[Session] = set()  # those that do not limit their waits for locks
         self._unused = list(self.sessions)
         self._count = 0  # waiting or in a transaction
         self._closed = False
@@ -100,7 +98,7 @@ class LoneCommits:
                 self._completer.end(job.lease, released("the runner cannot start a thread"))
                 return
             self._count += 1
-            heapq.heappush(self._quick, Lone(monotonic(), job, refusals))
+            heapq.heappush(self._quick, PendingCommit(monotonic(), job, refusals))
             self._changed.notify()
 
     def report_lost(self, job: Uncommitted) -> None:
@@ -121,31 +119,33 @@ class LoneCommits:
 
     def _serve(self, session: Session) -> None:
         backoff = Backoff(self._runtime.outages)
-        while lone := self._next(session):
+        while pending := self._next(session):
             try:
-                pause_seconds = self._try(session, lone, backoff)
+                pause_seconds = self._try(session, pending, backoff)
             except Exception:  # the heartbeat would keep the job running forever
                 event(logging.ERROR, "thread_died", thread=session.name, traceback=format_exc().rstrip())
                 session.close()
                 pause_seconds = self._end(
-                    lone, failed("WorkerDied: an error in the runner ended the commit; see its log")
+                    pending, failed("WorkerDied: an error in the runner ended the commit; see its log")
                 )
             with self._changed:
                 self._slow_sessions.discard(session)
+                self._patient_sessions.discard(session)
                 if pause_seconds is None:
                     self._count -= 1
                 else:
-                    lone.due_at = monotonic() + pause_seconds
-                    heapq.heappush(self._slow if lone.is_slow else self._quick, lone)
+                    pending.due_at = monotonic() + pause_seconds
+                    heapq.heappush(self._slow if pending.is_slow else self._quick, pending)
             self._on_progress()
 
-    def _next(self, session: Session) -> Lone | None:
+    def _next(self, session: Session) -> PendingCommit | None:
         """Wait for a job that is due. None means that the thread is no longer needed."""
         idle_until = monotonic() + IDLE_SECONDS
         with self._changed:
             while not self._closed and (self._quick or self._slow or monotonic() < idle_until):
                 due_at = inf if self._runtime.stopped.is_set() else monotonic()
-                if self._slow and self._slow[0].due_at <= due_at and self._admit_slow(session):
+                is_slow_due = bool(self._slow) and self._slow[0].due_at <= due_at
+                if is_slow_due and self._admit(session, self._slow_sessions, SLOW_THREADS):
                     return heapq.heappop(self._slow)
                 if self._quick and self._quick[0].due_at <= due_at:
                     return heapq.heappop(self._quick)
@@ -154,95 +154,111 @@ class LoneCommits:
             self._unused.append(session)
         return None
 
-    def _admit_slow(self, session: Session) -> bool:
-        """Let a thread run a slow transaction, unless it is the last one that is left for quick ones."""
+    def _admit(self, session: Session, sessions: set[Session], limit: int) -> bool:
+        """Add a session to the slow or the patient ones, if there is room."""
         with self._changed:
-            if len(self._slow_sessions) < SLOW_THREADS:
-                self._slow_sessions.add(session)
-            return session in self._slow_sessions
+            if len(sessions) < limit:
+                sessions.add(session)
+            return session in sessions
 
-    def _try(self, session: Session, lone: Lone, backoff: Backoff) -> float | None:
+    def _try(self, session: Session, pending: PendingCommit, backoff: Backoff) -> float | None:
         """Try the job's transaction once. Returns the pause before the next try, or None if the job has ended."""
-        lease = lone.job.lease
-        settings = self._kinds[lease.row.job_kind]
-        limit_seconds = settings.handler_timeout_seconds or inf
-        began = monotonic()
-        gives_way = False
-
-        def must_cancel() -> bool:
-            nonlocal gives_way
-            seconds = monotonic() - began
-            if seconds <= PATIENCE_SECONDS:
-                return False
-            if not lone.is_slow:
-                lone.is_slow = True
-                gives_way = not self._admit_slow(session)
-            is_late = lone.spent_seconds + seconds > limit_seconds
-            return gives_way or is_late or lease.is_lost or self._runtime.stopped.is_set()
-
         if self._runtime.stopped.is_set():
-            return self._end(lone, released("the runner ends"))
+            return self._end(pending, released("the runner ends"))
+        began = monotonic()
         try:
-            setback = commit(
-                session,
-                [lone.job],
-                idle_seconds=settings.stale_ttl_seconds,
-                must_cancel=must_cancel,
-                lock_seconds=lone.lock_seconds,
-            )
+            result = self._commit(session, pending)
+            if isinstance(result, CommitFailure) and result.cause is Cause.READ_ONLY:
+                raise result.error
         except psycopg.Error as error:
             pause_seconds = backoff.seconds_after(error)
             if is_login_refused(error) or not is_transient(error):
-                return self._end(lone, released(f"the runner cannot connect: {first_line(error)}"))
+                return self._end(pending, released(f"the runner cannot connect: {first_line(error)}"))
             return pause_seconds
         backoff.reset()
-        if setback is None:
-            self._reporter.note_done([lease.row])
-            self._leases.forget([lease])
+        if isinstance(result, Committed):
+            self._runtime.reporter.note_done([pending.job.lease.row])
+            self._runtime.leases.forget([pending.job.lease])
             return None
-        if gives_way and isinstance(setback.error, psycopg.errors.QueryCanceled):
+        has_given_way = pending.is_slow and session not in self._slow_sessions
+        if has_given_way and isinstance(result.error, psycopg.errors.QueryCanceled):
             return 0.0
-        lone.spent_seconds += monotonic() - began
-        return self._recover(lone, setback, limit_seconds)
+        pending.spent_seconds += monotonic() - began
+        return self._recover(pending, result)
 
-    def _recover(self, lone: Lone, setback: Setback, limit_seconds: float) -> float | None:
+    def _commit(self, session: Session, pending: PendingCommit) -> Committed | CommitFailure:
+        """Raises psycopg.Error if no transaction can begin, which is not the job's fault."""
+        job = pending.job
+        idle_seconds = self._runtime.kinds[job.lease.row.job_kind].stale_ttl_seconds
+        is_patient = self._admit(session, self._patient_sessions, PATIENT_THREADS)
+        session.begin(idle_seconds, *([] if is_patient else [lock_limit(pending.lock_seconds)]))
+        began = monotonic()
+
+        def must_cancel() -> bool:
+            seconds = monotonic() - began
+            if seconds <= PATIENCE_SECONDS:
+                return False
+            if not pending.is_slow:
+                pending.is_slow = True
+                self._admit(session, self._slow_sessions, SLOW_THREADS)
+            gives_way = session not in self._slow_sessions
+            is_late = pending.spent_seconds + seconds > self._limit_seconds(job)
+            return gives_way or is_late or job.lease.is_lost or self._runtime.stopped.is_set()
+
+        return commit(
+            session,
+            {job.lease: job.outcome},
+            [job.writes.statements],
+            idle_seconds=idle_seconds,
+            lock_seconds=min(pending.lock_seconds, LONGEST_PAUSE_SECONDS),
+            must_cancel=must_cancel,
+        )
+
+    def _limit_seconds(self, job: Uncommitted) -> float:
+        return self._runtime.kinds[job.lease.row.job_kind].handler_timeout_seconds or inf
+
+    def _recover(self, pending: PendingCommit, failure: CommitFailure) -> float | None:
         """End the job, or return the pause before its statements are sent again."""
-        job = lone.job
-        error = setback.error
-        if job.lease.is_lost or (setback.at_completion and error.sqlstate == LEASE_LOST):
+        job = pending.job
+        error = failure.error
+        if job.lease.is_lost or failure.cause is Cause.LEASE_LOST:
             self.report_lost(job)
             return None
-        if is_transient(error) and self._runtime.stopped.is_set():
+        if failure.cause is Cause.STATEMENT:
+            return self._end(pending, write_failed(error))
+        if failure.cause is Cause.REFUSED:
+            return self._refused(pending, error)
+        if self._runtime.stopped.is_set():
             return 0.0  # and is released then
-        if is_transient(error) and lone.spent_seconds > limit_seconds:
+        limit_seconds = self._limit_seconds(job)
+        if pending.spent_seconds > limit_seconds:
             job_event(logging.ERROR, "handler_timeout", job.lease.row, limit_seconds=limit_seconds)
             reason = f"its writes took longer than {limit_seconds:g} s: {first_line(error)}"
-            return self._end(lone, failed(f"HandlerTimeout: {reason}"))
-        if error.sqlstate in CONFLICTS:
-            pause_seconds = uniform(0, lone.lock_seconds)  # two jobs that blocked each other must not meet again
-            lone.spent_seconds += pause_seconds
-            lone.lock_seconds = min(2 * lone.lock_seconds, LONGEST_LOCK_SECONDS)
+            return self._end(pending, failed(f"{TIMEOUT_CODE}: {reason}"))
+        if failure.cause is Cause.CONFLICT:
+            # Two jobs that blocked each other must not meet again.
+            pause_seconds = uniform(0, min(pending.lock_seconds, LONGEST_PAUSE_SECONDS))
+            pending.spent_seconds += pause_seconds
+            pending.lock_seconds *= 2
+            pending.is_slow = pending.is_slow or failure.in_write
             return pause_seconds
-        if is_transient(error):
-            lone.transient_errors += 1
-            if lone.transient_errors < MAX_TRANSIENT_ERRORS:
-                return PAUSE_SECONDS
-        elif setback.at_completion:
-            return self._refused(lone, error)
-        return self._end(lone, write_failed(error))
+        pending.transient_errors += 1
+        if pending.transient_errors < MAX_TRANSIENT_ERRORS:
+            return PAUSE_SECONDS
+        return self._end(pending, write_failed(error))
 
-    def _refused(self, lone: Lone, error: psycopg.Error) -> float | None:
+    def _refused(self, pending: PendingCommit, error: psycopg.Error) -> float | None:
         """Deal with a refused completion as the completer does."""
-        job = lone.job
+        job = pending.job
         storable = without_unreadable_steps(job.lease, job.outcome, error)
         if storable is not None:
             job.outcome = storable
             return 0.0
-        lone.refusals.record(error)
-        if lone.refusals.is_exhausted:
-            return self._end(lone, completion_refused(error))
+        pending.refusals.record(error)
+        if pending.refusals.is_exhausted:
+            return self._end(pending, completion_refused(error))
         return PAUSE_SECONDS
 
-    def _end(self, lone: Lone, outcome: Outcome) -> float | None:
-        self._completer.end(lone.job.lease, outcome)
+    def _end(self, pending: PendingCommit, outcome: Outcome) -> float | None:
+        self._completer.end(pending.job.lease, outcome)
         return None

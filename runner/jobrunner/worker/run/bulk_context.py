@@ -2,32 +2,27 @@
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
 
 import psycopg
-from psycopg.pq import TransactionStatus
 
-from jobrunner.db.queries.worker import extend_jobs, finish_jobs_atomically, save_steps
+from jobrunner.db.queries.worker import extend_jobs
 from jobrunner.db.session import Session
-from jobrunner.errors import Cancelled, LeaseLost, PermanentError
-from jobrunner.execution.bulk import BulkCall
-from jobrunner.execution.outcome import DONE, Outcome, Verdict, released
-from jobrunner.execution.writes import write_failed
+from jobrunner.errors import LeaseLost, PermanentError
+from jobrunner.execution.attempt import Transaction
+from jobrunner.execution.bulk import NO_COMMIT, BulkCall
+from jobrunner.execution.outcome import Outcome, Verdict, released, write_failed
 from jobrunner.job import Job
-from jobrunner.logs import job_event
-from jobrunner.worker.commit.completer import Batch, steps_of
-from jobrunner.worker.leases import CallLease, Lease, keys
+from jobrunner.worker.commit.completer import Batch
+from jobrunner.worker.commit.transaction import Cause
+from jobrunner.worker.leases import BulkLease, Lease, keys
 from jobrunner.worker.run.context import JobContext
 from jobrunner.worker.runtime import Runtime
 
-DEADLOCK_DELAY_SECONDS: Final = 1.0
-
 
 @dataclass(slots=True)
-class Ending:
+class BulkResult:
     """How a call has ended. Jobs that were revoked are not in it."""
 
     own: list[tuple[Lease, Outcome]]  # jobs that end by themselves, whatever becomes of the others
@@ -38,23 +33,13 @@ class Ending:
     is_committed: bool = False  # together with the completion of `others`
 
 
-class CallContext(JobContext):
+class BulkJobContext(JobContext):
     """Serves one call. The handler reaches it through a `BulkCall`."""
 
-    def __init__(self, lease: CallLease, session: Session, runtime: Runtime, ttl_seconds: float) -> None:
+    def __init__(self, lease: BulkLease, session: Session, runtime: Runtime, ttl_seconds: float) -> None:
         super().__init__(lease, session, runtime, ttl_seconds)
         self._jobs = lease.jobs
-        self._completing: Batch = {}
-
-    # -- for the handler
-
-    def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
-        super().progress(done, total, note)
-        for job in self._jobs:
-            job.progress = self._lease.progress
-
-    def _commit_early(self) -> None:
-        raise RuntimeError("commit() in a bulk handler: its writes commit when it returns")
+        self.job_count = len(self._jobs)
 
     # -- for the executor
 
@@ -81,76 +66,58 @@ class CallContext(JobContext):
         """Whether `end` uses the database."""
         return self.has_used_connection or self.writes is not None
 
-    def end(self, call: BulkCall, outcome: Outcome) -> Ending:
+    def end(self, call: BulkCall, outcome: Outcome) -> BulkResult:
         """Commit the writes together with the jobs that have succeeded, or roll them back."""
+        outcome = self.close(outcome)
         failures = call.failures()
         alive = [job for job in self._jobs if not job.cancelled_at]
-        ending = Ending(
-            own=[(job, self._review(failures[job.row.id])) for job in alive if job.row.id in failures],
+        transaction = self._take_back_connection()
+        result = BulkResult(
+            own=[(job, self.excuse(failures[job.row.id])) for job in alive if job.row.id in failures],
             others={job: call.success(job.row.id) for job in alive if job.row.id not in failures},
+            may_split=transaction is not Transaction.ENDED,
         )
-        if self._connection is not None and self._session.status is TransactionStatus.IDLE:
-            job_event(logging.ERROR, "handler_committed", self._lease.row)
-            ending.may_split = False
-            self._session.on_commit(None)
-            self._connection = None  # recorded statements get a new transaction
-        has_writes = self._connection is not None or self.writes is not None
+        has_writes = transaction is Transaction.OPEN or self.writes is not None
         if outcome.verdict is not Verdict.DONE:
-            ending.failure = self._review(outcome)
-        elif has_writes and len(ending.others) + len(failures) < len(self._jobs):
-            ending.must_repeat = True
-        elif has_writes and ending.others:
-            self._commit_call(ending)
-        if not ending.is_committed:
-            self.writes = None  # or closing would send them
-            self.close(outcome)
-            self.rollback()
-        return ending
+            result.failure = self.excuse(outcome)
+        elif has_writes and len(result.others) + len(failures) < len(self._jobs):
+            result.must_repeat = True
+        elif has_writes and result.others:
+            self._commit_call(result, must_begin=transaction is not Transaction.OPEN)
+            return result
+        if self.has_used_connection:
+            self._session.rollback()
+        return result
 
-    # -- completion
-
-    def _commit_call(self, ending: Ending) -> None:
-        self._completing = ending.others
-        ending.failure = self._send_writes()
-        if ending.failure is not None:
-            return
-        failure = self.settle(self.close(DONE))
-        if failure is None:
-            ending.is_committed = True
-            return
-        lost = self._find_lost()  # also those whose commit went through, although its answer was lost
-        if lost:
-            ending.own += [(job, released(failure.text)) for job in ending.others if job.row.lease_no in lost]
-            ending.others = {job: done for job, done in ending.others.items() if job.row.lease_no not in lost}
-            ending.must_repeat = True
-        else:
-            ending.failure = failure
-
-    def _send_writes(self) -> Outcome | None:
-        """Run the recorded statements in the call's transaction. Returns an outcome only if that fails."""
-        writes, self.writes = self.writes, None
-        if writes is None:
-            return None
+    def _commit_call(self, result: BulkResult, *, must_begin: bool) -> None:
         try:
-            self.connection()
-            self._session.write(writes.statements)
-        except (psycopg.Error, Cancelled) as error:
-            failure = write_failed(error)
-            if isinstance(error, psycopg.errors.DeadlockDetected) and len(self._jobs) == 1:
-                return released(failure.text, DEADLOCK_DELAY_SECONDS)  # a larger call is split, which costs nothing
-            return self._review(failure)
-        return None
+            if must_begin:
+                self._retry(lambda: self._session.begin(self._ttl_seconds))
+        except psycopg.Error as error:
+            result.failure = self.excuse(write_failed(error))
+            return
+        failure = self._commit(result.others)
+        if failure is None:
+            result.is_committed = True
+            return
+        # These include the jobs whose commit went through, although its answer was lost.
+        lost = self._find_lost(result.others) if failure.cause in (Cause.LEASE_LOST, Cause.UNKNOWN) else set()
+        if lost:
+            ended = released(self._outcome_after(failure).text)
+            result.own += [(job, ended) for job in result.others if job.row.lease_no in lost]
+            result.others = {job: done for job, done in result.others.items() if job.row.lease_no not in lost}
+            result.must_repeat = True
+        elif failure.cause is Cause.CONFLICT and failure.in_write and self.job_count > 1:
+            result.failure = write_failed(failure.error)  # splits the call, so that only the blocked jobs wait
+        else:
+            result.failure = self._outcome_after(failure)
 
-    def _commit_and_finish(self, result: str | None) -> None:
-        leases = keys(self._completing)
-        steps = steps_of(self._completing)
-        saves = [] if steps is None else [save_steps(*leases, steps=steps)]
-        finish = finish_jobs_atomically(*leases)
-        self._session.commit_with_retries(saves, finish, self._ttl_seconds, self._get_refusals())
-
-    def _find_lost(self) -> set[int]:
+    def _find_lost(self, jobs: Batch) -> set[int]:
         """Return the numbers of the leases that are lost. If that is not known, the next commit finds out."""
         try:
-            return self._query(extend_jobs(*keys(self._completing)))
+            return self._query(extend_jobs(*keys(jobs)))
         except psycopg.Error:
             return set()
+
+    def _commit_early(self) -> None:
+        raise RuntimeError(NO_COMMIT)

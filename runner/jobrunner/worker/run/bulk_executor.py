@@ -11,60 +11,49 @@ from functools import partial
 from time import monotonic
 from typing import cast
 
-from jobrunner.db.queries.process import Kinds
 from jobrunner.db.session import Session
-from jobrunner.execution.bulk import BulkCall, Search
+from jobrunner.execution.bulk import Bisection, BulkCall
 from jobrunner.execution.outcome import Outcome, Verdict, await_outcome, released, run_handler
 from jobrunner.integrations.spans import call_span, tracing
 from jobrunner.job import Handler
 from jobrunner.logs import job_event
 from jobrunner.worker.commit.completer import Completer
-from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.leases import CallLease, Lease, Leases
-from jobrunner.worker.reporter import Reporter
-from jobrunner.worker.run.bulk_context import CallContext, Ending
+from jobrunner.worker.leases import BulkLease, Lease
+from jobrunner.worker.run.bulk_context import BulkJobContext, BulkResult
 from jobrunner.worker.runtime import Runtime
 
 
 class BulkExecutor:
-    """The counterpart of `Executor` for a `CallLease`. All its calls run in one worker, one after another."""
+    """The counterpart of `Executor` for a `BulkLease`. All its calls run in one worker, one after another."""
 
-    def __init__(
-        self,
-        config: RunnerConfig,
-        kinds: Kinds,
-        leases: Leases,
-        completer: Completer,
-        reporter: Reporter,
-        runtime: Runtime,
-    ) -> None:
-        self._handlers = dict(config.handlers)
-        self._kinds = kinds
-        self._leases = leases
-        self._completer = completer
-        self._reporter = reporter
+    def __init__(self, runtime: Runtime, completer: Completer) -> None:
+        self._handlers = dict(runtime.config.handlers)
+        self._kinds = runtime.kinds
+        self._leases = runtime.leases
+        self._reporter = runtime.reporter
         self._runtime = runtime
+        self._completer = completer
         self._tracing = tracing()
 
-    def run(self, lease: CallLease, session: Session) -> None:
+    def run(self, lease: BulkLease, session: Session) -> None:
         """Run a plain handler in the calling thread."""
         handler = self._handlers[lease.row.job_kind]
         wait_for = partial(self._runtime.event_loop.wait_for_job, lease)
-        search = _begin_search(lease)
-        while context := self._begin(lease, search, session):
+        bisection = _begin_bisection(lease)
+        while context := self._begin(lease, bisection, session):
             call = BulkCall((), context)
             with self._span(lease) as record:
                 load = partial(context.load_jobs, call)
                 outcome = contextvars.copy_context().run(run_handler, handler, load, call, wait_for)
                 record(outcome)
-            self._complete(lease, search, partial(context.end, call, outcome))
+            self._complete(lease, bisection, partial(context.end, call, outcome))
 
-    async def run_async(self, lease: CallLease, session: Session) -> None:
+    async def run_async(self, lease: BulkLease, session: Session) -> None:
         """Run an async handler in the current task."""
         event_loop = self._runtime.event_loop
         handler = self._handlers[lease.row.job_kind]
-        search = _begin_search(lease)
-        while context := self._begin(lease, search, session):
+        bisection = _begin_bisection(lease)
+        while context := self._begin(lease, bisection, session):
             call = BulkCall((), context)
             with self._span(lease) as record:
                 outcome = await event_loop.run_job(lease, await_outcome(_call(handler, context, call), call))
@@ -74,54 +63,54 @@ class BulkExecutor:
                 self._completer.release_unstarted(lease.members, outcome.text)
             end = partial(context.end, call, outcome)
             if context.may_block:
-                await event_loop.in_thread(self._complete, lease, search, end)
+                await event_loop.in_thread(self._complete, lease, bisection, end)
             else:
-                self._complete(lease, search, end)
+                self._complete(lease, bisection, end)
 
-    def _begin(self, lease: CallLease, search: Search[Lease], session: Session) -> CallContext | None:
+    def _begin(self, lease: BulkLease, bisection: Bisection[Lease], session: Session) -> BulkJobContext | None:
         """Start the next call, if there is one."""
         if lease.cancelled_at:  # the worker may have been replaced
             self._completer.release_unstarted(lease.members, "behind a cancelled call")
-        while jobs := search.take():
+        while jobs := bisection.take():
             started = self._leases.start_call(lease, jobs)
             if started:
                 settings = self._kinds[lease.row.job_kind]
                 self._leases.observer.started(lease, settings.handler_timeout_seconds)
-                return CallContext(lease, session, self._runtime, settings.stale_ttl_seconds)
+                return BulkJobContext(lease, session, self._runtime, settings.stale_ttl_seconds)
         return None
 
-    def _span(self, lease: CallLease) -> AbstractContextManager[Callable[[Outcome], None]]:
+    def _span(self, lease: BulkLease) -> AbstractContextManager[Callable[[Outcome], None]]:
         return call_span([job.row for job in lease.jobs]) if self._tracing else nullcontext(lambda outcome: None)
 
-    def _complete(self, lease: CallLease, search: Search[Lease], end: Callable[[], Ending]) -> None:
+    def _complete(self, lease: BulkLease, bisection: Bisection[Lease], end: Callable[[], BulkResult]) -> None:
         """Commit the call, and end its jobs or plan their next call. The timeout applies until the commit is over."""
         self._reporter.meter.ran(lease.row.job_kind, monotonic() - lease.started_at)
         jobs = lease.jobs
-        ending = end()
+        result = end()
         self._leases.stop_call(lease)
-        ended = ending.own
-        if ending.failure is not None:
-            ended += self._after_failure(search, ending, ending.failure, len(jobs))
-        elif ending.must_repeat:
-            search.repeat(list(ending.others))
-        elif ending.is_committed:
-            search.succeeded()
-            done = self._leases.end_all(ending.others)
+        ended = result.own
+        if result.failure is not None:
+            ended += self._after_failure(bisection, result, result.failure, len(jobs))
+        elif result.must_repeat:
+            bisection.repeat(list(result.others))
+        elif result.is_committed:
+            bisection.succeeded()
+            done = self._leases.end_all(result.others)
             self._reporter.note_done([job.row for job in done])
             self._leases.forget(done)
-        elif ending.others:
-            search.succeeded()
-            ended += ending.others.items()
+        elif result.others:
+            bisection.succeeded()
+            ended += result.others.items()
         self._end(ended)
         self._leases.unstart(jobs)
 
     def _after_failure(
-        self, search: Search[Lease], ending: Ending, failure: Outcome, called: int
+        self, bisection: Bisection[Lease], result: BulkResult, failure: Outcome, called: int
     ) -> list[tuple[Lease, Outcome]]:
-        jobs = list(ending.others)
-        if not ending.may_split:
+        jobs = list(result.others)
+        if not result.may_split:
             return [(job, failure) for job in jobs]
-        ended = search.failed(jobs, failure, called=called)
+        ended = bisection.failed(jobs, failure, called=called)
         if jobs and not ended:
             job_event(logging.INFO, "call_split", jobs[0].row, jobs=called, error=failure.text)
         return ended
@@ -136,11 +125,12 @@ class BulkExecutor:
                 self._completer.end(job, outcome.in_attempt(row.attempts, row.max_attempts) if is_failed else outcome)
 
 
-def _begin_search(lease: CallLease) -> Search[Lease]:
+def _begin_bisection(lease: BulkLease) -> Bisection[Lease]:
+    """Keep the jobs that wait for a later call from being released: another runner would only begin again."""
     for job in lease.members:
-        job.dispatched = False  # it now waits for its own call, and another runner would only begin the search again
-    return Search(lease.members, min(job.row.releases for job in lease.members))
+        job.in_bisection = True
+    return Bisection(lease.members, min(job.row.releases for job in lease.members))
 
 
-async def _call(handler: Handler, context: CallContext, call: BulkCall) -> object:
+async def _call(handler: Handler, context: BulkJobContext, call: BulkCall) -> object:
     return await cast("Awaitable[object]", handler(await context.load_jobs_async(call), call))

@@ -5,57 +5,48 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
-from functools import partial
+from functools import cache, partial
 from inspect import iscoroutinefunction
 from time import monotonic
 from typing import Final, cast
 
-from jobrunner.db.queries.process import Kinds
 from jobrunner.db.session import Session
+from jobrunner.execution.attempt import UNCOMMITTED
 from jobrunner.execution.outcome import Outcome, Verdict, await_outcome, failed, released, run_handler
 from jobrunner.integrations.spans import job_span, tracing
 from jobrunner.job import Job, job_builder
 from jobrunner.worker.commit.committer import Committer
 from jobrunner.worker.commit.completer import Completer
-from jobrunner.worker.commit.shared_commit import Uncommitted
-from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.leases import CallLease, Lease, Leases
-from jobrunner.worker.reporter import Reporter, note_left
+from jobrunner.worker.commit.lone_commits import Uncommitted
+from jobrunner.worker.leases import BulkLease, Finish, Lease
+from jobrunner.worker.reporter import note_late_error, note_left
 from jobrunner.worker.run.bulk_executor import BulkExecutor
 from jobrunner.worker.run.context import JobContext
 from jobrunner.worker.runtime import Runtime
 
+NOT_SENT: Final = Finish.NONE  # every job asks for it, and looking up the member of an enum is slow
 NO_SPAN: Final[AbstractContextManager[Callable[[Outcome], None]]] = nullcontext(lambda outcome: None)
 
 
 class Executor:
     """Runs jobs for all workers. It keeps no state about a job; that is in the job's lease and context."""
 
-    def __init__(
-        self,
-        config: RunnerConfig,
-        kinds: Kinds,
-        leases: Leases,
-        completer: Completer,
-        committer: Committer,
-        reporter: Reporter,
-        runtime: Runtime,
-    ) -> None:
-        self._handlers = dict(config.handlers)
+    def __init__(self, runtime: Runtime, completer: Completer, committer: Committer) -> None:
+        self._handlers = dict(runtime.config.handlers)
         self._job_builders = {kind: job_builder(handler) for kind, handler in self._handlers.items()}
-        self._kinds = kinds
-        self._leases = leases
+        self._kinds = runtime.kinds
+        self._leases = runtime.leases
+        self._reporter = runtime.reporter
+        self._runtime = runtime
         self._completer = completer
         self._committer = committer
-        self._reporter = reporter
-        self._runtime = runtime
         self._tracing = tracing()
-        self._bulk = BulkExecutor(config, kinds, leases, completer, reporter, runtime)
+        self._bulk = BulkExecutor(runtime, completer)
         self.async_kinds = frozenset(kind for kind, handler in self._handlers.items() if iscoroutinefunction(handler))
 
     def run(self, lease: Lease, session: Session) -> None:
         """Run a plain handler in the calling thread."""
-        if isinstance(lease, CallLease):
+        if isinstance(lease, BulkLease):
             self._bulk.run(lease, session)
             return
         context = self._begin(lease, session)
@@ -77,7 +68,7 @@ class Executor:
 
     async def run_async(self, lease: Lease, session: Session) -> None:
         """Run an async handler in the current task."""
-        if isinstance(lease, CallLease):
+        if isinstance(lease, BulkLease):
             await self._bulk.run_async(lease, session)
             return
         context = self._begin(lease, session)
@@ -94,7 +85,7 @@ class Executor:
 
     def abort(self, lease: Lease) -> None:
         """End a job whose run was cut short by an error in the runner itself."""
-        if isinstance(lease, CallLease):
+        if isinstance(lease, BulkLease):
             self._completer.release_unstarted(lease.members, "behind a worker that died")
             for job in lease.jobs:
                 self.abort(job)
@@ -120,19 +111,36 @@ class Executor:
     def _complete(self, lease: Lease, context: JobContext, outcome: Outcome) -> None:
         """Commit the job's transaction with its completion, or hand the job to the committer or the completer."""
         outcome = context.close(outcome)
+        if outcome.error is not None:
+            outcome = context.excuse(outcome).in_attempt(lease.row.attempts, lease.row.max_attempts)
+        if context.has_used_connection:
+            take_over = cache(partial(self._take_over, lease))  # until then, its timeout can stop its statements
+            outcome = context.settle(outcome, take_over)
+            is_ours = take_over()
+        else:
+            is_ours = self._take_over(lease)
+        if not is_ours:  # whoever revoked the job reports it
+            return
+        if lease.finish is not NOT_SENT:
+            self._report_finished(lease, outcome)
+        elif context.writes is not None and outcome.verdict is Verdict.DONE:
+            self._committer.submit(Uncommitted(lease, outcome, context.writes))
+        else:
+            self._completer.end(lease, outcome)
+
+    def _take_over(self, lease: Lease) -> bool:
+        """Record that the handler's work has ended, and acquire the right to end its job."""
         self._reporter.meter.ran(lease.row.job_kind, monotonic() - lease.started_at)
         is_ours = self._leases.end(lease)
         self._leases.stopped(lease)
-        if not is_ours:  # whoever revoked the job reports it
-            context.rollback()
+        return is_ours
+
+    def _report_finished(self, lease: Lease, outcome: Outcome) -> None:
+        """Report a job whose completion has been sent. Unless that has been committed, the completer fails it."""
+        if lease.finish is Finish.SENT:
+            self._completer.end(lease, failed(UNCOMMITTED) if outcome.verdict is Verdict.DONE else outcome)
             return
-        if outcome.error is not None:
-            outcome = outcome.in_attempt(lease.row.attempts, lease.row.max_attempts)
-        unreported = context.settle(outcome)
-        if unreported is None:
-            self._reporter.note_committed(lease.row)
-            self._leases.forget([lease])
-        elif context.writes is not None and unreported.verdict is Verdict.DONE:
-            self._committer.submit(Uncommitted(lease, unreported, context.writes))
-        else:
-            self._completer.end(lease, unreported)
+        if outcome.verdict is not Verdict.DONE:
+            note_late_error(lease.row, outcome)
+        self._reporter.note_committed(lease.row)
+        self._leases.forget([lease])

@@ -17,7 +17,7 @@ from jobrunner.execution.outcome import Outcome, released
 from jobrunner.logs import job_event
 from jobrunner.worker.commit.completer import Completer
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.leases import CallLease, Lease, Leases
+from jobrunner.worker.leases import BulkLease, Lease, Leases
 from jobrunner.worker.loop.event_loop import EventLoop
 from jobrunner.worker.loop.loop_monitor import BLOCKED_SECONDS, Delay
 from jobrunner.worker.run.workers import Workers
@@ -56,7 +56,7 @@ class Watchdog:
                 self._check_timeout(lease, now)
             elif self.is_stuck(lease):
                 self._workers.replace(worker, lease)
-                if isinstance(lease, CallLease):
+                if isinstance(lease, BulkLease):
                     self._completer.release_unstarted(lease.members, "behind a cancelled call")
         self.report_stopped()
         stuck = len(self._workers.stuck)

@@ -84,7 +84,6 @@ class Workers:
         self._closed = False
         self._wanted = inf
         self._on_free: Callable[[], None] = lambda: None
-        committer.on_progress = self._notify_if_free
         _instances.add(self)
 
     @property
@@ -203,10 +202,11 @@ class Workers:
                 self._consider_solo(worker)
             lease = self._assign(worker)
         if self._wanted < inf and self.free >= self._wanted:
-            self._notify_if_free()
+            self.notify_if_free()
         return lease
 
-    def _notify_if_free(self) -> None:
+    def notify_if_free(self) -> None:
+        """Serve `notify_when_free`, because a job has ended or has been committed."""
         with self._lock:
             notify = self.free >= self._wanted
             if notify:

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from jobrunner.errors import PermanentError
-from jobrunner.execution.bulk import OUTAGE_JOBS, Search
+from jobrunner.execution.bulk import OUTAGE_JOBS, Bisection
 from jobrunner.execution.outcome import DONE, Verdict, outcome_of
 
 pytestmark = pytest.mark.any_version
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.any_version
 
 def search(size, bad, error=ValueError, releases=0):
     """Return each job's outcome and the number of calls."""
-    finding = Search(list(range(size)), releases)
+    finding = Bisection(list(range(size)), releases)
     ended = []
     calls = 0
     while jobs := finding.take():

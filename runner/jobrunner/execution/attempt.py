@@ -1,0 +1,293 @@
+"""The `ctx` of one attempt: its state, and what a handler may do in each state.
+
+A subclass supplies only storage and a connection: `worker.run.context` those of a runner, and `execution.inline` those
+of a test.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from enum import Enum, auto
+from inspect import iscoroutinefunction
+from typing import TYPE_CHECKING, Any, Final
+
+from jobrunner.errors import Cancelled
+from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed
+from jobrunner.execution.steps import UNAWAITED, Steps, encode_progress
+
+if TYPE_CHECKING:
+    from jobrunner.execution.writes import Writes
+
+ABORTED: Final = "the handler left its transaction aborted: it swallowed the error of an SQL statement"
+UNUSABLE: Final = "the connection of the job's transaction is closed or busy: its writes are lost"
+UNCOMMITTED: Final = "the last transaction of the handler was not committed: its writes are lost"
+LATE_RESULT: Final = (
+    "the result was returned after the job had finished, and is lost: "
+    "give it to chunk.finish() or ctx.finish(session, result)"
+)
+
+_first_write: Final = threading.Lock()  # the threads of a handler must all add to the same `writes`
+
+
+class Transaction(Enum):
+    """The state of the transaction that `connection()` or `chunk()` has begun."""
+
+    NONE = auto()
+    OPEN = auto()
+    ENDED = auto()  # by the handler, in SQL
+    ABORTED = auto()
+    LOST = auto()
+
+
+class EarlyFinish(Enum):
+    """How far the handler has got with finishing its job itself, through `finish()` or a chunk."""
+
+    NONE = auto()
+    FAILED = auto()  # it may try again, but returning no longer completes the job
+    ACCEPTED = auto()  # in a transaction whose end the context does not see
+    COMMITTED = auto()
+
+
+@dataclass(slots=True)
+class JobChunk:
+    """One transaction of a handler that commits more than once. `Chunk` documents it."""
+
+    connection: Any
+    logger: logging.LoggerAdapter[logging.Logger]
+    finishes: bool = False
+    result: str | None = None
+
+    def finish(self, result: object = None) -> None:
+        self.result = encode_result(result, self.logger)
+        self.finishes = True
+
+
+class Attempt(ABC):
+    """Serves one run of a handler. `Context` documents the methods that handlers call."""
+
+    # Most jobs change none of these, and so do not pay for setting them.
+    job_count = 1  # more in a call of a bulk handler
+    writes: Writes | None = None
+    has_used_connection = False
+    early_finish = EarlyFinish.NONE
+    _early_result: str | None = None
+    _connection: Any = None  # set once connection() has begun a transaction
+    _in_chunk = False
+    _is_closed = False
+    _steps: Steps | None = None
+
+    # -- for the handler
+
+    def write(self, sql: Any, params: Any = None) -> None:
+        self._require_unfinished("write()")
+        if self._in_chunk:
+            raise RuntimeError("write() inside a chunk would not commit with it: use chunk.connection.execute()")
+        with _first_write:
+            writes = self.writes = self.writes or self._new_writes()
+        writes.add(sql, params)
+
+    def connection(self) -> Any:
+        if self._connection is None or self._is_closed:
+            self._borrow_connection("connection()")
+            self._connection = self._begin()
+        return self._connection
+
+    @contextmanager
+    def chunk(self) -> Iterator[JobChunk]:
+        self._borrow_connection("chunk()")
+        chunk = JobChunk(self._begin_chunk(), self.logger)
+        self._in_chunk = True
+        try:
+            yield chunk
+        except BaseException as error:
+            if not self._is_closed:  # otherwise the connection may be serving another job
+                self._in_chunk = False
+                self._abort_chunk(error)
+            raise
+        self._require_running("the end of a chunk")
+        self._in_chunk = False
+        if not chunk.finishes:
+            self._commit_chunk()
+            return
+        self.early_finish = EarlyFinish.FAILED
+        self._commit_last_chunk(chunk.result)
+        self._early_result = chunk.result
+        self.early_finish = EarlyFinish.COMMITTED
+
+    def finish(self, session: Any, result: object = None) -> Any:
+        if self.early_finish is EarlyFinish.ACCEPTED:  # the application may have rolled back in order to try again
+            self._note_finish(False)
+        self._require_no_transaction("finish()")
+        if self.writes is not None:
+            raise RuntimeError("finish() after write(): run those statements in your own session instead")
+        self._early_result = encode_result(result, self.logger)
+        return self._finish_in(session, self._early_result)
+
+    def step(self, name: str, function: Callable[[], object]) -> Any:
+        return self.run_step(name, function, in_coroutine=False)
+
+    def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
+        self._store_progress(encode_progress(done, total, note))
+
+    def raise_if_cancelled(self) -> None:
+        if self.cancelled:
+            raise Cancelled("the job was cancelled, timed out or lost its lease, or the runner is shutting down")
+
+    # -- for the executor
+
+    def run_step(self, name: str, function: Callable[[], object], *, in_coroutine: bool) -> Any:
+        steps = self._steps = self._steps or Steps(self.logger)
+        if in_coroutine or self._is_on_event_loop or iscoroutinefunction(function):
+            return steps.run_async(name, function, self._checked_store_async)
+        return steps.run(name, function, self._checked_store)
+
+    @property
+    def transaction(self) -> Transaction:
+        """The state of the transaction that `connection()` has begun."""
+        return Transaction.NONE if self._connection is None else self._transaction_state()
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether every further statement in the job's transaction fails."""
+        return self.transaction in (Transaction.ABORTED, Transaction.LOST)
+
+    def close(self, outcome: Outcome) -> Outcome:
+        """Correct the handler's outcome with what only the context knows.
+
+        Further calls are refused: the handler has returned, but a thread that it started may live on.
+        """
+        self._is_closed = True
+        if self._steps is None and not self.has_used_connection and self.early_finish is _NOT_FINISHED:
+            return outcome
+        if outcome.verdict is Verdict.DONE and (mistake := self._find_mistake()):
+            outcome = failed(mistake)
+        is_accepted = self.early_finish is EarlyFinish.ACCEPTED and outcome.verdict is Verdict.DONE
+        if not (is_accepted or self.early_finish is EarlyFinish.COMMITTED):
+            return outcome
+        if outcome is not DONE:
+            self._note_late(outcome if outcome.result is None else failed(LATE_RESULT))
+        return DONE if self._early_result is None else Outcome(Verdict.DONE, result=self._early_result)
+
+    def _find_mistake(self) -> str | None:
+        if self._steps is not None and self._steps.unawaited:
+            return UNAWAITED
+        if self._in_chunk or self.early_finish is EarlyFinish.FAILED:
+            return UNCOMMITTED
+        return {Transaction.ABORTED: ABORTED, Transaction.LOST: UNUSABLE}.get(self.transaction)
+
+    # -- the rules
+
+    def _checked_store(self, name: str, text: str | None) -> str | None:
+        self._require_no_transaction("step()")
+        return self._store_step(name, text)
+
+    async def _checked_store_async(self, name: str, text: str | None) -> str | None:
+        self._require_no_transaction("step()")
+        return await self._store_step_async(name, text)
+
+    def _note_finish(self, accepted: bool) -> None:
+        self.early_finish = EarlyFinish.ACCEPTED if accepted else EarlyFinish.FAILED
+
+    def _borrow_connection(self, what: str) -> None:
+        self._require_no_transaction(what)
+        if self._is_on_event_loop:
+            raise RuntimeError(
+                "the job's transaction would block the event loop: use it in a plain function, "
+                "and call that with `await asyncio.to_thread(function, ctx)`"
+            )
+        self.has_used_connection = True
+
+    def _require_no_transaction(self, what: str) -> None:
+        self._require_unfinished(what)
+        if self._connection is not None or self._in_chunk:
+            raise RuntimeError(f"{what} inside another transaction of the job: use one at a time")
+        self.raise_if_cancelled()
+
+    def _require_unfinished(self, what: str) -> None:
+        self._require_running(what)
+        if self.early_finish in _FINISHED:
+            raise RuntimeError(f"{what} after the transaction that finished the job")
+
+    def _require_running(self, what: str) -> None:
+        if self._is_closed:
+            raise RuntimeError(f"{what} after the handler has returned: a context is valid for one run only")
+
+    # -- what a subclass supplies
+
+    @property
+    @abstractmethod
+    def cancelled(self) -> bool: ...
+
+    @property
+    @abstractmethod
+    def stopping(self) -> bool: ...
+
+    @property
+    @abstractmethod
+    def logger(self) -> logging.LoggerAdapter[logging.Logger]: ...
+
+    @property
+    @abstractmethod
+    def _is_on_event_loop(self) -> bool:
+        """Whether the caller runs on the loop of async handlers."""
+
+    @abstractmethod
+    def _new_writes(self) -> Writes:
+        """Return an empty `Writes`. It needs psycopg, which an application with another driver may lack."""
+
+    @abstractmethod
+    def _begin(self) -> Any:
+        """Begin the job's transaction, and return its connection."""
+
+    @abstractmethod
+    def _transaction_state(self) -> Transaction: ...
+
+    @abstractmethod
+    def _begin_chunk(self) -> Any:
+        """Begin a chunk's transaction, and return its connection."""
+
+    @abstractmethod
+    def _abort_chunk(self, error: BaseException) -> None: ...
+
+    @abstractmethod
+    def _commit_chunk(self) -> None: ...
+
+    @abstractmethod
+    def _commit_last_chunk(self, result: str | None) -> None:
+        """Commit the chunk together with the recorded statements and the job's completion."""
+
+    @abstractmethod
+    def _finish_in(self, session: Any, result: str | None) -> Any:
+        """Finish the job in the application's transaction, and report to `_note_finish`."""
+
+    @abstractmethod
+    def _store_step(self, name: str, text: str | None) -> str | None:
+        """Save a step or, without a text, read it."""
+
+    @abstractmethod
+    async def _store_step_async(self, name: str, text: str | None) -> str | None: ...
+
+    @abstractmethod
+    def _store_progress(self, text: str) -> None: ...
+
+    @abstractmethod
+    def _note_late(self, outcome: Outcome) -> None:
+        """Report an outcome that came after the job had finished."""
+
+
+# Every job asks for these, and looking up the member of an enum is slow.
+_NOT_FINISHED: Final = EarlyFinish.NONE
+_FINISHED: Final = (EarlyFinish.ACCEPTED, EarlyFinish.COMMITTED)
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None

@@ -1,0 +1,172 @@
+"""Calls a handler as a function, for `Kind.run` and `jobrunner.testing.call`."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from inspect import CO_COROUTINE, isawaitable, iscoroutine
+from types import FrameType
+from typing import Any, Final
+
+from jobrunner.client.default import awaited
+from jobrunner.execution.inline import LOGGER, InlineAttempt
+from jobrunner.execution.outcome import DONE, Verdict, await_result
+from jobrunner.execution.unfinished import raise_if_unfinished
+from jobrunner.job import Job
+
+# The attempt that `call` is running. It is not kept in the FakeContext, which a test may use for several at once.
+_called: Final[ContextVar[InlineAttempt | None]] = ContextVar("attempt", default=None)
+
+
+class FakeContext:
+    """A `Context` for calling a handler directly. It stores nothing, so every call runs all steps.
+
+    With `call`, it also refuses what a runner would refuse, such as a step inside the job's transaction.
+
+    Args:
+        transaction: The test's connection or session, which `ctx.write()`, `ctx.connection()` and `ctx.chunk()` use.
+            Without one, `ctx.write()` only checks its arguments.
+        cancelled: Whether the handler has been told to stop.
+
+    Example:
+        call(ship_order, {"order_id": 7}, FakeContext(job_connection))
+    """
+
+    logger: Final[logging.LoggerAdapter[logging.Logger]] = LOGGER
+    stopping = False
+
+    def __init__(self, transaction: Any = None, *, cancelled: bool = False) -> None:
+        self._transaction = transaction
+        self.cancelled = cancelled
+
+    def write(self, sql: Any, params: Any = None) -> None:
+        """Record a statement, which runs in the test's transaction when the handler returns, or outside `call` now."""
+        self._attempt().write(sql, params)
+
+    def connection(self) -> Any:
+        """Return the driver's connection behind the test's connection or session."""
+        return self._attempt().connection()
+
+    def chunk(self) -> AbstractContextManager[Any]:
+        """Run a chunk in a savepoint of the test's transaction."""
+        return self._attempt().chunk()
+
+    def step(self, name: str, function: Callable[[], object]) -> Any:
+        """Call the function, and return its result as JSON would. In an async handler, await the call."""
+        return self._attempt().run_step(name, function, in_coroutine=_is_in_coroutine(sys._getframe(1)))
+
+    def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
+        """Accept a progress report."""
+        self._attempt().progress(done, total, note)
+
+    def finish(self, session: Any, result: object = None) -> Any:
+        """Accept the call if the session has a transaction. Await it for an asynchronous session."""
+        return self._attempt().finish(session, result)
+
+    def raise_if_cancelled(self) -> None:
+        """Raise `Cancelled` if `cancelled` is true."""
+        self._attempt().raise_if_cancelled()
+
+    def _get_transaction(self) -> Any:
+        return self._transaction
+
+    def _attempt(self) -> InlineAttempt:
+        attempt = _called.get() or _SingleUse(self)
+        attempt.caller = self  # `call` may have been given a wrapper around this context
+        return attempt
+
+
+class _SingleUse(InlineAttempt):
+    """Serves one use of the context by a function that the test has called itself, so that nothing sees it return."""
+
+    def write(self, sql: Any, params: Any = None) -> None:
+        from jobrunner.execution.inline_session import run_write_now  # it imports psycopg
+
+        super().write(sql, params)
+        transaction = self.caller._get_transaction()
+        if transaction is None or self.writes is None:
+            return
+        answer = run_write_now(transaction, self.writes.statements[0])
+        if iscoroutine(answer):
+            answer.close()
+            raise RuntimeError("write() on an asynchronous connection: run the handler with jobrunner.testing.call")
+
+    def _begin(self) -> Any:
+        return self._driver_connection()
+
+
+class InlineContext(FakeContext):
+    """The context of `Kind.run`. It asks for the connection only if the handler does, because there may be none."""
+
+    def __init__(self, get_transaction: Callable[[], Any]) -> None:
+        super().__init__()
+        self._find_transaction = get_transaction
+
+    def _get_transaction(self) -> Any:
+        return self._find_transaction()
+
+
+def inline_job(job_kind: str, payload: dict[str, Any]) -> Job:
+    """Return the `job` of `Kind.run`. Nothing retries the call, so its first attempt is also its last."""
+    now = datetime.now(UTC)
+    return Job(0, 0, job_kind, None, 100, now, payload, None, 1, 1, None, 0, "inline", now, now, 0, 0, None)
+
+
+def run_attempt(run: Callable[[], Any], *, bulk_jobs: int = 0) -> Any:
+    """Call a handler whose context is a `FakeContext`, as one attempt. Await the result of an async handler.
+
+    Raises what would fail the attempt in a runner. With `bulk_jobs`, the result has an outcome for each of them.
+    """
+    attempt = InlineAttempt(FakeContext())
+    attempt.job_count = bulk_jobs or 1
+    attempt.is_bulk = bulk_jobs > 0
+
+    def end(result: Any) -> Any:
+        with _calling(attempt):
+            if not bulk_jobs:
+                raise_if_unfinished(result)
+            elif all(isinstance(each, BaseException) for each in result):
+                return attempt.roll_back()
+            outcome = attempt.close(DONE)
+            if outcome.verdict is not Verdict.DONE:
+                raise RuntimeError(outcome.text)
+        return attempt.commit()
+
+    async def end_later(handler: Awaitable[object]) -> object:
+        with _calling(attempt):
+            result = await attempt.on_loop(await_result(handler))
+        return await after(end(result), result)
+
+    async def after(writing: object, result: object) -> object:
+        await awaited(writing)
+        return result
+
+    with _calling(attempt):
+        result = run()
+    if isawaitable(result):
+        return end_later(result)
+    writing = end(result)
+    return after(writing, result) if isawaitable(writing) else result
+
+
+@contextmanager
+def _calling(attempt: InlineAttempt) -> Iterator[None]:
+    token = _called.set(attempt)
+    try:
+        yield
+    except BaseException:
+        attempt.roll_back()
+        raise
+    finally:
+        _called.reset(token)
+
+
+def _is_in_coroutine(frame: FrameType) -> bool:
+    """A running loop would prove nothing here, because an async test may call a plain handler."""
+    while frame.f_back and frame.f_code.co_name in ("<listcomp>", "<dictcomp>", "<genexpr>"):
+        frame = frame.f_back
+    return bool(frame.f_code.co_flags & CO_COROUTINE)
