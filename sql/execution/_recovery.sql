@@ -109,7 +109,8 @@ declare
   v_now timestamptz := clock_timestamp();
   v_retired bigint[];
 begin
-  perform mdm._record_failed_attempt(j, 'no sign of life from ' || j.claimed_by)
+  perform mdm._record_failed_attempts(array_agg(j.id order by j.id),
+    array_agg('no sign of life from ' || j.claimed_by order by j.id))
   from mdm.aa_job j
   where j.id = any (p_job_ids);
   v_retired := array(select r.id from mdm._retire_superseded(p_job_ids, null) r (id));

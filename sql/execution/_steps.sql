@@ -25,33 +25,45 @@ $$;
 comment on function mdm._checked_step(text, jsonb) is
   'Returns p_value, or raises MJ005 if the step cannot be stored. Private.';
 
--- Keeps the error of a failed attempt, since aa_job has only the last one.
-create or replace function mdm._record_failed_attempt(p_job mdm.aa_job, p_error text)
+-- Keeps the errors of failed attempts, since aa_job has only the last one. The ids must be sorted.
+create or replace function mdm._record_failed_attempts(p_job_ids bigint[], p_errors text[])
 returns void
 language plpgsql
 as $$
 declare
   c_kept constant int := 100;
+  v_job_id bigint;
 begin
   insert into mdm.aa_job_step (job_id, name, value)
-  values (p_job.id, mdm._attempt_step(p_job.lease_no),
-    jsonb_build_object('attempt', p_job.attempts, 'error', p_error))
+  select j.id, mdm._attempt_step(j.lease_no),
+    jsonb_build_object('attempt', j.attempts, 'error', p_errors[width_bucket(j.id, p_job_ids)])
+  from mdm.aa_job j
+  where j.id = any (p_job_ids)
   on conflict do nothing;
-  delete from mdm.aa_job_step s
-  where s.job_id = p_job.id
-    and s.name = any (array(
-      -- Materialized, so that the planner cannot choose the index of all jobs' attempts.
-      with own as materialized (
-        select o.name, o.saved_at
-        from mdm.aa_job_step o
-        where o.job_id = p_job.id)
-      select o.name
-      from own o
-      where mdm._is_attempt_step(o.name)
-      order by o.saved_at desc
-      offset c_kept));
+
+  for v_job_id in
+    select s.job_id
+    from mdm.aa_job_step s
+    where s.job_id = any (p_job_ids)
+    group by s.job_id
+    having count(*) > c_kept
+  loop
+    delete from mdm.aa_job_step s
+    where s.job_id = v_job_id
+      and s.name = any (array(
+        -- Materialized, so that the planner cannot choose the index of all jobs' attempts.
+        with own as materialized (
+          select o.name, o.saved_at
+          from mdm.aa_job_step o
+          where o.job_id = v_job_id)
+        select o.name
+        from own o
+        where mdm._is_attempt_step(o.name)
+        order by o.saved_at desc
+        offset c_kept));
+  end loop;
 end
 $$;
 
-comment on function mdm._record_failed_attempt(mdm.aa_job, text) is
-  'Keeps the time and error of the last 100 failed attempts for mdm.get_job. Private.';
+comment on function mdm._record_failed_attempts(bigint[], text[]) is
+  'Keeps the time and error of each job''s last 100 failed attempts for mdm.get_job. Private.';

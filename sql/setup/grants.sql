@@ -88,8 +88,7 @@ grant execute on function
   mdm.rate_limits(text[]),
   mdm.check_tenants(uuid[])
 to mdm_worker;
--- It runs with its caller's privileges.
-grant execute on procedure mdm._end_writes(text) to mdm_worker;
+grant execute on procedure mdm.end_job_writes() to mdm_worker;
 
 -- Administrators
 grant execute on function

@@ -62,7 +62,8 @@
 \ir ../execution/_release.sql
 \ir ../execution/_recovery.sql
 \ir ../execution/_steps.sql
-\ir ../execution/_end_writes.sql
+\ir ../execution/_redaction.sql
+\ir ../execution/_failures.sql
 \ir ../execution/lease_state.sql
 \ir ../execution/backoff.sql
 \ir ../execution/check_lease.sql
@@ -71,6 +72,7 @@
 \ir ../execution/finish_job.sql
 \ir ../execution/finish_jobs.sql
 \ir ../execution/finish_jobs_atomically.sql
+\ir ../execution/end_job_writes.sql
 \ir ../execution/fail_job.sql
 \ir ../execution/fail_jobs.sql
 \ir ../execution/release_job.sql

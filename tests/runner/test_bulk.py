@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from datetime import date
 from typing import NamedTuple, TypedDict
@@ -171,6 +172,51 @@ def test_exception_among_the_results_fails_its_job(test):
     run_due(test, jobs, raise_errors=False)
     assert [job(test, job_id)["status"] for job_id in ids] == ["done", "pending"]
     assert job(test, ids[1])["last_error"].startswith("ValueError")
+
+
+def test_cancelled_task_among_the_results_fails_its_job(test):
+    jobs = Jobs()
+
+    @jobs.bulk(Visit, name=KIND)
+    async def fetch_all(visits):
+        tasks = [asyncio.create_task(asyncio.sleep(int(visit.page))) for visit in visits]
+        _, late = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in late:
+            task.cancel()
+        return await asyncio.gather(*tasks, return_exceptions=True)
+
+    ids = [fetch_all.enqueue(test, page=page) for page in ("0", "600")]
+    run_due(test, jobs, raise_errors=False)
+    assert [job(test, job_id)["status"] for job_id in ids] == ["done", "pending"]
+    assert job(test, ids[1])["last_error"].startswith("CancelledError")
+
+
+@pytest.mark.parametrize(
+    ("returned", "error"),
+    [
+        (lambda visits: [OSError("not sent")], OSError),
+        (lambda visits: {visit.page: OSError("not sent") for visit in visits}, OSError),
+        (lambda visits: OSError("not sent"), OSError),
+        (lambda visits: map(print, visits), TypeError),
+        (lambda visits: (print(visit) for visit in visits), TypeError),
+        (lambda visits: [asyncio.sleep(0) for _ in visits], TypeError),
+        (lambda visits: [Future() for _ in visits], TypeError),
+    ],
+)
+def test_call_fails_if_its_value_shows_undone_work_of_no_known_job(returned, error):
+    with pytest.raises(error):
+        call(Jobs().bulk(Visit)(returned), [{"page": "a"}, {"page": "b"}])
+
+
+def test_error_inside_a_result_fails_its_job_and_one_already_reported_fails_no_other():
+    error = OSError("not sent")
+
+    def report(ctx, visits):
+        ctx.fail(visits[0], error)
+        return [error]
+
+    assert call(Jobs().bulk(Visit)(lambda visits: [{"sent": error}, 7]), [{"page": "a"}, {"page": "b"}]) == [error, 7]
+    assert call(Jobs().bulk(Visit)(report), [{"page": "a"}, {"page": "b"}]) == [error, None]
 
 
 def test_fail_needs_an_item_of_the_call():

@@ -4,7 +4,9 @@ import asyncio
 import os
 import subprocess
 import sys
+from collections import namedtuple
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 
 import psycopg
 import pytest
@@ -12,9 +14,10 @@ import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from factories.jobs import make_kind, rows, value, violations
-from jobrunner import Jobs, RetryLater, Snooze
+from jobrunner import Jobs, PermanentError, RetryLater, Snooze
+from jobrunner.client.default import awaited
 from jobrunner.deploy.registration import register
-from jobrunner.testing import eager, enqueued, run_due
+from jobrunner.testing import delays, eager, enqueued, run_due
 from orms import ORMS, django_connection, url_of
 
 jobs = Jobs(max_attempts=3, retry_on=())
@@ -116,6 +119,73 @@ def test_eager_mode_reaches_other_threads_and_coroutines(conn, dsn):
     assert seen == ["synchronous connection", "asynchronous session"]
 
 
+@pytest.mark.parametrize("driver", ["sync", "async"])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_job_has_its_own_context_variables(conn, dsn, driver, is_async):
+    customer = ContextVar("customer", default="nobody")
+
+    def plain(job, ctx):
+        seen.append(customer.get())
+        customer.set("job")
+
+    async def awaiting(job, ctx):
+        plain(job, ctx)
+
+    async def view():
+        customer.set("caller")
+        async with await psycopg.AsyncConnection.connect(dsn) as connection:
+            for _ in range(2):
+                await awaited(note.enqueue(conn if driver == "sync" else connection, ""))
+        return customer.get()
+
+    with eager({"note": awaiting if is_async else plain}):
+        assert asyncio.run(view()) == "caller"
+    assert seen == ["nobody", "nobody"]
+
+
+def test_each_thread_gets_the_end_of_its_own_job(dsn):
+    def handler(job, ctx):
+        if job.payload["text"].endswith("7"):
+            raise PermanentError(job.payload["text"])
+
+    def client(name):
+        ends = []
+        with psycopg.connect(dsn, autocommit=True) as connection:
+            for number in range(10):
+                try:
+                    ends.append(jobs.status(connection, note.enqueue(connection, f"{name}{number}")).status)
+                except PermanentError as error:
+                    ends.append(str(error))
+        return ends
+
+    with eager({"note": handler}), ThreadPoolExecutor(5) as threads:
+        found = list(threads.map(client, "abcde"))
+    assert found == [["done"] * 7 + [f"{name}7"] + ["done"] * 2 for name in "abcde"]
+
+
+def test_delays_of_different_jobs_do_not_add_up(conn, monkeypatch):
+    monkeypatch.setattr(delays, "MAX_SKIPPED_DELAYS", 5)
+    make_kind(conn, "busy", strict_order=True)
+    with eager():
+        ids = jobs.enqueue_many(conn, [busy.options(lock_key="one").new(until=3) for _ in range(6)])
+    assert [jobs.status(conn, job_id).status for job_id in ids] == ["done"] * 6
+
+
+def test_bulk_handler_that_always_fails_shows_its_own_error(conn, monkeypatch):
+    monkeypatch.setattr(delays, "MAX_SKIPPED_DELAYS", 5)
+    make_kind(conn, "typo", max_attempts=3)
+    typo = Jobs().bulk(namedtuple("Row", "n"), name="typo")(lambda rows: {}["colour"])
+    with eager(), pytest.raises(KeyError, match="colour"):
+        jobs.enqueue_many(conn, [typo.new(n) for n in range(12)])
+
+
+def test_job_that_always_enqueues_its_successor_does_not_hang_the_test(conn, monkeypatch):
+    monkeypatch.setattr(delays, "MAX_SKIPPED_DELAYS", 5)
+    again = {"note": lambda job, ctx: note.options(at="1h").enqueue(conn, "")}
+    with eager(again), pytest.raises(RuntimeError, match="note is still postponing itself"):
+        note.enqueue(conn, "")
+
+
 def test_handler_that_aborts_the_shared_transaction_shows_its_own_error(connect):
     connection = connect(autocommit=False)
     with (
@@ -149,7 +219,7 @@ def test_job_that_always_postpones_itself_does_not_hang_the_test(conn, monkeypat
     def snooze(job, ctx):
         raise Snooze(60, "not yet")
 
-    monkeypatch.setattr("jobrunner.testing.delays.MAX_SKIPPED_DELAYS", 5)
+    monkeypatch.setattr(delays, "MAX_SKIPPED_DELAYS", 5)
     with eager({"note": snooze}), pytest.raises(RuntimeError, match="note is still postponing itself"):
         note.enqueue(conn, "")
 

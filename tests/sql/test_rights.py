@@ -104,6 +104,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | SETTINGS
     | {"check_lease", "lease_state", "finish_job", "finish_jobs", "release_job", "release_jobs", "extend_jobs"}
     | {"get_payload", "release_claims", "save_step", "save_steps", "get_step", "fail_jobs", "finish_jobs_atomically"}
+    | {"end_job_writes"}
     | {
         "job_metrics",
         "count_jobs",

@@ -52,10 +52,12 @@ def nobody(tally: Reporter) -> None:
     """Watch nothing."""
 
 
-def drain(dsn: str, handlers: Mapping[str, Handler], *, meter: Meter | None = None, **plan: Any) -> Reporter:
+def drain(
+    dsn: str, handlers: Mapping[str, Handler], *, meter: Meter | None = None, pooler: bool = False, **plan: Any
+) -> Reporter:
     """Run a runner in this process until nothing is due, unless the options say otherwise."""
     options: dict[str, Any] = {"concurrency": 1, "mode": Mode.DRAIN, **plan}
-    pool = Runner(RunnerConfig(target=Target(dsn), handlers=handlers, **options), meter)
+    pool = Runner(RunnerConfig(target=Target(dsn, pooler), handlers=handlers, **options), meter)
     pool.prepare()
     pool.run(nobody)
     return pool.reporter

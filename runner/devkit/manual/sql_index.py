@@ -17,7 +17,7 @@ ESSENTIALS: Final = {
 ENGINE: Final = {
     "Enqueue jobs": "enqueue_job enqueue_jobs enqueue_batch get_job find_tenant",
     "Write a worker": "claim_job finish_job fail_job release_job extend_jobs check_lease lease_state announce_runner",
-    "Report many jobs at once": "finish_jobs finish_jobs_atomically fail_jobs release_jobs",
+    "Report many jobs at once": "finish_jobs finish_jobs_atomically end_job_writes fail_jobs release_jobs",
     "Save steps and results": "save_step get_step save_steps",
     "Share values between jobs": "put_value get_values delete_values add_value_part get_value_parts",
     "Configure kinds and limits": (

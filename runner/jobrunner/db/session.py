@@ -200,7 +200,7 @@ class Session:
 
         Returns the first error, and how many seconds the server took. Raises psycopg.Error if the connection is lost.
         """
-        restore = "; ".join([self._constraint_modes, *self._restoring, *self._client_check])
+        restore = [sql for sql in (self._constraint_modes, self._settings) if sql]
         may_prepare = len(jobs) > 1 and not self.is_pooled
         if may_prepare:
             self._prepared.clear()
@@ -243,11 +243,7 @@ class Session:
         """The statements that remove what a job has left in the session."""
         if self.is_pooled and self._settings is None:  # no job has begun, and a reset would harm the pool
             return []
-        return [*CLEAN, *self._restoring]
-
-    @property
-    def _restoring(self) -> list[str]:
-        return [self._settings] if self._settings else []
+        return [*CLEAN, self._settings] if self._settings else [*CLEAN]
 
     def on_commit(self, function: Callable[[], None] | None) -> None:
         """Set what `commit()` on the current connection does; with None it raises."""

@@ -22,10 +22,10 @@ CLIENT_CHECK: Final = "set local client_connection_check_interval = '1s'"
 # Only the last statement of a message returns its rows, but the settings must be read before the runner adds its own.
 NOTE_SETTINGS: Final = f"select set_config('mdm.session', ({SESSION_SETTINGS}), true)"
 NOTED_SETTINGS: Final = "current_setting('mdm.session', true)"
-# No statement returns constraints to their initial modes, so this builds two that do.
+# No statement returns constraints to their initial modes. mdm.end_job_writes defers all, and this builds the rest.
 CONSTRAINT_MODES: Final = """(
-    select concat('set constraints all deferred', '; set constraints '
-      || string_agg(format('%s.%I', c.connamespace::regnamespace, c.conname), ', ') || ' immediate')
+    select 'set constraints ' || string_agg(format('%s.%I', c.connamespace::regnamespace, c.conname), ', ')
+      || ' immediate'
     from pg_catalog.pg_constraint c
     where c.condeferrable
       and not c.condeferred

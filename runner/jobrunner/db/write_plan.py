@@ -1,6 +1,6 @@
 """Lines up the recorded statements of one or more jobs for one transaction.
 
-Each is sent as psycopg sends it, with its values apart from its text. Between two jobs, `mdm._end_writes` does what
+Each is sent as psycopg sends it, with its values apart from its text. Between two jobs, `mdm.end_job_writes` does what
 the end of a transaction would do.
 """
 
@@ -15,8 +15,8 @@ from typing import Final
 from jobrunner.db.libpq import CACHED_CHARACTERS, Statement
 from jobrunner.db.session_state import RESET_ROLE, RUN_DEFERRED
 
-END_WRITES: Final = "call mdm._end_writes($1)"
-LEAVE_ROLE: Final = [Statement(sql) for sql in (RUN_DEFERRED[-1], *RESET_ROLE)]
+END_WRITES: Final = "call mdm.end_job_writes()"
+LEAVE_ROLE: Final = (RUN_DEFERRED[-1], *RESET_ROLE)
 DEALLOCATE: Final = Statement("deallocate all")
 CLOCK: Final = Statement("select pg_catalog.date_part('epoch', pg_catalog.clock_timestamp())::numeric")
 # A function that a statement calls for its effect may set anything. Plain DML can do so only through a trigger.
@@ -28,18 +28,19 @@ class WritePlan:
 
     Args:
         jobs: The recorded statements of each job.
-        restore: The SQL that follows the reset between two jobs.
+        restore: The statements that follow the reset between two jobs.
         may_prepare: Whether repeated statements are prepared. That deallocates all others of the session.
     """
 
-    def __init__(self, jobs: Sequence[Sequence[Statement]], restore: str, *, may_prepare: bool) -> None:
+    def __init__(self, jobs: Sequence[Sequence[Statement]], restore: Sequence[str], *, may_prepare: bool) -> None:
         self.statements = [DEALLOCATE, CLOCK] if may_prepare else [CLOCK]
         self._may_prepare = may_prepare
         self._names: dict[Hashable, bytes] = {}
         self._call_sequences: dict[Hashable, int] = {}
         self._starts: list[int] = []
         first_clock = len(self.statements) - 1
-        end_writes = Statement(END_WRITES, [restore.encode()], name=b"end_writes" if may_prepare else b"")
+        leave_role = self._own(LEAVE_ROLE)
+        end_writes = self._own([END_WRITES, *restore])
         for number, statements in enumerate(jobs, 1):
             self._starts.append(len(self.statements))
             may_have_role = self._add(statements)
@@ -47,8 +48,8 @@ class WritePlan:
                 self.statements += map(Statement, RUN_DEFERRED)
                 break
             if may_have_role:  # that role may be unable to call the procedure
-                self._add(LEAVE_ROLE, are_own=True)
-            self.statements.append(end_writes)
+                self.statements += leave_role
+            self.statements += end_writes
         self.clocks = (first_clock, len(self.statements))  # the positions of the two readings of the server's clock
         self.statements.append(CLOCK)
 
@@ -56,7 +57,13 @@ class WritePlan:
         """Return the index of the job to which the statement at this position belongs."""
         return bisect_right(self._starts, position) - 1 if self._starts[0] <= position < self.clocks[1] else None
 
-    def _add(self, statements: Sequence[Statement], *, are_own: bool = False) -> bool:
+    def _own(self, texts: Sequence[str]) -> list[Statement]:
+        return [Statement(sql, name=self._new_name(sql) if self._may_prepare else b"") for sql in texts]
+
+    def _new_name(self, key: Hashable) -> bytes:
+        return self._names.setdefault(key, b"write_%d" % len(self._names))
+
+    def _add(self, statements: Sequence[Statement]) -> bool:
         """Add statements, and return whether one of them may have changed the session.
 
         Parsing depends on the role, the search path and the time zone. So two jobs share a prepared statement only
@@ -69,11 +76,11 @@ class WritePlan:
                 key = (sql, types, calls)
                 name = self._names.get(key)
                 if name is None:  # preparing pays off only for a statement that comes again
-                    self._names[key] = b"write_%d" % len(self._names)
+                    self._new_name(key)
                 else:
                     statement = Statement(sql, params, types, name)
             self.statements.append(statement)
-            if not (are_own or _is_plain(sql)):
+            if not _is_plain(sql):
                 calls = self._call_sequences.setdefault((calls, sql, *params), len(self._call_sequences) + 1)
         return calls != 0
 

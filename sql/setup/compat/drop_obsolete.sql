@@ -27,6 +27,7 @@ drop function if exists
   mdm._note_minutes(),
   mdm._next_jobs(mdm.aa_job, text, int, bigint[]),
   mdm._priority(int),
+  mdm._record_failed_attempt(mdm.aa_job, text),
   mdm._refuse_enqueue(text, text, jsonb, uuid, text, text, int, timestamptz, jsonb, text),
   mdm._blank_error(text),
   mdm._walk_jobs(mdm.job_status, text, uuid, jsonb, int),

@@ -2,13 +2,18 @@
 
 import asyncio
 import inspect
+import os
 import sys
+from concurrent.futures import Future
+from contextlib import suppress
 
 import psycopg
 import pytest
 
 from factories.jobs import enqueue, make_kind, value
+from jobrunner.errors import Cancelled
 from jobrunner.testing import FakeContext, call, run_due
+from runnerkit import eventually, serving
 
 pytestmark = pytest.mark.any_version
 
@@ -19,6 +24,11 @@ KIND = "ruled"
 def job_id(conn):
     make_kind(conn, KIND, base_delay="1 hour")
     return enqueue(conn, KIND)
+
+
+@pytest.fixture(autouse=True)
+def own_dsn(dsn, monkeypatch):
+    monkeypatch.setenv("OWN_DSN", dsn)
 
 
 def call_to_the_end(handler, ctx):
@@ -98,7 +108,62 @@ async def cancels_itself(job, ctx):
     raise asyncio.CancelledError("by the handler")
 
 
+def rolls_back(job, ctx):
+    ctx.connection().rollback()
+
+
+def leaves_a_connection_block(job, ctx):
+    with ctx.connection():
+        pass
+
+
+def closes_the_connection(job, ctx):
+    ctx.connection().close()
+
+
+def commits_a_chunk(job, ctx):
+    with ctx.chunk() as chunk:
+        chunk.connection.commit()
+
+
+def swallows_an_sql_error(job, ctx):
+    with suppress(psycopg.Error):
+        ctx.connection().execute("select 1 / 0")
+
+
+def swallows_the_error_of_its_last_chunk(job, ctx):
+    ctx.write("select 1 / 0")
+    with suppress(psycopg.Error), ctx.chunk() as chunk:
+        chunk.finish()
+
+
+def finishes_outside_a_transaction(job, ctx):
+    with psycopg.connect(os.environ["OWN_DSN"], autocommit=True) as session:
+        ctx.finish(session)
+
+
+async def returns_unawaited_coroutines(job, ctx):
+    return [asyncio.sleep(0), asyncio.sleep(0)]
+
+
+async def returns_a_cancelled_task(job, ctx):
+    task = asyncio.create_task(asyncio.sleep(60))
+    task.cancel()
+    return await asyncio.wait([task])
+
+
 MISTAKES = [
+    (rolls_back, "rollback() on the job's connection"),
+    (leaves_a_connection_block, "commit() on the job's connection"),
+    (closes_the_connection, "closed or busy"),
+    (commits_a_chunk, "commit() on the job's connection"),
+    (swallows_an_sql_error, "left its transaction aborted"),
+    (swallows_the_error_of_its_last_chunk, "was not committed"),
+    (finishes_outside_a_transaction, "needs an open transaction"),
+    (returns_unawaited_coroutines, "has not awaited"),
+    (lambda job, ctx: map(print, "ab"), "lazy map"),
+    (lambda job, ctx: {"upload": Future()}, "has not finished"),
+    (lambda job, ctx: {"errors": [OSError("not sent")]}, "not sent"),
     (step_in_transaction, "step() inside another transaction"),
     (connection_in_chunk, "connection() inside another transaction"),
     (chunk_in_transaction, "chunk() inside another transaction"),
@@ -108,7 +173,10 @@ MISTAKES = [
 ]
 
 
-@pytest.mark.parametrize(("handler", "error"), [*MISTAKES, (exits, "SystemExit: 3"), (cancels_itself, "Cancelled")])
+@pytest.mark.parametrize(
+    ("handler", "error"),
+    [*MISTAKES, (exits, "SystemExit: 3"), (cancels_itself, "Cancelled"), (returns_a_cancelled_task, "CancelledError")],
+)
 def test_mistake_fails_the_attempt(run, handler, error):
     found = run(handler)
     assert (found.status, found.attempts) == ("pending", 1)
@@ -119,9 +187,52 @@ def test_mistake_fails_the_attempt(run, handler, error):
     ("handler", "error"), [*MISTAKES, (lambda job, ctx: ctx.step("result", lambda: 1), "keeps the result")]
 )
 def test_call_raises_for_a_mistake(conn, handler, error):
-    with pytest.raises(Exception) as raised:
+    with pytest.raises(Exception) as raised, conn.transaction():
         call_to_the_end(handler, FakeContext(conn))
     assert error in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [lambda ctx: ctx.step("charge", pytest.fail), lambda ctx: ctx.connection(), lambda ctx: ctx.chunk().__enter__()],
+)
+def test_cancelled_job_begins_nothing(conn, dsn, job_id, use):
+    errors = []
+
+    def handler(job, ctx):
+        if not isinstance(ctx, FakeContext):
+            conn.execute("select mdm.cancel_job(%s)", [job.id])
+        eventually(lambda: ctx.cancelled)
+        try:
+            use(ctx)
+        except Exception as error:
+            errors.append(type(error))
+
+    call(handler, {}, FakeContext(conn, cancelled=True))
+    with serving(dsn, {KIND: handler}):
+        eventually(lambda: len(errors) == 2)
+    assert errors == [Cancelled, Cancelled]
+
+
+def test_what_a_handler_commits_itself_outlasts_its_failure(run, conn):
+    def handler(job, ctx):
+        insert = "insert into mdm.aa_tenant values (gen_random_uuid(), %s)"
+        ctx.connection().execute(insert, ["kept"])
+        ctx.connection().commit()
+        ctx.connection().execute(insert, ["lost"])
+        raise ValueError
+
+    assert run(handler).status == "pending"
+    assert value(conn, "select array(select name from mdm.aa_tenant)") == ["kept"]
+
+
+def test_job_is_not_blamed_for_a_constraint_that_the_test_has_deferred(conn, job_id):
+    with conn.transaction(force_rollback=True):
+        conn.execute("create temp table node (id int primary key, parent int references node initially deferred)")
+        conn.execute("insert into node values (1, 2)")
+        run_due(conn, {KIND: lambda job, ctx: ctx.write("insert into node values (3, null)")})
+        conn.execute("insert into node values (4, 2)")  # the constraint is still deferred
+        assert value(conn, "select count(*) from node") == 3
 
 
 def repeats_a_step(job, ctx):
@@ -165,6 +276,7 @@ def abandons_a_finishing_chunk(job, ctx):
         (raises_after_finishing, "kept"),
         (abandons_a_finishing_chunk, "returned"),
         (lambda job, ctx: object(), None),
+        (lambda job, ctx: ctx.connection().execute("select 1"), None),
     ],
 )
 def test_job_is_done_with_the_same_result(run, handler, result):

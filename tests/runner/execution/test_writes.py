@@ -152,6 +152,8 @@ def test_threads_of_a_handler_may_write_at_the_same_time(run, conn):
     [
         "/* a /* nested; */ comment */ -- commit;\n (select 1);\n",
         "WITH a AS (select ';commit' as \";\", E'\\';', $x$;$x$, $$;$$, 100 % 7) select from a -- the end",
+        "select $é$;$é$, 1 as é$a$",
+        "select E'a' -- it goes on\n '\\';'",
         sql.SQL("select from {}").format(sql.Identifier("public", "noted")),
     ],
 )
@@ -198,6 +200,7 @@ MISTAKES = [
     (writing(INSERT, []), "1 placeholders but 0 parameters"),
     (writing("select interval %s", ["1 day"]), "syntax error"),
     (writing(INSERT, ["a"]), "duplicate key"),
+    (writing("select " + "%s," * 65535 + "%s", [1] * 65536), "at most 65535 parameters"),
     (in_chunk, "inside a chunk"),
     (in_step, "inside a step"),
     (in_async_step, "inside a step"),
@@ -237,6 +240,12 @@ def test_job_over_a_limit_is_not_retried(run, conn, monkeypatch, limit):
     found = run(after_a_write(writing(INSERT, ["b" * 200])))
     assert (found.status, notes(conn)) == ("dlq", [])
     assert "use ctx.connection()" in found.last_error
+
+
+def test_bytes_count_towards_the_limit_with_their_own_size(run, conn, monkeypatch):
+    monkeypatch.setattr(writes, "MAX_BYTES", 8000)
+    assert run(writing("insert into public.noted (note) select length(%s)", [bytes(5000)])).status == "done"
+    assert notes(conn) == ["5000"]
 
 
 def with_connection(job, ctx):

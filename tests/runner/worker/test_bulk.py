@@ -17,6 +17,7 @@ from chaos.proxy import Gate, Proxy
 from chaos.world import socket_path
 from factories.jobs import actions, call, enqueue, job, make_kind, make_tenant, rows, statuses, value, violations
 from jobrunner import BulkContext, Jobs, PermanentError, RetryLater, Snooze
+from jobrunner.testing import run_due
 from jobrunner.worker.claim import prefetch
 from jobrunner.worker.config import Mode
 from jobrunner.worker.run import watchdog
@@ -211,7 +212,7 @@ def test_lock_keys_and_concurrency_limits_count_jobs(conn, dsn):
     assert all(len({n % 6 for n in each}) == len(each) for each in bulk.calls)
 
 
-def test_rate_limited_jobs_do_not_wait_with_their_tokens(conn, dsn):
+def test_rate_limited_jobs_start_without_waiting_for_a_full_call(conn, dsn):
     tenant = make_tenant(conn, metadata={"rate_limit": {KIND: {"rps": 1000, "burst": 1000}}})
     with serving(dsn, Bulk(size=10, wait="1h").jobs):
         add(conn, range(3), tenant_id=tenant)
@@ -299,6 +300,29 @@ def test_bad_job_is_found_without_costing_the_others_an_attempt(conn, dsn, lines
     assert len(bulk.calls) == 11
     assert (totals.done, totals.failed, totals.released) == (31, 1, 0)
     assert [line["jobs"] for line in said(lines, "call_split")] == [32, 16, 8, 4, 2]
+
+
+@pytest.mark.parametrize("place", ["runner", "run_due"])
+def test_caught_sql_error_blames_only_the_job_that_caused_it(conn, dsn, place):
+    make_kind(conn, KIND, max_attempts=1)
+    numbers = [*range(6), -1, *range(7, 20)]
+    ids = add(conn, numbers)
+
+    def body(ctx, items):
+        for item in items:
+            try:
+                execute(ctx, [item])
+            except psycopg.Error as error:
+                ctx.fail(item, error)
+
+    if place == "runner":
+        drain(dsn, Bulk(body).jobs)
+    else:
+        with conn.transaction():
+            run_due(conn, Bulk(body).jobs, raise_errors=False)
+    assert states(conn, ids) == [("dlq" if n < 0 else "done", 1) for n in numbers]
+    assert job(conn, ids[6])["last_error"].startswith("CheckViolation")
+    assert written(conn) == [n for n in numbers if n >= 0]
 
 
 def test_job_that_breaks_a_deferred_constraint_is_found(conn, dsn):
@@ -561,7 +585,7 @@ def test_suspected_poison_job_gets_a_call_of_its_own(conn, dsn, is_async):
         lambda ctx: ctx.connection().commit(),
     ],
 )
-def test_what_serves_a_single_job_is_refused(conn, dsn, misuse):
+def test_bulk_handler_refuses_step_chunk_finish_and_commit(conn, dsn, misuse):
     [job_id] = add(conn, [0])
     drain(dsn, Bulk(lambda ctx, items: misuse(ctx)).jobs)
     assert "in a bulk handler" in job(conn, job_id)["last_error"]

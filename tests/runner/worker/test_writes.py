@@ -1,6 +1,7 @@
 """`ctx.write` in a runner: many jobs share a commit, and each job's writes are stored once or not at all."""
 
 import asyncio
+import re
 import threading
 from collections import Counter
 from contextlib import closing
@@ -10,10 +11,11 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from chaos.proxy import Gate, Proxy
-from factories.jobs import actions, call, enqueue, job, make_kind, statuses, value, violations
+from factories.jobs import actions, call, enqueue, enqueue_many, job, make_kind, statuses, value, violations
 from jobrunner import Jobs, Snooze
 from jobrunner.worker.commit import committer, lone_commits
-from runnerkit import drain, eventually, said, serving
+from runnerkit import Mode, drain, eventually, said, serving
+from sessions import background
 
 KIND = "writes"
 INSERT = "insert into public.written (job_id) values (%s)"
@@ -307,6 +309,102 @@ def test_read_only_server_costs_no_attempt(conn, dsn, caplog, monkeypatch, alone
             conn.execute(alter + "reset default_transaction_read_only")
         eventually(lambda: runner.tally.ran)
     assert (written(conn), statuses(conn)) == (ids, {"done": 1})
+
+
+def test_statement_keeps_its_place_in_the_queue_of_a_lock(conn, dsn, connect, monkeypatch):
+    """Its wait outlasts several of the turns that it would get on a thread that is not patient."""
+    monkeypatch.setattr(committer.Committer, "_commit", committer.Committer._separate)
+    monkeypatch.setattr(lone_commits, "FIRST_LOCK_SECONDS", 0.01)
+    waited = "select count(*) from pg_locks where not granted and waitstart < now() - interval '0.3 s'"
+    later = connect()
+
+    def handler(job, ctx):
+        ctx.write("select pg_advisory_xact_lock(7)")
+        insert(job, ctx)
+
+    ids = jobs_of(conn, 1)
+    conn.execute("select pg_advisory_lock(7)")
+    with serving(dsn, {KIND: handler}):
+        eventually(lambda: waits_for_lock(conn))
+        behind = background(later.execute, "select pg_advisory_lock(7)")
+        eventually(lambda: value(conn, waited) == 2)
+        conn.execute("select pg_advisory_unlock(7)")
+        behind.result(30)
+        assert written(conn) == ids
+
+
+@pytest.mark.parametrize("way", ["connection", "last chunk"])
+def test_deadlock_beside_the_jobs_own_transaction_costs_no_attempt(conn, dsn, connect, way):
+    other = connect(autocommit=False, options="-c deadlock_timeout=1h")
+    other.execute("select pg_advisory_xact_lock(2)")
+    locking = []
+
+    def lock_first(connection):
+        connection.execute("set local deadlock_timeout = '10ms'; select pg_advisory_xact_lock(1)")
+        locking.append(background(other.execute, "select pg_advisory_xact_lock(1)"))
+        eventually(lambda: waits_for_lock(conn))
+
+    def handler(job, ctx):
+        ctx.write("select pg_advisory_xact_lock(2)")
+        if way == "connection":
+            return lock_first(ctx.connection())
+        with ctx.chunk() as chunk:
+            lock_first(chunk.connection)
+            return chunk.finish()
+
+    [job_id] = jobs_of(conn, 1)
+    drain(dsn, {KIND: handler}, mode=Mode.ONCE)
+    locking[0].result(30)
+    found = job(conn, job_id)
+    assert (found["status"], found["attempts"]) == ("pending", 0)
+    assert "DeadlockDetected in write()" in found["last_error"]
+
+
+def test_equal_notifications_of_different_jobs_all_arrive(conn, dsn, connect, one_group):
+    listener = connect()
+    listener.execute("listen changed")
+    jobs_of(conn, 5)
+    one_group(5)
+    drain(dsn, {KIND: lambda job, ctx: ctx.write("select pg_notify('changed', %s)", ["prices"])}, concurrency=5)
+    assert [each.payload for each in listener.notifies(timeout=30, stop_after=5)] == ["prices"] * 5
+
+
+@pytest.mark.slow
+def test_slow_commit_is_no_reason_to_stop_sharing(fresh_dsn, connect):
+    """Each completion takes longer than statements may, as with a distant server or standby."""
+    db = connect(dsn=fresh_dsn)
+    make_kind(db, KIND)
+    enqueue_many(db, KIND, 300)
+    db.execute(
+        """create table public.written (job_id bigint, xid xid8 default pg_current_xact_id());
+        create function public.lag() returns trigger language plpgsql
+          as 'begin perform pg_sleep(0.25); return null; end';
+        create trigger lag after update on mdm.aa_job for each statement
+          when (current_setting('application_name') like '%committer%') execute function public.lag()"""
+    )
+    assert drain(fresh_dsn, {KIND: insert}, concurrency=4).done == 300
+    assert value(db, "select count(distinct xid) from public.written") < 60
+
+
+@pytest.mark.slow
+def test_server_log_has_each_statement_and_no_value_that_psycopg_would_hide(migrated_server, one_group):
+    with psycopg.connect(migrated_server.dsn(), autocommit=True) as db:
+        make_kind(db, KIND)
+        enqueue_many(db, KIND, 3)
+        db.execute(
+            """create table public.secrets (token text);
+            create function public.warn() returns trigger language plpgsql
+              as 'begin raise warning ''hm''; return new; end';
+            create trigger warn before insert on public.secrets for each row execute function public.warn()"""
+        )
+    one_group(3)
+    logged = make_conninfo(migrated_server.dsn(), options="-c log_statement=mod -c log_parameter_max_length=0")
+    drain(
+        logged, {KIND: lambda job, ctx: ctx.write("insert into public.secrets values (%s)", ["tok-B"])}, concurrency=3
+    )
+    log = (migrated_server.base / "log").read_text()
+    assert (log.count("WARNING:  hm"), len(re.findall("LOG:  execute .*: insert into public.secrets", log))) == (3, 3)
+    assert "tok-B" not in log
 
 
 def test_locked_job_row_holds_up_no_other_job(conn, dsn, one_group):

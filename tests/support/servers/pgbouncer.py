@@ -20,7 +20,7 @@ from servers.cluster import ROLES, missing
 
 CONFIG = """
 [databases]
-* = host={socket_dir} port={port}
+* = host={socket_dir} port={port} {connect_query}
 [pgbouncer]
 listen_addr = 127.0.0.1
 listen_port = {listen_port}
@@ -46,7 +46,11 @@ def program() -> str:
 
 @contextmanager
 def pgbouncer(
-    server: Server, servers: int = 4, ignored: str = "extra_float_digits", mode: str = "transaction"
+    server: Server,
+    servers: int = 4,
+    ignored: str = "extra_float_digits",
+    mode: str = "transaction",
+    connect_query: str = "",
 ) -> Iterator[int]:
     """Run it with so many connections to each database; gives its port. It refuses root, as the server does."""
     path = program()
@@ -64,6 +68,7 @@ def pgbouncer(
                 servers=servers,
                 ignored=ignored,
                 mode=mode,
+                connect_query=connect_query and f"connect_query='{connect_query}'",
             )
         )
         for each in (directory, directory / "users", directory / "ini"):

@@ -1,0 +1,74 @@
+-- Keeps the values of redacted keys out of the errors that are stored with a job.
+
+-- Finds the values that _redact hides. The longest come first, because a shorter one may be part of a longer one.
+create or replace function mdm._redacted_values(p_value jsonb, p_keys text[])
+returns text[]
+language sql
+immutable
+parallel safe
+as $$
+  select array(
+    select s.text
+    from jsonb_path_query(p_value, 'strict $.** ? (@.type() == "object")') o (value)
+    cross join lateral jsonb_object_keys(o.value) k (key)
+    cross join lateral jsonb_path_query(o.value -> k.key,
+      'strict $.** ? (@.type() == "string" || @.type() == "number" && @.abs() < 1e100)') v (value)
+    -- An error may quote a text with its escapes, as JSON and Python do.
+    cross join lateral (values (v.value #>> '{}'), (btrim(v.value::text, '"'))) s (text)
+    where lower(k.key) in (select lower(r.key) from unnest(p_keys) r (key))
+      and s.text <> ''
+    group by s.text
+    order by length(s.text) desc);
+$$;
+
+comment on function mdm._redacted_values(jsonb, text[]) is
+  'Returns the strings and numbers under p_keys, at any depth, longest first. Private.';
+
+-- An error may quote a value in any form, so two rules apply. The lines in which PostgreSQL and SQLAlchemy list rows
+-- and parameters are dropped, up to the next exception of a traceback. In the rest, each redacted value is replaced.
+create or replace function mdm._redact_error(p_job_id bigint, p_text text)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  -- A shorter value is replaced only as a whole word.
+  c_distinct_length constant int := 4;
+  -- The error may have been truncated within a value. Such a value is recognized by its start.
+  c_start_length constant int := 32;
+  v_values text[];
+  v_value text;
+  -- The name of the error stays, because runners read it.
+  v_name text := coalesce(substring(p_text from '^\w+: '), '');
+  v_text text := substr(p_text, length(v_name) + 1);
+begin
+  select mdm._redacted_values(jsonb_build_array(j.payload, j.context), k.redact)
+  into v_values
+  from mdm.aa_job j
+  cross join lateral (select a.redact from mdm.aa_job_kind a where a.job_kind = j.job_kind and a.redact <> '{}') k
+  where j.id = p_job_id;
+  if not found or p_text is null then
+    return p_text;
+  end if;
+
+  v_text := regexp_replace(v_text,
+    '\n(DETAIL:|CONTEXT:|QUERY:|LINE \d+:|\[SQL:)((?!\n\n(The above exception|During handling of)).)*', '', 'g');
+  foreach v_value in array v_values loop
+    if length(v_value) >= c_distinct_length then
+      v_text := replace(v_text, v_value, chr(1));
+      if length(v_value) > c_start_length and strpos(v_text, left(v_value, c_start_length)) > 0 then
+        v_text := split_part(v_text, left(v_value, c_start_length), 1) || chr(1);
+      end if;
+    else
+      v_text := regexp_replace(v_text, '(?<!\w)' || regexp_replace(v_value, '([^\w])', '\\\1', 'g') || '(?!\w)',
+        chr(1), 'g');
+    end if;
+  end loop;
+  -- The mark comes last, or a later value could match a part of it.
+  return v_name || replace(v_text, chr(1), '[redacted]');
+end
+$$;
+
+comment on function mdm._redact_error(bigint, text) is
+  'Returns an error or traceback of a job without the values that its kind redacts. Private.';
