@@ -23,7 +23,7 @@ from jobrunner.celery.internals import Delivery, Ending
 from jobrunner.celery.interrupts import Reason, Stop, Watch
 from jobrunner.celery.publishing import Publisher
 from jobrunner.errors import PayloadError, PermanentError, RetryLater, Snooze
-from jobrunner.execution.inline import FakeContext
+from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import VALUE_BYTES, clean
 from jobrunner.job import Context, Job
 from jobrunner.middleware import as_permanent
@@ -72,8 +72,8 @@ class Executor:
     def run(self, job: Job, ctx: Context) -> Any:
         ctx.raise_if_cancelled()
         run = Run(job, ctx, messages.load(job.payload))
-        if isinstance(ctx, FakeContext):
-            run.test_transaction = ctx._get_transaction()
+        if isinstance(ctx, InlineAttempt):
+            run.test_transaction = ctx.caller._get_transaction()
         else:
             self.app.set_current()
         if run.message.task not in self.app.tasks:
