@@ -26,7 +26,7 @@ from sweeps import sweep
 from throttled import throttled
 from webhooks import webhooks
 from workloads import waiting, workloads
-from writes import network, write
+from writes import distant, network, write
 
 SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "enqueue": enqueue,
@@ -35,6 +35,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "waiting": waiting,
     "write": write,
     "network": network,
+    "distant": distant,
     "pickup": pickup,
     "slow-job": slow_job,
     "steady": steady,

@@ -1,4 +1,4 @@
-"""The scenarios write and network: jobs that insert one row, in each way that a queue offers."""
+"""The scenarios write, network and distant: jobs that insert one row, in each way that a queue offers."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from work import PLAIN, WRITES, Work
 from devkit.devserver import Server
 
 ROUND_TRIP_SECONDS: Final = 0.001
+DISTANT_ROUND_TRIP_SECONDS: Final = 0.04
 # The ways that commit the row together with the completion, by queue and workload.
 EXACTLY_ONCE: Final = {
     (OURS.name, "write"): "`ctx.write`",
@@ -41,11 +42,24 @@ def write(bench: Bench) -> None:
 
 def network(bench: Bench) -> None:
     """Compare the same ways, and no-op jobs, with a network's round trip between each worker and the server."""
-    with _delay_proxy(bench) as proxy:
+    with _delay_proxy(bench, ROUND_TRIP_SECONDS) as proxy:
         added = _round_trip_seconds(proxy) - _round_trip_seconds(bench.server)
         bench.report("network", "time added to each round trip, when idle", added * 1000, "ms")
         queues = _queues(bench, [*WRITES.values(), replace(PLAIN, jobs=50_000)])
         _compare(bench, "network", [replace(queue, worker_port=proxy.port) for queue in queues])
+
+
+def distant(bench: Bench) -> None:
+    """Compare `ctx.write` with `ctx.connection()` when the server is in another region."""
+    sizes = {"write": 6_000, "write-connection": 600}
+    with _delay_proxy(bench, DISTANT_ROUND_TRIP_SECONDS) as proxy:
+        works = [
+            replace(WRITES[name], jobs=jobs // 10 if bench.quick else jobs, concurrency=32)
+            for name, jobs in sizes.items()
+        ]
+        runs = measure_in_turn(bench, [replace(OURS, work=work, worker_port=proxy.port) for work in works])
+    shared, own = ([run.rate for run in drains] for drains in runs.values())
+    bench.report("distant", "`ctx.write` at a round trip of 40 ms", shared, "jobs/s", own, "`ctx.connection()`")
 
 
 def _queues(bench: Bench, workloads: Sequence[Work]) -> list[Queue]:
@@ -80,11 +94,11 @@ def _compare(bench: Bench, scenario: str, queues: Sequence[Queue]) -> None:
 
 
 @contextmanager
-def _delay_proxy(bench: Bench) -> Iterator[Server]:
+def _delay_proxy(bench: Bench, round_trip_seconds: float) -> Iterator[Server]:
     """Start the proxy on a socket beside the server's, and yield the server as it is reached through it."""
     proxy = replace(bench.server, port=bench.server.port + 1)
     path, server_path = (each.socket_dir / f".s.PGSQL.{each.port}" for each in (proxy, bench.server))
-    command = [sys.executable, str(HERE / "delay.py"), str(path), str(server_path), str(ROUND_TRIP_SECONDS)]
+    command = [sys.executable, str(HERE / "delay.py"), str(path), str(server_path), str(round_trip_seconds)]
     try:
         with bench.process(command, {}):
             wait_until(partial(_accepts_connections, proxy), 30, "the start of the delay proxy")

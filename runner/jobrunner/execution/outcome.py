@@ -6,14 +6,13 @@ import inspect
 import json
 import logging
 import os
-import traceback
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any, Final, TypeVar
 
 from jobrunner.errors import PayloadError, PermanentError, RetryLater, Snooze
-from jobrunner.execution.tracebacks import clear_locals, handler_part, place
+from jobrunner.execution.tracebacks import clear_locals, describe
 from jobrunner.execution.unfinished import raise_if_unfinished
 from jobrunner.job import Context, Handler, Job
 from jobrunner.logs import event
@@ -134,18 +133,16 @@ def outcome_of(error: BaseException) -> Outcome:
     """Return the outcome of a handler that has raised this error."""
     if isinstance(error, Snooze):
         return replace(released(error.reason, error.seconds), error=error)
-    details = traceback.TracebackException(type(error), error, handler_part(error.__traceback__), compact=True)
+    message, traceback, where = describe(error)
     # An error that was raised on purpose needs no traceback, unless another error caused it.
     on_purpose = isinstance(error, PermanentError | RetryLater) and not (error.__cause__ or error.__context__)
     return Outcome(
         Verdict.FAILED,
-        clean(f"{type(error).__name__}: {details}"),  # this has a text even when str(error) raises
+        clean(f"{type(error).__name__}: {message}"),
         retryable=isinstance(error, PayloadError) or not isinstance(error, PermanentError),
         after_seconds=error.seconds if isinstance(error, RetryLater) else None,
-        where=place(traceback.walk_tb(error.__traceback__)),
-        traceback=clean("".join(details.format()).rstrip()[-TRACEBACK_CHARACTERS:])
-        if details.stack and not on_purpose
-        else None,
+        where=where,
+        traceback=clean(traceback.rstrip()[-TRACEBACK_CHARACTERS:]) if traceback and not on_purpose else None,
         error=error,
     )
 

@@ -7,15 +7,55 @@ import os
 import re
 from collections.abc import Iterable
 from contextlib import suppress
-from traceback import walk_tb
-from types import FrameType, TracebackType
-from typing import Final
+from traceback import TracebackException, format_tb, walk_tb
+from types import CodeType, FrameType, TracebackType
+from typing import Final, NamedTuple
 
 PYTHON: Final = os.path.join(os.path.dirname(os.__file__), "")
 RUNNER: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
 KINDS: Final = os.path.join(RUNNER, "kinds", "")
 INSTALLED: Final = re.compile(r"/(?:site|dist)-packages/([^/]+)")
 AROUND: Final = ("python", "runner")  # what calls a handler
+CACHED_STACKS: Final = 256
+
+# Jobs tend to fail in the same place, and formatting a stack takes longer than a short job.
+_stacks: Final[dict[tuple[tuple[CodeType, str, int], ...], tuple[str, str | None]]] = {}
+
+
+class Description(NamedTuple):
+    """An error, as it is stored and logged."""
+
+    message: str  # it exists even when str(error) raises
+    traceback: str | None  # None if no line of a handler is in it
+    where: str | None
+
+
+def describe(error: BaseException) -> Description:
+    """Format an error, with its traceback from the handler on."""
+    trace = error.__traceback__
+    # The text of the others is more than their stack followed by the error: a NameError suggests a variable.
+    is_simple = not (error.__cause__ or error.__context__ or isinstance(error, BaseExceptionGroup | NameError))
+    stack, where = _format_stack(trace)
+    details = TracebackException(type(error), error, None if is_simple else handler_part(trace), compact=True)
+    text = "".join([stack if is_simple else "", *details.format()]) if stack else None
+    return Description(str(details), text, where)
+
+
+def _format_stack(trace: TracebackType | None) -> tuple[str, str | None]:
+    calls = []
+    entry = trace
+    while entry is not None:
+        code = entry.tb_frame.f_code
+        calls.append((code, code.co_filename, entry.tb_lasti))  # equal code may be in several files
+        entry = entry.tb_next
+    found = _stacks.get(tuple(calls))
+    if found is None:
+        lines = format_tb(handler_part(trace))
+        found = "".join(["Traceback (most recent call last):\n", *lines]) if lines else "", place(walk_tb(trace))
+        if len(_stacks) >= CACHED_STACKS:
+            _stacks.clear()
+        _stacks[tuple(calls)] = found
+    return found
 
 
 def handler_part(trace: TracebackType | None) -> TracebackType | None:

@@ -145,6 +145,11 @@ def test_deliberate_outcome_has_a_traceback_only_for_its_cause(kind: Any) -> Non
     assert "json/decoder.py" in ran(handler).traceback
 
 
+def test_errors_from_the_same_line_keep_their_own_messages() -> None:
+    first, second = (ran(raiser(ValueError(text))).traceback for text in ("one", "two"))
+    assert (first.replace("ValueError: one", "ValueError: two"), first.splitlines()[-1]) == (second, "ValueError: one")
+
+
 def test_outcome_keeps_the_end_of_a_long_traceback() -> None:
     outcome = ran(raiser(ValueError("long" * 10_000 + " the end")))
     assert len(outcome.traceback) == TRACEBACK_CHARACTERS

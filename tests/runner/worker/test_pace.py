@@ -42,7 +42,7 @@ def test_pace_is_fast_only_after_a_whole_sample():
     assert run(measured, 1).is_fast
 
 
-@pytest.mark.parametrize(("long", "is_fast"), [(5, True), (6, False)])
+@pytest.mark.parametrize(("long", "is_fast"), [(20, True), (21, False)])
 def test_pace_tolerates_a_few_long_runs(long, is_fast):
     assert run(run(Pace(), SAMPLE_RUNS), SAMPLE_RUNS - long, long).is_fast == is_fast
 
@@ -56,6 +56,14 @@ def test_blocked_handler_is_noticed_by_the_second_check():
     measured.check(2 * CHECK_SECONDS)
     assert not measured.is_fast
     assert 2 * CHECK_SECONDS < 0.01  # as the manual promises
+
+
+@pytest.mark.parametrize(("runs", "cpu_share", "is_fast"), [(1, 0.9, True), (0, 0.9, False), (1, 0.1, False)])
+def test_waiting_for_the_gil_is_told_from_a_blocked_handler(runs, cpu_share, is_fast):
+    measured = run(Pace(), SAMPLE_RUNS)
+    measured.begin_check(0.0, 7.0)
+    run(measured, runs).check(CHECK_SECONDS, 7.0 + cpu_share * CHECK_SECONDS)
+    assert measured.is_fast == is_fast
 
 
 def runs_until_fast_after_failed_check(measured):

@@ -10,11 +10,12 @@ from math import inf
 from typing import Final
 
 SHORT_SECONDS: Final = 100e-6  # a run that takes longer may be waiting for something, which other threads could use
-MAX_LONG_SHARE: Final = 0.05  # of a sample; any run can be long because it lost the GIL or the CPU
+MAX_LONG_SHARE: Final = 0.2  # of a sample; any run can be long because it lost the GIL or the CPU
 SAMPLE_RUNS: Final = 100
 MAX_SAMPLE_RUNS: Final = 64 * SAMPLE_RUNS
 CHECK_SECONDS: Final = 0.004  # a blocked handler is noticed by the second check at the latest
 MIN_CHECK_RUNS: Final = 40  # as many as short runs make between two checks
+BUSY_SHARE: Final = 0.5  # a process that uses this much of a CPU has no room for more threads
 WORTHWHILE_RUNS: Final = 500  # so many runs in one thread save about the time that a failed check has lost
 
 
@@ -31,6 +32,7 @@ class Pace:
         self._sample_from = 0
         self._check_from = 0
         self._fast_from = 0
+        self._cpu_seconds = 0.0  # of the process, when the check began
 
     def ran(self, seconds: float) -> None:
         """Count a run that took this long."""
@@ -40,23 +42,26 @@ class Pace:
         if self._runs - self._sample_from == self._sample_size:
             self._begin_sample(is_fast=self._long_runs <= MAX_LONG_SHARE * self._sample_size)
 
-    def begin_check(self, now: float) -> None:
+    def begin_check(self, now: float, cpu_seconds: float = 0.0) -> None:
         """Count the runs from now until `check_at`."""
         self.check_at = now + CHECK_SECONDS
         self._check_from = self._runs
+        self._cpu_seconds = cpu_seconds
 
-    def check(self, now: float) -> None:
+    def check(self, now: float, cpu_seconds: float = 0.0) -> None:
         """If a check is due, end the fast pace unless enough runs were counted, and begin the next.
 
+        One run is enough while the process is busy: the worker has then waited for the GIL, not for its handler.
         If the pace ended too soon to pay off, the samples become twice as long, which delays the next try.
         """
         if now < self.check_at:
             return
-        if self.is_fast and self._runs - self._check_from < MIN_CHECK_RUNS:
+        is_busy = cpu_seconds - self._cpu_seconds >= BUSY_SHARE * (now - self.check_at + CHECK_SECONDS)
+        if self.is_fast and self._runs - self._check_from < (1 if is_busy else MIN_CHECK_RUNS):
             paid_off = self._runs - self._fast_from >= WORTHWHILE_RUNS
             self._sample_size = SAMPLE_RUNS if paid_off else min(2 * self._sample_size, MAX_SAMPLE_RUNS)
             self._begin_sample(is_fast=False)
-        self.begin_check(now)
+        self.begin_check(now, cpu_seconds)
 
     def _begin_sample(self, *, is_fast: bool) -> None:
         if not self.is_fast:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
 from queue import SimpleQueue
-from time import monotonic, sleep
+from time import monotonic, process_time, sleep
 from traceback import format_exception
 from typing import Final
 from weakref import WeakSet
@@ -226,7 +226,7 @@ class Workers:
                 return
             self._monitor = monitor
         self._solo = worker
-        self._pace.begin_check(monotonic())
+        self._pace.begin_check(monotonic(), process_time())
         self._solo_began.notify()
 
     def _watch_solo(self) -> None:
@@ -237,7 +237,7 @@ class Workers:
                     return
                 self._solo_began.wait(None if self._solo is None else self._pace.check_at - monotonic())
                 if self._solo is not None:
-                    self._pace.check(monotonic())
+                    self._pace.check(monotonic(), process_time())
             self._fill()
 
     def _start(self, worker: Worker, lease: Lease) -> None:
