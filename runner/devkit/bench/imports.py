@@ -1,4 +1,4 @@
-"""The scenario import (S2.2): rows a second of bulk_import, beside one bare INSERT ... SELECT of the same rows."""
+"""The scenario import: rows a second of bulk_import, beside one bare INSERT ... SELECT of the same rows."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the platform does in `bin/run --all`: it writes to its own tables, whose triggers enqueue the jobs (S2)."""
+"""What the platform does in `bin/run --all`: it writes to its own tables, whose triggers enqueue the jobs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ EVENTS_PER_TENANT: Final = 20
 
 
 def make_sortable(conn: psycopg.Connection[Any]) -> str:
-    """Let the steward want to sort by the other one of SORTED; gives the name of the type (index_sync, S2.7)."""
+    """Let the steward want to sort by the other one of SORTED; gives the name of the type (index_sync)."""
     pairs = [f"{type_key}.{key}" for type_key, key in SORTED.items()]
     row = conn.execute(
         """with pair as (
@@ -48,7 +48,7 @@ def make_sortable(conn: psycopg.Connection[Any]) -> str:
 
 
 def make_target(conn: psycopg.Connection[Any]) -> str:
-    """Make the other one of two types the target of external sources; gives its name (gin_backfill, S2.8)."""
+    """Make the other one of two types the target of external sources; gives its name (gin_backfill)."""
     row = conn.execute(
         """with chosen as (
              select min(t.type_key) as type_key
@@ -67,7 +67,7 @@ def make_target(conn: psycopg.Connection[Any]) -> str:
 
 
 def attach(conn: psycopg.Connection[Any], storage: Path) -> None:
-    """Attach a clean and an infected data sheet to an airport (virus_scan, S2.6)."""
+    """Attach a clean and an infected data sheet to an airport (virus_scan)."""
     for file_name, tail in FILES.items():
         key = str(uuid4())
         with conn.transaction():
@@ -91,7 +91,7 @@ def attach(conn: psycopg.Connection[Any], storage: Path) -> None:
 
 
 def upload(conn: psycopg.Connection[Any], countries: Iterable[Entity]) -> tuple[int, int]:
-    """Upload a file of countries a tenant, one line of them wrong; gives files and lines (bulk_import, S2.2)."""
+    """Upload a file of countries a tenant, one line of them wrong; gives files and lines (bulk_import)."""
     conn.execute(
         """update mdm.ddm_entity_type_attribute a
            set required = true, searchable = true
@@ -146,7 +146,7 @@ def _upload_one(conn: psycopg.Connection[Any], lines: list[Entity]) -> None:
 
 
 def send_mails(conn: psycopg.Connection[Any]) -> int:
-    """Tell each tenant, and once somebody who is not there and somebody who wants no mail (email_send, S2.1)."""
+    """Tell each tenant, and once somebody who is not there and somebody who wants no mail (email_send)."""
     conn.execute(
         """insert into mdm.aa_email_suppression (address, reason) values (%s, 'unsubscribe')
            on conflict do nothing""",
@@ -182,7 +182,7 @@ def register_consumers(conn: psycopg.Connection[Any], url: Callable[[str], str],
 
 
 def publish(conn: psycopg.Connection[Any]) -> int:
-    """Write an event for each large city, a statement a tenant; gives their number (outbox_dispatch, S2.4)."""
+    """Write an event for each large city, a statement a tenant; gives their number (outbox_dispatch)."""
     return sum(
         conn.execute(
             """insert into mdm.aa_outbox_event (tenant_id, event_type, object_type, object_id, payload)

@@ -85,7 +85,7 @@ def scopes(conn: psycopg.Connection[Any], job_ids: Sequence[int]) -> list[Scope]
 
 
 def waiting(conn: psycopg.Connection[Any]) -> list[tuple[str, int]]:
-    """Count the pending index builds that the steward's change asked for too (S2.7); other jobs are none of ours."""
+    """Count the pending index builds that the steward's change asked for too; other jobs are none of ours."""
     rows = conn.execute(
         """select job_kind, count(*) from mdm.aa_job
            where status = 'pending' and job_kind in ('index_sync', 'gin_backfill')

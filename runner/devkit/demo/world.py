@@ -78,7 +78,7 @@ def _rows(conn: psycopg.Connection[Any], query: LiteralString, *parameters: Any)
 
 
 def mails(conn: psycopg.Connection[Any], since: datetime, box: Postbox) -> list[Check]:
-    """Compare what the mail server got and refused with the email log (S2.1)."""
+    """Compare what the mail server got and refused with the email log."""
     rows = _rows(
         conn,
         """select recipient, provider_message_id, status::text, refused from mdm.aa_email_log
@@ -98,7 +98,7 @@ def mails(conn: psycopg.Connection[Any], since: datetime, box: Postbox) -> list[
 
 
 def calls(conn: psycopg.Connection[Any], since: datetime, hooks: Hooks) -> list[Check]:
-    """Compare the calls whose signature was verified with the deliveries (S2.4)."""
+    """Compare the calls whose signature was verified with the deliveries."""
     rows = _rows(
         conn,
         """select w.url, d.event_id from mdm.aa_webhook_delivery d
@@ -113,7 +113,7 @@ def calls(conn: psycopg.Connection[Any], since: datetime, hooks: Hooks) -> list[
 
 
 def scans(conn: psycopg.Connection[Any], since: datetime, storage: Path) -> list[Check]:
-    """Compare virus_scan_status with what is in the files (S2.6)."""
+    """Compare virus_scan_status with what is in the files."""
     rows = _rows(
         conn,
         """select file_name, storage_key, virus_scan_status::text, coalesce(virus_scan_result, '')
@@ -128,7 +128,7 @@ def scans(conn: psycopg.Connection[Any], since: datetime, storage: Path) -> list
 
 
 def imports(conn: psycopg.Connection[Any], since: datetime) -> list[Check]:
-    """Compare the lines without an error with the entities, and see that the others made none (S2.2)."""
+    """Compare the lines without an error with the entities, and see that the others made none."""
     [(lines, stored, rejected, errors, made)] = _rows(
         conn,
         """select count(*) filter (where r.error is null),
@@ -151,7 +151,7 @@ def imports(conn: psycopg.Connection[Any], since: datetime) -> list[Check]:
 
 
 def attribute_indexes(conn: psycopg.Connection[Any]) -> list[Check]:
-    """Compare pg_index with what the attributes want (S2.7)."""
+    """Compare pg_index with what the attributes want."""
     wanted = _rows(
         conn,
         """select i.index_name
@@ -163,7 +163,7 @@ def attribute_indexes(conn: psycopg.Connection[Any]) -> list[Check]:
 
 
 def gin_indexes(conn: psycopg.Connection[Any]) -> list[Check]:
-    """Compare pg_index with what the types want (S2.8)."""
+    """Compare pg_index with what the types want."""
     wanted = _rows(
         conn,
         """select i.index_name from mdm.ddm_entity_type t cross join lateral mdm._gin_index(t.type_key) i
@@ -190,7 +190,7 @@ def _indexes(conn: psycopg.Connection[Any], wanted: list[Any], prefix: str) -> l
 
 
 def vectors(conn: psycopg.Connection[Any], job_ids: Sequence[int]) -> list[Check]:
-    """Compute each vector anew, and compare it with the one that is stored (S2.3)."""
+    """Compute each vector anew, and compare it with the one that is stored."""
     scopes = result.scopes(conn, job_ids)
     right, registered = sum(s.right for s in scopes), sum(s.registered for s in scopes)
     good = bool(scopes) and all(scope.complete for scope in scopes)
@@ -214,7 +214,7 @@ def batch(conn: psycopg.Connection[Any], job_id: int) -> list[Check]:
 
 
 def stale_claims(conn: psycopg.Connection[Any], pid: int, job_ids: Sequence[int]) -> list[Check]:
-    """See that the jobs of the runner that was killed were taken back, and done by another one (S8)."""
+    """See that the jobs of the runner that was killed were taken back, and done by another one."""
     rows = _rows(
         conn,
         """select j.id, j.status = 'done' and j.recoveries > 0 and split_part(j.claimed_by, '/', 2) <> %s

@@ -35,8 +35,11 @@ PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 INTEGER_ARRAY: Final = re.compile(r"\{[-0-9,]*\}")
 CACHED_CHARACTERS: Final = 4096  # a longer statement was probably built for one job
 WAKE_SECONDS: Final = 0.05  # how often a wait for statements checks whether to cancel them
-FATAL_ERROR: Final = ExecStatus.FATAL_ERROR.value  # looking it up would cost as much as reading a result
 CANCEL_SECONDS: Final = 0.2  # the server ignores a request that arrives between two statements, so it is repeated
+# Every recorded statement needs these, and looking up the member of an enum is slow.
+AUTO: Final = PyFormat.AUTO
+TEXT: Final = PyFormat.TEXT
+FATAL_ERROR: Final = ExecStatus.FATAL_ERROR.value
 
 
 class _BytesDumper(Dumper):
@@ -81,7 +84,7 @@ class _PerThread(threading.local):
 
     def transformer(self) -> abc.Transformer:
         """Return this thread's transformer. It caches dumpers, so it is replaced when one has been registered."""
-        dumpers = psycopg.adapters._dumpers[PyFormat.AUTO]  # psycopg copies it on write once another map shares it
+        dumpers = psycopg.adapters._dumpers[AUTO]  # psycopg copies it on write once another map shares it
         if dumpers is not self._dumpers:
             self._transformer = Transformer(_TextAdapters(psycopg.adapters))
             self._dumpers = dumpers
@@ -178,8 +181,9 @@ def capture(sql: abc.QueryNoTemplate, params: abc.Params | None) -> Statement:
         return Statement(sql)
     text, order, parts = (_convert_cached if len(sql) <= CACHED_CHARACTERS else _convert)(sql)
     values = PostgresQuery.validate_and_reorder_params(parts, params, order)
-    dumped = transformer.dump_sequence(values, [PyFormat.TEXT] * len(values))
-    return Statement(text, [None if each is None else bytes(each) for each in dumped], transformer.types or ())
+    dumped = transformer.dump_sequence(values, [TEXT] * len(values))
+    fields = (text, [None if each is None else bytes(each) for each in dumped], transformer.types or (), b"")
+    return tuple.__new__(Statement, fields)
 
 
 def _convert(sql: str) -> tuple[str, list[str] | None, list[QueryPart]]:

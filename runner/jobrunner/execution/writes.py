@@ -16,7 +16,7 @@ from jobrunner.execution.steps import is_in_step
 MAX_STATEMENTS: Final = 1000  # of one job
 MAX_BYTES: Final = 8 * 2**20  # of their texts and parameters
 MAX_PARAMETERS: Final = 65535  # of one statement, in PostgreSQL's protocol
-BYTEA: Final = (17, 1001)  # the type, and its array
+BYTEA: Final = frozenset({17, 1001})  # the type, and its array
 # None of these can end the transaction. They are also the statements that PREPARE accepts.
 COMMANDS: Final = re.compile(rb"[\s(]*(insert|update|delete|merge|select|with)\b", re.IGNORECASE)
 # Every byte outside ASCII is a letter. A string goes on after a line break, and then keeps its escapes.
@@ -65,10 +65,10 @@ class Writes:
 
 def _size_bytes(statement: Statement) -> int:
     """Count bytes as the handler gave them. They travel in hex, which is twice as long."""
-    size_bytes = len(statement.sql)
-    for text, oid in zip(statement.params, statement.types, strict=True):
-        if text:
-            size_bytes += len(text) // 2 if oid in BYTEA else len(text)
+    sql, params, types, _ = statement
+    size_bytes = len(sql) + sum(map(len, filter(None, params)))
+    if not BYTEA.isdisjoint(types):
+        size_bytes -= sum(len(text) // 2 for text, oid in zip(params, types, strict=True) if text and oid in BYTEA)
     return size_bytes
 
 

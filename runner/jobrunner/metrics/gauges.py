@@ -1,7 +1,7 @@
-"""The gauges of S12.1 for an exporter: read at most every few seconds, however often they are scraped.
+"""The gauges of an exporter: read at most every few seconds, however often they are scraped.
 
 A scrape starts a reading when the last one is old, waits a moment for it, and takes what there is: so a scrape is
-quick even when the reading is not (B97). Every runner exports the same values: aggregate with max, not with sum (D18).
+quick even when the reading is not. Every runner exports the same values: aggregate with max, not with sum.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class Gauges(Collector):
             self._reading.join(1.0)
 
     def _take(self, found: Sequence[Gauge]) -> None:
-        """Fold the values into series; a series that was there before and has no row now is 0 (B97)."""
+        """Fold the values into series; a series that was there before and has no row now is 0."""
         for name, values in self._values.items():
             self._values[name] = dict.fromkeys(values, 0.0) if name in PER_TENANT else {}
         for each in found:

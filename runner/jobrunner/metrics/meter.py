@@ -1,7 +1,7 @@
-"""What the runner counts of its own work (S12.2 to S12.4, S7.5), in the words of Prometheus.
+"""What the runner counts of its own work, in the words of Prometheus.
 
-A run is counted when the database has accepted its end (B96). Labels are bounded: kinds without a handler here fold
-into `other`, there is no label of a tenant, an error or a worker (B95).
+A run is counted when the database has accepted its end. Labels are bounded: kinds without a handler here fold
+into `other`, there is no label of a tenant, an error or a worker.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ class Meter:
         """Runs of these kinds ended, and the database has accepted it; outcome is one of OUTCOMES."""
 
     def lost(self, job_kind: str) -> None:
-        """A lease was lost (D2)."""
+        """A lease was lost."""
 
     def throttled(self, rows: Sequence[ClaimedRow]) -> None:
-        """Jobs got no token (S7.5)."""
+        """Jobs got no token."""
 
     def recovered(self, outcomes: Mapping[str, int]) -> None:
-        """Jobs of silent workers were taken back (S8)."""
+        """Jobs of silent workers were taken back."""
 
     def workers(self, *, free: int, busy: int, stuck: int) -> None:
         """What the workers do now; stuck = in a handler that went on after its job was taken away."""

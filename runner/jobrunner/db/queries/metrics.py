@@ -1,4 +1,4 @@
-"""The gauges of an exporter (S12.1)."""
+"""The gauges of an exporter."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Gauge(NamedTuple):
 
 
 def job_metrics() -> Call[list[Gauge]]:
-    """Read the gauges (S12.1, D18)."""
+    """Read the gauges."""
     return function_call(
         "job_metrics",
         lambda rows: [Gauge._make(row) for row in rows],

@@ -21,7 +21,7 @@ class Open(NamedTuple):
 
 
 def enqueue_job(**arguments: Any) -> Call[int]:
-    """Enqueue a job and return its id (S10.1); `payload` is JSON text. MJ003 unknown kind, MJ005 bad argument."""
+    """Enqueue a job and return its id; `payload` is JSON text. MJ003 unknown kind, MJ005 bad argument."""
     return function_call("enqueue_job", value, **arguments)
 
 

@@ -104,7 +104,21 @@ class Committer(Service):
                 arrivals.setdefault(job.lease.row.job_kind, []).append(job)
                 job = self._inbox.get_nowait()
         for jobs in arrivals.values():
-            self._groups.extend(_groups(jobs))
+            sharing = self._without_repeated_notifications(jobs)
+            self._grouped -= len(jobs) - len(sharing)
+            self._groups.extend(filter(None, _groups(sharing)))
+
+    def _without_repeated_notifications(self, jobs: Group) -> Group:
+        """PostgreSQL merges the equal notifications of a transaction, so a job that repeats one commits alone."""
+        sent: set[Hashable] = set()
+        sharing = []
+        for job in jobs:
+            if sent.isdisjoint(job.writes.notifications):
+                sent.update(job.writes.notifications)
+                sharing.append(job)
+            else:
+                self._alone.submit(job)
+        return sharing
 
     def _wait(self) -> Uncommitted | None:
         try:
@@ -190,19 +204,16 @@ class Committer(Service):
 
 
 def _groups(jobs: Group) -> Iterator[Group]:
-    """Cut jobs into groups that fit one transaction. PostgreSQL would merge equal notifications within one."""
+    """Cut jobs into groups that fit one transaction."""
     group: Group = []
     size_bytes = 0
-    notifications: set[Hashable] = set()
     for job in jobs:
-        if len(group) >= MAX_JOBS or size_bytes >= MAX_BYTES or not notifications.isdisjoint(job.writes.notifications):
+        if len(group) >= MAX_JOBS or size_bytes >= MAX_BYTES:
             yield group
             group = []
             size_bytes = 0
-            notifications.clear()
         group.append(job)
         size_bytes += job.writes.size_bytes
-        notifications.update(job.writes.notifications)
     yield group
 
 

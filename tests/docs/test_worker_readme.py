@@ -1,0 +1,30 @@
+"""The map of the runner names files that exist, every file that starts a thread, and every cause of a failed commit."""
+
+import re
+
+import pytest
+
+from jobrunner.worker.commit.transaction import Cause
+from servers.cluster import ROOT
+
+pytestmark = pytest.mark.any_version
+
+WORKER = ROOT / "runner" / "jobrunner" / "worker"
+TEXT = (WORKER / "README.md").read_text(encoding="utf-8")
+
+
+def test_files_and_folders_exist():
+    paths = re.findall(r"`([\w./]+(?:\.py|/))`", TEXT)
+    assert "commit/transaction.py" in paths
+    assert [path for path in paths if not (WORKER / path).exists()] == []
+
+
+def test_every_thread_is_listed():
+    starts = re.compile(r"Thread\(|ThreadPoolExecutor\b|\(Service\)")
+    files = [path.relative_to(WORKER) for path in WORKER.rglob("*.py") if starts.search(path.read_text("utf-8"))]
+    assert len(files) > 5
+    assert [path for path in files if f"`{path}`" not in TEXT] == []
+
+
+def test_every_cause_of_a_failed_commit_is_listed():
+    assert set(re.findall(r"^\| `([A-Z_]+)` ", TEXT, re.MULTILINE)) == set(Cause.__members__)
