@@ -58,6 +58,34 @@ $$;
 comment on function mdm._erase_jobs(bigint[]) is
   'Deletes jobs with their steps and batches, after calling the cleanup functions of their kinds. Private.';
 
+-- A dead job stops blocking its lock key once a newer job has its idempotency key, and later jobs run. Without that
+-- newer job it would block the key again, and a replay would be out of order.
+create or replace function mdm._cancel_former_blockers(p_deleted mdm.aa_job[], p_actor_principal_id uuid)
+returns void
+language plpgsql
+as $$
+declare
+  v_job mdm.aa_job;
+begin
+  for v_job in
+    select j.*
+    from mdm.aa_job j
+    where j.id = any (array(
+        select n.o_id
+        from unnest(p_deleted) d
+        cross join lateral mdm._newest_of_key(d.tenant_id, d.job_kind, d.idempotency_key) n
+        where n.o_key_no < d.key_no))
+      and mdm._is_dead_blocker(j) is true
+    for update skip locked
+  loop
+    perform mdm._stop_locked(v_job, 'superseded by a job that was discarded', p_actor_principal_id);
+  end loop;
+end
+$$;
+
+comment on function mdm._cancel_former_blockers(mdm.aa_job[], uuid) is
+  'Cancels the dead jobs that these deleted jobs of kinds with strict_order had superseded. Private.';
+
 -- Deletes locked jobs. Each one that was not done leaves a snapshot in the audit log, redacted as its kind requires.
 create or replace function mdm._delete_jobs(p_job_ids bigint[], p_reason text, p_actor_principal_id uuid)
 returns void
@@ -65,6 +93,12 @@ language plpgsql
 set enable_seqscan = off
 set jit = off
 as $$
+declare
+  c_successors constant mdm.aa_job[] := array(
+    select j
+    from mdm.aa_job j
+    where j.id = any (p_job_ids)
+      and (j.key_no > 0 and j.job_kind = any (mdm._strict_kinds())) is true);
 begin
   insert into mdm.aa_audit_log (
     occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
@@ -84,6 +118,9 @@ begin
   where g.id = any (p_job_ids)
     and g.status <> 'done';
   perform mdm._erase_jobs(p_job_ids);
+  if cardinality(c_successors) > 0 then
+    perform mdm._cancel_former_blockers(c_successors, p_actor_principal_id);
+  end if;
 end
 $$;
 

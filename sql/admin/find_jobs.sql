@@ -14,7 +14,7 @@ as $$
 begin
   case p_status
     when 'running' then
-      return query select j.id from mdm.aa_job j where j.status = 'running';
+      return query select j.id from mdm.aa_job_kind k cross join lateral mdm._claimed_jobs(k.job_kind) j;
     when 'dlq' then
       return query select j.id from mdm.aa_job j where j.status in ('dlq', 'failed') and j.status = 'dlq';
     else

@@ -1,4 +1,4 @@
--- Facts about a job that its own row does not hold. These functions only read.
+-- Facts that a job's own row does not hold. These functions only read.
 
 -- Finds the newest generation of an idempotency key. There are two statements, because IS NOT DISTINCT FROM cannot use
 -- an index.
@@ -61,3 +61,15 @@ $$;
 
 comment on function mdm._waits_for_batch(bigint) is
   'Returns whether a job is the callback of an open batch. Private.';
+
+create or replace function mdm._is_read_committed()
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select current_setting('transaction_isolation') = 'read committed';
+$$;
+
+comment on function mdm._is_read_committed() is
+  'Whether each statement sees who runs and waits now. A stricter transaction must neither admit nor wake. Private.';

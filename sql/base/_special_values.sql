@@ -122,6 +122,31 @@ $$;
 comment on function mdm._increment(int) is
   'Returns p_count + 1, but at most the largest integer. Private.';
 
+-- A bigint, like the next, so that a range of priorities can end after the largest integer.
+create or replace function mdm._lowest_priority()
+returns bigint
+language sql
+immutable
+parallel safe
+as $$
+  select (-2147483648)::bigint;
+$$;
+
+comment on function mdm._lowest_priority() is
+  'Returns the lowest priority number. Private.';
+
+create or replace function mdm._beyond_priorities()
+returns bigint
+language sql
+immutable
+parallel safe
+as $$
+  select 2147483648;
+$$;
+
+comment on function mdm._beyond_priorities() is
+  'Returns a number above all priorities. Private.';
+
 -- Longer error texts are truncated.
 create or replace function mdm._max_error_bytes()
 returns int

@@ -2,9 +2,9 @@
 -- row, so it goes into the setting mdm.claim_rates, until the end of the transaction.
 
 create or replace function mdm._report_rates(
-  p_rated_kinds text[],
+  p_rated_kinds mdm.aa_job_kind[],
   p_tenant_ids uuid[],
-  p_lanes mdm._lane[],
+  p_lanes mdm._claim_lane[],
   p_claimed_ids bigint[])
 returns void
 language plpgsql
@@ -17,14 +17,13 @@ declare
   v_start_seconds float8;
   v_report jsonb := '{}'::jsonb;
 begin
-  for v_kind in select k.* from mdm.aa_job_kind k where k.job_kind = any (p_rated_kinds) loop
+  foreach v_kind in array p_rated_kinds loop
     v_bucket := mdm._bucket(v_kind, 'kind', null);
     v_start_seconds := v_bucket.o_start_seconds;
     v_job_at := (
       select v_now
       from unnest(p_lanes) l
-      where case when l.job_kind = v_kind.job_kind
-        then (mdm._peek_lanes(array[l], 1, '{}', v_now)).o_lane_nos <> '{}' end
+      where case when l.job_kind = v_kind.job_kind then mdm._first_due_lane(l, v_now) is not null end
       limit 1);
     if v_kind.max_rate_per_tenant is not null then
       v_job_at := coalesce(v_job_at, mdm._next_timer(v_kind.job_kind, p_tenant_ids));
@@ -45,5 +44,5 @@ begin
 end
 $$;
 
-comment on function mdm._report_rates(text[], uuid[], mdm._lane[], bigint[]) is
+comment on function mdm._report_rates(mdm.aa_job_kind[], uuid[], mdm._claim_lane[], bigint[]) is
   'Sets mdm.claim_rates at the end of a claim; see claim_job. Private.';

@@ -1,5 +1,6 @@
--- Claims the next due jobs. It waits for no row lock. sql/README.md has the call tree and the lock order, and explains
--- the planner settings. Writes aa_job, and aa_job_bucket for a rate; a sweep also writes aa_job_hold and aa_job_sweep.
+-- Claims the next due jobs, which _order.sql chooses. It waits for no row lock. sql/README.md has the call tree and the
+-- lock order, and explains the planner settings. Writes aa_job, and aa_job_bucket for a rate; a sweep also writes
+-- aa_job_hold and aa_job_sweep, and a survey the floors.
 --
 -- Rejected: one statement with job_kind = any (p_kinds) sorts every due job, and filtering out busy lock keys in that
 -- statement reads past all blocked jobs in every claim.
@@ -24,13 +25,15 @@ declare
   c_lease_mask constant bigint := 9007199254740991;  -- 2^53 - 1, so that JavaScript reads a lease number exactly
   v_limit int;
   v_may_claim boolean;
-  v_bound_tenant_ids uuid[];
+  v_tenant_ids uuid[];
+  v_kinds mdm.aa_job_kind[];
+  v_rated_kinds mdm.aa_job_kind[];
+  v_timed_kinds text[];
   v_now timestamptz;
-  v_start record;
-  v_lanes mdm._lane[];
+  v_lanes mdm._claim_lane[];
   v_batch record;
   v_woken int;
-  v_ids bigint[];
+  v_ids bigint[] := array[]::bigint[];
   v_limits jsonb;
 begin
   if coalesce(p_worker_id, '') = '' or p_kinds is null then
@@ -38,7 +41,10 @@ begin
       'Pass a worker ID and the kinds it serves. An empty list of kinds claims nothing.');
   end if;
   v_limit := coalesce(mdm._check_limit(p_limit), 1);
-  v_bound_tenant_ids := mdm.bound_tenants();
+  v_tenant_ids := mdm.bound_tenants();
+  if p_tenant_ids is not null or v_tenant_ids is not null then
+    v_tenant_ids := mdm._served_tenants(p_tenant_ids, v_tenant_ids);
+  end if;
 
   -- 1. Lock the worker's ID, so that release_claims waits for this claim.
   v_may_claim := mdm._try_lock_worker(p_worker_id);
@@ -46,33 +52,37 @@ begin
     return;
   end if;
 
-  -- 2. Sweep if no empty claim has done so lately. Otherwise a backlog could keep a parked job waiting.
+  -- 2. Raise the floors. Sweep if no empty claim has done so lately, or a backlog could keep a parked job waiting.
+  if mdm._is_survey_timer_up() then
+    perform mdm._survey_if_due(p_kinds);
+  end if;
   if mdm._is_sweep_due(p_overdue_by => interval '1 second') then
     perform mdm._sweep(p_worker_id, p_kinds, p_tenant_ids);
   end if;
 
+  v_now := clock_timestamp();
+  select coalesce(array_agg(k), '{}'), array_agg(k) filter (where mdm._has_rate(k)),
+    array_agg(k.job_kind) filter (where k.max_rate_per_tenant is not null)
+  into v_kinds, v_rated_kinds, v_timed_kinds
+  from mdm.aa_job_kind k
+  where k.job_kind = any (p_kinds)
+    and (k.paused_until is null or k.paused_until <= v_now);
+
   for i in 1 .. c_most_tries loop
     -- 3. Find the lanes, after waking the jobs that have waited for a token.
+    if v_timed_kinds is not null then
+      perform mdm._wake_by_timers(v_timed_kinds, p_tenant_ids);
+    end if;
     v_now := clock_timestamp();
-    v_start := mdm._starting_lanes(p_kinds, p_floor, v_now);
-    if v_start.o_rated_kinds && v_start.o_fair_kinds then
-      perform mdm._wake_by_timers(v_start.o_rated_kinds, p_tenant_ids);
-      v_now := clock_timestamp();
-    end if;
-    v_lanes := v_start.o_lanes;
-    if p_tenant_ids is not null or v_bound_tenant_ids is not null then
-      v_lanes := mdm._tenant_lanes(v_lanes, p_tenant_ids, v_bound_tenant_ids);
-    end if;
-    if not v_start.o_all_floored then
-      v_lanes := mdm._advance_lanes(v_lanes, v_now);
-    end if;
+    v_lanes := mdm._due_lanes(v_kinds, v_tenant_ids, v_now);
 
     -- 4. Lock the next jobs and their limits. Park the jobs that must wait.
-    v_batch := mdm._lock_batch(v_lanes, p_kinds, v_start.o_limited_kinds, v_start.o_capped_kinds, v_start.o_fair_kinds,
-      v_start.o_rated_kinds, v_limit, v_now);
-    v_ids := v_batch.o_ids;
-    v_limits := v_batch.o_limits;
-    exit when cardinality(v_ids) > 0;
+    if cardinality(v_lanes) > 0 then
+      v_batch := mdm._choose_jobs(v_lanes, p_kinds, v_limit, v_now);
+      v_ids := v_batch.o_ids;
+      v_limits := v_batch.o_limits;
+      exit when cardinality(v_ids) > 0;
+    end if;
 
     -- 5. With nothing to do, sweep, and try again if that woke a job.
     exit when not mdm._must_empty_claim_sweep(p_has_floor => p_floor is not null);
@@ -102,8 +112,8 @@ begin
       from claimed c
       order by c.priority, c.available_at, c.id;
   end if;
-  if v_start.o_rated_kinds is not null then
-    perform mdm._report_rates(v_start.o_rated_kinds, p_tenant_ids, v_lanes, v_ids);
+  if v_rated_kinds is not null then
+    perform mdm._report_rates(v_rated_kinds, p_tenant_ids, v_lanes, v_ids);
   end if;
 end
 $$;
@@ -111,10 +121,10 @@ $$;
 comment on function mdm.claim_job(text, text[], uuid[], int, jsonb) is
   'Claims up to p_limit (1 to 10,000) due jobs and returns them ordered by priority, available_at and id. '
   'p_worker_id: <host>/<pid>/<uuid>. p_kinds: paused and unregistered kinds are skipped. p_tenant_ids: only these '
-  'tenants; NULL = all tenants and jobs without one. p_floor: {kind: {priority: timestamptz}} restricts a kind without '
-  'a concurrency limit to these priorities, from that available_at on; NULL = no restriction. Jobs that must wait for '
-  'a lock key or limit are skipped, and a job marked run_alone is returned by itself, so a short batch does not mean '
-  'that the queue is empty. If a kind has max_rate or max_rate_per_tenant, the setting mdm.claim_rates holds {kind: '
-  '{claim_in, start_within, per_tenant}} until the transaction ends: the seconds until a waiting job gets its token '
-  '(null = none waits), the seconds within which the claimed jobs must start to keep to the rate, and whether the '
-  'tenants'' own rates are enforced. Raises MJ005 for an invalid argument.';
+  'tenants; NULL = all tenants and jobs without one. p_floor: its content is ignored; a worker that keeps polling '
+  'passes any value but NULL, which makes empty claims cheaper. Jobs that must wait for a lock key or limit are '
+  'skipped. A job marked run_alone is returned by itself, so a short batch does not mean that the queue is empty. If a '
+  'kind has max_rate or max_rate_per_tenant, the setting mdm.claim_rates holds {kind: {claim_in, start_within, '
+  'per_tenant}} until the transaction ends: the seconds until a waiting job gets its token (null = none waits), the '
+  'seconds within which the claimed jobs must start to keep to the rate, and whether the tenants'' own rates are '
+  'enforced. Raises MJ005 for an invalid argument.';

@@ -140,6 +140,7 @@ create or replace function mdm._enqueue_keyed(
   p_lock_key text,
   p_actor_principal_id uuid,
   p_new_id bigint,
+  p_new_at timestamptz,
   out o_job_id bigint,
   out o_outcome text)
 returns record
@@ -169,7 +170,7 @@ begin
           idempotency_key, key_no)
         overriding system value
         select coalesce(p_new_id, nextval('mdm.aa_job_id_seq')), p_tenant_id, k.job_kind,
-          coalesce(p_priority, k.priority), coalesce(p_available_at, clock_timestamp()),
+          coalesce(p_priority, k.priority), coalesce(p_available_at, p_new_at, clock_timestamp()),
           coalesce(p_payload, '{}'), p_context, coalesce(p_max_attempts, k.max_attempts), p_lock_key,
           mdm._turn_of(mdm._is_fair(k), p_tenant_id), p_idempotency_key, coalesce(v_newest.o_key_no + 1, 0)
         from mdm.aa_job_kind k
@@ -196,23 +197,18 @@ end
 $$;
 
 comment on function mdm._enqueue_keyed(
-  text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid, bigint) is
+  text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid, bigint, timestamptz) is
   'Enqueues a validated job that has an idempotency key, with the id p_new_id unless that is NULL. The outcome is '
   'inserted, existing or updated. Private.';
 
--- enqueue_jobs inserts the jobs with idempotency keys last, and sorted. Under strict_order their ids must follow the
--- caller's order all the same, so they are drawn beforehand.
+-- enqueue_jobs inserts the jobs with idempotency keys last, and sorted. The jobs of a lock key must follow the caller's
+-- order all the same, so their ids are drawn beforehand, and they share one available_at.
 create or replace function mdm._draw_job_ids(p_jobs mdm._job_request[])
 returns bigint[]
 language plpgsql
 as $$
-declare
-  v_strict_kinds text[] := mdm._strict_kinds();
 begin
-  if v_strict_kinds is null then
-    return null;
-  end if;
-  if (select bool_or(r.job_kind = any (v_strict_kinds)) and count(r.idempotency_key) > 0 from unnest(p_jobs) r) then
+  if (select count(r.idempotency_key) > 0 from unnest(p_jobs) r) then
     return array(select nextval('mdm.aa_job_id_seq') from generate_series(1, cardinality(p_jobs)));
   end if;
   return null;
@@ -220,5 +216,4 @@ end
 $$;
 
 comment on function mdm._draw_job_ids(mdm._job_request[]) is
-  'Returns an ascending id for each job of a list that has idempotency keys and a kind with strict_order, and NULL for '
-  'any other list. Private.';
+  'Returns an ascending id for each job of a list that has idempotency keys, and NULL for any other list. Private.';

@@ -15,10 +15,12 @@ declare
   v_jobs mdm._job_request[] := v_parsed.o_jobs;
   v_lock_keys text[] := v_parsed.o_lock_keys;
   v_ids bigint[];
+  v_shared_at timestamptz;
   v_job record;
 begin
   if array_remove(v_lock_keys, null) <> '{}' then
     v_ids := mdm._draw_job_ids(v_jobs);
+    v_shared_at := case when v_ids is not null then clock_timestamp() end;
   end if;
 
   return query
@@ -35,7 +37,7 @@ begin
       overriding system value
       select coalesce(v_ids[r.ord], nextval('mdm.aa_job_id_seq')), r.tenant_id, r.job_kind,
         coalesce(r.priority, r.kind_priority),
-        coalesce(r.available_at, clock_timestamp()), coalesce(r.payload, '{}'), r.context,
+        coalesce(r.available_at, v_shared_at, clock_timestamp()), coalesce(r.payload, '{}'), r.context,
         coalesce(r.max_attempts, r.kind_max_attempts), r.lock_key, mdm._turn_of(r.fair, r.tenant_id)
       from request r
       order by r.place
@@ -68,7 +70,7 @@ begin
       select v_job.ord, e.o_job_id, e.o_outcome
       from mdm._enqueue_keyed(v_job.job_kind, v_job.payload, v_job.tenant_id, v_job.idempotency_key,
         v_job.on_conflict = 'update', v_job.priority, v_job.available_at, v_job.max_attempts, v_job.context,
-        v_job.lock_key, v_actor, v_ids[v_job.ord]) e;
+        v_job.lock_key, v_actor, v_ids[v_job.ord], v_shared_at) e;
   end loop;
 
   perform mdm._notify_runners(k.job_kind)

@@ -29,15 +29,19 @@ begin
     order by k.priority, k.job_kind
   loop
     v_ids := v_ids || array(
-      select j.id
-      from mdm.aa_job j
-      where j.status = 'running'
-        and j.job_kind = v_kind.job_kind
-        and j.claimed_at < v_kind.stale_before
-        and coalesce(j.heartbeat_at, j.claimed_at) < v_kind.stale_before
-      order by j.claimed_at
-      limit v_limit - cardinality(v_ids)
-      for update skip locked);
+      select n.id
+      from mdm._ranges(mdm._running_times(v_kind.job_kind) * mdm._times_between('-infinity', v_kind.stale_before)) r
+      cross join lateral (
+        select j.id
+        from mdm.aa_job j
+        where j.status = 'running'
+          and j.job_kind = v_kind.job_kind
+          and j.claimed_at >= r.since
+          and j.claimed_at < r.before
+          and coalesce(j.heartbeat_at, j.claimed_at) < v_kind.stale_before
+        order by j.claimed_at
+        for update skip locked) n
+      limit v_limit - cardinality(v_ids));
     exit when cardinality(v_ids) >= v_limit;
   end loop;
 

@@ -147,6 +147,21 @@ comment on function mdm._bucket(mdm.aa_job_kind, text, uuid, int) is
   'A bucket as it is now, less p_taken tokens: how many jobs may be claimed, NULL without a rate; when the next may '
   'be, NULL = never; within how many seconds a claimed job has to start; and the columns of its row. Private.';
 
+-- An old snapshot keeps the index entries of all timers that have ended, so then only recent ones count. A sweep does
+-- the work of the others.
+create or replace function mdm._timers_since()
+returns timestamptz
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return case when (mdm._current_horizon()).is_held then clock_timestamp() - interval '2 seconds' else '-infinity' end;
+end
+$$;
+
+comment on function mdm._timers_since() is 'The earliest timer that still wakes jobs. Private.';
+
 -- A timer can outlive the jobs that it was set for, so each is checked. That also hides the timers of other tenants
 -- from a bound login.
 create or replace function mdm._next_timer(p_job_kind text, p_tenant_ids uuid[])
@@ -155,12 +170,14 @@ language plpgsql
 stable
 parallel safe
 as $$
+declare
+  c_since constant timestamptz := mdm._timers_since();
 begin
   return (
     select b.wake_at
     from mdm.aa_job_bucket b
     where b.job_kind = p_job_kind
-      and b.wake_at is not null
+      and b.wake_at >= c_since
       and (p_tenant_ids is null or b.tenant_id = any (p_tenant_ids))
       and exists (select from mdm._waiting_jobs(b.name, 1))
     order by b.wake_at

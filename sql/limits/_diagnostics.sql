@@ -24,6 +24,22 @@ $$;
 comment on function mdm._limits_of(mdm.aa_job) is
   'The lock key and limits of a job, in the order in which a claim checks them, and the size of each. Private.';
 
+create or replace function mdm._holders_of_job_key(p_job mdm.aa_job)
+returns table (id bigint)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_since constant timestamptz := mdm._floor_since(
+    mdm._floors_of_limit(mdm._key_limit(p_job.tenant_id, p_job.lock_key)), null);
+begin
+  return query select h.id from mdm._holders_of_key(p_job.tenant_id, p_job.lock_key, c_since) h;
+end
+$$;
+
+comment on function mdm._holders_of_job_key(mdm.aa_job) is 'The jobs that have this job''s lock key now. Private.';
+
 create or replace function mdm._count_running(p_job mdm.aa_job, p_limit text)
 returns int
 language plpgsql
@@ -32,8 +48,7 @@ parallel safe
 as $$
 begin
   if mdm._limit_scope(p_limit) = 'key' then
-    return (select count(*) from mdm._jobs_of_key(p_job.tenant_id, p_job.lock_key) j where j.claimed_at is not null)
-      + (select count(*) from mdm._holds_of_key(p_job.tenant_id, p_job.lock_key));
+    return (select count(*) from mdm._holders_of_job_key(p_job));
   end if;
   return (
     select count(*)
@@ -69,18 +84,7 @@ begin
     from (
       select o.name, mdm._limit_scope(o.name) as scope, o.max_running, mdm._count_running(p_job, o.name) as running
       from mdm._limits_of(p_job) o) l
-    left join lateral (
-      select j.id
-      from mdm.aa_job j
-      where l.scope = 'key'
-        and j.lock_key = p_job.lock_key
-        and j.tenant_id is not distinct from p_job.tenant_id
-        and j.completed_at is null
-        and j.claimed_at is not null
-      union all
-      select k.id
-      from mdm._holds_of_key(p_job.tenant_id, p_job.lock_key) k
-      limit 1) h on true
+    left join lateral (select k.id from mdm._holders_of_job_key(p_job) k where l.scope = 'key' limit 1) h on true
     where l.running >= l.max_running
       or (p_job.due_at is not null and p_job.limited_by = l.name);
 end
@@ -106,10 +110,11 @@ begin
   elsif p_job.job_kind = any (v_strict_kinds) and mdm._is_dead_blocker(p_job) then
     v_blocker_id := p_job.id;
   elsif p_job.status = 'pending' then
-    select b.id
+    select mdm._blocking_job(p_job.tenant_id, p_job.lock_key, k.o_kinds, k.o_first_ids, v_strict_kinds)
     into v_blocker_id
-    from mdm._blocker_of_key(p_job.tenant_id, p_job.lock_key, v_strict_kinds) b
-    where b.id < p_job.id;
+    from mdm._kinds_of_key(p_job.tenant_id, p_job.lock_key,
+      mdm._floors_of_limit(mdm._key_limit(p_job.tenant_id, p_job.lock_key))) k;
+    v_blocker_id := case when v_blocker_id < p_job.id then v_blocker_id end;
   end if;
   select j.* into v_blocker from mdm.aa_job j where j.id = v_blocker_id;
 

@@ -23,118 +23,39 @@ $$;
 comment on function mdm._park_jobs(bigint[], text) is
   'Parks locked jobs behind their lock key (p_scope key) or tenant limit (p_scope tenant). Private.';
 
--- Tenants take turns, so a claim meets only a job or two of each. Parking a backlog at that pace would take a long
--- time, during which the tenants that have a token wait for their turn. Jobs with a lock key are left to their claim,
--- which may park them for the key. The row comparisons are explained in claim/_lanes.sql.
-create or replace function mdm._park_backlogs(p_parked_ids bigint[], p_admitted_ids bigint[])
-returns void
-language plpgsql
-as $$
-declare
-  c_most_jobs constant int := 400;
-  v_now timestamptz := clock_timestamp();
-  v_ids bigint[];
-begin
-  with lane as materialized (
-    select j.tenant_id, j.job_kind, j.priority, max(j.due_at) as since, count(*) over () as lanes
-    from mdm.aa_job j
-    where j.id = any (p_parked_ids)
-      and (select k.max_rate_per_tenant is not null from mdm.aa_job_kind k where k.job_kind = j.job_kind)
-    group by j.tenant_id, j.job_kind, j.priority)
-  select array_agg(n.id) filter (where n.lock_key is null and n.due_at is null)
-  into v_ids
-  from lane l
-  cross join lateral (
-    select j.id, j.lock_key, j.due_at
-    from mdm.aa_job j
-    where j.status = 'pending'
-      and j.tenant_id is not null
-      and (j.tenant_id, j.job_kind, j.priority, j.available_at) >= (l.tenant_id, l.job_kind, l.priority, l.since)
-      and (j.tenant_id, j.job_kind, j.priority, j.available_at) <= (l.tenant_id, l.job_kind, l.priority, v_now)
-    order by j.tenant_id, j.job_kind, j.priority, j.available_at, j.id
-    limit c_most_jobs / l.lanes
-    for update skip locked) n;
-  perform mdm._park_jobs(mdm._array_except(v_ids, p_admitted_ids), 'tenant');
-end
-$$;
-
-comment on function mdm._park_backlogs(bigint[], bigint[]) is
-  'Parks more of the due jobs behind these, which have just been parked for their tenant''s rate. Private.';
-
--- The slots and tokens of these kinds are scarce, and a floor could hide the job that is next. Inlined.
-create or replace function mdm._ignores_floor(p_kind mdm.aa_job_kind)
-returns boolean
-language sql
-immutable
-parallel safe
-as $$
-  select p_kind.limited or p_kind.max_rate_per_tenant is not null;
-$$;
-
-comment on function mdm._ignores_floor(mdm.aa_job_kind) is
-  'Whether claims ignore p_floor for a kind: it has a concurrency limit or max_rate_per_tenant. Private.';
-
--- A woken job goes ahead of the other due jobs of its lane: at the back, each job of a key would wait for the whole
--- backlog. Its original time may lie below a runner's floor, so it goes no further back than p_not_before.
---
--- The lanes of a limited kind are empty once its backlog is parked. As it has no floor, its jobs get their original
--- time back, or each would wait for the backlogs of the other kinds.
-create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text, p_not_before jsonb)
+-- A woken job gets its original time back, and so its place among the jobs of all kinds.
+create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text)
 returns int
 language plpgsql
 as $$
 declare
-  c_furthest_back constant interval := interval '10 minutes';  -- too recent for the warning about old due jobs
-  v_now timestamptz := clock_timestamp();
-  v_ids bigint[];
-  v_times timestamptz[];
+  v_count int;
   v_kinds text[];
 begin
   if p_ids is null then
     return 0;
   end if;
-  with parked as (
-    select w.id, w.limited_by, w.job_kind, w.priority, w.due_at
-    from mdm.aa_job w
-    where w.id = any (p_ids)
-      and w.available_at = mdm._parked()
-      and mdm._limit_scope(w.limited_by) = p_scope
-    for update skip locked),
-  place as materialized (
-    select array_agg(p.id) as ids, p.job_kind, least(v_now, (
-        select d.available_at
-        from mdm.aa_job d
-        where d.status = 'pending'
-          and d.job_kind = p.job_kind
-          and d.priority = p.priority
-          and d.available_at between greatest(min(p.due_at), (p_not_before ->> p.limited_by)::timestamptz) and v_now
-        order by d.available_at, d.id
-        limit 1),
-      case
-        when (select mdm._ignores_floor(k) from mdm.aa_job_kind k where k.job_kind = p.job_kind)
-          then greatest(min(p.due_at), v_now - c_furthest_back)
-      end) as available_at
-    from parked p
-    group by p.limited_by, p.job_kind, p.priority)
-  select array_agg(u.id order by u.id), array_agg(p.available_at order by u.id), array_agg(distinct p.job_kind)
-  into v_ids, v_times, v_kinds
-  from place p
-  cross join lateral unnest(p.ids) u (id);
-  if v_ids is null then
-    return 0;
-  end if;
-
-  update mdm.aa_job j
-  set available_at = v_times[width_bucket(j.id, v_ids)]
-  where j.id = any (v_ids);
+  with woken as (
+    update mdm.aa_job j
+    set available_at = j.due_at
+    where j.id = any (array(
+      select w.id
+      from mdm.aa_job w
+      where w.id = any (p_ids)
+        and (w.available_at = mdm._parked()) is true  -- IS TRUE keeps the planner to the primary key
+        and mdm._limit_scope(w.limited_by) = p_scope
+      for update skip locked))
+    returning j.job_kind)
+  select count(*), array_agg(distinct w.job_kind)
+  into v_count, v_kinds
+  from woken w;
   perform mdm._notify_runners(k.job_kind) from unnest(v_kinds) k (job_kind);
-  return cardinality(v_ids);
+  return v_count;
 end
 $$;
 
-comment on function mdm._unpark_jobs(bigint[], text, jsonb) is
-  'Makes those of the jobs claimable that are parked for a limit of this scope, and returns how many. p_not_before is '
-  '{limit name: earliest new available_at}. Private.';
+comment on function mdm._unpark_jobs(bigint[], text) is
+  'Makes those of the jobs claimable that are parked for a limit of this scope, and returns how many. Private.';
 
 -- p_kinds and p_tenant_ids are what the calling claim serves; see _next_of_key.
 create or replace function mdm._wake_keys(p_job_ids bigint[], p_kinds text[], p_tenant_ids uuid[])
@@ -142,22 +63,37 @@ returns int
 language plpgsql
 as $$
 declare
+  c_is_held constant boolean := (mdm._current_horizon()).is_held;
   v_ids bigint[];
-  v_not_before jsonb;
 begin
-  select array_agg(n.id), jsonb_object_agg(k.name, k.not_before)
-  into v_ids, v_not_before
+  select array_agg(n.id)
+  into v_ids
   from (
-    -- The runner of a completed job has its floor at about that job's available_at.
-    select mdm._key_limit(j.tenant_id, j.lock_key) as name, j.tenant_id, j.lock_key,
-      max(j.available_at) filter (where j.completed_at is not null) as not_before
+    select j.tenant_id, j.lock_key
     from mdm.aa_job j
     where j.id = any (p_job_ids)
-      and exists (select from mdm._waiting_jobs(mdm._key_limit(j.tenant_id, j.lock_key), 1))
+      and case
+        when j.lock_key is null then false
+        when c_is_held and mdm._has_floors(mdm._key_limit(j.tenant_id, j.lock_key)) then true
+        else exists (
+          select
+          -- Under the tenant policy only a plain value is an index condition.
+          from (select mdm._key_limit(j.tenant_id, j.lock_key) offset 0) l (name)
+          cross join lateral (
+            select
+            from mdm._all_jobs w
+            where w.limited_by = l.name
+              and w.due_at is not null
+              and w.claimed_at is null
+              and w.completed_at is null
+            order by w.priority, w.due_at
+            limit 1) n)
+      end
     group by j.tenant_id, j.lock_key) k
   cross join lateral unnest(mdm._next_of_key(k.tenant_id, k.lock_key,
-    case when p_tenant_ids is null or k.tenant_id = any (p_tenant_ids) then p_kinds else '{}' end)) n (id);
-  return mdm._unpark_jobs(v_ids, 'key', v_not_before);
+    case when p_tenant_ids is null or k.tenant_id = any (p_tenant_ids) then p_kinds else '{}' end,
+    (select mdm._strict_kinds()), c_is_held)) n (id);
+  return mdm._unpark_jobs(v_ids, 'key');
 end
 $$;
 
@@ -181,14 +117,15 @@ begin
     select o.place::int
     from (select a.id, row_number() over () as place from mdm._waiting_jobs(t.name, c_largest_claim) a) o
     where t.free between 1 and c_largest_claim
-      and (select j.lock_key is null or j.id = any (mdm._next_of_key(j.tenant_id, j.lock_key, '{}'))
+      and (select j.lock_key is null
+          or j.id = any (mdm._next_of_key(j.tenant_id, j.lock_key, '{}', (select mdm._strict_kinds()), true))
         from mdm.aa_job j
         where j.id = o.id)
     offset greatest(t.free - 1, 0)
     limit 1) last_to_run on true
   cross join lateral mdm._waiting_jobs(t.name, coalesce(last_to_run.place, c_largest_claim)) w
   where t.free > 0;
-  return mdm._unpark_jobs(v_ids, 'tenant', null);
+  return mdm._unpark_jobs(v_ids, 'tenant');
 end
 $$;
 
@@ -202,11 +139,12 @@ returns void
 language plpgsql
 set enable_seqscan = off
 set enable_sort = off
+set enable_bitmapscan = off
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  v_limits record := mdm._limits_of_batch(p_job_ids);
+  v_limits record := mdm._limits_of_jobs(p_job_ids);
 begin
   if v_limits.o_capped_kinds is not null then
     -- No job is parked for max_running: claims skip the kind.

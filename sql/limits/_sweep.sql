@@ -41,7 +41,8 @@ $$;
 
 comment on function mdm._is_sweep_forced() is 'Whether the caller wants a sweep whatever it costs. Private.';
 
--- A caller without a floor may take an empty claim as the end of its work, so it gets a sweep as long as that is cheap.
+-- A caller may take an empty claim as the end of its work, so it gets a sweep as long as that is cheap. One that passes
+-- p_floor keeps polling.
 create or replace function mdm._must_empty_claim_sweep(p_has_floor boolean)
 returns boolean
 language plpgsql
@@ -79,7 +80,6 @@ declare
   c_seconds constant float8 := least(date_part('epoch', p_duration), greatest(2 * c_previous, 0.1));
   c_pause constant interval := make_interval(secs => greatest(least(100 * c_seconds, 0.5), 5 * c_seconds));
   c_until constant timestamptz := clock_timestamp() + least(c_pause, mdm._longest_sweep_pause());
-  -- Few limits can be slow too: an old snapshot keeps the index entries of all the jobs that have waited since.
   c_is_slow constant boolean := p_limits > 100 or c_seconds > 0.25;
 begin
   perform set_config('mdm.sweep_seconds', c_seconds::text, false);
@@ -124,73 +124,6 @@ $$;
 
 comment on function mdm._try_lock_sweep(boolean) is
   'Returns false during the shared pause after a slow sweep, and while another session does the next one. Private.';
-
--- Steps through ix_aa_job_waiting with one probe for each lock key or tenant limit, however many jobs wait for it. The
--- tenant policy would turn each step into a scan, so it applies only to what follows: a bound login wakes its own jobs.
-create or replace function mdm._limits_to_check(
-  out o_visited int,
-  out o_key_jobs bigint[],
-  out o_tenant_jobs bigint[])
-returns record
-language plpgsql
-stable
-parallel safe
-as $$
-declare
-  v_now timestamptz := clock_timestamp();
-  v_strict_kinds text[] := mdm._strict_kinds();
-begin
-  with recursive first_waiter as (
-    select null::bigint as id, '' as limited_by, null::uuid as tenant_id, null::text as lock_key, false as is_parked
-    union all
-    select n.id, n.limited_by, n.tenant_id, n.lock_key, n.is_parked
-    from first_waiter w
-    cross join lateral (
-      select j.id, j.limited_by, j.tenant_id, j.lock_key, j.available_at = mdm._parked() as is_parked
-      from mdm._all_jobs j
-      where j.limited_by > w.limited_by
-        and j.due_at is not null
-        and j.claimed_at is null
-        and j.completed_at is null
-      order by j.limited_by, j.priority, j.due_at, j.id
-      limit 1) n)
-  select count(*),
-    array_agg(w.id) filter (where case
-      when mdm._limit_scope(w.limited_by) <> 'key' then false
-      -- A few probes rule out most keys, at a fraction of the cost of _next_of_key.
-      else not (
-        select case
-          when f.claimed_at is not null then true
-          -- The key has only one kind, whose first job is due and not parked for the key.
-          when (f.job_kind = any (v_strict_kinds)) is not true
-            and f.due_at <= v_now
-            and not (f.id = w.id and w.is_parked)
-            and f.job_kind = (
-              select l.job_kind
-              from mdm._jobs_of_key(w.tenant_id, w.lock_key) l
-              order by l.claimed_at desc, l.job_kind desc
-              limit 1)
-            then true
-          -- Under strict_order only the oldest job may run, and it is not parked.
-          else v_strict_kinds is not null and exists (
-            select
-            from mdm._blocker_of_key(w.tenant_id, w.lock_key, v_strict_kinds) b
-            where b.is_oldest
-              and not b.is_parked)
-        end
-        from mdm._jobs_of_key(w.tenant_id, w.lock_key) f
-        order by f.claimed_at, f.job_kind, f.priority, f.due_at, f.id
-        limit 1)
-    end),
-    array_agg(w.id) filter (where mdm._limit_scope(w.limited_by) = 'tenant')
-  into o_visited, o_key_jobs, o_tenant_jobs
-  from first_waiter w
-  where w.id is not null;
-end
-$$;
-
-comment on function mdm._limits_to_check() is
-  'How many lock keys and tenant limits have waiting jobs, and one job for each that may have a job to wake. Private.';
 
 create or replace function mdm._sweep(p_worker_id text, p_kinds text[], p_tenant_ids uuid[])
 returns int

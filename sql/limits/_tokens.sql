@@ -20,7 +20,9 @@ declare
   v_rounding interval := make_interval(secs => least(greatest(v_bucket.o_start_seconds / 5, 0.001), 0.02));
   v_wake_at timestamptz;
 begin
-  if v_bucket.o_ready_at is null or (c_taken = 0 and (v_bucket.o_available > 0 or v_bucket.o_wake_at is not null)) then
+  if v_bucket.o_ready_at is null
+    or (c_taken = 0 and (v_bucket.o_available > 0 or v_bucket.o_wake_at >= mdm._timers_since()))
+  then
     return;
   end if;
   if p_scope = 'tenant' then
@@ -116,6 +118,7 @@ as $$
 declare
   c_most_timers constant int := 1000;
   c_notify constant text := coalesce(current_setting('mdm.notify', true), '');
+  c_since constant timestamptz := mdm._timers_since();
   v_now timestamptz := clock_timestamp();
   v_bound uuid[] := mdm.bound_tenants();
   v_timer record;
@@ -132,7 +135,7 @@ begin
       select b.name, b.id
       from mdm.aa_job_bucket b
       where b.job_kind = k.job_kind
-        and b.wake_at <= v_now
+        and b.wake_at between c_since and v_now
         and (p_tenant_ids is null or b.tenant_id = any (p_tenant_ids))
         and (v_bound is null or b.tenant_id = any (v_bound))
       order by b.wake_at

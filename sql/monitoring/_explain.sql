@@ -43,14 +43,10 @@ begin
   return (
     select count(*)::int
     from (
-      select
-      from mdm.aa_job j
-      where j.status = 'pending'
-        and j.job_kind = p_job.job_kind
-        and (j.priority, j.available_at, j.id) < (p_job.priority, p_job.available_at, p_job.id)
-        and j.available_at <= p_now
-      order by j.priority, j.available_at, j.id
-      limit 1000) a);
+      select j.priority, j.available_at, j.id
+      from mdm._unparked_jobs(p_job.job_kind, mdm._times_until(p_now)) j
+      limit 1000) a
+    where (a.priority, a.available_at, a.id) < (p_job.priority, p_job.available_at, p_job.id));
 end
 $$;
 

@@ -45,8 +45,8 @@ begin
     select r.runner_id, r.seen_at, c.jobs
     from (
       select j.claimed_by, count(*) as jobs, max(coalesce(j.heartbeat_at, j.claimed_at)) as active_at
-      from mdm.aa_job j
-      where j.status = 'running'
+      from mdm.aa_job_kind k
+      cross join lateral mdm._claimed_jobs(k.job_kind) j
       group by j.claimed_by) c
     join mdm.aa_job_runner r on r.runner_id = c.claimed_by
     where r.expires_at <= v_now
@@ -96,10 +96,15 @@ begin
       where d.claimed_by <> all (v_registered))
     or exists (
       select
-      from mdm._all_jobs j
-      where j.status = 'running' and j.job_kind = p_kind.job_kind
-        and j.claimed_by <> all (v_registered)
-        and coalesce(j.heartbeat_at, j.claimed_at) + p_kind.stale_ttl > clock_timestamp());
+      from mdm._ranges(mdm._running_times(p_kind.job_kind)) r
+      cross join lateral (
+        select
+        from mdm._all_jobs j
+        where j.status = 'running' and j.job_kind = p_kind.job_kind
+          and j.claimed_at >= r.since and j.claimed_at < r.before
+          and j.claimed_by <> all (v_registered)
+          and coalesce(j.heartbeat_at, j.claimed_at) + p_kind.stale_ttl > clock_timestamp()
+        limit 1) n);
 end
 $$;
 
@@ -135,19 +140,12 @@ begin
   select count(*)
   into amount
   from (
-    select d.tenant_id, d.created_at
-    from mdm._pending_priorities(p_kind.job_kind) p (priority)
-    cross join lateral (
-      select j.tenant_id, j.created_at
-      from mdm.aa_job j
-      where j.status = 'pending' and j.job_kind = p_kind.job_kind and j.priority = p.priority
-        and j.available_at <= v_since
-      limit c_counted) d
-    union all
     select j.tenant_id, j.created_at
-    from mdm.aa_job j
-    where j.due_at is not null and j.claimed_at is null and j.completed_at is null
-      and j.available_at = mdm._parked() and j.job_kind = p_kind.job_kind and j.due_at <= v_since
+    from mdm._unparked_jobs(p_kind.job_kind, mdm._times_until(v_since)) j
+    union all
+    select w.tenant_id, w.created_at
+    from (select j.tenant_id, j.created_at, j.due_at from mdm._parked_jobs(p_kind.job_kind) j limit c_counted) w
+    where w.due_at <= v_since
     limit c_counted) due
   where (due.tenant_id = any (v_served)) is not true
     and due.created_at <= v_since;  -- a job can be enqueued with a time in the past

@@ -8,46 +8,27 @@ parallel safe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
 set jit = off
+set max_parallel_workers_per_gather = 0
 as $$
 declare
-  v_now timestamptz := clock_timestamp();  -- a volatile function cannot be an index condition
+  c_all constant tstzmultirange := mdm._times_since('-infinity');
+  c_due constant tstzmultirange := mdm._times_until(clock_timestamp());
   v_count bigint;
 begin
   case p_place
     when 'due' then
-      v_count := mdm.count_jobs(p_job_kind, 'waiting', p_limit) + (
-        select count(*)
-        from (
-          select
-          from mdm.aa_job j
-          where j.status = 'pending' and j.job_kind = p_job_kind and j.available_at <= v_now
-          limit p_limit) n);
+      v_count := mdm.count_jobs(p_job_kind, 'waiting', p_limit)
+        + (select count(*) from (select from mdm._unparked_jobs(p_job_kind, c_due) limit p_limit) n);
     when 'waiting' then
-      v_count := (
-        select count(*)
-        from (
-          select
-          from mdm.aa_job j
-          where j.due_at is not null
-            and j.claimed_at is null
-            and j.completed_at is null
-            and j.available_at = mdm._parked()
-            and j.job_kind = p_job_kind
-          limit p_limit) n);
+      v_count := (select count(*) from (select from mdm._parked_jobs(p_job_kind) limit p_limit) n);
     when 'later' then
-      v_count := (
-        select count(*)
-        from (
-          select
-          from mdm.aa_job j
-          where j.status = 'pending' and j.job_kind = p_job_kind
-            and j.available_at > v_now and j.available_at < mdm._parked()
-          limit p_limit) n);
+      v_count := (select count(*) from (select from mdm._unparked_jobs(p_job_kind, c_all - c_due) limit p_limit) n);
     when 'running' then
-      v_count := (
-        select count(*)
-        from (select from mdm.aa_job j where j.status = 'running' and j.job_kind = p_job_kind limit p_limit) n);
+      v_count := (select count(*) from (select from mdm._claimed_jobs(p_job_kind) limit p_limit) n);
     when 'done' then
       v_count := (
         select count(*)
@@ -72,7 +53,11 @@ begin
       -- No index covers releases, so check only the start of the backlog.
       v_count := (
         select count(*)
-        from (select j.releases from mdm.aa_job j where j.status = 'pending' and j.job_kind = p_job_kind limit 1000) n
+        from (
+          select j.releases from mdm._unparked_jobs(p_job_kind, c_all) j
+          union all
+          select j.releases from mdm._parked_jobs(p_job_kind) j
+          limit 1000) n
         where n.releases > 10);
     else
       perform mdm._raise('MJ005', format('invalid p_place %s', coalesce(quote_literal(p_place), 'NULL')), null,

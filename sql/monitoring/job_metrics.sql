@@ -11,12 +11,15 @@ set jit = off
 set max_parallel_workers_per_gather = 0
 as $$
   with pending as materialized (
-    select j.tenant_id, j.job_kind, count(*) as jobs,
+    select j.tenant_id, k.job_kind, count(*) as jobs,
       count(*) filter (where j.available_at <= statement_timestamp()) as claimable,
       count(*) filter (where j.available_at = mdm._parked()) as parked
-    from mdm.aa_job j
-    where j.status = 'pending'
-    group by j.tenant_id, j.job_kind)
+    from mdm.aa_job_kind k
+    cross join lateral (
+      select u.tenant_id, u.available_at from mdm._unparked_jobs(k.job_kind, mdm._times_since('-infinity')) u
+      union all
+      select p.tenant_id, p.available_at from mdm._parked_jobs(k.job_kind) p) j
+    group by j.tenant_id, k.job_kind)
   select 'mdm_jobs_pending', p.tenant_id, p.job_kind, p.jobs::double precision
   from pending p
   union all
@@ -38,8 +41,8 @@ as $$
         and j.completed_at > statement_timestamp() - interval '15 minutes'))) g (metric, value)
   union all
   select 'mdm_jobs_running', j.tenant_id, j.job_kind, count(*)::double precision
-  from mdm.aa_job j
-  where j.status = 'running'
+  from mdm.aa_job_kind k
+  cross join lateral mdm._claimed_jobs(k.job_kind) j
   group by j.tenant_id, j.job_kind
   union all
   select 'mdm_jobs_dlq', j.tenant_id, j.job_kind, count(*)::double precision

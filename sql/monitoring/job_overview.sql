@@ -1,5 +1,4 @@
 -- A summary whose cost does not grow with the backlog, because every count is capped. v_job_counts has exact counts.
--- The inner limits keep the planner from starting with the jobs instead of the priorities.
 create or replace function mdm.job_overview(p_limit int default 10000)
 returns table (
   job_kind text,
@@ -18,6 +17,7 @@ parallel safe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
+set enable_sort = off
 set enable_bitmapscan = off
 set plan_cache_mode = force_generic_plan
 set jit = off
@@ -25,6 +25,8 @@ set max_parallel_workers_per_gather = 0
 as $$
 declare
   v_now timestamptz := clock_timestamp();
+  c_due constant tstzmultirange := mdm._times_until(v_now);
+  c_later constant tstzmultirange := mdm._times_since(v_now) - c_due;
   v_sees_reasons boolean := mdm.bound_tenants() is null;  -- a reason may name another tenant
 begin
   return query
@@ -35,60 +37,10 @@ begin
       case when k.paused_until > v_now and v_sees_reasons then k.paused_reason end
     from mdm.aa_job_kind k
     cross join lateral (
-      select array(select l.priority from mdm._pending_priorities(k.job_kind) l (priority)) as priorities
-      offset 0) l
-    cross join lateral (
-      select (
-          select count(*)
-          from (
-            select
-            from unnest(l.priorities) p (priority)
-            cross join lateral (
-              select
-              from mdm.aa_job j
-              where j.status = 'pending' and j.job_kind = k.job_kind and j.priority = p.priority
-                and j.available_at <= v_now
-              limit p_limit) j
-            union all
-            select
-            from mdm.aa_job j
-            where j.status = 'pending' and j.job_kind = k.job_kind
-              and j.priority > l.priorities[cardinality(l.priorities)]
-              and j.available_at <= v_now
-            limit p_limit) d) as due,
-        (
-          select count(*)
-          from (
-            select
-            from mdm.aa_job j
-            where j.due_at is not null and j.claimed_at is null and j.completed_at is null
-              and j.available_at = mdm._parked() and j.job_kind = k.job_kind
-            limit p_limit) d) as waiting,
-        (
-          select count(*)
-          from (
-            select
-            from unnest(l.priorities) p (priority)
-            cross join lateral (
-              select
-              from mdm.aa_job j
-              where j.status = 'pending' and j.job_kind = k.job_kind and j.priority = p.priority
-                and j.available_at > v_now and j.available_at < mdm._parked()
-              limit p_limit) j
-            union all
-            select
-            from mdm.aa_job j
-            where j.status = 'pending' and j.job_kind = k.job_kind
-              and j.priority > l.priorities[cardinality(l.priorities)]
-              and j.available_at > v_now and j.available_at < mdm._parked()
-            limit p_limit) d) as later,
-        (
-          select count(*)
-          from (
-            select
-            from mdm.aa_job j
-            where j.status = 'running' and j.job_kind = k.job_kind
-            limit p_limit) d) as running,
+      select (select count(*) from (select from mdm._unparked_jobs(k.job_kind, c_due) limit p_limit) d) as due,
+        (select count(*) from (select from mdm._parked_jobs(k.job_kind) limit p_limit) d) as waiting,
+        (select count(*) from (select from mdm._unparked_jobs(k.job_kind, c_later) limit p_limit) d) as later,
+        (select count(*) from (select from mdm._claimed_jobs(k.job_kind) limit p_limit) d) as running,
         (
           select count(*)
           from (

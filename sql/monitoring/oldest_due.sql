@@ -1,4 +1,5 @@
--- Takes the earliest job of each lane (one kind at one priority), with one index probe per lane.
+-- Takes the earliest job of each lane (one kind at one priority), with one index probe per lane. A woken job has spent
+-- its time waiting for a lock key or limit, not for a worker, so it does not count.
 create or replace function mdm.oldest_due(p_job_kind text)
 returns timestamptz
 language plpgsql
@@ -11,33 +12,37 @@ set enable_sort = off
 set enable_bitmapscan = off
 set jit = off
 as $$
-declare
-  v_priorities int[] := array(select mdm._pending_priorities(p_job_kind));
 begin
   return (
-    select nullif(min(l.available_at), 'infinity')
-    from (
-      select f.available_at
-      from unnest(v_priorities) p (priority)
+    select min(f.available_at)
+    from mdm._pending_lanes(p_job_kind) l
+    cross join lateral (
+      (select n.available_at
+      from mdm._ranges(l.times) r
       cross join lateral (
         select j.available_at
         from mdm.aa_job j
         where j.status = 'pending'
           and j.job_kind = p_job_kind
-          and j.priority = p.priority
+          and j.priority = l.priority
+          and j.available_at >= r.since
+          and j.available_at < r.before
+          and j.due_at is null
         order by j.available_at
-        limit 1) f
+        limit 1) n
+      limit 1)
       union all
-      -- Scan the priorities beyond those that were probed.
       (select j.available_at
       from mdm.aa_job j
-      where j.status = 'pending'
+      where l.is_rest
+        and j.status = 'pending'
         and j.job_kind = p_job_kind
-        and j.priority > v_priorities[cardinality(v_priorities)]
-      order by j.priority)) l);
+        and j.priority > l.priority
+        and j.due_at is null
+      order by j.priority)) f);
 end
 $$;
 
 comment on function mdm.oldest_due(text) is
   'Returns the earliest available_at among a kind''s pending jobs, which may be in the future. Returns NULL if no job '
-  'is pending, or all are blocked by a lock key or concurrency limit.';
+  'is pending, or all have had to wait for a lock key or concurrency limit.';

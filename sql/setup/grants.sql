@@ -44,6 +44,9 @@ $$;
 
 grant execute on function mdm.job_schema_version() to public;
 
+-- The triggers on aa_job read these with the privileges of whoever writes a job.
+grant select on sequence mdm.aa_job_mark, mdm.aa_job_mark_id to public;
+
 call pg_temp.if_roles_are_used($grants$
 
 -- Producers. Workers have these too, so that a handler can enqueue follow-up jobs.

@@ -22,3 +22,5 @@
 \ir ../migrations/0020_key_order.sql
 \ir ../migrations/0021_buckets.sql
 \ir ../migrations/0022_values.sql
+\ir ../migrations/0023_floors.sql
+\ir ../migrations/0024_floor_triggers.sql

@@ -11,6 +11,7 @@
 
 -- [base]
 \ir ../base/_special_values.sql
+\ir ../base/_limit_names.sql
 \ir ../base/_errors.sql
 \ir ../base/cut_bytes.sql
 \ir ../base/_arrays.sql
@@ -27,16 +28,29 @@
 \ir ../base/_lookups.sql
 \ir ../base/_try_lock_maintenance.sql
 \ir ../base/note_upkeep.sql
+\ir act_as/platform.sql
+\ir ../base/_all_jobs.sql
+\ir act_as/owner.sql
+
+-- [floors]
+\ir ../floors/_floors.sql
+\ir ../floors/_scans.sql
+\ir ../floors/_notes.sql
+\ir ../floors/lower_floors.sql
+\ir ../floors/_measure.sql
+\ir ../floors/_recheck.sql
+\ir ../floors/_survey.sql
 
 -- [limits]
-\ir ../limits/_names.sql
 \ir ../limits/_strict_order.sql
+\ir ../limits/_keys.sql
 \ir ../limits/_state.sql
 \ir ../limits/_buckets.sql
 \ir ../limits/_holds.sql
 \ir ../limits/_parking.sql
 \ir ../limits/_tokens.sql
 \ir ../limits/_admission.sql
+\ir ../limits/_waiting.sql
 \ir ../limits/_sweep.sql
 \ir ../limits/_diagnostics.sql
 
@@ -53,7 +67,8 @@
 \ir ../claim/_worker_lock.sql
 \ir ../claim/_lanes.sql
 \ir ../claim/_locking.sql
-\ir ../claim/_batch.sql
+\ir ../claim/_turns.sql
+\ir ../claim/_order.sql
 \ir ../claim/_rate_report.sql
 \ir ../claim/claim_job.sql
 
@@ -200,11 +215,6 @@
 \ir ../maintenance/job_schema_version.sql
 \ir revision.sql
 \ir ../maintenance/job_schema_revision.sql
-
--- [last, because replacing these views blocks every claim until the commit]
-\ir act_as/platform.sql
-\ir ../base/_all_jobs.sql
-\ir act_as/owner.sql
 
 -- [old functions]
 \ir compat/overloads.sql

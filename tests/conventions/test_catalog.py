@@ -67,7 +67,9 @@ RULES: dict[str, LiteralString] = {
         select c.relname::text
         from pg_class c
         cross join lateral aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) a
-        where c.relnamespace = 'mdm'::regnamespace and a.grantee = 0""",
+        where c.relnamespace = 'mdm'::regnamespace and a.grantee = 0
+          -- The conditions of the triggers on aa_job read these as whoever writes a job.
+          and not (c.relname in ('aa_job_mark', 'aa_job_mark_id') and a.privilege_type = 'SELECT')""",
     # An event trigger runs its function as whoever runs DDL, superusers too: no owner of ours may replace that one.
     "everything of ours belongs to one of the three owners": """
         select o.name
@@ -82,8 +84,10 @@ RULES: dict[str, LiteralString] = {
         select f.proname::text
         from pg_proc f
         where f.pronamespace = 'mdm'::regnamespace and f.prosrc ~ 'pg_advisory_'""",
-    "aa_job has no trigger and nothing references it": """
-        select t.tgname::text from pg_trigger t where t.tgrelid = 'mdm.aa_job'::regclass
+    "aa_job has only the conditional triggers of the floors, and nothing references it": """
+        select t.tgname::text
+        from pg_trigger t
+        where t.tgrelid = 'mdm.aa_job'::regclass and (t.tgfoid <> 'mdm.lower_floors'::regproc or t.tgqual is null)
         union all
         select r.conname::text from pg_constraint r where r.confrelid = 'mdm.aa_job'::regclass""",
     # Else a cheap function of the reader sees the rows that the view leaves out.
@@ -99,8 +103,16 @@ RULES: dict[str, LiteralString] = {
         from pg_proc f
         where f.pronamespace = 'mdm'::regnamespace and f.prosrc ~ '_all_jobs'
           and f.proname not in (
-            'enqueue_job', '_lock_oldest', 'claim_job', 'finish_job', 'finish_jobs', '_running_jobs',
-            '_limits_to_check', '_workers_with_jobs', '_has_unregistered_worker')
+            'enqueue_job', 'claim_job', 'finish_job', 'finish_jobs', '_running_jobs', '_limits_between',
+            '_workers_with_jobs', '_has_unregistered_worker',
+            -- The lanes of a claim are those of its tenants.
+            '_jobs_of_lane', '_first_due_priority', '_lock_oldest', '_turns_between', '_first_due_of_turn',
+            '_take_turns',
+            -- These get jobs, or a tenant, that the caller may see.
+            '_lock_round_robin', '_try_lock_kind_slots', '_admit_by_key', '_limits_to_run_under', '_wake_keys',
+            '_key_jobs_by_time', '_key_jobs_by_id', '_next_of_key', '_has_unfinished_members',
+            -- Floors serve all tenants, and no caller reads them.
+            '_is_survey_due', '_survey', '_busy_lines', '_first_times', '_measure_tenant', '_jobs_below_floors')
         union all
         select a.grantee::regrole::text
         from pg_class c

@@ -32,6 +32,7 @@ ROUTINES = [
 # A function may call those of its own folder and of the folders before it.
 LAYERS = (
     "base",
+    "floors",
     "limits",
     "enqueue",
     "claim",
@@ -227,5 +228,6 @@ def test_nothing_is_locked_to_find_out_that_it_exists() -> None:
     assert [path for path in FILES if "migrations/" not in path and re.search(found, code_of(path))] == []
 
 
-def test_no_trigger_on_aa_job() -> None:
-    assert not [path for path in FILES if re.search(r"create\s[^;]*trigger[^;]*\bon mdm\.aa_job\b", code_of(path))]
+def test_only_the_floors_have_triggers_on_aa_job() -> None:
+    found = [path for path in FILES if re.search(r"create\s[^;]*trigger[^;]*\bon mdm\.aa_job\b", code_of(path))]
+    assert found == ["migrations/0024_floor_triggers.sql"]

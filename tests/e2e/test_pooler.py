@@ -56,7 +56,7 @@ def test_six_clients_share_two_pooled_connections_without_errors(conn: Connectio
 
     def work() -> None:
         session = Session(Target(pooled, pooler=True), "six")
-        claim = claim_job(worker_id="w/1/1", kinds=["noop"], tenant_ids=None, limit=1, floor=None)
+        claim = claim_job(worker_id="w/1/1", kinds=["noop"], tenant_ids=None, limit=1)
         try:
             for _ in range(60):
                 [row] = session.run(claim)

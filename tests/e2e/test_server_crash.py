@@ -58,7 +58,7 @@ def test_server_crash_forgets_an_asynchronously_committed_claim(
     idle_wal_writer(db)
     job_id = enqueue(db, "poison")
     session = Session(Target(server.dsn()), "test")
-    call = claim_job(worker_id="h/1/w", kinds=["poison"], tenant_ids=None, limit=1, floor=None, durable=durable)
+    call = claim_job(worker_id="h/1/w", kinds=["poison"], tenant_ids=None, limit=1, durable=durable)
     [row] = session.run(call)
     restart(server)
     found = job(connect(dsn=server.dsn()), job_id)

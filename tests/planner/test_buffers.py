@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
 from typing import Any, LiteralString
 
 import pytest
-from psycopg.types.json import Jsonb
 
+from factories.floors import survey
 from factories.jobs import age, call, claim, claim_one, enqueue, fail, finish, make_kind, value
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import FOREIGN, fill, isolate_tenants
@@ -16,18 +15,19 @@ from planner.plans import Connection, Open, buffers, watching
 
 ROWS = 200_000
 NOT_DUE_PRIORITIES = 20
+HORIZON = 4  # pages: an empty claim and its sweep each look for the last survey
+NO_SURVEY: LiteralString = "select set_config('mdm.survey_at', (extract(epoch from clock_timestamp()) + 9)::text, true)"
 THROTTLED = TENANTS[-2]
-CLAIM: LiteralString = "select * from mdm.claim_job('w', %s::text[], %s::uuid[], %s, %s)"
+CLAIM: LiteralString = "select * from mdm.claim_job('w', %s::text[], %s::uuid[], %s)"
 
 
-def cost(
-    conn: Connection, kinds: list[str], tenants: list[str] | None = None, limit: int = 1, floor: Any = None
-) -> int:
+def cost(conn: Connection, kinds: list[str], tenants: list[str] | None = None, limit: int = 1) -> int:
     """Return the pages that a claim touches; what it does is undone. The second of two: the first loads catalogs."""
     touched = []
     for _ in range(2):
         with conn.transaction(force_rollback=True):
-            touched.append(buffers(conn, CLAIM, kinds, tenants, limit, floor))
+            conn.execute(NO_SURVEY)
+            touched.append(buffers(conn, CLAIM, kinds, tenants, limit))
     return touched[-1]
 
 
@@ -203,9 +203,9 @@ def undone(huge: Connection) -> Any:
 
 
 def test_empty_claim_costs_one_probe_per_priority(huge: Connection) -> None:
-    assert cost(huge, [KIND]) <= 20 + 5 * NOT_DUE_PRIORITIES
-    assert cost(huge, [KIND], [THROTTLED]) <= 20 + 5 * NOT_DUE_PRIORITIES
-    assert cost(huge, ["cleanup_jobs"]) <= 20
+    assert cost(huge, [KIND]) <= 20 + HORIZON + 5 * NOT_DUE_PRIORITIES
+    assert cost(huge, [KIND], [THROTTLED]) <= 20 + HORIZON + 5 * NOT_DUE_PRIORITIES
+    assert cost(huge, ["cleanup_jobs"]) <= 20 + HORIZON
 
 
 def test_claim_of_the_only_due_job_does_not_read_other_jobs(undone: Connection) -> None:
@@ -219,8 +219,8 @@ def test_claim_of_the_only_due_job_does_not_read_other_jobs(undone: Connection) 
 
 def test_claim_for_one_tenant_does_not_read_jobs_of_other_tenants(undone: Connection) -> None:
     idle = TENANTS[-1]
-    assert cost(undone, [TWIN], [idle]) <= 20
-    assert cost(undone, [TWIN, KIND, FOREIGN], [idle]) <= 30
+    assert cost(undone, [TWIN], [idle]) <= 20 + HORIZON
+    assert cost(undone, [TWIN, KIND, FOREIGN], [idle]) <= 30 + HORIZON
     enqueue(undone, TWIN, tenant_id=idle)
     assert cost(undone, [TWIN], [idle]) <= 50
     assert cost(undone, [TWIN], TENANTS[:1]) <= 50
@@ -269,17 +269,18 @@ def test_floor_keeps_claims_cheap_under_an_old_snapshot(
     holder.execute("begin isolation level repeatable read")
     holder.execute("select count(*) from mdm.aa_job")
     conn.execute(LIFE)
-    started = datetime.now(UTC) - timedelta(milliseconds=50)
     enqueue(conn, KIND)
-    floor = Jsonb({KIND: {"100": started.isoformat()}})
-    exact, floored = cost(conn, [KIND]), cost(conn, [KIND], floor=floor)
+    survey(conn)
+    floored = cost(conn, [KIND])
+    conn.execute("delete from mdm.aa_job_survey")
+    exact = cost(conn, [KIND])
     end = cost_of_finish(conn)
 
     holder.execute("rollback")
     conn.execute("vacuum mdm.aa_job")
     after = cost(conn, [KIND])
 
-    assert floored <= before + 20
+    assert floored <= before + 40
     assert exact > 10 * floored, "the snapshot made no bloat: this tests nothing"
     assert exact <= 20_000 // 10
     assert after <= before + 20

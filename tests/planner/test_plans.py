@@ -8,22 +8,20 @@ was empty, the other makes them now.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
-from contextlib import nullcontext
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from typing import LiteralString
 
 import pytest
-from psycopg.types.json import Jsonb
 
 from factories.jobs import claim, enqueue
-from planner.life import KIND, PKEY, WAITING, whole_life
+from planner.life import DONE, KIND, PKEY, WAITING, whole_life
 from planner.loads import LOADS, fill, isolate_tenants, make_statistics
 from planner.plans import Connection, Open, watching
 
 ROWS = 50_000
 FEW = 100  # rows that a step may throw away: other jobs that run, never those that fill the table
-SWEEP = {WAITING}  # any claim may sweep
+SWEEP = {WAITING, DONE}  # any claim may sweep, and look whether a survey is due
 PLANNED_ANEW = {"get_job", "get_django_task", "v_job_dlq", "v_job_running", "v_job_stale"}  # at each call
 NOT_RUN: LiteralString = """
     select p.proname::text
@@ -37,17 +35,29 @@ ELSEWHERE = {
     *("_claimed_job", "_holds_lease", "_index_job", "_lock_import", "_open_payloads", "_scan_job", "claim_deliveries"),
     *("_open_imports", "mark_email", "reindex_chunk", "wake_outbox"),
     *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind", "retry_jobs"),
-    "_owner",  # reads only the catalog
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview", "job_runners"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
     *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs", "_seconds_at_rate"),
     *("job_tenants", "show_job", "stop_jobs"),
-    *("_retrying_jobs", "_vanished_runners", "_warn_no_runner", "_warn_retrying", "oldest_transaction"),
-    *("_jobs_of_key", "_line_of_key", "_waiting_jobs"),  # inlined, so their calls are not counted
+    *("_retrying_jobs", "_warn_retrying", "oldest_transaction", "_trim_at_isolated_job", "_cancel_former_blockers"),
+    *("_unparked_jobs", "_parked_jobs", "_claimed_jobs", "_waiting_jobs"),  # inlined, so their calls are not counted
     *("lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
+WORKER_STEPS = ("claim", "finish", "fail", "release", "extend", "save", "recover", "close", "check", "get_payload")
 STATISTICS = ("never", "when-empty", "of-one-tenant", "true")
+
+
+@contextmanager
+def as_documented_role(conn: Connection, step: str) -> Iterator[None]:
+    """Take the steps of workers and producers with their own logins, and call private functions as their owner."""
+    role = "producer" if step.startswith("enqueue") else "worker" if step.startswith(WORKER_STEPS) else None
+    if role:
+        conn.execute(f"set session authorization test_mdm_{role}".encode())
+    elif step.startswith("_"):
+        conn.execute("set role mdm_owner")
+    yield
+    conn.execute("reset session authorization; reset role")
 
 
 def departures(conn: Connection, sessions: Mapping[str, Connection] | None = None) -> dict[str, str]:
@@ -59,7 +69,7 @@ def departures(conn: Connection, sessions: Mapping[str, Connection] | None = Non
     with conn.transaction(force_rollback=True) if sessions is None else nullcontext():
         for name, wanted, act in whole_life(conn):
             session = conn if sessions is None else sessions[name]
-            with watching(session) as watch:
+            with watching(session) as watch, as_documented_role(session, name):
                 act(session)
             used = {index.removeprefix("bitmap ") for index in watch.indexes}
             # whatever is found is also written, by its primary key
@@ -119,16 +129,18 @@ def test_plans_do_not_depend_on_the_settings_of_the_session(make_database: Calla
     assert departures(conn) == {}
 
 
-def test_a_claim_of_one_job_with_a_floor_runs_five_statements(make_database: Callable[[], Open]) -> None:
-    """The call itself, tenants, floor, lock, update; empty-handed without the last."""
+def test_a_claim_of_one_job_runs_seven_statements(make_database: Callable[[], Open]) -> None:
+    """The call itself, tenants, kinds, horizon, lanes, lock, update; empty-handed without the last two."""
     conn = make_database()()
-    floor = Jsonb({KIND: {"100": (datetime.now(UTC) - timedelta(minutes=1)).isoformat()}})
-    claim(conn, KIND, floor=floor)  # planning evaluates the named constants
     enqueue(conn, KIND)
-    for statements in (5, 4):
+    for _ in range(2):  # planning evaluates the named constants
+        claim(conn, KIND, floor={})
+    enqueue(conn, KIND)
+    for statements in (7, 5):
         conn.execute("select mdm._set_sweep_timer(clock_timestamp() + '9.9 s', false)")
+        conn.execute("select set_config('mdm.survey_at', current_setting('mdm.sweep_at'), false)")
         with watching(conn) as watch:
-            claim(conn, KIND, floor=floor)
+            claim(conn, KIND, floor={})
         assert len(watch.plans) == statements, [plan["Query Text"][:80] for plan in watch.plans]
 
 

@@ -183,7 +183,7 @@ class Life(RuleBasedStateMachine):
         floor: dict[str, dict[int, datetime]] | None,
         worker: str = "w",
     ) -> None:
-        due = self.model.due(asked, bound, floor or {}, self.now())
+        due = self.model.due(asked, bound, self.now())
         expected = self.model.batch(due, limit)
         arguments = {"worker_id": worker, "kinds": asked, "tenant_ids": bound, "limit": limit}
         claimed = call(self.conn, "claim_job", **arguments, floor=floor and json_floor(floor))

@@ -120,8 +120,9 @@ def test_key_and_generation_are_unique_null_tenants_too(conn: Connection) -> Non
 
 
 def test_nothing_else_writes_to_the_jobs(conn: Connection) -> None:
-    """No trigger, no foreign key in either direction."""
-    assert rows(conn, "select tgname from pg_trigger where tgrelid = 'mdm.aa_job'::regclass") == []
+    """No trigger but those that lower floors, and no foreign key in either direction."""
+    triggers = "select distinct tgfoid::regproc::text as name from pg_trigger where tgrelid = 'mdm.aa_job'::regclass"
+    assert rows(conn, triggers) == [{"name": "mdm.lower_floors"}]
     query = "select conname from pg_constraint where contype = 'f' and 'mdm.aa_job'::regclass in (conrelid, confrelid)"
     assert rows(conn, query) == []
 

@@ -119,20 +119,16 @@ class Model:
             return "claimed again"
         return "stopped" if job.status == "failed" else "already ended by this lease"
 
-    def due(
-        self, kinds: Sequence[str], tenants: Sequence[str] | None, floor: dict[str, dict[int, datetime]], now: datetime
-    ) -> list[Job]:
+    def due(self, kinds: Sequence[str], tenants: Sequence[str] | None, now: datetime) -> list[Job]:
         """The jobs that a claim looks at, in order."""
 
         def looked_at(job: Job) -> bool:
-            lanes = floor.get(job.job_kind)
             return (
                 job.status == "pending"
                 and job.job_kind in kinds
                 and job.job_kind not in self.paused
                 and (tenants is None or job.tenant_id in tenants)
                 and job.available_at <= now
-                and (lanes is None or (job.priority in lanes and job.available_at >= lanes[job.priority]))
             )
 
         return sorted(filter(looked_at, self.jobs.values()), key=lambda job: job.place)

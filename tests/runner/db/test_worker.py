@@ -12,7 +12,7 @@ from jobrunner.db.session import BEGIN, COMMIT, Session
 
 pytestmark = pytest.mark.any_version
 
-CLAIM = claim_job(worker_id="h/1/w", kinds=["reindex"], tenant_ids=None, limit=3, floor=None)
+CLAIM = claim_job(worker_id="h/1/w", kinds=["reindex"], tenant_ids=None, limit=3)
 
 
 @pytest.mark.parametrize(("durable", "setting"), [(True, "on"), (False, "off")])
@@ -20,7 +20,7 @@ def test_claim_sets_synchronous_commit_for_its_own_transaction_only(
     conn: Connection, dsn: str, durable: bool, setting: str
 ) -> None:
     job_id = enqueue(conn)
-    call = claim_job(worker_id="h/1/w", kinds=["reindex"], tenant_ids=None, limit=3, floor=None, durable=durable)
+    call = claim_job(worker_id="h/1/w", kinds=["reindex"], tenant_ids=None, limit=3, durable=durable)
     session = Session(Target(dsn), "test")
     raw = session.connection()
     raw.execute("set synchronous_commit = 'on'")

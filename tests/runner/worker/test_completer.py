@@ -38,7 +38,7 @@ class Claimed:
         self.tally = Reporter()
         self.completer = completer.Completer(RunnerConfig(Target(dsn), {}), self.held, self.tally, OutageTracker())
         enqueue_many(conn, KIND, 5)
-        rows = self.completer.session.run(claim_job(worker_id="w", kinds=[KIND], tenant_ids=None, limit=5, floor=None))
+        rows = self.completer.session.run(claim_job(worker_id="w", kinds=[KIND], tenant_ids=None, limit=5))
         self.leases = [Lease(row, 0.0, started_at=1.0, progress=str(n)) for n, row in enumerate(rows)]
         self.held.add(self.leases)
         self.middle = rows[2].id

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 from psycopg.types.json import Jsonb
@@ -308,7 +308,7 @@ def test_paused_kind_is_left_out(conn: Connection) -> None:
     assert ids(claim(conn, *KINDS, limit=5)) == [paused]
 
 
-# ---- floors (design 5.2)
+# ---- p_floor, which runners of earlier releases pass
 
 
 def floor(**kinds: dict[int, datetime]) -> Jsonb:
@@ -317,76 +317,13 @@ def floor(**kinds: dict[int, datetime]) -> Jsonb:
     )
 
 
-def test_floor_hides_what_lies_below(conn: Connection) -> None:
-    below, there, above = (enqueue(conn, priority=1, available_at=at(second)) for second in (9, 10, 11))
-    assert ids(claim(conn, limit=9, floor=floor(reindex={1: at(10)}))) == [there, above]
-    assert ids(claim(conn, limit=9)) == [below]
-
-
-def test_floor_looks_at_the_listed_priorities_only(conn: Connection) -> None:
-    made = {priority: enqueue(conn, priority=priority, available_at=at(0)) for priority in (1, 2, 3, -4)}
-    assert ids(claim(conn, limit=9, floor=floor(reindex={3: PAST, -4: PAST, 77: PAST}))) == [made[-4], made[3]]
-    assert ids(claim(conn, limit=9, floor=floor(reindex={}))) == []
-    assert ids(claim(conn, limit=9)) == [made[1], made[2]]
-
-
-def test_floor_of_one_kind_leaves_the_others_exact(conn: Connection) -> None:
-    hidden = enqueue(conn, "reindex", priority=1, available_at=at(0))
-    other = enqueue(conn, "cleanup_jobs", priority=5, available_at=at(0))
-    given = floor(reindex={1: at(5)}, index_sync={1: at(5)})
-    assert ids(claim(conn, *KINDS, limit=9, floor=given)) == [other]
-    assert status(conn, hidden) == "pending"
-
-
-def test_floor_of_an_empty_object_is_the_exact_scan(conn: Connection) -> None:
-    job_id = enqueue(conn, available_at=at(0))
-    assert ids(claim(conn, floor=Jsonb({}))) == [job_id]
-
-
-def test_floor_holds_for_bound_workers_too(conn: Connection) -> None:
-    tenant_id = make_tenant(conn)
-    _below, there = (enqueue(conn, priority=1, tenant_id=tenant_id, available_at=at(second)) for second in (1, 9))
-    assert ids(claim(conn, limit=9, tenant_ids=[tenant_id], floor=floor(reindex={1: at(5)}))) == [there]
-
-
 @pytest.mark.parametrize(
-    "given",
-    [
-        [],
-        5,
-        "x",
-        None,
-        {"reindex": 5},
-        {"reindex": []},
-        {"reindex": None},
-        {"reindex": {"x": "2020-01-01"}},
-        {"reindex": {"1.5": "2020-01-01"}},
-        {"reindex": {"2147483648": "2020-01-01"}},
-        {"reindex": {"": "2020-01-01"}},
-        {"reindex": {"1": "soon"}},
-        {"reindex": {"1": 5}},
-        {"reindex": {"1": {}}},
-        {"reindex": {"1": None}},
-        {"reindex": {"1": "999999-01-01"}},
-        {"reindex": {"1": "2026-02-31T00:00:00+00:00"}},
-        {"reindex": {"1": "2020-01-01", "2": "soon"}},
-        {"nope": {"1": "soon"}},
-    ],
-    ids=repr,
+    "given", [floor(reindex={1: at(10)}), floor(reindex={3: PAST}), floor(reindex={}), Jsonb({}), Jsonb([5])], ids=repr
 )
-def test_malformed_floor_is_refused(conn: Connection, given: Any) -> None:
-    enqueue(conn)
-    before = snapshot(conn)
-    with refused("MJ005", match="p_floor is malformed"):
-        claim(conn, floor=Jsonb(given))
-    assert snapshot(conn) == before
-
-
-def test_malformed_floor_is_refused_whatever_the_claim_serves(conn: Connection) -> None:
-    call(conn, "pause_kind", job_kind="reindex")
-    for kinds in ([], ["nope"], ["reindex"], ["cleanup_jobs"]):
-        with refused("MJ005", match="p_floor is malformed"):
-            call(conn, "claim_job", worker_id="w", kinds=kinds, floor=Jsonb({"reindex": {"1": "soon"}}))
+@pytest.mark.parametrize("for_tenant", [False, True])
+def test_floor_argument_hides_nothing(conn: Connection, tenant: UUID, given: Jsonb, for_tenant: bool) -> None:
+    made = [enqueue(conn, priority=1, tenant_id=tenant, available_at=at(second)) for second in (9, 10, 11)]
+    assert ids(claim(conn, limit=9, tenant_ids=[tenant] if for_tenant else None, floor=given)) == made
 
 
 def test_floor_opens_no_kind_that_is_left_out(conn: Connection) -> None:
@@ -407,7 +344,7 @@ def test_floor_keeps_the_order_over_kinds_and_priorities(conn: Connection) -> No
         for priority in (1, 3, 5)
     }
     given = floor(**{kind: {priority: at(0) for priority in (0, 1, 2, 3, 4)} for kind in KINDS[:2]})
-    order = [(kind, priority) for priority in (1, 3, 5) for kind in KINDS if priority < 5 or kind == KINDS[2]]
+    order = [(kind, priority) for priority in (1, 3, 5) for kind in KINDS]
     for limit in (1, 4, 9):
         got = claim(conn, *KINDS, limit=limit, floor=given)
         assert ids(got) == [made[lane] for lane in order[:limit]]

@@ -12,7 +12,6 @@ from psycopg.types.json import Jsonb
 from factories.jobs import (
     KIND,
     Connection,
-    Row,
     call,
     claim,
     claim_one,
@@ -259,10 +258,9 @@ def test_claim_gets_past_ten_thousand_jobs_of_one_lock_key(conn: Connection) -> 
     call(conn, "enqueue_jobs", jobs=Jsonb([{"job_kind": KIND, "lock_key": "a"}] * 10_000))
     behind = enqueue(conn)
     claimed = claim_one(conn)
-    found: list[Row] = []
-    for _ in range(4):
-        found = found or claim(conn)
-    assert ids(found) == [behind]
+    assert ids(claim(conn)) == [behind]
+    assert len(parked(conn)) < 5_000
+    assert claim(conn) == claim(conn) == []
     assert len(parked(conn)) == 9_999
     finish(conn, claimed)
     assert ids(claim(conn, limit=10)) == [claimed["id"] + 1]

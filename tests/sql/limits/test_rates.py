@@ -91,8 +91,8 @@ def test_claims_keep_to_the_rate_even_if_some_jobs_start_late(conn, setting):
 def test_kind_at_its_rate_is_skipped_and_nothing_is_written(conn):
     make_kind(conn, KIND, max_rate="1/h")
     enqueue_many(conn, KIND, 5)
-    other = enqueue(conn, OTHER)
     claim_one(conn, KIND, OTHER, limit=3)
+    other = enqueue(conn, OTHER)
     versions = (
         "select xmin::text from mdm.aa_job where job_kind = %s union all select xmin::text from mdm.aa_job_bucket"
     )
@@ -159,17 +159,17 @@ def test_runners_get_no_tenant_rate_that_claims_enforce(conn):
 
 def test_tenant_does_not_wait_for_the_backlog_of_another_to_be_parked(conn):
     make_kind(conn, KIND, max_rate_per_tenant="1/h")
-    enqueue_many(conn, KIND, 500)
+    enqueue_many(conn, KIND, 2000)
     small = enqueue(conn, tenant_id=make_tenant(conn))
-    assert small in ids(claim(conn, limit=4))
-    assert len(parked(conn)) < 4
+    assert ids(claim(conn, limit=4)) == [small - 2000, small]
+    assert len(parked(conn)) < 600
 
 
 def test_claim_parks_the_backlog_behind_the_jobs_that_it_meets(conn):
     make_kind(conn, KIND, max_rate_per_tenant="1/h")
     tenant = make_tenant(conn)
     first, *backlog = [enqueue(conn, tenant_id=tenant) for _ in range(20)]
-    enqueue(conn, tenant_id=tenant, lock_key="a")
+    backlog.append(enqueue(conn, tenant_id=tenant, lock_key="a"))
     enqueue(conn, tenant_id=tenant, available_at="2100-01-01Z")
     assert ids(claim(conn, limit=2)) == [first]
     assert parked(conn) == backlog

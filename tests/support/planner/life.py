@@ -11,6 +11,7 @@ from typing import Any, LiteralString
 
 from psycopg.types.json import Jsonb
 
+from factories.floors import EVERY_LINE, take_survey
 from factories.jobs import (
     Row,
     age,
@@ -44,6 +45,7 @@ LOCK_KEY = "ix_aa_job_lock_key"
 KEY_ORDER = "ix_aa_job_key_order"
 WAITING = "ix_aa_job_waiting"
 TURN = "ix_aa_job_turn"
+PARKED = "ix_aa_job_parked"
 
 # A dead job, and the newer one of its key, which is done.
 GENERATIONS: LiteralString = """
@@ -188,7 +190,7 @@ def limited(conn: Connection) -> Iterator[Step]:
         enqueue(conn, TWIN, lock_key="a")
     yield "claim, lock key", {CLAIM, PKEY, LOCK_KEY, KEY_ORDER}, take
     yield "claim, lock key taken", {CLAIM, PKEY, LOCK_KEY, KEY_ORDER}, lambda by: claim(by, TWIN, limit=5)
-    yield "finish_job, lock key", {CLAIM, PKEY, LOCK_KEY, WAITING}, lambda by: finish(by, held.pop())
+    yield "finish_job, lock key", {PKEY, LOCK_KEY, KEY_ORDER, WAITING}, lambda by: finish(by, held.pop())
     call(conn, "cancel_job", job_id=ids(rows(conn, WOKEN))[0])
     yield "claim, sweep", {CLAIM, PKEY, LOCK_KEY, KEY_ORDER, WAITING}, take
     finish(conn, held.pop())
@@ -197,7 +199,7 @@ def limited(conn: Connection) -> Iterator[Step]:
         enqueue(conn, TWIN)
     yield "claim, limit", {CLAIM, PKEY, RUNNING, WAITING}, take
     yield "claim, limit reached", {CLAIM, PKEY, RUNNING}, lambda by: claim(by, TWIN, limit=5)
-    yield "finish_job, limit", {CLAIM, PKEY, RUNNING, WAITING}, lambda by: finish(by, held.pop())
+    yield "finish_job, limit", {PKEY, RUNNING, WAITING}, lambda by: finish(by, held.pop())
     for _ in range(2):
         finish(conn, claim_one(conn, TWIN))
     make_kind(conn, TWIN, max_running_per_tenant=None, max_running=1)
@@ -207,9 +209,10 @@ def limited(conn: Connection) -> Iterator[Step]:
     yield "claim, limit of the kind reached", {CLAIM, RUNNING}, lambda by: claim(by, TWIN)
     make_kind(conn, TWIN, max_running=None, fair=True)
     claim_one(conn, TWIN)
-    for tenant in TENANTS[-2:]:
+    for tenant in [*TENANTS[-2:], None]:
         enqueue(conn, TWIN, tenant_id=tenant)
-    yield "claim, fair", {CLAIM, PKEY, TURN}, lambda by: claim(by, TWIN, limit=2)
+    yield "claim, fair", {CLAIM, CLAIM_TENANT, PKEY, TURN}, lambda by: claim(by, TWIN, limit=2)
+    claim_one(conn, TWIN)
     make_kind(conn, TWIN, fair=False)
 
 
@@ -225,7 +228,7 @@ def ordered(conn: Connection) -> Iterator[Step]:
     jobs = Jsonb([{"job_kind": TWIN, "lock_key": "s", "idempotency_key": f"s{number}"} for number in range(3)])
     yield "enqueue_jobs, strict", {KEY}, lambda by: call(by, "enqueue_jobs", jobs=jobs)
     yield "claim, strict", {CLAIM, PKEY, KEY, *line}, take
-    yield "finish_job, strict", {CLAIM, PKEY, WAITING, *line}, lambda by: finish(by, held.pop())
+    yield "finish_job, strict", {PKEY, WAITING, *line}, lambda by: finish(by, held.pop())
     dead = claim_one(conn, TWIN)
     yield "fail_job, strict", {PKEY, KEY, WAITING, *line}, lambda by: fail(by, dead, retryable=False)
     last = enqueue(conn, TWIN, lock_key="s")
@@ -247,15 +250,15 @@ def rated(conn: Connection) -> Iterator[Step]:
     make_kind(conn, TWIN, max_rate=None, max_rate_per_tenant="1/h")
     enqueue(conn, TWIN)
     backlog = {CLAIM, CLAIM_TENANT, PKEY, TURN, WAITING}
-    yield "claim, tenant's rate", backlog, lambda by: claim_one(by, TWIN, limit=5)
+    yield "claim, tenant's rate", {CLAIM, PKEY, WAITING}, lambda by: claim_one(by, TWIN, limit=5)
     pass_time(conn, 4000)
-    yield "claim, tenant's token", {CLAIM, PKEY, TURN, WAITING}, lambda by: claim_one(by, TWIN)
+    yield "claim, tenant's token", {CLAIM, PKEY, WAITING}, lambda by: claim_one(by, TWIN)
     for _ in range(3):
         enqueue(conn, TWIN, tenant_id=TENANTS[-1])
     yield "claim, tenant's backlog", backlog, lambda by: claim_one(by, TWIN, limit=2)
     conn.execute("delete from mdm.aa_job where job_kind = %s and due_at is not null and status = 'pending'", (TWIN,))
     enqueue(conn, TWIN, tenant_id=TENANTS[-2])
-    yield "claim, rate not reached", {CLAIM, PKEY, TURN, WAITING}, lambda by: claim_one(by, TWIN)
+    yield "claim, rate not reached", {CLAIM, PKEY, WAITING}, lambda by: claim_one(by, TWIN)
     make_kind(conn, TWIN, max_rate_per_tenant=None)
     conn.execute("delete from mdm.aa_job_bucket")
 
@@ -275,6 +278,31 @@ def interventions(conn: Connection) -> Iterator[Step]:
     yield "cancel_job", {PKEY}, lambda by: call(by, "cancel_job", job_id=job_id)
 
 
+def under_floors(conn: Connection) -> Iterator[Step]:
+    """A fair kind with a tenant limit and a lock key, while an old snapshot is held."""
+    held: list[Row] = []
+    line = {LOCK_KEY, KEY_ORDER}
+    conn.execute("delete from mdm.aa_job where job_kind = %s and completed_at is null", (TWIN,))
+    make_kind(conn, TWIN, fair=True, max_running_per_tenant=1)
+    for tenant in TENANTS[-2:] * 4:
+        enqueue(conn, TWIN, tenant_id=tenant, lock_key="f")
+    held.extend(claim(conn, TWIN, limit=5))
+    take_survey(conn)
+    conn.execute("update mdm.aa_job_survey set held_since = taken_at, held_until = taken_at + '5 minutes'")
+    conn.execute(EVERY_LINE.encode() + b" and j.job_kind = 'planned_too'")
+    everything = {CLAIM, CLAIM_TENANT, RUNNING, DONE, PARKED, WAITING, *line}
+    yield "_survey", everything, lambda by: call(by, "_survey")
+    conn.execute("update mdm.aa_job_survey set next_at = clock_timestamp() + '5 minutes'")
+    whole = {"before": datetime.now(UTC), "held_since": None}
+    yield "_recheck_floors", {CLAIM, RUNNING, PARKED}, lambda by: call(by, "_recheck_floors", **whole)
+    yield "finish_jobs, floors", {PKEY, RUNNING, WAITING, *line}, lambda by: call(by, "finish_jobs", **leases(held))
+    sweep = {"worker_id": "w", "kinds": [TWIN], "tenant_ids": None}
+    yield "_sweep, floors", {CLAIM, PARKED, *line}, lambda by: call(by, "_sweep", **sweep)
+    conn.execute("delete from mdm.aa_job_survey; delete from mdm.aa_job_floor; delete from mdm.aa_job_floor_note")
+    conn.execute("delete from mdm.aa_job where lock_key = 'f'")
+    make_kind(conn, TWIN, fair=False, max_running_per_tenant=None)
+
+
 def whole_life(conn: Connection) -> Iterator[Step]:
     yield from claims(conn)
     yield from ends(conn)
@@ -284,3 +312,4 @@ def whole_life(conn: Connection) -> Iterator[Step]:
     yield from ordered(conn)
     yield from rated(conn)
     yield from interventions(conn)
+    yield from under_floors(conn)

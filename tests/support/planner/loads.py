@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import LiteralString
 
 from factories.jobs import make_kind
+from installed import bind_to_tenant
 from planner.life import KIND, TENANTS, TWIN
 from planner.plans import Connection
 
@@ -48,5 +49,5 @@ def make_statistics(conn: Connection, statistics: str) -> None:
 
 
 def isolate_tenants(conn: Connection) -> None:
-    """Apply the tenant policy to our functions, as binding the first login does. That changes their plans."""
-    conn.execute("alter table mdm.aa_job force row level security")
+    """Bind a login to a tenant. That applies the tenant policy to our functions, and changes their plans."""
+    bind_to_tenant(conn, "somebody", TENANTS[0])

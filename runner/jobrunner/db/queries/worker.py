@@ -74,15 +74,15 @@ def claim_job(
     kinds: Sequence[str],
     tenant_ids: Sequence[UUID] | None,
     limit: int,
-    floor: str | None,
     durable: bool = True,
+    keeps_polling: bool = False,
     force_sweep: bool = False,
 ) -> Call[Claimed]:
-    """Claim up to `limit` jobs, in order. `floor` is JSON text.
+    """Claim up to `limit` jobs, in order.
 
     Not `durable`: its commit does not wait for the disk. A server that crashes in the next half second forgets the
     claim then, as though it had not been made; whatever is committed later by the job waits, and makes it last too.
-    `force_sweep` is for a caller that stops at an empty claim.
+    An empty claim is cheaper if the caller `keeps_polling`. `force_sweep` is for a caller that stops at an empty claim.
     """
     settings = ("" if durable else WITHOUT_WAIT) + (FORCE_SWEEP if force_sweep else "")
     return Call(
@@ -97,7 +97,7 @@ def claim_job(
             "kinds": _texts(tuple(kinds)),
             "tenant_ids": list(tenant_ids) if tenant_ids is not None else None,
             "limit": limit,
-            "floor": floor,
+            "floor": "{}" if keeps_polling else None,
         },
         result_format=Format.BINARY,
     )

@@ -21,7 +21,6 @@ from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.worker.background.heartbeat import Heartbeat
 from jobrunner.worker.claim.fleet_rates import FleetRates, start_seconds
-from jobrunner.worker.claim.floor import Floor
 from jobrunner.worker.claim.gatherer import Gatherer, Key
 from jobrunner.worker.claim.isolation import Isolation
 from jobrunner.worker.claim.listener import Listener
@@ -67,7 +66,6 @@ class Fetcher(Service):
         self._outages = outages
         self._listener = Listener(config, self.session, outages)
         self.sessions += self._listener.sessions
-        self._floor = Floor(exact_only=config.mode is not Mode.SERVE)
         self._prefetch = Prefetch(config.concurrency, monotonic())
         self._rates = FleetRates()
         self._isolation = Isolation(leases, workers, completer)
@@ -151,19 +149,16 @@ class Fetcher(Service):
                 return False
             # A job or hold that ends during the claim may make a job due.
             was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds or self._rates.awaited)
-            began = monotonic()
-            floor = self._floor.next(began)
-            rows = self._claim(size, floor, may_be_last=was_idle and self._config.mode in (Mode.DRAIN, Mode.ONCE))
+            rows = self._claim(size, may_be_last=was_idle and self._config.mode in (Mode.DRAIN, Mode.ONCE))
             ended = monotonic()
             self._follow_rates(rows, ended)
             throttled = self._dispatch(rows)
-        self._floor.claimed(rows, began, ended)
         full = len(rows) >= size
         has_limits = bool(start_seconds(rows)) or self._limits.apply_to(rows) or any(row.limited for row in rows)
         self._prefetch.plan_top_up(full=full, has_limits=has_limits, now=ended)
         self._plan_next_claim(rows, full=full, throttled=throttled)
         if full and not throttled:
-            self._refill_calls(rows, floor)
+            self._refill_calls(rows)
         if self._config.mode is Mode.ONCE or self._jobs_left <= 0:
             self.drained = True
         elif was_idle and not rows and not self._rates.awaited:
@@ -179,21 +174,21 @@ class Fetcher(Service):
             return 0
         return int(min(self._prefetch.claim_size(free=self._workers.free, held=self._leases.count), self._jobs_left))
 
-    def _refill_calls(self, rows: Sequence[ClaimedRow], floor: str | None) -> None:
-        """Claim full calls for bulk handlers. The floor does not follow these claims, which skip other tenants."""
+    def _refill_calls(self, rows: Sequence[ClaimedRow]) -> None:
+        """Claim full calls for bulk handlers."""
         for key, wanted in self._gatherer.refills(rows).items():
             with self._leases.claiming():
                 size = int(min(wanted, self._jobs_left, self._prefetch.max_held - self._leases.count))
                 if size > 0 and self._active and not self._isolation.active:
-                    self._dispatch(self._claim(size, floor, only=key))
+                    self._dispatch(self._claim(size, only=key))
 
-    def _claim(self, size: int, floor: str | None, *, may_be_last: bool = False, only: Key | None = None) -> Claimed:
+    def _claim(self, size: int, *, may_be_last: bool = False, only: Key | None = None) -> Claimed:
         claim = claim_job(
             worker_id=self._config.runner_id,
             kinds=[only[0]] if only else self._config.kinds,
             tenant_ids=[UUID(only[1])] if only and only[1] else self._config.tenant_ids,
             limit=size,
-            floor=floor,
+            keeps_polling=self._config.mode is Mode.SERVE,
             durable=not self._outages.trusted,
             force_sweep=may_be_last,
         )

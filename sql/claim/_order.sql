@@ -1,0 +1,324 @@
+-- Who runs next. Of the jobs that may run, it is the one with the lowest priority number, then the earliest due time,
+-- then the lowest id. A job may run if it is due, its kind is not paused, and:
+--   - its kind has a free slot and a token (max_running, max_rate),
+--   - its lock key is free and it is the key's first job: in this order, or by id under strict_order (_next_of_key),
+--   - its tenant has a free slot and a token in the kind.
+-- A fair kind wins its places in a batch by this order too, but its tenants take turns in them (_turns.sql).
+--
+-- _lock_next_jobs takes the next due jobs in this order, as far as their kinds have room. _choose_jobs has those parked
+-- that must wait for a lock key or tenant, and asks again. Nothing else picks, sorts or cuts a batch. A parked job is
+-- woken with its original time, so waiting never changes its place.
+--
+-- Locks jobs and limits, and writes aa_job to park and to retire jobs, and aa_job_bucket to take tokens.
+
+-- It takes no locks: locking p_limit jobs in every lane would hide them from other claims.
+create or replace function mdm._divide_places(
+  p_lanes mdm._claim_lane[],
+  p_limit int,
+  p_taken_ids bigint[],
+  p_skipped jsonb,
+  out o_lane_nos int[],
+  out o_is_isolated boolean,
+  out o_exhausted_priority bigint)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_priority bigint := p_lanes[1].priority;
+  v_lane_nos int[] := array[1];
+  v_isolated_at int;
+begin
+  if cardinality(p_lanes) > 1 then
+    select l.priority, array_agg(l.ordinality)
+    into v_priority, v_lane_nos
+    from unnest(p_lanes) with ordinality l
+    group by l.priority
+    order by l.priority
+    limit 1;
+  end if;
+  if cardinality(v_lane_nos) = 1 then
+    o_is_isolated := (p_lanes[v_lane_nos[1]]).starts_alone;
+    o_lane_nos := array_fill(v_lane_nos[1], array[case when o_is_isolated then 1 else p_limit end]);
+    return;
+  end if;
+
+  select coalesce(array_agg(n.lane_no::int), '{}'), array_position(array_agg(n.run_alone), true)
+  into o_lane_nos, v_isolated_at
+  from (
+    select l.ordinality as lane_no, j.run_alone
+    from unnest(p_lanes) with ordinality l
+    cross join lateral (
+      select a.id, a.available_at, a.run_alone
+      from mdm._jobs_of_lane(l.job_kind, l.tenant_id, l.priority, l.times) a
+      where a.id <> all (p_taken_ids)
+        and not mdm._is_skipped(p_skipped, a.tenant_id, l.job_kind, a.lock_key)
+      limit p_limit) j
+    where l.priority = v_priority
+    order by j.available_at, j.id
+    limit p_limit) n;
+  o_is_isolated := v_isolated_at is not distinct from 1;
+  if v_isolated_at is not null then
+    o_lane_nos := o_lane_nos[:v_isolated_at];
+  elsif cardinality(o_lane_nos) < p_limit then
+    o_exhausted_priority := v_priority;
+  end if;
+end
+$$;
+
+comment on function mdm._divide_places(mdm._claim_lane[], int, bigint[], jsonb) is
+  'For each of the next p_limit jobs at the best priority, the position of its lane in p_lanes; they end with an '
+  'isolated job. o_is_isolated: that is the first. o_exhausted_priority: set if those lanes have no more. Private.';
+
+-- A kind is locked only once it has won a place, so that a claim that is busy with other kinds does not hide it from
+-- other workers.
+create or replace function mdm._fit_places(
+  p_lanes mdm._claim_lane[],
+  p_taken_ids bigint[],
+  p_ahead int,
+  inout io_lane_nos int[],
+  inout io_rooms jsonb,
+  out o_cut_kinds text[])
+returns record
+language plpgsql
+as $$
+declare
+  v_kind record;
+  v_room bigint;
+begin
+  for v_kind in
+    select (p_lanes[n.lane_no]).job_kind, count(*) as places
+    from unnest(io_lane_nos) n (lane_no)
+    where (p_lanes[n.lane_no]).is_capped
+    group by 1
+  loop
+    v_room := (io_rooms -> v_kind.job_kind)::bigint;
+    if v_room is null then
+      v_room := mdm._try_lock_kind_slots(v_kind.job_kind, p_taken_ids, p_ahead);
+      io_rooms := io_rooms || jsonb_build_object(v_kind.job_kind, v_room);
+    end if;
+    continue when v_kind.places <= v_room;
+    o_cut_kinds := o_cut_kinds || v_kind.job_kind;
+    io_lane_nos := array(
+      select r.lane_no
+      from (
+        select n.lane_no, n.is_own, count(*) filter (where n.is_own) over (rows unbounded preceding) as own_places
+        from (select u.lane_no, (p_lanes[u.lane_no]).job_kind = v_kind.job_kind from unnest(io_lane_nos) u (lane_no))
+          n (lane_no, is_own)) r
+      where not r.is_own
+        or r.own_places <= v_room);
+  end loop;
+end
+$$;
+
+comment on function mdm._fit_places(mdm._claim_lane[], bigint[], int, int[], jsonb) is
+  'Takes away the places for which a kind with max_running or max_rate has no room, and names those kinds. io_rooms is '
+  '{kind: how many more jobs it may have}. Private.';
+
+-- Each pass divides the places that are left among the lanes, and locks their jobs. A lane drops out when its kind is
+-- full, and gives way to the next priority when it is empty. A fair kind's lanes of several tenants pool their places.
+create or replace function mdm._lock_next_jobs(
+  p_lanes mdm._claim_lane[],
+  p_limit int,
+  p_ahead int,
+  p_kept_ids bigint[],
+  p_skipped jsonb,
+  p_now timestamptz,
+  inout io_last_turns jsonb,
+  out o_ids bigint[],
+  out o_may_wait boolean,
+  out o_are_all boolean)
+returns record
+language plpgsql
+as $$
+declare
+  c_wanted constant int := p_limit + p_ahead;
+  v_lanes mdm._claim_lane[] := p_lanes;
+  v_next_lanes mdm._claim_lane[];
+  v_lane mdm._claim_lane;
+  v_has_cap boolean := false;
+  v_rooms jsonb := '{}'::jsonb;
+  v_places record;
+  v_fitted record;
+  v_lane_nos int[];
+  v_cut_kinds text[];
+  v_pool mdm._claim_lane[];
+  v_pooled jsonb;  -- {kind: whether its lanes are exhausted}
+  v_share int;
+  v_locked record;
+  v_ids bigint[];
+  v_is_exhausted boolean;
+  v_has_isolated boolean := false;
+begin
+  o_ids := p_kept_ids;
+  o_may_wait := p_kept_ids <> '{}';
+  o_are_all := true;
+  foreach v_lane in array p_lanes loop
+    v_has_cap := v_has_cap or v_lane.is_capped;
+  end loop;
+
+  while cardinality(v_lanes) > 0 and cardinality(o_ids) < c_wanted and not (v_has_isolated and o_ids <> '{}') loop
+    v_places := mdm._divide_places(v_lanes, c_wanted - cardinality(o_ids), o_ids, p_skipped);
+    exit when v_places.o_is_isolated and o_ids <> '{}';
+    v_lane_nos := v_places.o_lane_nos;
+    if v_has_cap then
+      v_fitted := mdm._fit_places(v_lanes, o_ids, p_ahead, v_lane_nos, v_rooms);
+      v_lane_nos := v_fitted.io_lane_nos;
+      v_rooms := v_fitted.io_rooms;
+      v_cut_kinds := v_fitted.o_cut_kinds;
+    end if;
+
+    v_next_lanes := array[]::mdm._claim_lane[];
+    v_pooled := '{}'::jsonb;
+    for i in 1 .. cardinality(v_lanes) loop
+      v_lane := v_lanes[i];
+      v_pool := array[v_lane];
+      v_share := cardinality(array_positions(v_lane_nos, i));
+      v_is_exhausted := v_lane.priority is not distinct from v_places.o_exhausted_priority
+        and (v_lane.job_kind = any (v_cut_kinds)) is not true;
+      if v_lane.is_fair and v_lane.tenant_id is not null and v_share > 0 and not v_places.o_is_isolated then
+        select array_agg(v_lanes[l.ordinality]), sum(cardinality(array_positions(v_lane_nos, l.ordinality::int)))
+        into v_pool, v_share
+        from unnest(v_lanes) with ordinality l
+        where l.job_kind = v_lane.job_kind
+          and l.priority = v_lane.priority
+          and not v_pooled ? l.job_kind;
+        v_is_exhausted := coalesce((v_pooled -> v_lane.job_kind)::boolean, v_is_exhausted);
+      end if;
+
+      if v_share > 0 then
+        -- An isolated job does not wait for its tenant's turn: until it has run, all claims are cut to one job.
+        if v_lane.is_fair and not v_places.o_is_isolated and (v_lane.tenant_id is null or cardinality(v_pool) > 1) then
+          v_locked := mdm._lock_round_robin(v_pool, v_share, o_ids, p_skipped, io_last_turns);
+          io_last_turns := v_locked.io_last_turns;
+          v_pooled := v_pooled || jsonb_build_object(v_lane.job_kind, v_is_exhausted or v_locked.o_exhausted);
+        else
+          v_locked := mdm._lock_oldest(v_lane, v_share, o_ids, p_skipped);
+        end if;
+        v_ids := v_locked.o_ids;
+        if v_locked.o_has_idempotency_key then
+          v_ids := mdm._array_except(v_ids, array(select mdm._retire_superseded(v_ids, null)));
+        end if;
+        o_ids := o_ids || v_ids;
+        o_may_wait := o_may_wait or v_locked.o_has_lock_key or v_lane.is_limited;
+        v_has_isolated := v_has_isolated or v_locked.o_has_isolated;
+        v_is_exhausted := v_is_exhausted or v_locked.o_exhausted;
+        if v_lane.is_capped then
+          v_rooms := v_rooms
+            || jsonb_build_object(v_lane.job_kind, (v_rooms -> v_lane.job_kind)::bigint - cardinality(v_ids));
+        end if;
+      end if;
+
+      if (v_rooms -> v_lane.job_kind)::bigint <= 0 then
+        o_are_all := false;
+      elsif not v_is_exhausted then
+        v_next_lanes := v_next_lanes || v_lane;
+      elsif not v_lane.is_floored then
+        v_lane.priority := v_lane.priority + 1;
+        v_next_lanes := v_next_lanes || mdm._first_due_lane(v_lane, p_now);
+      end if;
+    end loop;
+    v_lanes := v_next_lanes;
+  end loop;
+
+  o_are_all := o_are_all and cardinality(v_lanes) = 0 and not v_has_isolated;
+  if v_has_isolated and cardinality(o_ids) > 1 then
+    o_ids := mdm._trim_at_isolated_job(o_ids);
+  end if;
+end
+$$;
+
+comment on function mdm._lock_next_jobs(mdm._claim_lane[], int, int, bigint[], jsonb, timestamptz, jsonb) is
+  'Locks the next p_limit jobs of the lanes, counting p_kept_ids, and p_ahead more whatever room their kinds have. '
+  'Retires the superseded jobs that it meets. Returns the ids, whether any has a lock key or limit to check, and '
+  'whether they are all the due jobs. Private.';
+
+-- While jobs keep having to wait, it looks further and further ahead, only to park them. A large backlog would take too
+-- long, so after v_most_parked jobs the claim skips their keys and tenants, and leaves the rest to the next claims. It
+-- also skips those whose lock another claim has.
+create or replace function mdm._choose_jobs(
+  p_lanes mdm._claim_lane[],
+  p_kinds text[],
+  p_limit int,
+  p_now timestamptz,
+  out o_ids bigint[],
+  out o_limits jsonb)
+returns record
+language plpgsql
+as $$
+declare
+  c_most_rounds constant int := 20;
+  v_most_parked int := 4096;
+  v_has_rate boolean := false;
+  v_is_limited boolean := false;
+  v_lane mdm._claim_lane;
+  v_ahead int := 0;
+  v_last_ahead int := 4;
+  v_next record;
+  v_admitted record;
+  v_admitted_ids bigint[] := array[]::bigint[];
+  v_parked_ids bigint[] := array[]::bigint[];
+  v_waiting int := 0;
+  v_kept_ids bigint[] := array[]::bigint[];
+  v_kept_turns jsonb;
+  v_turns jsonb;
+  v_skipped jsonb;
+begin
+  foreach v_lane in array p_lanes loop
+    v_has_rate := v_has_rate or v_lane.has_rate;
+    v_is_limited := v_is_limited or v_lane.is_limited;
+    -- A claim does not see the jobs that arrive while it parks, and other tenants must not wait for one tenant's rate.
+    v_most_parked := least(v_most_parked, case when v_lane.has_rate and v_lane.is_fair then 512 end);
+  end loop;
+
+  for v_round in 1 .. c_most_rounds loop
+    v_next := mdm._lock_next_jobs(p_lanes, p_limit, v_ahead, v_kept_ids, v_skipped, p_now, v_kept_turns);
+    if v_ahead = 0 then
+      o_ids := v_next.o_ids;
+      v_turns := v_next.io_last_turns;
+      exit when o_ids = '{}' or not v_next.o_may_wait;
+    end if;
+
+    v_admitted := mdm._admit_jobs(v_next.o_ids, v_admitted_ids, p_kinds);
+    v_admitted_ids := v_admitted.o_ids;
+    v_parked_ids := v_parked_ids || v_admitted.o_parked_ids;
+    v_waiting := v_waiting + cardinality(v_next.o_ids) - cardinality(v_admitted_ids);
+    v_skipped := mdm._add_names(v_skipped, v_admitted.o_busy_limits);
+    if v_ahead > 0 then
+      v_ahead := 0;
+      continue;
+    end if;
+
+    o_ids := v_admitted_ids;
+    exit when cardinality(o_ids) = cardinality(v_next.o_ids) or v_next.o_are_all;
+    if v_waiting >= v_most_parked then
+      v_kept_ids := o_ids;
+      v_kept_turns := v_turns;
+      v_skipped := mdm._add_names(v_skipped,
+        array(select distinct j.limited_by from mdm.aa_job j where j.id = any (v_parked_ids)));
+    elsif v_round > 1 then
+      v_last_ahead := least(4 * greatest(v_last_ahead, p_limit), v_most_parked - v_waiting);
+      v_ahead := v_last_ahead;
+    end if;
+  end loop;
+
+  if v_waiting >= v_most_parked then
+    -- Idle runners come back at once, and park more.
+    perform mdm._notify_runners(k.job_kind) from unnest(p_kinds) k (job_kind);
+  end if;
+  if v_turns is not null then
+    perform mdm._remember_turns(v_turns);
+  end if;
+  if v_has_rate then
+    perform mdm._take_tokens(o_ids || v_parked_ids, o_ids);
+  end if;
+  if v_is_limited and o_ids <> '{}' then
+    o_limits := mdm._limits_to_run_under(o_ids);
+  end if;
+end
+$$;
+
+comment on function mdm._choose_jobs(mdm._claim_lane[], text[], int, timestamptz) is
+  'Locks the next p_limit jobs that may run, and takes their tokens. Also returns, as {id: name}, the tenant or kind '
+  'limit that each counts against. Private.';

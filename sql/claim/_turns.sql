@@ -1,0 +1,353 @@
+-- The turns of a fair kind. Within a priority, its tenants go round in the order of their IDs, each with its oldest
+-- job. Jobs without a tenant have the last turn, and jobs from before the kind was fair the first. Locks jobs.
+--
+-- The session remembers the last tenant, so that claims share no row that they would all have to update.
+
+create or replace function mdm._first_turn()
+returns uuid
+language sql
+immutable
+parallel safe
+as $$
+  select mdm._tenant_or_nil(null);
+$$;
+
+comment on function mdm._first_turn() is 'The turn of the jobs that were enqueued before their kind was fair. Private.';
+
+create or replace function mdm._last_turn()
+returns uuid
+language sql
+immutable
+parallel safe
+as $$
+  select mdm._turn_of(true, null);
+$$;
+
+comment on function mdm._last_turn() is 'The turn of the jobs without a tenant. Private.';
+
+-- One probe leads from each tenant to the next, however many jobs it has.
+create or replace function mdm._turns_between(
+  p_lane mdm._claim_lane,
+  p_after uuid,
+  p_before uuid,
+  p_wanted int,
+  p_most_idle int,
+  out o_turns uuid[],
+  out o_sinces timestamptz[],
+  out o_idle int,
+  out o_last_visited uuid)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_before constant timestamptz := upper(p_lane.times);
+begin
+  with recursive visit as (
+    select p_after as turn, null::timestamptz as at, 0 as due, 0 as idle
+    union all
+    select n.turn_of, n.available_at, v.due + (n.available_at < c_before)::int,
+      v.idle + (n.available_at >= c_before)::int
+    from visit v
+    cross join lateral (
+      select j.turn_of, j.available_at
+      from mdm._all_jobs j
+      where j.status = 'pending'
+        and j.job_kind = p_lane.job_kind
+        and j.priority = p_lane.priority
+        and j.turn_of > v.turn
+        and j.turn_of < p_before
+      order by j.turn_of, j.available_at, j.id
+      limit 1) n
+    where v.due < p_wanted
+      and v.idle < p_most_idle)
+  select array_agg(v.turn) filter (where v.at < c_before), array_agg(v.at) filter (where v.at < c_before), max(v.idle),
+    (array_agg(v.turn))[count(*)]
+  into o_turns, o_sinces, o_idle, o_last_visited
+  from visit v;
+end
+$$;
+
+comment on function mdm._turns_between(mdm._claim_lane, uuid, uuid, int, int) is
+  'Up to p_wanted tenants with a due job between two others, and the times of those jobs. It gives up after '
+  'p_most_idle tenants that have none. Private.';
+
+create or replace function mdm._first_due_of_turn(p_lane mdm._claim_lane, p_turn uuid, p_is_held boolean)
+returns timestamptz
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_since constant timestamptz := greatest(lower(p_lane.times),
+    case when p_is_held then mdm._tenant_since(nullif(p_turn, mdm._last_turn()), p_lane.job_kind, p_lane.priority) end);
+  c_before constant timestamptz := upper(p_lane.times);
+begin
+  if p_turn < mdm._last_turn() then
+    return (
+      select j.available_at
+      from mdm._jobs_of_lane(p_lane.job_kind, p_turn, p_lane.priority, mdm._times_between(c_since, c_before)) j
+      limit 1);
+  end if;
+  return (
+    select j.available_at
+    from mdm._all_jobs j
+    where j.status = 'pending'
+      and j.job_kind = p_lane.job_kind
+      and j.priority = p_lane.priority
+      and j.turn_of is not null
+      and (j.turn_of, j.available_at) >= (p_turn, c_since)
+      and j.available_at < c_before
+    order by j.turn_of, j.available_at, j.id
+    limit 1);
+end
+$$;
+
+comment on function mdm._first_due_of_turn(mdm._claim_lane, uuid, boolean) is
+  'The time of a tenant''s first due job in a lane; NULL = none. Private.';
+
+-- The probes must not enter a tenant that has a floor, so they stop before each of those. They also stop before the
+-- last turn, and before the turn at which the round ends.
+create or replace function mdm._turns_after(
+  p_lane mdm._claim_lane,
+  p_after uuid,
+  p_wanted int,
+  p_has_early_jobs boolean,
+  out o_turns uuid[],
+  out o_sinces timestamptz[],
+  out o_last_visited uuid,
+  out o_saw_all boolean)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_is_held constant boolean := (mdm._current_horizon()).is_held;
+  v_idle_left int := 50;  -- tenants without a due job; the next claim goes on from there
+  v_stop uuid;
+  v_found record;
+  v_since timestamptz;
+begin
+  o_turns := array[]::uuid[];
+  o_last_visited := p_after;
+  o_saw_all := false;
+  while not o_saw_all and cardinality(o_turns) < p_wanted and v_idle_left > 0 loop
+    if o_last_visited = mdm._last_turn() then
+      v_stop := mdm._first_turn();
+      v_since := case when p_has_early_jobs then lower(p_lane.times) end;
+    else
+      v_stop := case when o_last_visited < p_after then p_after else mdm._last_turn() end;
+      if c_is_held then
+        v_stop := least(v_stop, (
+          select f.turn_of
+          from mdm.aa_job_floor f
+          where f.job_kind = p_lane.job_kind
+            and f.turn_of > o_last_visited
+          order by f.turn_of
+          limit 1));
+      end if;
+      v_found := mdm._turns_between(p_lane, o_last_visited, v_stop, p_wanted - cardinality(o_turns), v_idle_left);
+      o_turns := o_turns || v_found.o_turns;
+      o_sinces := o_sinces || v_found.o_sinces;
+      o_last_visited := v_found.o_last_visited;
+      v_idle_left := v_idle_left - v_found.o_idle;
+      exit when cardinality(o_turns) = p_wanted or v_idle_left = 0;
+      v_since := mdm._first_due_of_turn(p_lane, v_stop, c_is_held);
+    end if;
+
+    if v_since is null then
+      v_idle_left := v_idle_left - 1;
+    else
+      o_turns := o_turns || v_stop;
+      o_sinces := o_sinces || v_since;
+    end if;
+    o_last_visited := v_stop;
+    o_saw_all := v_stop = p_after;
+  end loop;
+end
+$$;
+
+comment on function mdm._turns_after(mdm._claim_lane, uuid, int, boolean) is
+  'Up to p_wanted of the next tenants with a due job in a lane, and the times of those jobs; where the search ended; '
+  'and whether it went all the way round. Private.';
+
+create or replace function mdm._turns_of_lanes(
+  p_lanes mdm._claim_lane[],
+  p_after uuid,
+  out o_turns uuid[],
+  out o_sinces timestamptz[],
+  out o_last_visited uuid,
+  out o_saw_all boolean)
+returns record
+language plpgsql
+immutable
+parallel safe
+as $$
+begin
+  select array_agg(l.tenant_id order by l.tenant_id <= p_after, l.tenant_id),
+    array_agg(lower(l.times) order by l.tenant_id <= p_after, l.tenant_id), p_after, true
+  into o_turns, o_sinces, o_last_visited, o_saw_all
+  from unnest(p_lanes) l;
+end
+$$;
+
+comment on function mdm._turns_of_lanes(mdm._claim_lane[], uuid) is
+  'Like _turns_after, for a claim that has a lane for each of its tenants. Private.';
+
+-- Whole rounds first, and then a part of one. A tenant that has run out of jobs drops out. Unless these are all the
+-- tenants with due jobs, each gets only one.
+create or replace function mdm._take_turns(
+  p_lane mdm._claim_lane,
+  p_turns uuid[],
+  p_sinces timestamptz[],
+  p_are_all boolean,
+  p_limit int,
+  p_taken_ids bigint[],
+  p_skipped jsonb,
+  out o_ids bigint[],
+  out o_last_turn uuid)
+returns record
+language plpgsql
+as $$
+declare
+  c_before constant timestamptz := upper(p_lane.times);
+  v_turns uuid[] := p_turns;
+  v_sinces timestamptz[] := p_sinces;
+  v_taken_ids bigint[];
+  v_size int;
+  v_each int;
+begin
+  o_ids := array[]::bigint[];
+  while cardinality(o_ids) < p_limit and v_turns <> '{}' loop
+    v_taken_ids := p_taken_ids || o_ids;
+    v_size := least(cardinality(v_turns), p_limit - cardinality(o_ids));
+    v_each := case when p_are_all then (p_limit - cardinality(o_ids)) / v_size else 1 end;
+    with turn as materialized (
+      select t.turn, t.since, t.place, case
+        when p_skipped ? mdm._tenant_limit(nullif(t.turn, mdm._last_turn()), p_lane.job_kind) then '{}'
+        when t.turn = mdm._first_turn() then (mdm._lock_oldest(p_lane, v_each, v_taken_ids, p_skipped)).o_ids
+        when t.turn = mdm._last_turn() then array(
+          select j.id
+          from mdm._all_jobs j
+          where j.status = 'pending'
+            and j.job_kind = p_lane.job_kind
+            and j.priority = p_lane.priority
+            and j.turn_of is not null
+            and (j.turn_of, j.available_at) >= (t.turn, t.since)
+            and j.available_at < c_before
+            and j.id <> all (v_taken_ids)
+            and not mdm._is_skipped(p_skipped, j.tenant_id, j.job_kind, j.lock_key)
+          order by j.turn_of, j.available_at, j.id
+          limit v_each
+          for update skip locked)
+        else array(
+          select j.id
+          from mdm._all_jobs j
+          where j.status = 'pending'
+            and j.tenant_id is not null
+            and j.tenant_id = any (array[t.turn])
+            and j.job_kind = p_lane.job_kind
+            and j.priority = p_lane.priority
+            and j.available_at >= t.since
+            and j.available_at < c_before
+            and j.id <> all (v_taken_ids)
+            and not mdm._is_skipped(p_skipped, j.tenant_id, j.job_kind, j.lock_key)
+          order by j.tenant_id, j.available_at, j.id
+          limit v_each
+          for update skip locked)
+      end as ids
+      from unnest(v_turns[:v_size], v_sinces[:v_size]) with ordinality t (turn, since, place))
+    -- The first turn goes by age, so it can meet the same job as a tenant's.
+    select o_ids || array(select distinct unnest(a.ids) from turn a),
+      coalesce(v_turns[(max(array[cardinality(t.ids), t.place::int]) filter (where t.ids <> '{}'))[2]], o_last_turn),
+      v_turns[v_size + 1:] || array_agg(t.turn) filter (where p_are_all and cardinality(t.ids) = v_each),
+      v_sinces[v_size + 1:] || array_agg(t.since) filter (where p_are_all and cardinality(t.ids) = v_each)
+    into o_ids, o_last_turn, v_turns, v_sinces
+    from turn t;
+  end loop;
+end
+$$;
+
+comment on function mdm._take_turns(mdm._claim_lane, uuid[], timestamptz[], boolean, int, bigint[], jsonb) is
+  'Locks up to p_limit jobs of these tenants, in turn. Also returns the tenant that went last. Private.';
+
+-- p_lanes are the lanes of one kind and priority: one for all tenants, or one for each tenant of the claim.
+create or replace function mdm._lock_round_robin(
+  p_lanes mdm._claim_lane[],
+  p_limit int,
+  p_taken_ids bigint[],
+  p_skipped jsonb,
+  inout io_last_turns jsonb,
+  out o_ids bigint[],
+  out o_has_isolated boolean,
+  out o_has_idempotency_key boolean,
+  out o_has_lock_key boolean,
+  out o_exhausted boolean)
+returns record
+language plpgsql
+as $$
+declare
+  c_most_searches constant int := 4;
+  c_lane constant mdm._claim_lane := p_lanes[1];
+  c_setting constant text := 'mdm.turn_' || md5(c_lane.job_kind || ' ' || c_lane.priority);
+  v_last uuid := coalesce(io_last_turns ->> c_setting, nullif(current_setting(c_setting, true), ''),
+    gen_random_uuid()::text)::uuid;
+  v_head record;
+  v_found record;
+  v_taken record;
+begin
+  o_ids := array[]::bigint[];
+  select count(*) <= p_limit as all_fit, (array_agg(h.turn_of))[1] is null as has_early_jobs
+  into v_head
+  from (
+    select j.turn_of
+    from mdm._jobs_of_lane(c_lane.job_kind, null, c_lane.priority, c_lane.times) j
+    where c_lane.tenant_id is null
+    limit p_limit + 1) h;
+
+  -- If all due jobs fit, nobody has to wait for a turn.
+  o_exhausted := false;
+  for i in 1 .. case when c_lane.tenant_id is null and v_head.all_fit then 0 else c_most_searches end loop
+    if c_lane.tenant_id is null then
+      v_found := mdm._turns_after(c_lane, v_last, p_limit - cardinality(o_ids), v_head.has_early_jobs);
+    else
+      v_found := mdm._turns_of_lanes(p_lanes, v_last);
+    end if;
+    v_taken := mdm._take_turns(c_lane, v_found.o_turns, v_found.o_sinces, v_found.o_saw_all,
+      p_limit - cardinality(o_ids), p_taken_ids || o_ids, p_skipped);
+    o_ids := o_ids || v_taken.o_ids;
+    v_last := coalesce(case when v_found.o_saw_all then v_taken.o_last_turn else v_found.o_last_visited end, v_last);
+    o_exhausted := v_found.o_saw_all and cardinality(o_ids) < p_limit;
+    exit when cardinality(o_ids) = p_limit or o_exhausted or v_found.o_turns = '{}';
+  end loop;
+  io_last_turns := coalesce(io_last_turns, '{}') || jsonb_build_object(c_setting, v_last);
+
+  -- The rest goes by age. After a whole round that could only be early jobs, which are not worth passing a backlog for.
+  if cardinality(o_ids) < p_limit and c_lane.tenant_id is null and not (o_exhausted and p_skipped is not null) then
+    v_taken := mdm._lock_oldest(c_lane, p_limit - cardinality(o_ids), p_taken_ids || o_ids, p_skipped);
+    o_ids := o_ids || v_taken.o_ids;
+    o_exhausted := v_taken.o_exhausted;
+  end if;
+
+  select bool_or(j.run_alone) is true, count(j.idempotency_key) > 0, count(j.lock_key) > 0
+  into o_has_isolated, o_has_idempotency_key, o_has_lock_key
+  from mdm._all_jobs j
+  where j.id = any (o_ids);
+end
+$$;
+
+comment on function mdm._lock_round_robin(mdm._claim_lane[], int, bigint[], jsonb, jsonb) is
+  'Like _lock_oldest, but the tenants take turns. io_last_turns has the settings for _remember_turns. Private.';
+
+create or replace function mdm._remember_turns(p_last_turns jsonb)
+returns void
+language plpgsql
+as $$
+begin
+  perform set_config(t.key, t.value, false) from jsonb_each_text(p_last_turns) t;
+end
+$$;
+
+comment on function mdm._remember_turns(jsonb) is 'Stores the last tenant of each fair lane in the session. Private.';

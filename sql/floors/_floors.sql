@@ -1,0 +1,248 @@
+-- A job that moves on leaves dead index entries in front of the live ones, and while any session holds an old snapshot,
+-- every scan has to read them all. A floor says where the live ones are, so that a scan can skip the rest.
+--
+-- A floor belongs to a "line": a kind, a tenant in a kind, or a lock key, named like the limit. A line has one for its
+-- running jobs, and one for each busy kind and priority. A floor is a set of time ranges, so one old job does not keep
+-- it down. What has no floor is scanned in full.
+--
+-- A floor never hides a job, because each job is in one of these, which _floors_of adds up:
+--   1. The ranges that the last survey of its line found (_survey.sql).
+--   2. The times from the horizon on. That is where ordinary jobs arrive.
+--   3. A note, which a trigger writes with any job that has an earlier time (_notes.sql).
+--   4. The times since a long transaction began to write jobs. Its end lowers the horizon until the next survey.
+-- So a floor and the jobs must be read in the same snapshot, as a stable function does. These functions only read.
+
+create or replace function mdm._current_horizon()
+returns mdm._horizon
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_survey mdm.aa_job_survey;
+  v_horizon mdm._horizon;
+  v_writer mdm._writer;
+begin
+  select s.* into v_survey from mdm.aa_job_survey s order by s.mark desc limit 1;
+  v_horizon := (v_survey.horizon, v_survey.horizon_id, v_survey.has_floors is true,
+    v_survey.held_since is not null);
+  foreach v_writer in array coalesce(v_survey.writers, '{}') loop
+    if pg_visible_in_snapshot(v_writer.xid, pg_current_snapshot())
+      or v_writer.xid = pg_current_xact_id_if_assigned()
+    then
+      v_horizon.at := least(v_horizon.at, v_writer.since);
+      v_horizon.id := least(v_horizon.id, v_writer.since_id);
+    end if;
+  end loop;
+  return v_horizon;
+end
+$$;
+
+comment on function mdm._current_horizon() is
+  'The horizon in this snapshot. Its time is NULL before the first survey. Private.';
+
+-- Inlined, like the other functions in plain SQL here.
+create or replace function mdm._times_between(p_since timestamptz, p_before timestamptz)
+returns tstzmultirange
+language sql
+immutable
+parallel safe
+as $$
+  select tstzmultirange(tstzrange(p_since, greatest(p_since, p_before)));
+$$;
+
+comment on function mdm._times_between(timestamptz, timestamptz) is
+  'The times from p_since on, and before p_before. Private.';
+
+create or replace function mdm._times_since(p_since timestamptz)
+returns tstzmultirange
+language sql
+immutable
+parallel safe
+as $$
+  select tstzmultirange(tstzrange(p_since, 'infinity'));
+$$;
+
+comment on function mdm._times_since(timestamptz) is 'The times from p_since on, without infinity. Private.';
+
+create or replace function mdm._times_until(p_until timestamptz)
+returns tstzmultirange
+language sql
+stable
+parallel safe
+as $$
+  select tstzmultirange(tstzrange('-infinity', p_until + interval '1 microsecond'));
+$$;
+
+comment on function mdm._times_until(timestamptz) is 'The times up to and including p_until. Private.';
+
+-- Under the tenant policy only a plain value is an index condition, hence the offset.
+create or replace function mdm._ranges(p_times tstzmultirange)
+returns table (since timestamptz, before timestamptz)
+language sql
+immutable
+parallel safe
+as $$
+  select lower(r.times), upper(r.times) from unnest(p_times) r (times) offset 0;
+$$;
+
+comment on function mdm._ranges(tstzmultirange) is 'The ranges of a set of times, in order. Private.';
+
+-- A job is parked without a note, so the parked jobs can also be wherever the others were.
+create or replace function mdm._floors_of(p_line text, p_horizon mdm._horizon)
+returns setof mdm._floor
+language sql
+stable
+parallel safe
+as $$
+  select f.job_kind, f.priority, n.times, f.parked_times + n.times,
+    case when f.first_id is not null then least(f.first_id, p_horizon.id, n.first_id) end
+  from mdm.aa_job_floor f
+  cross join lateral (
+    select f.times + mdm._times_since(p_horizon.at) + coalesce(
+        range_agg(o.times) filter (where o.priority is not distinct from f.priority), '{}') as times,
+      min(o.job_id) as first_id
+    from mdm.aa_job_floor_note o
+    where o.line = p_line
+      and o.mark >= p_horizon.at
+      and o.job_kind = coalesce(f.job_kind, o.job_kind)) n
+  where p_horizon.at is not null
+    and f.line = p_line
+    and f.horizon = (
+      select l.horizon from mdm.aa_job_floor l where l.line = p_line order by l.line, l.horizon desc limit 1);
+$$;
+
+comment on function mdm._floors_of(text, mdm._horizon) is 'The floors of a line, in no order. Private.';
+
+create or replace function mdm._has_floors(p_line text)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (select true from mdm.aa_job_floor f where f.line = p_line order by f.line, f.horizon desc limit 1) is true;
+end
+$$;
+
+comment on function mdm._has_floors(text) is 'Whether a line has floors, and so probably dead entries. Private.';
+
+-- Tenants and lock keys have floors only while an old snapshot is held. Otherwise they would cost more than they save.
+create or replace function mdm._floors_of_limit(p_limit text)
+returns mdm._floor[]
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_horizon mdm._horizon := mdm._current_horizon();
+begin
+  if not v_horizon.is_held then
+    return null;
+  end if;
+  return (select array_agg(f order by f.job_kind, f.priority) from mdm._floors_of(p_limit, v_horizon) f);
+end
+$$;
+
+comment on function mdm._floors_of_limit(text) is
+  'The floors of a lock key or tenant limit, by kind and priority; NULL = none. Private.';
+
+create or replace function mdm._floor_since(p_floors mdm._floor[], p_priority bigint)
+returns timestamptz
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  v_floor mdm._floor;
+begin
+  foreach v_floor in array coalesce(p_floors, '{}') loop
+    if v_floor.priority is not distinct from p_priority then
+      return lower(v_floor.times);
+    end if;
+  end loop;
+  return timestamptz '-infinity';
+end
+$$;
+
+comment on function mdm._floor_since(mdm._floor[], bigint) is
+  'The earliest time of a tenant''s jobs at a priority. With a NULL priority, that of a lock key''s running job. '
+  'Private.';
+
+create or replace function mdm._tenant_since(p_tenant_id uuid, p_job_kind text, p_priority bigint)
+returns timestamptz
+language sql
+stable
+parallel safe
+as $$
+  select mdm._floor_since(mdm._floors_of_limit(mdm._tenant_limit(p_tenant_id, p_job_kind)), p_priority);
+$$;
+
+comment on function mdm._tenant_since(uuid, text, bigint) is
+  'The earliest time of a tenant''s jobs in a lane. Private.';
+
+-- An index scan can skip the start of a priority, but not of the next one. So it is split at each floor.
+create or replace function mdm._split_at_floors(p_floors mdm._floor[], p_job_kind text)
+returns table (priority bigint, since timestamptz, before_priority bigint)
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  v_floor mdm._floor;
+begin
+  priority := mdm._lowest_priority();
+  since := '-infinity';
+  foreach v_floor in array coalesce(p_floors, '{}') loop
+    continue when v_floor.priority is null or v_floor.job_kind <> p_job_kind;
+    before_priority := v_floor.priority;
+    return next;
+    priority := v_floor.priority;
+    since := lower(v_floor.times);
+  end loop;
+  before_priority := mdm._beyond_priorities();
+  return next;
+end
+$$;
+
+comment on function mdm._split_at_floors(mdm._floor[], text) is
+  'The scans that cover all jobs of a kind (NULL = the only one) in a lock key or tenant limit, in order: each from a '
+  'priority and time, up to another priority. Private.';
+
+create or replace function mdm._kind_floors(p_job_kind text, p_horizon mdm._horizon)
+returns mdm._floor[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  if not p_horizon.has_floors then
+    return array[]::mdm._floor[];
+  end if;
+  return array(
+    select f from mdm._floors_of(mdm._kind_limit(p_job_kind), p_horizon) f where f.priority is not null
+    order by f.priority);
+end
+$$;
+
+comment on function mdm._kind_floors(text, mdm._horizon) is
+  'The floors of a kind''s pending jobs, by priority. Private.';
+
+create or replace function mdm._running_times(p_job_kind text)
+returns tstzmultirange
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_horizon mdm._horizon := mdm._current_horizon();
+  v_times tstzmultirange;
+begin
+  if v_horizon.has_floors then
+    select f.times into v_times from mdm._floors_of(mdm._kind_limit(p_job_kind), v_horizon) f where f.priority is null;
+  end if;
+  return coalesce(v_times, mdm._times_since('-infinity'));
+end
+$$;
+
+comment on function mdm._running_times(text) is 'Contains claimed_at of all running jobs of a kind. Private.';

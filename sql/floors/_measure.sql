@@ -1,0 +1,356 @@
+-- Finds the new floors of a survey. Each search starts from the floor in force, so it passes a dead entry only once.
+-- These functions only read, and see the jobs of all tenants.
+
+create or replace function mdm._first_times(
+  p_job_kind text,
+  p_priority int,
+  p_state text,
+  p_times tstzmultirange,
+  p_limit int)
+returns timestamptz[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return array(
+    select n.at
+    from mdm._ranges(p_times) r
+    cross join lateral (
+      (select j.available_at
+      from mdm._all_jobs j
+      where p_state = 'ready'
+        and j.status = 'pending'
+        and j.job_kind = p_job_kind
+        and j.priority = p_priority
+        and j.available_at >= r.since
+        and j.available_at < r.before
+      order by j.available_at)
+      union all
+      (select j.due_at
+      from mdm._all_jobs j
+      where p_state = 'parked'
+        and j.available_at = mdm._parked()
+        and j.completed_at is null
+        and j.job_kind = p_job_kind
+        and j.priority = p_priority
+        and j.due_at >= r.since
+        and j.due_at < r.before
+      order by j.due_at)
+      union all
+      (select j.claimed_at
+      from mdm._all_jobs j
+      where p_state = 'running'
+        and j.status = 'running'
+        and j.job_kind = p_job_kind
+        and j.claimed_at >= r.since
+        and j.claimed_at < r.before
+      order by j.claimed_at)) n (at)
+    limit p_limit);
+end
+$$;
+
+comment on function mdm._first_times(text, int, text, tstzmultirange, int) is
+  'The times of the first jobs of a kind, within p_times, that are ready, parked or running (p_state). Private.';
+
+-- Each of the first jobs gets a range of its own. Behind them the ranges stay as they were, and the time since the last
+-- survey joins them from its first job on. Every claim probes the ranges of the ready jobs, so those are few. Without
+-- an old snapshot dead entries are cheap to pass, so one is enough.
+create or replace function mdm._measure_times(
+  p_job_kind text,
+  p_priority int,
+  p_state text,
+  p_old_times tstzmultirange,
+  p_old mdm._horizon,
+  p_new mdm._horizon)
+returns tstzmultirange
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_most constant int := case when not p_new.is_held then 1 when p_state = 'ready' then 32 else 1000 end;
+  c_old_times constant tstzmultirange := coalesce(p_old_times, mdm._times_since('-infinity'))
+    - mdm._times_since(p_new.at);
+  c_first constant timestamptz[] := mdm._first_times(p_job_kind, p_priority, p_state, c_old_times, c_most);
+  c_recent_since constant timestamptz := greatest(c_first[c_most], p_old.at);
+  v_times tstzmultirange := mdm._times_since(p_new.at);
+begin
+  if c_first = '{}' then
+    return v_times;
+  end if;
+  v_times := v_times + (select range_agg(mdm._range_around(f.at)) from unnest(c_first) f (at));
+  if cardinality(c_first) < c_most then
+    return v_times;
+  end if;
+  v_times := v_times + c_old_times * mdm._times_between(c_first[c_most], c_recent_since)
+    + mdm._times_since(least(p_new.at,
+      (mdm._first_times(p_job_kind, p_priority, p_state, mdm._times_between(c_recent_since, p_new.at), 1))[1]));
+  return v_times + mdm._times_since(
+    least(p_new.at, (select r.since from mdm._ranges(v_times) r offset 2 * c_most - 1 limit 1)));
+end
+$$;
+
+comment on function mdm._measure_times(text, int, text, tstzmultirange, mdm._horizon, mdm._horizon) is
+  'The new floor of a kind''s ready, parked or running jobs, from the one in force (NULL = none). Private.';
+
+create or replace function mdm._measure_kind(
+  p_job_kind text,
+  p_priorities int[],
+  p_old mdm._horizon,
+  p_new mdm._horizon)
+returns setof mdm._floor
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_most_lanes constant int := 32;  -- every claim probes each of them
+  c_floors constant mdm._floor[] := mdm._kind_floors(p_job_kind, p_old);
+begin
+  return query
+    select p_job_kind, l.priority, mdm._measure_times(p_job_kind, l.priority, 'ready', l.times, p_old, p_new),
+      mdm._measure_times(p_job_kind, l.priority, 'parked', l.parked_times, p_old, p_new), null::bigint
+    from (
+      select f.priority, f.times, f.parked_times
+      from unnest(c_floors) f
+      union all
+      select p.priority, null, null
+      from unnest(p_priorities) p (priority)
+      where not exists (select from unnest(c_floors) f where f.priority = p.priority)
+      limit c_most_lanes) l
+    union all
+    select p_job_kind, null,
+      mdm._measure_times(p_job_kind, null, 'running', mdm._running_times(p_job_kind), p_old, p_new), null, null;
+end
+$$;
+
+comment on function mdm._measure_kind(text, int[], mdm._horizon, mdm._horizon) is
+  'The floors of a kind: for its running jobs, the priorities that had one, and p_priorities. Private.';
+
+create or replace function mdm._with_lanes(p_floors mdm._floor[], p_job_kinds text[], p_priorities int[])
+returns table (job_kind text, priority int, since timestamptz, first_id bigint)
+language sql
+immutable
+parallel safe
+as $$
+  select l.job_kind, l.priority, coalesce(min(l.since), '-infinity'),
+    coalesce((select min(f.first_id) from unnest(p_floors) f where f.job_kind = l.job_kind), 0)
+  from (
+    select f.job_kind, f.priority, lower(f.times) as since from unnest(p_floors) f where f.priority is not null
+    union all
+    select n.job_kind, n.priority, null from unnest(p_job_kinds, p_priorities) n (job_kind, priority)) l
+  group by l.job_kind, l.priority
+  limit 32;
+$$;
+
+comment on function mdm._with_lanes(mdm._floor[], text[], int[]) is
+  'Where the floors of a tenant or lock key start, and these further kinds and priorities; at most 32. Private.';
+
+-- The floor covers the tenant's jobs that are not parked, and those that wait for its limit. Jobs without a tenant are
+-- not in ix_aa_job_claim_tenant, so for them the kind's first job stands in.
+create or replace function mdm._measure_tenant(
+  p_tenant_id uuid,
+  p_job_kinds text[],
+  p_priorities int[],
+  p_old mdm._horizon,
+  p_new mdm._horizon)
+returns setof mdm._floor
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_line constant text := mdm._tenant_limit(p_tenant_id, p_job_kinds[1]);
+  c_floors constant mdm._floor[] := array(select f from mdm._floors_of(c_line, p_old) f);
+begin
+  return query
+    select l.job_kind, l.priority, mdm._times_since(least(p_new.at,
+        (select j.available_at
+        from mdm._all_jobs j
+        where j.status = 'pending'
+          and j.tenant_id = any (array[p_tenant_id])
+          and j.job_kind = l.job_kind
+          and j.priority = l.priority
+          and j.available_at between l.since and p_new.at
+        order by j.tenant_id, j.available_at
+        limit 1),
+        (select j.available_at
+        from mdm._all_jobs j
+        where p_tenant_id is null
+          and j.status = 'pending'
+          and j.job_kind = l.job_kind
+          and j.priority = l.priority
+          and j.available_at between l.since and p_new.at
+        order by j.available_at
+        limit 1),
+        (select j.due_at
+        from mdm._all_jobs j
+        where j.limited_by = c_line
+          and j.priority = l.priority
+          and j.due_at between l.since and p_new.at
+          and j.claimed_at is null
+          and j.completed_at is null
+        order by j.due_at
+        limit 1))),
+      null::tstzmultirange, null::bigint
+    from mdm._with_lanes(c_floors, p_job_kinds, p_priorities) l;
+end
+$$;
+
+comment on function mdm._measure_tenant(uuid, text[], int[], mdm._horizon, mdm._horizon) is
+  'The floors of a tenant in a kind: for the priorities that had one, and these. Private.';
+
+create or replace function mdm._measure_key(
+  p_tenant_id uuid,
+  p_lock_key text,
+  p_job_kinds text[],
+  p_priorities int[],
+  p_old mdm._horizon,
+  p_new mdm._horizon)
+returns setof mdm._floor
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_floors constant mdm._floor[] := array(
+    select f from mdm._floors_of(mdm._key_limit(p_tenant_id, p_lock_key), p_old) f);
+  c_running_since constant timestamptz := mdm._floor_since(c_floors, null);
+begin
+  return query
+    select l.job_kind, l.priority,
+      mdm._times_since(least(p_new.at, (
+        select j.due_at
+        from mdm._key_jobs_by_time(p_tenant_id, p_lock_key) j
+        where j.claimed_at is null
+          and j.job_kind = l.job_kind
+          and j.priority = l.priority
+          and j.due_at between l.since and p_new.at
+        order by j.tenant, j.claimed_at, j.due_at
+        limit 1))),
+      null::tstzmultirange,
+      least(p_new.id, (
+        select j.id from mdm._key_jobs_of_kind(p_tenant_id, p_lock_key, l.job_kind, l.first_id) j limit 1))
+    from mdm._with_lanes(c_floors, p_job_kinds, p_priorities) l
+    union all
+    select null, null,
+      mdm._times_since(least(p_new.at, (
+        select j.claimed_at
+        from mdm._key_jobs_by_time(p_tenant_id, p_lock_key) j
+        where j.claimed_at between c_running_since and p_new.at
+        order by j.tenant, j.claimed_at
+        limit 1))),
+      null, null;
+end
+$$;
+
+comment on function mdm._measure_key(uuid, text, text[], int[], mdm._horizon, mdm._horizon) is
+  'The floors of a lock key: for its running job, the kinds and priorities that had one, and these. Private.';
+
+-- The latest jobs of each kind show what is busy. A tenant or lock key counts if it occurs again, or by lot, so that
+-- each gets a new floor about every c_lot jobs, and few of the keys that are used once get any.
+create or replace function mdm._busy_lines(p_since timestamptz, p_is_held boolean)
+returns table (line text, tenant_id uuid, lock_key text, job_kind text, priority int)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_sample constant int := case when p_is_held then 256 else 32 end;
+  c_lot constant int := 16;
+begin
+  return query
+    with job as materialized (
+      select n.id, n.tenant_id, n.lock_key, k.job_kind, n.priority
+      from mdm.aa_job_kind k
+      cross join lateral (
+        select j.id, j.tenant_id, j.lock_key, j.priority
+        from mdm._all_jobs j
+        where j.status = 'done'
+          and j.job_kind = k.job_kind
+          and j.completed_at >= p_since
+        order by j.completed_at desc
+        limit c_sample) n
+      union all
+      select n.id, n.tenant_id, n.lock_key, n.job_kind, n.priority
+      from (
+        select s.job_id
+        from mdm.aa_job_step s
+        where mdm._is_attempt_step(s.name)
+          and s.saved_at >= p_since
+        order by s.saved_at desc
+        limit c_sample) a
+      cross join lateral (
+        select j.id, j.tenant_id, j.lock_key, j.job_kind, j.priority
+        from mdm._all_jobs j
+        where j.id = a.job_id
+        offset 0) n)
+    select l.line, l.tenant_id, l.lock_key, j.job_kind, j.priority
+    from job j
+    cross join lateral (
+      select mdm._kind_limit(j.job_kind), null::uuid, null::text, true
+      union all
+      select mdm._tenant_limit(j.tenant_id, j.job_kind), j.tenant_id, null, false where p_is_held
+      union all
+      select mdm._key_limit(j.tenant_id, j.lock_key), j.tenant_id, j.lock_key, false
+      where p_is_held and j.lock_key is not null) l (line, tenant_id, lock_key, always)
+    group by l.line, l.tenant_id, l.lock_key, j.job_kind, j.priority
+    having bool_or(l.always or hashint8(j.id) % c_lot = 0) or count(*) > 1;
+end
+$$;
+
+comment on function mdm._busy_lines(timestamptz, boolean) is
+  'The lines, kinds and priorities in which attempts have ended since a time. Private.';
+
+-- Busy lines are measured for speed. The others must be: their notes are about to be deleted, or a late commit may be
+-- below their floors.
+create or replace function mdm._measure_floors(p_busy_since timestamptz, p_new mdm._horizon)
+returns setof mdm.aa_job_floor
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_old constant mdm._horizon := mdm._current_horizon();
+begin
+  return query
+    with wanted as materialized (
+      select w.line, w.tenant_id, w.lock_key, array_agg(w.job_kind) filter (where w.priority is not null) as job_kinds,
+        array_agg(w.priority) filter (where w.priority is not null) as priorities, min(w.job_kind) as job_kind
+      from (
+        select b.line, b.tenant_id, b.lock_key, b.job_kind, b.priority
+        from mdm._busy_lines(p_busy_since, p_new.is_held) b
+        union
+        select f.line, f.tenant_id, f.lock_key, f.job_kind, f.priority
+        from mdm.aa_job_floor f
+        where f.horizon > c_old.at
+        union
+        select n.line, f.tenant_id, f.lock_key, f.job_kind, f.priority
+        from (select distinct o.line from mdm.aa_job_floor_note o where o.mark >= c_old.at and o.mark < p_new.at) n
+        cross join lateral (
+          select l.tenant_id, l.lock_key, l.job_kind, l.priority
+          from mdm.aa_job_floor l
+          where l.line = n.line
+          order by l.line, l.horizon desc
+          limit 1) f) w
+      where p_new.is_held
+        or mdm._limit_scope(w.line) = 'kind'
+      group by w.line, w.tenant_id, w.lock_key)
+    select w.line, p_new.at, f.job_kind, f.priority, w.tenant_id, w.lock_key,
+      mdm._turn_of(mdm._limit_scope(w.line) = 'tenant', w.tenant_id), f.times, f.parked_times, f.first_id
+    from wanted w
+    cross join lateral (
+      select k.* from mdm._measure_kind(w.job_kind, w.priorities, c_old, p_new) k
+      where mdm._limit_scope(w.line) = 'kind'
+      union all
+      select t.* from mdm._measure_tenant(w.tenant_id, w.job_kinds, w.priorities, c_old, p_new) t
+      where mdm._limit_scope(w.line) = 'tenant'
+      union all
+      select k.* from mdm._measure_key(w.tenant_id, w.lock_key, w.job_kinds, w.priorities, c_old, p_new) k
+      where mdm._limit_scope(w.line) = 'key') f;
+end
+$$;
+
+comment on function mdm._measure_floors(timestamptz, mdm._horizon) is
+  'The new floors, up to a new horizon, of the lines that need them. Private.';

@@ -1,0 +1,67 @@
+-- A note widens the floors of a job that may be below them. It commits with the job, so whoever sees one sees both.
+-- Writes aa_job_floor_note.
+
+-- Times are rounded, so that jobs that are close share a range and one index probe.
+create or replace function mdm._range_around(p_at timestamptz)
+returns tstzrange
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when p_at < timestamptz '2000-01-01 00:00+00' then tstzrange('-infinity', '2000-01-01 00:00+00')
+    else tstzrange(
+      date_bin('0.125 seconds', p_at, '2000-01-01 00:00+00'),
+      date_bin('0.125 seconds', p_at, '2000-01-01 00:00+00') + interval '0.125 seconds')
+  end;
+$$;
+
+comment on function mdm._range_around(timestamptz) is 'A short range that contains a time. Private.';
+
+-- The triggers repeat this expression.
+create or replace function mdm._current_mark()
+returns timestamptz
+language sql
+as $$
+  select to_timestamp(pg_sequence_last_value('mdm.aa_job_mark') / float8 '1000');
+$$;
+
+comment on function mdm._current_mark() is
+  'The time that the last survey announced, whether or not it has committed; NULL before the first. Private.';
+
+-- The jobs that one completion wakes are usually close, so the transaction remembers its last note for a kind.
+create or replace function mdm._note_job(p_job mdm.aa_job, p_is_new_to_key boolean)
+returns void
+language plpgsql
+as $$
+declare
+  c_mark constant timestamptz := mdm._current_mark();
+  c_priority constant int := case when p_job.status <> 'running' then p_job.priority end;
+  c_at constant timestamptz := coalesce(p_job.claimed_at, least(p_job.due_at, p_job.available_at));
+  -- A job that an earlier release has woken can have two times.
+  c_times constant tstzrange := range_merge(mdm._range_around(least(c_at, c_mark)), mdm._range_around(least(
+    coalesce(p_job.claimed_at, nullif(p_job.available_at, mdm._parked()), c_at), c_mark)));
+  c_summary constant text := concat_ws(' ', p_job.job_kind, c_priority, c_times, c_mark);
+  v_lines text[];
+begin
+  if c_mark is null then
+    return;
+  end if;
+  if p_job.completed_at is null and c_summary is distinct from current_setting('mdm.last_note', true) then
+    v_lines := array[mdm._kind_limit(p_job.job_kind)];
+    perform set_config('mdm.last_note', c_summary, true);
+  end if;
+  if p_job.status = 'pending' then
+    v_lines := v_lines || mdm._tenant_limit(p_job.tenant_id, p_job.job_kind);
+  end if;
+  if p_is_new_to_key and p_job.lock_key is not null then
+    v_lines := v_lines || mdm._key_limit(p_job.tenant_id, p_job.lock_key);
+  end if;
+  insert into mdm.aa_job_floor_note (line, mark, job_kind, priority, times, job_id)
+  select l.line, c_mark, p_job.job_kind, c_priority, c_times, p_job.id
+  from unnest(v_lines) l (line);
+end
+$$;
+
+comment on function mdm._note_job(mdm.aa_job, boolean) is
+  'Writes notes for the lines of a pending, running or dead job. Private.';

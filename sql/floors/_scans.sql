@@ -1,0 +1,252 @@
+-- The ways to read unfinished jobs by kind or by lock key. They skip what the floors rule out, and only read. Those in
+-- plain SQL are inlined, so a caller's limit ends the scan.
+
+-- One index probe per priority. Beyond 1,000 priorities a scan is cheaper, so the last row stands for all the rest.
+create or replace function mdm._pending_lanes(p_job_kind text)
+returns table (priority bigint, is_rest boolean, times tstzmultirange, parked_times tstzmultirange)
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_most_probes constant int := 1000;
+  v_floor mdm._floor;
+  v_after bigint := mdm._lowest_priority() - 1;
+  v_before bigint;
+  v_probes int := 0;
+begin
+  foreach v_floor in array mdm._kind_floors(p_job_kind, mdm._current_horizon()) || null::mdm._floor loop
+    v_before := coalesce(v_floor.priority, mdm._beyond_priorities());
+    times := mdm._times_since('-infinity');
+    parked_times := times;
+    loop
+      select j.priority
+      into priority
+      from mdm.aa_job j
+      where j.status = 'pending'
+        and j.job_kind = p_job_kind
+        and j.priority > v_after
+        and j.priority < v_before
+      order by j.priority
+      limit 1;
+      exit when not found;
+      v_after := priority;
+      v_probes := v_probes + 1;
+      is_rest := v_probes > c_most_probes;
+      return next;
+      if is_rest then
+        return;
+      end if;
+    end loop;
+    exit when v_floor.priority is null;
+    v_after := v_floor.priority;
+    priority := v_floor.priority;
+    is_rest := false;
+    times := v_floor.times;
+    parked_times := v_floor.parked_times;
+    return next;
+  end loop;
+end
+$$;
+
+comment on function mdm._pending_lanes(text) is
+  'The priorities at which a kind may have pending jobs, in order, with their floors. Private.';
+
+create or replace function mdm._unparked_jobs(p_job_kind text, p_times tstzmultirange)
+returns setof mdm.aa_job
+language sql
+stable
+parallel safe
+as $$
+  select n.*
+  from mdm._pending_lanes(p_job_kind) l
+  cross join lateral mdm._ranges(l.times * p_times) r
+  cross join lateral (
+    (select j.*
+    from mdm.aa_job j
+    where not l.is_rest
+      and j.status = 'pending'
+      and j.job_kind = p_job_kind
+      and j.priority = l.priority
+      and j.available_at >= r.since
+      and j.available_at < r.before
+    order by j.available_at, j.id)
+    union all
+    (select j.*
+    from mdm.aa_job j
+    where l.is_rest
+      and j.status = 'pending'
+      and j.job_kind = p_job_kind
+      and j.priority >= l.priority
+      and j.available_at >= r.since
+      and j.available_at < r.before
+    order by j.priority)) n;
+$$;
+
+comment on function mdm._unparked_jobs(text, tstzmultirange) is
+  'The pending jobs of a kind that are not parked, and whose available_at is in p_times, in claim order. Private.';
+
+create or replace function mdm._parked_jobs(p_job_kind text)
+returns setof mdm.aa_job
+language sql
+stable
+parallel safe
+as $$
+  select n.*
+  from mdm._pending_lanes(p_job_kind) l
+  cross join lateral mdm._ranges(l.parked_times) r
+  cross join lateral (
+    (select j.*
+    from mdm.aa_job j
+    where not l.is_rest
+      and j.available_at = mdm._parked()
+      and j.completed_at is null
+      and j.job_kind = p_job_kind
+      and j.priority = l.priority
+      and j.due_at >= r.since
+      and j.due_at < r.before
+    order by j.due_at)
+    union all
+    (select j.*
+    from mdm.aa_job j
+    where l.is_rest
+      and j.available_at = mdm._parked()
+      and j.completed_at is null
+      and j.job_kind = p_job_kind
+      and j.priority >= l.priority
+    order by j.priority)) n;
+$$;
+
+comment on function mdm._parked_jobs(text) is 'The parked jobs of a kind, in claim order. Private.';
+
+create or replace function mdm._claimed_jobs(p_job_kind text)
+returns setof mdm.aa_job
+language sql
+stable
+parallel safe
+as $$
+  select n.*
+  from mdm._ranges(mdm._running_times(p_job_kind)) r
+  cross join lateral (
+    select j.*
+    from mdm.aa_job j
+    where j.status = 'running'
+      and j.job_kind = p_job_kind
+      and j.claimed_at >= r.since
+      and j.claimed_at < r.before
+    order by j.claimed_at) n;
+$$;
+
+comment on function mdm._claimed_jobs(text) is 'The running jobs of a kind, oldest claim first. Private.';
+
+-- The two indexes of a lock key. Under the tenant policy their COALESCE of the tenant would be no index condition, so
+-- these bypass it, and the planner does not see that the tenant is constant, so callers order by it.
+--
+-- Callers tell pending from running by claimed_at, because the status would lead the planner to other indexes.
+create or replace function mdm._key_jobs_by_time(p_tenant_id uuid, p_lock_key text)
+returns table (tenant uuid, claimed_at timestamptz, job_kind text, priority int, due_at timestamptz, id bigint)
+language sql
+stable
+parallel safe
+as $$
+  select mdm._tenant_or_nil(j.tenant_id), j.claimed_at, j.job_kind, j.priority, coalesce(j.due_at, j.available_at), j.id
+  from mdm._all_jobs j
+  where j.lock_key = p_lock_key
+    and mdm._tenant_or_nil(j.tenant_id) = mdm._tenant_or_nil(p_tenant_id)
+    and j.completed_at is null;
+$$;
+
+comment on function mdm._key_jobs_by_time(uuid, text) is
+  'The unfinished jobs of a tenant with this lock key, with the columns of ix_aa_job_lock_key. Private.';
+
+-- Callers bound and order by job_kind and id together: with id alone, the planner could walk the primary key.
+create or replace function mdm._key_jobs_by_id(p_tenant_id uuid, p_lock_key text)
+returns table (tenant uuid, job_kind text, id bigint, job mdm.aa_job)
+language sql
+stable
+parallel safe
+as $$
+  select mdm._tenant_or_nil(j.tenant_id), j.job_kind, j.id, j.job
+  from mdm._all_jobs_whole j
+  where j.lock_key = p_lock_key
+    and mdm._tenant_or_nil(j.tenant_id) = mdm._tenant_or_nil(p_tenant_id)
+    and j.status in ('pending', 'running', 'dlq');
+$$;
+
+comment on function mdm._key_jobs_by_id(uuid, text) is
+  'The pending, running and dead jobs of a tenant with this lock key, in ix_aa_job_key_order. Private.';
+
+create or replace function mdm._key_jobs_of_kind(p_tenant_id uuid, p_lock_key text, p_job_kind text, p_first_id bigint)
+returns table (id bigint, job mdm.aa_job)
+language sql
+stable
+parallel safe
+as $$
+  select j.id, j.job
+  from mdm._key_jobs_by_id(p_tenant_id, p_lock_key) j
+  where (j.job_kind, j.id) >= (p_job_kind, p_first_id)
+    and j.job_kind <= p_job_kind
+  order by j.tenant, j.job_kind, j.id;
+$$;
+
+comment on function mdm._key_jobs_of_kind(uuid, text, text, bigint) is
+  'The pending, running and dead jobs of one kind on a lock key, in the order of id, from p_first_id on. Private.';
+
+-- One probe leads from each kind to the next. It must not enter a kind that has a floor, so it stops before each.
+create or replace function mdm._kinds_of_key(
+  p_tenant_id uuid,
+  p_lock_key text,
+  p_floors mdm._floor[],
+  out o_kinds text[],
+  out o_first_ids bigint[])
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_floor mdm._floor;
+  v_after text := '';
+  v_kind text;
+  v_id bigint;
+begin
+  -- The floor of the running job comes last and has no kind, so the search goes on to the end.
+  foreach v_floor in array coalesce(p_floors, array[null::mdm._floor]) loop
+    continue when v_floor.job_kind = v_after;
+    loop
+      if v_floor.job_kind is null then
+        select j.job_kind, j.id
+        into v_kind, v_id
+        from mdm._key_jobs_by_id(p_tenant_id, p_lock_key) j
+        where j.job_kind > v_after
+        order by j.tenant, j.job_kind, j.id
+        limit 1;
+      else
+        select j.job_kind, j.id
+        into v_kind, v_id
+        from mdm._key_jobs_by_id(p_tenant_id, p_lock_key) j
+        where j.job_kind > v_after
+          and j.job_kind < v_floor.job_kind
+        order by j.tenant, j.job_kind, j.id
+        limit 1;
+      end if;
+      exit when not found;
+      o_kinds := o_kinds || v_kind;
+      o_first_ids := o_first_ids || v_id;
+      v_after := v_kind;
+    end loop;
+    exit when v_floor.job_kind is null;
+    o_kinds := o_kinds || v_floor.job_kind;
+    o_first_ids := o_first_ids || v_floor.first_id;
+    v_after := v_floor.job_kind;
+  end loop;
+end
+$$;
+
+comment on function mdm._kinds_of_key(uuid, text, mdm._floor[]) is
+  'The kinds that may have pending, running or dead jobs with a lock key, and the lowest ID of each. Private.';

@@ -1,0 +1,197 @@
+"""Claims return what an ideal queue would, whatever the mix of kinds, keys, limits, tenants and floors."""
+
+from datetime import UTC, datetime, timedelta
+from math import inf
+from random import Random
+from uuid import UUID
+
+import pytest
+
+from factories.floors import old_snapshot, survey
+from factories.jobs import call, claim, enqueue, fail, finish, job, make_kind, release, value
+from factories.limits import pass_time
+from ideal_queue import LAST_TURN, IdealQueue, Job, Kind, in_turns
+
+TENANTS = [UUID(int=number << 120) for number in (3, 60, 130, 200)]
+EVERYBODY = [*TENANTS, None]
+LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
+STEPS = 90
+
+
+class Scenario:
+    """Does the same to the database and to the ideal queue."""
+
+    def __init__(self, conn, worker, served, seed):
+        self.conn, self.worker, self.served = conn, worker, served
+        self.random = Random(seed)
+        self.bursts = {}
+        self.ideal = IdealQueue({name: self.draw_kind(name) for name in ("a", "b", "c", "d")})
+        self.claimed = {}
+        self.last_turns = {}  # for each fair kind and priority, the tenants that can have had the last turn
+        self.started = 0
+
+    def draw_kind(self, name):
+        choose = self.random.choice
+        settings = {
+            "fair": choose([False, False, True]),
+            "strict_order": choose([False, False, True]),
+            "max_running": choose([None, None, None, 1, 3]),
+            "max_running_per_tenant": choose([None, None, None, 1, 2]),
+            "max_rate": choose([None, None, None, None, "1/h", "100000/s"]),
+            "max_rate_per_tenant": choose([None, None, None, None, "1/h"]),
+        }
+        make_kind(self.conn, name, max_attempts=1000, max_delay="6 hours", **settings)
+        kind = Kind(
+            fair=settings["fair"] or bool(settings["max_rate_per_tenant"]),
+            strict_order=settings["strict_order"],
+            max_running=settings["max_running"] or inf,
+            max_running_of=dict.fromkeys(EVERYBODY, settings["max_running_per_tenant"] or inf),
+            tokens=1 if settings["max_rate"] == "1/h" else inf,
+            tokens_of=dict.fromkeys(EVERYBODY, 1 if settings["max_rate_per_tenant"] else inf),
+        )
+        tenant = choose(TENANTS)
+        if settings["max_rate_per_tenant"]:
+            call(self.conn, "set_tenant_limit", tenant_id=tenant, job_kind=name, settings={"rps": 0.001, "burst": 3})
+            kind.tokens_of[tenant] = 3
+        elif self.random.random() < 0.2:
+            size = kind.max_running_of[tenant] = choose([0, 3])
+            call(self.conn, "set_tenant_limit", tenant_id=tenant, job_kind=name, settings={"max_running": size})
+        self.bursts[name] = kind.tokens, dict(kind.tokens_of)
+        return kind
+
+    def sweep_soon(self):
+        """Only a completion wakes the next job at once. After anything else, let the two seconds pass."""
+        self.worker.execute("set mdm.sweep_at = ''")
+
+    def enqueue(self):
+        choose = self.random.choice
+        name, tenant, key = choose(list(self.ideal.kinds)), choose(EVERYBODY), choose([None, None, "k", "k", "l"])
+        priority = choose([100, 100, 100, 100, 50, 200])
+        at = choose([None, None, None, LONG_AGO + timedelta(seconds=self.random.randrange(9)), "2100-01-01Z"])
+        for _ in range(choose([1, 1, 2, 5, 12]) if at != "2100-01-01Z" else 1):
+            job_id = enqueue(self.conn, name, tenant_id=tenant, lock_key=key, priority=priority, available_at=at)
+            self.ideal.jobs[job_id] = Job(job_id, name, tenant, key, priority, job(self.conn, job_id)["available_at"])
+
+    def end_attempts(self):
+        running = self.ideal.having("running")
+        for ended in self.random.sample(running, self.random.randint(len(running) // 2, len(running))):
+            row, how = self.claimed.pop(ended.id), self.random.choice(["finish"] * 9 + ["release", "retry", "die"])
+            if how == "finish":
+                finish(self.worker, row)
+                del self.ideal.jobs[ended.id]
+            elif how == "release":
+                release(self.worker, row)
+                ended.status = "pending"
+            elif how == "retry":
+                ended.due_at = fail(self.worker, row, retry_after=self.random.choice(["0", "1 hour"]))["available_at"]
+                ended.status = "pending"
+            else:
+                fail(self.worker, row, retryable=False)
+                ended.status = "dlq"
+
+    def intervene(self):
+        """Cancel a job, or make it due now."""
+        waiting = self.ideal.having("pending") + self.ideal.having("dlq")
+        stuck = [one for one in waiting if one.status == "dlq" or one.due_at > self.now()]
+        if waiting:
+            chosen = self.random.choice(stuck or waiting)
+            if stuck and self.random.random() < 0.7:
+                call(self.conn, "replay_job" if chosen.status == "dlq" else "run_job_now", job_id=chosen.id)
+                chosen.status, chosen.due_at = "pending", job(self.conn, chosen.id)["available_at"]
+            else:
+                call(self.conn, "stop_job", job_id=chosen.id)
+                del self.ideal.jobs[chosen.id]
+            self.sweep_soon()
+
+    def pause_or_resume(self):
+        paused = [name for name, kind in self.ideal.kinds.items() if kind.paused]
+        name = self.random.choice(paused or list(self.ideal.kinds))
+        call(self.conn, "resume_kind" if paused else "pause_kind", job_kind=name)
+        self.ideal.kinds[name].paused = not paused
+        self.sweep_soon()
+
+    def refill(self):
+        pass_time(self.conn, 4 * 3600)
+        for name, (tokens, tokens_of) in self.bursts.items():
+            self.ideal.kinds[name].tokens, self.ideal.kinds[name].tokens_of = tokens, dict(tokens_of)
+        self.sweep_soon()
+
+    def now(self):
+        return value(self.conn, "select clock_timestamp()")
+
+    def claim(self):
+        limit, now, names = self.random.choice([1, 1, 2, 5, 30]), self.now(), list(self.ideal.kinds)
+        runnable = {name: self.ideal.runnable(name, self.served, now) for name in names}
+        expected = self.ideal.next_jobs(names, self.served, limit, now)
+        rows = claim(self.worker, *names, limit=limit)
+        got = [self.ideal.jobs[row["id"]] for row in rows]
+
+        assert [one.priority for one in got] == [one.priority for one in expected], (got, expected)
+        for priority in {one.priority for one in got}:
+            self.check_priority(priority, got, expected, runnable)
+        for one, row in zip(got, rows, strict=True):
+            self.ideal.start(one)
+            self.claimed[one.id] = row
+        self.started += len(got)
+
+    def check_priority(self, priority, got, expected, runnable):
+        def at_priority(jobs, *, fair):
+            return [one for one in jobs if one.priority == priority and self.ideal.kinds[one.kind].fair == fair]
+
+        # A fair kind can win more places than here, by the age of a job whose tenant's turn has not come.
+        others = at_priority(got, fair=False)
+        assert others == at_priority(expected, fair=False)[: len(others)], (got, expected)
+        for passed in at_priority(expected, fair=False)[len(others) :][:1]:
+            waiting = at_priority(self.ideal.having("pending"), fair=True)
+            assert any(one.place < passed.place for one in waiting), (got, expected)
+
+        for name in {one.kind for one in at_priority(got, fair=True)}:
+            taken = [one for one in at_priority(got, fair=True) if one.kind == name]
+            self.check_turns((name, priority), taken, at_priority(runnable[name], fair=True))
+
+    def check_turns(self, lane, taken, runnable):
+        """The first turn goes to anybody, and from then on they go round."""
+        anybody = {*TENANTS, LAST_TURN}
+        orders = [in_turns(runnable, last)[: len(taken)] for last in self.last_turns.get(lane, anybody)]
+        fitting = [order for order in orders if sorted(order, key=lambda one: one.place) == taken]
+        assert fitting, (taken, orders)
+        had_to_wait = len(taken) < len(runnable) and len({one.turn for one in runnable}) > 1
+        self.last_turns[lane] = {order[-1].turn for order in fitting} if had_to_wait else anybody
+
+    def play(self, *extra_steps):
+        steps = [self.enqueue] * 6 + [self.claim] * 8 + [self.end_attempts] * 4
+        steps += [self.intervene, self.intervene, self.refill, self.refill, self.pause_or_resume, *extra_steps]
+        for step in [self.enqueue] * 8 + self.random.choices(steps, k=STEPS):
+            step()
+        assert self.started
+
+
+def play(conn, connect, seed, *, is_bound, has_floors):
+    for tenant in TENANTS:
+        conn.execute("insert into mdm.aa_tenant (id) values (%s)", [tenant])
+    served = TENANTS[:3] if is_bound else EVERYBODY
+    if is_bound:
+        conn.execute(
+            """with p as (insert into mdm.aa_principal (name, role_name) values ('w', 'test_mdm_worker') returning id)
+               insert into mdm.aa_principal_tenant select p.id, unnest(%s) from p""",
+            [served],
+        )
+    scenario = Scenario(conn, connect(role="mdm_worker"), served, seed)
+    if not has_floors:
+        scenario.play()
+        return
+    with old_snapshot(connect()):
+        scenario.play(*[lambda: survey(conn, every_line=True)] * 4)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("has_floors", [False, True], ids=["fresh", "floors"])
+@pytest.mark.parametrize("is_bound", [False, True], ids=["unbound", "bound"])
+def test_claims_follow_the_ideal_queue(conn, connect, seed, is_bound, has_floors):
+    play(conn, connect, f"{seed} {is_bound} {has_floors}", is_bound=is_bound, has_floors=has_floors)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(60))
+def test_claims_follow_the_ideal_queue_in_many_more_scenarios(conn, connect, seed):
+    play(conn, connect, seed, is_bound=seed % 3 == 0, has_floors=seed % 2 == 0)

@@ -1,0 +1,51 @@
+"""Old snapshots, and the floors that keep scans cheap under them."""
+
+from contextlib import contextmanager
+
+# A floor that hides nothing, dated so that the next survey has to measure it.
+EVERY_LINE = """
+    insert into mdm.aa_job_floor (line, horizon, job_kind, priority, tenant_id, lock_key, times)
+    select distinct l.line, 'infinity'::timestamptz, j.job_kind, j.priority, l.tenant_id, l.lock_key, t.every
+    from mdm.aa_job j, (values (mdm._times_since('-infinity'))) t (every), lateral (values
+      (mdm._kind_limit(j.job_kind), null::uuid, null),
+      (mdm._tenant_limit(j.tenant_id, j.job_kind), j.tenant_id, null),
+      (mdm._key_limit(j.tenant_id, j.lock_key), j.tenant_id, j.lock_key)) l (line, tenant_id, lock_key)
+    where l.line is not null and l.line not in (select line from mdm.aa_job_floor)
+"""
+
+
+@contextmanager
+def old_snapshot(conn):
+    """Hold a snapshot in this session, as a backup does."""
+    with conn.transaction():
+        conn.execute("set transaction isolation level repeatable read")
+        conn.execute("select 1")
+        yield
+
+
+def survey(conn, *, every_line=False):
+    """Raise the floors to now, which takes two surveys. With `every_line`, also of lines that have not been busy."""
+    with conn.transaction():
+        take_survey(conn)
+    with conn.transaction():
+        if every_line:
+            conn.execute(EVERY_LINE)
+        take_survey(conn)
+
+
+def take_survey(conn):
+    with conn.transaction():
+        conn.execute("select set_config('role', mdm._owner()::text, true)")
+        conn.execute("select mdm._survey()")
+        conn.execute("reset role")
+
+
+def floors(conn):
+    """Return the lines that have floors."""
+    return {line for (line,) in conn.execute("select line from mdm.aa_job_floor")}
+
+
+def hidden_jobs(conn):
+    """Return the IDs of the unfinished jobs that scans would miss."""
+    query = "select id from mdm.aa_job j where completed_at is null and mdm._is_below_floor(j, mdm._current_horizon())"
+    return [job_id for (job_id,) in conn.execute(query)]
