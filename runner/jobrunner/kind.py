@@ -133,7 +133,7 @@ class Kind(Generic[Q, R]):
         has_transaction = bool(args) and is_database_handle(args[0])
         arguments = self._parameters.bind(*(args[1:] if has_transaction else args), **kwargs)
         ctx = InlineContext((lambda: args[0]) if has_transaction else self._shared.connection.get)
-        return run_attempt(lambda: self._run_inline(inline_job(self.job_kind, arguments), ctx))
+        return run_attempt(lambda: self._run_inline(inline_job(self.job_kind, arguments), ctx), is_job=False)
 
     def _run_inline(self, job: Job, ctx: Context) -> Any:
         own = {"job": job, "ctx": ctx}

@@ -256,6 +256,21 @@ def test_run_supplies_job_and_ctx_without_a_database():
         start.run()
 
 
+def test_run_leaves_settings_deferred_checks_and_the_result_to_its_caller(conn):
+    error = OSError("not sent")
+
+    @Jobs().handler
+    def add_child(ctx):
+        assert ctx.connection() is conn
+        ctx.write("insert into node select 1, 2 from set_config('work_mem', '2MB', true)")
+        return [error]
+
+    with conn.transaction(force_rollback=True):
+        conn.execute("create temp table node (id int primary key, parent int references node initially deferred)")
+        assert add_child.run(conn) == [error]
+        assert value(conn, "select current_setting('work_mem') from node") == "2MB"
+
+
 def test_run_lends_the_given_or_the_default_connection(conn, dsn):
     def backend(ctx):
         return ctx.connection().info.backend_pid

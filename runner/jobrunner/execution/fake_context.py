@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from inspect import CO_COROUTINE, isawaitable, iscoroutine
+from inspect import CO_COROUTINE, isasyncgen, isawaitable, iscoroutine, isgenerator
 from types import FrameType
 from typing import Any, Final
 
@@ -75,7 +75,7 @@ class FakeContext:
         return self._transaction
 
     def _attempt(self) -> InlineAttempt:
-        attempt = _called.get() or _SingleUse(self)
+        attempt = _called.get() or _SingleUse(self, is_job=False)
         attempt.caller = self  # `call` may have been given a wrapper around this context
         return attempt
 
@@ -84,19 +84,11 @@ class _SingleUse(InlineAttempt):
     """Serves one use of the context by a function that the test has called itself, so that nothing sees it return."""
 
     def write(self, sql: Any, params: Any = None) -> None:
-        from jobrunner.execution.inline_session import run_write_now  # it imports psycopg
-
         super().write(sql, params)
-        transaction = self.caller._get_transaction()
-        if transaction is None or self.writes is None:
-            return
-        answer = run_write_now(transaction, self.writes.statements[0])
+        answer = self.commit()
         if iscoroutine(answer):
             answer.close()
             raise RuntimeError("write() on an asynchronous connection: run the handler with jobrunner.testing.call")
-
-    def _begin(self) -> Any:
-        return self._driver_connection()
 
 
 class InlineContext(FakeContext):
@@ -116,20 +108,21 @@ def inline_job(job_kind: str, payload: dict[str, Any]) -> Job:
     return Job(0, 0, job_kind, None, 100, now, payload, None, 1, 1, None, 0, "inline", now, now, 0, 0, None)
 
 
-def run_attempt(run: Callable[[], Any], *, bulk_jobs: int = 0) -> Any:
+def run_attempt(run: Callable[[], Any], *, is_job: bool = True, bulk_jobs: int = 0) -> Any:
     """Call a handler whose context is a `FakeContext`, as one attempt. Await the result of an async handler.
 
     Raises what would fail the attempt in a runner. With `bulk_jobs`, the result has an outcome for each of them.
+    `InlineAttempt` explains `is_job`; without it, what the result holds is the caller's business too.
     """
-    attempt = InlineAttempt(FakeContext())
+    attempt = InlineAttempt(FakeContext(), is_job=is_job)
     attempt.job_count = bulk_jobs or 1
     attempt.is_bulk = bulk_jobs > 0
 
     def end(result: Any) -> Any:
         with _calling(attempt):
-            if not bulk_jobs:
+            if not bulk_jobs and (is_job or isgenerator(result) or isasyncgen(result)):
                 raise_if_unfinished(result)
-            elif all(isinstance(each, BaseException) for each in result):
+            if bulk_jobs and all(isinstance(each, BaseException) for each in result):
                 return attempt.roll_back()
             outcome = attempt.close(DONE)
             if outcome.verdict is not Verdict.DONE:

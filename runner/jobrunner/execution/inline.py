@@ -6,6 +6,7 @@ import asyncio
 import logging
 import sys
 from collections.abc import Awaitable
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from jobrunner.client.default import is_django
@@ -42,19 +43,22 @@ class InlineAttempt(Attempt):
     Attributes:
         saved: The JSON texts of its steps.
         last_progress: As JSON.
+        is_job: Whether it stands for a job in a runner. If not, it is a part of its caller's work: it gets the caller's
+            connection as it is, and leaves settings and deferred checks to the caller's commit.
         is_atomic: Whether a failure undoes the handler's writes, and leaves the caller's transaction usable.
         is_bulk: Whether it serves a call of a bulk handler.
     """
 
-    def __init__(self, caller: Caller, *, is_atomic: bool = False) -> None:
+    def __init__(self, caller: Caller, *, is_job: bool = True, is_atomic: bool = False) -> None:
         self.caller = caller
         self.saved: dict[str, str] = {}
         self.last_progress: str | None = None
+        self.is_job = is_job
         self.is_atomic = is_atomic
         self.is_bulk = False
         self._loan: Loan | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._foreign_chunk: Any = None  # the savepoint of a chunk on another driver's connection
+        self._plain_chunk = ExitStack()  # has the savepoint of a chunk on a connection that is not lent
 
     @property
     def cancelled(self) -> bool:
@@ -88,7 +92,7 @@ class InlineAttempt(Attempt):
             return None
         from jobrunner.execution.inline_session import run_writes
 
-        return run_writes(transaction, statements, keep_transaction=self.is_atomic)
+        return run_writes(transaction, statements, is_job=self.is_job, keep_transaction=self.is_atomic)
 
     def roll_back(self) -> None:
         """End a run that has failed."""
@@ -111,7 +115,8 @@ class InlineAttempt(Attempt):
         """Return the driver's connection behind the caller's. The runner's rules apply only to that of psycopg."""
         if self._loan is None:
             connection = self._driver_connection()
-            if "psycopg" not in sys.modules or not issubclass(type(connection), sys.modules["psycopg"].Connection):
+            psycopg = sys.modules.get("psycopg")
+            if not (self.is_job and psycopg and issubclass(type(connection), psycopg.Connection)):
                 return connection
             from jobrunner.execution.inline_session import Loan
 
@@ -138,15 +143,14 @@ class InlineAttempt(Attempt):
     def _begin_chunk(self) -> Any:
         connection = self._lend()
         if self._loan is None:
-            self._foreign_chunk = connection.transaction()
-            self._foreign_chunk.__enter__()
+            self._plain_chunk.enter_context(connection.transaction())
         else:
             self._loan.begin()
         return connection
 
     def _abort_chunk(self, error: BaseException) -> None:
         if self._loan is None:
-            self._foreign_chunk.__exit__(type(error), error, error.__traceback__)
+            self._plain_chunk.__exit__(type(error), error, error.__traceback__)
         else:
             self._loan.roll_back(ends_job=False)
 
@@ -158,9 +162,9 @@ class InlineAttempt(Attempt):
 
     def _end_chunk(self, *, ends_job: bool) -> None:
         if self._loan is None:
-            if ends_job:
-                self.commit()
-            self._foreign_chunk.__exit__(None, None, None)
+            with self._plain_chunk:
+                if ends_job:
+                    self.commit()
         elif self._loan.state is not Transaction.OPEN:
             self._loan.roll_back(ends_job=False)
             raise sys.modules["psycopg"].OperationalError(ABORTED)

@@ -45,6 +45,7 @@ class Loan:
         self.connection.__dict__ = connection.__dict__
         self.connection.on_commit = None
         self.connection.is_given_up = False
+        self._owner = connection
         self._savepoint: ExitStack | None = None
         execute(connection, NOTE_SESSION)
         self._session = json.loads(query(connection, READ_SETTING, "mdm.session", lambda rows: rows[0]))
@@ -73,7 +74,7 @@ class Loan:
     def commit_early(self) -> None:
         """Serve the handler's own `commit()`."""
         if self._savepoint is None:
-            psycopg.Connection.commit(self.connection)
+            self._owner.commit()
         else:
             self.commit((), ends_job=False)
             self.begin()
@@ -98,16 +99,18 @@ def _lent_class(owners: type) -> type[LentConnection]:
     )
 
 
-def run_writes(transaction: Any, statements: Sequence[Statement], *, keep_transaction: bool) -> Any:
+def run_writes(transaction: Any, statements: Sequence[Statement], *, is_job: bool, keep_transaction: bool) -> Any:
     """Run all statements or none, through any driver. Returns an awaitable for an asynchronous one.
 
+    With `is_job`, they are followed by the deferred checks, and the settings are restored.
     With `keep_transaction`, an error does not abort the transaction.
     """
     if is_django(transaction) and running_loop():  # Django refuses a query on the event loop
         from asgiref.sync import sync_to_async
 
-        return sync_to_async(run_writes)(transaction, statements, keep_transaction=keep_transaction)
-    answer = _execute(transaction, statements, session=None, restores=True, raises=not keep_transaction)
+        return sync_to_async(run_writes)(transaction, statements, is_job=is_job, keep_transaction=keep_transaction)
+    session = None if is_job else {"may_check": False}
+    answer = _execute(transaction, statements, session=session, restores=is_job, raises=not keep_transaction)
 
     def check() -> Any:
         return query(transaction, READ_SETTING, "mdm.write_error", _raise_if_any)
@@ -119,11 +122,6 @@ def run_writes(transaction: Any, statements: Sequence[Statement], *, keep_transa
     if not keep_transaction:
         return answer
     return check_later() if isawaitable(answer) else check()
-
-
-def run_write_now(transaction: Any, statement: Statement) -> Any:
-    """Run a statement of a function that a test has called itself. Nothing marks the end of that job."""
-    return _execute(transaction, [statement], session={"may_check": False}, restores=False, raises=True)
 
 
 def _execute(transaction: Any, statements: Sequence[Statement], **options: object) -> Any:
