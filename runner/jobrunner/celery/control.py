@@ -12,6 +12,7 @@ from celery import states
 from celery.app import control
 from kombu.utils.functional import maybe_list
 
+from jobrunner.celery import internals
 from jobrunner.celery.db import Database
 from jobrunner.celery.messages import Message
 from jobrunner.job import Job
@@ -41,6 +42,11 @@ class Control(control.Control):
     def __init__(self, app: Any, database: Database) -> None:
         self.app = app  # the base class would read the configuration, for a mailbox that we do not need
         self._database = database
+
+    @property
+    def mailbox(self) -> NoReturn:
+        """Refuse `celery worker`, which asks for this before anything else of the broker."""
+        internals.refuse_broker()
 
     def broadcast(self, command: str, arguments: Any = None, *args: Any, reply: bool = False, **options: Any) -> Any:
         if command == "ping":

@@ -82,7 +82,7 @@ def result_meta(backend: Any, task_id: str, result: Any, state: str, traceback: 
 # -- in place of the broker
 
 
-def _refuse_broker(*args: Any, **kwargs: Any) -> NoReturn:
+def refuse_broker(*args: Any, **kwargs: Any) -> NoReturn:
     raise UsageError(
         "this Celery application has no broker, so `celery worker`, events and Kombu's own messages do not work:"
         " run its tasks with `jobrunner`"
@@ -90,7 +90,7 @@ def _refuse_broker(*args: Any, **kwargs: Any) -> NoReturn:
 
 
 class _Channel(virtual.Channel):
-    basic_publish = basic_consume = basic_get = queue_declare = queue_purge = _refuse_broker
+    basic_publish = basic_consume = basic_get = queue_declare = queue_purge = refuse_broker
 
 
 class _Transport(virtual.Transport):
@@ -109,7 +109,7 @@ class _Producer(kombu.Producer):
         if isinstance(body, dict) and body.get("type") == "task-sent":
             return  # an event for Flower; runners warn of the setting
         if "declare" not in rest or "retry_policy" not in rest:
-            _refuse_broker()
+            refuse_broker()
         self._publish_task(body, headers or {}, exchange, routing_key, **rest)
 
 

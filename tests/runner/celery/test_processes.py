@@ -119,3 +119,10 @@ def test_time_limit_kills_a_task_that_holds_the_gil(site, conn):
     site.send("hog.apply_async(time_limit=0.2, link_error=alert.s())")
     site.drain("--processes", "1")
     assert (site.lines, fates(conn)) == (["hog", "alert WorkerLostError"], [("hog", "dlq")])
+
+
+def test_celery_worker_is_refused_with_the_remedy(dsn):
+    arguments = ("-m", "celery", "-A", "handlers.prefork", "worker", "--pool", "solo")
+    with jobrunner(dsn, *arguments, program=sys.executable) as worker:
+        assert worker.end() != 0
+        assert "run its tasks with `jobrunner`" in worker.log
