@@ -122,7 +122,7 @@ def test_enqueue_many_is_all_or_nothing_and_may_be_nothing(conn: Connection) -> 
 
 def test_enqueue_without_a_transaction_says_what_to_pass(dsn: str) -> None:
     remedy = "holds no transaction: pass the connection or session that writes your data"
-    for nothing in (7, None, dsn, sqlalchemy.create_engine(url(dsn, "psycopg")), sessionmaker()):
+    for nothing in (7, None, dsn, sqlalchemy.create_engine(url(dsn)), sessionmaker()):
         with pytest.raises(TypeError, match=remedy):
             ship_order.enqueue(nothing, order_id=7)
     with pytest.raises(TypeError, match=remedy):
@@ -141,7 +141,7 @@ def test_pool_holds_no_transaction(dsn: str) -> None:
 
 
 def test_enqueue_takes_dict_cursors_and_raw_connections(conn: Connection, dsn: str) -> None:
-    engine = sqlalchemy.create_engine(url(dsn, "psycopg"), poolclass=sqlalchemy.NullPool)
+    engine = sqlalchemy.create_engine(url(dsn), poolclass=sqlalchemy.pool.NullPool)
     with_dicts = psycopg2.connect(**parts(dsn), cursor_factory=psycopg2.extras.RealDictCursor)
     for connection in (with_dicts, engine.raw_connection()):
         with closing(connection):
@@ -151,13 +151,13 @@ def test_enqueue_takes_dict_cursors_and_raw_connections(conn: Connection, dsn: s
 
 
 def test_session_with_several_binds_is_told_what_to_pass(dsn: str) -> None:
-    class Base(sqlalchemy.orm.DeclarativeBase): ...
+    Base = sqlalchemy.orm.declarative_base()
 
     class Order(Base):
         __tablename__ = "orders"
         id = sqlalchemy.Column(sqlalchemy.Integer, primary_key=True)
 
-    engine = sqlalchemy.create_engine(url(dsn, "psycopg"), poolclass=sqlalchemy.NullPool)
+    engine = sqlalchemy.create_engine(url(dsn), poolclass=sqlalchemy.pool.NullPool)
     with Session(binds={Base: engine}) as session:
         with pytest.raises(sqlalchemy.exc.UnboundExecutionError, match=r"pass session.connection\(bind_arguments"):
             ship_order.enqueue(session, order_id=7)

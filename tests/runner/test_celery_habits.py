@@ -115,7 +115,7 @@ def test_missing_connection_is_not_reported_as_a_missing_argument():
 
 
 def test_sqlite_is_refused_by_name():
-    engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
+    engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.pool.NullPool)
     with Session(engine) as session, closing(sqlite3.connect(":memory:")) as connection:
         for transaction in (session, connection):
             with pytest.raises(TypeError, match="jobs need PostgreSQL, but this connection is to SQLite"):

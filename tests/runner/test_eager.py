@@ -110,7 +110,9 @@ def test_options_keep_errors_and_delays_and_replace_handlers(conn):
 def test_eager_mode_reaches_other_threads_and_coroutines(conn, dsn):
     async def view():
         note_async.enqueue(conn, "synchronous connection")
-        async with AsyncSession(create_async_engine(url_of(dsn, "asyncpg"), poolclass=sqlalchemy.NullPool)) as session:
+        async with AsyncSession(
+            create_async_engine(url_of(dsn, "asyncpg"), poolclass=sqlalchemy.pool.NullPool)
+        ) as session:
             await note_async.options(at="1h").enqueue(session, "asynchronous session")
             await session.commit()
 

@@ -20,7 +20,7 @@ from factories.jobs import Connection, make_due, make_kind, rows, violations
 from jobrunner import Context, Job, Jobs, PermanentError, Snooze
 from jobrunner.errors import Cancelled
 from jobrunner.testing import FakeContext, call, clear, enqueued, run_due
-from orms import url_of
+from orms import engine_of, url_of
 
 pytestmark = pytest.mark.any_version
 
@@ -29,7 +29,7 @@ jobs = Jobs()
 
 @jobs.handler
 def ship_order(ctx: Context, order_id: int) -> None:
-    ctx.connection().execute("insert into mdm.aa_tenant values (gen_random_uuid(), %s)", [f"order {order_id}"])
+    ctx.connection().cursor().execute("insert into mdm.aa_tenant values (gen_random_uuid(), %s)", [f"order {order_id}"])
     notify.enqueue(ctx.connection(), order_id=order_id)
 
 
@@ -93,7 +93,7 @@ def test_last_job_of_a_batch_runs_after_the_others(conn: Connection, dsn: str) -
 def test_due_jobs_run_in_the_transaction_of_an_orm(conn: Connection, dsn: str) -> None:
     for kind in jobs:
         make_kind(conn, kind)
-    engine = sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(dsn))
+    engine = engine_of(dsn)
     with Session(engine) as session:
         ship_order.enqueue(session, order_id=7)
         assert len(run_due(session, jobs)) == 2
@@ -107,7 +107,7 @@ def test_handler_may_finish_its_job_with_the_session_of_the_test(conn: Connectio
         assert ctx.finish(session) is None
 
     make_kind(conn, "book")
-    engine = sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(dsn))
+    engine = engine_of(dsn)
     with Session(engine) as session:
         session.execute(sqlalchemy.text("select mdm.enqueue_job('book')"))
         assert len(run_due(session, {"book": book})) == 1
@@ -139,7 +139,7 @@ def test_fixture_rolls_back(conn: Connection, dsn: str, tmp_path: Path) -> None:
 
 def test_helpers_are_awaited_with_an_async_session(conn: Connection, dsn: str) -> None:
     own = Jobs()
-    session = AsyncSession(create_async_engine(url_of(dsn, "asyncpg"), poolclass=sqlalchemy.NullPool))
+    session = AsyncSession(create_async_engine(url_of(dsn, "asyncpg"), poolclass=sqlalchemy.pool.NullPool))
 
     @own.handler
     async def add(ctx: Context) -> None:

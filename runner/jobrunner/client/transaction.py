@@ -54,7 +54,7 @@ def query(
         if hasattr(transaction.dbapi_connection, "run_async"):
             raise TypeError("the raw connection of an async engine bypasses its transaction: pass the AsyncConnection")
         return query(transaction.dbapi_connection, sql, document, read)
-    if "sqlalchemy" in names and hasattr(transaction, "execute"):
+    if "sqlalchemy" in names and hasattr(transaction, "execute") and not (enqueues and _rolls_back(transaction)):
         return _by_sqlalchemy(transaction, sql.format(":document"), named, read, enqueues=enqueues)
     if "asyncpg" in names and hasattr(transaction, "is_in_transaction"):  # a pool has none
         return _then(transaction.fetch(sql.format("$1"), *values), lambda rows: read([row[0] for row in rows]))
@@ -133,6 +133,15 @@ def _by_sqlalchemy(
     with explained():
         answer = transaction.execute(sqlalchemy.text(sql), named)
     return later() if isawaitable(answer) else read(column(answer))
+
+
+def _rolls_back(transaction: Any) -> bool:
+    """Recognize an Engine of SQLAlchemy 1.4. It can execute a SELECT, but commits that only in autocommit mode."""
+    if not hasattr(transaction, "raw_connection"):
+        return False
+    options = transaction.get_execution_options()
+    level = options.get("isolation_level") or transaction.dialect.isolation_level
+    return level != "AUTOCOMMIT" and not options.get("autocommit")
 
 
 def _needs_postgresql(database: str) -> TypeError:

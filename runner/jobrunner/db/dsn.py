@@ -32,6 +32,7 @@ REMEDIES: Final = (
     ("could not translate host name", "correct the host in the DSN"),
     ("definition of service", "add it to ~/.pg_service.conf, or correct PGSERVICE or service= in the DSN"),
     ("failed to resolve host", "correct the host in the DSN"),
+    ("[Errno -", "correct the host in the DSN"),  # psycopg 3.2 passes on the resolver's own error
 )
 NOT_REACHED: Final = "is the server running, and are host and port right?"
 

@@ -17,7 +17,6 @@ from psycopg import sql
 from psycopg.adapt import AdaptersMap, Dumper
 from psycopg.pq import Format
 from psycopg.types.json import Jsonb
-from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
 from factories.jobs import enqueue, make_kind, value
@@ -25,6 +24,7 @@ from jobrunner.execution import writes
 from jobrunner.testing import FakeContext, call, run_due
 from jobrunner.worker.commit import committer
 from jobrunner.worker.commit.lone_commits import LoneCommits
+from orms import engine_of
 
 pytestmark = pytest.mark.any_version
 
@@ -312,7 +312,7 @@ def test_run_due_writes_with_any_driver(conn, dsn, driver, raise_errors):
         with pg8000.native.Connection(info.user, unix_sock=address, database=info.dbname) as connection:
             run_with(connection)
     elif driver == "sqlalchemy":
-        engine = create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(dsn))
+        engine = engine_of(dsn)
         with Session(engine) as session, session.begin():
             run_with(session)
         engine.dispose()

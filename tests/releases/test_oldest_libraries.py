@@ -1,0 +1,60 @@
+"""The tests of each integration pass with the oldest version of its library that the manual names."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from releases.versions import UV, execute
+from servers.cluster import ROOT
+
+pytestmark = pytest.mark.any_version
+
+PAGE = ROOT / "docs" / "explanation" / "dependencies.md"
+TOOLS = ("pytest>=9", "pytest-postgresql>=7", "hypothesis", "greenlet")
+TESTS = (
+    "tests/producers/test_pg8000.py",
+    "tests/producers/test_transactions.py",
+    "tests/producers/test_uncommitted.py",
+    "tests/runner/celery/test_running.py",
+    "tests/runner/celery/test_sending.py",
+    "tests/runner/db/test_session.py",
+    "tests/runner/execution/test_writes.py",
+    "tests/runner/integrations/test_spans.py",
+    "tests/runner/payload/test_payload.py",
+    "tests/runner/test_testing.py",
+    "tests/runner/worker/test_own_transactions.py",
+)
+SLOW_TESTS = (
+    "tests/runner/celery/test_django.py",
+    "tests/runner/celery/test_processes.py::test_crash_fails_its_task_once_and_neighbours_neither_fail_nor_repeat",
+    "tests/runner/django/test_project.py::test_project_works_with_the_django_tasks_backport",
+)
+
+
+def oldest_versions():
+    section = PAGE.read_text(encoding="utf-8").split("## Oldest versions")[1].split("\n## ")[0]
+    return dict(re.findall(r"^\| `([\w-]+)` \| ([\d.]+) \|", section, re.MULTILINE))
+
+
+@pytest.fixture(scope="module")
+def python(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("oldest")
+    pins = [f"{name}=={version}" for name, version in oldest_versions().items()]
+    execute(UV, "venv", "--python", sys.executable, folder)
+    execute(UV, "pip", "install", "--compile-bytecode", "--python", folder, "--editable", ROOT, *pins, *TOOLS)
+    return folder / "bin" / "python"
+
+
+@pytest.mark.parametrize("selection", [("-m", "not slow", *TESTS), SLOW_TESTS], ids=["quick", "slow"])
+def test_integrations_work_with_their_oldest_libraries(python, selection):
+    outer = ("PYTEST_", "JOBRUNNER_TEST_COUNTS")
+    environ = {name: value for name, value in os.environ.items() if not name.startswith(outer)}
+    # Old libraries use parts of Python and of each other that have been deprecated since.
+    options = ("-q", "-p", "no:cacheprovider", "-W", "ignore::DeprecationWarning")
+    done = subprocess.run(
+        [python, "-m", "pytest", *options, *selection], cwd=ROOT, env=environ, capture_output=True, text=True
+    )
+    assert done.returncode == 0, done.stdout[-20_000:] + done.stderr
