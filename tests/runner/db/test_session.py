@@ -44,7 +44,7 @@ def opened(dsn: str) -> Iterator[Open]:
 
 def claimed(conn: Connection, session: Session) -> Lease:
     kind = job(conn, enqueue(conn))["job_kind"]
-    [row] = session.run(claim_job(worker_id="w", kinds=[kind], tenant_ids=None, limit=1, floor=None))
+    [row] = session.run(claim_job(worker_id="w", kinds=[kind], tenant_ids=None, limit=1))
     return Lease(row, 0.0)
 
 
