@@ -288,9 +288,18 @@ def poll_notifications(conn: psycopg.Connection[Any]) -> list[PGnotify]:
     return list(iter(conn.pgconn.notifies, None))
 
 
+def fits_script(call: Call[Any]) -> bool:
+    """Return whether all parameters are integers or arrays of integers, which need no escaping."""
+    return all(map(_is_number, call.params.values()))
+
+
+def _is_number(value: object) -> bool:
+    return type(value) is int or INTEGER_ARRAY.fullmatch(str(value)) is not None
+
+
 def _numbers(params: Mapping[str, Any]) -> Mapping[str, int | str]:
-    """Write the parameters as SQL. They must be integers or arrays of integers, which need no escaping."""
-    if not all(type(value) is int or INTEGER_ARRAY.fullmatch(str(value)) for value in params.values()):
+    """Write the parameters as SQL."""
+    if not all(map(_is_number, params.values())):
         raise TypeError(f"only numbers can be written into a script: {params}")
     return {name: value if type(value) is int else f"'{value}'" for name, value in params.items()}
 

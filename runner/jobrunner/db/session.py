@@ -17,6 +17,7 @@ import psycopg
 from psycopg import errors
 from psycopg.pq import PGnotify, PipelineStatus, TransactionStatus
 
+from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from jobrunner.db import libpq
 from jobrunner.db.call import Call, lease_lost, nothing, read, send
 from jobrunner.db.connect import JobConnection, Target, connect
@@ -219,16 +220,38 @@ class Session:
         began, ended = (float(clock or 0) for clock in clocks)
         return None, ended - began
 
-    def send(self, statements: Sequence[Statement]) -> Failure | None:
-        """Run the runner's own statements in the open transaction, in one round trip, and return the first error.
+    def finish(self, opening: Sequence[str], completion: Call[Any]) -> Failure | None:
+        """Run the runner's own statements, the completion and COMMIT in one round trip, and return the first error.
 
         Raises psycopg.Error if the connection is lost.
         """
         self._busy_since = monotonic()
-        failure = self._send(statements).failure
-        if failure is None and self.status is TransactionStatus.IDLE:
+        if SAVEPOINT in opening and libpq.fits_script(completion):
+            failure = self._finish_by_script(opening, completion)
+        else:
+            ending = [libpq.capture(completion.sql, completion.params), Statement(COMMIT.sql)]
+            failure = self._send([*map(Statement, opening), *ending]).failure
+        if failure is None:
             self._settings = None
         return failure
+
+    def _finish_by_script(self, opening: Sequence[str], completion: Call[Any]) -> Failure | None:
+        """One message costs a job with its own transaction a quarter less. What is left shows where it has failed."""
+        try:
+            self.require_transaction()
+            assert self._conn is not None
+            try:
+                _script(self._conn, *opening, completion, COMMIT.sql)
+            except psycopg.Error as error:
+                if self.status is TransactionStatus.UNKNOWN:
+                    raise
+                if self.status is TransactionStatus.IDLE:
+                    return Failure(len(opening) + 1, error)
+                has_savepoint = self._send([Statement(ROLLBACK_TO_SAVEPOINT)]).failure is None
+                return Failure(len(opening) if has_savepoint else 0, error)
+            return None
+        finally:
+            self._busy_since = None
 
     def _send(self, statements: Sequence[Statement], **options: Any) -> Answers:
         try:

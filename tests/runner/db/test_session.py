@@ -14,13 +14,13 @@ from factories.invariants import plant
 from factories.jobs import Connection, claim_one, enqueue, job, status, value
 from jobrunner.db.call import Call, nothing
 from jobrunner.db.connect import Target
-from jobrunner.db.libpq import Statement
 from jobrunner.db.queries.maintenance import cleanup_jobs
 from jobrunner.db.queries.operator import stop_job
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.errors import LeaseLost
 from jobrunner.execution.outcome import DONE
+from jobrunner.execution.refusals import Refusals
 from jobrunner.worker.commit.transaction import Committed, commit
 from jobrunner.worker.leases import Lease
 from runnerkit import eventually, said
@@ -49,7 +49,8 @@ def claimed(conn: Connection, session: Session) -> Lease:
 
 
 def commit_with(session: Session, lease: Lease) -> None:
-    assert isinstance(commit(session, {lease: DONE}, [], idle_seconds=10), Committed)
+    refusals = Refusals(pytest.fail, threading.Event())
+    assert isinstance(commit(session, {lease: DONE}, [], idle_seconds=10, refusals=refusals), Committed)
 
 
 def ask(text: Any) -> Call[Any]:
@@ -362,7 +363,7 @@ def test_session_logs_server_warnings_but_not_notices(
 
     session.run(Call(SAY.format("warning"), nothing))
     session.begin(10).execute(SAY.format("warning").encode())
-    session.send([Statement(SAY.format("warning"))])
+    session.finish([], Call(SAY.format("warning"), nothing))
     line = {"session": "test", "sqlstate": "MJ999", "message": "no ink left", "detail": "two", "hint": "buy some"}
     assert said(lines, "server_warning") == [line] * 3
     assert {record.levelname for record in lines.records} == {"WARNING"}

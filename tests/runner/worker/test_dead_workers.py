@@ -61,7 +61,7 @@ def test_worker_that_dies_while_it_ends_a_job_does_not_keep_it_alive(
 
     db = connect(dsn=fresh_dsn)
     make_kind(db, KIND, base_delay="1 hour")
-    monkeypatch.setattr(Session, "send", dies)
+    monkeypatch.setattr(Session, "finish", dies)
     held, job_id = Held(), enqueue(db, KIND, {"writes": True})
 
     def handler(job: Job, ctx: Context) -> None:

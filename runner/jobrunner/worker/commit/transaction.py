@@ -16,9 +16,10 @@ from psycopg.pq import TransactionStatus
 
 from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from jobrunner.db.backoff import is_transient
-from jobrunner.db.libpq import Statement, capture
+from jobrunner.db.call import Call
+from jobrunner.db.libpq import Statement
 from jobrunner.db.queries.worker import finish_job, finish_jobs_atomically
-from jobrunner.db.session import COMMIT, IS_READ_ONLY, READ_ONLY, CommitLost, Session
+from jobrunner.db.session import IS_READ_ONLY, READ_ONLY, CommitLost, Session
 from jobrunner.db.session_state import RUN_DEFERRED, completion_limits
 from jobrunner.errors import LEASE_LOST
 from jobrunner.execution.refusals import Refusals
@@ -119,19 +120,19 @@ def _finish(
 ) -> CommitFailure | None:
     """Clean the session first: after a handler's SET ROLE, the completion might lack its privileges."""
     opening = [*checks, *session.cleaning, *limits, *([SAVEPOINT] if refusals else [])]
-    ending = [_completion(outcomes), Statement(COMMIT.sql)]
+    completion = _completion(outcomes)
     unsent = [lease for lease in outcomes if lease.finish is Finish.NONE]
     for lease in unsent:
         lease.finish = Finish.SENT
-    failure = _send(session, opening, ending)
+    failure = _send(session, opening, completion)
     while (
         failure is not None
         and failure.cause is Cause.REFUSED
-        and session.status is TransactionStatus.INERROR
+        and session.status is not TransactionStatus.IDLE
         and refusals is not None
         and refusals.pause_after(failure.error)
     ):
-        failure = _send(session, [ROLLBACK_TO_SAVEPOINT], ending)
+        failure = _send(session, [ROLLBACK_TO_SAVEPOINT], completion)
     if failure is None:
         for lease in outcomes:
             lease.finish = Finish.COMMITTED
@@ -141,20 +142,17 @@ def _finish(
     return failure
 
 
-def _completion(outcomes: Batch) -> Statement:
+def _completion(outcomes: Batch) -> Call[None]:
     steps = steps_of(outcomes)
     if steps is None and len(outcomes) == 1:  # which is cheaper for the server
-        call = finish_job(*next(iter(outcomes)).key)
-    else:
-        call = finish_jobs_atomically(*keys(outcomes), steps=steps)
-    return capture(call.sql, call.params)
+        return finish_job(*next(iter(outcomes)).key)
+    return finish_jobs_atomically(*keys(outcomes), steps=steps)
 
 
-def _send(session: Session, opening: Sequence[str], ending: Sequence[Statement]) -> CommitFailure | None:
+def _send(session: Session, opening: Sequence[str], completion: Call[None]) -> CommitFailure | None:
     """Send the end of a transaction. An error in `opening` is due to something that the handler has left behind."""
-    statements = [*map(Statement, opening), *ending]
     try:
-        failure = session.send(statements)
+        failure = session.finish(opening, completion)
     except psycopg.Error as lost:
         return CommitFailure(Cause.UNKNOWN, lost)
     if failure is None:
@@ -162,7 +160,7 @@ def _send(session: Session, opening: Sequence[str], ending: Sequence[Statement])
     position, error = failure
     if position < len(opening):
         return CommitFailure(_cause(error, Cause.STATEMENT), error)
-    if position == len(statements) - 1 and (error.sqlstate or "").startswith(UNCERTAIN):
+    if position > len(opening) and (error.sqlstate or "").startswith(UNCERTAIN):
         return CommitFailure(Cause.UNKNOWN, error)
     return CommitFailure(Cause.LEASE_LOST if error.sqlstate == LEASE_LOST else _cause(error, Cause.REFUSED), error)
 
