@@ -34,6 +34,7 @@ create or replace function mdm._turns_between(
   p_most_idle int,
   out o_turns uuid[],
   out o_sinces timestamptz[],
+  out o_first_ids bigint[],
   out o_idle int,
   out o_last_visited uuid)
 returns record
@@ -45,13 +46,13 @@ declare
   c_before constant timestamptz := upper(p_lane.times);
 begin
   with recursive visit as (
-    select p_after as turn, null::timestamptz as at, 0 as due, 0 as idle
+    select p_after as turn, null::timestamptz as at, null::bigint as id, 0 as due, 0 as idle
     union all
-    select n.turn_of, n.available_at, v.due + (n.available_at < c_before)::int,
+    select n.turn_of, n.available_at, n.id, v.due + (n.available_at < c_before)::int,
       v.idle + (n.available_at >= c_before)::int
     from visit v
     cross join lateral (
-      select j.turn_of, j.available_at
+      select j.turn_of, j.available_at, j.id
       from mdm._all_jobs j
       where j.status = 'pending'
         and j.job_kind = p_lane.job_kind
@@ -62,16 +63,16 @@ begin
       limit 1) n
     where v.due < p_wanted
       and v.idle < p_most_idle)
-  select array_agg(v.turn) filter (where v.at < c_before), array_agg(v.at) filter (where v.at < c_before), max(v.idle),
-    (array_agg(v.turn))[count(*)]
-  into o_turns, o_sinces, o_idle, o_last_visited
+  select array_agg(v.turn) filter (where v.at < c_before), array_agg(v.at) filter (where v.at < c_before),
+    array_agg(v.id) filter (where v.at < c_before), max(v.idle), (array_agg(v.turn))[count(*)]
+  into o_turns, o_sinces, o_first_ids, o_idle, o_last_visited
   from visit v;
 end
 $$;
 
 comment on function mdm._turns_between(mdm._claim_lane, uuid, uuid, int, int) is
-  'Up to p_wanted tenants with a due job between two others, and the times of those jobs. It gives up after '
-  'p_most_idle tenants that have none. Private.';
+  'Up to p_wanted tenants with a due job between two others, and the times and IDs of those jobs. It gives up '
+  'after p_most_idle tenants that have none. Private.';
 
 create or replace function mdm._first_due_of_turn(p_lane mdm._claim_lane, p_turn uuid, p_is_held boolean)
 returns timestamptz
@@ -116,6 +117,7 @@ create or replace function mdm._turns_after(
   p_has_early_jobs boolean,
   out o_turns uuid[],
   out o_sinces timestamptz[],
+  out o_first_ids bigint[],
   out o_last_visited uuid,
   out o_saw_all boolean)
 returns record
@@ -151,6 +153,7 @@ begin
       v_found := mdm._turns_between(p_lane, o_last_visited, v_stop, p_wanted - cardinality(o_turns), v_idle_left);
       o_turns := o_turns || v_found.o_turns;
       o_sinces := o_sinces || v_found.o_sinces;
+      o_first_ids := o_first_ids || v_found.o_first_ids;
       o_last_visited := v_found.o_last_visited;
       v_idle_left := v_idle_left - v_found.o_idle;
       exit when cardinality(o_turns) = p_wanted or v_idle_left = 0;
@@ -162,6 +165,7 @@ begin
     else
       o_turns := o_turns || v_stop;
       o_sinces := o_sinces || v_since;
+      o_first_ids := o_first_ids || null::bigint;
     end if;
     o_last_visited := v_stop;
     o_saw_all := v_stop = p_after;
@@ -170,14 +174,15 @@ end
 $$;
 
 comment on function mdm._turns_after(mdm._claim_lane, uuid, int, boolean) is
-  'Up to p_wanted of the next tenants with a due job in a lane, and the times of those jobs; where the search ended; '
-  'and whether it went all the way round. Private.';
+  'Up to p_wanted of the next tenants with a due job in a lane; the times of those jobs, and their IDs if known; '
+  'where the search ended; and whether it went all the way round. Private.';
 
 create or replace function mdm._turns_of_lanes(
   p_lanes mdm._claim_lane[],
   p_after uuid,
   out o_turns uuid[],
   out o_sinces timestamptz[],
+  out o_first_ids bigint[],
   out o_last_visited uuid,
   out o_saw_all boolean)
 returns record
@@ -187,8 +192,8 @@ parallel safe
 as $$
 begin
   select array_agg(l.tenant_id order by l.tenant_id <= p_after, l.tenant_id),
-    array_agg(lower(l.times) order by l.tenant_id <= p_after, l.tenant_id), p_after, true
-  into o_turns, o_sinces, o_last_visited, o_saw_all
+    array_agg(lower(l.times) order by l.tenant_id <= p_after, l.tenant_id), null, p_after, true
+  into o_turns, o_sinces, o_first_ids, o_last_visited, o_saw_all
   from unnest(p_lanes) l;
 end
 $$;
@@ -202,6 +207,7 @@ create or replace function mdm._take_turns(
   p_lane mdm._claim_lane,
   p_turns uuid[],
   p_sinces timestamptz[],
+  p_first_ids bigint[],
   p_are_all boolean,
   p_limit int,
   p_taken_ids bigint[],
@@ -215,6 +221,7 @@ declare
   c_before constant timestamptz := upper(p_lane.times);
   v_turns uuid[] := p_turns;
   v_sinces timestamptz[] := p_sinces;
+  v_first_ids bigint[];
   v_taken_ids bigint[];
   v_size int;
   v_each int;
@@ -224,9 +231,22 @@ begin
     v_taken_ids := p_taken_ids || o_ids;
     v_size := least(cardinality(v_turns), p_limit - cardinality(o_ids));
     v_each := case when p_are_all then (p_limit - cardinality(o_ids)) / v_size else 1 end;
-    with turn as materialized (
+    -- A tenant that gets one job needs no second probe, unless that job is taken.
+    v_first_ids := case
+      when v_each = 1 and v_turns = p_turns and o_ids = '{}' and p_skipped is null and not p_first_ids && p_taken_ids
+        then p_first_ids[:v_size]
+    end;
+    with first_job as materialized (
+      select j.id
+      from mdm._all_jobs j
+      where j.id = any (v_first_ids)
+        -- IS TRUE keeps the planner to the primary key.
+        and (j.status = 'pending' and j.priority = p_lane.priority and j.available_at < c_before) is true
+      for update skip locked),
+    turn as materialized (
       select t.turn, t.since, t.place, case
         when p_skipped ? mdm._tenant_limit(nullif(t.turn, mdm._last_turn()), p_lane.job_kind) then '{}'
+        when t.first_id in (select l.id from first_job l) then array[t.first_id]
         when t.turn = mdm._first_turn() then (mdm._lock_oldest(p_lane, v_each, v_taken_ids, p_skipped)).o_ids
         when t.turn = mdm._last_turn() then array(
           select j.id
@@ -258,7 +278,7 @@ begin
           limit v_each
           for update skip locked)
       end as ids
-      from unnest(v_turns[:v_size], v_sinces[:v_size]) with ordinality t (turn, since, place))
+      from unnest(v_turns[:v_size], v_sinces[:v_size], v_first_ids) with ordinality t (turn, since, first_id, place))
     -- The first turn goes by age, so it can meet the same job as a tenant's.
     select o_ids || array(select distinct unnest(a.ids) from turn a),
       coalesce(v_turns[(max(array[cardinality(t.ids), t.place::int]) filter (where t.ids <> '{}'))[2]], o_last_turn),
@@ -270,7 +290,7 @@ begin
 end
 $$;
 
-comment on function mdm._take_turns(mdm._claim_lane, uuid[], timestamptz[], boolean, int, bigint[], jsonb) is
+comment on function mdm._take_turns(mdm._claim_lane, uuid[], timestamptz[], bigint[], boolean, int, bigint[], jsonb) is
   'Locks up to p_limit jobs of these tenants, in turn. Also returns the tenant that went last. Private.';
 
 -- p_lanes are the lanes of one kind and priority: one for all tenants, or one for each tenant of the claim.
@@ -290,6 +310,7 @@ language plpgsql
 as $$
 declare
   c_most_searches constant int := 4;
+  c_few constant int := least(p_limit, 50);
   c_lane constant mdm._claim_lane := p_lanes[1];
   c_setting constant text := 'mdm.turn_' || md5(c_lane.job_kind || ' ' || c_lane.priority);
   v_last uuid := coalesce(io_last_turns ->> c_setting, nullif(current_setting(c_setting, true), ''),
@@ -299,15 +320,15 @@ declare
   v_taken record;
 begin
   o_ids := array[]::bigint[];
-  select count(*) <= p_limit as all_fit, (array_agg(h.turn_of))[1] is null as has_early_jobs
+  select count(*) <= c_few as all_fit, (array_agg(h.turn_of))[1] is null as has_early_jobs
   into v_head
   from (
     select j.turn_of
     from mdm._jobs_of_lane(c_lane.job_kind, null, c_lane.priority, c_lane.times) j
     where c_lane.tenant_id is null
-    limit p_limit + 1) h;
+    limit c_few + 1) h;
 
-  -- If all due jobs fit, nobody has to wait for a turn.
+  -- If the due jobs are few and all fit, nobody has to wait for a turn.
   o_exhausted := false;
   for i in 1 .. case when c_lane.tenant_id is null and v_head.all_fit then 0 else c_most_searches end loop
     if c_lane.tenant_id is null then
@@ -315,7 +336,7 @@ begin
     else
       v_found := mdm._turns_of_lanes(p_lanes, v_last);
     end if;
-    v_taken := mdm._take_turns(c_lane, v_found.o_turns, v_found.o_sinces, v_found.o_saw_all,
+    v_taken := mdm._take_turns(c_lane, v_found.o_turns, v_found.o_sinces, v_found.o_first_ids, v_found.o_saw_all,
       p_limit - cardinality(o_ids), p_taken_ids || o_ids, p_skipped);
     o_ids := o_ids || v_taken.o_ids;
     v_last := coalesce(case when v_found.o_saw_all then v_taken.o_last_turn else v_found.o_last_visited end, v_last);

@@ -88,44 +88,63 @@ $$;
 
 comment on function mdm._ranges(tstzmultirange) is 'The ranges of a set of times, in order. Private.';
 
--- A job is parked without a note, so the parked jobs can also be wherever the others were.
-create or replace function mdm._floors_of(p_line text, p_horizon mdm._horizon)
-returns setof mdm._floor
-language sql
-stable
-parallel safe
-as $$
-  select f.job_kind, f.priority, n.times, f.parked_times + n.times,
-    case when f.first_id is not null then least(f.first_id, p_horizon.id, n.first_id) end
-  from mdm.aa_job_floor f
-  cross join lateral (
-    select f.times + mdm._times_since(p_horizon.at) + coalesce(
-        range_agg(o.times) filter (where o.priority is not distinct from f.priority), '{}') as times,
-      min(o.job_id) as first_id
-    from mdm.aa_job_floor_note o
-    where o.line = p_line
-      and o.mark >= p_horizon.at
-      and o.job_kind = coalesce(f.job_kind, o.job_kind)) n
-  where p_horizon.at is not null
-    and f.line = p_line
-    and f.horizon = (
-      select l.horizon from mdm.aa_job_floor l where l.line = p_line order by l.line, l.horizon desc limit 1);
-$$;
-
-comment on function mdm._floors_of(text, mdm._horizon) is 'The floors of a line, in no order. Private.';
-
-create or replace function mdm._has_floors(p_line text)
-returns boolean
+-- A job is parked without a note, so the parked jobs can also be wherever the others are.
+create or replace function mdm._widen_floors(p_line text, p_floors mdm._floor[], p_horizon mdm._horizon)
+returns mdm._floor[]
 language plpgsql
 stable
 parallel safe
 as $$
 begin
-  return (select true from mdm.aa_job_floor f where f.line = p_line order by f.line, f.horizon desc limit 1) is true;
+  return array(
+    select (f.job_kind, f.priority, n.times, f.parked_times + n.times,
+      case when f.first_id is not null then least(f.first_id, p_horizon.id, n.first_id) end)::mdm._floor
+    from unnest(p_floors) f
+    cross join lateral (
+      select f.times + mdm._times_since(p_horizon.at) + coalesce(
+          range_agg(o.times) filter (where o.priority is not distinct from f.priority), '{}') as times,
+        min(o.job_id) as first_id
+      from mdm.aa_job_floor_note o
+      where o.line = p_line
+        and o.mark >= p_horizon.at
+        and o.job_kind = coalesce(f.job_kind, o.job_kind)) n);
 end
 $$;
 
-comment on function mdm._has_floors(text) is 'Whether a line has floors, and so probably dead entries. Private.';
+comment on function mdm._widen_floors(text, mdm._floor[], mdm._horizon) is
+  'Adds the horizon and the notes of a line to its stored floors. Private.';
+
+create or replace function mdm._floors_of(p_line text, p_horizon mdm._horizon)
+returns mdm._floor[]
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_floors mdm._floor[];
+  v_is_outdated boolean;
+begin
+  if not p_horizon.has_floors then
+    return null;
+  end if;
+  select f.floors, f.horizon > p_horizon.at or (
+      select true
+      from mdm.aa_job_floor_note n
+      where n.line = p_line
+        and n.mark >= p_horizon.at
+      order by n.line, n.mark desc
+      limit 1)
+  into v_floors, v_is_outdated
+  from mdm.aa_job_floor f
+  where f.line = p_line
+  order by f.line, f.horizon desc
+  limit 1;
+  return case when v_is_outdated then mdm._widen_floors(p_line, v_floors, p_horizon) else v_floors end;
+end
+$$;
+
+comment on function mdm._floors_of(text, mdm._horizon) is
+  'The floors of a line by kind and priority, and last that of its running jobs; NULL = none. Private.';
 
 -- Tenants and lock keys have floors only while an old snapshot is held. Otherwise they would cost more than they save.
 create or replace function mdm._floors_of_limit(p_limit text)
@@ -137,10 +156,7 @@ as $$
 declare
   v_horizon mdm._horizon := mdm._current_horizon();
 begin
-  if not v_horizon.is_held then
-    return null;
-  end if;
-  return (select array_agg(f order by f.job_kind, f.priority) from mdm._floors_of(p_limit, v_horizon) f);
+  return case when v_horizon.is_held then mdm._floors_of(p_limit, v_horizon) end;
 end
 $$;
 
@@ -215,13 +231,10 @@ language plpgsql
 stable
 parallel safe
 as $$
+declare
+  c_floors constant mdm._floor[] := mdm._floors_of(mdm._kind_limit(p_job_kind), p_horizon);
 begin
-  if not p_horizon.has_floors then
-    return array[]::mdm._floor[];
-  end if;
-  return array(
-    select f from mdm._floors_of(mdm._kind_limit(p_job_kind), p_horizon) f where f.priority is not null
-    order by f.priority);
+  return coalesce(c_floors[:cardinality(c_floors) - 1], '{}');
 end
 $$;
 
@@ -235,13 +248,9 @@ stable
 parallel safe
 as $$
 declare
-  v_horizon mdm._horizon := mdm._current_horizon();
-  v_times tstzmultirange;
+  c_floors constant mdm._floor[] := mdm._floors_of(mdm._kind_limit(p_job_kind), mdm._current_horizon());
 begin
-  if v_horizon.has_floors then
-    select f.times into v_times from mdm._floors_of(mdm._kind_limit(p_job_kind), v_horizon) f where f.priority is null;
-  end if;
-  return coalesce(v_times, mdm._times_since('-infinity'));
+  return coalesce((c_floors[cardinality(c_floors)]).times, mdm._times_since('-infinity'));
 end
 $$;
 

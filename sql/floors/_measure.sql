@@ -109,8 +109,8 @@ declare
   c_floors constant mdm._floor[] := mdm._kind_floors(p_job_kind, p_old);
 begin
   return query
-    select p_job_kind, l.priority, mdm._measure_times(p_job_kind, l.priority, 'ready', l.times, p_old, p_new),
-      mdm._measure_times(p_job_kind, l.priority, 'parked', l.parked_times, p_old, p_new), null::bigint
+    select p_job_kind, l.priority, r.times,
+      r.times + mdm._measure_times(p_job_kind, l.priority, 'parked', l.parked_times, p_old, p_new), null::bigint
     from (
       select f.priority, f.times, f.parked_times
       from unnest(c_floors) f
@@ -119,6 +119,7 @@ begin
       from unnest(p_priorities) p (priority)
       where not exists (select from unnest(c_floors) f where f.priority = p.priority)
       limit c_most_lanes) l
+    cross join lateral mdm._measure_times(p_job_kind, l.priority, 'ready', l.times, p_old, p_new) r (times)
     union all
     select p_job_kind, null,
       mdm._measure_times(p_job_kind, null, 'running', mdm._running_times(p_job_kind), p_old, p_new), null, null;
@@ -151,6 +152,7 @@ comment on function mdm._with_lanes(mdm._floor[], text[], int[]) is
 -- not in ix_aa_job_claim_tenant, so for them the kind's first job stands in.
 create or replace function mdm._measure_tenant(
   p_tenant_id uuid,
+  p_job_kind text,
   p_job_kinds text[],
   p_priorities int[],
   p_old mdm._horizon,
@@ -161,8 +163,8 @@ stable
 parallel safe
 as $$
 declare
-  c_line constant text := mdm._tenant_limit(p_tenant_id, p_job_kinds[1]);
-  c_floors constant mdm._floor[] := array(select f from mdm._floors_of(c_line, p_old) f);
+  c_line constant text := mdm._tenant_limit(p_tenant_id, p_job_kind);
+  c_floors constant mdm._floor[] := mdm._floors_of(c_line, p_old);
 begin
   return query
     select l.job_kind, l.priority, mdm._times_since(least(p_new.at,
@@ -198,7 +200,7 @@ begin
 end
 $$;
 
-comment on function mdm._measure_tenant(uuid, text[], int[], mdm._horizon, mdm._horizon) is
+comment on function mdm._measure_tenant(uuid, text, text[], int[], mdm._horizon, mdm._horizon) is
   'The floors of a tenant in a kind: for the priorities that had one, and these. Private.';
 
 create or replace function mdm._measure_key(
@@ -214,8 +216,7 @@ stable
 parallel safe
 as $$
 declare
-  c_floors constant mdm._floor[] := array(
-    select f from mdm._floors_of(mdm._key_limit(p_tenant_id, p_lock_key), p_old) f);
+  c_floors constant mdm._floor[] := mdm._floors_of(mdm._key_limit(p_tenant_id, p_lock_key), p_old);
   c_running_since constant timestamptz := mdm._floor_since(c_floors, null);
 begin
   return query
@@ -322,14 +323,14 @@ begin
         select b.line, b.tenant_id, b.lock_key, b.job_kind, b.priority
         from mdm._busy_lines(p_busy_since, p_new.is_held) b
         union
-        select f.line, f.tenant_id, f.lock_key, f.job_kind, f.priority
+        select f.line, f.tenant_id, f.lock_key, f.job_kind, null
         from mdm.aa_job_floor f
         where f.horizon > c_old.at
         union
-        select n.line, f.tenant_id, f.lock_key, f.job_kind, f.priority
+        select n.line, f.tenant_id, f.lock_key, f.job_kind, null
         from (select distinct o.line from mdm.aa_job_floor_note o where o.mark >= c_old.at and o.mark < p_new.at) n
         cross join lateral (
-          select l.tenant_id, l.lock_key, l.job_kind, l.priority
+          select l.tenant_id, l.lock_key, l.job_kind
           from mdm.aa_job_floor l
           where l.line = n.line
           order by l.line, l.horizon desc
@@ -337,18 +338,19 @@ begin
       where p_new.is_held
         or mdm._limit_scope(w.line) = 'kind'
       group by w.line, w.tenant_id, w.lock_key)
-    select w.line, p_new.at, f.job_kind, f.priority, w.tenant_id, w.lock_key,
-      mdm._turn_of(mdm._limit_scope(w.line) = 'tenant', w.tenant_id), f.times, f.parked_times, f.first_id
-    from wanted w
-    cross join lateral (
-      select k.* from mdm._measure_kind(w.job_kind, w.priorities, c_old, p_new) k
-      where mdm._limit_scope(w.line) = 'kind'
-      union all
-      select t.* from mdm._measure_tenant(w.tenant_id, w.job_kinds, w.priorities, c_old, p_new) t
-      where mdm._limit_scope(w.line) = 'tenant'
-      union all
-      select k.* from mdm._measure_key(w.tenant_id, w.lock_key, w.job_kinds, w.priorities, c_old, p_new) k
-      where mdm._limit_scope(w.line) = 'key') f;
+    select w.line, p_new.at, case when w.lock_key is null then w.job_kind end, w.tenant_id, w.lock_key,
+      mdm._turn_of(mdm._limit_scope(w.line) = 'tenant', w.tenant_id),
+      case mdm._limit_scope(w.line)
+        when 'kind' then array(
+          select f from mdm._measure_kind(w.job_kind, w.priorities, c_old, p_new) f order by f.priority)
+        when 'tenant' then array(
+          select f from mdm._measure_tenant(w.tenant_id, w.job_kind, w.job_kinds, w.priorities, c_old, p_new) f
+          order by f.priority)
+        else array(
+          select f from mdm._measure_key(w.tenant_id, w.lock_key, w.job_kinds, w.priorities, c_old, p_new) f
+          order by f.job_kind, f.priority)
+      end
+    from wanted w;
 end
 $$;
 

@@ -20,7 +20,7 @@ begin
       case when not c_is_parked or mdm._limit_scope(p_job.limited_by) = 'tenant'
         then mdm._tenant_limit(p_job.tenant_id, p_job.job_kind) end,
       mdm._key_limit(p_job.tenant_id, p_job.lock_key)]) l (line)
-    cross join lateral (select o.* from mdm._floors_of(l.line, p_horizon) o offset 0) f
+    cross join lateral unnest(mdm._floors_of(l.line, p_horizon)) f
     where coalesce(f.job_kind, p_job.job_kind) = p_job.job_kind
       and (p_job.id < f.first_id
         or (f.priority is not distinct from c_priority
@@ -45,7 +45,7 @@ begin
   return query
     select (n.job).*
     from mdm.aa_job_kind k
-    cross join lateral (select o.priority from mdm._floors_of(mdm._kind_limit(k.job_kind), c_horizon) o offset 0) f
+    cross join lateral unnest(mdm._floors_of(mdm._kind_limit(k.job_kind), c_horizon)) f
     cross join lateral (
       (select j.job
       from mdm._all_jobs_whole j
@@ -88,6 +88,11 @@ comment on function mdm._jobs_below_floors(timestamptz, timestamptz) is
 create or replace function mdm._recheck_floors(p_before timestamptz, p_held_since timestamptz)
 returns timestamptz
 language plpgsql
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
 as $$
 declare
   c_shortest_step constant interval := interval '2 seconds';

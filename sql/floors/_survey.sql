@@ -140,14 +140,9 @@ begin
     delete from mdm.aa_job_floor d
     where d.ctid = any (array(
       select f.ctid
-      from (select distinct m.line from measured m) l
+      from measured m
       cross join lateral (
-        select o.ctid
-        from mdm.aa_job_floor o
-        where o.line = l.line
-          and o.horizon = (
-            select n.horizon from mdm.aa_job_floor n where n.line = l.line order by n.line, n.horizon desc limit 1)
-        offset 0) f)))
+        select o.ctid from mdm.aa_job_floor o where o.line = m.line order by o.line, o.horizon desc limit 1) f)))
   insert into mdm.aa_job_floor
   select m.* from measured m;
 

@@ -58,23 +58,18 @@ returns bigint[]
 language plpgsql
 as $$
 declare
-  c_is_held constant boolean := (mdm._current_horizon()).is_held;
   c_new_ids constant bigint[] := mdm._array_except(p_ids, p_admitted_ids);
   v_parked bigint[];
 begin
   with shared_key as materialized (
-    select array_agg(j.id) as ids,
-      mdm._next_of_key(j.tenant_id, j.lock_key, p_kinds, (select mdm._strict_kinds()), c_is_held) as next
-    from mdm._all_jobs j
-    where j.id = any (c_new_ids)
-      -- offset 0 keeps this a probe for each job instead of a join with all keys.
-      and case
-        when j.lock_key is null then false
-        when c_is_held and mdm._has_floors(mdm._key_limit(j.tenant_id, j.lock_key)) then true
-        else exists (select from mdm._key_jobs_by_id(j.tenant_id, j.lock_key) o where o.id <> j.id offset 0)
-          or j.lock_key = any (array(select h.lock_key from mdm.aa_job_hold h where h.lock_key is not null))
-      end
-    group by j.tenant_id, j.lock_key)
+    select k.ids, mdm._next_of_key(k.tenant_id, k.lock_key, p_kinds, (select mdm._strict_kinds()), k.floors) as next
+    from mdm._keys_of_jobs(c_new_ids) k
+    -- offset 0 keeps this a probe for each key instead of a join with all keys.
+    where case
+      when k.floors is not null then true
+      else exists (select from mdm._key_jobs_by_id(k.tenant_id, k.lock_key) o where o.id <> k.ids[1] offset 0)
+        or k.lock_key = any (array(select h.lock_key from mdm.aa_job_hold h where h.lock_key is not null))
+    end)
   select array_agg(j.id)
   into v_parked
   from shared_key k

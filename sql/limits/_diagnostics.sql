@@ -110,7 +110,7 @@ begin
   elsif p_job.job_kind = any (v_strict_kinds) and mdm._is_dead_blocker(p_job) then
     v_blocker_id := p_job.id;
   elsif p_job.status = 'pending' then
-    select mdm._blocking_job(p_job.tenant_id, p_job.lock_key, k.o_kinds, k.o_first_ids, v_strict_kinds)
+    select (mdm._first_strict_job(p_job.tenant_id, p_job.lock_key, k.o_kinds, k.o_first_ids, v_strict_kinds)).o_id
     into v_blocker_id
     from mdm._kinds_of_key(p_job.tenant_id, p_job.lock_key,
       mdm._floors_of_limit(mdm._key_limit(p_job.tenant_id, p_job.lock_key))) k;

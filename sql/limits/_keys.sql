@@ -30,6 +30,26 @@ $$;
 comment on function mdm._holders_of_key(uuid, text, timestamptz) is
   'The jobs that run with a lock key or have a hold on it. None was claimed before p_since. Private.';
 
+-- A key with floors has many dead entries, so callers must not probe it without them. Inlined.
+create or replace function mdm._keys_of_jobs(p_ids bigint[])
+returns table (tenant_id uuid, lock_key text, ids bigint[], floors mdm._floor[])
+language sql
+stable
+parallel safe
+as $$
+  select j.tenant_id, j.lock_key, array_agg(j.id), case
+      when (select (mdm._current_horizon()).is_held)
+        then mdm._floors_of(mdm._key_limit(j.tenant_id, j.lock_key), (select mdm._current_horizon()))
+    end
+  from mdm.aa_job j
+  where j.id = any (p_ids)
+    and (j.lock_key is not null) is true  -- IS TRUE keeps the planner to the primary key
+  group by j.tenant_id, j.lock_key
+  offset 0;
+$$;
+
+comment on function mdm._keys_of_jobs(bigint[]) is 'The lock keys of these jobs, with their jobs and floors. Private.';
+
 create or replace function mdm._first_due_by_time(
   p_tenant_id uuid,
   p_lock_key text,
@@ -107,7 +127,7 @@ create or replace function mdm._next_of_key(
   p_lock_key text,
   p_kinds text[],
   p_strict_kinds text[],
-  p_is_held boolean)
+  p_floors mdm._floor[])
 returns bigint[]
 language plpgsql
 stable
@@ -115,11 +135,9 @@ parallel safe
 as $$
 declare
   c_now constant timestamptz := clock_timestamp();
-  c_floors constant mdm._floor[] := case
-    when p_is_held then mdm._floors_of_limit(mdm._key_limit(p_tenant_id, p_lock_key))
-  end;
-  c_running_since constant timestamptz := mdm._floor_since(c_floors, null);
+  c_running_since constant timestamptz := mdm._floor_since(p_floors, null);
   v_line record;
+  v_blocker record;
   v_blocker_id bigint;
   v_ids bigint[] := array[]::bigint[];
   v_first record;
@@ -129,13 +147,16 @@ begin
     return v_ids;
   end if;
 
-  v_line := mdm._kinds_of_key(p_tenant_id, p_lock_key, c_floors);
+  v_line := mdm._kinds_of_key(p_tenant_id, p_lock_key, p_floors);
   if v_line.o_kinds && p_strict_kinds then
-    v_blocker_id := mdm._blocking_job(p_tenant_id, p_lock_key, v_line.o_kinds, v_line.o_first_ids, p_strict_kinds);
+    v_blocker := mdm._first_strict_job(p_tenant_id, p_lock_key, v_line.o_kinds, v_line.o_first_ids, p_strict_kinds);
+    v_blocker_id := v_blocker.o_id;
+    v_ids := array[case when v_blocker.o_due_at <= c_now then v_blocker_id end];
   end if;
   for i in 1 .. coalesce(cardinality(v_line.o_kinds), 0) loop
+    continue when v_line.o_kinds[i] = any (p_strict_kinds);
     v_ids := v_ids || case
-      when v_blocker_id is null then mdm._first_due_by_time(p_tenant_id, p_lock_key, v_line.o_kinds[i], c_floors, c_now)
+      when v_blocker_id is null then mdm._first_due_by_time(p_tenant_id, p_lock_key, v_line.o_kinds[i], p_floors, c_now)
       else mdm._first_due_by_id(p_tenant_id, p_lock_key, v_line.o_kinds[i], v_line.o_first_ids[i], v_blocker_id, c_now)
     end;
   end loop;
@@ -163,6 +184,6 @@ begin
 end
 $$;
 
-comment on function mdm._next_of_key(uuid, text, text[], text[], boolean) is
-  'The jobs that may take a lock key next, in order; empty while the key is held or blocked. The last arguments are '
-  '_strict_kinds() and is_held of the horizon, which a caller reads once for many keys. Private.';
+comment on function mdm._next_of_key(uuid, text, text[], text[], mdm._floor[]) is
+  'The jobs that may take a lock key next, in order; empty while the key is held or blocked. p_strict_kinds is '
+  '_strict_kinds(), and p_floors are the key''s, read in the same snapshot. Private.';

@@ -63,36 +63,33 @@ returns int
 language plpgsql
 as $$
 declare
-  c_is_held constant boolean := (mdm._current_horizon()).is_held;
   v_ids bigint[];
 begin
   select array_agg(n.id)
   into v_ids
   from (
-    select j.tenant_id, j.lock_key
-    from mdm.aa_job j
-    where j.id = any (p_job_ids)
-      and case
-        when j.lock_key is null then false
-        when c_is_held and mdm._has_floors(mdm._key_limit(j.tenant_id, j.lock_key)) then true
-        else exists (
+    select j.tenant_id, j.lock_key, j.floors
+    from mdm._keys_of_jobs(p_job_ids) j
+    where case
+      when j.floors is not null then true
+      else exists (
+        select
+        -- Under the tenant policy only a plain value is an index condition.
+        from (select mdm._key_limit(j.tenant_id, j.lock_key) offset 0) l (name)
+        cross join lateral (
           select
-          -- Under the tenant policy only a plain value is an index condition.
-          from (select mdm._key_limit(j.tenant_id, j.lock_key) offset 0) l (name)
-          cross join lateral (
-            select
-            from mdm._all_jobs w
-            where w.limited_by = l.name
-              and w.due_at is not null
-              and w.claimed_at is null
-              and w.completed_at is null
-            order by w.priority, w.due_at
-            limit 1) n)
-      end
-    group by j.tenant_id, j.lock_key) k
+          from mdm.aa_job w
+          where w.limited_by = l.name
+            and w.due_at is not null
+            and w.claimed_at is null
+            and w.completed_at is null
+          order by w.priority, w.due_at
+          limit 1) f)
+    end
+    offset 0) k
   cross join lateral unnest(mdm._next_of_key(k.tenant_id, k.lock_key,
     case when p_tenant_ids is null or k.tenant_id = any (p_tenant_ids) then p_kinds else '{}' end,
-    (select mdm._strict_kinds()), c_is_held)) n (id);
+    (select mdm._strict_kinds()), k.floors)) n (id);
   return mdm._unpark_jobs(v_ids, 'key');
 end
 $$;
@@ -118,7 +115,8 @@ begin
     from (select a.id, row_number() over () as place from mdm._waiting_jobs(t.name, c_largest_claim) a) o
     where t.free between 1 and c_largest_claim
       and (select j.lock_key is null
-          or j.id = any (mdm._next_of_key(j.tenant_id, j.lock_key, '{}', (select mdm._strict_kinds()), true))
+          or j.id = any (mdm._next_of_key(j.tenant_id, j.lock_key, '{}', (select mdm._strict_kinds()),
+            mdm._floors_of_limit(mdm._key_limit(j.tenant_id, j.lock_key))))
         from mdm.aa_job j
         where j.id = o.id)
     offset greatest(t.free - 1, 0)

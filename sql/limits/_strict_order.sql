@@ -72,36 +72,40 @@ comment on function mdm._may_block(mdm.aa_job) is
   'Whether this pending, running or dead job of a kind with strict_order keeps later jobs waiting. Private.';
 
 -- One probe for each strict kind of the key, however many jobs wait.
-create or replace function mdm._blocking_job(
+create or replace function mdm._first_strict_job(
   p_tenant_id uuid,
   p_lock_key text,
   p_kinds text[],
   p_first_ids bigint[],
-  p_strict_kinds text[])
-returns bigint
+  p_strict_kinds text[],
+  out o_id bigint,
+  out o_due_at timestamptz)
+returns record
 language plpgsql
 stable
 parallel safe
 as $$
 declare
   v_id bigint;
-  v_blocker_id bigint;
+  v_due_at timestamptz;
 begin
   for i in 1 .. coalesce(cardinality(p_kinds), 0) loop
     continue when p_kinds[i] <> all (p_strict_kinds);
-    select j.id
-    into v_id
+    select j.id, case when (j.job).status = 'pending' then coalesce((j.job).due_at, (j.job).available_at) end
+    into v_id, v_due_at
     from mdm._key_jobs_of_kind(p_tenant_id, p_lock_key, p_kinds[i], p_first_ids[i]) j
     where mdm._may_block(j.job)
     limit 1;
-    v_blocker_id := least(v_blocker_id, v_id);
+    if found and (o_id is null or v_id < o_id) then
+      o_id := v_id;
+      o_due_at := v_due_at;
+    end if;
   end loop;
-  return v_blocker_id;
 end
 $$;
 
-comment on function mdm._blocking_job(uuid, text, text[], bigint[], text[]) is
-  'The job that keeps the later jobs of a lock key waiting; NULL = none. It takes the result of _kinds_of_key. '
+comment on function mdm._first_strict_job(uuid, text, text[], bigint[], text[]) is
+  'The blocker of a lock key, NULL = none, and its due time if it is pending. It takes the result of _kinds_of_key. '
   'Private.';
 
 create or replace function mdm._dead_blockers(p_job_kind text, p_limit int)

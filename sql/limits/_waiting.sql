@@ -126,7 +126,8 @@ begin
         union all
         select n.id, 'key', true
         from unnest(case when v_floor.lock_key is not null
-          then mdm._next_of_key(v_floor.tenant_id, v_floor.lock_key, '{}', mdm._strict_kinds(), true) end) n (id);
+          then mdm._next_of_key(v_floor.tenant_id, v_floor.lock_key, '{}', mdm._strict_kinds(),
+            mdm._floors_of_limit(v_floor.line)) end) n (id);
       v_after := v_floor.line;
     end loop;
   end if;

@@ -34,7 +34,10 @@ comment on type mdm._horizon is
   'so that lock keys and tenants have them too. Private.';
 comment on type mdm._writer is
   'A transaction that had written jobs during a survey, with the earliest time and ID that they can have. Private.';
-comment on type mdm._floor is 'A row of mdm.aa_job_floor, widened by its notes and the horizon. Private.';
+comment on type mdm._floor is
+  'times contains the due times of the pending jobs of a kind and priority, or claimed_at of the running jobs if '
+  'priority is NULL. A kind has its parked jobs in parked_times instead. A lock key has no unfinished or dead job of '
+  'the kind with an ID below first_id. Private.';
 comment on type mdm._claim_lane is
   'The due jobs of one kind and priority, within times; of one tenant, unless tenant_id is NULL. When it is empty, the '
   'priorities below before_priority follow. starts_alone: its first job is marked run_alone. is_capped: the kind has '
@@ -81,13 +84,10 @@ create table mdm.aa_job_floor (
   line text not null,
   horizon timestamptz not null,
   job_kind text,
-  priority int,
   tenant_id uuid,
   lock_key text,
   turn_of uuid,
-  times tstzmultirange not null,
-  parked_times tstzmultirange,
-  first_id bigint)
+  floors mdm._floor[] not null)
 with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, vacuum_truncate = false);
 
 create index ix_aa_job_floor_line on mdm.aa_job_floor (line, horizon desc);
@@ -98,14 +98,11 @@ comment on table mdm.aa_job_floor is
   'Where the unfinished jobs of a busy kind, tenant or lock key are. Deleting all rows loses nothing.';
 comment on column mdm.aa_job_floor.line is 'The kind, tenant or lock key, named as in aa_job.limited_by.';
 comment on column mdm.aa_job_floor.horizon is 'The horizon of the survey that wrote the row.';
-comment on column mdm.aa_job_floor.job_kind is 'The kind; NULL for the running job of a lock key.';
-comment on column mdm.aa_job_floor.priority is 'The priority of the pending jobs; NULL for the running ones.';
+comment on column mdm.aa_job_floor.job_kind is 'The kind, unless the line is a lock key.';
 comment on column mdm.aa_job_floor.tenant_id is 'The tenant, if the line is a tenant or a lock key.';
 comment on column mdm.aa_job_floor.lock_key is 'The lock key, if the line is one.';
 comment on column mdm.aa_job_floor.turn_of is 'The tenant''s turn, as in aa_job.turn_of, if the line is a tenant.';
-comment on column mdm.aa_job_floor.times is 'Contains the due times of the pending jobs, or claimed_at of the running.';
-comment on column mdm.aa_job_floor.parked_times is 'For a kind: the due times of its parked jobs, which times omits.';
-comment on column mdm.aa_job_floor.first_id is 'For a lock key: no unfinished or dead job of the kind has a lower ID.';
+comment on column mdm.aa_job_floor.floors is 'One for each busy kind and priority, in order, then one for running jobs.';
 comment on index mdm.ix_aa_job_floor_line is 'Finds the floors of a line.';
 comment on index mdm.ix_aa_job_floor_horizon is 'Finds the floors that a late commit affects, and expired ones.';
 comment on index mdm.ix_aa_job_floor_turn is 'Finds the next tenant of a fair kind that has a floor.';

@@ -109,7 +109,7 @@ RULES: dict[str, LiteralString] = {
             '_jobs_of_lane', '_first_due_priority', '_lock_oldest', '_turns_between', '_first_due_of_turn',
             '_take_turns',
             -- These get jobs, or a tenant, that the caller may see.
-            '_lock_round_robin', '_try_lock_kind_slots', '_admit_by_key', '_limits_to_run_under', '_wake_keys',
+            '_lock_round_robin', '_try_lock_kind_slots', '_limits_to_run_under',
             '_key_jobs_by_time', '_key_jobs_by_id', '_next_of_key', '_has_unfinished_members',
             -- Floors serve all tenants, and no caller reads them.
             '_is_survey_due', '_survey', '_busy_lines', '_first_times', '_measure_tenant', '_jobs_below_floors')

@@ -65,6 +65,8 @@ def test_engine_alone_has_no_table_and_no_kind_of_the_platform(engine: psycopg.C
             "aa_job_batch_closed",
             "aa_job_bucket",
             "aa_job_declaration",
+            "aa_job_floor",
+            "aa_job_floor_note",
             "aa_job_hold",
             "aa_job_hold_runner",
             "aa_job_kind",
@@ -72,7 +74,8 @@ def test_engine_alone_has_no_table_and_no_kind_of_the_platform(engine: psycopg.C
             "aa_job_minute",
         ),
         "aa_job_quarter_hour",
-        *("aa_job_retention", "aa_job_runner", "aa_job_schedule", "aa_job_step", "aa_job_sweep", "aa_job_upkeep"),
+        *("aa_job_retention", "aa_job_runner", "aa_job_schedule", "aa_job_step"),
+        *("aa_job_survey", "aa_job_sweep", "aa_job_upkeep"),
         "aa_job_violation",
         *("aa_principal", "aa_principal_tenant", "aa_schema_migration", "aa_schema_object", "aa_tenant"),
     ]

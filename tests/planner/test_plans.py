@@ -15,7 +15,7 @@ from typing import LiteralString
 import pytest
 
 from factories.jobs import claim, enqueue
-from planner.life import DONE, KIND, PKEY, WAITING, whole_life
+from planner.life import CLAIM_TENANT, DONE, KIND, PKEY, TURN, WAITING, whole_life
 from planner.loads import LOADS, fill, isolate_tenants, make_statistics
 from planner.plans import Connection, Open, watching
 
@@ -41,7 +41,13 @@ ELSEWHERE = {
     *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs", "_seconds_at_rate"),
     *("job_tenants", "show_job", "stop_jobs"),
     *("_retrying_jobs", "_warn_retrying", "oldest_transaction", "_trim_at_isolated_job", "_cancel_former_blockers"),
-    *("_unparked_jobs", "_parked_jobs", "_claimed_jobs", "_waiting_jobs"),  # inlined, so their calls are not counted
+    *(
+        "_unparked_jobs",
+        "_parked_jobs",
+        "_claimed_jobs",
+        "_waiting_jobs",
+        "_keys_of_jobs",
+    ),  # inlined, so their calls are not counted
     *("lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
 WORKER_STEPS = ("claim", "finish", "fail", "release", "extend", "save", "recover", "close", "check", "get_payload")
@@ -74,6 +80,7 @@ def departures(conn: Connection, sessions: Mapping[str, Connection] | None = Non
             used = {index.removeprefix("bitmap ") for index in watch.indexes}
             # whatever is found is also written, by its primary key
             allowed = wanted | {PKEY} | (SWEEP if name.startswith("claim") else set())
+            allowed |= {CLAIM_TENANT} if TURN in wanted else set()  # depending on where the round starts
             if not wanted <= used <= allowed or watch.removed > FEW or watch.jit:
                 found[name] = f"used {sorted(used)}, not {sorted(wanted)}; {watch.removed} thrown away; jit {watch.jit}"
     return found

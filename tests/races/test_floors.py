@@ -146,7 +146,7 @@ def test_clock_that_steps_back_hides_nothing(fresh_dsn, connect):
         tenant = make_tenant(conn)
         conn.execute("select setval('mdm.aa_job_mark', (extract(epoch from now() + '1 hour') * 1000)::bigint)")
         raise_floors(conn, tenant, max_running=1)
-        assert value(conn, "select min(lower(times)) > now() + '59 minutes' from mdm.aa_job_floor")
+        assert value(conn, "select min(lower(times)) > now() + '59 minutes' from mdm.aa_job_floor, unnest(floors)")
         conn.execute("update mdm.aa_job_survey set taken_at = mark, next_at = mark, recheck_at = mark")
         first, second = (enqueue(conn, KIND, tenant_id=tenant) for _ in range(2))
         conn.execute("reset mdm.survey_at")

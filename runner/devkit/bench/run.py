@@ -16,6 +16,7 @@ from queues import PEERS
 from scenarios import SCENARIOS
 from work import WORKLOADS, WRITES
 
+from devkit.aging import TRAFFIC
 from devkit.leftovers import begin_run
 
 
@@ -47,15 +48,15 @@ def main(arguments: list[str] | None = None) -> int:
         help=f"run this peer too (repeatable): {', '.join(peer_names)}",
     )
     parser.add_argument("--large", action="store_true", help="scale: also beside 10,000,000 done rows")
-    parser.add_argument("--minutes", type=float, help="length of steady and held-snapshot (default: 1 and 2)")
+    parser.add_argument("--minutes", type=float, help="length of a stream (default: 1 for steady, otherwise 2)")
     parser.add_argument("--runs", type=int, help="rounds per comparison (default: 3, or 1 with --quick)")
     parser.add_argument(
         "--workload",
         action="append",
         default=[],
-        choices=[*WORKLOADS, *WRITES],
+        choices=[*WORKLOADS, *WRITES, *TRAFFIC],
         metavar="NAME",
-        help="workloads, write and network: only this one (repeatable)",
+        help="workloads, write, network and held-snapshot: only this one (repeatable)",
     )
     parser.add_argument("--chart", type=Path, metavar="FILE", help="drain: draw the result as an SVG file")
     options = parser.parse_args(arguments)

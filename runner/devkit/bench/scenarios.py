@@ -19,8 +19,9 @@ from reindexing import reindex
 from retention import retention
 from scaling import scale
 from slow_jobs import slow_job
+from snapshots import held_snapshot, mixed
 from staging import import_file, import_xlsx
-from streams import held_snapshot, steady
+from streams import late_commits, steady
 from supervised import databases, processes
 from sweeps import sweep
 from throttled import throttled
@@ -39,7 +40,9 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "pickup": pickup,
     "slow-job": slow_job,
     "steady": steady,
+    "late-commits": late_commits,
     "held-snapshot": held_snapshot,
+    "mixed": mixed,
     "backlog": backlog,
     "scale": scale,
     "throttled": throttled,

@@ -1,4 +1,4 @@
-"""The scenarios steady and held-snapshot: jobs that come at a rate, from the enqueue to the start."""
+"""The scenarios steady and late-commits: jobs that come at a rate, from the enqueue to the start."""
 
 from __future__ import annotations
 
@@ -56,20 +56,20 @@ def steady(bench: Bench) -> None:
     _beside(bench, "steady", "enqueue to start, p95", found)
 
 
-def held_snapshot(bench: Bench) -> None:
+def late_commits(bench: Bench) -> None:
     """A faster stream while another session holds a snapshot, and one job in a hundred is committed late."""
     rate = 100 if bench.quick else 800
     seconds = 60 * bench.options.minutes if bench.options.minutes else 12 if bench.quick else 120
     found: dict[str, list[float]] = {}
     for queue in (*peers(bench), OURS):
         measured = _stream(bench, queue, rate, seconds, held=True)
-        what = _tell(bench, "held-snapshot", queue, measured, rate)
+        what = _tell(bench, "late-commits", queue, measured, rate)
         first, last = measured.of(last=0.25), measured.of(first=0.75)
-        _times(bench, "held-snapshot", f"{what}: first quarter", first, 50, 95)
+        _times(bench, "late-commits", f"{what}: first quarter", first, 50, 95)
         found[queue.name] = last
-        _times(bench, "held-snapshot", f"{what}: last quarter", last, 50, 95, of=first, limit="the first quarter")
-        _times(bench, "held-snapshot", f"{what}: the late, commit to start", measured.late, 50, 99, 100)
-    _beside(bench, "held-snapshot", "last quarter, p95", found)
+        _times(bench, "late-commits", f"{what}: last quarter", last, 50, 95, of=first, limit="the first quarter")
+        _times(bench, "late-commits", f"{what}: the late, commit to start", measured.late, 50, 99, 100)
+    _beside(bench, "late-commits", "last quarter, p95", found)
 
 
 def _tell(bench: Bench, scenario: str, queue: Queue, measured: Stream, rate: int) -> str:
@@ -111,11 +111,11 @@ def _stream(bench: Bench, queue: Queue, rate: int, seconds: float, *, held: bool
         stack.enter_context(worker(bench, queue, dsn))
         pool = stack.enter_context(ThreadPoolExecutor())
         if queue is OURS:
-            _wait_for_runner(dsn)
+            wait_for_runner(dsn)
         sleep((SETTLE_SECONDS / 3 if bench.quick else SETTLE_SECONDS) + trust_seconds(bench, queue))
         scripts = [(f"{queue.enqueue()};\n", 4, float(rate))]
         if held:
-            _hold(stack.enter_context(psycopg.connect(dsn)))
+            hold_snapshot(stack.enter_context(psycopg.connect(dsn)))
             late = f"begin;\n{queue.enqueue(NEGATIVE)};\n\\sleep {LATE_SECONDS * 1000:.0f} ms\ncommit;\n"
             scripts = [(scripts[0][0], 4, rate * (1 - LATE_SHARE)), (late, LATE_CLIENTS, rate * LATE_SHARE)]
         began, clock, busy = time(), monotonic(), busy_seconds()
@@ -126,7 +126,7 @@ def _stream(bench: Bench, queue: Queue, rate: int, seconds: float, *, held: bool
         turns = [future.result() for future in produced]
         found.produced = sum(each.rate for each in turns)
         found.busy = (busy_seconds() - busy) / (monotonic() - clock) / CORES
-        found.left = _left(bench, sum(each.done for each in turns))
+        found.left = count_left(bench, sum(each.done for each in turns))
         starts = bench.starts()
     found.waits = [(asked - began, at - asked) for asked, at in starts if asked > 0]
     # the commit comes LATE_SECONDS after the enqueue at the earliest: what it took itself counts as waiting
@@ -134,18 +134,18 @@ def _stream(bench: Bench, queue: Queue, rate: int, seconds: float, *, held: bool
     return found
 
 
-def _wait_for_runner(dsn: str) -> None:
+def wait_for_runner(dsn: str) -> None:
     with psycopg.connect(dsn, autocommit=True) as conn:
         wait_until(lambda: conn.execute("select from mdm.aa_job_runner").rowcount > 0, 60, "the start of the runner")
 
 
-def _hold(conn: psycopg.Connection[tuple[object, ...]]) -> None:
+def hold_snapshot(conn: psycopg.Connection[tuple[object, ...]]) -> None:
     """Begin a transaction that sees the database as it is now."""
     conn.execute("set transaction isolation level repeatable read")
     conn.execute("select count(*) from pg_class")
 
 
-def _left(bench: Bench, produced: int) -> int:
+def count_left(bench: Bench, produced: int) -> int:
     """Let what is left start; how many have not."""
     limit = monotonic() + AFTER_SECONDS
     while bench.started() < produced and monotonic() < limit:

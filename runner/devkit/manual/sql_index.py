@@ -46,7 +46,9 @@ ENGINE: Final = {
         "job_schema_version job_schema_revision job_kind_settings rate_limits check_tenants get_payload "
         "release_claims recover_runner sync_holds get_django_task"
     ),
-    "Used by views and triggers": "find_jobs find_entries find_holders first_job_at force_row_security isolate_tenants",
+    "Used by views and triggers": (
+        "find_jobs find_entries find_holders first_job_at force_row_security isolate_tenants lower_floors"
+    ),
 }
 
 KINDS: Final = {

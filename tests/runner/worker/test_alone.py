@@ -20,6 +20,7 @@ from runnerkit import TERM, drain, eventually, hurried, options, serving
 pytestmark = [pytest.mark.any_version, pytest.mark.usefixtures("kind")]
 
 KIND = "suspected"
+CLAIMED_LONG_AGO = "select claimed_at < clock_timestamp() - interval '0.3 s' from mdm.aa_job where id = %s"
 SUSPECT = "update mdm.aa_job set run_alone = true, recoveries = %s where id = %s"
 
 
@@ -212,3 +213,29 @@ def test_cancelled_suspect_that_still_runs_blocks_only_the_next_suspect(
         eventually(lambda: status(conn, good) == "done")
         assert (status(conn, first), len(held.contexts)) == ("running", 1)
         held.out.set()
+
+
+@pytest.mark.slow
+def test_isolated_job_that_has_waited_too_long_for_its_token_takes_a_new_one(conn: Connection, dsn: str) -> None:
+    """It gets to run, although other jobs would keep the runner busy."""
+    make_kind(conn, "busy")
+    make_kind(conn, KIND, max_rate="1/s", priority=1)
+    enqueue(conn, "busy")
+    token_has_expired = threading.Event()
+
+    def keep_busy(job: Job, ctx: Context) -> None:
+        token_has_expired.wait(30)
+        ctx.connection().execute("select pg_sleep(0.2)")
+
+    with serving(dsn, {"busy": keep_busy, KIND: lambda job, ctx: None}, concurrency=2):
+        eventually(lambda: statuses(conn) == {"running": 1})
+        with conn.transaction():
+            suspect = enqueue(conn, KIND)
+            conn.execute(SUSPECT, (1, suspect))
+            conn.execute("select mdm.enqueue_job('busy') from generate_series(1, 500)")
+        eventually(lambda: value(conn, CLAIMED_LONG_AGO, suspect))
+        token_has_expired.set()
+        eventually(lambda: status(conn, suspect) == "done")
+        assert statuses(conn)["pending"] > 0
+    assert job(conn, suspect)["releases"] >= 1
+    assert job(conn, suspect)["attempts"] == 1

@@ -4,13 +4,16 @@ from contextlib import contextmanager
 
 # A floor that hides nothing, dated so that the next survey has to measure it.
 EVERY_LINE = """
-    insert into mdm.aa_job_floor (line, horizon, job_kind, priority, tenant_id, lock_key, times)
-    select distinct l.line, 'infinity'::timestamptz, j.job_kind, j.priority, l.tenant_id, l.lock_key, t.every
-    from mdm.aa_job j, (values (mdm._times_since('-infinity'))) t (every), lateral (values
+    insert into mdm.aa_job_floor (line, horizon, job_kind, tenant_id, lock_key, floors)
+    select l.line, 'infinity', min(j.job_kind), l.tenant_id, l.lock_key,
+      array_agg(distinct (j.job_kind, j.priority, mdm._times_since('-infinity'), null, null)::mdm._floor)
+        || (null, null, mdm._times_since('-infinity'), null, null)::mdm._floor
+    from mdm.aa_job j, lateral (values
       (mdm._kind_limit(j.job_kind), null::uuid, null),
       (mdm._tenant_limit(j.tenant_id, j.job_kind), j.tenant_id, null),
       (mdm._key_limit(j.tenant_id, j.lock_key), j.tenant_id, j.lock_key)) l (line, tenant_id, lock_key)
-    where l.line is not null and l.line not in (select line from mdm.aa_job_floor)
+    where l.line is not null and l.line not in (select line from mdm.aa_job_floor) and j.job_kind like %s
+    group by l.line, l.tenant_id, l.lock_key
 """
 
 
@@ -29,8 +32,14 @@ def survey(conn, *, every_line=False):
         take_survey(conn)
     with conn.transaction():
         if every_line:
-            conn.execute(EVERY_LINE)
+            list_lines(conn)
         take_survey(conn)
+
+
+def list_lines(conn, job_kind="%"):
+    """Let the next survey measure all lines of a kind."""
+    conn.execute(EVERY_LINE, [job_kind])
+    conn.execute("update mdm.aa_job_survey set has_floors = true")
 
 
 def take_survey(conn):

@@ -11,7 +11,7 @@ from typing import Any, LiteralString
 
 from psycopg.types.json import Jsonb
 
-from factories.floors import EVERY_LINE, take_survey
+from factories.floors import list_lines, take_survey
 from factories.jobs import (
     Row,
     age,
@@ -211,7 +211,7 @@ def limited(conn: Connection) -> Iterator[Step]:
     claim_one(conn, TWIN)
     for tenant in [*TENANTS[-2:], None]:
         enqueue(conn, TWIN, tenant_id=tenant)
-    yield "claim, fair", {CLAIM, CLAIM_TENANT, PKEY, TURN}, lambda by: claim(by, TWIN, limit=2)
+    yield "claim, fair", {CLAIM, PKEY, TURN}, lambda by: claim(by, TWIN, limit=2)
     claim_one(conn, TWIN)
     make_kind(conn, TWIN, fair=False)
 
@@ -289,7 +289,7 @@ def under_floors(conn: Connection) -> Iterator[Step]:
     held.extend(claim(conn, TWIN, limit=5))
     take_survey(conn)
     conn.execute("update mdm.aa_job_survey set held_since = taken_at, held_until = taken_at + '5 minutes'")
-    conn.execute(EVERY_LINE.encode() + b" and j.job_kind = 'planned_too'")
+    list_lines(conn, TWIN)
     everything = {CLAIM, CLAIM_TENANT, RUNNING, DONE, PARKED, WAITING, *line}
     yield "_survey", everything, lambda by: call(by, "_survey")
     conn.execute("update mdm.aa_job_survey set next_at = clock_timestamp() + '5 minutes'")

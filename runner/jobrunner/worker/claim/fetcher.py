@@ -148,10 +148,13 @@ class Fetcher(Service):
             if size <= 0:
                 return False
             # A job or hold that ends during the claim may make a job due.
-            was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds or self._rates.awaited)
-            rows = self._claim(size, may_be_last=was_idle and self._config.mode in (Mode.DRAIN, Mode.ONCE))
+            kind = self._isolation.only_kind
+            was_idle = not (self._leases.count or self._heartbeat.announcer.has_holds or self._rates.awaited or kind)
+            may_be_last = was_idle and self._config.mode in (Mode.DRAIN, Mode.ONCE)
+            rows = self._claim(size, may_be_last=may_be_last, only=(kind, None) if kind else None)
             ended = monotonic()
             self._follow_rates(rows, ended)
+            self._isolation.claimed(rows, ended)
             throttled = self._dispatch(rows)
         full = len(rows) >= size
         has_limits = bool(start_seconds(rows)) or self._limits.apply_to(rows) or any(row.limited for row in rows)
@@ -211,12 +214,12 @@ class Fetcher(Service):
         allowed, throttled = self._limits.sort(rows)
         leases = [Lease(row, now) for row in allowed]
         self._leases.add(leases)
+        start_by = self._rates.start_by(rows, now)
+        for lease in leases if start_by else ():
+            lease.start_by = start_by.get(lease.row.job_kind, inf)
         if leases and leases[0].row.run_alone:
             self._isolation.begin(leases[0])
         else:
-            start_by = self._rates.start_by(rows, now)
-            for lease in leases if start_by else ():
-                lease.start_by = start_by.get(lease.row.job_kind, inf)
             self._start(self._gatherer.add(leases, now, self._may_wait))
         for row, seconds in throttled:
             postponed = [Lease(row, now)]

@@ -1,0 +1,13 @@
+"""A no-op handler for each kind of the scenarios held-snapshot and mixed."""
+
+from __future__ import annotations
+
+from benchhandlers import record
+
+from devkit.aging import TRAFFIC
+from jobrunner import Jobs
+
+jobs = Jobs()
+
+for kind in (*TRAFFIC, "quiet"):
+    jobs.handler(kind)(record)
