@@ -77,7 +77,7 @@ begin
     returning j.id, j.tenant_id, j.job_kind, j.last_error, j.attempts)
   insert into mdm.aa_audit_log (
     occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-  select v_now, 'job_dlq', v_actor, session_user, d.tenant_id, 'job', d.id::text,
+  select clock_timestamp(), 'job_dlq', v_actor, session_user, d.tenant_id, 'job', d.id::text,
     jsonb_build_object('job_kind', d.job_kind, 'last_error', d.last_error, 'attempts', d.attempts)
   from dead d;
 

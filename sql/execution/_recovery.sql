@@ -69,9 +69,8 @@ begin
         coalesce(j.heartbeat_at, j.claimed_at) as seen_at,
         coalesce(j.heartbeat_at, j.claimed_at) + k.stale_ttl / 2 as dead_at
       from mdm.aa_job_kind k
-      join mdm.aa_job j on j.job_kind = k.job_kind
-      where j.status = 'running'
-        and j.claimed_by = any (array(select r.claimed_by from mdm.aa_job r where r.id = any (p_job_ids))))
+      cross join lateral mdm._claimed_jobs(k.job_kind) j
+      where j.claimed_by = any (array(select r.claimed_by from mdm.aa_job r where r.id = any (p_job_ids))))
     select s.id
     from silent s
     where s.claimed_together = 1
