@@ -71,13 +71,17 @@ def _held_row(world: World, conn: Connection) -> None:
     hold = world.marks / f"hold-{kind}-after"
     hold.touch()
     (world.marks / f"at-{kind}-after").unlink()
+    # The server ends the holder's transaction after stale_ttl, so the job must look stale long before that.
+    call(conn, "set_job_kind", job_kind=kind, settings='{"stale_ttl": "10 minutes"}')
     enqueue(conn, kind)
     proxy = Proxy(socket_path(world.server))
     gate = Gate("commit", "mdm.finish_job(")
     proxy.arm(gate)
     runner = world.runner([kind], "--concurrency", "1", dsn=proxy.dsn())
     eventually((world.marks / f"at-{kind}-after").exists)
-    conn.execute("update mdm.aa_job set claimed_at = claimed_at - interval '1 hour' where status = 'running'")
+    conn.execute(
+        "update mdm.aa_job set claimed_at = claimed_at - interval '1 h', heartbeat_at = null where status = 'running'"
+    )
     hold.unlink()
     eventually(gate.reached.is_set)
     runner.signal(signal.SIGSTOP)

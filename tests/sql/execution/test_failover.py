@@ -75,7 +75,7 @@ def test_claim_waits_for_a_synchronous_standby(connect: Callable[..., Connection
         conn = connect(dsn=primary.dsn())
         conn.execute("set synchronous_commit = on")
         enqueue(conn)
-        call = claim_job(worker_id="w", kinds=["reindex"], tenant_ids=None, limit=1, floor=None, durable=False)
+        call = claim_job(worker_id="w", kinds=["reindex"], tenant_ids=None, limit=1, durable=False)
         with conn.transaction():
             assert len(conn.execute(call.sql, call.params).fetchall()) == 1
             assert conn.execute("show synchronous_commit").fetchone() == ("on",)

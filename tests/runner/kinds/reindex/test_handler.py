@@ -81,7 +81,7 @@ def many(conn: Connection, tenant: UUID) -> list[UUID]:
 
 def claimed(conn: Connection) -> Job:
     """Claim the next reindex as the runner does."""
-    call_ = claim_job(worker_id="h/1/w", kinds=["reindex"], tenant_ids=None, limit=1, floor=None)
+    call_ = claim_job(worker_id="h/1/w", kinds=["reindex"], tenant_ids=None, limit=1)
     [row] = call_.read(send(conn, call_).fetchall())
     return Job.from_row(row)
 
