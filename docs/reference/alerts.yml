@@ -4,15 +4,12 @@ groups:
   - name: mdm-jobs
     rules:
       - alert: JobsWaitTooLong
-        expr: >-
-          max by (database, kind) (mdm_jobs_oldest_due_seconds) > 900
-          unless max by (database, kind) (mdm_jobs_paused) == 1
-          unless max by (database, kind) (mdm_jobs_at_max_rate) == 1
-        for: 5m
+        expr: max by (database, kind) (mdm_jobs_warning_long_wait) > 0
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: 'The oldest due job of kind {{ $labels.kind }} has been due for {{ $value | humanizeDuration }}.'
-          runbook: 'Run jobrunner explain ID. If all workers are busy, add runners or raise --concurrency.'
+          summary: 'Jobs of kind {{ $labels.kind }} have waited longer than its warn_after.'
+          runbook: 'jobrunner status names what is in their way, and the remedy.'
 
       - alert: JobsWithoutRunner
         expr: max by (database, kind) (mdm_jobs_warning_no_runner) > 0
@@ -27,7 +24,31 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Runners have vanished with {{ $value }} running jobs.'
-          runbook: 'jobrunner status names them; jobrunner recover RUNNER takes their jobs back.'
+          runbook: 'jobrunner status names them; jobrunner recover --all takes their jobs back.'
+
+      - alert: JobsCrashTheirProcess
+        expr: max by (database, kind) (mdm_jobs_warning_crashing) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} jobs of kind {{ $labels.kind }} crash their process.'
+          runbook: 'jobrunner status names one; jobrunner pause {{ $labels.kind }} stops the crashes meanwhile.'
+
+      - alert: RunnersLackConnections
+        expr: max by (database) (mdm_jobs_warning_no_connections) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} runners cannot get connections.'
+          runbook: 'Raise the connection limit of their login or the server, or lower --concurrency.'
+
+      - alert: ScheduleStalled
+        expr: >-
+          max by (database, kind) (mdm_jobs_warning_skipping_schedule) > 0
+          or max by (database, kind) (mdm_jobs_warning_stopped_schedule) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A schedule of kind {{ $labels.kind }} is not enqueueing jobs.'
+          runbook: 'jobrunner status names the schedule, and the job or error that stops it.'
 
       - alert: JobsRetrying
         expr: max by (database, kind, tenant) (mdm_jobs_warning_retrying) > 0
@@ -66,7 +87,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'A transaction has held back vacuum for at least {{ $value | humanizeDuration }}.'
-          runbook: 'jobrunner status names the session; end it if it is not needed.'
+          runbook: 'jobrunner status names the session or standby; end the transaction if it is not needed.'
 
       - alert: JobsDied
         # The gauge also sees deaths that no scraped runner has counted, such as those in a recovery by pg_cron.

@@ -13,7 +13,16 @@ from jobrunner.durations import parse_duration, parse_time
 
 COLUMNS: Final = {"key": "idempotency_key", "at": "available_at", "timeout": "handler_timeout"}
 DURATIONS: Final = frozenset(
-    ("base_delay", "max_delay", "timeout", "stale_ttl", "retention_done", "retention_dlq", "retention_failed")
+    (
+        "base_delay",
+        "max_delay",
+        "timeout",
+        "stale_ttl",
+        "retention_done",
+        "retention_dlq",
+        "retention_failed",
+        "warn_after",
+    )
 )
 MAX_SECONDS: Final = 10**9  # about 32 years; a larger number is probably a Unix time
 RETRY_SETTINGS: Final = ("retry_on", "base_delay", "jitter")
@@ -44,6 +53,7 @@ class Settings(TypedDict, total=False):
         max_rate_per_tenant: Rate limit for each tenant. Default: none.
         strict_order: Whether a job keeps the later jobs of its lock key waiting until it is done, cancelled or
             discarded. Default: False.
+        warn_after: How long a due job may wait before there is a warning; None is never. Default: 15 minutes.
 
     Example:
         @jobs.handler(max_attempts=5, base_delay="10s", timeout="5m")
@@ -70,6 +80,7 @@ class Settings(TypedDict, total=False):
     max_rate: str | None
     max_rate_per_tenant: str | None
     strict_order: bool
+    warn_after: float | str | timedelta | None
 
 
 class Options(TypedDict, total=False):

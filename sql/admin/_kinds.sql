@@ -53,7 +53,7 @@ language plpgsql
 as $$
 declare
   c_durations constant text[] := array['base_delay', 'max_delay', 'stale_ttl', 'handler_timeout', 'retention_done',
-    'retention_dlq', 'retention_failed'];
+    'retention_dlq', 'retention_failed', 'warn_after'];
   c_rates constant text[] := array['max_rate', 'max_rate_per_tenant'];
   c_known constant text[] := c_durations || c_rates || array['description', 'jitter', 'max_attempts', 'priority',
     'audit_level', 'tenant_required', 'redact', 'enabled', 'fair', 'strict_order', 'max_running',

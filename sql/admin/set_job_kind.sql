@@ -45,6 +45,7 @@ begin
     retention_done = make_interval(secs => extract(epoch from v_new.retention_done)),
     retention_dlq = make_interval(secs => extract(epoch from v_new.retention_dlq)),
     retention_failed = make_interval(secs => extract(epoch from v_new.retention_failed)),
+    warn_after = make_interval(secs => extract(epoch from v_new.warn_after)),
     audit_level = v_new.audit_level,
     tenant_required = v_new.tenant_required,
     redact = v_new.redact,
@@ -77,13 +78,14 @@ exception
       format('bad setting for kind %s: %s', coalesce(p_job_kind, 'NULL'), sqlerrm), null,
       'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_". '
       'Required: max_attempts >= 1, 0 < base_delay <= max_delay, 0 <= jitter <= 1, stale_ttl >= 15 seconds, '
-      'max_running and max_running_per_tenant >= 1, retention at most 876000 hours, audit_level full or exceptions. '
-      'Function names must include their schema.');
+      'max_running and max_running_per_tenant >= 1, retention at most 876000 hours, audit_level full or exceptions, '
+      'warn_after >= 1 second. Function names must include their schema.');
 end
 $$;
 
 comment on function mdm.set_job_kind(text, jsonb, uuid) is
   'Creates a kind if it is missing, and changes the given settings. The keys are the columns of aa_job_kind, except '
-  'the name, the pause and the limits of individual tenants. Changes apply from the next claim or failure. Only '
-  'members of mdm_owner may change step_function and cleanup_function. Audited as job_kind_changed. Errors: MJ005 '
-  'invalid name or setting; MJ007 unusable function, missing membership, or a login that is bound to tenants.';
+  'the name, the pause, queue, bulk_size and the limits of individual tenants. Changes apply from the next claim or '
+  'failure. Only members of mdm_owner may change step_function and cleanup_function. Audited as job_kind_changed. '
+  'Errors: MJ005 invalid name or setting; MJ007 unusable function, missing membership, or a login that is bound to '
+  'tenants.';

@@ -47,6 +47,20 @@ $$;
 comment on function mdm._newest_of_key(uuid, text, text) is
   'Returns the newest job with an idempotency key, or NULLs if there is none. Private.';
 
+-- The offset keeps the planner from choosing the index of all jobs' attempts. Inlined.
+create or replace function mdm._attempts_of(p_job_id bigint)
+returns table (saved_at timestamptz, value jsonb)
+language sql
+stable
+parallel safe
+as $$
+  select o.saved_at, o.value
+  from (select s.name, s.saved_at, s.value from mdm.aa_job_step s where s.job_id = p_job_id offset 0) o
+  where mdm._is_attempt_step(o.name);
+$$;
+
+comment on function mdm._attempts_of(bigint) is 'Returns the failed attempts of a job. Private.';
+
 -- The batch row decides. available_at cannot: see _may_be_callback.
 create or replace function mdm._waits_for_batch(p_job_id bigint)
 returns boolean

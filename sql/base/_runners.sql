@@ -84,3 +84,31 @@ end
 $$;
 
 comment on function mdm._workers_with_jobs() is 'Returns the IDs of the workers that have running jobs. Private.';
+
+-- The registry is unlogged, so a crash or failover of the server empties it. This logged copy of its IDs tells a runner
+-- that died with the server from a worker that never registers. It is written once for each runner.
+create or replace function mdm._remember_runner(p_runner_id text, p_tenant_ids uuid[])
+returns void
+language plpgsql
+as $$
+declare
+  v_registered text[];
+begin
+  if exists (select from mdm.aa_job_known_runner k where k.runner_id = p_runner_id) then
+    return;
+  end if;
+  insert into mdm.aa_job_known_runner (runner_id, tenant_ids) values (p_runner_id, p_tenant_ids) on conflict do nothing;
+  v_registered := array(select r.runner_id from mdm.aa_job_runner r);
+  if exists (select from mdm.aa_job_known_runner k where k.runner_id <> all (v_registered)) then
+    delete from mdm.aa_job_known_runner k
+    where k.runner_id in (
+      select o.runner_id
+      from mdm.aa_job_known_runner o
+      where o.runner_id <> all (v_registered || array(select mdm._workers_with_jobs()))
+      for update skip locked);
+  end if;
+end
+$$;
+
+comment on function mdm._remember_runner(text, uuid[]) is
+  'Adds a new runner to aa_job_known_runner, and then deletes those that have neither registration nor jobs. Private.';

@@ -69,6 +69,19 @@ $$;
 comment on function mdm._is_attempt_step(text) is
   'Returns whether a step name is reserved for the error of a failed attempt. Private.';
 
+-- It is merged into the value of the attempt's step.
+create or replace function mdm._crash_mark()
+returns jsonb
+language sql
+immutable
+parallel safe
+as $$
+  select jsonb '{"crashed": true}';
+$$;
+
+comment on function mdm._crash_mark() is
+  'Returns the mark of a failed attempt whose job was alone in a process that died. Private.';
+
 -- Tenant policies and the index of lock keys compare "no tenant" as the nil UUID, because NULL equals nothing.
 create or replace function mdm._tenant_or_nil(p_tenant_id uuid)
 returns uuid

@@ -120,7 +120,7 @@ begin
 
   return query
     with stale as materialized (
-      select j.id, c.shares_blame, c.interrupted,
+      select j.id, j.lease_no, c.shares_blame, c.interrupted,
         not (c.shares_blame or c.interrupted) and j.attempts >= j.max_attempts as dead
       from mdm.aa_job j
       cross join lateral (
@@ -129,6 +129,14 @@ begin
           mdm._interrupted_by_failover(j.claimed_at, j.recoveries) as interrupted) c
       where j.id = any (p_job_ids)
         and j.id <> all (v_retired)),
+    blame as (
+      update mdm.aa_job_step t
+      set value = t.value || mdm._crash_mark()
+      from stale s
+      where t.job_id = s.id
+        and t.job_id = any (p_job_ids)
+        and t.name = mdm._attempt_step(s.lease_no)
+        and not (s.shares_blame or s.interrupted)),
     recovered as (
       update mdm.aa_job j
       set status = case when s.dead then 'dlq' else 'pending' end::mdm.job_status,
@@ -172,3 +180,53 @@ $$;
 comment on function mdm._recover_locked(bigint[], bigint[]) is
   'Recovers locked stale jobs, and returns the outcome of each: pending, dlq or done. p_together comes from '
   '_crashed_together. Private.';
+
+-- The other suspects of the kind go to the end of their lane. Each would crash a new process before any job behind it
+-- could start. Those with a lock key keep their place, and so the key its order.
+create or replace function mdm._back_off_if_blamed(p_job_id bigint)
+returns boolean
+language plpgsql
+as $$
+declare
+  c_searched constant int := 1000;
+  v_now timestamptz := clock_timestamp();
+  v_job_kind text;
+begin
+  update mdm.aa_job j
+  set run_alone = true,
+    available_at = case
+      when j.status = 'pending'
+        then v_now + mdm.backoff(j.attempts, k.base_delay, k.max_delay, k.jitter, random())
+      else j.available_at
+    end
+  from mdm.aa_job_kind k
+  where j.id = p_job_id
+    and k.job_kind = j.job_kind
+    and (select s.value @> mdm._crash_mark() from mdm._attempts_of(p_job_id) s order by s.saved_at desc limit 1)
+  returning j.job_kind into v_job_kind;
+  if not found then
+    return false;
+  end if;
+
+  update mdm.aa_job j
+  set available_at = v_now
+  where j.id = any (array(
+    select l.id
+    from mdm.aa_job l
+    where l.id = any (array(
+        select d.id
+        from (select u.* from mdm._unparked_jobs(v_job_kind, mdm._times_until(v_now)) u limit c_searched) d
+        where d.run_alone and d.recoveries > 0))
+      and l.claimed_at is null
+      and l.completed_at is null
+      and l.lock_key is null
+      and l.due_at is null
+      and (l.available_at < v_now) is true  -- IS TRUE keeps the planner to the primary key
+    for no key update skip locked));
+  return true;
+end
+$$;
+
+comment on function mdm._back_off_if_blamed(bigint) is
+  'Delays and isolates a job that was just recovered, if it was alone in its process, and returns whether it was. '
+  'Private.';

@@ -44,6 +44,13 @@ begin
       where o.runner_id = p_runner_id
         and (v_bound is null or o.tenant_ids <@ v_bound)
       for update skip locked);
+    delete from mdm.aa_job_known_runner k
+    where k.runner_id in (
+      select o.runner_id
+      from mdm.aa_job_known_runner o
+      where o.runner_id = p_runner_id
+        and (v_bound is null or o.tenant_ids <@ v_bound)
+      for update skip locked);
   end if;
 
   -- An expired runner stays while it has running jobs, so that v_job_health can report that it has vanished.
@@ -73,6 +80,9 @@ begin
       expires_at = excluded.expires_at
     where v_bound is null
       or r.tenant_ids <@ v_bound;
+    if found then
+      perform mdm._remember_runner(p_runner_id, v_tenant_ids);
+    end if;
   end if;
 end
 $$;

@@ -62,6 +62,11 @@ begin
       from mdm.aa_job j
       where j.id = any (v_locked);
   end if;
+  perform mdm.write_audit('job_replay', null, j.tenant_id, 'runner', p_worker_id,
+    jsonb_build_object('job_ids', array_agg(j.id order by j.id), 'crashed', p_crashed))
+  from mdm.aa_job j
+  where j.id = any (v_locked)
+  group by j.tenant_id;
   perform mdm.sync_holds(p_worker_id, array(select h.lease_no from mdm.aa_job_hold h where h.runner_id = p_worker_id));
   perform mdm.announce_runner(p_worker_id, '{}');
 end
@@ -70,4 +75,5 @@ $$;
 comment on function mdm.recover_runner(text, boolean) is
   'Recovers the running jobs of a process that you know to be dead, and unregisters it. Returns each job''s new '
   'status. With p_crashed, the poison-job rules of recover_stale_jobs apply; otherwise no job loses an attempt. Jobs '
-  'that stay locked for two seconds are left to recover_stale_jobs. Raises MJ005 if an argument is NULL.';
+  'that stay locked for two seconds are left to recover_stale_jobs. Audited as job_replay of a runner, with the IDs '
+  'of its jobs. Raises MJ005 if an argument is NULL.';

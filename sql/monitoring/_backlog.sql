@@ -28,3 +28,94 @@ $$;
 
 comment on function mdm._completion_rate(text, timestamptz) is
   'Returns done jobs per second since p_since, or over the latest 1,000 if there are more. Private.';
+
+-- Unlike oldest_due, this counts parked and woken jobs. Each round moves on to a later lane with an older job.
+create or replace function mdm._waiting_since(p_job_kind text)
+returns timestamptz
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_most_lanes constant int := 10;
+  v_since timestamptz := least(mdm.oldest_due(p_job_kind),
+    (select u.available_at from mdm._unparked_jobs(p_job_kind, mdm._times_until(clock_timestamp())) u limit 1),
+    'infinity');
+  v_older timestamptz;
+begin
+  for i in 1 .. c_most_lanes loop
+    v_older := (select p.due_at from mdm._parked_jobs(p_job_kind) p where p.due_at < v_since limit 1);
+    exit when v_older is null;
+    v_since := v_older;
+  end loop;
+  return case when v_since <= clock_timestamp() then v_since end;
+end
+$$;
+
+comment on function mdm._waiting_since(text) is
+  'Returns when the oldest due job of a kind became due, whatever it waits for; NULL if none is due. Private.';
+
+-- Arrivals are counted in each third of a period, and the quietest third counts: one large batch is no trend. The
+-- period is shortened so that a busy kind costs no more than others.
+create or replace function mdm._flow(
+  p_job_kind text,
+  p_since timestamptz,
+  out o_net_per_second double precision,
+  out o_is_growing boolean)
+returns record
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_counted constant int := 2000;
+  c_now constant timestamptz := clock_timestamp();
+  v_since timestamptz := greatest(p_since, c_now - interval '1 hour');
+  v_done timestamptz[];
+  v_third interval;
+  v_from timestamptz;
+  v_before timestamptz;
+  v_arrivals bigint;
+begin
+  select coalesce(array_agg(d.due_at), '{}'), case when count(*) = c_counted then min(d.completed_at) else v_since end
+  into v_done, v_since
+  from (
+    select greatest(j.created_at, coalesce(j.due_at, j.available_at)) as due_at, j.completed_at
+    from mdm.aa_job j
+    where j.status = 'done' and j.job_kind = p_job_kind and j.completed_at >= v_since
+    order by j.completed_at desc
+    limit c_counted) d;
+  v_third := (c_now - v_since) / 3;
+  for i in 0 .. 2 loop
+    v_from := v_since + v_third * i;
+    v_before := v_from + v_third;
+    v_arrivals := least(v_arrivals,
+      (select count(*) from unnest(v_done) d (due_at) where d.due_at >= v_from and d.due_at < v_before) + (
+        select count(*)
+        from (
+          select from mdm._unparked_jobs(p_job_kind, mdm._times_between(v_from, v_before))
+          union all
+          select from mdm._parked_jobs(p_job_kind) p where p.due_at >= v_from and p.due_at < v_before
+          limit c_counted / 2) w));
+    exit when v_arrivals = 0;
+  end loop;
+  o_is_growing := 3 * v_arrivals > 1.05 * cardinality(v_done) + 2;
+  if v_arrivals > 0 then
+    o_net_per_second := (cardinality(v_done) - 3 * v_arrivals) / greatest(date_part('epoch', c_now - v_since), 0.001);
+  end if;
+end
+$$;
+
+comment on function mdm._flow(text, timestamptz) is
+  'Returns by how many jobs per second a backlog has been shrinking since p_since, NULL without steady arrivals, and '
+  'whether it keeps growing. Private.';

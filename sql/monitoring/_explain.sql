@@ -1,38 +1,45 @@
--- Helpers of explain_job.
+-- Helpers of explain_job and the warnings.
 
--- Runners are recorded in an unlogged table, so a standby cannot tell and returns no row.
-create or replace function mdm._explain_runners(p_job mdm.aa_job)
-returns table (reason text, detail text)
+create or replace function mdm._spoken(p_duration interval)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case
+    when s.seconds >= 2 * 86400 then round(s.seconds / 86400) || ' days'
+    when s.seconds >= 2 * 3600 then round(s.seconds / 3600) || ' h'
+    when s.seconds >= 2 * 60 then round(s.seconds / 60) || ' min'
+    else round(s.seconds) || ' s'
+  end
+  from extract(epoch from p_duration) s (seconds);
+$$;
+
+comment on function mdm._spoken(interval) is 'Returns a duration in its largest unit, such as "22 min". Private.';
+
+create or replace function mdm._tenant_name(p_tenant_id uuid)
+returns text
 language plpgsql
 stable
 parallel safe
 as $$
 begin
-  return query
-    select case when s.serving = 0 then 'no live runner' else 'workers busy' end,
-      case
-        when s.live = 0 then format('no live runner serves kind %s', p_job.job_kind)
-        when s.serving = 0 then format('no runner for kind %s serves %s', p_job.job_kind,
-          coalesce('tenant ' || p_job.tenant_id::text, 'jobs without a tenant'))
-        else format('all workers for kind %s have been busy since %s; add runners or raise --concurrency',
-          p_job.job_kind, date_trunc('second', s.busy_since))
-      end
-    from (
-      select count(*) as live, count(*) filter (where r.serves) as serving,
-        count(r.busy_since) filter (where r.serves) as busy,
-        max(r.busy_since) filter (where r.serves) as busy_since
-      from (
-        select a.busy_since, a.tenant_ids is null or coalesce(p_job.tenant_id = any (a.tenant_ids), false) as serves
-        from mdm._live_runners() a
-        where p_job.job_kind = any (a.kinds)) r) s
-    where not pg_is_in_recovery()
-      and (s.serving = 0 or (s.busy = s.serving and p_job.available_at <= clock_timestamp()));
+  return coalesce((select nullif(t.name, '') from mdm.aa_tenant t where t.id = p_tenant_id), p_tenant_id::text);
 end
 $$;
 
-comment on function mdm._explain_runners(mdm.aa_job) is
-  'Explains why no runner can claim a pending job: none serves its kind or tenant, or all workers are busy. Returns no '
-  'row if one can. Private.';
+comment on function mdm._tenant_name(uuid) is 'Returns the name of a tenant, or else its ID. Private.';
+
+create or replace function mdm._process_of(p_runner_id text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select regexp_replace(p_runner_id, '/[0-9a-f-]{36}$', '');
+$$;
+
+comment on function mdm._process_of(text) is 'Returns the host and pid of a runner. Private.';
 
 -- The count is capped so that its cost does not grow with the backlog.
 create or replace function mdm._jobs_ahead(p_job mdm.aa_job, p_now timestamptz)

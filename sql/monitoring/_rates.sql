@@ -20,29 +20,6 @@ $$;
 comment on function mdm._is_rate_reached(mdm.aa_job_kind, text, uuid) is
   'Returns whether claims are taking the tokens of a kind, or of a tenant in it, as fast as they come. Private.';
 
-create or replace function mdm._explain_rates(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
-returns table (reason text, detail text)
-language plpgsql
-stable
-parallel safe
-as $$
-begin
-  return query
-    select 'rate limited',
-      format(s.sentence, (mdm._rate_of(p_kind, s.scope, p_job.tenant_id)).o_text)
-        || case when b.o_ready_at > clock_timestamp() + interval '1 second'
-          then format(', so the next job can start at %s', date_trunc('second', b.o_ready_at)) else '' end
-    from (values ('tenant', 'the rate of its tenant and kind is %s'), ('kind', 'max_rate of its kind is %s'))
-      s (scope, sentence)
-    cross join lateral mdm._bucket(p_kind, s.scope, p_job.tenant_id) b
-    where coalesce(p_job.due_at, p_job.available_at) <= clock_timestamp()
-      and mdm._is_rate_reached(p_kind, s.scope, p_job.tenant_id);
-end
-$$;
-
-comment on function mdm._explain_rates(mdm.aa_job, mdm.aa_job_kind) is
-  'Explains which rates a pending job is waiting for. Returns no row if there is none. Private.';
-
 -- The slowest tenant decides, so the due jobs are divided by tenant, from a sample of the table's pages.
 create or replace function mdm._seconds_at_rate(p_kind mdm.aa_job_kind, p_due bigint, p_sample_share float8)
 returns double precision

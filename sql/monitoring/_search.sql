@@ -7,8 +7,8 @@ language plpgsql
 as $$
 declare
   v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'), array[
-    'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'delayed', 'job_kind', 'status', 'tenant', 'tenant_id',
-    'completed_after', 'completed_before', 'last_error', 'similar_error']);
+    'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'delayed', 'retrying', 'job_kind', 'status', 'tenant',
+    'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
   v_key text;
 begin
   foreach v_key in array array['text', 'idempotency_key', 'lock_key'] loop
@@ -19,6 +19,11 @@ begin
   end loop;
   if v_filter ? 'batch' and coalesce(v_filter ->> 'batch', '') !~ '^[0-9]{1,18}$' then
     perform mdm._raise('MJ005', 'batch must be a job ID', null, 'Use the ID that mdm.enqueue_batch returned.');
+  end if;
+  if v_filter -> 'retrying' <> 'true' then
+    perform mdm._raise('MJ005', 'retrying must be true', null, 'Omit it to include jobs that have not failed.');
+  elsif v_filter ? 'retrying' then
+    v_filter := '{"delayed": true}' || v_filter;
   end if;
   if v_filter -> 'delayed' <> 'true' then
     perform mdm._raise('MJ005', 'delayed must be true', null, 'Omit it to include jobs that are due.');
@@ -249,6 +254,7 @@ begin
             or j.idempotency_key is not distinct from p_filter ->> 'idempotency_key')
           and (not p_filter ? 'delayed'
             or (j.status = 'pending' and j.available_at > statement_timestamp() and j.available_at < mdm._parked()))
+          and (not p_filter ? 'retrying' or j.attempts > 0)
           and (not p_filter ? 'lock_key' or j.lock_key is not distinct from p_filter ->> 'lock_key')
           and (not p_filter ? 'payload' or not exists (
             select

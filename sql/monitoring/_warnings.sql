@@ -1,4 +1,4 @@
--- The checks behind job_warnings. Each returns a row for each incident, at a cost that does not grow with the backlog.
+-- The checks behind job_incidents. Each returns a row for each incident, at a cost that does not grow with the backlog.
 
 -- A broken hook must not hide the other warnings, so its error becomes one.
 create or replace function mdm._call_warning_hook(p_function regproc)
@@ -22,8 +22,8 @@ $$;
 comment on function mdm._call_warning_hook(regproc) is
   'Returns the warnings of a kind''s own function that the login may see. Private.';
 
--- Returns the runners that stopped reporting without unregistering, and still have running jobs. announce_runner keeps
--- their registration for this purpose. A worker that never registered may be alive, so it is not listed.
+-- Returns the runners that stopped reporting without unregistering, and still have running jobs. Their registration has
+-- expired, or was lost with the server. A worker that never registered may be alive, so it is not listed.
 create or replace function mdm._vanished_runners()
 returns table (runner_id text, seen_at timestamptz, jobs bigint)
 language plpgsql
@@ -34,45 +34,81 @@ set jit = off
 as $$
 declare
   v_now timestamptz := clock_timestamp();
+  v_silent text[];
 begin
   if pg_is_in_recovery() then
     return;
   end if;
-  if not exists (select from mdm.aa_job_runner r where r.expires_at <= v_now) then
+  v_silent := array(
+    (select r.runner_id from mdm.aa_job_runner r union select k.runner_id from mdm.aa_job_known_runner k)
+    except
+    select r.runner_id from mdm.aa_job_runner r where r.expires_at > v_now);
+  if v_silent = '{}' then
     return;
   end if;
   return query
-    select r.runner_id, r.seen_at, c.jobs
+    select c.claimed_by, coalesce(r.seen_at, c.active_at), c.jobs
     from (
       select j.claimed_by, count(*) as jobs, max(coalesce(j.heartbeat_at, j.claimed_at)) as active_at
       from mdm.aa_job_kind k
       cross join lateral mdm._claimed_jobs(k.job_kind) j
+      where j.claimed_by = any (v_silent)
       group by j.claimed_by) c
-    join mdm.aa_job_runner r on r.runner_id = c.claimed_by
-    where r.expires_at <= v_now
-      and c.active_at < v_now - interval '1 minute';
+    left join mdm.aa_job_runner r on r.runner_id = c.claimed_by
+    where c.active_at < v_now - interval '1 minute';
 end
 $$;
 
 comment on function mdm._vanished_runners() is
-  'Returns the runners whose registration has expired while they had running jobs. Private.';
+  'Returns the runners whose registration has expired or was lost while they had running jobs. Private.';
 
 -- Pausing a kind does not hide this warning, because its jobs are left half done and keep their lock keys.
-create or replace function mdm._warn_vanished_runners()
-returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
+create or replace function mdm._check_vanished_runners()
+returns setof mdm._incident
 language sql
 stable
 parallel safe
 as $$
-  select 'vanished_runner', null::uuid, r.jobs,
-    format('%s, silent for %s, running jobs: %s',
-      r.runner_id, date_trunc('second', clock_timestamp() - r.seen_at), r.jobs),
-    format('A runner has vanished with its jobs. If it is dead, run "jobrunner recover %s".',
-      regexp_replace(r.runner_id, '/[0-9a-f-]{36}$', ''))
-  from mdm._vanished_runners() r;
+  select null, 'vanished_runner', null::uuid, sum(r.jobs)::bigint,
+    format('%s%s, silent for %s, running jobs: %s', array_to_string((array_agg(r.runner_id order by r.seen_at))[:10],
+      ', '), ' and ' || nullif(greatest(count(*) - 10, 0), 0) || ' more',
+      date_trunc('second', clock_timestamp() - min(r.seen_at)), sum(r.jobs)),
+    case count(*)
+      when 1 then format('A runner has vanished with its jobs. If it is dead, run "jobrunner recover %s".',
+        mdm._process_of(min(r.runner_id)))
+      else 'Runners have vanished with their jobs. If they are dead, run "jobrunner recover --all".'
+    end,
+    format('%s vanished with %s running %s',
+      case count(*) when 1 then 'Runner ' || mdm._process_of(min(r.runner_id)) else count(*) || ' runners' end,
+      sum(r.jobs), case sum(r.jobs) when 1 then 'job' else 'jobs' end),
+    min(r.seen_at), null::bigint, 'vanished runner', true
+  from mdm._vanished_runners() r
+  having count(*) > 0;
 $$;
 
-comment on function mdm._warn_vanished_runners() is 'Warns about each runner that has vanished with its jobs. Private.';
+comment on function mdm._check_vanished_runners() is 'Reports the runners that have vanished with their jobs. Private.';
+
+-- A rolling deployment may exhaust the connections for a moment.
+create or replace function mdm._check_connections()
+returns setof mdm._incident
+language sql
+stable
+parallel safe
+as $$
+  select null, 'no_connections', null::uuid, count(*),
+    array_to_string((array_agg(mdm._process_of(r.runner_id) order by r.refused_since))[:10], ', '),
+    'Runners cannot get connections. Raise the limit of their login or max_connections, or lower --concurrency.',
+    case count(*) when 1 then 'Runner ' || mdm._process_of(min(r.runner_id)) else count(*) || ' runners' end
+      || ' cannot get connections',
+    min(r.refused_since), null::bigint, 'no connections', true
+  from mdm._live_runners() r
+  where r.refused_since < clock_timestamp() - interval '30 seconds'
+    and coalesce(r.tenant_ids && mdm.bound_tenants(), true)
+  having count(*) > 0;
+$$;
+
+comment on function mdm._check_connections() is
+  'Reports the runners whose connections the server has been refusing for 30 seconds. Private.';
 
 -- Workers need not register: pg_cron and workers in other languages show themselves only through their jobs. This reads
 -- the jobs of all tenants, because such a worker may be busy with another tenant's.
@@ -84,13 +120,17 @@ parallel safe
 as $$
 declare
   v_registered text[] := array(select r.runner_id from mdm.aa_job_runner r);
+  v_known text[] := v_registered || array(select k.runner_id from mdm.aa_job_known_runner k);
+  -- Under a low rate, a worker shows itself only once for each token.
+  v_since timestamptz := p_since - make_interval(secs => coalesce(
+    1 / least(mdm._per_second(p_kind.max_rate), mdm._per_second(p_kind.max_rate_per_tenant)), 0));
 begin
   return exists (
       select
       from (
         select j.claimed_by
         from mdm._all_jobs j
-        where j.status = 'done' and j.job_kind = p_kind.job_kind and j.completed_at > p_since
+        where j.status = 'done' and j.job_kind = p_kind.job_kind and j.completed_at > v_since
         order by j.completed_at desc
         limit 100) d
       where d.claimed_by <> all (v_registered))
@@ -102,7 +142,7 @@ begin
         from mdm._all_jobs j
         where j.status = 'running' and j.job_kind = p_kind.job_kind
           and j.claimed_at >= r.since and j.claimed_at < r.before
-          and j.claimed_by <> all (v_registered)
+          and j.claimed_by <> all (v_known)
           and coalesce(j.heartbeat_at, j.claimed_at) + p_kind.stale_ttl > clock_timestamp()
         limit 1) n);
 end
@@ -113,8 +153,8 @@ comment on function mdm._has_unregistered_worker(mdm.aa_job_kind, timestamptz) i
   'Private.';
 
 -- The grace period covers the gap of a restart, and for SQL jobs the minute between two runs of pg_cron.
-create or replace function mdm._warn_no_runner(p_kind mdm.aa_job_kind)
-returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
+create or replace function mdm._check_no_runner(p_kind mdm.aa_job_kind)
+returns setof mdm._incident
 language plpgsql
 stable
 parallel safe
@@ -129,6 +169,8 @@ declare
   v_since timestamptz := clock_timestamp()
     - case when p_kind.step_function is null then interval '60 seconds' else interval '90 seconds' end;
   v_served uuid[];
+  v_jobs bigint;
+  v_due_since timestamptz;
 begin
   if pg_is_in_recovery()
     or exists (select from mdm._live_runners() r where p_kind.job_kind = any (r.kinds) and r.tenant_ids is null)
@@ -137,38 +179,61 @@ begin
   end if;
   v_served := array(select unnest(r.tenant_ids) from mdm._live_runners() r where p_kind.job_kind = any (r.kinds));
 
-  select count(*)
-  into amount
+  select count(*), min(due.since)
+  into v_jobs, v_due_since
   from (
-    select j.tenant_id, j.created_at
+    select j.tenant_id, j.created_at, j.available_at as since
     from mdm._unparked_jobs(p_kind.job_kind, mdm._times_until(v_since)) j
     union all
-    select w.tenant_id, w.created_at
+    select w.tenant_id, w.created_at, w.due_at
     from (select j.tenant_id, j.created_at, j.due_at from mdm._parked_jobs(p_kind.job_kind) j limit c_counted) w
     where w.due_at <= v_since
     limit c_counted) due
   where (due.tenant_id = any (v_served)) is not true
     and due.created_at <= v_since;  -- a job can be enqueued with a time in the past
-  -- Under a low rate, a worker shows itself only once for each token.
-  v_since := v_since - make_interval(secs => coalesce(
-    1 / least(mdm._per_second(p_kind.max_rate), mdm._per_second(p_kind.max_rate_per_tenant)), 0));
-  if amount = 0 or mdm._has_unregistered_worker(p_kind, v_since) then
+  if v_jobs = 0 or mdm._has_unregistered_worker(p_kind, v_since) then
     return;
   end if;
 
-  name := 'no_runner';
-  tenant_id := null;
-  value := format('%s%s due for over a minute', amount, case when amount = c_counted then ' or more' end);
-  warning := format('Jobs are due, but no runner serves %s. Start one, or pause the kind.',
-    case when v_served = '{}' then 'this kind' else 'this kind for their tenant' end);
-  return next;
+  return query select p_kind.job_kind, 'no_runner', null::uuid, v_jobs,
+    format('%s%s due for over a minute', v_jobs, case when v_jobs = c_counted then ' or more' end),
+    format('Jobs are due, but no runner serves %s. Start one, or pause the kind.',
+      case when v_served = '{}' then 'this kind' else 'this kind for their tenant' end),
+    format('%s has no runner%s', p_kind.job_kind, case when v_served <> '{}' then ' for some tenants' end),
+    v_due_since, null::bigint, 'no live runner', true;
 end
 $$;
 
-comment on function mdm._warn_no_runner(mdm.aa_job_kind) is
+comment on function mdm._check_no_runner(mdm.aa_job_kind) is
   'Warns if jobs of a kind, parked ones included, have been due for a minute and nobody serves them. Private.';
 
--- No index finds retrying jobs among delayed ones, so this starts from the latest failed attempts.
+-- No index finds retrying jobs among delayed ones, so the checks start from the latest failed attempts.
+create or replace function mdm._recent_failures()
+returns table (job_id bigint, saved_at timestamptz, is_crash boolean)
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_attempts constant int := 1000;
+  v_since timestamptz := clock_timestamp() - interval '24 hours';
+begin
+  return query
+    select s.job_id, s.saved_at, pg_column_size(s.value) < 1000 and s.value @> mdm._crash_mark()
+    from mdm.aa_job_step s
+    where mdm._is_attempt_step(s.name)
+      and s.saved_at > v_since
+    order by s.saved_at desc
+    limit c_attempts;
+end
+$$;
+
+comment on function mdm._recent_failures() is 'Returns the latest 1,000 failed attempts of the last day. Private.';
+
 create or replace function mdm._retrying_jobs()
 returns table (job_kind text, tenant_id uuid, last_error text)
 language plpgsql
@@ -182,15 +247,7 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  c_attempts constant int := 1000;
-  v_since timestamptz := clock_timestamp() - interval '24 hours';
-  v_job_ids bigint[] := array(
-    select s.job_id
-    from mdm.aa_job_step s
-    where mdm._is_attempt_step(s.name)
-      and s.saved_at > v_since
-    order by s.saved_at desc
-    limit c_attempts);
+  v_job_ids bigint[] := array(select f.job_id from mdm._recent_failures() f);
 begin
   return query
     select j.job_kind, j.tenant_id, left(j.last_error, 300)
@@ -204,10 +261,50 @@ $$;
 comment on function mdm._retrying_jobs() is
   'Returns the jobs behind the latest 1,000 failed attempts that are waiting for a retry or running one. Private.';
 
+-- One crash can have any cause, and so can the loss of a machine with many runners. A job counts once it was blamed by
+-- a supervisor, which isolates it, or has been recovered twice.
+create or replace function mdm._check_crashes()
+returns setof mdm._incident
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_now timestamptz := clock_timestamp();
+begin
+  return query
+    select j.job_kind, 'crashing', null::uuid, count(*),
+      format('%s crashes, the latest by job %s', sum(j.recoveries), (array_agg(j.id order by c.last_at desc))[1]),
+      format('Jobs crash their process, often for lack of memory. Run "jobrunner pause %s" until that is fixed.',
+        j.job_kind),
+      format('%s jobs crash their process, most recently job %s', j.job_kind,
+        (array_agg(j.id order by c.last_at desc))[1]),
+      min(c.first_at), (array_agg(j.id order by c.last_at desc))[1], 'crash', true
+    from (
+      select f.job_id, min(f.saved_at) as first_at, max(f.saved_at) as last_at
+      from mdm._recent_failures() f
+      where f.is_crash
+      group by f.job_id) c
+    cross join lateral (select a.* from mdm.aa_job a where a.id = c.job_id offset 0) j
+    join mdm.aa_job_kind k on k.job_kind = j.job_kind
+    where (k.paused_until > v_now) is not true
+      and (j.run_alone or j.recoveries > 1)
+      and (j.completed_at is null or (j.status = 'dlq' and c.last_at > v_now - interval '15 minutes'))
+    group by j.job_kind
+    having sum(j.recoveries) > 1;
+end
+$$;
+
+comment on function mdm._check_crashes() is 'Reports each kind whose jobs keep crashing their process. Private.';
+
 -- A busy queue always has some retries, so they count only if they outnumber the last minute's successes. A few
 -- affected tenants get a warning each; otherwise the whole kind gets one.
-create or replace function mdm._warn_retrying()
-returns table (job_kind text, name text, tenant_id uuid, amount bigint, value text, warning text)
+create or replace function mdm._check_retrying()
+returns setof mdm._incident
 language plpgsql
 stable
 parallel safe
@@ -253,17 +350,24 @@ begin
             and (r.whole_kind or d.tenant_id is not distinct from r.tenant_id))
       group by r.job_kind)
     select r.job_kind, 'retrying', r.tenant_id, r.jobs,
-      format('%s jobs%s, most often with: %s', r.jobs,
-        case
-          when r.whole_kind then format(' of %s tenants', r.tenants)
-          when r.tenant_id is not null then ' of tenant ' || coalesce(
-            (select nullif(t.name, '') from mdm.aa_tenant t where t.id = r.tenant_id), r.tenant_id::text)
-        end,
-        (select mode() within group (order by mdm._error_fingerprint(e.error)) from unnest(r.errors) e (error))),
+      format('%s jobs%s, most often with: %s', r.jobs, t.whose, e.example),
       format('Many jobs are retrying. Fix the cause, then end their wait with "jobrunner jobs retry --kind %s%s".',
-        r.job_kind, ' --tenant ' || r.tenant_id::text)
+        r.job_kind, ' --tenant ' || r.tenant_id::text),
+      format('%s %s jobs%s are retrying: %s', r.jobs, r.job_kind, t.whose, e.example),
+      null::timestamptz, null::bigint, 'retrying', false
     from retrying r
     join affected a on a.job_kind = r.job_kind
+    cross join lateral (
+      select case
+        when r.whole_kind then format(' of %s tenants', r.tenants)
+        else ' of tenant ' || mdm._tenant_name(r.tenant_id)
+      end) t (whose)
+    cross join lateral (
+      select min(x.error)
+      from unnest(r.errors) x (error)
+      group by mdm._error_fingerprint(x.error)
+      order by count(*) desc, 1
+      limit 1) e (example)
     where case
       when cardinality(a.tenant_ids) <= c_few_tenants
         then not r.whole_kind and array_position(a.tenant_ids, r.tenant_id) is not null
@@ -272,13 +376,13 @@ begin
 end
 $$;
 
-comment on function mdm._warn_retrying() is
+comment on function mdm._check_retrying() is
   'Warns about each kind or tenant that has ten or more retrying jobs, and no more successes in the last minute. '
   'Private.';
 
 -- A paused kind gets this warning too, because its dead jobs also block the jobs of other kinds.
-create or replace function mdm._warn_blocked_keys()
-returns table (job_kind text, name text, tenant_id uuid, amount bigint, value text, warning text)
+create or replace function mdm._check_blocked_keys()
+returns setof mdm._incident
 language plpgsql
 stable
 parallel safe
@@ -295,7 +399,9 @@ begin
         else ''
       end,
       format('Dead jobs block their lock keys. Fix the cause and call mdm.replay_job(%1$s), or skip the job with '
-        'mdm.stop_job(%1$s).', d.first_id)
+        'mdm.stop_job(%1$s).', d.first_id),
+      format('%s is blocked: dead %s%s', k.job_kind, d.names[1], ', and ' || nullif(d.jobs - 1, 0) || ' more'),
+      (select j.completed_at from mdm.aa_job j where j.id = d.first_id), d.first_id, 'dead job', true
     from unnest(mdm._strict_kinds()) k (job_kind)
     cross join lateral (
       select count(*) as jobs, min(b.id) as first_id,
@@ -305,5 +411,50 @@ begin
 end
 $$;
 
-comment on function mdm._warn_blocked_keys() is
+comment on function mdm._check_blocked_keys() is
   'Warns about each kind with strict_order whose dead jobs block their lock keys, and names the first. Private.';
+
+-- A schedule without overlap skips its runs by design while a job takes long, so it has warn_after like a due job.
+create or replace function mdm._check_schedules()
+returns setof mdm._incident
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  v_now timestamptz := clock_timestamp();
+begin
+  return query
+    with waiting as materialized (
+      select s.*, j.status, j.attempts, j.last_error, v_now - k.warn_after as warn_before,
+        greatest(s.last_at, j.created_at) as ran_at
+      from mdm.aa_job_schedule s
+      join mdm.aa_job_kind k on k.job_kind = s.job_kind
+      cross join lateral (select a.* from mdm.aa_job a where a.id = s.last_job_id offset 0) j
+      where not (s.overlap or s.paused)
+        and s.problem is null
+        and (k.paused_until > v_now) is not true
+        and j.completed_at is null
+        and j.created_at < v_now - k.warn_after)
+    select s.job_kind, 'skipping_schedule', s.tenant_id, 1::bigint,
+      format('%s, for job %s since %s', s.name, s.last_job_id, date_trunc('second', f.skipped_at)),
+      format('The schedule skips its runs because job %1$s %2$s. See "jobrunner explain %1$s", or skip it with '
+        '"jobrunner stop %1$s".', s.last_job_id, t.state),
+      format('Schedule %s skips its runs: job %s %s', s.name, s.last_job_id, t.state),
+      f.skipped_at, s.last_job_id, 'schedule', false
+    from waiting s
+    cross join lateral (select mdm.next_time(s.cron, s.timezone, s.ran_at) offset 0) f (skipped_at)
+    cross join lateral (
+      select case
+        when s.status = 'running' then 'is still running'
+        when s.attempts > 0 then 'is retrying'
+        else 'has not started'
+      end) t (state)
+    where f.skipped_at < s.warn_before
+      and mdm.next_time(s.cron, s.timezone, f.skipped_at) < v_now
+    limit 100;
+end
+$$;
+
+comment on function mdm._check_schedules() is
+  'Reports the schedules that have skipped at least two runs, the first of them longer than warn_after ago. Private.';

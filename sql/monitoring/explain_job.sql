@@ -13,7 +13,7 @@ declare
   v_now timestamptz := clock_timestamp();
   v_job mdm.aa_job;
   v_kind mdm.aa_job_kind;
-  v_is_blocked boolean;
+  v_is_blocked boolean := false;
 begin
   select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
   if not found then
@@ -29,8 +29,11 @@ begin
       from (values
         ('running'::mdm.job_status, 'running',
           format('running on %s since %s%s%s', v_job.claimed_by, date_trunc('second', v_job.claimed_at),
-            (select ', but that runner has vanished' from mdm._vanished_runners() r
-            where r.runner_id = v_job.claimed_by),
+            coalesce(
+              (select ', but that runner has vanished' from mdm._vanished_runners() r
+              where r.runner_id = v_job.claimed_by),
+              (select ', but that runner lacks connections' from mdm._live_runners() r
+              where r.runner_id = v_job.claimed_by and r.refused_since is not null)),
             (select ', progress ' || s.value::text
             from mdm.aa_job_step s
             where s.job_id = p_job_id and s.name = 'progress')),
@@ -45,50 +48,11 @@ begin
       ) s (status, reason, detail, until)
       where s.status = v_job.status;
   end if;
-  return query select e.reason, e.detail, null::timestamptz from mdm._explain_strict_order(v_job) e;
-  v_is_blocked := found;
-  if v_job.status <> 'pending' then
-    return;
-  end if;
-
-  return query
-    select e.reason, e.detail, null::timestamptz
-    from mdm._explain_limits(v_job) e
-    where not (v_is_blocked and e.reason = 'behind others');
-  if mdm._has_rate(v_kind) then
-    return query select e.reason, e.detail, null::timestamptz from mdm._explain_rates(v_job, v_kind) e;
-  end if;
-  return query
-    select 'waits for its batch'::text,
-      case when o.jobs > 0
-        then format('%s of %s jobs are unfinished, including job %s', o.jobs, cardinality(b.member_ids), o.last_id)
-        else 'the batch is complete; a runner or mdm.close_batches() will make this job due' end, null::timestamptz
-    from mdm.aa_job_batch b
-    cross join lateral (
-      select count(*) as jobs, max(m.id) as last_id
-      from mdm.aa_job m
-      where m.id = any (b.member_ids) and m.status in ('pending', 'running')) o
-    where b.job_id = p_job_id;
-  if not found and v_job.available_at > v_now and v_job.due_at is null then
-    return query select 'not due'::text,
-      case
-        when v_job.attempts > 0 then format('waiting to retry after attempt %s of %s: %s',
-          v_job.attempts, v_job.max_attempts, v_job.last_error)
-        when v_job.releases > 0 then format('released %s: %s',
-          case v_job.releases when 1 then 'once' else v_job.releases || ' times' end,
-          coalesce(v_job.last_error, 'rate limit or shutdown'))
-        else 'scheduled for later'
-      end,
-      v_job.available_at;
-  end if;
-  if v_kind.paused_until > v_now then
-    return query select 'kind paused'::text,
-      case when mdm.is_bound_login() then 'paused by an operator'
-        else coalesce(v_kind.paused_reason, 'no reason given') end,
-      nullif(v_kind.paused_until, 'infinity');
-  end if;
-  return query select e.reason, e.detail, null::timestamptz from mdm._explain_runners(v_job) e;
-  if v_job.available_at <= v_now and not v_is_blocked then
+  for reason, detail, until in select o.reason, o.detail, o.until from mdm._obstacles(v_job) o loop
+    v_is_blocked := v_is_blocked or reason = 'lock key blocked';
+    return next;
+  end loop;
+  if v_job.status = 'pending' and v_job.available_at <= v_now and not v_is_blocked then
     return query select case b.jobs when 0 then 'next in line' else 'behind others' end,
       case
         when b.jobs = 0 then 'no job of this kind is ahead of it'
@@ -104,7 +68,8 @@ $$;
 
 comment on function mdm.explain_job(bigint) is
   'Returns every reason why a job is not running. For a pending job, reason is "waits for its batch", "not due", "lock '
-  'key taken", "limit reached", "rate limited", "kind paused", "no live runner", "workers busy", "behind others" or '
-  '"next in line". For other jobs it is "running", "finished", "stopped" or "dead". detail explains the reason, and '
-  'until is the time at which it ends, if known. Under strict_order, "lock key blocked" names the job that must '
-  'finish first; a dead job that blocks its key has that reason too. Raises MJ002 if the job does not exist.';
+  'key taken", "limit reached", "rate limited", "kind paused", "no live runner", "no connections", "workers busy", '
+  '"row locked", "behind others" or "next in line". For other jobs it is "running", "finished", "stopped" or "dead". '
+  'detail explains the reason, and until is the time at which it ends, if known. Under strict_order, "lock key '
+  'blocked" names the job that must finish first; a dead job that blocks its key has that reason too. Raises MJ002 if '
+  'the job does not exist.';

@@ -13,6 +13,9 @@ set enable_bitmapscan = off
 set jit = off
 as $$
 declare
+  c_remedy constant text := 'A long transaction is blocking vacuum. If it is not needed, end it with "%s".';
+  c_standby_remedy constant text := 'A standby is blocking vacuum. End the long transaction on the standby.';
+  c_slot_remedy constant text := 'An unused replication slot is blocking vacuum. Start its standby, or drop the slot.';
   v_now timestamptz := clock_timestamp();
   v_long_ago timestamptz := v_now - interval '10 minutes';
   v_sees_names boolean := mdm.bound_tenants() is null;  -- a login or application can be named after its tenant
@@ -37,9 +40,13 @@ begin
         coalesce((p_started_at ->> a.pid::text)::timestamptz, a.xact_start) as started_at
       from pg_catalog.pg_stat_activity a),
     candidate as (
-      select format('pid %s', s.pid) as holder,
+      select format(case when s.datname is null then 'standby of pid %s' else 'pid %s' end, s.pid) as holder,
         case when v_sees_names then concat_ws(', ', s.usename, nullif(s.application_name, '')) end as names,
-        format('select pg_terminate_backend(%s)', s.pid) as remedy, s.started_at,
+        case
+          when s.datname is null then c_standby_remedy
+          else format(c_remedy, format('select pg_terminate_backend(%s)', s.pid))
+        end as remedy,
+        s.started_at,
         greatest(pg_catalog.age(s.backend_xid), case
           -- Every new snapshot starts at the oldest running transaction, which is the one to blame.
           when not exists (select from session o where o.backend_xid = s.backend_xmin)
@@ -47,7 +54,7 @@ begin
           then pg_catalog.age(s.backend_xmin)
         end) as xid_age
       from session s
-      where s.datname = current_database()
+      where coalesce(s.datname = current_database(), s.backend_xmin is not null)  -- a WAL sender has no database
         and s.pid <> pg_backend_pid()
         and s.usename is not null
         and coalesce(s.backend_xid, s.backend_xmin) is not null
@@ -56,19 +63,24 @@ begin
         and s.pid not in (select i.pid from pg_catalog.pg_stat_progress_create_index i)
       union all
       select format('prepared transaction %s', p.transaction), case when v_sees_names then p.gid end,
-        'rollback prepared', p.prepared, pg_catalog.age(p.transaction)
+        format(c_remedy, 'rollback prepared'), p.prepared, pg_catalog.age(p.transaction)
       from pg_catalog.pg_prepared_xacts p
       where p.database = current_database()
       union all
-      select 'replication slot', case when v_sees_names then r.slot_name::text end, null, null, null
+      select 'replication slot', case when v_sees_names then r.slot_name::text end,
+        case when r.active then c_standby_remedy else c_slot_remedy end, null,
+        case
+          when not exists (select from session o where o.backend_xid = r.xmin)
+            and not exists (select from pg_catalog.pg_prepared_xacts o where o.transaction = r.xmin)
+          then pg_catalog.age(r.xmin)
+        end
       from pg_catalog.pg_replication_slots r
       where r.xmin is not null)
     select concat(c.holder,
         case when c.started_at is null then ', over ' else ', ' end || date_trunc('second', v_now - t.since)::text,
         ' (' || c.names || ')'),
       v_now - t.since,
-      case when t.since <= v_long_ago
-        then format('A long transaction is blocking vacuum. If it is not needed, end it with "%s".', c.remedy) end
+      case when t.since <= v_long_ago then c.remedy end
     from candidate c
     cross join lateral (
       select coalesce(c.started_at, case when c.xid_age >= v_job.xid_age then v_job.completed_at end)) t (since)
@@ -78,6 +90,6 @@ end
 $$;
 
 comment on function mdm.oldest_transaction(jsonb) is
-  'Returns the session, prepared transaction or replication slot that has held back vacuum the longest, with a warning '
-  'after ten minutes. p_started_at maps pids to the transaction starts that the caller can see. For other sessions, '
+  'Returns the session, prepared transaction, standby or replication slot that has held back vacuum the longest, with '
+  'a warning after ten minutes. p_started_at maps pids to the transaction starts that the caller can see. Otherwise '
   'age is a lower bound inferred from finished jobs, or NULL.';

@@ -87,6 +87,7 @@ grant execute on function
   mdm.extend_jobs(bigint[], bigint[]),
   mdm.sync_holds(text, bigint[], bigint[]),
   mdm.announce_runner(text, text[], uuid[], boolean, int, int),
+  mdm.report_connections(text, boolean),
   mdm.job_kind_settings(text[]),
   mdm.rate_limits(text[]),
   mdm.check_tenants(uuid[])
@@ -105,6 +106,7 @@ grant execute on function
   mdm.set_job_kind(text, jsonb, uuid),
   mdm.register_job_kind(text, jsonb, uuid),
   mdm.declare_job_kind(text, jsonb, jsonb, text, uuid),
+  mdm.describe_handler(text, text, int),
   mdm.run_job_now(bigint, text, uuid),
   mdm.retry_jobs(jsonb, int, boolean, text, uuid),
   mdm.purge_tenant(uuid, text, uuid),
@@ -134,6 +136,7 @@ grant select on mdm.v_job_schedule to mdm_monitor, mdm_admin;
 grant execute on function
   mdm.recover_stale_jobs(int),
   mdm.recover_runner(text, boolean),
+  mdm.recover_crash(text),
   mdm.purge_jobs(int),
   mdm.cleanup_step(int),
   mdm.watch_invariants()
@@ -184,9 +187,13 @@ grant execute on function
   mdm.job_timeline(bigint, boolean),
   mdm.search_jobs(jsonb, int, jsonb, interval),
   mdm.job_runners(),
+  mdm.vanished_runners(),
   mdm.job_tenants(int),
   mdm.table_retention(),
   mdm.job_warnings(),
+  mdm.job_incidents(),
+  mdm.job_forecast(),
+  mdm.tenant_limits(),
   mdm.oldest_transaction(jsonb),
   mdm.is_bound_login(),
   mdm.job_metrics(),
@@ -194,7 +201,7 @@ grant execute on function
 to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_dlq, mdm.v_job_running, mdm.v_job_stale, mdm.v_job_history, mdm.v_job_health, mdm.v_job_kind
 to mdm_monitor, mdm_admin;
-grant select on mdm.v_job_audit to mdm_monitor, mdm_admin;
+grant select on mdm.v_job_audit, mdm.v_job_checks to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_counts to mdm_monitor, mdm_admin, mdm_worker;
 
 -- The view mdm._all_jobs reads and writes as this role.

@@ -24,3 +24,5 @@
 \ir ../migrations/0022_values.sql
 \ir ../migrations/0023_floors.sql
 \ir ../migrations/0024_floor_triggers.sql
+\ir ../migrations/0025_warn_after.sql
+\ir ../migrations/0026_runner_health.sql

@@ -95,6 +95,8 @@
 \ir ../execution/release_claims.sql
 \ir ../execution/recover_stale_jobs.sql
 \ir ../execution/recover_runner.sql
+\ir ../execution/recover_crash.sql
+\ir ../execution/report_connections.sql
 \ir ../execution/get_step.sql
 \ir ../execution/save_step.sql
 \ir ../execution/save_steps.sql
@@ -150,6 +152,7 @@
 \ir ../admin/purge_tenant.sql
 \ir ../admin/set_retention.sql
 \ir ../admin/declare_job_kind.sql
+\ir ../admin/describe_handler.sql
 \ir ../admin/cancel_job.sql
 
 -- [monitoring]
@@ -161,6 +164,9 @@
 \ir ../monitoring/_search.sql
 \ir ../monitoring/_statistics.sql
 \ir ../monitoring/_warnings.sql
+\ir ../monitoring/_obstacles.sql
+\ir ../monitoring/_long_waits.sql
+\ir ../monitoring/job_incidents.sql
 \ir ../monitoring/job_warnings.sql
 \ir ../monitoring/oldest_transaction.sql
 \ir ../monitoring/is_bound_login.sql
@@ -180,11 +186,14 @@
 \ir ../monitoring/job_minutes.sql
 \ir ../monitoring/first_job_at.sql
 \ir ../monitoring/job_backlog.sql
+\ir ../monitoring/job_forecast.sql
+\ir ../monitoring/tenant_limits.sql
 \ir ../monitoring/job_batch.sql
 \ir ../monitoring/job_timeline.sql
 \ir ../monitoring/search_jobs.sql
 \ir ../monitoring/job_stats.sql
 \ir ../monitoring/job_runners.sql
+\ir ../monitoring/vanished_runners.sql
 \ir ../monitoring/job_tenants.sql
 \ir ../monitoring/table_retention.sql
 \ir ../monitoring/v_job_dlq.sql
@@ -194,6 +203,7 @@
 \ir ../monitoring/v_job_history.sql
 \ir ../monitoring/v_job_audit.sql
 \ir ../monitoring/v_job_kind.sql
+\ir ../monitoring/v_job_checks.sql
 \ir ../monitoring/v_job_health.sql
 
 -- [maintenance]

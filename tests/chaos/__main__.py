@@ -6,7 +6,21 @@ import argparse
 import sys
 from time import monotonic
 
-from chaos import beats, disk, failover, order, patroni, rates, returns, silent, storm, supervisor, windows, zombies
+from chaos import (
+    beats,
+    crashes,
+    disk,
+    failover,
+    order,
+    patroni,
+    rates,
+    returns,
+    silent,
+    storm,
+    supervisor,
+    windows,
+    zombies,
+)
 from chaos.world import world
 from devkit.leftovers import begin_run
 
@@ -22,6 +36,7 @@ CHAPTERS = {
     "failover": failover.run,
     "patroni": patroni.run,
     "supervisor": supervisor.run,
+    "crashes": crashes.run,
     "storm": storm.run,
 }
 

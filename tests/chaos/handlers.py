@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 from dataclasses import dataclass
 from pathlib import Path
 from time import monotonic, sleep, time
@@ -129,6 +130,12 @@ def stuck(job: Job, ctx: Context) -> None:
     sleep(3600)
 
 
+def crash(job: Job, ctx: Context) -> None:
+    """End the process as the kernel does when memory runs out."""
+    sleep(0.2)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
 def timeouts(job: Job, ctx: Context) -> None:
     """Run into a timeout of the server the first time: statement, lock or idle, by the job's number."""
     conn = ctx.connection()
@@ -184,6 +191,7 @@ BASES: dict[str, Handler] = {
     "troubled": troubled,
     "poison": poison,
     "stuck": stuck,
+    "crash": crash,
     "timeouts": timeouts,
 }
 HANDLERS: dict[str, Handler] = {kind: BASES[base] for kind, base in {**WINDOWS, **STORM}.items()}

@@ -57,6 +57,8 @@ WINDOWS: Final = {
     "v_chunks": "chunks",
     "v_flaky": "flaky",
     "v_stuck": "stuck",
+    "c_healthy": "effect",
+    "c_crash": "crash",
     "o_first": "troubled",
     "o_second": "troubled",
 }
@@ -89,6 +91,7 @@ ENDS: Final = {
     "flaky": ("done", 1),
     "troubled": ("done", 1),
     "poison": ("dlq", 0),
+    "crash": ("failed", 0),
     "stuck": ("dlq", 0),
     "timeouts": ("done", 1),
 }

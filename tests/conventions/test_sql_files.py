@@ -197,6 +197,7 @@ def test_what_all_tenants_share_is_not_changed_by_a_bound_login() -> None:
         "admin/set_job_kind.sql",
         "admin/register_job_kind.sql",
         "admin/set_tenant_limit.sql",
+        "admin/describe_handler.sql",
         "admin/pause_kind.sql",
         "admin/resume_kind.sql",
     }

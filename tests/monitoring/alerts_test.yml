@@ -7,10 +7,10 @@ tests:
     input_series:
       - series: 'mdm_jobs_build_info{instance="a"}'
         values: '1x60'
-      - series: 'mdm_jobs_oldest_due_seconds{kind="reindex", instance="a"}'
-        values: '0+60x60'
-      - series: 'mdm_jobs_oldest_due_seconds{kind="reindex", instance="b"}'
-        values: '0+60x60'
+      - series: 'mdm_jobs_warning_long_wait{kind="reindex", tenant="", instance="a"}'
+        values: '_x15 3x45'
+      - series: 'mdm_jobs_warning_long_wait{kind="reindex", tenant="", instance="b"}'
+        values: '_x15 3x45'
       - series: 'mdm_jobs_warning_no_runner{kind="reindex", tenant="", instance="a"}'
         values: '_ 3x59'
       - series: 'mdm_jobs_oldest_due_seconds{kind="paused", instance="a"}'
@@ -30,13 +30,13 @@ tests:
     alert_rule_test:
       - eval_time: 15m
         alertname: JobsWaitTooLong
-      - eval_time: 30m
+      - eval_time: 17m
         alertname: JobsWaitTooLong
         exp_alerts:
           - exp_labels: {severity: warning, kind: reindex}
             exp_annotations:
-              summary: 'The oldest due job of kind reindex has been due for 30m 0s.'
-              runbook: 'Run jobrunner explain ID. If all workers are busy, add runners or raise --concurrency.'
+              summary: 'Jobs of kind reindex have waited longer than its warn_after.'
+              runbook: 'jobrunner status names what is in their way, and the remedy.'
       - eval_time: 2m
         alertname: JobsWithoutRunner
         exp_alerts:
@@ -83,7 +83,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'Runners have vanished with 3 running jobs.'
-              runbook: 'jobrunner status names them; jobrunner recover RUNNER takes their jobs back.'
+              runbook: 'jobrunner status names them; jobrunner recover --all takes their jobs back.'
       - eval_time: 0m
         alertname: JobsRetrying
       - eval_time: 2m
@@ -132,7 +132,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: 'A transaction has held back vacuum for at least 10m 0s.'
-              runbook: 'jobrunner status names the session; end it if it is not needed.'
+              runbook: 'jobrunner status names the session or standby; end the transaction if it is not needed.'
       - eval_time: 0m
         alertname: JobsDied
       - eval_time: 2m
@@ -317,3 +317,35 @@ tests:
             exp_annotations:
               summary: 'Jobs of kind reindex are due and no live runner serves the kind.'
               runbook: 'Start a runner with --kinds reindex, or pause the kind.'
+
+  - name: crashes, connections and schedules
+    interval: 1m
+    input_series:
+      - series: 'mdm_jobs_warning_crashing{kind="thumbnail", tenant="", instance="a"}'
+        values: '_ 3x5'
+      - series: 'mdm_jobs_warning_no_connections{kind="", tenant="", instance="a"}'
+        values: '_ 2x5'
+      - series: 'mdm_jobs_warning_skipping_schedule{kind="poll", tenant="", instance="a"}'
+        values: '_ 1x5'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: JobsCrashTheirProcess
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: thumbnail}
+            exp_annotations:
+              summary: '3 jobs of kind thumbnail crash their process.'
+              runbook: 'jobrunner status names one; jobrunner pause thumbnail stops the crashes meanwhile.'
+      - eval_time: 1m
+        alertname: RunnersLackConnections
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: '2 runners cannot get connections.'
+              runbook: 'Raise the connection limit of their login or the server, or lower --concurrency.'
+      - eval_time: 2m
+        alertname: ScheduleStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: poll}
+            exp_annotations:
+              summary: 'A schedule of kind poll is not enqueueing jobs.'
+              runbook: 'jobrunner status names the schedule, and the job or error that stops it.'

@@ -8,7 +8,7 @@ from typing import Any, LiteralString
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import claim_one
+from factories.jobs import claim_one, enqueue
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import fill
 from planner.plans import Connection, Open, buffers
@@ -90,6 +90,36 @@ def test_incidents_are_found_at_a_bounded_cost(make_database: Callable[[], Open]
     buffers(monitor, "select * from mdm.oldest_transaction()")  # loads catalogs
     assert buffers(monitor, "select * from mdm.oldest_transaction()") <= 500
     assert buffers(monitor, query) <= 5_000
+
+
+def test_long_waits_are_explained_at_a_bounded_cost(make_database: Callable[[], Open]) -> None:
+    """Behind a key that moves and one that hangs, with ten times the backlog in the second round."""
+    connect = make_database()
+    conn, monitor = connect(), connect(user="test_mdm_monitor")
+    query = "select cause from mdm.job_incidents() order by cause"
+    monitor.execute(query)  # caches the plans while the tables are empty
+    conn.execute("select mdm.announce_runner('w1', %s, p_free => 1)", ([KIND],))
+    for key in ("hung", "moving"):
+        enqueue(conn, KIND, lock_key=key)
+        job = claim_one(conn, KIND)
+        if key == "hung":
+            conn.execute("update mdm.aa_job set claimed_at = now() - interval '1 hour' where id = %s", (job["id"],))
+    conn.execute(ENDED.format(kind=KIND, status="done", rows=5_000).encode())
+    costs = []
+    for jobs in (20_000, 180_000):
+        conn.execute(
+            """insert into mdm.aa_job (
+                 job_kind, priority, max_attempts, lock_key, limited_by, available_at, created_at, due_at)
+               select %s, 100, 5, k.key, mdm._key_limit(null, k.key), 'infinity', k.at, k.at
+               from generate_series(1, %s) g
+               cross join lateral (
+                 select case g when 5000 then 'hung' else 'moving' end, now() - interval '2 hours' + g * interval '1 ms'
+               ) k (key, at)""",
+            (KIND, jobs),
+        )
+        assert monitor.execute(query).fetchall() == [("running job",)]
+        costs.append(buffers(monitor, query))
+    assert max(costs) <= 10_000, costs
 
 
 def test_tenant_ranking_stops_counting_at_its_limit(make_database: Callable[[], Open]) -> None:

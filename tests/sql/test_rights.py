@@ -32,6 +32,7 @@ UPKEEP = {
     *("settle_emails", "settle_imports", "settle_scans", "settle_index_status"),
     "recover_stale_jobs",
     "recover_runner",
+    "recover_crash",
     "purge_jobs",
     "compact_outbox",
     "wake_outbox",
@@ -85,6 +86,7 @@ WATCHING = {
     "job_tenants",
     "table_retention",
     "job_warnings",
+    *("job_incidents", "job_forecast", "tenant_limits", "vanished_runners", "visible_url"),
     "list_webhook_endpoints",
     "oldest_transaction",
     "is_bound_login",
@@ -111,6 +113,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
         "count_runners",
         "oldest_due",
         "announce_runner",
+        "report_connections",
         "sync_holds",
         "check_tenants",
         "reindex_chunk",
@@ -131,6 +134,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | WATCHING
     | {"cancel_job"}
     | {"replay_job", "discard_job", "stop_job", "replay_jobs", "discard_jobs", "stop_jobs", "replay_deliveries"}
+    | {"describe_handler", "enable_webhook_endpoint"}
     | {"set_job_kind", "register_job_kind", "pause_kind", "resume_kind", "set_default_rate_limits", "set_tenant_limit"}
     | {"set_schedule", "drop_schedule", "run_schedule", "alter_schedule", "pause_schedule", "resume_schedule"}
     | {"declare_job_kind", "run_job_now", "retry_jobs", "purge_tenant", "set_retention"}
@@ -144,6 +148,7 @@ WINDOWS = {
     "v_job_stale",
     "v_job_history",
     "v_job_audit",
+    "v_job_checks",
     "v_job_health",
     "v_job_counts",
     "v_job_kind",

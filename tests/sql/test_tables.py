@@ -28,11 +28,12 @@ COLUMNS = {
         paused_until timestamp with time zone, paused_reason text, enabled boolean not null, step_function text,
         cleanup_function text, max_running integer, max_running_per_tenant integer, tenant_max_running jsonb not null,
         limits_set_at timestamp with time zone, limited boolean not null, fair boolean not null, max_rate text,
-        max_rate_per_tenant text, strict_order boolean not null""",
+        max_rate_per_tenant text, strict_order boolean not null, warn_after interval, queue text,
+        bulk_size integer""",
     "aa_job_runner": """
         runner_id text not null, kinds text[] not null, tenant_ids uuid[], hungry boolean not null,
         seen_at timestamp with time zone not null, expires_at timestamp with time zone not null, free integer,
-        stuck integer, busy_since timestamp with time zone""",
+        stuck integer, busy_since timestamp with time zone, refused_since timestamp with time zone""",
     "aa_audit_log": """
         id bigint not null, occurred_at timestamp with time zone not null, action mdm.audit_action not null,
         actor_principal_id uuid, session_role name not null, tenant_id uuid, object_type text not null, object_id text,

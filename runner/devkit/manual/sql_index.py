@@ -32,11 +32,12 @@ ENGINE: Final = {
     "Find and inspect jobs": "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch",
     "Monitor the queue": (
         "job_overview job_backlog job_runners job_tenants job_stats job_minutes job_metrics count_jobs count_runners "
-        "oldest_due job_rates job_warnings oldest_transaction is_bound_login check_job_invariants"
+        "oldest_due job_rates job_warnings job_incidents job_forecast tenant_limits oldest_transaction is_bound_login "
+        "vanished_runners check_job_invariants"
     ),
     "Run maintenance": (
         "cleanup_jobs schedule_cleanup unschedule_cleanup cleanup_step recover_stale_jobs purge_jobs run_schedules "
-        "close_batches watch_invariants set_retention table_retention"
+        "close_batches watch_invariants set_retention table_retention lower_floors"
     ),
     "Write jobs in SQL": (
         "run_sql_jobs run_sql_job_step sql_job_kinds write_audit bound_tenants backoff cut_bytes lock_holders "
@@ -44,7 +45,7 @@ ENGINE: Final = {
     ),
     "Used by the runner": (
         "job_schema_version job_schema_revision job_kind_settings rate_limits check_tenants get_payload "
-        "release_claims recover_runner sync_holds get_django_task"
+        "release_claims recover_runner recover_crash report_connections describe_handler sync_holds get_django_task"
     ),
     "Used by views and triggers": (
         "find_jobs find_entries find_holders first_job_at force_row_security isolate_tenants lower_floors"
@@ -54,7 +55,8 @@ ENGINE: Final = {
 KINDS: Final = {
     "Email": "send_email mark_email record_email record_email_sent settle_emails",
     "Webhooks": (
-        "list_webhook_endpoints replay_deliveries enqueue_outbox_dispatch claim_deliveries record_deliveries "
+        "list_webhook_endpoints enable_webhook_endpoint replay_deliveries visible_url "
+        "enqueue_outbox_dispatch claim_deliveries record_deliveries "
         "enqueue_next_dispatch settle_outbox give_up_deliveries compact_outbox wake_outbox"
     ),
     "Imports": (

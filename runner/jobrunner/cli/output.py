@@ -29,7 +29,9 @@ def show(head: Sequence[str], rows: Sequence[Sequence[Any]], *, as_json: bool = 
 
         Console(file=sys.stdout).print(table(head, rows, one_line=one_line))
     else:
-        _columns([list(head), *([cell(value) for value in row] for row in rows)])
+        _columns(
+            [list(head), *([cell(value, _cut(name)) for name, value in zip(head, row, strict=True)] for row in rows)]
+        )
     sys.stdout.flush()  # before the next line on stderr
 
 
@@ -108,7 +110,7 @@ def table(head: Sequence[str], rows: Sequence[Sequence[Any]], *, one_line: bool 
         made.add_row(
             *(
                 Text(
-                    _text(value),
+                    _text(value, _cut(name)),
                     style=_style(name, value),
                     justify="right" if type(value) is int else "left",
                     no_wrap=one_line,
@@ -120,8 +122,13 @@ def table(head: Sequence[str], rows: Sequence[Sequence[Any]], *, one_line: bool 
     return made
 
 
-def _text(value: Any) -> str:
-    return ago(value) if isinstance(value, datetime) else cell(value)
+def _cut(column: str) -> int | None:
+    """Advice ends in the command to run, so it is never cut."""
+    return None if column in ("warning", "remedy") else CUT
+
+
+def _text(value: Any, cut: int | None = CUT) -> str:
+    return ago(value) if isinstance(value, datetime) else cell(value, cut)
 
 
 def _style(name: str, value: Any) -> str:

@@ -6,6 +6,7 @@ import logging
 import re
 import threading
 from collections.abc import Callable
+from math import inf
 from random import random
 from time import monotonic
 from typing import Final, TypeVar
@@ -29,6 +30,7 @@ LOGIN_REFUSED: Final = re.compile(
     '|role ".*" does not exist|certificate (expired|revoked)'
 )
 SERVER_FULL: Final = re.compile("too many|connection slots|no more connections")
+FULL_SECONDS: Final = 10.0  # a thread that lacks a connection tries again well within this time
 MAX_CAUSES: Final = 100  # logged for one outage
 
 
@@ -64,6 +66,12 @@ class OutageTracker:
         self._causes: set[str] = set()
         self._down_since: float | None = None
         self._back_at = monotonic()
+        self._full_at = -inf
+
+    @property
+    def lacks_connections(self) -> bool:
+        """Whether the server has just refused a connection because it, or the login, has too many."""
+        return monotonic() - self._full_at < FULL_SECONDS
 
     @property
     def trusted(self) -> bool:
@@ -78,6 +86,8 @@ class OutageTracker:
         with self._lock:
             self._down_since = self._down_since or monotonic()
             self.login_refused = self.login_refused or is_login_refused(error)
+            if error.sqlstate is None and SERVER_FULL.search(cause):
+                self._full_at = monotonic()
             is_new = cause not in self._causes and len(self._causes) < MAX_CAUSES
             if is_new:
                 self._causes.add(cause)

@@ -11,7 +11,7 @@ import psycopg
 
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import checked_dsn
-from jobrunner.db.queries.registration import declare_job_kind, may_register, orphaned_schedules
+from jobrunner.db.queries.registration import declare_job_kind, describe_handler, may_register, orphaned_schedules
 from jobrunner.db.session import Session
 from jobrunner.errors import NOT_ALLOWED
 from jobrunner.launcher import reworded
@@ -86,6 +86,10 @@ def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> li
         schedule = getattr(handler, "kind_schedule", None)
         declared = {"job_kind": kind, **settings, **(schedule or {})}
         rows = session.run(declare_job_kind(job_kind=kind, settings=settings, schedule=schedule, mode=mode))
+        if all(outcome != "superseded" for outcome, _, _ in rows):
+            bulk_size = getattr(getattr(handler, "kind_bulk", None), "size", None)
+            queue = getattr(handler, "kind_queue", None)
+            session.run(describe_handler(job_kind=kind, queue=queue, bulk_size=bulk_size))
         messages = [
             MESSAGES.get(outcome, str(outcome)).format(setting=setting, value=value, declared=declared.get(setting))
             for outcome, setting, value in rows

@@ -24,7 +24,13 @@ from jobrunner.supervisor.scoreboard import SIZE_BYTES, Scoreboard
 class Child:
     """Starts the process, and reads its messages in a thread. `handle` returns the reply, if one is due."""
 
-    def __init__(self, command: Sequence[str], database: Database, handle: Callable[[Message], object]) -> None:
+    def __init__(
+        self,
+        command: Sequence[str],
+        database: Database,
+        handle: Callable[[Message], object],
+        deferred_kinds: frozenset[str],
+    ) -> None:
         self.started: Started | None = None
         self.report = Report(alive=True, ready=True, workers=Counter(), outcomes=Counter(), measurements=[])
         self.error: JobrunnerError | None = None
@@ -35,6 +41,7 @@ class Child:
         self._starts_when_idle: int | None = None
         self._database = database
         self._handle = handle
+        self._deferred_kinds = deferred_kinds
         self._spawn(command)
         self._reader = threading.Thread(target=self._read, name=f"child-{self.pid}", daemon=True)
         self._reader.start()
@@ -94,7 +101,7 @@ class Child:
 
     def _read(self) -> None:
         with suppress(EOFError, OSError):
-            self._channel.send(self._database.assignment)
+            self._channel.send((self._database.assignment, self._deferred_kinds))
             while True:
                 self._receive(self._channel.recv())
 

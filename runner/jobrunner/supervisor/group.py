@@ -11,6 +11,7 @@ from jobrunner.db.connect import Target
 from jobrunner.errors import JobrunnerError
 from jobrunner.metrics.meter import Meter, PrometheusMeter
 from jobrunner.supervisor.config import Config, Database
+from jobrunner.supervisor.crashing_kinds import CrashingKinds
 from jobrunner.supervisor.limits import SharedLimits
 from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, TakeTokens, TenantRates
 from jobrunner.supervisor.shutdown import Shutdown
@@ -26,6 +27,7 @@ class Group:
         self.started: Started | None = None  # from the first child that got this far
         self.registry = prometheus_client.CollectorRegistry()
         self.meter = Meter()
+        self.crashing_kinds = CrashingKinds()
         self.slots = [Slot(config, self, shutdown) for _ in range(config.processes)]
         self._limits = limits
         self._lock = threading.Lock()

@@ -10,6 +10,7 @@ import threading
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from math import inf
 from multiprocessing.connection import Connection
 from time import monotonic, sleep
 from typing import Any, Final, NamedTuple
@@ -26,6 +27,7 @@ from jobrunner.worker.runner import Runner
 
 REPORT_SECONDS: Final = 0.2
 IDLE_SECONDS: Final = 0.1  # between the polls of a drained child that waits for its siblings
+DEFERRED_SECONDS: Final = 2.0  # after a crash, the new child leaves out the kind that caused it for this long
 OUTCOMES: Final = ("done", "failed", "released", "dead", "lost")
 
 
@@ -39,7 +41,9 @@ class Link:
         self._channel = Connection(channel)
         self._lock = threading.RLock()
         self.scoreboard = Scoreboard(scoreboard)
-        self.assignment: Any = self._channel.recv()
+        self.assignment: Any
+        self.deferred_kinds: frozenset[str]
+        self.assignment, self.deferred_kinds = self._channel.recv()
 
     def send(self, message: Message) -> None:
         with self._lock:
@@ -52,12 +56,21 @@ class Link:
 
 
 class _Observer(Observer):
-    """Keeps the scoreboard."""
+    """Keeps the scoreboard, and defers the kinds that have crashed the previous child."""
 
     def __init__(self, link: Link, config: RunnerConfig) -> None:
         self._link = link
         self._scoreboard = link.scoreboard
         self._cleanup_seconds = {kind: getattr(each, "cleanup_seconds", 0.0) for kind, each in config.handlers.items()}
+        self._first_kinds = [kind for kind in config.kinds if kind not in link.deferred_kinds]
+        self._is_deferring = 0 < len(self._first_kinds) < len(config.kinds)
+        self._first_claim_at = inf
+
+    def kinds_to_claim(self, kinds: Sequence[str]) -> Sequence[str]:
+        if self._is_deferring:
+            self._first_claim_at = min(self._first_claim_at, monotonic())
+            self._is_deferring = monotonic() - self._first_claim_at < DEFERRED_SECONDS
+        return self._first_kinds if self._is_deferring else kinds
 
     def started(self, lease: Lease, timeout_seconds: float | None) -> None:
         jobs = lease.jobs
@@ -76,7 +89,7 @@ class _Observer(Observer):
             self._scoreboard.remove(job)
 
     def may_finish(self) -> bool:
-        allowed: bool = self._link.ask(MayFinish())
+        allowed: bool = not self._is_deferring and self._link.ask(MayFinish())
         if not allowed:
             sleep(IDLE_SECONDS)
         return allowed

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import psycopg
 
-from jobrunner.db.queries.supervisor import describe_job, fail_job, recover_runner
+from jobrunner.db.queries.supervisor import describe_job, fail_job, recover_crash, recover_runner
 from jobrunner.db.queries.worker import release_claims, release_job
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
@@ -25,6 +25,8 @@ class Recovery:
 
     def __init__(self, session: Session, database: str | None, runner_id: str, meter: Meter) -> None:
         self.outcomes: Counter[str] = Counter()  # by the fields of Totals
+        self.kinds: set[str] = set()  # of the jobs that a crash has interrupted
+        self.blamed_kinds: set[str] = set()
         self._session = session
         self._database = database
         self._runner_id = runner_id
@@ -54,15 +56,22 @@ class Recovery:
 
     def recover_rest(self, *, crashed: bool) -> None:
         """Apply the poison-job rules after a crash. Otherwise the remaining jobs are innocent, and are released."""
-        jobs = self._session.run(recover_runner(self._runner_id, crashed=crashed))
         if not crashed:
-            self._report_release(len(jobs))
-        elif jobs:
+            self._report_release(len(self._session.run(recover_runner(self._runner_id, crashed=False))))
+            return
+        jobs = self._session.run(recover_crash(self._runner_id))
+        self.kinds |= {job.job_kind for job in jobs}
+        self.blamed_kinds |= {job.job_kind for job in jobs if job.is_blamed}
+        if jobs:
             counts = Counter(job.outcome for job in jobs)
             self._meter.recovered(counts)
             self.outcomes["lost"] += len(jobs) - counts["dlq"]
             event(logging.WARNING, "jobs_recovered", database=self._database, count=len(jobs), **counts)
             for job in jobs:
+                if job.is_blamed:
+                    event(
+                        logging.ERROR, "job_crashed", database=self._database, job_id=job.job_id, job_kind=job.job_kind
+                    )
                 if job.outcome == "dlq":
                     self._report_failure(job.job_id, job.outcome, None)
 

@@ -25,6 +25,7 @@ from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.supervisor.child import Child
 from jobrunner.supervisor.config import Config, Database
+from jobrunner.supervisor.crashing_kinds import CrashingKinds
 from jobrunner.supervisor.deadlines import FROZEN_SECONDS, Deadlines, Kill
 from jobrunner.supervisor.messages import Message, Started
 from jobrunner.supervisor.recovery import Recovery
@@ -53,6 +54,7 @@ class SlotGroup(Protocol):
     target: Target
     started: Started | None
     meter: Meter
+    crashing_kinds: CrashingKinds
 
     def handle(self, message: Message) -> object: ...
 
@@ -76,6 +78,7 @@ class Slot(threading.Thread):
         self._recycling = False  # the last child retired as planned
         self._failed_starts = 0
         self._backoff_seconds = 0.0
+        self._deferred_kinds: frozenset[str] = frozenset()  # the next child serves the others first
 
     @property
     def outcomes(self) -> Counter[str]:
@@ -107,7 +110,7 @@ class Slot(threading.Thread):
     def run(self) -> None:
         while not self._shutdown.requests:
             try:
-                child = Child(self._config.command, self._database, self._group.handle)
+                child = Child(self._config.command, self._database, self._group.handle, self._deferred_kinds)
             except OSError as error:
                 self._note_failure(JobrunnerError(f"cannot start a process: {error}: try fewer --processes"), None)
             else:
@@ -121,6 +124,7 @@ class Slot(threading.Thread):
 
     def _supervise(self, child: Child) -> None:
         self.child = child
+        self._deferred_kinds = frozenset()
         if self._group.started:
             self.error = None
         with closing(child):
@@ -159,7 +163,9 @@ class Slot(threading.Thread):
         self._recycling = child.stopped and not child.error
         if child.scoreboard.starts:
             self._failed_starts = 0
-        if self._recycling or kill or monotonic() - child.started_at > STABLE_SECONDS:
+        # A job that may have caused the exit backs off itself, and must not delay the others.
+        has_suspects = bool(kill or child.scoreboard.running())
+        if self._recycling or has_suspects or monotonic() - child.started_at > STABLE_SECONDS:
             self._backoff_seconds = 0.0
         if self._recycling:
             self.error = None
@@ -222,6 +228,7 @@ class Slot(threading.Thread):
                     self._sleep(RECONNECT_SECONDS)
         with self._lock:
             self._past_outcomes += recovery.outcomes
+        self._deferred_kinds = self._group.crashing_kinds.after_crash(recovery.kinds, recovery.blamed_kinds)
 
     def _back_off(self) -> None:
         self._sleep(self._backoff_seconds)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Final, LiteralString
+from typing import Any, Final, LiteralString
 from uuid import UUID
 
 import psycopg
 
 from jobrunner.db.call import Call, first_line
-from jobrunner.db.queries import dashboard, operator, webhooks
+from jobrunner.db.queries import dashboard, limits, operator, webhooks
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
 from jobrunner.web.formats import plural
@@ -62,10 +62,14 @@ ACTIONS: Final = {
     ),
     "pause": Action("Pause", "pause_kind", "No more jobs of this kind will start. Running jobs will finish."),
     "resume": Action("Resume", "resume_kind", "Runners will start jobs of this kind again."),
-    "limit": Action("Limit", "set_tenant_limit", "Limits how many of this tenant's jobs of this kind run at once."),
+    "limit": Action(
+        "Limit", "set_tenant_limit", "Applies to this tenant's jobs of this kind. Empty means the default."
+    ),
+    "limit-kind": Action("Limit", "set_job_kind", "Applies across all runners, at once. Empty means no limit."),
     "pause-schedule": Action("Pause", "pause_schedule", "The schedule enqueues no jobs until you resume it."),
     "resume-schedule": Action("Resume", "resume_schedule", "The schedule continues with its next run."),
     "run-schedule": Action("Run", "run_schedule", "Enqueues one job now. The next regular run is not affected."),
+    "enable-endpoint": Action("Enable", "enable_webhook_endpoint", "It gets its waiting deliveries, and new events."),
     "replay-deliveries": Action(
         "Replay", "replay_deliveries", "Dead deliveries are sent again. A disabled endpoint gets them once enabled."
     ),
@@ -82,6 +86,7 @@ ON_SCHEDULES: Final = {
     "resume-schedule": "Schedule {name} was resumed.",
     "run-schedule": "Schedule {name} enqueued job {result}.",
 }
+LIMIT_FIELDS: Final = {"limit": limits.TENANT_LIMITS, "limit-kind": limits.KIND_LIMITS}
 
 
 def allowed(login: Login) -> set[str]:
@@ -99,13 +104,38 @@ def perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
         returned = login.act(dashboard.change_schedule(ACTIONS[verb].function, fields["schedule"], tenant_id))
         return ON_SCHEDULES[verb].format(name=fields["schedule"], result=returned)
     if verb == "recover":
-        runner = operator.vanished_runner(login.ask(operator.job_runners()), fields["runner"])
-        return f"{plural(len(login.act(recover_runner(runner.runner_id, crashed=True))), 'job')} recovered."
+        runners = runners_to_recover(login, fields)
+        jobs = sum(len(login.act(recover_runner(runner.runner_id, crashed=True))) for runner in runners)
+        return f"{plural(jobs, 'job')} recovered."
+    if verb == "enable-endpoint":
+        enabling = webhooks.enable_endpoint(UUID(fields["endpoint"]), fields.get("reason") or None)
+        return webhooks.describe_enabling(login.act(enabling))
+    if verb in LIMIT_FIELDS:
+        return _change_limits(login, verb, fields)
     if verb == "replay-deliveries":
         event_id = int(fields["event"]) if fields.get("event") else None
         call = webhooks.replay_deliveries(UUID(fields["endpoint"]), event_id, fields.get("reason") or None)
         return webhooks.describe_replay(login.act(call))
     return _change_kind(login, verb, fields)
+
+
+def runners_to_recover(login: Login, fields: Mapping[str, str]) -> list[Any]:
+    """Return the runner that the fields name, or with `all` every one that has vanished."""
+    if fields.get("all"):
+        return login.ask(operator.vanished_runners())
+    return [operator.vanished_runner(login.ask(operator.job_runners()), fields["runner"])]
+
+
+def current_limits(login: Login, verb: str, fields: Mapping[str, str]) -> dict[str, str]:
+    """Return the fields of a limit form with their present values. Raises UsageError for an unknown kind."""
+    kind = fields["job_kind"]
+    values: Iterable[object] = next(iter(login.ask(limits.kind_limits(kind))), ())
+    if not values:
+        raise UsageError(f"There is no kind named {kind}.")
+    if verb == "limit":
+        own = [each for each in login.ask(limits.tenant_limits(kind)) if each.tenant_id == UUID(fields["tenant"])]
+        values = (own[0].max_running, limits.format_rate(own[0].rps), own[0].burst) if own else (None, None, None)
+    return {name: "" if value is None else str(value) for name, value in zip(LIMIT_FIELDS[verb], values, strict=True)}
 
 
 def change_jobs(login: Login, calls: JobCalls, fields: Mapping[str, str], *, keep: bool) -> Result:
@@ -153,9 +183,20 @@ def _change_kind(login: Login, verb: str, fields: Mapping[str, str]) -> str:
         reason = fields.get("reason") or None
         login.act(operator.pause_kind(job_kind=kind, until=until, reason=reason, actor_principal_id=None))
         return f"{kind} is paused {PAUSES.get(str(hours or ''), f'for {hours} hours')}."
-    if verb == "resume":
-        login.act(operator.resume_kind(job_kind=kind, actor_principal_id=None))
-        return f"{kind} was resumed."
-    limit = fields.get("max_running", "")
-    login.act(dashboard.set_tenant_limit(fields["tenant"], kind, limit))
-    return f"This tenant's limit for {kind} is now {limit or 'the default'}."
+    login.act(operator.resume_kind(job_kind=kind, actor_principal_id=None))
+    return f"{kind} was resumed."
+
+
+def _change_limits(login: Login, verb: str, fields: Mapping[str, str]) -> str:
+    kind = fields["job_kind"]
+    current = current_limits(login, verb, fields)
+    changes = {name: fields[name] for name in current if fields.get(name, current[name]).strip() != current[name]}
+    if not changes:
+        return "Nothing was changed."
+    if verb == "limit":
+        login.act(limits.set_tenant_limits(UUID(fields["tenant"]), kind, changes))
+        if changes.keys() == {"max_running"}:
+            return f"This tenant's limit for {kind} is now {changes['max_running'] or 'the default'}."
+        return f"This tenant's limits for {kind} were changed."
+    login.act(limits.set_kind_limits(kind, changes))
+    return f"The limits of {kind} were changed."

@@ -1,71 +1,87 @@
-"""Turns the warnings of v_job_health into sentences, each with a link to its remedy."""
+"""Turns the warnings of v_job_checks into short lines, each with a button that leads to its remedy."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import UTC, datetime
-from typing import Any
+from datetime import datetime
+from typing import Any, Final
 
-from jobrunner.formatting import span
 from jobrunner.web.formats import plural
 from jobrunner.web.render import link
+
+UNFOLDED: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
 class Alert:
-    """A problem. It has no link if the remedy lies outside the dashboard."""
+    """A problem. `facts` and `advice` have the IDs and commands, and open with a click."""
 
     text: str
-    label: str = ""
-    path: str = ""
+    since: datetime | None
+    is_critical: bool
+    facts: str
+    advice: str
+    label: str
+    path: str  # empty if the remedy lies outside the dashboard
 
 
-def alerts(health: Iterable[Any], backlog: Iterable[Any]) -> list[Alert]:
-    """Return each distinct problem once."""
+def alerts(checks: Iterable[Any], backlog: Iterable[Any]) -> list[Alert]:
+    """Return the problems in the order of their checks, the most serious first."""
     kinds = {kind.job_kind: kind for kind in backlog}
     found = (
-        _about_kind(check, kinds[check.subject]) if check.subject in kinds else _about_system(check)
-        for check in health
-        if check.warning
+        Alert(
+            check.summary or _summary(check, kinds.get(check.subject)),
+            check.since,
+            check.is_critical,
+            check.value,
+            check.warning,
+            *_button(check),
+        )
+        for check in checks
     )
-    return list(dict.fromkeys(found))
+    distinct: dict[str, Alert] = {}
+    for alert in found:
+        distinct.setdefault(alert.text, alert)
+    return list(distinct.values())
 
 
-def _about_kind(check: Any, kind: Any) -> Alert:
-    name = kind.job_kind
-    pending = link("/jobs", job_kind=name, status="pending")
-    match check.item:
-        case "dlq":
-            jobs = plural(kind.dlq, f"{name} job", "dlq" in kind.estimated)
-            return Alert(f"{jobs} failed permanently.", "Review and replay", link("/dead", job_kind=name))
-        case "oldest due" if kind.oldest_due:
-            waited = span(datetime.now(UTC) - kind.oldest_due)
-            return Alert(f"The oldest {name} job has been waiting for {waited}.", "Find out why", f"/kinds/{name}")
-        case "state":
-            jobs = plural(kind.due, "job", "due" in kind.estimated)
-            return Alert(f"{name} is paused with {jobs} due.", "Review and resume", f"/kinds/{name}")
-        case "no runner":
-            return Alert(f"{name}: {check.warning} ({check.value})", "Find out why", f"/kinds/{name}")
-        case "blocked key":
-            text = f"Later jobs are waiting for dead {name} jobs: {check.value}."
-            return Alert(text, "Replay or discard", link("/jobs", job_kind=name, status="dlq"))
+def unfolded(found: list[Alert]) -> int:
+    """Return how many of the first alerts are always visible. Critical ones are never folded."""
+    return max(UNFOLDED, sum(alert.is_critical for alert in found))
+
+
+def _summary(check: Any, kind: Any) -> str:
+    name = check.subject
+    if kind and check.item == "dlq":
+        return f"{plural(kind.dlq, f'{name} job', 'dlq' in kind.estimated)} failed permanently"
+    if kind and check.item == "state":
+        return f"{name} is paused with {plural(kind.due, 'job', 'due' in kind.estimated)} due"
+    if name == "(schedules)":
+        return f"Schedule {check.item} is not enqueueing jobs: {check.value}"
+    problem = str(check.warning).partition(". ")[0]
+    return f"{name}: {problem}" if kind else problem
+
+
+def _button(check: Any) -> tuple[str, str]:
+    name = check.subject
+    match check.cause or check.item:
+        case "vanished runner":
+            return "Recover", "/runners"
+        case "no connections" | "stuck handler" | "workers busy":
+            return "Show runners", "/runners"
+        case "limit reached" | "rate limited" if check.tenant_id:
+            return "Show limits", "/tenants"
         case "retrying":
-            delayed = link("/jobs", job_kind=name, status="pending", delayed=1)
-            return Alert(f"{name}: {check.warning} ({check.value})", "Review and retry", delayed)
+            return "Show retries", link("/jobs", job_kind=name, status="pending", retrying=1, tenant=check.tenant_id)
+        case "dlq":
+            return "Review", link("/dead", job_kind=name)
         case "failing endpoint" | "disabled endpoint" | "dead deliveries":
-            return Alert(f"{check.warning} ({check.value})", "Review webhooks", "/webhooks")
-        case _:
-            return Alert(f"{name}: {check.warning} ({check.value})", "Show pending jobs", pending)
-
-
-def _about_system(check: Any) -> Alert:
-    match check.subject:
-        case "(runners)" if check.item == "vanished runner":
-            return Alert(f"{check.warning} ({check.value})", "Review and recover", "/runners")
-        case "(runners)" | "(upkeep)":
-            return Alert(check.warning, "Check the runners", "/runners")
-        case "(schedules)":
-            return Alert(f"Schedule {check.item} is not enqueueing jobs: {check.value}.", "Check it", "/schedules")
-        case _:
-            return Alert(f"{check.warning} ({check.item}: {check.value})")
+            return "Show webhooks", "/webhooks"
+    if check.job_id:
+        return f"Show job {check.job_id}", f"/jobs/{check.job_id}"
+    if name in ("(runners)", "(upkeep)"):
+        return "Show runners", "/runners"
+    if name == "(schedules)":
+        return "Show schedules", "/schedules"
+    return ("", "") if name.startswith("(") else ("Show kind", f"/kinds/{name}")

@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse
 
+from jobrunner.db.queries.limits import format_rate
 from jobrunner.formatting import ago, duration, process, span
 from jobrunner.web import charts, formats
 
@@ -50,6 +51,7 @@ _pages.filters |= {
     "number": formats.number,
     "plural": formats.plural,
     "process": process,
+    "rate": format_rate,
     "span": span,
     "sparkline": charts.sparkline,
     "timestamp": formats.timestamp,

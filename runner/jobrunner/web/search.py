@@ -19,7 +19,7 @@ FURTHER_SECONDS: Final = 1.5
 AUTOMATIC_ROUNDS: Final = 8  # how often the browser continues a search that has found nothing
 TIME_KEYS: Final = ("completed_after", "completed_before")
 FILTER_KEYS: Final = ("job_kind", "status", "tenant", "tenant_id", "last_error", "similar_error", *TIME_KEYS)
-SEARCH_KEYS: Final = ("q", "batch", "delayed")  # these select jobs for a list, but not for a bulk action
+SEARCH_KEYS: Final = ("q", "batch", "delayed", "retrying")  # these select jobs for a list, but not for a bulk action
 SCOPES: Final = {
     "": "Keys and arguments",
     "idempotency_key": "Idempotency key",
@@ -47,7 +47,7 @@ def filter_of(fields: Mapping[str, str]) -> dict[str, Any]:
 def find(login: Login, fields: Mapping[str, str]) -> Page:
     """Read one page. The first responds quickly; a continued search takes more time."""
     filter = filter_of(fields) | ({"batch": fields["batch"]} if fields.get("batch") else {})
-    filter |= {"delayed": True} if fields.get("delayed") else {}
+    filter |= {key: True for key in ("delayed", "retrying") if fields.get(key)}
     query = fields.get("q", "").strip()
     scope = fields.get("in", "")
     before = json.loads(fields["before"]) if fields.get("before") else None

@@ -13,7 +13,7 @@ from psycopg.errors import DatabaseError, QueryCanceled
 from jobrunner.db.queries import dashboard, operator, webhooks
 from jobrunner.errors import JobrunnerError
 from jobrunner.web import actions, search
-from jobrunner.web.alerts import alerts
+from jobrunner.web.alerts import alerts, unfolded
 from jobrunner.web.charts import charts
 from jobrunner.web.logins import Login
 from jobrunner.web.render import local_path
@@ -22,7 +22,13 @@ from jobrunner.web.stats import PERIODS, Stats
 JOB_ID: Final = re.compile(r"(#?)([0-9]{1,18})")
 OVERVIEW_KINDS: Final = 12
 WEBHOOK_ROWS: Final = 100
-KIND_REASONS: Final = ("no live runner", "workers busy", "limit reached", "rate limited")  # not about one job alone
+ROUTINE_REASONS: Final = (
+    "not due",
+    "waits for its batch",
+    "behind others",
+    "next in line",
+)  # nothing to do with a kind
+TARGET_KEYS: Final = ("job_id", "schedule", "runner", "all", "endpoint", "event")
 
 Fields = Mapping[str, Any]
 Page = tuple[str, dict[str, Any]]
@@ -48,8 +54,10 @@ def overview(login: Login, fields: Fields) -> Page:
         or stats.by_kind[kind.job_kind].done
     ]
     active.sort(key=lambda kind: (kind.due, kind.dlq, stats.by_kind[kind.job_kind].done), reverse=True)
+    warnings = alerts(login.ask_seldom(dashboard.job_checks()), backlog)
     return "overview.html", {
-        "alerts": alerts(login.ask_seldom(operator.job_health()), backlog),
+        "alerts": warnings,
+        "unfolded": unfolded(warnings),
         "backlog": backlog,
         "busiest": active[:OVERVIEW_KINDS],
         "stats": stats,
@@ -110,9 +118,16 @@ def dead(login: Login, fields: Fields) -> Page:
 
 
 def kinds(login: Login, fields: Fields) -> Page:
-    """The figures of every kind."""
-    backlog = login.ask_seldom(dashboard.job_backlog())
-    return "kinds.html", {"backlog": backlog, "stats": _stats(login, fields, backlog)}
+    """The figures of every kind, or of those in one queue."""
+    every = login.ask_seldom(dashboard.job_backlog())
+    queue = fields.get("queue") or None
+    backlog = [kind for kind in every if queue in (None, kind.queue)]
+    return "kinds.html", {
+        "backlog": backlog,
+        "stats": _stats(login, fields, backlog),
+        "queue": queue,
+        "queues": sorted({kind.queue for kind in every if kind.queue}),
+    }
 
 
 def kind(login: Login, fields: Fields) -> Page:
@@ -123,12 +138,9 @@ def kind(login: Login, fields: Fields) -> Page:
     if not backlog or not settings:
         raise Missing(f"There is no kind named {name}.")
     stats = _stats(login, fields, backlog)
-    first = login.ask(operator.list_jobs({"job_kind": name, "status": "pending"}, limit=1))
-    reasons = [reason for job in first for reason in _reasons(login, job)] if backlog[0].due else []
-    reasons = [each for each in reasons if each.reason in KIND_REASONS]
-    if settings[0].strict_order and backlog[0].dlq:
-        dead_jobs = login.ask(operator.list_jobs({"job_kind": name, "status": "dlq"}, limit=1))
-        reasons += [reason for job in dead_jobs for reason in _reasons(login, job)]
+    checks = [check for check in login.ask_seldom(dashboard.job_checks()) if check.subject == name]
+    first = login.ask(operator.list_jobs({"job_kind": name, "status": "pending"}, limit=1)) if backlog[0].due else []
+    reasons = [reason for job in first for reason in _reasons(login, job) if reason.reason not in ROUTINE_REASONS]
     return "kind.html", {
         "kind": settings[0],
         "backlog": backlog,
@@ -136,6 +148,7 @@ def kind(login: Login, fields: Fields) -> Page:
         "charts": charts(stats),
         "runners": [runner for runner in _live_runners(login) if name in runner.kinds],
         "reasons": reasons,
+        "alerts": alerts((check for check in checks if check.item != "state"), backlog),
     }
 
 
@@ -152,7 +165,11 @@ def schedules(login: Login, fields: Fields) -> Page:
 def runners(login: Login, fields: Fields) -> Page:
     """Runner processes and the longest-running jobs."""
     running = search.find(login, {"status": "running"})
-    return "runners.html", {"runners": login.ask(operator.job_runners()), "jobs": running.jobs}
+    return "runners.html", {
+        "runners": login.ask(operator.job_runners()),
+        "vanished": login.ask(operator.vanished_runners()),
+        "jobs": running.jobs,
+    }
 
 
 def webhook_endpoints(login: Login, fields: Fields) -> Page:
@@ -174,7 +191,7 @@ def act(login: Login, fields: Fields) -> Page:
     verb = fields["verb"]
     if verb not in actions.ACTIONS:
         raise Missing(f"There is no action called {verb}.")
-    target = {key: fields[key] for key in ("job_id", "schedule", "runner", "endpoint", "event") if fields.get(key)}
+    target = {key: fields[key] for key in TARGET_KEYS if fields.get(key)}
     target |= search.filter_of(fields)
     calls = actions.ON_JOBS.get(verb)
     return "act.html", {
@@ -182,6 +199,8 @@ def act(login: Login, fields: Fields) -> Page:
         "action": actions.ACTIONS[verb],
         "fields": target,
         "preview": actions.change_jobs(login, calls, fields, keep=False) if calls else None,
+        "limits": actions.current_limits(login, verb, fields) if verb in actions.LIMIT_FIELDS else {},
+        "runners": actions.runners_to_recover(login, fields) if verb == "recover" and "all" in target else [],
         "pauses": actions.PAUSES,
         "not_allowed": actions.NOT_ALLOWED,
         "back": local_path(fields.get("back")),

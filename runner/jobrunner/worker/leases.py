@@ -101,6 +101,10 @@ class Observer:
     def stopped(self, lease: Lease) -> None:
         """The handler has returned or raised. If it was cancelled, so have the threads that it was waiting for."""
 
+    def kinds_to_claim(self, kinds: Sequence[str]) -> Sequence[str]:
+        """Return those of the runner's kinds that its next claim asks for."""
+        return kinds
+
     def may_finish(self) -> bool:
         """A draining runner has found nothing left to do. Return False to keep it polling."""
         return True

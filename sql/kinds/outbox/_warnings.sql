@@ -13,7 +13,7 @@ as $$
   cross join lateral (
     values
       (e.state = 'disabled', 'disabled_endpoint', 1, e.waiting || ' waiting',
-        'Webhook endpoint %s answered 410 and was disabled. Enable it in mdm.aa_webhook_endpoint, or delete it.'),
+        'A webhook endpoint answered 410 and was disabled. Run "jobrunner webhooks enable %s", or delete it.'),
       (e.state = 'failing', 'failing_endpoint', 1, concat_ws(', ', e.waiting || ' waiting', left(e.last_error, 200)),
         'Webhook endpoint %s keeps failing. Repair the consumer or correct its URL.'),
       (e.dead > 0, 'dead_deliveries', e.dead, e.dead || ' dead',

@@ -19,7 +19,7 @@ declare
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   return query
-  select w.id, w.tenant_id, t.name::text, w.url,
+  select w.id, w.tenant_id, t.name::text, mdm.visible_url(w.url),
     case
       when not w.enabled and exists (select from mdm.aa_webhook_gone g where g.endpoint_id = w.id) then 'disabled'
       when not w.enabled then 'off'
@@ -57,4 +57,4 @@ $$;
 comment on function mdm.list_webhook_endpoints() is
   'Lists the endpoints that the login may see, with their waiting and dead deliveries (each counted up to 1,000). The '
   'state is ok, failing (a delivery has failed three times, or the endpoint was paused three times in a row), '
-  'disabled (by a 410 response) or off (by an operator).';
+  'disabled (by a 410 response) or off (by an operator). Only administrators see the path and query of a URL.';

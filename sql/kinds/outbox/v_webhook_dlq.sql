@@ -1,8 +1,8 @@
 -- Dead deliveries, newest first, without the endpoint's secret. A tenant-bound login sees only its own, by the same
 -- rule as the policy on aa_job.
 create or replace view mdm.v_webhook_dlq with (security_barrier = true) as
-select d.event_id, d.endpoint_id, o.tenant_id, o.event_type, w.url, w.enabled, d.attempts, d.response_status,
-  d.last_error, d.completed_at, o.created_at
+select d.event_id, d.endpoint_id, o.tenant_id, o.event_type, mdm.visible_url(w.url) as url, w.enabled, d.attempts,
+  d.response_status, d.last_error, d.completed_at, o.created_at
 from mdm.aa_webhook_delivery d
 join mdm.aa_outbox_event o on o.id = d.event_id
 join mdm.aa_webhook_endpoint w on w.id = d.endpoint_id
@@ -23,7 +23,7 @@ comment on column mdm.v_webhook_dlq.event_id is 'The event.';
 comment on column mdm.v_webhook_dlq.endpoint_id is 'The endpoint.';
 comment on column mdm.v_webhook_dlq.tenant_id is 'Tenant of the event.';
 comment on column mdm.v_webhook_dlq.event_type is 'The event type.';
-comment on column mdm.v_webhook_dlq.url is 'Address of the endpoint.';
+comment on column mdm.v_webhook_dlq.url is 'Address of the endpoint. Only administrators see its path and query.';
 comment on column mdm.v_webhook_dlq.enabled is 'Whether the endpoint is enabled.';
 comment on column mdm.v_webhook_dlq.attempts is 'Number of attempts.';
 comment on column mdm.v_webhook_dlq.response_status is 'HTTP status of the last response; NULL if there was none.';

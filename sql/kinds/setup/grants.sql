@@ -44,8 +44,11 @@ grant execute on function
   mdm.record_deliveries(bigint, bigint, jsonb),
   mdm.enqueue_next_dispatch(bigint, bigint)
 to mdm_worker;
-grant execute on function mdm.list_webhook_endpoints() to mdm_monitor, mdm_admin;
-grant execute on function mdm.replay_deliveries(uuid, bigint, int, text, uuid) to mdm_admin;
+grant execute on function mdm.list_webhook_endpoints(), mdm.visible_url(text) to mdm_monitor, mdm_admin;
+grant execute on function
+  mdm.replay_deliveries(uuid, bigint, int, text, uuid),
+  mdm.enable_webhook_endpoint(uuid, text, uuid)
+to mdm_admin;
 grant execute on function
   mdm.wake_outbox(),
   mdm.give_up_deliveries(int),

@@ -70,6 +70,8 @@
 \ir ../outbox/wake_outbox.sql
 \ir ../outbox/compact_outbox.sql
 \ir ../outbox/settle_outbox.sql
+\ir ../outbox/enable_webhook_endpoint.sql
+\ir ../outbox/visible_url.sql
 \ir ../outbox/list_webhook_endpoints.sql
 \ir ../outbox/_warnings.sql
 

@@ -1,5 +1,13 @@
 -- Private functions of earlier releases that nothing calls any more.
 drop function if exists
+  mdm._explain_limits(mdm.aa_job),
+  mdm._explain_rates(mdm.aa_job, mdm.aa_job_kind),
+  mdm._explain_runners(mdm.aa_job),
+  mdm._explain_strict_order(mdm.aa_job),
+  mdm._warn_blocked_keys(),
+  mdm._warn_no_runner(mdm.aa_job_kind),
+  mdm._warn_retrying(),
+  mdm._warn_vanished_runners(),
   mdm._admit_by_key(bigint[], text[]),
   mdm._admit_by_kind(bigint[], int, text[]),
   mdm._admit_jobs(bigint[], int, text[]),

@@ -6,10 +6,13 @@ import json
 import subprocess
 import sys
 
+import pytest
+from psycopg.conninfo import make_conninfo
+
 from devkit.demo.ports import free_port
-from factories.jobs import age, claim_one, enqueue, make_job, make_kind, make_tenant
+from factories.jobs import age, claim_one, enqueue, make_job, make_kind, make_tenant, status, value
 from incli import run
-from runnerkit import eventually, jobrunner, options
+from runnerkit import eventually, jobrunner, options, serving
 from scraped import get
 
 
@@ -63,3 +66,32 @@ def test_json_output_escapes_terminal_controls(conn, dsn):
 def test_confirmation_names_the_tenant(conn, dsn):
     job_id = make_job(conn, "pending", tenant_id=make_tenant(conn, "acme"))["id"]
     assert "acme" in run(dsn, "stop", str(job_id))[1]
+
+
+@pytest.mark.slow
+def test_runner_that_cannot_get_connections_says_so(conn, dsn):
+    def reported():
+        return value(conn, "select count(refused_since) from mdm.aa_job_runner")
+
+    login = make_conninfo(dsn, user="test_mdm_worker")
+    handlers = {"reindex": lambda job, ctx: ctx.connection() and None, "index_sync": lambda job, ctx: None}
+    try:
+        with serving(login, handlers):
+            first = enqueue(conn, "index_sync")
+            eventually(lambda: status(conn, first) == "done")
+            conn.execute("alter role test_mdm_worker connection limit 1")
+            job_id = enqueue(conn)
+            eventually(lambda: reported() and status(conn, job_id) == "running")
+            assert "lacks connections" in run(dsn, "explain", str(job_id))[1]
+            assert "CONNECTION LIMIT" in run(login, "doctor")[1]
+            conn.execute("alter role test_mdm_worker connection limit -1")
+            eventually(lambda: status(conn, job_id) == "done" and not reported())
+    finally:
+        conn.execute("alter role test_mdm_worker connection limit -1")
+
+
+def test_strict_doctor_fails_on_a_warning(conn, dsn):
+    monitor = make_conninfo(dsn, user="test_mdm_monitor")
+    assert run(monitor, "doctor", "--strict")[0] == 0
+    make_job(conn, "dlq")
+    assert [run(monitor, "doctor", *options)[0] for options in ([], ["--strict"])] == [0, 1]

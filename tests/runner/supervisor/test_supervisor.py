@@ -379,3 +379,17 @@ def test_cleanup_does_not_depend_on_the_age_of_a_child(conn: Connection, dsn: st
         command.signal(TERM)
         assert command.end() == 0
         assert not command.events("cleanup_failed")
+
+
+@slow
+def test_crashing_kind_delays_neither_the_restart_nor_other_kinds(stage, conn):
+    make_kind(conn, "act", max_attempts=5, base_delay="1 hour", priority=1)
+    crashing = [enqueue(conn, "act", {"then": "crash"}) for _ in range(4)]
+    healthy = enqueue(conn, "timed")
+    command = stage.start("--processes 1 --concurrency 1 --drain")
+    assert command.end() == 0
+    started = [int(job_id) for job_id, *_ in stage.runs()]
+    assert started.index(healthy) < started.index(crashing[2])
+    assert [state(conn, each) for each in crashing] == [("pending", 1)] * 4
+    assert set(re.findall(r"restart_in_seconds=(\S+)", command.log)) == {"0.1"}
+    assert len(command.events("job_crashed")) == 4

@@ -50,19 +50,19 @@ def test_new_installation_shows_no_warnings(dashboard: str, conn: Connection) ->
     assert "No warnings" in Browser(dashboard).log_in(MONITOR).text("/")
 
 
-def test_warnings_are_sentences_with_links(dashboard: str, conn: Connection) -> None:
+def test_warnings_are_short_lines_with_buttons(dashboard: str, conn: Connection) -> None:
     make_job(conn, "dlq")
     enqueue(conn)
     conn.execute("update mdm.aa_job set (created_at, available_at) = (now() - interval '3h', now() - interval '3h')")
     browser = Browser(dashboard).log_in(ADMIN)
     page = browser.text("/")
-    assert "1 reindex job failed permanently." in page
-    assert "reindex: Jobs are due, but no runner serves this kind." in page
-    assert page.count("Maintenance is overdue") == 1
-    assert "No live runner" in browser.text(href(browser, "/", "Find out why"))
+    assert "1 reindex job failed permanently" in page
+    assert page.index("reindex has no runner began 3 h ago") < page.index("failed permanently")
+    assert page.count("Maintenance is overdue.") == 1
+    assert "No live runner" in browser.text(href(browser, "/", "Show kind"))
     call(conn, "announce_runner", runner_id="r1", kinds=["reindex"])
-    assert "The oldest reindex job has been waiting for 3 h." in Browser(dashboard).log_in(MONITOR).text("/")
-    assert "1 job replayed" in confirm(browser, href(browser, href(browser, "/", "Review and replay"), "Replay"))
+    assert "reindex waits: no worker has taken job" in Browser(dashboard).log_in(MONITOR).text("/")
+    assert "1 job replayed" in confirm(browser, href(browser, href(browser, "/", "Review"), "Replay"))
 
 
 def test_overview_shows_backlog_and_statistics(dashboard: str, conn: Connection) -> None:

@@ -116,7 +116,7 @@ def test_dashboard_shows_jobs_in_every_state(dashboard: str, conn: Connection) -
     acme = make_tenant(conn, "Acme")
     made = {state: make_job(conn, state, tenant_id=acme)["id"] for state in (*STATES[1:], "pending")}
     browser = Browser(dashboard).log_in(MONITOR)
-    assert "Jobs are due, but no runner is alive" in browser.text("/")
+    assert "1 reindex job failed permanently" in browser.text("/")
     for state, job_id in made.items():
         listed = browser.get(f"/jobs?status={state}&job_kind=&tenant=Acme").text
         assert listed.count("/jobs/") == 1
@@ -360,7 +360,8 @@ def test_dashboard_says_that_a_dead_job_blocks_its_key(dashboard: str, conn: Con
     dead, waiting = enqueue(conn, lock_key="customer:42"), enqueue(conn, lock_key="customer:42")
     fail(conn, claim_one(conn), retryable=False)
     browser = Browser(dashboard).log_in(MONITOR)
-    assert f"waiting for dead reindex jobs: job {dead} blocks customer:42." in browser.get("/").text
+    assert f"reindex is blocked: dead job {dead} blocks customer:42" in browser.get("/").text
+    assert "/act/stop" in Browser(dashboard).log_in(ADMIN).get(f"/jobs/{dead}").text
     for path in (f"/jobs/{dead}", f"/jobs/{waiting}", "/kinds/reindex"):
         assert f"job {dead} is dead, and the later jobs" in browser.get(path).text, path
 

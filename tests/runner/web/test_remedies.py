@@ -2,14 +2,29 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import pytest
 
 from browser import ADMIN, MONITOR, Browser
 from factories.dashboard import bind
-from factories.jobs import age, call, claim, claim_one, enqueue, fail, make_job, make_tenant, status
+from factories.jobs import age, call, claim, claim_one, enqueue, fail, make_job, make_kind, make_tenant, status
 from incli import run
+from jobrunner import Jobs
+from jobrunner.deploy.registration import register
 
 RUNNER = "web-1/7/0b1c8e0e-5f0a-4c53-9a77-3f1d2c4b5a69"
+
+
+@dataclass
+class Visit:
+    page: str
+
+
+def record_visits(visits: list[Visit]): ...
+
+
+def post_entry(n: str): ...
 
 
 @pytest.mark.parametrize("way", ["dashboard", "command"])
@@ -61,3 +76,75 @@ def test_bound_administrator_gets_no_buttons_for_shared_kinds(dashboard, conn):
 def test_monitor_is_told_which_role_an_action_needs(dashboard, conn):
     job_id = make_job(conn, "dlq")["id"]
     assert "grant mdm_admin" in Browser(dashboard).log_in(MONITOR).get(f"/act/discard?job_id={job_id}").text
+
+
+@pytest.mark.parametrize("way", ["dashboard", "command"])
+def test_all_vanished_runners_are_recovered_at_once(dashboard, guarded, conn, way):
+    held = {}
+    for runner in ("web-1/7", "web-2/7", "unregistered"):
+        enqueue(conn)
+        held[runner] = claim_one(conn, worker_id=runner)["id"]
+        if runner != "unregistered":
+            call(conn, "announce_runner", runner_id=runner, kinds=["reindex"])
+    age(conn, *held.values())
+    conn.execute("update mdm.aa_job_runner set expires_at = now()")
+    browser = Browser(dashboard).log_in(ADMIN)
+    assert "2 runners vanished with 2 running jobs" in browser.text("/")
+    assert "Recover all vanished" in browser.text("/runners")
+    assert "Recover 2 runners?" in browser.text("/act/recover?all=1")
+    if way == "command":
+        assert run(guarded.dsn(), "recover")[0] == 2
+        assert run(guarded.dsn(), "recover", "--all", "--yes")[0] == 0
+    else:
+        browser.post("/act/recover", all=1)
+    assert [status(conn, job_id) for job_id in held.values()] == ["pending", "pending", "running"]
+
+
+def test_limit_forms_start_from_the_current_values(dashboard, conn):
+    acme = make_tenant(conn, "acme")
+    make_kind(conn, "sms", max_rate="14/s")
+    browser = Browser(dashboard).log_in(ADMIN)
+    assert 'name="max_rate" value="14/s"' in browser.get("/act/limit-kind?job_kind=sms").text
+    browser.post("/act/limit-kind", job_kind="sms", max_rate="100/min", max_running="3", max_rate_per_tenant="")
+    assert "Concurrency limit 3 Limit per tenant none Rate limit 100/m" in browser.text("/kinds/sms")
+    browser.post("/act/limit", job_kind="sms", tenant=acme, max_running="2", max_rate="10/min", burst="")
+    assert "acme sms 0 0 0 2 10/m, burst 20" in browser.text("/tenants")
+    assert 'name="max_rate" value="10/m"' in browser.get(f"/act/limit?job_kind=sms&tenant={acme}").text
+    assert browser.post("/act/limit-kind", job_kind="typo", max_running="1").status_code == 400
+    assert browser.post("/act/limit", job_kind="sms", tenant=acme, max_rate="fast").status_code == 400
+    bind(conn, MONITOR, make_tenant(conn))
+    assert "acme" not in Browser(dashboard).log_in(MONITOR).text("/tenants")
+
+
+def test_limit_command_shows_and_changes_limits(guarded, conn):
+    def limit(*options):
+        code, out, _ = run(guarded.dsn(), "limit", "sms", *options)
+        return code or [line.split()[-3:] for line in out.splitlines()[1:]]
+
+    assert limit("--max-rate=1/s") == 2
+    make_kind(conn, "sms", max_running=5)
+    make_tenant(conn, "acme")
+    assert limit("--max-rate=14/s") == [["5", "14/s", "-"], ["-", "-", "-"]]
+    assert limit("--tenant=acme", "--max-rate=500/day", "--burst=3")[2] == ["-", "500/d", "3"]
+    assert len(limit("--tenant=acme", "--max-rate=none")) == 2
+    assert limit("--max-running=none")[0] == ["-", "14/s", "-"]
+    for bad in ("--max-rate=1.000/h", "--max-rate=5", "--max-running=-1", "--max-rate-per-tenant=1/s", "--burst=none"):
+        assert limit("--tenant=acme", bad) == 2
+
+
+def test_pages_show_queues_bulk_kinds_strict_order_and_retries(dashboard, guarded, conn):
+    jobs = Jobs()
+    jobs.bulk(Visit, size=50, queue="stats", warn_after="1h")(record_visits)
+    jobs.handler(strict_order=True)(post_entry)
+    register(guarded.dsn(), jobs)
+    browser = Browser(dashboard).log_in(MONITOR)
+    assert "post_entry strict order" in browser.text("/kinds")
+    assert "record_visits queue stats bulk" in browser.text("/kinds?queue=stats")
+    assert "post_entry" not in browser.text("/kinds?queue=stats")
+    assert "bulk_size=50" in run(guarded.dsn(), "kinds", "--json")[1]
+    enqueue(conn, "post_entry", {"n": "failing"})
+    fail(conn, claim_one(conn, "post_entry"))
+    enqueue(conn, "post_entry", {"n": "planned"}, available_at="2100-01-01Z")
+    retries = browser.text("/jobs?status=pending&retrying=1")
+    assert "failing" in retries
+    assert "planned" not in retries

@@ -1,12 +1,13 @@
 """Dead webhook deliveries, in the dashboard and on the command line."""
 
 import json
+from uuid import uuid4
 
 import pytest
 
 from browser import ADMIN, MONITOR, Browser
 from factories.dashboard import bind
-from factories.jobs import claim_one, make_kind, make_tenant
+from factories.jobs import audit, call, claim_one, make_kind, make_tenant
 from factories.outbox import make_endpoint, make_events, states, store, take
 from incli import run
 
@@ -64,3 +65,28 @@ def test_commands_list_and_replay_dead_deliveries(guarded, conn, endpoint):
     assert webhooks("replay", endpoint, f"--event={newest}", "--yes") == "1 delivery replayed.\n"
     assert states(conn) == ["dlq", "dlq", "pending"]
     assert json.loads(webhooks("replay", endpoint, "--yes", "--json")) == {"replayed": 2}
+
+
+def test_monitor_sees_only_the_host_of_a_url(dashboard, guarded, conn, endpoint):
+    conn.execute("update mdm.aa_webhook_endpoint set url = 'https://u:secret@acme.example:8443/secret?token=secret'")
+    monitor = Browser(dashboard).log_in(MONITOR)
+    assert monitor.text("/webhooks").count("https://acme.example:8443/...") == 4
+    assert "secret" not in monitor.get("/webhooks").text + monitor.get("/").text
+    assert "token=secret" in Browser(dashboard).log_in(ADMIN).text("/webhooks")
+
+
+@pytest.mark.parametrize("way", ["dashboard", "command"])
+def test_administrator_enables_an_endpoint(dashboard, guarded, conn, endpoint, way):
+    conn.execute("update mdm.aa_webhook_endpoint set enabled = false")
+    conn.execute("insert into mdm.aa_webhook_gone values (%s)", (endpoint,))
+    admin = Browser(dashboard).log_in(ADMIN)
+    assert "/act/enable-endpoint" in admin.get("/webhooks").text
+    assert "Enable this endpoint?" in admin.text(f"/act/enable-endpoint?endpoint={endpoint}")
+    assert admin.post("/act/enable-endpoint", endpoint=uuid4()).status_code == 404
+    if way == "command":
+        assert run(guarded.dsn(), "webhooks", "enable", endpoint)[0] == 0
+    else:
+        admin.post("/act/enable-endpoint", endpoint=endpoint)
+    assert call(conn, "list_webhook_endpoints")[0]["state"] == "ok"
+    assert "already" in run(guarded.dsn(), "webhooks", "enable", endpoint)[1]
+    assert [row["payload"] for row in audit(conn, endpoint)] == [{"enabled": True}]

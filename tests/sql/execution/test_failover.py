@@ -8,7 +8,7 @@ import pytest
 
 from chaos.failover import PRIMARY, kill_all, pair
 from devkit import devserver
-from factories.jobs import Connection, Row, age, claim_one, enqueue, fail, job, recover, violations
+from factories.jobs import Connection, Row, age, call, claim_one, enqueue, fail, finish, job, recover, violations
 from incli import run
 from jobrunner.db.queries.worker import claim_job
 from runnerkit import eventually
@@ -79,3 +79,25 @@ def test_claim_waits_for_a_synchronous_standby(connect: Callable[..., Connection
         with conn.transaction():
             assert len(conn.execute(call.sql, call.params).fetchall()) == 1
             assert conn.execute("show synchronous_commit").fetchone() == ("on",)
+
+
+@pytest.mark.parametrize("through", ["its connection", "a slot"])
+def test_transaction_on_a_standby_that_holds_back_vacuum_warns(connect, through):
+    def warning():
+        return call(conn, "oldest_transaction")[0]["warning"]
+
+    with pair() as (primary, standby):
+        conn, settings = connect(dsn=primary.dsn()), connect(dsn=standby.dsn())
+        if through == "a slot":
+            conn.execute("select pg_create_physical_replication_slot('reports')")
+            settings.execute("alter system set primary_slot_name = reports")
+        settings.execute("alter system set hot_standby_feedback = on")
+        settings.execute("alter system set wal_receiver_status_interval = 1")
+        settings.execute("select pg_reload_conf()")
+        reader = connect(dsn=standby.dsn())
+        reader.execute("begin isolation level repeatable read; select 1")
+        finish(conn, running(conn, "a"))
+        conn.execute("update mdm.aa_job set completed_at = now() - interval '11 minutes'")
+        assert eventually(warning).startswith("A standby is blocking vacuum")
+        reader.execute("commit")
+        eventually(lambda: not warning())

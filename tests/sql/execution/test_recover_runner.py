@@ -11,7 +11,9 @@ from factories.jobs import (
     KIND,
     Connection,
     age,
+    audit,
     call,
+    claim,
     claim_one,
     enqueue,
     fail,
@@ -73,3 +75,20 @@ def test_failure_is_recorded_where_replication_functions_are_withheld(
     conn = connect(dsn=fresh_dsn)
     conn.execute("revoke execute on function pg_last_wal_receive_lsn() from public")
     assert fail(conn, job(conn, running(conn)))["status"] == "dlq"
+
+
+def test_recovery_is_audited(conn):
+    job_id = running(conn)
+    recover_runner(conn)
+    assert [row["payload"] for row in audit(conn, "dead")] == [{"job_ids": [job_id], "crashed": True}]
+
+
+def test_guilty_job_backs_off_and_other_suspects_go_behind_healthy_jobs(conn):
+    guilty, suspect = enqueue(conn), enqueue(conn)
+    claim(conn, worker_id="dead", limit=2)
+    healthy = enqueue(conn)
+    assert [row["is_blamed"] for row in call(conn, "recover_crash", worker_id="dead")] == [False, False]
+    assert claim_one(conn, worker_id="dead")["id"] == guilty
+    assert [row["is_blamed"] for row in call(conn, "recover_crash", worker_id="dead")] == [True]
+    assert [each["id"] for _ in range(3) for each in claim(conn)] == [healthy, suspect]
+    assert violations(conn) == {}

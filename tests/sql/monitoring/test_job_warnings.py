@@ -245,3 +245,49 @@ def test_kind_adds_its_own_warnings(conn, monitor, request):
     assert gauges(monitor) == [("full_disk", tenant, "cleanup_jobs", 3)]
     bind(conn, MONITOR, make_tenant(conn))
     assert warnings(monitor) == {}
+
+
+def test_runner_that_died_with_the_server_is_named(conn, monitor):
+    announce(conn, "gone")
+    enqueue(conn)
+    enqueue(conn)
+    claim_one(conn, worker_id="gone")
+    wait_two_minutes(conn)
+    conn.execute("delete from mdm.aa_job_runner")  # as a crash does to an unlogged table
+    assert sorted(gauge[0] for gauge in gauges(monitor)) == ["no_runner", "vanished_runner"]
+    announce(conn, "new")
+    assert [row["runner_id"] for row in call(monitor, "vanished_runners")] == ["gone"]
+    call(conn, "recover_runner", worker_id="gone")
+    assert warnings(monitor) == {}
+    assert rows(conn, "select runner_id from mdm.aa_job_known_runner") == [{"runner_id": "new"}]
+
+
+def test_short_gap_between_runners_is_no_warning(conn, monitor):
+    enqueue(conn)
+    assert warnings(monitor) == {}
+
+
+def test_kind_that_crashes_its_process_is_named_at_the_second_crash(conn, monitor):
+    announce(conn)
+    job_ids = [enqueue(conn), enqueue(conn)]
+    for expected in ([], [("crashing", None, "reindex", 2)]):
+        claim_one(conn, worker_id="child")
+        call(conn, "recover_crash", worker_id="child")
+        assert gauges(monitor) == expected
+    assert f"by job {job_ids[1]}" in warnings(monitor)["reindex", "crashing"]
+    assert call(conn, "get_job", job_id=job_ids[0])[0]["errors"][0].keys() == {"attempt", "at", "error"}
+    call(conn, "pause_kind", job_kind="reindex")
+    assert gauges(monitor) == []
+
+
+def test_lost_machine_and_bystanders_are_no_crashing_kind(conn, monitor):
+    announce(conn)
+    for _ in range(4):
+        enqueue(conn)
+    claim(conn, worker_id="shared", limit=2)
+    for worker_id in ("a", "b"):
+        claim_one(conn, worker_id=worker_id)
+    call(conn, "recover_crash", worker_id="shared")
+    for worker_id in ("a", "b"):
+        call(conn, "recover_runner", worker_id=worker_id)
+    assert gauges(monitor) == []

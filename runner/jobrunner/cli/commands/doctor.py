@@ -6,9 +6,10 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from datetime import UTC, datetime
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import psycopg
+import typer
 from psycopg import errors
 
 from jobrunner import schema
@@ -41,7 +42,12 @@ class Finding(NamedTuple):
     remedy: str | None = None
 
 
-def doctor(dsn: Dsn = None, pooler: Pooler = False, as_json: AsJson = False) -> None:
+def doctor(
+    dsn: Dsn = None,
+    pooler: Pooler = False,
+    as_json: AsJson = False,
+    strict: Annotated[bool, typer.Option("--strict", help="Also fail on a warning.")] = False,
+) -> None:
     """Check the connection, schema, privileges, maintenance and server. The exit code is 1 if a check fails."""
     where = resolve_dsn(dsn, os.environ)
     target = Target(where, pooler)
@@ -51,9 +57,9 @@ def doctor(dsn: Dsn = None, pooler: Pooler = False, as_json: AsJson = False) -> 
         examined = examine(session, where, pooler=pooler)
         findings = [each._replace(remedy=each.remedy and reworded(each.remedy, repairs=True)) for each in examined]
     show(["check", "state", "found", "remedy"], findings, as_json=as_json)
-    failed = [finding.check for finding in findings if finding.state == FAIL]
+    failed = [finding.check for finding in findings if finding.state == FAIL or (strict and finding.state == WARN)]
     if failed:
-        raise JobrunnerError(f"failed checks: {', '.join(failed)}: see the remedies above")
+        raise JobrunnerError(f"failed checks: {', '.join(dict.fromkeys(failed))}: see the remedies above")
 
 
 def examine(session: Session, dsn: str, *, pooler: bool) -> Iterator[Finding]:

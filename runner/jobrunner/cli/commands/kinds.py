@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Annotated
 
 import typer
+from psycopg.errors import InsufficientPrivilege
 
 from jobrunner.cli.common import AsJson, Dsn, Modules, names, open_session
 from jobrunner.cli.discovery import handlers_here, load_handlers
 from jobrunner.cli.output import show
+from jobrunner.db.queries.dashboard import job_kinds
+from jobrunner.db.queries.limits import KIND_LIMITS
 from jobrunner.db.queries.process import job_kind_settings
 from jobrunner.db.queries.producer import kind_states
+from jobrunner.db.session import Session
 from jobrunner.deploy import registration
 from jobrunner.errors import UsageError
 
@@ -42,11 +47,29 @@ def kinds(
         known = handlers_here(known, states)
         every = sorted(states.keys() | known.keys())
         settings = {each.job_kind: each for each in session.run(job_kind_settings(kinds=every))}
+        traits = _traits(session)
     rows = []
     for name in every:
         handler, each = known.get(name), settings.get(name)
         place = f"{handler.__module__}.{getattr(handler, '__qualname__', handler)}" if handler is not None else "-"
         ttl = f"{each.stale_ttl_seconds:g} s" if each else "-"
         timeout = f"{each.handler_timeout_seconds:g} s" if each and each.handler_timeout_seconds else "-"
-        rows.append((name, place, states.get(name, "not registered"), ttl, timeout))
-    show(["kind", "handler", "state", "stale TTL", "timeout"], rows, as_json=as_json)
+        rows.append((name, place, states.get(name, "not registered"), ttl, timeout, *traits.get(name, ("-", "-"))))
+    head = ["kind", "handler", "state", "stale TTL", "timeout"]
+    if as_json or sys.stdout.isatty():  # scripts know the piped columns by their place
+        head += ["queue", "settings"]
+    show(head, [row[: len(head)] for row in rows], as_json=as_json)
+
+
+def _traits(session: Session) -> dict[str, tuple[str, str]]:
+    """Return each kind's queue, and the settings that decide when its jobs start. A worker may not read them."""
+    try:
+        found = session.run(job_kinds())
+    except InsufficientPrivilege:
+        return {}
+    traits = {}
+    for kind in found:
+        settings = [f"{name}={getattr(kind, name)}" for name in ("bulk_size", *KIND_LIMITS) if getattr(kind, name)]
+        settings += ["strict_order"] if kind.strict_order else []
+        traits[kind.job_kind] = (kind.queue or "-", ",".join(settings) or "-")
+    return traits

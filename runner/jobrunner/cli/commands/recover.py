@@ -1,4 +1,4 @@
-"""The `recover` command, which takes back the jobs of a runner that has vanished."""
+"""The `recover` command, which takes back the jobs of runners that have vanished."""
 
 from __future__ import annotations
 
@@ -8,19 +8,33 @@ import typer
 
 from jobrunner.cli.actions import confirmed, jobs_text
 from jobrunner.cli.common import AsJson, Dsn, Yes, open_session
+from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import show
-from jobrunner.db.queries.operator import job_runners, vanished_runner
+from jobrunner.db.queries.operator import job_runners, vanished_runner, vanished_runners
 from jobrunner.db.queries.supervisor import recover_runner
+from jobrunner.errors import UsageError
+from jobrunner.formatting import process
 
 
 def recover(
-    runner: Annotated[str, typer.Argument(help="The runner's HOST/PID or full ID, as `jobrunner status` shows it.")],
+    runners: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[RUNNER]...", help="HOST/PID or full ID, as `jobrunner status` shows it."),
+    ] = None,
+    every: Annotated[bool, typer.Option("--all", help="Recover every runner that has vanished.")] = False,
     yes: Yes = False,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Recover the jobs of a runner that has vanished, without waiting for their stale_ttl."""
+    """Recover the jobs of runners that have vanished, without waiting for their stale_ttl."""
+    if every == bool(runners):
+        raise UsageError("name the runners to recover, or pass --all instead")
     with open_session(dsn, "mdm_admin") as session:
-        found = vanished_runner(session.run(job_runners()), runner)
-        if yes or confirmed(f"recover {jobs_text(found.running)}? If the runner is still alive, they may run twice."):
-            show(["job_id", "outcome"], session.run(recover_runner(found.runner_id, crashed=True)), as_json=as_json)
+        listed = session.run(vanished_runners() if every else job_runners())
+        found = listed if every else [vanished_runner(listed, name) for name in dict.fromkeys(runners or ())]
+        say_none(found, "no runner has vanished")
+        jobs = jobs_text(sum(each.running for each in found))
+        names = ", ".join(process(each.runner_id) for each in found)
+        if yes or not found or confirmed(f"recover {jobs} of {names}? If a runner is still alive, they may run twice."):
+            outcomes = [row for each in found for row in session.run(recover_runner(each.runner_id, crashed=True))]
+            show(["job_id", "outcome"], outcomes, as_json=as_json)

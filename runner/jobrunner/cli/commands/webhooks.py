@@ -1,4 +1,4 @@
-"""The `webhooks` commands, which list endpoints, and list and replay dead deliveries."""
+"""The `webhooks` commands, which list and enable endpoints, and list and replay dead deliveries."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ DEAD_COLUMNS: Final = {
 
 Limit = Annotated[int, typer.Option(min=1, max=ID_MAX, help="Maximum number of rows.")]
 
-group = typer.Typer(rich_markup_mode=None, help="List webhook endpoints, and list or replay dead deliveries.")
+group = typer.Typer(rich_markup_mode=None, help="List or enable webhook endpoints, and list or replay dead deliveries.")
 
 
 @group.command("list")
@@ -74,6 +74,20 @@ def replay(
         if yes or confirmed(f"replay {f'event {event}' if event else 'the dead deliveries'} to endpoint {endpoint}?"):
             count = session.run(call)
             say(webhooks.describe_replay(count), {"replayed": count}, as_json=as_json)
+
+
+@group.command()
+def enable(
+    endpoint: Annotated[UUID, typer.Argument(help="Endpoint id, as `jobrunner webhooks list` shows it.")],
+    reason: Reason = None,
+    actor: Actor = None,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Enable an endpoint, for example after a 410 response, and send its waiting deliveries."""
+    with _webhook_session(dsn, "mdm_admin") as session:
+        changed = session.run(webhooks.enable_endpoint(endpoint, reason, principal(actor)))
+    say(webhooks.describe_enabling(changed), {"endpoint": endpoint, "changed": changed}, as_json=as_json)
 
 
 @contextmanager

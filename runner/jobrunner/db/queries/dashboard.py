@@ -125,10 +125,13 @@ def job_batch(job_id: int) -> Call[list[Any]]:
 def job_backlog() -> Call[list[Any]]:
     """Return the job counts and the time to drain of each kind."""
     return Call(
-        """select job_kind, due, later, running, dlq, estimated, oldest_due, drain_seconds, state, paused_until,
-             paused_reason, due > 0 and (kind_limited or tenants_limited) is true as rate_limited
-           from mdm.job_backlog()
+        """select job_kind, due, later, running, dlq, estimated, oldest_due,
+             nullif(drain_seconds, 'infinity') as drain_seconds, (drain_seconds = 'infinity') is true as never_drains,
+             is_growing, f.state, f.paused_until, f.paused_reason,
+             due > 0 and (kind_limited or tenants_limited) is true as rate_limited, queue, bulk_size, strict_order
+           from mdm.job_forecast() f
            left join mdm.job_rates() using (job_kind)
+           left join mdm.v_job_kind using (job_kind)
            order by job_kind""",
         list,
         named=True,
@@ -153,8 +156,30 @@ def change_schedule(function: LiteralString, name: str, tenant_id: UUID | None) 
 
 
 def job_tenants() -> Call[list[Any]]:
-    """Return the open and dead jobs by tenant and kind."""
-    return function_call("job_tenants", list, "tenant_id, tenant_name, job_kind, pending, running, dlq")
+    """Return the open and dead jobs by tenant and kind, then the other tenants that have limits of their own."""
+    return Call(
+        """select tenant_id, coalesce(t.tenant_name, l.tenant_name) as tenant_name, job_kind,
+             coalesce(pending, 0) as pending, coalesce(running, 0) as running, coalesce(dlq, 0) as dlq,
+             l.max_running, rps, burst, max_running_per_tenant, max_rate_per_tenant
+           from mdm.job_tenants() t
+           full join mdm.tenant_limits() l using (tenant_id, job_kind)
+           left join mdm.v_job_kind using (job_kind)
+           order by t.pending desc nulls last, t.dlq desc, 2, job_kind
+           limit 300""",
+        list,
+        named=True,
+    )
+
+
+def job_checks() -> Call[list[Any]]:
+    """Return the health checks that have a warning, the most serious first."""
+    return Call(
+        """select subject, item, value, warning, summary, since, tenant_id, job_id, cause, is_critical
+           from mdm.v_job_checks
+           where warning is not null""",
+        list,
+        named=True,
+    )
 
 
 def job_kinds() -> Call[list[Any]]:
@@ -163,7 +188,8 @@ def job_kinds() -> Call[list[Any]]:
         """select job_kind, description, enabled, nullif(paused_until, 'infinity') as paused_until,
              coalesce(paused_until > clock_timestamp(), false) as paused, paused_reason, priority, max_attempts, delays,
              stale_ttl, handler_timeout, retention_done, retention_dlq, retention_failed, audit_level, tenant_required,
-             redact, fair, max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order
+             redact, fair, max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order,
+             warn_after, queue, bulk_size
            from mdm.v_job_kind
            order by job_kind""",
         list,
@@ -181,9 +207,3 @@ def job_schedules() -> Call[list[Any]]:
         list,
         named=True,
     )
-
-
-def set_tenant_limit(tenant_id: str, job_kind: str, max_running: str) -> Call[None]:
-    """Limit how many jobs of a kind run at once for a tenant: 0 = none, empty = no limit. ValueError for no number."""
-    settings = Jsonb({"max_running": int(max_running) if max_running else None})
-    return function_call("set_tenant_limit", nothing, tenant_id=UUID(tenant_id), job_kind=job_kind, settings=settings)

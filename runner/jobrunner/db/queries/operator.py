@@ -160,6 +160,11 @@ def job_runners() -> Call[list[Any]]:
     return function_call("job_runners", list, columns)
 
 
+def vanished_runners() -> Call[list[Any]]:
+    """Return the runners that the health check reports as vanished."""
+    return function_call("vanished_runners", list, "runner_id, running")
+
+
 def vanished_runner(runners: Iterable[Any], name: str) -> Any:
     """Return the unresponsive runner with this ID or HOST/PID among rows of job_runners. Raises JobrunnerError."""
     named = [runner for runner in runners if name in (runner.runner_id, runner.runner_id.rpartition("/")[0])]

@@ -72,6 +72,11 @@ def announce_runner(
     )
 
 
+def report_connections(*, runner_id: str, refused: bool) -> Call[None]:
+    """Say whether the server refuses this process further connections."""
+    return function_call("report_connections", nothing, runner_id=runner_id, refused=refused)
+
+
 def sign_off(*, runner_id: str) -> Call[None]:
     """Remove this process from the registry, if it is there."""
     return function_call("announce_runner", nothing, runner_id=runner_id, kinds=[])

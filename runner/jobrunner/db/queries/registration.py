@@ -7,7 +7,7 @@ from typing import Any
 
 from psycopg.types.json import Jsonb
 
-from jobrunner.db.call import Call, Rows, function_call, value
+from jobrunner.db.call import Call, Rows, function_call, nothing, value
 
 
 def may_register() -> Call[bool]:
@@ -28,6 +28,11 @@ def declare_job_kind(
         schedule=Jsonb(schedule),
         mode=mode,
     )
+
+
+def describe_handler(*, job_kind: str, queue: str | None, bulk_size: int | None) -> Call[None]:
+    """Record what operators see of a kind's handler."""
+    return function_call("describe_handler", nothing, job_kind=job_kind, queue=queue, bulk_size=bulk_size)
 
 
 def orphaned_schedules(*, handled: Iterable[str]) -> Call[Rows]:

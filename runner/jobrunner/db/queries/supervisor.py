@@ -13,6 +13,11 @@ def recover_runner(runner_id: str, *, crashed: bool) -> Call[list[Any]]:
     return function_call("recover_runner", list, "job_id, outcome", worker_id=runner_id, crashed=crashed)
 
 
+def recover_crash(runner_id: str) -> Call[list[Any]]:
+    """Recover the jobs of a child that has crashed, and delay the one that is to blame."""
+    return function_call("recover_crash", list, "job_id, job_kind, outcome, is_blamed", worker_id=runner_id)
+
+
 def fail_job(job_id: int, lease_no: int, *, error: str) -> Call[list[Any]]:
     """Fail a run; returns the job's new status and the seconds until it is due. MJ001 if the lease is lost."""
     columns = "status::text, date_part('epoch', available_at - clock_timestamp()) seconds"

@@ -53,6 +53,18 @@ def replay_deliveries(
     )
 
 
+def enable_endpoint(endpoint_id: UUID, reason: str | None, actor_principal_id: UUID | None = None) -> Call[bool]:
+    """Enable an endpoint. Returns False if it was enabled already."""
+    return function_call(
+        "enable_webhook_endpoint", value, endpoint_id=endpoint_id, reason=reason, actor_principal_id=actor_principal_id
+    )
+
+
+def describe_enabling(changed: bool) -> str:
+    """Describe the result of enable_endpoint."""
+    return "The endpoint is enabled, and gets its waiting deliveries." if changed else "It was enabled already."
+
+
 def describe_replay(count: int) -> str:
     """Describe the result of replay_deliveries."""
     rest = " Repeat this for the rest." if count == REPLAY_LIMIT else ""

@@ -12,7 +12,8 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.queries.process import announce_runner
+from jobrunner.db.backoff import OutageTracker
+from jobrunner.db.queries.process import announce_runner, report_connections
 from jobrunner.db.session import Session
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases
@@ -27,8 +28,10 @@ NO_KINDS: Final = ("(stopped)",)  # an empty list would unregister the runner
 class Announcer:
     """Runs in the heartbeat's thread. Other threads may use `claimed`, `has_holds` and `hold_stuck_jobs`."""
 
-    def __init__(self, config: RunnerConfig, leases: Leases, workers: Workers) -> None:
+    def __init__(self, config: RunnerConfig, leases: Leases, workers: Workers, outages: OutageTracker) -> None:
         self._config = config
+        self._outages = outages
+        self._lacked_connections = False
         self._leases = leases
         self._workers = workers
         self._full_since = inf
@@ -83,6 +86,10 @@ class Announcer:
         self._due_at = monotonic() + ANNOUNCE_SECONDS
         if exiting:
             self._exit_announced.set()
+        lacks_connections = self._outages.lacks_connections
+        if lacks_connections or self._lacked_connections:
+            session.run(report_connections(runner_id=self._config.runner_id, refused=lacks_connections))
+            self._lacked_connections = lacks_connections
 
     def outlast_holds(self, session: Session) -> None:
         """Stay registered, without serving any kind, until the stuck handlers have stopped and their holds are gone."""

@@ -52,7 +52,7 @@ class Heartbeat(Service):
         self._config = config
         self._kinds = kinds
         self._leases = leases
-        self.announcer = Announcer(config, leases, workers)
+        self.announcer = Announcer(config, leases, workers, outages)
         self._limits = limits
         self._reporter = reporter
         self._outages = outages

@@ -188,7 +188,7 @@ class Fetcher(Service):
     def _claim(self, size: int, *, may_be_last: bool = False, only: Key | None = None) -> Claimed:
         claim = claim_job(
             worker_id=self._config.runner_id,
-            kinds=[only[0]] if only else self._config.kinds,
+            kinds=[only[0]] if only else self._leases.observer.kinds_to_claim(self._config.kinds),
             tenant_ids=[UUID(only[1])] if only and only[1] else self._config.tenant_ids,
             limit=size,
             keeps_polling=self._config.mode is Mode.SERVE,

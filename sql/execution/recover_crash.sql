@@ -1,0 +1,21 @@
+-- What a supervisor calls when its child has crashed. Unlike a lost machine, a crash is likely to repeat, so the job
+-- that is to blame backs off as after any other failure.
+create or replace function mdm.recover_crash(p_worker_id text)
+returns table (job_id bigint, job_kind text, outcome text, is_blamed boolean)
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  for job_id, job_kind, outcome in select r.job_id, r.job_kind, r.outcome from mdm.recover_runner(p_worker_id) r loop
+    is_blamed := mdm._back_off_if_blamed(job_id);
+    return next;
+  end loop;
+end
+$$;
+
+comment on function mdm.recover_crash(text) is
+  'Like recover_runner, for a process that has just crashed. A job that was alone in it is blamed: it waits for its '
+  'backoff, and runs in isolation from then on. Raises MJ005 if p_worker_id is NULL.';

@@ -1,0 +1,19 @@
+-- Only a runner knows that its connections are refused: its jobs look as if they were running.
+create or replace function mdm.report_connections(p_runner_id text, p_refused boolean)
+returns void
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_bound uuid[] := mdm.bound_tenants();
+begin
+  update mdm.aa_job_runner r
+  set refused_since = case when p_refused then coalesce(r.refused_since, clock_timestamp()) end
+  where r.runner_id = p_runner_id
+    and (v_bound is null or r.tenant_ids <@ v_bound);
+end
+$$;
+
+comment on function mdm.report_connections(text, boolean) is
+  'Records whether the server refuses a registered runner further connections. After 30 seconds, that is a warning.';

@@ -1,0 +1,41 @@
+-- Administrators have no privileges on the platform's aa_webhook_endpoint.
+create or replace function mdm.enable_webhook_endpoint(
+  p_endpoint_id uuid,
+  p_reason text default null,
+  p_actor_principal_id uuid default null)
+returns boolean
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_tenant_ids uuid[] := mdm.bound_tenants();
+  v_tenant_id uuid;
+  v_was_enabled boolean;
+begin
+  select w.tenant_id, w.enabled
+  into v_tenant_id, v_was_enabled
+  from mdm.aa_webhook_endpoint w
+  where w.id = p_endpoint_id
+    and (v_tenant_ids is null or w.tenant_id = any (v_tenant_ids))
+  for no key update;
+  if not found then
+    perform mdm._refuse('MJ002', format('no such endpoint %s', coalesce(p_endpoint_id::text, 'NULL')), null,
+      'Look for the endpoint_id in mdm.list_webhook_endpoints().');
+  elsif v_was_enabled then
+    return false;
+  end if;
+  update mdm.aa_webhook_endpoint w set (enabled, failures, paused_until) = (true, 0, null) where w.id = p_endpoint_id;
+  delete from mdm.aa_webhook_gone g where g.endpoint_id = p_endpoint_id;
+  if mdm._is_enabled('outbox_dispatch') then
+    perform mdm.enqueue_job('outbox_dispatch', p_tenant_id => case when v_tenant_ids is not null then v_tenant_id end);
+  end if;
+  perform mdm.write_audit('job_replay', p_actor_principal_id, v_tenant_id, 'webhook_endpoint', p_endpoint_id::text,
+    jsonb_build_object('enabled', true, 'reason', p_reason));
+  return true;
+end
+$$;
+
+comment on function mdm.enable_webhook_endpoint(uuid, text, uuid) is
+  'Enables an endpoint, for example after a 410, and sends its waiting deliveries. Returns false if it was enabled '
+  'already. Audited as job_replay. Errors: MJ002 unknown endpoint.';

@@ -1,0 +1,311 @@
+-- The warning about jobs that have waited longer than their kind's warn_after. It starts from that symptom, so it
+-- fires whatever the cause, and follows _obstacles to the root to name it. Its cost does not grow with the backlog.
+
+-- Jobs that wait for the same lock key or tenant limit have the same obstacle, so one stands for all. A long line that
+-- moves could hide one that does not, so the lines of jobs that run long or retry, and of tenants that are on hold, are
+-- probed as well.
+create or replace function mdm._overdue_jobs(p_kind mdm.aa_job_kind)
+returns table (id bigint, jobs bigint)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_sampled constant int := 1000;
+  c_lines constant int := 20;
+  c_before constant timestamptz := clock_timestamp() - p_kind.warn_after;
+begin
+  return query
+    select (array_agg(j.id))[1], count(*)
+    from (
+      select u.id, u.priority, u.tenant_id, u.available_at
+      from mdm._unparked_jobs(p_kind.job_kind, mdm._times_until(c_before)) u
+      limit c_sampled) j
+    group by j.priority, j.tenant_id
+    order by min(j.available_at)
+    limit c_lines;
+  return query
+    select (array_agg(j.id))[1], count(*)
+    from (
+      select p.id, p.limited_by, p.due_at
+      from mdm._parked_jobs(p_kind.job_kind) p
+      where p.due_at <= c_before
+      limit c_sampled) j
+    group by j.limited_by
+    order by min(j.due_at)
+    limit c_lines;
+  if not found then
+    return;
+  end if;
+  return query
+    select w.id, 0::bigint
+    from (
+      (select r.limited_by from mdm._claimed_jobs(p_kind.job_kind) r where r.claimed_at <= c_before limit c_lines)
+      union
+      (select mdm._key_limit(j.tenant_id, j.lock_key)
+      from mdm.aa_job j
+      where p_kind.strict_order
+        and j.id = any (array(select f.job_id from mdm._recent_failures() f))
+        and (j.job_kind = p_kind.job_kind and j.completed_at is null) is true  -- keeps the planner to the primary key
+      order by j.attempts desc
+      limit c_lines)
+      union
+      (select mdm._tenant_limit(t.key::uuid, p_kind.job_kind)
+      from jsonb_each(p_kind.tenant_max_running) t
+      where t.value = '0'
+      limit c_lines)) l (name)
+    cross join lateral mdm._waiting_jobs(l.name, 1) w
+    where l.name is not null
+      and w.due_at <= c_before;
+end
+$$;
+
+comment on function mdm._overdue_jobs(mdm.aa_job_kind) is
+  'Returns one job for each line in which jobs have waited longer than warn_after, and how many such jobs it saw '
+  'there. Private.';
+
+-- An obstacle that stands still comes before one that moves, and then the more specific before the more general. If
+-- the job in the way is pending too, its own obstacle is the answer.
+create or replace function mdm._root_obstacle(
+  p_job mdm.aa_job,
+  p_moved_since timestamptz,
+  out o_reason text,
+  out o_detail text,
+  out o_moved_at timestamptz,
+  out o_waiter_id bigint,
+  out o_blocker_id bigint)
+returns record
+language plpgsql
+as $$
+declare
+  c_most_steps constant int := 10;
+  c_order constant text[] := array['lock key blocked', 'waits for its batch', 'not due', 'kind paused',
+    'no connections', 'lock key taken', 'limit reached', 'no live runner', 'rate limited', 'workers busy',
+    'row locked', 'behind others'];
+  v_job mdm.aa_job := p_job;
+begin
+  for i in 1 .. c_most_steps loop
+    o_waiter_id := v_job.id;
+    select o.reason, o.detail, o.moved_at, o.blocker_id
+    into o_reason, o_detail, o_moved_at, o_blocker_id
+    from mdm._obstacles(v_job) o
+    where (o.reason <> 'behind others' or o.blocker_id is not null)
+      and (o.reason <> 'no live runner' or not (
+        select mdm._has_unregistered_worker(k, p_moved_since) from mdm.aa_job_kind k where k.job_kind = v_job.job_kind))
+    order by (o.moved_at > p_moved_since and o.reason <> 'not due') is true, array_position(c_order, o.reason);
+    exit when (o_reason in ('lock key blocked', 'waits for its batch', 'behind others')) is not true;
+    select j.* into v_job from mdm.aa_job j where j.id = o_blocker_id;
+    exit when v_job.status is distinct from 'pending';
+  end loop;
+end
+$$;
+
+comment on function mdm._root_obstacle(mdm.aa_job, timestamptz) is
+  'Follows the obstacles of a job to the last one: the job that waits for it, and the job that is in its way. The '
+  'reason is NULL if there is none. Private.';
+
+create or replace function mdm._diagnose_holder(
+  p_job_id bigint,
+  p_what text,
+  out o_cause text,
+  out o_problem text,
+  out o_remedy text)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_job mdm.aa_job := (select j from mdm.aa_job j where j.id = p_job_id);
+  v_stuck_on text := (select min(h.runner_id) from mdm.aa_job_hold h where h.job_id = p_job_id);
+begin
+  if v_stuck_on is not null then
+    o_cause := 'stuck handler';
+    o_problem := format('job %s was cancelled, but its handler still holds %s', p_job_id, p_what);
+    o_remedy := format('Restart the runner %s.', mdm._process_of(v_stuck_on));
+  elsif exists (select from mdm._vanished_runners() r where r.runner_id = v_job.claimed_by) then
+    o_cause := 'vanished runner';
+    o_problem := format('job %s holds %s, and its runner has vanished', p_job_id, p_what);
+    o_remedy := 'If it is dead, run "jobrunner recover --all".';
+  else
+    o_cause := 'running job';
+    o_problem := format('job %s (%s) has held %s for %s', p_job_id, v_job.job_kind, p_what,
+      mdm._spoken(clock_timestamp() - v_job.claimed_at));
+    o_remedy := format('If it hangs, run "jobrunner stop %s", restart %s unless it has --processes, and give %s a '
+      'timeout.', p_job_id, mdm._process_of(v_job.claimed_by), v_job.job_kind);
+  end if;
+end
+$$;
+
+comment on function mdm._diagnose_holder(bigint, text) is
+  'Says why a job that has started still holds a lock key, slot or worker. Private.';
+
+-- o_is_moving says that the job waits at a lock key, limit or rate which still lets jobs pass.
+create or replace function mdm._diagnose(
+  p_job mdm.aa_job,
+  p_kind mdm.aa_job_kind,
+  out o_cause text,
+  out o_problem text,
+  out o_remedy text,
+  out o_job_id bigint,
+  out o_is_moving boolean)
+returns record
+language plpgsql
+as $$
+declare
+  c_moved_since constant timestamptz := clock_timestamp() - p_kind.warn_after;
+  v_root record := mdm._root_obstacle(p_job, c_moved_since);
+  v_waiter mdm.aa_job := (select j from mdm.aa_job j where j.id = v_root.o_waiter_id);
+  v_tenant text := ' of tenant ' || mdm._tenant_name(v_waiter.tenant_id);
+  v_key text := 'the lock key ' || left(v_waiter.lock_key, 100);
+  v_limit_command text := format('"jobrunner limit %s%s"', v_waiter.job_kind, ' --tenant ' || v_waiter.tenant_id::text);
+  v_is_limited boolean := mdm._has_rate(p_kind) or exists (select from mdm._limits_of(p_job));
+  v_is_direct boolean := v_waiter.id = p_job.id;
+begin
+  o_cause := v_root.o_reason;
+  o_job_id := coalesce(v_root.o_blocker_id, nullif(v_waiter.id, p_job.id));
+  o_is_moving := (v_root.o_moved_at > c_moved_since) is true;
+  case
+    when o_cause = 'lock key blocked' then
+      o_cause := 'dead job';
+      o_problem := format('job %s is dead and blocks %s', o_job_id, v_key);
+      o_remedy := format('Fix the cause and run "jobrunner dlq replay %1$s", or skip it with "jobrunner stop %1$s".',
+        o_job_id);
+    when o_cause = 'not due' then
+      o_cause := case when v_waiter.attempts > 0 then 'retrying job' else 'delayed job' end;
+      o_problem := format('job %s must finish first, and is %s', o_job_id, left(v_root.o_detail, 300));
+      o_remedy := format('%s mdm.run_job_now(%2$s), or skip it with "jobrunner stop %2$s".',
+        case when v_waiter.attempts > 0 then 'Fix the cause and call' else 'Call' end, o_job_id);
+    when o_cause = 'kind paused' then
+      o_problem := format('the kind %s is paused', v_waiter.job_kind);
+      o_remedy := format('Run "jobrunner resume %s".', v_waiter.job_kind);
+    when o_cause = 'no live runner' then
+      o_problem := format('no runner serves %s%s', v_waiter.job_kind, v_tenant);
+      o_remedy := 'Start one.';
+    when o_cause = 'no connections' then
+      o_problem := 'the runners cannot get connections';
+      o_remedy := 'Raise the connection limit, or lower --concurrency.';
+    when o_cause = 'row locked' then
+      o_is_moving := v_is_limited;  -- a claim locks the next job for a moment
+      o_job_id := v_waiter.id;
+      o_problem := v_root.o_detail;
+      o_remedy := 'End that transaction, if need be with pg_terminate_backend.';
+    when o_cause = 'workers busy' and v_root.o_moved_at > clock_timestamp() - least(p_kind.warn_after, '5 minutes') then
+      o_is_moving := p_job.due_at is not null;
+      o_problem := 'all workers are busy' || coalesce(', the longest with job ' || v_root.o_blocker_id, '');
+      o_remedy := 'Add runners, or raise --concurrency.';
+    when o_cause in ('lock key taken', 'limit reached', 'workers busy', 'waits for its batch')
+      and v_root.o_blocker_id is not null
+    then
+      o_is_moving := o_is_moving and o_cause <> 'workers busy';
+      select h.o_cause, case when v_root.o_reason = 'workers busy' then 'all workers are busy, and ' else '' end
+        || h.o_problem, h.o_remedy
+      into o_cause, o_problem, o_remedy
+      from mdm._diagnose_holder(v_root.o_blocker_id, case v_root.o_reason
+        when 'lock key taken' then v_key
+        when 'limit reached' then concat('a slot', (
+          select v_tenant
+          from mdm.aa_job_kind k
+          where k.job_kind = v_waiter.job_kind
+            and mdm._tenant_max_running(k, v_waiter.tenant_id, null) < mdm._unlimited()))
+        when 'workers busy' then 'one'
+        else format('up the batch of job %s', v_waiter.id)
+      end) h;
+    when o_cause in ('limit reached', 'rate limited') then
+      o_problem := case
+        when o_is_moving then v_root.o_detail
+        else format('the %s%s is 0', case o_cause when 'rate limited' then 'rate' else 'limit' end, v_tenant)
+      end;
+      o_remedy := format('Raise it with %s.', v_limit_command);
+    when o_cause = 'workers busy' then
+      o_problem := 'all workers are busy with handlers that were cancelled';
+      o_remedy := 'Restart the runners.';
+    else
+      -- Between two jobs, a lock key, slot or token is free for a moment.
+      o_is_moving := coalesce(o_cause, 'behind others') = 'behind others' and v_is_limited;
+      o_problem := coalesce(v_root.o_detail, format('no worker has taken job %s', v_waiter.id));
+      o_remedy := format('Check "jobrunner explain %s" and the runners'' logs, or add runners.', v_waiter.id);
+      o_cause := coalesce(o_cause, 'unknown');
+      o_job_id := v_waiter.id;
+  end case;
+  if not v_is_direct and o_cause not in ('retrying job', 'delayed job', 'dead job') then
+    o_problem := format('job %s must finish first, but %s', v_waiter.id, o_problem);
+  end if;
+end
+$$;
+
+comment on function mdm._diagnose(mdm.aa_job, mdm.aa_job_kind) is
+  'Puts the root obstacle of an overdue job into words, with its remedy and the job that is in the way. Private.';
+
+create or replace function mdm._check_long_waits()
+returns setof mdm._incident
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+set max_parallel_workers_per_gather = 0
+as $$
+declare
+  c_day_seconds constant int := 86400;
+begin
+  return query
+    with line as materialized (
+      select k.job_kind, j.tenant_id, o.jobs, coalesce(j.due_at, j.available_at) as since, d.*
+      from mdm.aa_job_kind k
+      cross join lateral mdm._overdue_jobs(k) o
+      cross join lateral (select a.*, a as job from mdm.aa_job a where a.id = o.id offset 0) j
+      cross join lateral mdm._diagnose(j.job, k) d
+      where k.warn_after is not null
+        and (k.paused_until > clock_timestamp()) is not true
+        and j.status = 'pending'
+        and j.job_kind = k.job_kind
+        -- A job can be enqueued with a time in the past, which is no time spent at its lock key or limit.
+        and (j.due_at is null or j.created_at <= clock_timestamp() - k.warn_after)),
+    forecast as materialized (
+      -- The forecast looks back 15 minutes, in which a kind with long jobs may finish none.
+      select f.job_kind, f.due, f.is_growing, coalesce(f.drain_seconds,
+        f.due / nullif(mdm._completion_rate(f.job_kind, clock_timestamp() - k.warn_after), 0)) as drain_seconds
+      from mdm.job_forecast() f
+      join mdm.aa_job_kind k on k.job_kind = f.job_kind and f.due > 0
+      where exists (select from line l where l.o_is_moving)),
+    judged as (
+      select l.job_kind, l.tenant_id, l.since, case when t.is_slow then f.due else l.jobs end as jobs, t.is_slow,
+        case when not t.is_slow then l.o_job_id end as job_id,
+        case when not t.is_slow then l.o_cause when f.is_growing then 'growing' else 'slow' end as cause,
+        case
+          when not t.is_slow then l.o_problem
+          when f.is_growing then 'jobs arrive faster than its rate, limit or lock key lets them finish'
+          when f.drain_seconds = 'infinity' then 'the backlog is not shrinking at its rate, limit or lock key'
+          else format('the backlog needs %s at its rate, limit or lock key',
+            mdm._spoken(make_interval(secs => least(f.drain_seconds, 1e11))))
+        end as problem,
+        case
+          when t.is_slow then format('Raise the rate or limit with "jobrunner limit %s", or speed up the handler.',
+            l.job_kind)
+          else l.o_remedy
+        end as remedy
+      from line l
+      left join forecast f on f.job_kind = l.job_kind
+      -- Without a forecast nothing has finished lately, so the line only seems to move.
+      cross join lateral (select l.o_is_moving and f.drain_seconds is not null) t (is_slow)
+      where not t.is_slow or f.drain_seconds > c_day_seconds),
+    merged as (
+      select j.job_kind, j.cause, j.job_id, j.is_slow, min(j.since) as since,
+        greatest(case when j.is_slow then max(j.jobs) else sum(j.jobs) end, 1)::bigint as jobs,
+        case when count(distinct j.tenant_id) = 1 and not j.is_slow then (array_agg(j.tenant_id))[1] end as tenant_id,
+        (array_agg(j.problem order by j.since))[1] as problem, (array_agg(j.remedy order by j.since))[1] as remedy,
+        row_number() over (partition by j.job_kind, j.cause order by min(j.since)) as place
+      from judged j
+      group by j.job_kind, j.cause, j.job_id, j.is_slow)
+    select m.job_kind, 'long_wait', m.tenant_id, m.jobs, date_trunc('second', clock_timestamp() - m.since)::text,
+      format('Jobs are waiting too long: %s. %s', m.problem, m.remedy), format('%s waits: %s', m.job_kind, m.problem),
+      m.since, m.job_id, m.cause, not m.is_slow and m.cause not in ('workers busy', 'unknown')
+    from merged m
+    where m.place <= case when m.cause in ('workers busy', 'unknown') then 1 else 3 end;
+end
+$$;
+
+comment on function mdm._check_long_waits() is
+  'Reports the oldest obstacles behind which jobs have waited longer than warn_after. Work that moves at its rate, '
+  'limit or lock key is reported only if it will not drain within a day. Private.';

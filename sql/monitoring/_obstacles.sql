@@ -1,0 +1,302 @@
+-- What keeps a job from starting. explain_job lists these obstacles, and the warning about long waits follows them to
+-- their root, so a new way to wait belongs in _obstacles and in _diagnose.
+--
+-- blocker_id is the job that is in the way, if the login may see it. moved_at is when the obstacle last let a job pass;
+-- NULL means that it never does by itself.
+
+-- Unlike _running_jobs, this hides the jobs of other tenants.
+create or replace function mdm._slot_holders(p_job mdm.aa_job, p_scope text)
+returns table (id bigint, since timestamptz)
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  if p_scope = 'key' then
+    return query
+      select h.id, (select coalesce(j.completed_at, j.claimed_at) from mdm.aa_job j where j.id = h.id)
+      from mdm._holders_of_job_key(p_job) h;
+    return;
+  end if;
+  return query
+    select j.id, j.claimed_at
+    from mdm._claimed_jobs(p_job.job_kind) j
+    where p_scope = 'kind' or j.tenant_id is not distinct from p_job.tenant_id
+    union all
+    select h.job_id, (select coalesce(j.completed_at, j.claimed_at) from mdm.aa_job j where j.id = h.job_id)
+    from mdm.aa_job_hold h
+    where h.job_kind = p_job.job_kind
+      and (h.tenant_id is not distinct from p_job.tenant_id or (p_scope = 'kind' and mdm.bound_tenants() is null));
+end
+$$;
+
+comment on function mdm._slot_holders(mdm.aa_job, text) is
+  'The jobs that occupy this job''s lock key, tenant limit or kind limit, and since when. Private.';
+
+create or replace function mdm._limit_obstacles(p_job mdm.aa_job)
+returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select
+      case
+        when l.running < l.max_running then 'behind others'
+        when l.scope = 'key' then 'lock key taken'
+        else 'limit reached'
+      end,
+      case
+        when l.running < l.max_running
+          then concat('jobs that wait for the same lock key or limit go first', ', starting with job ' || n.id)
+        when l.scope = 'key' then format('job %s runs with the lock key %s', h.longest_id, p_job.lock_key)
+        when l.scope = 'kind' then format('max_running of its kind is %s', l.max_running)
+        else format('max_running of its tenant and kind is %s', l.max_running)
+      end,
+      coalesce(h.longest_id, n.id),
+      case when l.max_running > 0 and h.longest_id is null then clock_timestamp() else h.newest_at end
+    from (
+      select o.name, mdm._limit_scope(o.name) as scope, o.max_running, mdm._count_running(p_job, o.name) as running
+      from mdm._limits_of(p_job) o
+      offset 0) l
+    cross join lateral (
+      select (array_agg(s.id order by s.since, s.id))[1] as longest_id, max(s.since) as newest_at
+      from mdm._slot_holders(p_job, l.scope) s
+      where l.running >= l.max_running and l.max_running > 0) h
+    -- A key is reserved for its next job, even if that waits for a limit or rate of another kind.
+    left join lateral (
+      select nullif(k.ids[cardinality(k.ids)], p_job.id)
+      from mdm._next_of_key(p_job.tenant_id, p_job.lock_key, '{}', mdm._strict_kinds(),
+        mdm._floors_of_limit(l.name)) k (ids)
+      where l.scope = 'key' and l.running = 0
+      offset 0) n (id) on true
+    where l.running >= l.max_running
+      or (p_job.due_at is not null and p_job.limited_by = l.name);
+end
+$$;
+
+comment on function mdm._limit_obstacles(mdm.aa_job) is
+  'The lock key and concurrency limits that a pending job waits for. Private.';
+
+-- A running blocker is left to _limit_obstacles.
+create or replace function mdm._order_obstacles(p_job mdm.aa_job)
+returns table (reason text, detail text, blocker_id bigint)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_strict_kinds text[] := mdm._strict_kinds();
+  v_status mdm.job_status;
+begin
+  if p_job.lock_key is null or v_strict_kinds is null then
+    return;
+  elsif p_job.job_kind = any (v_strict_kinds) and mdm._is_dead_blocker(p_job) then
+    blocker_id := p_job.id;
+  elsif p_job.status = 'pending' then
+    select (mdm._first_strict_job(p_job.tenant_id, p_job.lock_key, k.o_kinds, k.o_first_ids, v_strict_kinds)).o_id
+    into blocker_id
+    from mdm._kinds_of_key(p_job.tenant_id, p_job.lock_key,
+      mdm._floors_of_limit(mdm._key_limit(p_job.tenant_id, p_job.lock_key))) k;
+    blocker_id := case when blocker_id < p_job.id then blocker_id end;
+  end if;
+  select j.status into v_status from mdm.aa_job j where j.id = blocker_id;
+
+  reason := 'lock key blocked';
+  if v_status = 'dlq' then
+    detail := format('job %1$s is dead, and the later jobs with the lock key %2$s wait for it; continue with '
+      'mdm.replay_job(%1$s), or skip it with mdm.stop_job(%1$s)', blocker_id, p_job.lock_key);
+    return next;
+  elsif v_status = 'pending' then
+    detail := format('job %1$s must finish first with the lock key %2$s; see mdm.explain_job(%1$s)', blocker_id,
+      p_job.lock_key);
+    return next;
+  end if;
+end
+$$;
+
+comment on function mdm._order_obstacles(mdm.aa_job) is
+  'The older job that a pending job waits for under strict_order, or a dead job itself if it blocks its key. Private.';
+
+create or replace function mdm._rate_obstacles(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
+returns table (reason text, detail text, moved_at timestamptz)
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select 'rate limited',
+      format(s.sentence, r.o_text)
+        || case when b.o_ready_at > clock_timestamp() + interval '1 second'
+          then format(', so the next job can start at %s', date_trunc('second', b.o_ready_at)) else '' end,
+      case when r.o_per_second > 0 then clock_timestamp() end
+    from (values ('tenant', 'the rate of its tenant and kind is %s'), ('kind', 'max_rate of its kind is %s'))
+      s (scope, sentence)
+    cross join lateral mdm._rate_of(p_kind, s.scope, p_job.tenant_id) r
+    cross join lateral mdm._bucket(p_kind, s.scope, p_job.tenant_id) b
+    where coalesce(p_job.due_at, p_job.available_at) <= clock_timestamp()
+      and mdm._is_rate_reached(p_kind, s.scope, p_job.tenant_id);
+end
+$$;
+
+comment on function mdm._rate_obstacles(mdm.aa_job, mdm.aa_job_kind) is
+  'The rates that a pending job waits for. Private.';
+
+create or replace function mdm._time_obstacles(p_job mdm.aa_job)
+returns table (reason text, detail text, until timestamptz, blocker_id bigint, moved_at timestamptz)
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select 'waits for its batch'::text,
+      case when o.jobs > 0
+        then format('%s of %s jobs are unfinished, including job %s', o.jobs, cardinality(b.member_ids), o.last_id)
+        else 'the batch is complete; a runner or mdm.close_batches() will make this job due' end,
+      null::timestamptz, o.last_id, null::timestamptz
+    from mdm.aa_job_batch b
+    cross join lateral (
+      select count(*) as jobs, max(m.id) as last_id
+      from mdm.aa_job m
+      where m.id = any (b.member_ids) and m.status in ('pending', 'running')) o
+    where b.job_id = p_job.id;
+  if not found and p_job.available_at > clock_timestamp() and p_job.due_at is null then
+    return query select 'not due'::text,
+      case
+        when p_job.attempts > 0 then format('waiting to retry after attempt %s of %s: %s',
+          p_job.attempts, p_job.max_attempts, p_job.last_error)
+        when p_job.releases > 0 then format('released %s: %s',
+          case p_job.releases when 1 then 'once' else p_job.releases || ' times' end,
+          coalesce(p_job.last_error, 'rate limit or shutdown'))
+        else 'scheduled for later'
+      end,
+      p_job.available_at, null::bigint, (select min(a.saved_at) from mdm._attempts_of(p_job.id) a);
+  end if;
+end
+$$;
+
+comment on function mdm._time_obstacles(mdm.aa_job) is
+  'The batch or the time that a pending job waits for. A retry last moved at its first failure. Private.';
+
+-- Runners are recorded in an unlogged table, so a standby cannot tell and returns no row.
+create or replace function mdm._runner_obstacles(p_job mdm.aa_job)
+returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_runners record;
+begin
+  if pg_is_in_recovery() then
+    return;
+  end if;
+  select count(*) as live, array_agg(r.runner_id) filter (where r.serves) as serving,
+    bool_and(r.busy_since is not null) filter (where r.serves) as are_busy,
+    bool_and(r.refused_since is not null) filter (where r.serves) as are_refused,
+    max(r.busy_since) filter (where r.serves) as busy_since
+  into v_runners
+  from (
+    select a.*, a.tenant_ids is null or coalesce(p_job.tenant_id = any (a.tenant_ids), false) as serves
+    from mdm._live_runners() a
+    where p_job.job_kind = any (a.kinds)) r;
+
+  if v_runners.serving is null then
+    reason := 'no live runner';
+    detail := case
+      when v_runners.live = 0 then format('no live runner serves kind %s', p_job.job_kind)
+      else format('no runner for kind %s serves %s', p_job.job_kind,
+        coalesce('tenant ' || p_job.tenant_id::text, 'jobs without a tenant'))
+    end;
+  elsif coalesce(p_job.due_at, p_job.available_at) > clock_timestamp() then
+    return;
+  elsif v_runners.are_refused then
+    reason := 'no connections';
+    detail := format('the server refuses further connections to the runners of kind %s; raise its connection limit '
+      'or lower --concurrency', p_job.job_kind);
+  elsif v_runners.are_busy then
+    select (array_agg(j.id order by j.claimed_at, j.id))[1], max(j.claimed_at)
+    into blocker_id, moved_at
+    from mdm.aa_job_kind k
+    cross join lateral mdm._claimed_jobs(k.job_kind) j
+    where j.claimed_by = any (v_runners.serving);
+    -- A bound login does not see what the workers do for other tenants.
+    moved_at := case when mdm.bound_tenants() is null then moved_at else clock_timestamp() end;
+    reason := 'workers busy';
+    detail := format('all workers for kind %s have been busy since %s; %s', p_job.job_kind,
+      date_trunc('second', v_runners.busy_since),
+      case
+        when moved_at < clock_timestamp() - interval '1 minute'
+          then format('none has started a job for %s, and job %s has run longest',
+            mdm._spoken(clock_timestamp() - moved_at), blocker_id)
+        else 'add runners or raise --concurrency'
+      end);
+  else
+    return;
+  end if;
+  return next;
+end
+$$;
+
+comment on function mdm._runner_obstacles(mdm.aa_job) is
+  'Why no runner can claim a pending job: none serves its kind or tenant, they lack connections, or all workers are '
+  'busy. Private.';
+
+-- Claims skip locked rows. They also lock them for a moment, which a job that has just become due would show.
+create or replace function mdm._lock_obstacles(p_job mdm.aa_job)
+returns table (reason text, detail text)
+language plpgsql
+as $$
+begin
+  return query
+    select 'row locked', format('the open transaction of pid %s has locked job %s', h.pid, j.id)
+    from mdm.aa_job j
+    cross join lateral mdm.find_holders(j.xmax) h (pid)
+    where j.id = p_job.id
+      and j.xmax::text <> '0'
+      and h.pid <> pg_backend_pid()
+      and coalesce(p_job.due_at, p_job.available_at) < clock_timestamp() - interval '10 seconds'
+    limit 1;
+end
+$$;
+
+comment on function mdm._lock_obstacles(mdm.aa_job) is 'The session that has locked a due job. Private.';
+
+create or replace function mdm._obstacles(p_job mdm.aa_job)
+returns table (reason text, detail text, until timestamptz, blocker_id bigint, moved_at timestamptz)
+language plpgsql
+as $$
+declare
+  c_none constant timestamptz := null;
+  v_kind mdm.aa_job_kind := (select k from mdm.aa_job_kind k where k.job_kind = p_job.job_kind);
+  v_is_blocked boolean;
+begin
+  return query select o.reason, o.detail, c_none, o.blocker_id, c_none from mdm._order_obstacles(p_job) o;
+  v_is_blocked := found;
+  if p_job.status <> 'pending' then
+    return;
+  end if;
+  return query
+    select o.reason, o.detail, c_none, o.blocker_id, o.moved_at
+    from mdm._limit_obstacles(p_job) o
+    where not (v_is_blocked and o.reason = 'behind others');
+  if mdm._has_rate(v_kind) then
+    return query select o.reason, o.detail, c_none, null::bigint, o.moved_at from mdm._rate_obstacles(p_job, v_kind) o;
+  end if;
+  return query select o.* from mdm._time_obstacles(p_job) o;
+  if v_kind.paused_until > clock_timestamp() then
+    return query select 'kind paused'::text,
+      case when mdm.is_bound_login() then 'paused by an operator'
+        else coalesce(v_kind.paused_reason, 'no reason given') end,
+      nullif(v_kind.paused_until, 'infinity'), null::bigint, c_none;
+  end if;
+  return query select o.reason, o.detail, c_none, o.blocker_id, o.moved_at from mdm._runner_obstacles(p_job) o;
+  return query select o.reason, o.detail, c_none, null::bigint, c_none from mdm._lock_obstacles(p_job) o;
+end
+$$;
+
+comment on function mdm._obstacles(mdm.aa_job) is
+  'Everything that keeps a job from starting, except the jobs ahead of it in its lane. Private.';

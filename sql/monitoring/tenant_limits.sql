@@ -1,0 +1,30 @@
+-- Concurrency limits are stored with the kind, and rates with the tenant.
+create or replace function mdm.tenant_limits()
+returns table (tenant_id uuid, tenant_name text, job_kind text, max_running int, rps double precision, burst int)
+language sql
+stable
+parallel safe
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+  select t.id, t.name::text, l.job_kind, max(l.max_running), max(l.rps), max(l.burst)
+  from (
+    select m.key::uuid as tenant_id, k.job_kind, m.value::int as max_running, null::float8 as rps, null::int as burst
+    from mdm.aa_job_kind k
+    cross join lateral jsonb_each_text(k.tenant_max_running) m
+    union all
+    select o.id, r.key, null, round((r.value ->> 'rps')::numeric, 9)::float8, (r.value ->> 'burst')::numeric::int
+    from mdm.aa_tenant o
+    cross join lateral jsonb_each(
+      case when jsonb_typeof(o.metadata -> 'rate_limit') = 'object' then o.metadata -> 'rate_limit' else '{}' end) r
+    where mdm._rate_problem(r.value) is null) l
+  join mdm.aa_tenant t on t.id = l.tenant_id
+  where coalesce(t.id = any ((select mdm.bound_tenants())::uuid[]), true)
+    and l.job_kind in (select k.job_kind from mdm.aa_job_kind k)
+  group by t.id, t.name, l.job_kind
+  order by t.name, t.id, l.job_kind;
+$$;
+
+comment on function mdm.tenant_limits() is
+  'Lists the limits and rates that tenants have of their own, as set_tenant_limit sets them. NULL means that the '
+  'kind''s setting applies. A tenant-bound login sees only its tenants.';

@@ -1,0 +1,131 @@
+-- Health checks: first for each kind, then for the runners, maintenance, schedules and the server.
+create or replace view mdm.v_job_checks with (security_barrier = true) as
+with kind as (
+  select o.job_kind, o.due, o.waiting, o.running, o.dlq, o.state, o.oldest_due,
+    mdm.count_jobs(o.job_kind, 'restless', null) as released_often, r.kind_limited, r.tenants_limited
+  from mdm.job_overview(1000) o
+  left join mdm.job_rates() r on r.job_kind = o.job_kind),
+incident as (
+  select w.job_kind, w.name, w.tenant_id, w.value, w.warning, w.summary, w.since, w.job_id, w.cause, w.is_critical
+  from mdm.job_incidents() w),
+item (place, subject, item, value, warning) as (
+  select 1, k.job_kind, 'due', concat(k.due, case when k.due = 1000 then ' or more' end), null
+  from kind k
+  where k.due > 0
+  union all
+  select 1, k.job_kind, 'oldest due', date_trunc('second', clock_timestamp() - k.oldest_due)::text, null
+  from kind k
+  where k.oldest_due <= clock_timestamp()
+    and not exists (select from incident w where w.job_kind = k.job_kind and w.name = 'long_wait')
+  union all
+  select 1, k.job_kind, 'waiting for a lock key or limit', k.waiting::text, null
+  from kind k
+  where k.waiting > 0
+  union all
+  select 1, k.job_kind, 'rate limited', case when k.kind_limited then 'all jobs' else 'some tenants' end, null
+  from kind k
+  where k.due > 0 and (k.kind_limited or k.tenants_limited)
+  union all
+  select 2, k.job_kind, 'running', k.running::text, null
+  from kind k
+  where k.running > 0
+  union all
+  select 3, k.job_kind, 'dlq', concat(k.dlq, case when k.dlq = 10000 then ' or more' end),
+    'Jobs failed permanently. Review them in mdm.v_job_dlq.'
+  from kind k
+  where k.dlq > 0
+  union all
+  select 4, k.job_kind, 'given back more than 10 times', k.released_often::text,
+    'Jobs are released repeatedly. Check for a low rate limit or restarting runners.'
+  from kind k
+  where k.released_often > 0
+  union all
+  select 5, k.job_kind, 'state', k.state,
+    case when k.due > 0 and k.state = 'paused' then format('Jobs are due. Call mdm.resume_kind(%L).', k.job_kind) end
+  from kind k
+  where k.state <> 'open'
+  union all
+  select 6, '(runners)', 'live', r.live::text,
+    -- The minute covers the gap of a restart.
+    case when r.live = 0
+        and exists (
+          select from kind k where k.oldest_due < clock_timestamp() - interval '1 minute' and k.state <> 'paused')
+        and not exists (select from incident w where w.name = 'no_runner')
+      then 'Jobs are due, but no runner is alive. Start one.' end
+  from (select mdm.count_runners() as live) r
+  where r.live is not null
+  union all
+  select 6, '(runners)', 'workers', format('%s free, %s stuck', sum(r.free), coalesce(sum(r.stuck), 0)),
+    case when sum(r.stuck) > 0
+      then 'Handlers are still running after cancellation. Check the runner''s log and restart it.' end
+  from mdm.job_runners() r
+  having sum(r.free) is not null
+  union all
+  select 7, '(upkeep)', coalesce(p.part, u.part),
+    coalesce(date_trunc('second', clock_timestamp() - u.last_at)::text || ' ago', 'never'),
+    -- A new installation has nothing to maintain, so a task that has never run is timed from the first job.
+    case when coalesce(u.last_at, (select mdm.first_job_at())) < clock_timestamp() - interval '15 minutes'
+      then case when mdm.count_runners() > 0
+        then 'Maintenance is overdue. Run "call mdm.cleanup_jobs()" and check its warnings.'
+        else 'Maintenance is overdue. Start a runner, or call mdm.schedule_cleanup().' end
+    end
+  from unnest(array['recover', 'purge', 'invariants']) p (part)
+  -- The full join adds the tasks that the kinds' cleanup functions have recorded.
+  full join mdm.aa_job_upkeep u on u.part = p.part
+  union all
+  select 7, '(schedules)', s.name, coalesce(s.problem, format('due since %s', date_trunc('second', s.next_at))),
+    'The schedule is not enqueueing jobs. Check mdm.v_job_schedule, or start a runner.'
+  from mdm.aa_job_schedule s
+  where s.problem is not null
+    or s.due_at < clock_timestamp() - interval '5 minutes'
+  union all
+  select 7, '(invariants)', v.name,
+    format('%s jobs, %s ago: %s', v.violations, date_trunc('second', clock_timestamp() - v.found_at), v.sample),
+    'These jobs failed a consistency check. Repeat it with mdm.check_job_invariants().'
+  from mdm.aa_job_violation v
+  where v.found_at > clock_timestamp() - interval '24 hours'
+    -- The violations may concern any tenant, so hide them from a tenant-bound login.
+    and not mdm.is_bound_login()
+  union all
+  select 7, '(tenants)', 'logins without a principal', 'see all tenants', null
+  where exists (select from mdm.aa_principal_tenant)
+    and not exists (
+      select
+      from mdm.aa_principal p
+      join mdm.aa_principal_tenant pt on pt.principal_id = p.id
+      where p.name = 'unknown')
+  union all
+  select 8, '(server)', 'oldest snapshot', t.holder, t.warning
+  -- The reader may see more sessions than the function's owner does. v_job_stale explains the form of this query.
+  from mdm.oldest_transaction((
+    select jsonb_object_agg((a.session).pid, (a.session).xact_start)
+    from (select pg_catalog.pg_stat_get_activity(null) as session) a)) t
+  union all
+  select 9, '(server)', 'dead rows in aa_job', t.n_dead_tup::text,
+    case when t.n_dead_tup > 100000 and t.n_dead_tup > t.n_live_tup
+      then 'Autovacuum is falling behind. Check its settings and look for long transactions.' end
+  from pg_catalog.pg_stat_user_tables t
+  where t.relid = 'mdm.aa_job'::regclass)
+select c.subject, c.item, c.value, c.warning, c.summary, c.since, c.tenant_id, c.job_id, c.cause, c.is_critical
+from (
+  select 0 as place, coalesce(w.job_kind, '(runners)') as subject,
+    case w.name when 'long_wait' then 'oldest due' else replace(w.name, '_', ' ') end as item,
+    w.value, w.warning, w.summary, w.since, w.tenant_id, w.job_id, w.cause, w.is_critical
+  from incident w
+  union all
+  select i.place, i.subject, i.item, i.value, i.warning, null, null, null, null, null,
+    i.warning is not null and i.subject in ('(runners)', '(upkeep)', '(invariants)')
+  from item i) c
+order by c.warning is null, c.is_critical desc, c.place, c.since, c.subject, c.item;
+
+comment on view mdm.v_job_checks is 'The rows of v_job_health, with the details of mdm.job_incidents.';
+comment on column mdm.v_job_checks.subject is 'As in v_job_health.';
+comment on column mdm.v_job_checks.item is 'Name of the check.';
+comment on column mdm.v_job_checks.value is 'Current value.';
+comment on column mdm.v_job_checks.warning is 'The problem and its remedy, or NULL if the check passed.';
+comment on column mdm.v_job_checks.summary is 'An incident in one line.';
+comment on column mdm.v_job_checks.since is 'When it began, if known.';
+comment on column mdm.v_job_checks.tenant_id is 'The tenant, if it concerns only one.';
+comment on column mdm.v_job_checks.job_id is 'The job that is in the way.';
+comment on column mdm.v_job_checks.cause is 'The cause in a few words, such as "running job" or "limit reached".';
+comment on column mdm.v_job_checks.is_critical is 'Whether work stands still or is at risk.';
