@@ -144,7 +144,7 @@ def test_through_a_pooler_check_works_and_changes_ask_for_a_direct_connection(pg
 @pytest.mark.parametrize("ignored", ["extra_float_digits", "options"])
 def test_session_pooler_installs_and_uninstalls(pg_server, empty_dsn, connect, ignored):
     """PgBouncer refuses start-up options by default; other poolers drop them."""
-    with pgbouncer(pg_server.server, servers=2, ignored=ignored, mode="session") as port:
+    with pgbouncer(pg_server.server, servers=3, ignored=ignored, mode="session") as port:
         pooled = through(empty_dsn, port)
         Jobs().install(pooled)
         assert run(pooled, "migrate")[0] == 0

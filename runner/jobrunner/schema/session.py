@@ -51,15 +51,12 @@ def open_connection(dsn: str) -> Iterator[Connection]:
 @contextmanager
 def exclusive_session(dsn: str) -> Iterator[Connection]:
     """Open a connection that holds the installer's lock. It must be direct, or go through a session pooler."""
-    try:
-        target = detect(Target(dsn))  # first, so that no more than two connections are open at once
-    except psycopg.Error as error:
-        raise connect_error(error) from error
     with open_connection(dsn) as conn:
+        target = detect(Target(dsn))
         if target.pooler and not keeps_session(conn, target):
             raise UsageError(
                 "changing the schema needs a direct connection or a session pooler, but this one seems to go through a"
-                " transaction pooler: use the host and port of PostgreSQL itself, or a session pool with two free"
+                " transaction pooler: use the host and port of PostgreSQL itself, or a session pool with three free"
                 " connections"
             )
         try:
