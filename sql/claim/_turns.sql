@@ -192,7 +192,7 @@ parallel safe
 as $$
 begin
   select array_agg(l.tenant_id order by l.tenant_id <= p_after, l.tenant_id),
-    array_agg(lower(l.times) order by l.tenant_id <= p_after, l.tenant_id), null, p_after, true
+    array_agg(lower(l.times) order by l.tenant_id <= p_after, l.tenant_id), null::bigint[], p_after, true
   into o_turns, o_sinces, o_first_ids, o_last_visited, o_saw_all
   from unnest(p_lanes) l;
 end

@@ -92,6 +92,8 @@ def claims(conn: Connection) -> Iterator[Step]:
         yield f"claim_job, tenants, {name}", {CLAIM_TENANT, PKEY}, lambda by, rest=some: claim(by, KIND, **rest)
     enqueue(conn, KIND, idempotency_key="keyed")
     yield "claim_job, key", {CLAIM, PKEY, KEY}, lambda by: claim_one(by, KIND)
+    # Recovery compares each job of a worker with each other one.
+    conn.execute("update mdm.aa_job set claimed_by = 'earlier' where status = 'running'")
 
 
 def ends(conn: Connection) -> Iterator[Step]:
