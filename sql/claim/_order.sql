@@ -3,7 +3,9 @@
 --   - its kind has a free slot and a token (max_running, max_rate),
 --   - its lock key is free and it is the key's first job: in this order, or by id under strict_order (_next_of_key),
 --   - its tenant has a free slot and a token in the kind.
--- A fair kind wins its places in a batch by this order too, but its tenants take turns in them (_turns.sql).
+-- A fair kind wins its places in a batch by this order too, but in them its tenants take turns, in the order of their
+-- IDs (_turns.sql). On a lock key, jobs that are not due, dead, or of a paused or unserved kind are passed over. But no
+-- job of any kind passes an older one with strict_order, until that is done, cancelled or discarded.
 --
 -- _lock_next_jobs takes the next due jobs in this order, as far as their kinds have room. _choose_jobs has those parked
 -- that must wait for a lock key or tenant, and asks again. Nothing else picks, sorts or cuts a batch. A parked job is

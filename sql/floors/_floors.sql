@@ -29,6 +29,9 @@ begin
   foreach v_writer in array coalesce(v_survey.writers, '{}') loop
     if pg_visible_in_snapshot(v_writer.xid, pg_current_snapshot())
       or v_writer.xid = pg_current_xact_id_if_assigned()
+      -- A survey that has not committed and is not ours was restored from another server, where its writers have ended.
+      or not (pg_visible_in_snapshot(v_survey.xid, pg_current_snapshot())
+        or v_survey.xid is not distinct from pg_current_xact_id_if_assigned())
     then
       v_horizon.at := least(v_horizon.at, v_writer.since);
       v_horizon.id := least(v_horizon.id, v_writer.since_id);

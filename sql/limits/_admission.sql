@@ -58,14 +58,15 @@ returns bigint[]
 language plpgsql
 as $$
 declare
-  c_new_ids constant bigint[] := mdm._array_except(p_ids, p_admitted_ids);
   v_parked bigint[];
 begin
   with shared_key as materialized (
     select k.ids, mdm._next_of_key(k.tenant_id, k.lock_key, p_kinds, (select mdm._strict_kinds()), k.floors) as next
-    from mdm._keys_of_jobs(c_new_ids) k
+    from mdm._keys_of_jobs(p_ids) k
     -- offset 0 keeps this a probe for each key instead of a join with all keys.
     where case
+      -- An admitted job is checked again beside a new one, which may have committed since and be ahead of it.
+      when cardinality(k.ids) = 1 and k.ids[1] in (select unnest(p_admitted_ids)) then false
       when k.floors is not null then true
       else exists (select from mdm._key_jobs_by_id(k.tenant_id, k.lock_key) o where o.id <> k.ids[1] offset 0)
         or k.lock_key = any (array(select h.lock_key from mdm.aa_job_hold h where h.lock_key is not null))

@@ -227,11 +227,13 @@ def test_restored_dump_hides_nothing(pg_server, conn, connect, dsn, tenant):
     raise_floors(conn, tenant)
     dumped = enqueue(conn, KIND, tenant_id=tenant, lock_key="k", available_at=PAST)
     programs = pg_server.server.bin
+    conn.execute("do $$ begin for i in 1 .. 5000 loop perform pg_current_xact_id(); commit; end loop; end $$")
     with connect().transaction() as transaction:
-        enqueue(transaction.connection, KIND)
-        take_survey(conn)
-        dump = subprocess.run([programs / "pg_dump", dsn], capture_output=True, check=True).stdout
-    with running_server(migrated=True) as other:  # which has the roles, and other transaction IDs
+        late = enqueue(transaction.connection, KIND)
+        survey(conn)
+        survey(conn)
+    dump = subprocess.run([programs / "pg_dump", dsn], capture_output=True, check=True).stdout
+    with running_server(migrated=True) as other:  # which has the roles, and lower transaction IDs
         connect(dsn=other.dsn()).execute("create database restored")
         restore = [programs / "psql", "-qv", "ON_ERROR_STOP=1", other.dsn("restored")]
         subprocess.run(restore, input=dump, capture_output=True, check=True)
@@ -240,7 +242,7 @@ def test_restored_dump_hides_nothing(pg_server, conn, connect, dsn, tenant):
         backdated = enqueue(restored, KIND, available_at="2021-01-01Z")
         assert hidden_jobs(restored) == []
         survey(restored)
-        assert ids(claim(restored, KIND, limit=3)) == [dumped, backdated]
+        assert ids(claim(restored, KIND, limit=3)) == [dumped, backdated, late]
 
 
 @pytest.mark.slow

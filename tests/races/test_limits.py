@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
 from threading import Event
 from typing import Any, LiteralString
@@ -340,3 +341,24 @@ def old_call(conn: Connection, *arguments: Any) -> int:
 def test_enqueue_job_is_called_as_before(conn: Connection) -> None:
     job_id = old_call(conn, KIND, "{}", None, None, "ignore", None, None, None, None, None)
     assert ids(claim(conn)) == [job_id]
+
+
+def test_job_that_commits_between_two_rounds_of_a_claim_does_not_share_its_key(fresh_dsn: str, connect: Any) -> None:
+    """The claim admits one job of a key, and while it parks another, an older job of that key appears."""
+    conn, producer, worker = (connect(dsn=fresh_dsn) for _ in range(3))
+    conn.execute("""
+        create function public.pause() returns trigger language plpgsql as
+          'begin perform pg_advisory_xact_lock(1); return null; end';
+        create trigger pause after update on mdm.aa_job
+          for each row when (new.available_at = 'infinity') execute function public.pause()""")
+    for _ in range(2):
+        enqueue(conn, "reindex", lock_key="taken")
+    claim_one(conn, "reindex")
+    with ThreadPoolExecutor(1) as pool:
+        with producer.transaction():
+            producer.execute("select pg_advisory_xact_lock(1)")
+            older = enqueue(producer, "reindex", lock_key="k")
+            enqueue(conn, "reindex", lock_key="k")
+            claimed = pool.submit(claim, worker, "reindex", limit=2)
+            eventually(lambda: value(conn, "select count(*) from pg_locks where locktype = 'advisory' and not granted"))
+        assert ids(claimed.result()) == [older]

@@ -12,13 +12,18 @@ from kit import Bench
 from machine import CORES, busy_seconds
 from queues import NOW
 from streams import AFTER_SECONDS, Stream, count_left, hold_snapshot, wait_for_runner
-from tables import Connection
+from tables import Connection, number_of
 
 from devkit.aging import TENANTS, TRAFFIC, Traffic
 
 AGE_FACTOR: Final = 30  # the snapshot is older than the stream is long by this: an hour for two minutes
 AGING_STEP_JOBS: Final = 20_000
-SURVEY_PAUSE_SECONDS: Final = 1.0
+CATCH_UP_SECONDS: Final = 60
+CLAIM: Final = "select mdm.claim_job('bench', %s)"
+CAUGHT_UP: Final = """
+    select count(*) from mdm.aa_job_survey s
+    where s.horizon > (select completed_at from mdm.aa_job order by id desc limit 1) and s.next_at < clock_timestamp()
+"""
 QUIET: Final = Traffic("quiet")
 BIND: Final = """
     with principal as (insert into mdm.aa_principal (name, role_name) values ('bound', 'bound') returning id)
@@ -89,12 +94,14 @@ def _age(conn: Connection, aged: Sequence[Traffic], jobs: int) -> None:
     """Leave what so many jobs would. The claims find nothing, and raise the floors as a runner's would have."""
     kinds = [traffic.kind for traffic in aged]
     steps = jobs // AGING_STEP_JOBS + 1
-    for step in range(steps + 3):
-        for traffic in aged if step < steps else ():
+    for _ in range(steps):
+        for traffic in aged:
             traffic.age(conn, jobs // steps // len(aged))
-        if step >= steps:
-            sleep(SURVEY_PAUSE_SECONDS)
-        conn.execute("select mdm.claim_job('bench', %s)", (kinds,))
+        conn.execute(CLAIM, (kinds,))
+    deadline = monotonic() + CATCH_UP_SECONDS
+    while not number_of(conn, CAUGHT_UP) and monotonic() < deadline:
+        sleep(0.1)
+        conn.execute(CLAIM, (kinds,))
     conn.execute("analyze")
     conn.execute("checkpoint")
 
