@@ -9,7 +9,6 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 from uuid import UUID
 
 from jobrunner.errors import RetryLater
-from jobrunner.execution.attempt import Attempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed, outcome_of, released
 from jobrunner.execution.unfinished import errors_in, raise_if_unfinished
 from jobrunner.job import Context, Job
@@ -150,6 +149,8 @@ class BulkCall:
 
     @property
     def _is_aborted(self) -> bool:
+        from jobrunner.execution.attempt import Attempt  # a program that only enqueues does not load it
+
         return isinstance(self._context, Attempt) and self._context.is_aborted
 
     def success(self, job_id: int) -> Outcome:
