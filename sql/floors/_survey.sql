@@ -253,11 +253,19 @@ language plpgsql
 as $$
 declare
   c_timer_seconds constant float8 := 0.1;
+  c_retry_pause constant interval := interval '10 seconds';
+  c_mark constant timestamptz := mdm._current_mark();
   v_last mdm.aa_job_survey;
 begin
   perform set_config('mdm.survey_at', (date_part('epoch', clock_timestamp()) + c_timer_seconds)::text, false);
   select s.* into v_last from mdm.aa_job_survey s order by s.mark desc limit 1;
-  if mdm._is_survey_due(v_last, p_kinds) then
+  -- A mark without its survey: that is still running, or has failed, as by a statement timeout. It must not fail every
+  -- claim.
+  if c_mark > coalesce(v_last.mark, '-infinity')
+    and clock_timestamp() between c_mark - c_retry_pause and c_mark + c_retry_pause
+  then
+    return;
+  elsif mdm._is_survey_due(v_last, p_kinds) then
     perform mdm._survey();
   end if;
 end

@@ -10,7 +10,19 @@ import pytest
 from chaos.failover import kill_all, pair
 from devkit import devserver
 from factories.floors import floors, hidden_jobs, old_snapshot, survey, take_survey
-from factories.jobs import claim, claim_one, enqueue, finish, ids, make_kind, make_tenant, release, value, violations
+from factories.jobs import (
+    claim,
+    claim_one,
+    enqueue,
+    finish,
+    ids,
+    make_kind,
+    make_tenant,
+    refused,
+    release,
+    value,
+    violations,
+)
 from runnerkit import eventually
 from servers.cluster import missing, running_server
 
@@ -137,6 +149,19 @@ def test_survey_that_is_rolled_back_hides_nothing(conn, connect, tenant):
         take_survey(conn)  # returns at once
     survey(conn)
     assert claim_one(conn, KIND)["id"] == job_id
+
+
+def test_survey_that_fails_does_not_fail_the_next_claim(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    with old_snapshot(connect(dsn=fresh_dsn)):
+        raise_floors(conn, make_tenant(conn))
+        job_id = enqueue(conn, KIND)
+        conn.execute("update mdm.aa_job_survey set next_at = taken_at, recheck_at = taken_at")
+        conn.execute("alter table mdm.aa_job_survey add check (false) not valid")
+        worker = connect(role="mdm_worker", dsn=fresh_dsn)
+        with refused("23514"):
+            claim(worker, KIND)
+        assert claim_one(worker, KIND)["id"] == job_id
 
 
 def test_clock_that_steps_back_hides_nothing(fresh_dsn, connect):

@@ -53,6 +53,9 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
         "max_rate": None,
         "max_rate_per_tenant": None,
         "strict_order": False,
+        "warn_after": timedelta(minutes=15),
+        "queue": None,
+        "bulk_size": None,
     }
 
 
