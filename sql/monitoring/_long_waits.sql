@@ -140,6 +140,80 @@ $$;
 comment on function mdm._diagnose_holder(bigint, text) is
   'Says why a job that has started still holds a lock key, slot or worker. Private.';
 
+-- A limit also counts the jobs of tenants that the login may not see.
+create or replace function mdm._peak_running(p_job mdm.aa_job, p_scope text, p_since timestamptz)
+returns bigint
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_done_jobs constant int := 1000;
+begin
+  return (
+    with run as (
+      (select j.tenant_id, j.lock_key, j.claimed_at, j.completed_at
+      from mdm._all_jobs j
+      where j.status = 'done' and j.job_kind = p_job.job_kind and j.completed_at > p_since
+      order by j.completed_at desc
+      limit c_done_jobs)
+      union all
+      select n.tenant_id, n.lock_key, n.claimed_at, 'infinity'
+      from mdm._ranges(mdm._running_times(p_job.job_kind)) r
+      cross join lateral (
+        select j.tenant_id, j.lock_key, j.claimed_at
+        from mdm._all_jobs j
+        where j.status = 'running' and j.job_kind = p_job.job_kind
+          and j.claimed_at >= r.since and j.claimed_at < r.before
+        offset 0) n)
+    select coalesce(max(c.running), 0)
+    from (
+      select sum(e.change) over (order by e.changed_at, e.change desc) as running
+      from run r
+      cross join lateral (values (r.claimed_at, 1), (r.completed_at, -1)) e (changed_at, change)
+      where (p_scope = 'kind' or r.tenant_id is not distinct from p_job.tenant_id)
+        and (p_scope <> 'key' or r.lock_key = p_job.lock_key)) c);
+end
+$$;
+
+comment on function mdm._peak_running(mdm.aa_job, text, timestamptz) is
+  'Returns the most jobs of this job''s kind that have run at once with its lock key, for its tenant or in all, among '
+  'those that are running or were done after p_since. Private.';
+
+-- Between two jobs, a lock key, slot or token is free for a moment, which for pg_cron can be a minute or two. That
+-- excuses a wait only if the limit was in full use just before. A parked or woken job has met its limit for certain.
+create or replace function mdm._was_at_limit(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_longest_gap constant interval := least(p_kind.warn_after, '3 minutes');
+  c_unused_tokens constant int := 2;
+  c_now constant timestamptz := clock_timestamp();
+begin
+  return p_job.due_at is not null
+    or exists (
+      select
+      from unnest(array['kind', 'tenant']) s (scope)
+      cross join lateral mdm._rate_of(p_kind, s.scope, p_job.tenant_id) r
+      cross join lateral mdm._bucket(p_kind, s.scope, p_job.tenant_id) b
+      where mdm._is_rate_reached(p_kind, s.scope, p_job.tenant_id)
+        -- The last claim emptied the bucket, and the next token has not been waiting for long.
+        or (b.o_tokens <= r.o_burst / 4
+          and date_part('epoch', c_now - b.o_tokens_at) - (1 - b.o_tokens) / nullif(r.o_per_second, 0)
+            < least(1 + c_unused_tokens / nullif(r.o_per_second, 0), date_part('epoch', c_longest_gap))))
+    or exists (
+      select
+      from mdm._limits_of(p_job) l
+      where mdm._peak_running(p_job, mdm._limit_scope(l.name), c_now - c_longest_gap) >= l.max_running);
+end
+$$;
+
+comment on function mdm._was_at_limit(mdm.aa_job, mdm.aa_job_kind) is
+  'Returns whether a lock key, limit or rate of a job was in full use a moment ago. Private.';
+
 -- o_is_moving says that the job waits at a lock key, limit or rate which still lets jobs pass.
 create or replace function mdm._diagnose(
   p_job mdm.aa_job,
@@ -159,7 +233,6 @@ declare
   v_tenant text := ' of tenant ' || mdm._tenant_name(v_waiter.tenant_id);
   v_key text := 'the lock key ' || left(v_waiter.lock_key, 100);
   v_limit_command text := format('"jobrunner limit %s%s"', v_waiter.job_kind, ' --tenant ' || v_waiter.tenant_id::text);
-  v_is_limited boolean := mdm._has_rate(p_kind) or exists (select from mdm._limits_of(p_job));
   v_is_direct boolean := v_waiter.id = p_job.id;
 begin
   o_cause := v_root.o_reason;
@@ -186,7 +259,7 @@ begin
       o_problem := 'the runners cannot get connections';
       o_remedy := 'Raise the connection limit, or lower --concurrency.';
     when o_cause = 'row locked' then
-      o_is_moving := v_is_limited;  -- a claim locks the next job for a moment
+      o_is_moving := mdm._was_at_limit(p_job, p_kind);  -- a claim locks the next job for a moment
       o_job_id := v_waiter.id;
       o_problem := v_root.o_detail;
       o_remedy := 'End that transaction, if need be with pg_terminate_backend.';
@@ -221,8 +294,7 @@ begin
       o_problem := 'all workers are busy with handlers that were cancelled';
       o_remedy := 'Restart the runners.';
     else
-      -- Between two jobs, a lock key, slot or token is free for a moment.
-      o_is_moving := coalesce(o_cause, 'behind others') = 'behind others' and v_is_limited;
+      o_is_moving := coalesce(o_cause, 'behind others') = 'behind others' and mdm._was_at_limit(p_job, p_kind);
       o_problem := coalesce(v_root.o_detail, format('no worker has taken job %s', v_waiter.id));
       o_remedy := format('Check "jobrunner explain %s" and the runners'' logs, or add runners.', v_waiter.id);
       o_cause := coalesce(o_cause, 'unknown');

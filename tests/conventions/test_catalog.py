@@ -105,6 +105,8 @@ RULES: dict[str, LiteralString] = {
           and f.proname not in (
             'enqueue_job', 'claim_job', 'finish_job', 'finish_jobs', '_running_jobs', '_limits_between',
             '_workers_with_jobs', '_has_unregistered_worker',
+            -- Like _running_jobs, this tells a caller only whether the limit of its job is reached.
+            '_peak_running',
             -- The lanes of a claim are those of its tenants.
             '_jobs_of_lane', '_first_due_priority', '_lock_oldest', '_turns_between', '_first_due_of_turn',
             '_take_turns',

@@ -299,6 +299,39 @@ def test_moving_work_warns_only_if_its_backlog_grows(conn, connect, monitor, lim
     assert (forecast["drain_seconds"] == float("inf")) == forecast["is_growing"] == bool(cause)
 
 
+@pytest.mark.parametrize("workers", ["busy", "idle", "claiming"])
+@pytest.mark.parametrize("limit", ["key", "max_running", "max_running_per_tenant", "max_rate", "max_rate_per_tenant"])
+def test_limit_that_is_not_reached_excuses_no_wait(conn, connect, monitor, limit, workers):
+    if limit != "key":
+        make_kind(conn, KIND, **{limit: "1000/s" if "rate" in limit else 10})
+    tenant = make_tenant(conn)
+    for number in range(40):
+        enqueue(conn, KIND, tenant_id=tenant, lock_key=f"k{number}" if limit == "key" else None)
+    wait(conn)
+    for _ in range(2):
+        for job in claim(conn, KIND, limit=8):
+            finish(conn, job)
+    assert len(claim(conn, KIND, limit=8)) == 8
+    announce(conn, free=0 if workers == "busy" else 4)
+    if workers == "claiming":
+        claim_one(connect(autocommit=False), KIND)
+    assert [each["name"] for each in incidents(monitor)] == ["long_wait"]
+
+
+@pytest.mark.parametrize("limit", ["max_running", "max_running_per_tenant", "max_rate"])
+def test_limit_excuses_a_wait_only_while_it_is_in_full_use(conn, monitor, limit):
+    make_kind(conn, KIND, **{limit: "1/m" if limit == "max_rate" else 3})
+    for _ in range(9):
+        enqueue(conn, KIND)
+    wait(conn)
+    for job in claim(conn, KIND, limit=1 if limit == "max_rate" else 3):
+        finish(conn, job)
+    assert incidents(monitor) == []
+    wait(conn, 4)
+    pass_time(conn, 240)
+    assert [each["name"] for each in incidents(monitor)] == ["long_wait"]
+
+
 def test_rate_that_needs_more_than_a_day_warns(conn, monitor):
     make_kind(conn, KIND, max_rate="1/h")
     conn.execute("select mdm.enqueue_job(%s) from generate_series(1, 73)", (KIND,))
