@@ -234,8 +234,8 @@ $$;
 
 comment on function mdm._recent_failures() is 'Returns the latest 1,000 failed attempts of the last day. Private.';
 
-create or replace function mdm._retrying_jobs()
-returns table (job_kind text, tenant_id uuid, last_error text)
+create or replace function mdm._jobs_in_retry()
+returns table (id bigint, job_kind text, tenant_id uuid, attempts int, last_error text)
 language plpgsql
 stable
 parallel safe
@@ -250,7 +250,7 @@ declare
   v_job_ids bigint[] := array(select f.job_id from mdm._recent_failures() f);
 begin
   return query
-    select j.job_kind, j.tenant_id, left(j.last_error, 300)
+    select j.id, j.job_kind, j.tenant_id, j.attempts::int, left(j.last_error, 300)
     from mdm.aa_job j
     where j.id = any (v_job_ids)
       and j.completed_at is null
@@ -258,7 +258,7 @@ begin
 end
 $$;
 
-comment on function mdm._retrying_jobs() is
+comment on function mdm._jobs_in_retry() is
   'Returns the jobs behind the latest 1,000 failed attempts that are waiting for a retry or running one. Private.';
 
 -- One crash can have any cause, and so can the loss of a machine with many runners. A job counts once it was blamed by
@@ -324,8 +324,9 @@ begin
   return query
     with retrying as materialized (
       select r.job_kind, r.tenant_id, grouping(r.tenant_id) = 1 as whole_kind, count(*) as jobs,
-        count(distinct r.tenant_id) as tenants, (array_agg(r.last_error))[:c_compared_errors] as errors
-      from mdm._retrying_jobs() r
+        count(distinct r.tenant_id) as tenants, (array_agg(r.last_error))[:c_compared_errors] as errors,
+        (array_agg(r.id order by r.attempts desc, r.id))[1] as most_tried_id
+      from mdm._jobs_in_retry() r
       group by r.job_kind, rollup (r.tenant_id)
       having count(*) >= c_many),
     done as materialized (
@@ -354,7 +355,7 @@ begin
       format('Many jobs are retrying. Fix the cause, then end their wait with "jobrunner jobs retry --kind %s%s".',
         r.job_kind, ' --tenant ' || r.tenant_id::text),
       format('%s %s jobs%s are retrying: %s', r.jobs, r.job_kind, t.whose, e.example),
-      null::timestamptz, null::bigint, 'retrying', false
+      (select min(f.saved_at) from mdm._attempts_of(r.most_tried_id) f), null::bigint, 'retrying', false
     from retrying r
     join affected a on a.job_kind = r.job_kind
     cross join lateral (
@@ -378,7 +379,7 @@ $$;
 
 comment on function mdm._check_retrying() is
   'Warns about each kind or tenant that has ten or more retrying jobs, and no more successes in the last minute. '
-  'Private.';
+  'It dates from the first failure of the job with the most attempts. Private.';
 
 -- A paused kind gets this warning too, because its dead jobs also block the jobs of other kinds.
 create or replace function mdm._check_blocked_keys()

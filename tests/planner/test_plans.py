@@ -40,7 +40,7 @@ ELSEWHERE = {
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
     *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs", "_seconds_at_rate"),
     *("job_tenants", "show_job", "stop_jobs"),
-    *("_retrying_jobs", "_warn_retrying", "oldest_transaction", "_trim_at_isolated_job", "_cancel_former_blockers"),
+    *("_jobs_in_retry", "_warn_retrying", "oldest_transaction", "_trim_at_isolated_job", "_cancel_former_blockers"),
     *(
         "_unparked_jobs",
         "_parked_jobs",

@@ -4,6 +4,7 @@ drop function if exists
   mdm._explain_rates(mdm.aa_job, mdm.aa_job_kind),
   mdm._explain_runners(mdm.aa_job),
   mdm._explain_strict_order(mdm.aa_job),
+  mdm._retrying_jobs(),
   mdm._warn_blocked_keys(),
   mdm._warn_no_runner(mdm.aa_job_kind),
   mdm._warn_retrying(),

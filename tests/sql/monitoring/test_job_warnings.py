@@ -148,6 +148,13 @@ def test_retrying_jobs_name_their_tenant_and_commonest_error(conn, monitor):
     assert warnings(monitor) == {}
 
 
+def test_retrying_jobs_are_dated_from_their_first_failure(conn, monitor):
+    announce(conn)
+    fail_jobs(conn, 10, make_tenant(conn))
+    [first] = rows(conn, "select min(saved_at) as since from mdm.aa_job_step")
+    assert rows(monitor, "select since from mdm.v_job_checks where item = 'retrying'") == [first]
+
+
 def test_retries_across_tenants_are_one_warning_unless_more_jobs_succeed(conn, monitor):
     announce(conn)
     for _ in range(5):
