@@ -236,7 +236,7 @@ def ordered(conn: Connection) -> Iterator[Step]:
     last = enqueue(conn, TWIN, lock_key="s")
     yield "claim, strict, blocked", {CLAIM, PKEY, KEY, *line}, take
     yield "explain_job, strict", {PKEY, KEY, *line}, lambda by: call(by, "explain_job", job_id=last)
-    yield "_warn_blocked_keys", {DEAD, KEY}, lambda by: call(by, "_warn_blocked_keys")
+    yield "_check_blocked_keys", {DEAD, KEY}, lambda by: call(by, "_check_blocked_keys")
     yield "_count_blocked_jobs", {DEAD, KEY, KEY_ORDER}, lambda by: call(by, "_count_blocked_jobs")
     conn.execute("delete from mdm.aa_job where lock_key = 's'")
     make_kind(conn, TWIN, strict_order=False)
