@@ -11,7 +11,7 @@ from jobrunner.schema.files import migration_files, phase_files, text_of
 from jobrunner.schema.session import Connection
 
 CREATE: Final = re.compile(
-    r"\bcreate (?:or replace |unlogged )?(table|view|type|function|procedure|trigger|event trigger)"
+    r"\bcreate (?:or replace |unlogged )?(table|sequence|view|type|function|procedure|trigger|event trigger)"
     r" (?:if not exists )?(?:mdm\.)?(\w+)"
 )
 TRIGGER: Final = re.compile(r"\bcreate trigger (\w+)\s[^;]*?\bon mdm\.(\w+)")

@@ -21,7 +21,7 @@ from jobrunner.schema.objects import STAND_IN_MIGRATIONS, created_by
 from jobrunner.schema.session import Connection, check_upgrade, exclusive_session
 
 YOYO_TABLES: Final = {("table", name) for name in ("_yoyo_log", "_yoyo_migration", "_yoyo_version", "yoyo_lock")}
-DROP_ORDER: Final = ("event trigger", "trigger", "view", "routine", "table", "type")
+DROP_ORDER: Final = ("event trigger", "trigger", "view", "routine", "table", "sequence", "type")
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,8 +31,9 @@ def schema_objects(conn: Connection) -> list[SchemaObject]:
             case when prorettype = 'event_trigger'::regtype then mdm._owner() else proowner end
           from routines
           union all
-          select case relkind when 'v' then 'view' else 'table' end, relname, tableoid, oid, relowner
-          from pg_class where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p', 'v')
+          select case relkind when 'v' then 'view' when 'S' then 'sequence' else 'table' end,
+            relname, tableoid, oid, relowner
+          from pg_class where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p', 'v', 'S')
           union all
           select 'type', typname, tableoid, oid, typowner from pg_type where typnamespace = 'mdm'::regnamespace
           union all
