@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+import time
 
 import psycopg
 import pytest
@@ -151,6 +152,22 @@ def test_session_pooler_installs_and_uninstalls(pg_server, empty_dsn, connect, i
         assert schema.check(empty_dsn).current
         assert run(pooled, "uninstall", "--yes")[0] == 0
         assert value(connect(dsn=empty_dsn), "select to_regnamespace('mdm')") is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ignored", ["extra_float_digits", "options"])
+@pytest.mark.parametrize("servers", [1, 2])
+def test_session_pool_that_is_too_small_fails_soon_with_the_remedy(pg_server, empty_dsn, servers, ignored):
+    with pgbouncer(pg_server.server, servers=servers, ignored=ignored, mode="session") as port:
+        started = time.monotonic()
+        code, _, error = run(through(empty_dsn, port), "migrate")
+        assert time.monotonic() - started < 30  # PgBouncer gives up after 120
+        assert code == 2
+        assert "pooler had no free connection" in error
+        assert "a session pool with three free connections, or a direct connection" in error
+        assert run(empty_dsn, "migrate")[0] == 0
+        if servers == 2:  # enough when there is no step to apply
+            assert run(through(empty_dsn, port), "migrate")[0] == 0
 
 
 def test_server_may_refuse_the_connection_check(empty_dsn, monkeypatch):

@@ -15,6 +15,7 @@ from typing import Final
 import psycopg
 
 from jobrunner.db.call import explain
+from jobrunner.db.connect import Target, detect
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
 from jobrunner.schema.files import hashes_of, migration_files, phase_files, schema_revision
@@ -26,6 +27,7 @@ from jobrunner.schema.session import (
     list_migrations,
     open_connection,
     prepare,
+    require_spare_connections,
     run_check,
     run_files,
 )
@@ -66,10 +68,10 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
     `engine_only` leaves out the built-in kinds. `no_roles` installs the engine with the login as its only owner,
     for logins without CREATEROLE; later upgrades remember it.
 
-    Raises ConnectError, UsageError for a transaction pooler, or SchemaError if the schema is newer than
-    this package or a step fails. A failed step is rolled back, and the next call continues there.
+    Raises ConnectError, UsageError for a transaction pooler or too small a pool, or SchemaError if the schema is newer
+    than this package or a step fails. A failed step is rolled back, and the next call continues there.
     """
-    from jobrunner.schema.steps import apply_steps  # runners import this module, and do not need yoyo
+    from jobrunner.schema.steps import STEP_CONNECTIONS, apply_steps  # runners do not need yoyo
 
     with exclusive_session(dsn) as conn:
         engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
@@ -80,6 +82,7 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
         recorded = bookkeeping.migration_checksums(conn)
         unrecorded = [name for name in migration_files(engine_only=engine_only) if name not in recorded]
         if unrecorded:
+            require_spare_connections(conn, detect(Target(dsn)), STEP_CONNECTIONS)
             apply_steps(dsn, unrecorded)
         changed, files = _load_repeatable(conn, engine_only)
         run_files(conn, phase_files("cleanup", engine_only=engine_only))

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import json
 import logging
+import selectors
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from time import monotonic
 from typing import Any, Final
 
 import psycopg
 
 from jobrunner.db.call import explain
-from jobrunner.db.connect import Target, detect, keeps_session
+from jobrunner.db.connect import Target, connect, detect, keeps_session
 from jobrunner.db.dsn import connect_error
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError, UsageError
@@ -27,6 +29,7 @@ SETTINGS: Final = {
 }
 # Ends the statement of a killed installer, so that the next one need not wait. Servers on Windows refuse it.
 OPTIONAL_SETTINGS: Final = {"client_connection_check_interval": "1s"}
+POOL_WAIT_SECONDS: Final = 5.0
 REMEDIES: Final = {
     "55P03": "a long transaction holds a lock: it is safe to try again",
     "42501": "log in as the owner of the database, or as a superuser",
@@ -53,6 +56,7 @@ def exclusive_session(dsn: str) -> Iterator[Connection]:
     """Open a connection that holds the installer's lock. It must be direct, or go through a session pooler."""
     with open_connection(dsn) as conn:
         target = detect(Target(dsn))
+        require_spare_connections(conn, target, 1)
         if target.pooler and not keeps_session(conn, target):
             raise UsageError(
                 "changing the schema needs a direct connection or a session pooler, but this one seems to go through a"
@@ -69,6 +73,40 @@ def exclusive_session(dsn: str) -> Iterator[Connection]:
             if target.pooler:
                 with suppress(psycopg.Error):
                     conn.execute("discard all")
+
+
+def require_spare_connections(conn: Connection, target: Target, count: int) -> None:
+    """Raise UsageError unless a pooler serves `count` connections beside `conn`.
+
+    A full pool accepts a connection and queues its first query, which would then wait for our own connections.
+    """
+    if not target.pooler:
+        return
+    conn.execute("select")  # a pooler assigns the session at the first query
+    with ExitStack() as stack:
+        spares = [stack.enter_context(closing(connect(target, "start"))) for _ in range(count)]
+        if not all(_answers(each, POOL_WAIT_SECONDS) for each in spares):
+            raise UsageError(
+                f"the connection pooler had no free connection for {POOL_WAIT_SECONDS:.0f} seconds, and changing the"
+                " schema needs up to three at once: use a session pool with three free connections, or a direct"
+                " connection to PostgreSQL itself"
+            )
+
+
+def _answers(conn: Connection, seconds: float) -> bool:
+    """Return whether a query is answered in time. No timeout of the server applies while a pooler queues it."""
+    deadline = monotonic() + seconds
+    conn.pgconn.send_query(b"select")
+    with selectors.DefaultSelector() as selector:
+        selector.register(conn.fileno(), selectors.EVENT_READ)
+        while True:
+            if not conn.pgconn.is_busy():
+                if conn.pgconn.get_result() is None:
+                    return True
+            elif selector.select(deadline - monotonic()):
+                conn.pgconn.consume_input()
+            else:
+                return False
 
 
 def prepare(conn: Connection) -> None:

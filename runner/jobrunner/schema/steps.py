@@ -6,6 +6,7 @@ import getpass
 import glob
 import os
 from collections.abc import Sequence
+from typing import Final
 
 from yoyo import read_migrations
 from yoyo.backends.core.postgresql import PostgresqlPsycopgBackend
@@ -15,6 +16,8 @@ from yoyo.migrations import MigrationList
 
 from jobrunner.errors import SchemaError
 from jobrunner.schema.files import data_dir
+
+STEP_CONNECTIONS: Final = 2  # yoyo opens one for its own tables, and one for the step
 
 
 def apply_steps(dsn: str, ids: Sequence[str]) -> None:
