@@ -86,7 +86,8 @@ $$;
 comment on function mdm._workers_with_jobs() is 'Returns the IDs of the workers that have running jobs. Private.';
 
 -- The registry is unlogged, so a crash or failover of the server empties it. This logged copy of its IDs tells a runner
--- that died with the server from a worker that never registers. It is written once for each runner.
+-- that died with the server from a worker that never registers. It is written once for each runner,
+-- and when its connections are refused.
 create or replace function mdm._remember_runner(p_runner_id text, p_tenant_ids uuid[])
 returns void
 language plpgsql
@@ -112,3 +113,15 @@ $$;
 
 comment on function mdm._remember_runner(text, uuid[]) is
   'Adds a new runner to aa_job_known_runner, and then deletes those that have neither registration nor jobs. Private.';
+
+create or replace function mdm._refused_since(p_runner_id text)
+returns timestamptz
+language sql
+stable
+parallel safe
+as $$
+  select k.refused_since from mdm.aa_job_known_runner k where k.runner_id = p_runner_id;
+$$;
+
+comment on function mdm._refused_since(text) is
+  'Returns since when the server refuses a runner further connections, or NULL. Private.';

@@ -8,9 +8,10 @@ as $$
 declare
   v_bound uuid[] := mdm.bound_tenants();
 begin
-  update mdm.aa_job_runner r
-  set refused_since = case when p_refused then coalesce(r.refused_since, clock_timestamp()) end
+  update mdm.aa_job_known_runner r
+  set refused_since = case when p_refused then clock_timestamp() end
   where r.runner_id = p_runner_id
+    and (r.refused_since is not null) <> (p_refused is true)
     and (v_bound is null or r.tenant_ids <@ v_bound);
 end
 $$;

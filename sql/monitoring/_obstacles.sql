@@ -196,7 +196,7 @@ begin
   end if;
   select count(*) as live, array_agg(r.runner_id) filter (where r.serves) as serving,
     bool_and(r.busy_since is not null) filter (where r.serves) as are_busy,
-    bool_and(r.refused_since is not null) filter (where r.serves) as are_refused,
+    bool_and(mdm._refused_since(r.runner_id) is not null) filter (where r.serves) as are_refused,
     max(r.busy_since) filter (where r.serves) as busy_since
   into v_runners
   from (

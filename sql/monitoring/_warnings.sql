@@ -101,8 +101,9 @@ as $$
     case count(*) when 1 then 'Runner ' || mdm._process_of(min(r.runner_id)) else count(*) || ' runners' end
       || ' cannot get connections',
     min(r.refused_since), null::bigint, 'no connections', true
-  from mdm._live_runners() r
-  where r.refused_since < clock_timestamp() - interval '30 seconds'
+  from mdm.aa_job_known_runner r
+  where r.runner_id in (select l.runner_id from mdm._live_runners() l)
+    and r.refused_since < clock_timestamp() - interval '30 seconds'
     and coalesce(r.tenant_ids && mdm.bound_tenants(), true)
   having count(*) > 0;
 $$;
@@ -387,6 +388,8 @@ returns setof mdm._incident
 language plpgsql
 stable
 parallel safe
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   c_counted constant int := 1000;

@@ -33,7 +33,7 @@ begin
               (select ', but that runner has vanished' from mdm._vanished_runners() r
               where r.runner_id = v_job.claimed_by),
               (select ', but that runner lacks connections' from mdm._live_runners() r
-              where r.runner_id = v_job.claimed_by and r.refused_since is not null)),
+              where r.runner_id = v_job.claimed_by and mdm._refused_since(r.runner_id) is not null)),
             (select ', progress ' || s.value::text
             from mdm.aa_job_step s
             where s.job_id = p_job_id and s.name = 'progress')),

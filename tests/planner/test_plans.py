@@ -40,14 +40,13 @@ ELSEWHERE = {
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
     *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs", "_seconds_at_rate"),
     *("job_tenants", "show_job", "stop_jobs"),
-    *("_jobs_in_retry", "_warn_retrying", "oldest_transaction", "_trim_at_isolated_job", "_cancel_former_blockers"),
-    *(
-        "_unparked_jobs",
-        "_parked_jobs",
-        "_claimed_jobs",
-        "_waiting_jobs",
-        "_keys_of_jobs",
-    ),  # inlined, so their calls are not counted
+    *("_jobs_in_retry", "_check_retrying", "_check_crashes", "_check_schedules", "oldest_transaction"),
+    *("_check_long_waits", "_overdue_jobs", "_flow", "_root_obstacle", "_slot_holders"),
+    *("_diagnose", "_diagnose_holder"),
+    # inlined, so their calls are not counted
+    *("_unparked_jobs", "_parked_jobs", "_claimed_jobs", "_waiting_jobs", "_keys_of_jobs"),
+    # only after an accident
+    *("_trim_at_isolated_job", "_cancel_former_blockers", "_back_off_if_blamed"),
     *("lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
 WORKER_STEPS = ("claim", "finish", "fail", "release", "extend", "save", "recover", "close", "check", "get_payload")

@@ -33,7 +33,7 @@ COLUMNS = {
     "aa_job_runner": """
         runner_id text not null, kinds text[] not null, tenant_ids uuid[], hungry boolean not null,
         seen_at timestamp with time zone not null, expires_at timestamp with time zone not null, free integer,
-        stuck integer, busy_since timestamp with time zone, refused_since timestamp with time zone""",
+        stuck integer, busy_since timestamp with time zone""",
     "aa_audit_log": """
         id bigint not null, occurred_at timestamp with time zone not null, action mdm.audit_action not null,
         actor_principal_id uuid, session_role name not null, tenant_id uuid, object_type text not null, object_id text,

@@ -71,7 +71,7 @@ def test_confirmation_names_the_tenant(conn, dsn):
 @pytest.mark.slow
 def test_runner_that_cannot_get_connections_says_so(conn, dsn):
     def reported():
-        return value(conn, "select count(refused_since) from mdm.aa_job_runner")
+        return value(conn, "select count(refused_since) from mdm.aa_job_known_runner")
 
     login = make_conninfo(dsn, user="test_mdm_worker")
     handlers = {"reindex": lambda job, ctx: ctx.connection() and None, "index_sync": lambda job, ctx: None}

@@ -150,7 +150,7 @@ def no_runner(conn, tenant):
 def no_connections(conn, tenant):
     announce(conn, free=0)
     call(conn, "report_connections", runner_id="w1", refused=True)
-    conn.execute("update mdm.aa_job_runner set refused_since = now() - interval '1 minute'")
+    conn.execute("update mdm.aa_job_known_runner set refused_since = now() - interval '1 minute'")
     return {}, "cannot get connections"
 
 
