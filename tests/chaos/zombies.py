@@ -71,7 +71,8 @@ def _held_row(world: World, conn: Connection) -> None:
     hold = world.marks / f"hold-{kind}-after"
     hold.touch()
     (world.marks / f"at-{kind}-after").unlink()
-    # The server ends the holder's transaction after stale_ttl, so the job must look stale long before that.
+    # The server ends the holder's transaction after the stale_ttl that the runner knows, so that must be a long one.
+    stale_ttl = value(conn, "select stale_ttl from mdm.aa_job_kind where job_kind = %s", kind)
     call(conn, "set_job_kind", job_kind=kind, settings='{"stale_ttl": "10 minutes"}')
     enqueue(conn, kind)
     proxy = Proxy(socket_path(world.server))
@@ -79,15 +80,13 @@ def _held_row(world: World, conn: Connection) -> None:
     proxy.arm(gate)
     runner = world.runner([kind], "--concurrency", "1", dsn=proxy.dsn())
     eventually((world.marks / f"at-{kind}-after").exists)
-    conn.execute(
-        "update mdm.aa_job set claimed_at = claimed_at - interval '1 h', heartbeat_at = null where status = 'running'"
-    )
     hold.unlink()
     eventually(gate.reached.is_set)
     runner.signal(signal.SIGSTOP)
+    conn.execute("update mdm.aa_job_kind set stale_ttl = %s where job_kind = %s", (stale_ttl, kind))
+    pid = eventually(lambda: value(conn, "select max(held_by_pid) from mdm.v_job_stale"))
     recovered = len(call(conn, "recover_stale_jobs"))
     world.expect(recovered == 0, "recovery took a row from under a finish")
-    pid = eventually(lambda: value(conn, "select max(held_by_pid) from mdm.v_job_stale"))
     conn.execute("select pg_terminate_backend(%s)", (pid,))
     eventually(lambda: len(call(conn, "recover_stale_jobs")) == 1)
     runner.signal(signal.SIGKILL)

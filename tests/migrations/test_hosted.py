@@ -94,7 +94,8 @@ def test_without_roles_public_keeps_its_privileges_on_the_applications_objects_o
         union all
         select relname from pg_class
         where relnamespace = 'mdm'::regnamespace and has_table_privilege('public', oid, 'select')"""
-    assert {name for (name,) in conn.execute(public)} == {"job_schema_version", "mine", "orders"}
+    ours = {"job_schema_version", "aa_job_mark", "aa_job_mark_id"}  # the triggers on aa_job read the sequences
+    assert {name for (name,) in conn.execute(public)} == {*ours, "mine", "orders"}
 
 
 def test_installation_with_roles_keeps_them(empty_dsn):

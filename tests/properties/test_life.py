@@ -149,12 +149,12 @@ class Life(RuleBasedStateMachine):
             assert outcome == row["outcome"]
         self.job_ids += [row["job_id"] for row in made]
 
-    @precondition(lambda self: self.model.due(sorted(KINDS), None, {}, datetime.now(UTC)))
+    @precondition(lambda self: self.model.due(sorted(KINDS), None, datetime.now(UTC)))
     @rule(limit=limits, worker=workers)
     def claim_what_is_due(self, limit: int, worker: str) -> None:
         self.claim(sorted(KINDS), None, limit, None, worker)
 
-    @precondition(lambda self: self.model.due(sorted(KINDS), None, {}, datetime.now(UTC)))
+    @precondition(lambda self: self.model.due(sorted(KINDS), None, datetime.now(UTC)))
     @rule(limit=limits, pick=picks, how=st.sampled_from(ENDS))
     def claim_and_end(self, limit: int, pick: Pick, how: str) -> None:
         self.claim(sorted(KINDS), None, limit, None)

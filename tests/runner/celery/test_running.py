@@ -3,6 +3,7 @@
 import asyncio
 import sys
 import threading
+from inspect import signature
 from time import sleep
 
 import pytest
@@ -237,7 +238,9 @@ def test_chord_takes_replacements_and_added_members(shop, add):
     shop.deploy()
     result = chord([split.s(), add.s(3, 3)], echo.s()).delay()
     shop.work()
-    assert sorted(result.get(), key=str) == [10, 6, [2, 4]]
+    # Celery 5.4 sends all members of the new group with the index of the task that they replace, on any broker.
+    keeps_indexes = "group_index" in signature(group._apply_tasks).parameters
+    assert sorted(result.get(), key=str) in ([10, 6, [2, 4]], *([] if keeps_indexes else [[10, 6, [4, 2]]]))
 
 
 def test_chord_body_waits_until_its_failed_member_is_replayed(shop, fragile, noted, conn):

@@ -46,7 +46,7 @@ def notes(conn):
 
 
 @pytest.mark.parametrize("setting", ["", "standard_conforming_strings=off", "intervalstyle=sql_standard"])
-def test_parameters_arrive_as_with_execute(run, conn, monkeypatch, setting):
+def test_parameters_arrive_as_with_execute(run, conn, monkeypatch, request, setting):
     monkeypatch.setattr(committer, "PATIENCE_SECONDS", 600)
     monkeypatch.setattr(LoneCommits, "submit", lambda self, job: self.report_lost(job))  # no second chance
     values = [TEXT, None, True, -7, 2**40, 2**70, 0.1, float("inf"), Decimal("-1.50"), b"\\\0\xff", uuid4()]
@@ -64,7 +64,9 @@ def test_parameters_arrive_as_with_execute(run, conn, monkeypatch, setting):
     ]
     statement = "insert into public.noted (note) select format('%%s %%L', %(n)s, cast(%(v)s as text))"
     if setting:
-        monkeypatch.setenv("PGOPTIONS", f"-c {setting}")
+        # Not by PGOPTIONS, which a pooler refuses.
+        conn.execute(f"alter database {conn.info.dbname} set {setting}")
+        request.addfinalizer(lambda: conn.execute(f"alter database {conn.info.dbname} reset {setting.split('=')[0]}"))
         conn.execute(f"set {setting}")
     with conn.transaction():
         conn.execute("set local standard_conforming_strings = on")  # otherwise psycopg garbles a list of bytes
