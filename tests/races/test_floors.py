@@ -248,20 +248,24 @@ def test_floors_hold_on_a_standby_and_after_its_promotion(connect):
 
 
 @pytest.mark.slow
-def test_restored_dump_hides_nothing(pg_server, conn, connect, dsn, tenant):
+def test_restored_dump_hides_nothing(pg_server, connect, fresh_dsn):
+    conn = connect(dsn=fresh_dsn)
+    connect(dsn=fresh_dsn).execute("begin isolation level repeatable read; select 1")
+    tenant = make_tenant(conn)
     raise_floors(conn, tenant)
     dumped = enqueue(conn, KIND, tenant_id=tenant, lock_key="k", available_at=PAST)
     programs = pg_server.server.bin
     conn.execute("do $$ begin for i in 1 .. 5000 loop perform pg_current_xact_id(); commit; end loop; end $$")
-    with connect().transaction() as transaction:
+    with connect(dsn=fresh_dsn).transaction() as transaction:
         late = enqueue(transaction.connection, KIND)
         survey(conn)
         survey(conn)
-    dump = subprocess.run([programs / "pg_dump", dsn], capture_output=True, check=True).stdout
+    dump = subprocess.run([programs / "pg_dump", fresh_dsn], capture_output=True, check=True).stdout
     with running_server(migrated=True) as other:  # which has the roles, and lower transaction IDs
         connect(dsn=other.dsn()).execute("create database restored")
         restore = [programs / "psql", "-qv", "ON_ERROR_STOP=1", other.dsn("restored")]
-        subprocess.run(restore, input=dump, capture_output=True, check=True)
+        done = subprocess.run(restore, input=dump, capture_output=True)
+        assert done.returncode == 0, done.stderr
         restored = connect(dsn=other.dsn("restored"))
         assert len(floors(restored)) == 3
         backdated = enqueue(restored, KIND, available_at="2021-01-01Z")
