@@ -156,7 +156,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Maintenance found {{ $value }} inconsistent jobs in the last day.'
-          runbook: 'mdm.v_job_health names them; the guide "Monitor the queue" has the remedies.'
+          runbook: 'mdm.v_job_health names them; docs/operate/monitoring.md#check-consistency has the remedies.'
 
       - alert: JobsDatabaseUnreachable
         expr: mdm_jobs_database_up == 0

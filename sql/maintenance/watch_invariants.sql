@@ -62,7 +62,7 @@ begin
     where c.violations > 0
   loop
     raise warning 'invariant % does not hold: % jobs, %', v_found.name, v_found.violations, v_found.sample
-      using hint = 'Inspect these jobs before changing them. See docs/how-to/watch.md.';
+      using hint = 'Inspect these jobs before changing them. See docs/operate/monitoring.md#check-consistency.';
     insert into mdm.aa_job_violation as v (name, found_at, violations, sample)
     values (v_found.name, v_now, v_found.violations, v_found.sample)
     on conflict (name) do update

@@ -19,7 +19,7 @@ from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 
-PAGE = ROOT / "docs" / "how-to" / "deploy.md"
+PAGE = ROOT / "docs" / "operate" / "deployment.md"
 
 
 def test_probes_of_the_deployment_are_answered(conn: Connection, dsn: str, tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from servers.pgbouncer import pgbouncer
 
 pytestmark = pytest.mark.any_version
 
-PAGE = ROOT / "docs" / "how-to" / "enqueue-from-any-language.md"
+PAGE = ROOT / "docs" / "start" / "other-languages.md"
 JDBC = "/usr/share/java/postgresql.jar"
 GO = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOCACHE": "/tmp/go-cache", "GOFLAGS": "-p=1"}
 # What surrounds the example in a program that prints the job's id. The drivers read the PG* variables, JDBC does not.

@@ -18,12 +18,11 @@ from servers.cluster import ROOT, missing
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 Node = Callable[[str, str], str]
-HOW_TO = ROOT / "docs" / "how-to"
 
 
 def script(page: str) -> str:
     """The only JavaScript of a page."""
-    [block] = [block for block in blocks(HOW_TO / page) if block.language == "javascript"]
+    [block] = [block for block in blocks(ROOT / "docs" / page) if block.language == "javascript"]
     return block.text
 
 
@@ -60,7 +59,7 @@ def test_worker_does_its_jobs_and_fails_what_it_cannot_do(conn: Connection, node
         make_kind(conn, "greet")
         for name in ("Ada", None, "Bob"):
             enqueue(conn, "greet", {"name": name})
-        assert node("mdm_worker", script("worker-in-any-language.md")) == ""
+        assert node("mdm_worker", script("write-jobs/custom-workers.md")) == ""
         assert conn.execute("select words from public.greeting").fetchall() == [("Hello Ada",), ("Hello Bob",)]
     finally:
         conn.execute("drop table public.greeting")
@@ -70,7 +69,7 @@ def test_worker_does_its_jobs_and_fails_what_it_cannot_do(conn: Connection, node
 
 def test_producer_gets_the_id(conn: Connection, node: Node) -> None:
     make_kind(conn, "greet")
-    body = script("enqueue-from-any-language.md")
+    body = script("start/other-languages.md")
     out = node(
         "mdm_producer",
         "const { Client } = require('pg');"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -36,11 +37,11 @@ def server() -> Iterator[PgServer]:
 
 
 def run_page(path: Path, server: PgServer, folder: Path) -> None:
-    """Run a page on the engine alone, unless the index lists it under the built-in kinds."""
-    section = (ROOT / "docs/README.md").read_text(encoding="utf-8").split("## Built-in kinds")[1].split("##")[0]
+    """Run a page on the engine alone, unless it is about the built-in kinds."""
+    built_in_kinds = path.parent.name == "built-in-jobs" or path.name in ("kinds.md", "kind-functions.md")
     (folder / "sql").symlink_to(ROOT / "sql")  # pages are read in the checkout
     with (
-        page_database(server, built_in_kinds=f"/{path.name})" in section) as logins,
+        page_database(server, built_in_kinds=built_in_kinds) as logins,
         closing(Session(logins, server.server.bin, folder)) as session,
     ):
         for block in blocks(path):
@@ -95,6 +96,16 @@ def test_page_links_resolve(path: Path) -> None:
         if not there.exists() or (anchor and anchor not in anchors(there)):
             broken.append(target)
     assert not broken
+
+
+def test_pages_that_code_and_messages_name_exist() -> None:
+    grep = ["git", "grep", "-IohE", r"docs/[a-z/-]+\.md(#[a-z0-9-]+)?", "--", ":!tests", ":!sql/migrations"]
+    named = set(subprocess.run(grep, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split())
+    assert "docs/operate/monitoring.md#check-consistency" in named  # the hint of a broken invariant
+    for target in named:
+        file, _, anchor = target.partition("#")
+        assert (ROOT / file).is_file(), target
+        assert not anchor or anchor in anchors(ROOT / file), target
 
 
 def anchors(path: Path) -> set[str]:

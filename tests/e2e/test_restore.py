@@ -22,7 +22,7 @@ from servers.cluster import ROOT, make_base, missing, running_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
-GUIDES = ROOT / "docs/how-to"
+GUIDES = ROOT / "docs"
 
 
 @contextmanager
@@ -57,8 +57,8 @@ def restore(backup: Server, source: Server, time: str) -> Connection:
 
 
 def test_restore_guide_reuses_no_id_and_repeats_only_known_keys() -> None:
-    [recipe] = re.findall(r'`(f"job-.*?")`', (GUIDES / "write-a-handler.md").read_text())
-    pause, skip_ids, review, resume = (block.text for block in blocks(GUIDES / "restore.md"))
+    [recipe] = re.findall(r'`(f"job-.*?")`', (GUIDES / "write-jobs/handlers.md").read_text())
+    pause, skip_ids, review, resume = (block.text for block in blocks(GUIDES / "operate/backups.md"))
     sent = []
 
     def charge(job: Job, ctx: Context) -> None:

@@ -244,7 +244,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'Maintenance found 2 inconsistent jobs in the last day.'
-              runbook: 'mdm.v_job_health names them; the guide "Monitor the queue" has the remedies.'
+              runbook: 'mdm.v_job_health names them; docs/operate/monitoring.md#check-consistency has the remedies.'
       - eval_time: 14m
         alertname: UpkeepOverdue
       - eval_time: 20m

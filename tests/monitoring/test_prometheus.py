@@ -150,7 +150,7 @@ def test_dashboard_has_no_panel_on_top_of_another() -> None:
 
 
 def test_every_alert_has_its_runbook() -> None:
-    page = (ROOT / "docs" / "how-to" / "answer-an-alert.md").read_text()
+    page = (ROOT / "docs" / "operate" / "alerts.md").read_text()
     assert re.findall(r"^## (\w+)$", page, re.MULTILINE) == re.findall(r"alert: (\w+)", RULES.read_text())
 
 

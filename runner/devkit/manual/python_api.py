@@ -22,7 +22,7 @@ Member = griffe.Object | griffe.Alias
 def render() -> str:
     """Return Markdown for every name in the `__all__` of the public modules."""
     package = griffe.load("jobrunner", search_paths=[Path(__file__).resolve().parents[2]])
-    parts = ["# Python API", "For an introduction, see [defining and enqueuing jobs](../how-to/define-jobs.md)."]
+    parts = ["# Python API", "For an introduction, see [defining and enqueuing jobs](../write-jobs/enqueueing.md)."]
     for path in MODULES:
         module = package.modules_collection[path]
         parts.append(f"## {path}")

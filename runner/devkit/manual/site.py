@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 from pathlib import Path
 from typing import Final
 
@@ -31,7 +32,13 @@ def build(root: Path, destination: Path) -> bool:
         shutil.copytree(root / "docs", work / "source/docs")
         for name in TOP_LEVEL_FILES:
             shutil.copy(root / name, work / "source")
-        config = {"site_name": "mdm jobs", "docs_dir": "source", "nav": _navigation(root), "theme": THEME}
+        config = {
+            "site_name": "mdm jobs",
+            "docs_dir": "source",
+            "nav": _navigation(root),
+            "theme": THEME,
+            "plugins": ["search", {"redirects": {"redirect_maps": redirects(root)}}],
+        }
         (work / "mkdocs.yml").write_text(json.dumps(config), encoding="utf-8")
         result = subprocess.run([sys.executable, "-m", "zensical", "build", "--strict"], cwd=work, check=False)
         if result.returncode != 0:
@@ -39,6 +46,12 @@ def build(root: Path, destination: Path) -> bool:
         shutil.rmtree(destination, ignore_errors=True)
         shutil.copytree(work / "site", destination)
     return True
+
+
+def redirects(root: Path) -> dict[str, str]:
+    """Map the former path of each moved page to its present one."""
+    moved = tomllib.loads((root / "docs/redirects.toml").read_text(encoding="utf-8"))
+    return {f"docs/{old}": f"docs/{new}" for old, new in moved.items()}
 
 
 def _navigation(root: Path) -> list[dict[str, object]]:

@@ -81,7 +81,7 @@ PARAMETERS: Final = {
     "p_dry_run": "Only report what would change.",
     "p_error": "The error message.",
     "p_filter": "A JSON object that selects jobs.",
-    "p_idempotency_key": "Makes the job [unique](../how-to/unique-jobs.md).",
+    "p_idempotency_key": "Makes the job [unique](../write-jobs/unique-jobs.md).",
     "p_import_id": "The import's ID.",
     "p_job_id": "The job's ID.",
     "p_job_ids": "The jobs' IDs.",

@@ -376,4 +376,4 @@ def test_cleanup_of_a_broken_invariant_is_logged(
     opened(fresh_dsn).run_procedure(cleanup_jobs())
     [line] = said(lines, "server_warning")
     assert line["message"] == f"invariant audit_row_missing does not hold: 1 jobs, {job_id}"
-    assert "watch.md" in line["hint"]
+    assert "monitoring.md" in line["hint"]

@@ -87,7 +87,7 @@ def test_content_over_the_configured_limit_is_refused_without_connecting(tmp_pat
 
 
 def test_content_over_the_clamd_file_limit_is_refused_with_alert_exceeds_max() -> None:
-    """Without that option clamd says OK of what it has not looked at: see the how-to."""
+    """Without that option clamd says OK of what it has not looked at: see its guide."""
     with running_clamd(MaxFileSize="1000", AlertExceedsMax="yes") as path:
         with pytest.raises(ScanRefused, match=r"Heuristics\.Limits\.Exceeded"):
             scan(path, b"x" * 5000)
