@@ -26,3 +26,4 @@
 \ir ../migrations/0024_floor_triggers.sql
 \ir ../migrations/0025_warn_after.sql
 \ir ../migrations/0026_runner_health.sql
+\ir ../migrations/0027_expiry.sql

@@ -65,6 +65,7 @@ def test_engine_alone_has_no_table_and_no_kind_of_the_platform(engine: psycopg.C
             "aa_job_batch_closed",
             "aa_job_bucket",
             "aa_job_declaration",
+            "aa_job_expiry",
             "aa_job_floor",
             "aa_job_floor_note",
             "aa_job_hold",

@@ -56,6 +56,8 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
         "warn_after": timedelta(minutes=15),
         "queue": None,
         "bulk_size": None,
+        "expires_after": None,
+        "on_death": None,
     }
 
 
