@@ -11,6 +11,7 @@ How a block is read:
 
 Blocks run as a member of mdm_producer, until a line such as `<!-- as mdm_admin -->` names other roles or the installer.
 Runners always get mdm_worker alone, and `jobrunner kinds --register` mdm_admin, unless the block is the installer's.
+`jobrunner migrate --handlers` always runs as the installer.
 
 Two outputs are equal when they are after `normalised`: what differs from run to run (times, uuids, lease numbers,
 seconds) and the width of columns is evened out. A line `...` stands for any lines, `...` within a line for any words.
@@ -42,6 +43,7 @@ PRODUCER: Final = ("mdm_producer",)
 ROLES_OF_COMMANDS: Final = (
     (re.compile(r"^(\w+=\S+ )*jobrunner --"), ("mdm_worker",)),
     (re.compile(r"^jobrunner kinds --register"), ("mdm_admin",)),
+    (re.compile(r"^jobrunner migrate --handlers"), (INSTALLER,)),
 )
 END: Final = "-- end of output --"
 SECONDS: Final = 120
