@@ -7,10 +7,11 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
+import griffe
 import psycopg
 import pytest
 
-from devkit.manual import catalog, error_codes, generate, sql_functions, sql_index
+from devkit.manual import catalog, error_codes, generate, python_api, sql_functions, sql_index
 from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
@@ -50,6 +51,13 @@ def test_public_function_in_no_group_is_refused(conn):
         conn.execute("create function mdm.count_sheep() returns int return 1")
         with pytest.raises(ValueError, match=r"^count_sheep is in no group: "):
             generate.render(conn)
+
+
+def test_public_python_name_in_no_group_is_refused():
+    module = griffe.Module("shop")
+    module.exports = ["ship", "count_sheep"]
+    with pytest.raises(ValueError, match=r"^list count_sheep in both "):
+        python_api.check_listed(module, "ship")
 
 
 def test_group_with_a_removed_function_is_refused(conn):

@@ -8,13 +8,23 @@ from typing import Final
 
 import griffe
 
-MODULES: Final = (
-    "jobrunner",
-    "jobrunner.testing",
-    "jobrunner.django",
-    "jobrunner.celery",
-    "jobrunner.kinds.bulk_import",
-)
+# The names that `jobrunner` exports, by task, with what most people need first.
+GROUPS: Final = {
+    "Define and enqueue jobs": "Jobs Kind Options HandlerSettings Settings needs",
+    "Write a handler": "Context Job Chunk",
+    "Retry, postpone or give up": "RetryLater Snooze PermanentError",
+    "Look up jobs": "JobStatus JobCounts",
+    "Handle jobs in bulk": "BulkContext BulkKind",
+    "Errors and warnings": "Cancelled LeaseLost PayloadError PayloadWarning UncommittedJobWarning",
+}
+MODULES: Final = {
+    "jobrunner.testing": "call run_due enqueued eager clear FakeContext",
+    "jobrunner.django": "jobs handlers Backend",
+    "jobrunner.celery": "attach",
+    "jobrunner.kinds.bulk_import": "import_file ReadOptions StagedImport ImportFileError",
+}
+# Decorators return these, so their constructors are not for users.
+NOT_CONSTRUCTED: Final = ("Kind", "BulkKind")
 MAX_SIGNATURE_WIDTH: Final = 100
 Member = griffe.Object | griffe.Alias
 
@@ -22,20 +32,38 @@ Member = griffe.Object | griffe.Alias
 def render() -> str:
     """Return Markdown for every name in the `__all__` of the public modules."""
     package = griffe.load("jobrunner", search_paths=[Path(__file__).resolve().parents[2]])
-    parts = ["# Python API", "For an introduction, see [defining and enqueuing jobs](../write-jobs/enqueueing.md)."]
-    for path in MODULES:
+    parts = [
+        "# Python API",
+        "Import these names from `jobrunner`, unless their section names another module. "
+        "For an introduction, see [enqueueing](../write-jobs/enqueueing.md).",
+    ]
+    check_listed(package, " ".join(GROUPS.values()))
+    for heading, names in GROUPS.items():
+        parts.extend(_section(heading, package, names))
+    for path, names in MODULES.items():
         module = package.modules_collection[path]
-        parts.append(f"## {path}")
-        for name in sorted(map(str, module.exports)):
-            parts.extend(_member(module[name], f"### {name}"))
+        check_listed(module, names)
+        parts.extend(_section(path, module, names))
     return "\n\n".join(parts) + "\n"
+
+
+def check_listed(module: Member, names: str) -> None:
+    """Raise ValueError unless `names` are exactly the exports of the module."""
+    if differing := sorted(set(map(str, module.exports or ())) ^ set(names.split())):
+        raise ValueError(f"list {', '.join(differing)} in both {module.path}.__all__ and devkit/manual/python_api.py")
+
+
+def _section(heading: str, module: Member, names: str) -> Iterator[str]:
+    yield f"## {heading}"
+    for name in names.split():
+        yield from _member(module[name], f"### {name}")
 
 
 def _member(member: Member, heading: str) -> Iterator[str]:
     yield heading
     if member.is_function:
         yield _signature(member.name, member)
-    elif member.is_class and "__init__" in member.members and member["__init__"].lineno:
+    elif member.name not in NOT_CONSTRUCTED and "__init__" in member.members and member["__init__"].lineno:
         yield _signature(member.name, member["__init__"])
     if member.docstring is None:
         raise ValueError(f"{member.path} is public: give it a docstring")

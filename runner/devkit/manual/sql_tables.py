@@ -4,39 +4,59 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from typing import Final
 
 from devkit.manual.catalog import Connection
 from devkit.manual.markup import cell, prose, short_types
 
+# Each relation goes to the first section whose pattern matches its name. Within a section, FIRST leads.
+SECTIONS: Final = (
+    ("Views", "Members of `mdm_monitor` and `mdm_admin` read the queue through these.", r"v_job_\w+"),
+    (
+        "Jobs, kinds and schedules",
+        "These tables hold your jobs and settings.",
+        r"aa_job(_kind|_schedule|_step|_batch)?",
+    ),
+    ("Internal tables", "The queue and its installer keep their own records here.", r"aa_(job|schema)_\w+"),
+    ("Built-in jobs", "An installation with `--engine` lacks these.", r"\w+"),
+)
+FIRST: Final = (
+    "v_job_counts v_job_health v_job_dlq v_job_running v_job_stale v_job_kind v_job_schedule v_job_history v_job_audit "
+    "aa_job aa_job_kind aa_job_schedule aa_job_step aa_tenant aa_principal aa_principal_tenant aa_audit_log"
+)
+
 
 def render(conn: Connection) -> str:
-    """Render the tables, views and enums."""
+    """Render the views, tables and enums, with what most people need first."""
     parts = [
         "# Tables, views and types\n",
         "Only the owner has privileges on the tables. Use the [functions](functions.md) and views instead.\n",
-        "## Queue tables\n",
-        *_relations(conn, ["mdm_owner"], ("r", "p")),
-        "## Views\n",
-        *_relations(conn, ["mdm_owner"], ("v",)),
+    ]
+    seen: list[str] = []
+    for heading, introduction, pattern in SECTIONS:
+        parts += [f"## {heading}\n", f"{introduction}\n", *_relations(conn, ["mdm_owner"], pattern, seen)]
+        seen.append(pattern)
+    parts += [
         "## Platform tables\n",
         "Existing platform tables are reused. Missing ones are created with these columns.\n",
-        *_relations(conn, ["mdm_platform", "mdm_entity_owner"], ("r", "p")),
+        *_relations(conn, ["mdm_platform", "mdm_entity_owner"], r"\w+", []),
         "## Enums\n",
         *_enums(conn),
     ]
     return "\n".join(parts)
 
 
-def _relations(conn: Connection, owners: list[str], kinds: tuple[str, ...]) -> Iterable[str]:
+def _relations(conn: Connection, owners: list[str], pattern: str, excluded: list[str]) -> Iterable[str]:
     rows = conn.execute(
         """
         select c.oid, c.relname, coalesce(obj_description(c.oid, 'pg_class'), ''), c.relkind = 'v', c.relpersistence
         from pg_class c
-        where c.relnamespace = 'mdm'::regnamespace and c.relkind = any(%s::"char"[])
+        where c.relnamespace = 'mdm'::regnamespace and c.relkind in ('r', 'p', 'v')
           and c.relowner::regrole::text = any(%s) and c.relname not like '%%yoyo%%'
-        order by c.relname
+          and c.relname ~ %s and c.relname !~ %s
+        order by array_position(%s::name[], c.relname), c.relname
         """,
-        (list(kinds), owners),
+        (owners, f"^({pattern})$", f"^({'|'.join(excluded)})$", FIRST.split()),
     ).fetchall()
     for oid, name, comment, is_view, persistence in rows:
         unlogged = " Unlogged: emptied by a server crash." if persistence == "u" else ""
