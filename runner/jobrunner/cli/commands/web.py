@@ -45,7 +45,7 @@ def web(
         from jobrunner.web.app import Dashboard
         from jobrunner.web.logins import Logins
     except ImportError as error:
-        raise UsageError(f"{error.name} is not installed: pip install '.[web]'") from None
+        raise UsageError(f"{error.name} is not installed: install mdm-jobs again as mdm-jobs[web]") from None
     dashboard = Dashboard(Logins(where, trusting=no_passwords), origins, changes=changes, root=root)
     typer.echo(f"{origins[0]}{root} ({'with changes' if changes else 'read only'}), until Ctrl-C")
     config = uvicorn.Config(

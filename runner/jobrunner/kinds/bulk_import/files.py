@@ -62,5 +62,5 @@ def _open_workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions
         from jobrunner.kinds.bulk_import.workbook import open_workbook
     except ModuleNotFoundError as error:
         package = str(error.name).partition(".")[0]
-        raise ImportFileError(f"xlsx needs the package {package}: run pip install '.[import]'") from None
+        raise ImportFileError(f"xlsx needs the package {package}: install mdm-jobs again as mdm-jobs[import]") from None
     return open_workbook(file, matcher, options)

@@ -31,7 +31,7 @@ def _storage(environ: Mapping[str, str]) -> Storage:
     try:
         from jobrunner.kinds.scan.s3 import S3Settings, S3Storage
     except ModuleNotFoundError as error:
-        raise UsageError(f"{BUCKET} needs the package {error.name}: run pip install '.[s3]'") from None
+        raise UsageError(f"{BUCKET} needs the package {error.name}: install mdm-jobs again as mdm-jobs[s3]") from None
     return S3Storage(S3Settings.from_environ(environ))
 
 
