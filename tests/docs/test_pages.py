@@ -18,8 +18,9 @@ pytestmark = pytest.mark.any_version
 
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 WORDS = (
-    "async", "cancel", "celery", "chain", "django", "docker", "fastapi", "kubernetes", "probe", "sidekiq", "sqlalchemy",
-    "systemd", "traceback", "troubleshoot", "unique", "vacuum",
+    "async", "backup", "cancel", "celery", "chain", "cron", "delayed", "django", "docker", "fastapi", "kubernetes",
+    "pgbouncer", "probe", "sidekiq", "sqlalchemy", "systemd", "traceback", "tracing", "troubleshoot", "unique",
+    "vacuum",
 )  # fmt: skip
 RUNNABLE = ("console", "sql", "python")
 
@@ -38,7 +39,7 @@ def server() -> Iterator[PgServer]:
 
 def run_page(path: Path, server: PgServer, folder: Path) -> None:
     """Run a page on the engine alone, unless it is about the built-in kinds."""
-    built_in_kinds = path.parent.name == "built-in-jobs" or path.name in ("kinds.md", "kind-functions.md")
+    built_in_kinds = path.parent.name == "built-in-jobs" or path.name in ("kinds.md", "imports.md")
     (folder / "sql").symlink_to(ROOT / "sql")  # pages are read in the checkout
     with (
         page_database(server, built_in_kinds=built_in_kinds) as logins,
@@ -112,6 +113,12 @@ def anchors(path: Path) -> set[str]:
     """Return the anchors of a page's headings, as they are made from their words."""
     headings = re.findall(r"^#+ (.+)$", path.read_text(encoding="utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).strip().replace(" ", "-") for heading in headings}
+
+
+def test_install_commands_work_outside_a_checkout() -> None:
+    sources = [*(page for page in pages() if page.name != "CHANGELOG.md"), *(ROOT / "runner/jobrunner").rglob("*.py")]
+    current_directory = re.compile(r"pip install (--\S+ )*'?\.(?!/)")
+    assert [name(path) for path in sources if current_directory.search(path.read_text(encoding="utf-8"))] == []
 
 
 def test_every_page_can_be_reached_from_the_readme() -> None:
