@@ -6,6 +6,7 @@ An application that only enqueues imports nothing of the runner here, and no dri
 from jobrunner.app import HandlerSettings
 from jobrunner.bulk import BulkContext, BulkKind
 from jobrunner.context import Chunk, Context
+from jobrunner.dead_job import DeadJob
 from jobrunner.errors import (
     Cancelled,
     LeaseLost,
@@ -28,6 +29,7 @@ __all__ = [
     "Cancelled",
     "Chunk",
     "Context",
+    "DeadJob",
     "HandlerSettings",
     "Job",
     "JobCounts",

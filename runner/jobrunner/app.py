@@ -104,7 +104,7 @@ class Jobs(Mapping[str, Handler]):
         if connection is not None and (not callable(connection) or type(connection).__name__.endswith("sessionmaker")):
             raise TypeError("connection must be a function that returns the current session: lambda: db.session")
         self._kinds: dict[str, Kind[..., Any]] = {}
-        self._shared = Shared(DefaultConnection(connection))
+        self._shared = Shared(DefaultConnection(connection), kinds=self._kinds, register=self.handler)
         self._prefix = prefix
         self._dotted_names = dotted_names
         self._defaults = _checked(defaults)

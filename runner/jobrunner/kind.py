@@ -15,7 +15,7 @@ from typing import Any, Concatenate, Final, Generic, LiteralString, ParamSpec, P
 
 from jobrunner.client.default import DefaultConnection, awaited, is_database_handle, is_django
 from jobrunner.client.server_error import server_error
-from jobrunner.client.transaction import ENQUEUE, query
+from jobrunner.client.transaction import ENQUEUE, ENQUEUE_MANY, query
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
 from jobrunner.job import PAYLOAD_HANDLERS, Context, Handler, Job
 from jobrunner.middleware import Errors, Hook, retry_only, surround
@@ -27,6 +27,7 @@ from jobrunner.settings import Options, columns
 P = ParamSpec("P")  # the parameters that the payload fills
 Q = ParamSpec("Q")  # all parameters of the function
 R = TypeVar("R")
+T = TypeVar("T")
 
 Schedule = Mapping[str, Any] | None
 
@@ -48,6 +49,8 @@ class Shared:
 
     connection: DefaultConnection = field(default_factory=DefaultConnection)
     hooks: list[Hook] = field(default_factory=list)
+    kinds: dict[str, Kind[..., Any]] = field(default_factory=dict)
+    register: Callable[..., Kind[..., Any]] | None = None  # `Jobs.handler`
 
 
 class Observer(Protocol):
@@ -90,12 +93,13 @@ class Kind(Generic[Q, R]):
     ) -> None:
         functools.update_wrapper(self, function)
         self.job_kind = name
-        self.kind_settings = settings
+        self.kind_settings = dict(settings)  # shared with the copies that `options` makes
         self.kind_schedule = schedule
         self.kind_queue = queue
         self._function: Callable[..., R] = function
         self._parameters = Parameters(function, name)
         self._options: dict[str, Any] = {}
+        self._reactions: dict[str, Kind[..., Any]] = {}  # that of `on_death`, which may belong to another `Jobs`
         self._shared = shared or Shared()
         self._own_hooks = [] if retry_on is None else [retry_only(retry_on)]
         if schedule:
@@ -148,7 +152,7 @@ class Kind(Generic[Q, R]):
 
         Raises:
             TypeError: An option is unknown.
-            ValueError: `at` is neither a time with a time zone nor a duration.
+            ValueError: `at` is neither a time with a time zone nor a duration, or `expires` is not a positive duration.
 
         Example:
             ship_order.options(key="order-7", at=timedelta(minutes=5)).enqueue(session, order_id=7)
@@ -157,6 +161,47 @@ class Kind(Generic[Q, R]):
         chosen = copy.copy(self)
         chosen._options = {**self._options, **options}
         return chosen
+
+    def on_death(self, function: Callable[P, T], /) -> Kind[P, T]:
+        """Register a handler that runs once each time a job of this kind dies or expires, whatever the cause.
+
+        It is a job of its own, with retries, and is enqueued in the transaction that records the death. A cancelled
+        job does not get one.
+
+        Args:
+            function: A function with the parameter `dead`, a `DeadJob`. It becomes a kind in the same queue. To choose
+                its name or settings, pass a `Kind`: put `@jobs.handler(...)` below this decorator.
+
+        Raises:
+            TypeError: The function does not take `dead`, or needs other arguments.
+            ValueError: This kind already has another one.
+
+        Example:
+            @send_mail.on_death
+            def mail_failed(dead: DeadJob): ...
+        """
+        parameters = function._parameters if isinstance(function, Kind) else Parameters(function, function.__name__)
+        try:
+            parameters.require({"dead": None})
+        except TypeError as error:
+            raise TypeError(f"{error}: an on_death handler takes `dead: DeadJob`") from None
+        if isinstance(function, Kind):
+            reaction = function
+        elif self._shared.register is None:
+            raise TypeError(f"{self.job_kind} belongs to no Jobs object: pass a Kind to on_death")
+        else:
+            # The defaults of its `Jobs` must not let it expire.
+            reaction = self._shared.register(function, queue=self.kind_queue, expires_after=None)
+        if other := self._reactions.keys() - {reaction.job_kind}:
+            raise ValueError(f"{self.job_kind} already has the on_death handler {other.pop()}: combine the two")
+        self._reactions[reaction.job_kind] = reaction
+        self.kind_settings["on_death"] = reaction.job_kind
+        return reaction
+
+    def _reaction(self) -> Kind[..., Any] | None:
+        """Return the kind that `on_death` names, if it is defined here."""
+        name = self.kind_settings.get("on_death") or ""
+        return self._reactions.get(name) or self._shared.kinds.get(name)
 
     @overload
     def new(self: Kind[Concatenate[Job, Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
@@ -234,6 +279,8 @@ class Kind(Generic[Q, R]):
         transaction, args = self._shared.connection.split(args)
         job = self.new(*args, **kwargs)
         self._parameters.require(job["payload"])
+        if job.get("expires_after"):  # mdm.enqueue_job has no such parameter
+            return send_jobs(transaction, ENQUEUE_MANY, f"[{dump(job)}]", lambda ids: ids[0])
         return send_jobs(transaction, ENQUEUE, dump(job), lambda ids: ids[0])
 
     @overload

@@ -11,7 +11,12 @@ from uuid import UUID
 from jobrunner.call_site import call_site
 from jobrunner.durations import parse_duration, parse_time
 
-COLUMNS: Final = {"key": "idempotency_key", "at": "available_at", "timeout": "handler_timeout"}
+COLUMNS: Final = {
+    "key": "idempotency_key",
+    "at": "available_at",
+    "expires": "expires_after",
+    "timeout": "handler_timeout",
+}
 DURATIONS: Final = frozenset(
     (
         "base_delay",
@@ -22,8 +27,12 @@ DURATIONS: Final = frozenset(
         "retention_dlq",
         "retention_failed",
         "warn_after",
+        "expires_after",
+        "expires",
     )
 )
+EXPIRIES: Final = ("expires", "expires_after")
+MAX_EXPIRY_SECONDS: Final = 876_000 * 3600
 MAX_SECONDS: Final = 10**9  # about 32 years; a larger number is probably a Unix time
 RETRY_SETTINGS: Final = ("retry_on", "base_delay", "jitter")
 
@@ -54,6 +63,8 @@ class Settings(TypedDict, total=False):
         strict_order: Whether a job keeps the later jobs of its lock key waiting until it is done, cancelled or
             discarded. Default: False.
         warn_after: How long a due job may wait before there is a warning; None is never. Default: 15 minutes.
+        expires_after: A job that has not started this long after its due time is cancelled. Default: never.
+        on_death: The kind of the job to enqueue when a job dies or expires. `Kind.on_death` sets it. Default: none.
 
     Example:
         @jobs.handler(max_attempts=5, base_delay="10s", timeout="5m")
@@ -81,6 +92,8 @@ class Settings(TypedDict, total=False):
     max_rate_per_tenant: str | None
     strict_order: bool
     warn_after: float | str | timedelta | None
+    expires_after: float | str | timedelta | None
+    on_death: str | None
 
 
 class Options(TypedDict, total=False):
@@ -92,6 +105,7 @@ class Options(TypedDict, total=False):
         on_conflict: What happens if `key` exists. "ignore" (default) returns that job. "update" changes it while it
             is pending, and otherwise enqueues a new one.
         at: Earliest start: a datetime with a time zone, a timedelta, seconds, or text such as "in 2h". Default: now.
+        expires: Cancel the job if it has not started this long after its due time. Default: the kind's `expires_after`.
         priority: Lower runs first. Default: the kind's.
         max_attempts: Attempts before the job is dead-lettered. Default: the kind's.
         tenant_id: The job's tenant. Default: none.
@@ -105,6 +119,7 @@ class Options(TypedDict, total=False):
     lock_key: str
     on_conflict: Literal["ignore", "update"]
     at: datetime | timedelta | float | str  # available_at
+    expires: float | str | timedelta | None  # expires_after
     priority: int
     max_attempts: int
     tenant_id: UUID | str
@@ -149,9 +164,13 @@ def _from_seconds(value: Any) -> Any:
 def _convert(name: str, value: Any) -> Any:
     if value is None:
         return None
+    if name == "on_death" and not isinstance(value, str):
+        raise TypeError("on_death must be the name of a kind: for a function, use the decorator @your_kind.on_death")
     try:
         if name in DURATIONS:
             seconds = parse_duration(_from_seconds(value)).total_seconds()
+            if name in EXPIRIES and not 0 < seconds <= MAX_EXPIRY_SECONDS:
+                raise ValueError(f"{value!r} is out of range: use a positive duration of up to 100 years, or None")
             return f"{Decimal(str(seconds)):f} seconds"  # never with an exponent
         return parse_time(_from_seconds(value)) if name == "at" else value
     except ValueError as error:

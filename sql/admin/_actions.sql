@@ -79,8 +79,10 @@ begin
     claimed_by = null,
     claimed_at = null,
     heartbeat_at = null,
+    claimed_together = null,
     completed_at = null
   where j.id = p_job.id;
+  perform mdm._plan_expiry_checks(array[p_job.id]);
   -- A handler that must not run twice keeps this record to tell a recovery from a first run. A replay is a first run.
   delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.run';
   perform mdm.write_audit('job_replay', p_actor_principal_id, p_job.tenant_id, 'job', p_job.id::text,

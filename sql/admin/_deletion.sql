@@ -49,6 +49,7 @@ begin
   end if;
 
   delete from mdm.aa_job_step s where s.job_id = any (p_job_ids);
+  delete from mdm.aa_job_expiry e where e.job_id = any (p_job_ids);
   delete from mdm.aa_job_batch b where b.job_id = any (p_job_ids);
   delete from mdm.aa_job_batch_closed b where b.job_id = any (p_job_ids);
   delete from mdm.aa_job j where j.id = any (p_job_ids);

@@ -53,11 +53,11 @@ language plpgsql
 as $$
 declare
   c_durations constant text[] := array['base_delay', 'max_delay', 'stale_ttl', 'handler_timeout', 'retention_done',
-    'retention_dlq', 'retention_failed', 'warn_after'];
+    'retention_dlq', 'retention_failed', 'warn_after', 'expires_after'];
   c_rates constant text[] := array['max_rate', 'max_rate_per_tenant'];
   c_known constant text[] := c_durations || c_rates || array['description', 'jitter', 'max_attempts', 'priority',
     'audit_level', 'tenant_required', 'redact', 'enabled', 'fair', 'strict_order', 'max_running',
-    'max_running_per_tenant', 'step_function', 'cleanup_function'];
+    'max_running_per_tenant', 'step_function', 'cleanup_function', 'on_death'];
   v_settings jsonb := coalesce(p_settings, '{}');
   v_unknown text;
   v_key text;
@@ -76,9 +76,7 @@ begin
 
   foreach v_key in array c_durations loop
     continue when v_settings ->> v_key is null;
-    -- a number without a unit is seconds
-    v_duration := mdm._parse_duration(regexp_replace(v_settings ->> v_key, '^ *([+-]?[0-9.]+) *$', E'\\1s'));
-    v_duration := coalesce(v_duration, mdm._cast_interval(v_settings ->> v_key));
+    v_duration := mdm._setting_duration(v_settings ->> v_key);
     if v_duration is null then
       perform mdm._raise('MJ005', format('bad setting for kind %s: %s is not a duration: %L', p_job_kind, v_key,
         left(v_settings ->> v_key, 100)), null, 'Use "30s", "1h30m", "1.5 hours" or "7 days".');

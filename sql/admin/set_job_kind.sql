@@ -46,6 +46,8 @@ begin
     retention_dlq = make_interval(secs => extract(epoch from v_new.retention_dlq)),
     retention_failed = make_interval(secs => extract(epoch from v_new.retention_failed)),
     warn_after = make_interval(secs => extract(epoch from v_new.warn_after)),
+    expires_after = make_interval(secs => extract(epoch from v_new.expires_after)),
+    on_death = v_new.on_death,
     audit_level = v_new.audit_level,
     tenant_required = v_new.tenant_required,
     redact = v_new.redact,
@@ -79,7 +81,8 @@ exception
       'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_". '
       'Required: max_attempts >= 1, 0 < base_delay <= max_delay, 0 <= jitter <= 1, stale_ttl >= 15 seconds, '
       'max_running and max_running_per_tenant >= 1, retention at most 876000 hours, audit_level full or exceptions, '
-      'warn_after >= 1 second. Function names must include their schema.');
+      'warn_after >= 1 second, expires_after > 0, on_death the name of a kind. '
+      'Function names must include their schema.');
 end
 $$;
 

@@ -69,8 +69,8 @@ returns interval
 language plpgsql
 as $$
 begin
-  -- a decimal comma, a number without a unit ('1h30', '1 000 s'), or a capital M outside ISO 8601
-  if p_text ~* '[0-9] *, *[0-9]|[a-z] *[0-9.]+ *$|(^| )[0-9]+ +[0-9.]+ *[a-z]|infinity'
+  -- a decimal comma, a number without a unit ('1h30', '1 000 s'), brackets, or a capital M outside ISO 8601
+  if p_text ~* '[0-9] *, *[0-9]|[a-z] *[0-9.]+ *$|(^| )[0-9]+ +[0-9.]+ *[a-z]|infinity|[][{}]'
     or p_text ~ '^[^P]*[0-9] *M(?![A-Za-z])'
   then
     return null;
@@ -84,6 +84,20 @@ $$;
 
 comment on function mdm._cast_interval(text) is
   'Casts text to an interval. Returns NULL if it is invalid or would be misread. Private.';
+
+create or replace function mdm._setting_duration(p_text text)
+returns interval
+language plpgsql
+as $$
+begin
+  -- a number without a unit is seconds
+  return coalesce(
+    mdm._parse_duration(regexp_replace(p_text, '^ *([+-]?[0-9.]+) *$', E'\\1s')), mdm._cast_interval(p_text));
+end
+$$;
+
+comment on function mdm._setting_duration(text) is
+  'Parses the duration in a setting of a kind or job. NULL if the text is not one. Private.';
 
 -- The time grammar of jobrunner/durations.py. A cast to timestamptz guesses: it reads '05.01.2026' as 1 May, and
 -- 'UTC+1' as one hour behind UTC. Unlike Python, this also takes PostgreSQL's own literals where they are unambiguous.

@@ -221,6 +221,7 @@ begin
     v_start.is_capped := v_kind.max_running is not null or v_kind.max_rate is not null;
     v_start.is_limited := v_kind.limited or v_kind.max_rate_per_tenant is not null;
     v_start.has_rate := mdm._has_rate(v_kind);
+    v_start.has_expiry := v_kind.expires_after is not null;
     foreach v_tenant_id in array coalesce(p_tenant_ids, '{null}') loop
       v_start.tenant_id := v_tenant_id;
       v_start.before_priority := mdm._lowest_priority();

@@ -9,6 +9,7 @@ create or replace function mdm._lock_oldest(
   out o_has_isolated boolean,
   out o_has_idempotency_key boolean,
   out o_has_lock_key boolean,
+  out o_may_expire boolean,
   out o_exhausted boolean)
 returns record
 language plpgsql
@@ -16,8 +17,8 @@ as $$
 begin
   if p_lane.tenant_id is null then
     select coalesce(array_agg(l.id), '{}'), bool_or(l.run_alone) is true, count(l.idempotency_key) > 0,
-      count(l.lock_key) > 0
-    into o_ids, o_has_isolated, o_has_idempotency_key, o_has_lock_key
+      count(l.lock_key) > 0, p_lane.has_expiry or bool_or((select true from mdm.aa_job_expiry e where e.job_id = l.id))
+    into o_ids, o_has_isolated, o_has_idempotency_key, o_has_lock_key, o_may_expire
     from (
       select n.*
       from mdm._ranges(p_lane.times) r
@@ -36,8 +37,8 @@ begin
       limit p_limit) l;
   else
     select coalesce(array_agg(l.id), '{}'), bool_or(l.run_alone) is true, count(l.idempotency_key) > 0,
-      count(l.lock_key) > 0
-    into o_ids, o_has_isolated, o_has_idempotency_key, o_has_lock_key
+      count(l.lock_key) > 0, p_lane.has_expiry or bool_or((select true from mdm.aa_job_expiry e where e.job_id = l.id))
+    into o_ids, o_has_isolated, o_has_idempotency_key, o_has_lock_key, o_may_expire
     from (
       select n.*
       from mdm._ranges(p_lane.times) r
@@ -63,7 +64,7 @@ $$;
 
 comment on function mdm._lock_oldest(mdm._claim_lane, int, bigint[], jsonb) is
   'Locks up to p_limit due jobs of a lane, oldest first. Returns their ids; whether any is isolated (run_alone), has '
-  'an idempotency key or has a lock key; and whether the lane has no further job that can be locked. Private.';
+  'an idempotency key, a lock key or an expiry; and whether the lane has no further job that can be locked. Private.';
 
 -- The jobs after the cut stay locked until the claim commits.
 create or replace function mdm._trim_at_isolated_job(p_ids bigint[])

@@ -1,5 +1,5 @@
 -- Who runs next. Of the jobs that may run, it is the one with the lowest priority number, then the earliest due time,
--- then the lowest id. A job may run if it is due, its kind is not paused, and:
+-- then the lowest id. A job may run if it is due and has not expired, its kind is not paused, and:
 --   - its kind has a free slot and a token (max_running, max_rate),
 --   - its lock key is free and it is the key's first job: in this order, or by id under strict_order (_next_of_key),
 --   - its tenant has a free slot and a token in the kind.
@@ -11,7 +11,7 @@
 -- that must wait for a lock key or tenant, and asks again. Nothing else picks, sorts or cuts a batch. A parked job is
 -- woken with its original time, so waiting never changes its place.
 --
--- Locks jobs and limits, and writes aa_job to park and to retire jobs, and aa_job_bucket to take tokens.
+-- Locks jobs and limits, and writes aa_job to park, retire and expire jobs, and aa_job_bucket to take tokens.
 
 -- It takes no locks: locking p_limit jobs in every lane would hide them from other claims.
 create or replace function mdm._divide_places(
@@ -130,12 +130,14 @@ create or replace function mdm._lock_next_jobs(
   inout io_last_turns jsonb,
   out o_ids bigint[],
   out o_may_wait boolean,
-  out o_are_all boolean)
+  out o_are_all boolean,
+  out o_has_expired boolean)
 returns record
 language plpgsql
 as $$
 declare
   c_wanted constant int := p_limit + p_ahead;
+  c_most_expired constant int := 500;
   v_lanes mdm._claim_lane[] := p_lanes;
   v_next_lanes mdm._claim_lane[];
   v_lane mdm._claim_lane;
@@ -150,12 +152,15 @@ declare
   v_share int;
   v_locked record;
   v_ids bigint[];
+  v_expired_ids bigint[];
+  v_overdue record;
   v_is_exhausted boolean;
   v_has_isolated boolean := false;
 begin
   o_ids := p_kept_ids;
   o_may_wait := p_kept_ids <> '{}';
   o_are_all := true;
+  o_has_expired := false;
   foreach v_lane in array p_lanes loop
     v_has_cap := v_has_cap or v_lane.is_capped;
   end loop;
@@ -202,6 +207,19 @@ begin
         if v_locked.o_has_idempotency_key then
           v_ids := mdm._array_except(v_ids, array(select mdm._retire_superseded(v_ids, null)));
         end if;
+        if v_locked.o_may_expire then
+          v_expired_ids := mdm._expire_locked(v_ids, p_now);
+          if v_expired_ids <> '{}' then
+            v_ids := mdm._array_except(v_ids, v_expired_ids);
+            o_has_expired := true;
+            -- Expired jobs come in runs. A long one is left to the next claims, so that it holds up no other kind.
+            v_overdue := mdm._expire_overdue(c_most_expired, p_now);
+            if v_overdue.o_has_more then
+              v_rooms := v_rooms || jsonb_build_object(v_lane.job_kind, 0);
+              perform mdm._notify_runners(v_lane.job_kind);
+            end if;
+          end if;
+        end if;
         o_ids := o_ids || v_ids;
         o_may_wait := o_may_wait or v_locked.o_has_lock_key or v_lane.is_limited;
         v_has_isolated := v_has_isolated or v_locked.o_has_isolated;
@@ -233,8 +251,8 @@ $$;
 
 comment on function mdm._lock_next_jobs(mdm._claim_lane[], int, int, bigint[], jsonb, timestamptz, jsonb) is
   'Locks the next p_limit jobs of the lanes, counting p_kept_ids, and p_ahead more whatever room their kinds have. '
-  'Retires the superseded jobs that it meets. Returns the ids, whether any has a lock key or limit to check, and '
-  'whether they are all the due jobs. Private.';
+  'Retires the superseded jobs that it meets, and cancels the expired ones. Returns the ids, whether any has a lock '
+  'key or limit to check, whether they are all the due jobs, and whether it has met an expired job. Private.';
 
 -- While jobs keep having to wait, it looks further and further ahead, only to park them. A large backlog would take too
 -- long, so after v_most_parked jobs the claim skips their keys and tenants, and leaves the rest to the next claims. It
@@ -245,7 +263,8 @@ create or replace function mdm._choose_jobs(
   p_limit int,
   p_now timestamptz,
   out o_ids bigint[],
-  out o_limits jsonb)
+  out o_limits jsonb,
+  out o_has_expired boolean)
 returns record
 language plpgsql
 as $$
@@ -276,6 +295,7 @@ begin
 
   for v_round in 1 .. c_most_rounds loop
     v_next := mdm._lock_next_jobs(p_lanes, p_limit, v_ahead, v_kept_ids, v_skipped, p_now, v_kept_turns);
+    o_has_expired := o_has_expired is true or v_next.o_has_expired;
     if v_ahead = 0 then
       o_ids := v_next.o_ids;
       v_turns := v_next.io_last_turns;
@@ -323,4 +343,4 @@ $$;
 
 comment on function mdm._choose_jobs(mdm._claim_lane[], text[], int, timestamptz) is
   'Locks the next p_limit jobs that may run, and takes their tokens. Also returns, as {id: name}, the tenant or kind '
-  'limit that each counts against. Private.';
+  'limit that each counts against, and whether it has cancelled an expired job. Private.';

@@ -304,6 +304,7 @@ create or replace function mdm._lock_round_robin(
   out o_has_isolated boolean,
   out o_has_idempotency_key boolean,
   out o_has_lock_key boolean,
+  out o_may_expire boolean,
   out o_exhausted boolean)
 returns record
 language plpgsql
@@ -352,8 +353,9 @@ begin
     o_exhausted := v_taken.o_exhausted;
   end if;
 
-  select bool_or(j.run_alone) is true, count(j.idempotency_key) > 0, count(j.lock_key) > 0
-  into o_has_isolated, o_has_idempotency_key, o_has_lock_key
+  select bool_or(j.run_alone) is true, count(j.idempotency_key) > 0, count(j.lock_key) > 0,
+    c_lane.has_expiry or bool_or((select true from mdm.aa_job_expiry e where e.job_id = j.id))
+  into o_has_isolated, o_has_idempotency_key, o_has_lock_key, o_may_expire
   from mdm._all_jobs j
   where j.id = any (o_ids);
 end

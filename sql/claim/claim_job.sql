@@ -82,6 +82,8 @@ begin
       v_ids := v_batch.o_ids;
       v_limits := v_batch.o_limits;
       exit when cardinality(v_ids) > 0;
+      -- An expired job may have left a reaction, or woken the next job of its lock key.
+      continue when v_batch.o_has_expired;
     end if;
 
     -- 5. With nothing to do, sweep, and try again if that woke a job.
@@ -107,6 +109,8 @@ begin
             when v_limits is not null then v_limits ->> j.id::text
           end
         where j.id = any (v_ids)
+          -- If expires_after was shortened meanwhile, this claim may have cancelled a job that it had chosen.
+          and j.completed_at is null
         returning (j.job).*)
       select c.*
       from claimed c
@@ -123,8 +127,8 @@ comment on function mdm.claim_job(text, text[], uuid[], int, jsonb) is
   'p_worker_id: <host>/<pid>/<uuid>. p_kinds: paused and unregistered kinds are skipped. p_tenant_ids: only these '
   'tenants; NULL = all tenants and jobs without one. p_floor: its content is ignored; a worker that keeps polling '
   'passes any value but NULL, which makes empty claims cheaper. Jobs that must wait for a lock key or limit are '
-  'skipped. A job marked run_alone is returned by itself, so a short batch does not mean that the queue is empty. If a '
-  'kind has max_rate or max_rate_per_tenant, the setting mdm.claim_rates holds {kind: {claim_in, start_within, '
-  'per_tenant}} until the transaction ends: the seconds until a waiting job gets its token (null = none waits), the '
-  'seconds within which the claimed jobs must start to keep to the rate, and whether the tenants'' own rates are '
-  'enforced. Raises MJ005 for an invalid argument.';
+  'skipped, and expired ones are cancelled. A job marked run_alone is returned by itself, so a short batch does not '
+  'mean that the queue is empty. If a kind has max_rate or max_rate_per_tenant, the setting mdm.claim_rates holds '
+  '{kind: {claim_in, start_within, per_tenant}} until the transaction ends: the seconds until a waiting job gets its '
+  'token (null = none waits), the seconds within which the claimed jobs must start to keep to the rate, and whether '
+  'the tenants'' own rates are enforced. Raises MJ005 for an invalid argument.';

@@ -81,7 +81,8 @@ declare
   v_job record;
   v_is_callback boolean;
 begin
-  select j.status, j.available_at, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no
+  select j.status, j.available_at, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no,
+    (select e.expires_at from mdm._expiries(array[p_job_id]) e) as expires_at
   into v_job
   from mdm.aa_job j
   where j.id = p_job_id
@@ -92,6 +93,11 @@ begin
     or (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_key_no > v_job.key_no
   then
     raise exception using errcode = 'MJ000', message = 'not pending any more, or not the newest';
+  end if;
+  -- The update must not expire with a job that merely has not been cancelled yet.
+  if v_job.expires_at <= clock_timestamp() then
+    perform mdm._expire_locked(array[p_job_id], clock_timestamp());
+    return false;
   end if;
   v_is_callback := mdm._may_be_callback(v_job.available_at) and mdm._waits_for_batch(p_job_id);
 
@@ -106,6 +112,9 @@ begin
     context = coalesce(p_context, j.context),
     lock_key = coalesce(p_lock_key, j.lock_key)
   where j.id = p_job_id;
+  if v_job.expires_at is not null then
+    perform mdm._plan_expiry_checks(array[p_job_id]);
+  end if;
   insert into mdm.aa_audit_log (
     occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
   select clock_timestamp(), 'job_enqueued', mdm._actor(p_actor_principal_id), session_user, v_job.tenant_id, 'job',
@@ -123,7 +132,7 @@ $$;
 
 comment on function mdm._update_pending(bigint, jsonb, int, timestamptz, int, jsonb, text, uuid) is
   'Updates a job if it is still pending and the newest with its key. Otherwise returns false and leaves nothing '
-  'locked. Private.';
+  'locked, except a job that it has cancelled as expired. Private.';
 
 -- Finds the newest job with the key, and returns it, updates it or inserts the next generation. After losing a race
 -- against another producer, a claim or a purge, it tries again with a new snapshot.

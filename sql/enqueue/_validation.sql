@@ -146,7 +146,7 @@ begin
   from jsonb_array_elements(p_jobs) with ordinality e (value, ord)
   left join lateral jsonb_object_keys(case when jsonb_typeof(e.value) = 'object' then e.value else '{}' end) k (key)
     on k.key not in ('job_kind', 'payload', 'tenant_id', 'idempotency_key', 'on_conflict', 'priority', 'available_at',
-      'max_attempts', 'context', 'lock_key')
+      'max_attempts', 'context', 'lock_key', 'expires_after')
   where jsonb_typeof(e.value) <> 'object'
     or k.key is not null
   order by e.ord
@@ -155,7 +155,7 @@ begin
     perform mdm._raise('MJ005',
       case when v_malformed.key is null then 'a job is not an object' else format('unknown key %L', v_malformed.key) end
         || format(p_where, v_malformed.ord),
-      null, 'The keys are the parameters of mdm.enqueue_job without p_.');
+      null, 'The keys are the parameters of mdm.enqueue_job without p_, and expires_after.');
   end if;
 
   begin

@@ -14,13 +14,19 @@ declare
   v_parsed record := mdm._parse_jobs(p_jobs);
   v_jobs mdm._job_request[] := v_parsed.o_jobs;
   v_lock_keys text[] := v_parsed.o_lock_keys;
+  v_expiries interval[];
   v_ids bigint[];
   v_shared_at timestamptz;
   v_job record;
+  v_keyed record;
 begin
   if array_remove(v_lock_keys, null) <> '{}' then
     v_ids := mdm._draw_job_ids(v_jobs);
     v_shared_at := case when v_ids is not null then clock_timestamp() end;
+  end if;
+  if p_jobs @? '$[*].expires_after.type() ? (@ != "null")' then
+    v_expiries := mdm._parse_expiries(p_jobs);
+    v_ids := coalesce(v_ids, array(select nextval('mdm.aa_job_id_seq') from generate_series(1, cardinality(v_jobs))));
   end if;
 
   return query
@@ -66,12 +72,20 @@ begin
     where r.idempotency_key is not null
     order by r.tenant_id, r.job_kind, r.idempotency_key, r.ord
   loop
-    return query
-      select v_job.ord, e.o_job_id, e.o_outcome
-      from mdm._enqueue_keyed(v_job.job_kind, v_job.payload, v_job.tenant_id, v_job.idempotency_key,
-        v_job.on_conflict = 'update', v_job.priority, v_job.available_at, v_job.max_attempts, v_job.context,
-        v_job.lock_key, v_actor, v_ids[v_job.ord], v_shared_at) e;
+    v_keyed := mdm._enqueue_keyed(v_job.job_kind, v_job.payload, v_job.tenant_id, v_job.idempotency_key,
+      v_job.on_conflict = 'update', v_job.priority, v_job.available_at, v_job.max_attempts, v_job.context,
+      v_job.lock_key, v_actor, v_ids[v_job.ord], v_shared_at);
+    ord := v_job.ord;
+    job_id := v_keyed.o_job_id;
+    outcome := v_keyed.o_outcome;
+    return next;
+    if v_expiries is not null then
+      v_ids[ord] := case when outcome <> 'existing' then job_id end;
+    end if;
   end loop;
+  if v_expiries is not null then
+    perform mdm._set_expiries(v_ids, v_expiries);
+  end if;
 
   perform mdm._notify_runners(k.job_kind)
   from (select distinct r.job_kind from unnest(v_jobs) r) k;
@@ -81,6 +95,7 @@ $$;
 comment on function mdm.enqueue_jobs(jsonb, uuid) is
   'Enqueues a JSON array of up to 500,000 jobs in the caller''s transaction, all or none. Each is an object with the '
   'keys job_kind, payload, tenant_id, idempotency_key, on_conflict, priority, available_at, max_attempts, context and '
-  'lock_key, as in enqueue_job. Returns a row per job: its position ord (from 1), job_id, and the outcome inserted, '
-  'existing or updated. Errors: MJ003 unknown or disabled kind; MJ005 invalid argument; MJ007 the login is bound to '
+  'lock_key, as in enqueue_job, and expires_after: a duration such as "10m" that takes the place of the kind''s. '
+  'Returns a row per job: its position ord (from 1), job_id, and the outcome inserted, existing or '
+  'updated. Errors: MJ003 unknown or disabled kind; MJ005 invalid argument; MJ007 the login is bound to '
   'other tenants.';

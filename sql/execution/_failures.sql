@@ -13,12 +13,12 @@ language plpgsql
 as $$
 declare
   v_now timestamptz := clock_timestamp();
-  v_actor uuid := mdm._actor(p_actor_principal_id);
   v_after_failover boolean := mdm._interrupted_by_failover('-infinity', 0);
   v_errors text[];
   v_keyed bigint[];
   v_limited bigint[];
   v_redacted bigint[];
+  v_dead bigint[];
   v_ended bigint[] := '{}'::bigint[];
   v_job record;
 begin
@@ -74,12 +74,13 @@ begin
     where j.id = any (p_job_ids)
       and j.id <> all (v_ended)
       and (not coalesce(p_retryables[width_bucket(j.id, p_job_ids)], true) or j.attempts >= j.max_attempts)
-    returning j.id, j.tenant_id, j.job_kind, j.last_error, j.attempts)
-  insert into mdm.aa_audit_log (
-    occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-  select clock_timestamp(), 'job_dlq', v_actor, session_user, d.tenant_id, 'job', d.id::text,
-    jsonb_build_object('job_kind', d.job_kind, 'last_error', d.last_error, 'attempts', d.attempts)
+    returning j.id)
+  select array_agg(d.id)
+  into v_dead
   from dead d;
+  if v_dead is not null then
+    perform mdm._record_deaths(v_dead, 'error', p_actor_principal_id);
+  end if;
 
   -- The status is compared as text to keep the planner on the primary key.
   update mdm.aa_job j

@@ -107,6 +107,7 @@ declare
   c_max_refunds constant int := 5;
   v_now timestamptz := clock_timestamp();
   v_retired bigint[];
+  v_dead bigint[];
 begin
   perform mdm._record_failed_attempts(array_agg(j.id order by j.id),
     array_agg('no sign of life from ' || j.claimed_by order by j.id))
@@ -161,19 +162,18 @@ begin
       where j.id = s.id
         -- Redundant, but without it a plan cached for an empty table would scan all of a large one.
         and j.id = any (p_job_ids)
-      returning j.id, j.status, j.tenant_id, j.job_kind, j.last_error, j.attempts),
-    audit as (
-      insert into mdm.aa_audit_log (
-        occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-      select v_now, 'job_dlq', mdm._actor(null), session_user, r.tenant_id, 'job', r.id::text,
-        jsonb_build_object('job_kind', r.job_kind, 'last_error', r.last_error, 'attempts', r.attempts)
-      from recovered r
-      where r.status = 'dlq')
+      returning j.id, j.status)
     select r.id, r.status::text
     from recovered r
     union all
     select t.id, 'done'
     from unnest(v_retired) t (id);
+
+  -- The status is compared as text to keep the planner on the primary key.
+  v_dead := array(select j.id from mdm.aa_job j where j.id = any (p_job_ids) and j.status::text = 'dlq');
+  if v_dead <> '{}' then
+    perform mdm._record_deaths(v_dead, 'crash', null);
+  end if;
 end
 $$;
 

@@ -24,8 +24,8 @@ begin
   for v_part in
     select p.place, p.name, p.cleanup_function
     from (
-      values (1, 'recover', null), (1, 'wake', null), (2, 'batches', null), (2, 'minutes', null), (3, 'purge', null),
-        (3, 'buckets', null), (3, 'values', null), (5, 'invariants', null), (6, 'schedules', null)
+      values (1, 'recover', null), (1, 'wake', null), (1, 'expire', null), (2, 'batches', null), (2, 'minutes', null),
+        (3, 'purge', null), (3, 'buckets', null), (3, 'values', null), (5, 'invariants', null), (6, 'schedules', null)
       union all
       select c_tables, r.table_name, null
       from mdm.aa_job_retention r
@@ -45,6 +45,7 @@ begin
       else
         v_count := case v_part.name
           when 'recover' then (select count(*) from mdm.recover_stale_jobs(v_limit))
+          when 'expire' then (select v_limit from mdm.expire_jobs(v_limit) e where e.has_more)
           when 'minutes' then mdm._record_statistics()
           when 'purge' then mdm.purge_jobs(v_limit)
           when 'wake' then mdm._sweep(null, '{}', null)
@@ -69,7 +70,7 @@ end
 $$;
 
 comment on function mdm.cleanup_step(int) is
-  'Runs one round of maintenance: recovery, batch callbacks, statistics, retention, the kinds'' cleanup functions, '
-  'invariant checks and due schedules. Recovers and deletes at most p_limit (1 to 10,000) jobs. Returns true if more '
-  'is left. A part that fails raises a warning, and the others continue. Does nothing while another session is doing '
-  'maintenance. Errors: MJ005 invalid limit.';
+  'Runs one round of maintenance: recovery, expiry, batch callbacks, statistics, retention, the kinds'' cleanup '
+  'functions, invariant checks and due schedules. Recovers and deletes at most p_limit (1 to 10,000) jobs. Returns '
+  'true if more is left. A part that fails raises a warning, and the others continue. Does nothing while another '
+  'session is doing maintenance. Errors: MJ005 invalid limit.';

@@ -63,6 +63,15 @@ begin
       null::timestamptz
     from (select mdm._jobs_ahead(v_job, v_now) as jobs) b;
   end if;
+  return query
+    select case when e.expires_at <= v_now then 'expired' else 'expires' end,
+      case
+        when e.expires_at <= v_now then 'it did not start in time, and is about to be cancelled'
+        else format('it is cancelled unless it starts within %s', mdm._spoken(e.expires_at - v_now))
+      end,
+      null::timestamptz
+    from mdm._expiries(array[p_job_id]) e
+    where not mdm._may_be_callback(e.expires_at);
 end
 $$;
 
@@ -71,5 +80,5 @@ comment on function mdm.explain_job(bigint) is
   'key taken", "limit reached", "rate limited", "kind paused", "no live runner", "no connections", "workers busy", '
   '"row locked", "behind others" or "next in line". For other jobs it is "running", "finished", "stopped" or "dead". '
   'detail explains the reason, and until is the time at which it ends, if known. Under strict_order, "lock key '
-  'blocked" names the job that must finish first; a dead job that blocks its key has that reason too. Raises MJ002 if '
-  'the job does not exist.';
+  'blocked" names the job that must finish first; a dead job that blocks its key has that reason too. A job with an '
+  'expiry also has a last row, "expires" or "expired". Raises MJ002 if the job does not exist.';

@@ -137,6 +137,7 @@ grant execute on function
   mdm.recover_stale_jobs(int),
   mdm.recover_runner(text, boolean),
   mdm.recover_crash(text),
+  mdm.expire_jobs(int),
   mdm.purge_jobs(int),
   mdm.cleanup_step(int),
   mdm.watch_invariants()

@@ -55,6 +55,8 @@
 \ir ../limits/_diagnostics.sql
 
 -- [enqueue]
+\ir ../enqueue/_deaths.sql
+\ir ../enqueue/_expiry.sql
 \ir ../enqueue/_idempotency.sql
 \ir ../enqueue/_validation.sql
 \ir ../enqueue/_callbacks.sql
@@ -213,6 +215,7 @@
 \ir ../maintenance/_table_retention.sql
 \ir ../maintenance/check_job_invariants.sql
 \ir ../maintenance/watch_invariants.sql
+\ir ../maintenance/expire_jobs.sql
 \ir ../maintenance/purge_jobs.sql
 \ir ../maintenance/cleanup_step.sql
 \ir ../maintenance/cleanup_jobs.sql

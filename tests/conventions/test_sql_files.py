@@ -44,8 +44,9 @@ LAYERS = (
     "maintenance",
 )
 # Around each part of the cleanup and each schedule, in the fallback of a sweep or a heartbeat that takes less at a
-# time, and around a SQL handler.
+# time, around a SQL handler, and around the reaction to a death.
 WHEN_OTHERS = {
+    "enqueue/_deaths.sql",
     "execution/extend_jobs.sql",
     "schedules/run_schedules.sql",
     "maintenance/cleanup_step.sql",

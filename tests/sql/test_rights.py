@@ -33,6 +33,7 @@ UPKEEP = {
     "recover_stale_jobs",
     "recover_runner",
     "recover_crash",
+    "expire_jobs",
     "purge_jobs",
     "compact_outbox",
     "wake_outbox",

@@ -419,7 +419,14 @@ AUDITED = {"replay_job": "job_replay", "discard_job": "job_discard", "stop_job":
 
 
 ADMIN_CHANGES: dict[str, Row] = {
-    "replay_job": {**BACK, "attempts": 0, "available_at": SOME, "lease_no": None, "completed_at": None},
+    "replay_job": {
+        **BACK,
+        "attempts": 0,
+        "available_at": SOME,
+        "lease_no": None,
+        "completed_at": None,
+        "claimed_together": None,
+    },
     "discard_job": {},
     "stop_job": {"status": "failed", "last_error": "stopped: because", "completed_at": SOME},
 }

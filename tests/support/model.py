@@ -274,7 +274,7 @@ class Model:
         elif act == "stop_job":
             job.status = "failed"
         else:
-            job.status, job.attempts, job.lease_no = "pending", 0, None
+            job.status, job.attempts, job.lease_no, job.claimed_together = "pending", 0, None, None
             self.windows[job_id] = window
 
     def purge(self, old: Iterable[int]) -> int:

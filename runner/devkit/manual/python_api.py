@@ -12,7 +12,7 @@ import griffe
 GROUPS: Final = {
     "Define and enqueue jobs": "Jobs Kind Options HandlerSettings Settings needs",
     "Write a handler": "Context Job Chunk",
-    "Retry, postpone or give up": "RetryLater Snooze PermanentError",
+    "Retry, postpone or give up": "RetryLater Snooze PermanentError DeadJob",
     "Look up jobs": "JobStatus JobCounts",
     "Handle jobs in bulk": "BulkContext BulkKind",
     "Errors and warnings": "Cancelled LeaseLost PayloadError PayloadWarning UncommittedJobWarning",

@@ -13,10 +13,10 @@ WAITING: Final = """
 CLAIMED: Final = """
     select (to_jsonb(j) || jsonb_build_object('steps', (
       select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id)))::text"""
-# The claim refers to the result of close_batches, so that it runs second and sees the callbacks that became due.
+# Each call refers to the result of the one before, so that the claim runs last and sees the jobs that became due.
 # A test does not wait for rates, so the buckets are refilled.
 CLAIM: Final = f"""{CLAIMED}
-    from mdm.close_batches() c
+    from (select mdm.close_batches() from mdm.expire_jobs(10000)) closed (c)
     cross join lateral mdm.claim_job('test/1/test', array(
       select k.value from jsonb_array_elements_text(cast(cast({{}} as text) as jsonb)) k
       where c is distinct from -1 and mdm._refill_buckets(k.value) >= 0)) j"""

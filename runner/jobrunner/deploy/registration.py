@@ -11,7 +11,13 @@ import psycopg
 
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import checked_dsn
-from jobrunner.db.queries.registration import declare_job_kind, describe_handler, may_register, orphaned_schedules
+from jobrunner.db.queries.registration import (
+    declare_job_kind,
+    describe_handler,
+    may_register,
+    orphaned_schedules,
+    refused_reactions,
+)
 from jobrunner.db.session import Session
 from jobrunner.errors import NOT_ALLOWED
 from jobrunner.launcher import reworded
@@ -46,14 +52,14 @@ def register(
             reverts nothing. "overwrite" also discards operators' overrides of declared values.
         known: Other kinds that have a handler, so that their schedules are not reported.
 
-    Returns one entry per declared kind, then one per schedule without a handler. Each kind is a transaction of its
-    own. Raises psycopg.Error for an invalid declaration.
+    Returns one entry per declared kind, then one per `on_death` that cannot work, and one per schedule without a
+    handler. Each kind is a transaction of its own. Raises psycopg.Error for an invalid declaration.
     """
     if isinstance(database, str):
         with closing(Session(detect(Target(checked_dsn(database, "the DSN"))), "register")) as session:
             return register(session, handlers, mode=mode, known=known)
     declared = _declare(database, handlers, mode)
-    return declared + _orphans(database, [*handlers, *known]) if declared else []
+    return declared + _refused(database, handlers) + _orphans(database, [*handlers, *known]) if declared else []
 
 
 def register_at_start(
@@ -73,6 +79,8 @@ def register_at_start(
             level = logging.WARNING if outcome == MESSAGES["superseded"] else logging.INFO
             event(level, "kind_settings", job_kind=kind, outcome=reworded(outcome))
     if declared:
+        for kind, outcome in _refused(session, handlers):
+            event(logging.WARNING, "kind_settings", job_kind=kind, outcome=outcome)
         for kind, outcome in _orphans(session, [*handlers, *known]):
             event(logging.WARNING, "schedule_without_handler", job_kind=kind, outcome=outcome)
 
@@ -96,6 +104,13 @@ def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> li
         ]
         found.append(Registered(kind, "; ".join(messages) or "unchanged"))
     return found
+
+
+def _refused(session: Session, kinds: Iterable[str]) -> list[Registered]:
+    return [
+        Registered(kind, f"on_death names {name}, which is not registered or is disabled: deaths get no reaction")
+        for kind, name in session.run(refused_reactions(kinds=kinds))
+    ]
 
 
 def _orphans(session: Session, handled: Iterable[str]) -> list[Registered]:

@@ -49,6 +49,11 @@ class _Eager:
         self._errors: dict[int, BaseException] = {}  # of all drains
 
     def described(self, kind: Kind[..., Any]) -> None:
+        self._serve(kind)
+        if reaction := kind._reaction():
+            self._serve(reaction)
+
+    def _serve(self, kind: Kind[..., Any]) -> None:
         def run(job: Job, ctx: Context) -> object:
             return kind.handler()(job, ctx)
 

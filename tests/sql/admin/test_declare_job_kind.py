@@ -80,7 +80,7 @@ def test_every_setting_can_be_removed(conn: Connection) -> None:
     declare(conn)
     defaults = stored(conn, *names)
     special = {"jitter": 0, "audit_level": "exceptions", "redact": ["pin"], "fair": True, "tenant_required": True}
-    special |= {"max_rate": "7/s", "max_rate_per_tenant": "7/m", "strict_order": True}
+    special |= {"max_rate": "7/s", "max_rate_per_tenant": "7/m", "strict_order": True, "on_death": "other"}
     assert len(declare(conn, **dict.fromkeys(names, "77") | special)) >= len(names)
     declare(conn)
     assert stored(conn, *names) == defaults

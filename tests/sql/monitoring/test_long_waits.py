@@ -15,7 +15,7 @@ from factories.limits import pass_time
 
 KIND, OTHER = "export", "other"
 # Reasons of explain_job for a job that is not waiting, or that has nothing in its way but the queue.
-NOT_OBSTACLES = {"running", "finished", "stopped", "dead", "behind others", "next in line"}
+NOT_OBSTACLES = {"expires", "expired", "running", "finished", "stopped", "dead", "behind others", "next in line"}
 
 
 @pytest.fixture
@@ -208,7 +208,7 @@ def test_every_way_to_wait_is_tried(conn):
     assert set(re.findall('"([^"]+)"', comment)) - NOT_OBSTACLES == set(WAYS.values())
     harmless = """job_kind description priority max_attempts base_delay max_delay jitter stale_ttl handler_timeout
         retention_done retention_dlq retention_failed audit_level tenant_required redact enabled fair step_function
-        cleanup_function limited limits_set_at paused_reason warn_after queue bulk_size"""
+        cleanup_function limited limits_set_at paused_reason warn_after queue bulk_size expires_after on_death"""
     tried = (
         "paused_until max_running max_running_per_tenant tenant_max_running max_rate max_rate_per_tenant strict_order"
     )

@@ -62,7 +62,7 @@ def kinds(
 
 
 def _traits(session: Session) -> dict[str, tuple[str, str]]:
-    """Return each kind's queue, and the settings that decide when its jobs start. A worker may not read them."""
+    """Return each kind's queue, and the settings that change how its jobs run. A worker may not read them."""
     try:
         found = session.run(job_kinds())
     except InsufficientPrivilege:
@@ -71,5 +71,7 @@ def _traits(session: Session) -> dict[str, tuple[str, str]]:
     for kind in found:
         settings = [f"{name}={getattr(kind, name)}" for name in ("bulk_size", *KIND_LIMITS) if getattr(kind, name)]
         settings += ["strict_order"] if kind.strict_order else []
+        settings += [f"expires_after={kind.expires_after.total_seconds():.15g}s"] if kind.expires_after else []
+        settings += [f"on_death={kind.on_death}"] if kind.on_death else []
         traits[kind.job_kind] = (kind.queue or "-", ",".join(settings) or "-")
     return traits

@@ -1,4 +1,4 @@
-"""The calls for schedules, recovery and cleanup."""
+"""The calls for schedules, recovery, expiry and cleanup."""
 
 from __future__ import annotations
 
@@ -28,6 +28,11 @@ def run_schedules() -> Call[Scheduled]:
 def recover_stale_jobs(*, limit: int = 500) -> Call[list[tuple[int, str]]]:
     """Recover the jobs whose heartbeats have stopped; returns ids and outcomes."""
     return function_call("recover_stale_jobs", outcomes, "job_id, outcome", limit=limit)
+
+
+def expire_jobs() -> Call[bool]:
+    """Cancel some of the jobs that have expired; returns whether there are more."""
+    return Call("select has_more from mdm.expire_jobs()", lambda rows: rows[0][0])
 
 
 def cleanup_jobs() -> Call[None]:

@@ -35,6 +35,20 @@ def describe_handler(*, job_kind: str, queue: str | None, bulk_size: int | None)
     return function_call("describe_handler", nothing, job_kind=job_kind, queue=queue, bulk_size=bulk_size)
 
 
+def refused_reactions(*, kinds: Iterable[str]) -> Call[Rows]:
+    """Return those of these kinds whose on_death names a missing or disabled kind, each with that name."""
+    return Call(
+        """select k.job_kind, k.on_death
+           from mdm.v_job_kind k
+           where k.job_kind = any (%(kinds)s::text[])
+             and k.on_death is not null
+             and not exists (select from mdm.v_job_kind r where r.job_kind = k.on_death and r.enabled)
+           order by 1""",
+        list,
+        {"kinds": list(kinds)},
+    )
+
+
 def orphaned_schedules(*, handled: Iterable[str]) -> Call[Rows]:
     """Return the kind and name of active schedules that none of these kinds, no SQL function and no runner serves.
 

@@ -1,4 +1,4 @@
-"""Recovery and cleanup, on a connection that is closed between turns.
+"""Recovery, expiry and cleanup, on a connection that is closed between turns.
 
 It has its own thread, because a cleanup may take 60 seconds and must not delay a heartbeat.
 """
@@ -13,7 +13,7 @@ from time import monotonic
 from typing import Final
 
 from jobrunner.db.backoff import OutageTracker
-from jobrunner.db.queries.maintenance import cleanup_jobs, recover_stale_jobs
+from jobrunner.db.queries.maintenance import cleanup_jobs, expire_jobs, recover_stale_jobs
 from jobrunner.db.queries.process import Kinds
 from jobrunner.db.queries.supervisor import describe_job
 from jobrunner.logs import event
@@ -23,6 +23,7 @@ from jobrunner.worker.service import Service
 
 RECOVER_SECONDS: Final = 60.0  # or a third of the shortest stale TTL
 RECOVER_LIMIT: Final = 500
+EXPIRE_SECONDS: Final = 10.0
 CLEANUP_SECONDS: Final = 300.0
 
 
@@ -36,12 +37,13 @@ class Maintenance(Service):
         self._cleaned_at = monotonic()
 
     def turn(self) -> None:
-        """Wait, then recover and clean up. The runner has done the first recovery at startup."""
+        """Wait, then recover, expire and clean up. The runner has done the first recovery at startup."""
         pause = min([RECOVER_SECONDS, *(settings.stale_ttl_seconds / 3 for settings in self._kinds.values())])
         if self.stop_event.wait(pause * random.uniform(0.9, 1.1)):  # jitter spreads the runners out
             return
         with closing(self.session):
             self.recover()
+            self._expire()
             if monotonic() - self._cleaned_at >= CLEANUP_SECONDS:
                 self._cleaned_at = monotonic()
                 self.session.run_procedure(cleanup_jobs())
@@ -58,6 +60,13 @@ class Maintenance(Service):
             for job_id, outcome in recovered:
                 if outcome == "dlq":
                     self._report_death(job_id)
+
+    def _expire(self) -> None:
+        """Cancel the expired jobs that no claim has reached. A long backlog must not delay the next recovery."""
+        deadline = monotonic() + EXPIRE_SECONDS
+        has_more = True
+        while has_more and monotonic() < deadline and not self.stop_event.is_set():
+            has_more = self.session.run(expire_jobs())
 
     def _report_death(self, job_id: int) -> None:
         """Count and log a job whose last attempt ended with its runner."""

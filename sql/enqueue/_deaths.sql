@@ -1,0 +1,139 @@
+-- What follows when a job dies or expires: its audit row, and a job of the kind that on_death names, the "reaction".
+-- Every way to die calls _record_deaths, in the transaction that ends the job. Writes aa_job and aa_audit_log.
+
+create or replace function mdm._reaction_mark()
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select 'reaction_to';
+$$;
+
+comment on function mdm._reaction_mark() is
+  'Returns the key in a reaction''s context that has the ID of the dead job. Private.';
+
+-- Redacting a huge payload could outlast a statement timeout, and the death would never be recorded. Its small values
+-- are enough to say what the job was about.
+create or replace function mdm._shortened_payload(p_payload jsonb)
+returns jsonb
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  c_whole_bytes constant int := 1024 * 1024;
+  c_value_bytes constant int := 1024;
+  c_values constant int := 1000;
+begin
+  if pg_column_size(p_payload || '{}') <= c_whole_bytes then
+    return p_payload;
+  end if;
+  return (
+    select coalesce(jsonb_object_agg(s.key, s.value), '{}')
+    from (
+      select e.key, e.value
+      from jsonb_each(p_payload) e
+      where octet_length(e.key) + pg_column_size(e.value) <= c_value_bytes
+      limit c_values) s);
+end
+$$;
+
+comment on function mdm._shortened_payload(jsonb) is
+  'Returns a payload of up to 1 MiB as it is, and of a larger one only the top-level values of up to 1 KiB. Private.';
+
+create or replace function mdm._reaction_to(p_job_id bigint, p_cause text)
+returns jsonb
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select jsonb_build_object(
+      'job_kind', k.on_death,
+      'tenant_id', j.tenant_id,
+      'context', jsonb_build_object(mdm._reaction_mark(), j.id),
+      'payload', jsonb_build_object('dead', jsonb_build_object(
+        'id', j.id,
+        'job_kind', j.job_kind,
+        -- _redact may replace a whole payload with a note.
+        'payload', case when jsonb_typeof(r.payload) = 'object' then r.payload else '{}' end,
+        'error', j.last_error,
+        'cause', case when p_cause = 'error' and j.last_error ^@ 'HandlerTimeout: ' then 'timeout' else p_cause end)))
+    from mdm.aa_job j
+    join mdm.aa_job_kind k on k.job_kind = j.job_kind
+    cross join lateral mdm._redact(mdm._shortened_payload(j.payload), k.redact, 0) r (payload)
+    where j.id = p_job_id);
+end
+$$;
+
+comment on function mdm._reaction_to(bigint, text) is
+  'Returns the reaction to the death of a job, as an element for enqueue_jobs. Private.';
+
+-- A reaction that is refused, as by a disabled kind, must keep neither its death nor other reactions from being
+-- recorded. They are tried together first, because each try is a subtransaction.
+create or replace function mdm._enqueue_reactions(p_job_ids bigint[], p_cause text, p_actor_principal_id uuid)
+returns void
+language plpgsql
+as $$
+begin
+  perform mdm.enqueue_jobs(
+    (select jsonb_agg(mdm._reaction_to(d.id, p_cause)) from unnest(p_job_ids) d (id)), p_actor_principal_id);
+exception
+  -- The caller's next try will succeed, and then the reaction is not lost.
+  when transaction_rollback or lock_not_available then
+    raise;
+  when others then
+    if cardinality(p_job_ids) > 1 then
+      perform mdm._enqueue_reactions(array[d.id], p_cause, p_actor_principal_id) from unnest(p_job_ids) d (id);
+    else
+      raise warning 'the on_death job for job % was not enqueued: %', p_job_ids[1], sqlerrm using errcode = sqlstate;
+    end if;
+end
+$$;
+
+comment on function mdm._enqueue_reactions(bigint[], text, uuid) is
+  'Enqueues the reactions to these dead jobs, and warns of each that is refused. Private.';
+
+-- A reaction's own death gets no reaction, or a kind that names itself would fill the queue.
+create or replace function mdm._record_deaths(p_job_ids bigint[], p_cause text, p_actor_principal_id uuid)
+returns void
+language plpgsql
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_actor constant uuid := mdm._actor(p_actor_principal_id);
+  v_reacting_ids bigint[];
+begin
+  with dead as materialized (
+    select j.id, j.tenant_id, j.job_kind, j.last_error, j.attempts, j.context
+    from mdm.aa_job j
+    where j.id = any (p_job_ids)),
+  audit as (
+    insert into mdm.aa_audit_log (
+      occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+    select clock_timestamp(), case p_cause when 'expired' then 'job_stop' else 'job_dlq' end::mdm.audit_action, c_actor,
+      session_user, d.tenant_id, 'job', d.id::text,
+      jsonb_build_object('job_kind', d.job_kind, 'last_error', d.last_error) || case p_cause
+        when 'expired' then '{"status": "pending", "reason": "expired"}'
+        else jsonb_build_object('attempts', d.attempts)
+      end
+    from dead d)
+  select array_agg(d.id order by d.id)
+  into v_reacting_ids
+  from dead d
+  where (select k.on_death from mdm.aa_job_kind k where k.job_kind = d.job_kind) is not null
+    and d.context -> mdm._reaction_mark() is null;
+
+  if v_reacting_ids is not null then
+    perform mdm._enqueue_reactions(v_reacting_ids, p_cause, c_actor);
+  end if;
+end
+$$;
+
+comment on function mdm._record_deaths(bigint[], text, uuid) is
+  'Audits the jobs that this transaction has just dead-lettered or expired, and enqueues their reactions. p_cause is '
+  'error, crash or expired. Private.';

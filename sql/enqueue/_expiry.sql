@@ -1,0 +1,222 @@
+-- Expiry. A job that no worker has claimed within expires_after of its due time is cancelled. _expiries is the rule,
+-- and follows from the job's row, so a changed setting also applies to waiting jobs. Claims apply it to every job that
+-- they lock, and _expire_overdue finds the jobs that no claim reaches. Waits for no job. Writes aa_job and
+-- aa_job_expiry.
+
+-- Only a claim sets claimed_together, and only a replay clears it. attempts and lease_no would not do: a recovery can
+-- reset both. A batch's callback is due so late that it cannot expire while it waits. Inlined.
+create or replace function mdm._deadline(p_job mdm.aa_job, p_expires_after interval)
+returns timestamptz
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when p_job.completed_at is null and p_job.claimed_together is null
+      then coalesce(p_job.due_at, p_job.available_at) + p_expires_after
+  end;
+$$;
+
+comment on function mdm._deadline(mdm.aa_job, interval) is
+  'Returns when a job with this expires_after expires; NULL if it has started or ended. Private.';
+
+create or replace function mdm._expiries(p_job_ids bigint[])
+returns table (id bigint, expires_at timestamptz)
+language sql
+stable
+parallel safe
+as $$
+  select j.id,
+    mdm._deadline(j, coalesce(
+      (select e.expires_after from mdm.aa_job_expiry e where e.job_id = j.id),
+      (select k.expires_after from mdm.aa_job_kind k where k.job_kind = j.job_kind)))
+  from mdm.aa_job j
+  where j.id = any (p_job_ids);
+$$;
+
+comment on function mdm._expiries(bigint[]) is 'Returns when each of these jobs expires; NULL = never. Private.';
+
+create or replace function mdm._expire_locked(p_job_ids bigint[], p_now timestamptz)
+returns bigint[]
+language plpgsql
+as $$
+declare
+  v_ids bigint[];
+  v_limited bigint[];
+begin
+  select array_agg(e.id)
+  into v_ids
+  from mdm._expiries(p_job_ids) e
+  where e.expires_at <= p_now;
+  if v_ids is null then
+    return array[]::bigint[];
+  end if;
+
+  with expired as (
+    update mdm.aa_job j
+    set status = 'failed',
+      completed_at = clock_timestamp(),
+      available_at = coalesce(j.due_at, j.available_at),
+      due_at = null,
+      last_error = 'expired: it did not start in time'
+    where j.id = any (v_ids)
+    returning j.id, j.limited_by, j.lock_key)
+  select array_agg(e.id)
+  into v_limited
+  from expired e
+  where e.limited_by is not null
+    or e.lock_key is not null;
+  perform mdm._record_deaths(v_ids, 'expired', null);
+  if v_limited is not null then
+    perform mdm._wake_next(v_limited);
+  end if;
+  return v_ids;
+end
+$$;
+
+comment on function mdm._expire_locked(bigint[], timestamptz) is
+  'Cancels those of the locked jobs that had expired at p_now, and returns their ids. Private.';
+
+-- Nothing tells aa_job_expiry when a batch closes. A callback that still waits has at least its whole time left.
+create or replace function mdm._expiry_check_at(p_job mdm.aa_job, p_expires_after interval)
+returns timestamptz
+language sql
+as $$
+  select case
+    when mdm._may_be_callback(mdm._deadline(p_job, p_expires_after)) then clock_timestamp() + p_expires_after
+    else mdm._deadline(p_job, p_expires_after)
+  end;
+$$;
+
+comment on function mdm._expiry_check_at(mdm.aa_job, interval) is
+  'Returns the earliest time at which a job with its own expiry can expire; NULL if it has started or ended. Private.';
+
+create or replace function mdm._plan_expiry_checks(p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+begin
+  update mdm.aa_job_expiry e
+  set check_at = (select mdm._expiry_check_at(j, e.expires_after) from mdm.aa_job j where j.id = e.job_id)
+  where e.job_id = any (p_job_ids);
+end
+$$;
+
+comment on function mdm._plan_expiry_checks(bigint[]) is
+  'Sets when maintenance looks at those of the jobs that have their own expiry. Call it when a job that has not '
+  'started becomes due earlier. Private.';
+
+create or replace function mdm._parse_expiries(p_jobs jsonb)
+returns interval[]
+language plpgsql
+as $$
+declare
+  c_longest constant interval := interval '876000 hours';
+  v_seconds jsonb;
+  v_invalid text;
+begin
+  -- Parsing is slow, and a long list has few different values.
+  select jsonb_object_agg(t.text, extract(epoch from d.duration)),
+    min(t.text) filter (where (d.duration > interval '0' and d.duration <= c_longest) is not true)
+  into v_seconds, v_invalid
+  from (select distinct e.job ->> 'expires_after' from jsonb_array_elements(p_jobs) e (job)) t (text)
+  cross join lateral mdm._setting_duration(t.text) d (duration)
+  where t.text is not null;
+  if v_invalid is not null then
+    perform mdm._raise('MJ005', format('expires_after is not a positive duration: %L', left(v_invalid, 100)),
+      'It counts from the job''s due time.', 'Use "30s", "1h30m" or "7 days", up to 100 years.');
+  end if;
+  return array(
+    select make_interval(secs => (v_seconds -> (e.job ->> 'expires_after'))::float8)
+    from jsonb_array_elements(p_jobs) with ordinality e (job, ord)
+    order by e.ord);
+end
+$$;
+
+comment on function mdm._parse_expiries(jsonb) is
+  'Returns the expires_after of each element of enqueue_jobs, or NULL. Raises MJ005 for an invalid one. Private.';
+
+create or replace function mdm._set_expiries(p_job_ids bigint[], p_expiries interval[])
+returns void
+language plpgsql
+as $$
+begin
+  insert into mdm.aa_job_expiry (job_id, expires_after, check_at)
+  -- A list may update a job several times, and then the last value counts.
+  select distinct on (u.job_id) u.job_id, u.expires_after,
+    (select mdm._expiry_check_at(j, u.expires_after) from mdm.aa_job j where j.id = u.job_id)
+  from unnest(p_job_ids, p_expiries) with ordinality u (job_id, expires_after, ord)
+  where u.job_id is not null
+    and u.expires_after is not null
+  order by u.job_id, u.ord desc
+  on conflict (job_id) do update
+  set expires_after = excluded.expires_after,
+    check_at = excluded.check_at;
+end
+$$;
+
+comment on function mdm._set_expiries(bigint[], interval[]) is
+  'Gives new or locked jobs their own expiry. Elements with a NULL are skipped. Private.';
+
+create or replace function mdm._expire_overdue(
+  p_limit int,
+  p_now timestamptz,
+  out o_expired int,
+  out o_has_more boolean)
+returns record
+language plpgsql
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
+  v_kind record;
+  v_checked_ids bigint[];
+  v_ids bigint[];
+begin
+  -- The lock makes a replay wait, so that its check_at comes after the one that is set below.
+  v_checked_ids := array(
+    select e.job_id
+    from mdm.aa_job_expiry e
+    where e.check_at <= p_now
+      and (c_sees_all_tenants or (select true from mdm.aa_job j where j.id = e.job_id))
+    order by e.check_at
+    limit p_limit
+    for no key update skip locked);
+  v_ids := array(select e.id from mdm._expiries(v_checked_ids) e where e.expires_at <= p_now);
+
+  for v_kind in
+    select k.job_kind, p_now - k.expires_after as due_before
+    from mdm.aa_job_kind k
+    where k.expires_after is not null
+  loop
+    v_ids := v_ids || array(
+      select o.id
+      from (
+        select j.id, j.claimed_together
+        from mdm._unparked_jobs(v_kind.job_kind, mdm._times_until(v_kind.due_before)) j
+        union all
+        select j.id, j.claimed_together
+        from mdm._parked_jobs(v_kind.job_kind) j
+        where j.due_at <= v_kind.due_before) o
+      where o.claimed_together is null
+        and (select true from mdm.aa_job_expiry e where e.job_id = o.id) is null
+      limit p_limit - cardinality(v_ids));
+  end loop;
+
+  o_expired := cardinality(mdm._expire_locked(
+    array(select j.id from mdm.aa_job j where j.id = any (v_ids) for update skip locked), p_now));
+  perform mdm._plan_expiry_checks(v_checked_ids);
+  -- Jobs that another session has locked stay at the front, so they alone are no reason to come back.
+  o_has_more := (v_ids = '{}' or o_expired > 0) and greatest(cardinality(v_ids), cardinality(v_checked_ids)) >= p_limit;
+end
+$$;
+
+comment on function mdm._expire_overdue(int, timestamptz) is
+  'Cancels up to p_limit jobs that had expired at p_now, skipping locked ones. Private.';
