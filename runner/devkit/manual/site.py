@@ -22,6 +22,7 @@ THEME: Final = {
         {"media": "(prefers-color-scheme: dark)", "scheme": "slate"},
     ],
 }
+STYLE: Final = ".md-typeset td code { word-break: normal }"  # the theme breaks names in a narrow column
 
 
 def build(root: Path, destination: Path) -> bool:
@@ -32,11 +33,13 @@ def build(root: Path, destination: Path) -> bool:
         shutil.copytree(root / "docs", work / "source/docs")
         for name in TOP_LEVEL_FILES:
             shutil.copy(root / name, work / "source")
+        (work / "source/style.css").write_text(STYLE, encoding="utf-8")
         config = {
             "site_name": "mdm jobs",
             "docs_dir": "source",
             "nav": _navigation(root),
             "theme": THEME,
+            "extra_css": ["style.css"],
             "plugins": ["search", {"redirects": {"redirect_maps": redirects(root)}}],
         }
         (work / "mkdocs.yml").write_text(json.dumps(config), encoding="utf-8")
