@@ -18,7 +18,7 @@ SECTIONS: Final = (
         r"aa_job(_kind|_schedule|_step|_batch)?",
     ),
     ("Internal tables", "The queue and its installer keep their own records here.", r"aa_(job|schema)_\w+"),
-    ("Built-in jobs", "An installation with `--engine` lacks these.", r"\w+"),
+    ("Built-in jobs", "An installation with `--engine` lacks these.", r"[a-z]\w+"),
 )
 FIRST: Final = (
     "v_job_counts v_job_health v_job_dlq v_job_running v_job_stale v_job_kind v_job_schedule v_job_history v_job_audit "
@@ -39,7 +39,7 @@ def render(conn: Connection) -> str:
     parts += [
         "## Platform tables\n",
         "Existing platform tables are reused. Missing ones are created with these columns.\n",
-        *_relations(conn, ["mdm_platform", "mdm_entity_owner"], r"\w+", []),
+        *_relations(conn, ["mdm_platform", "mdm_entity_owner"], r"[a-z]\w+", []),
         "## Enums\n",
         *_enums(conn),
     ]
