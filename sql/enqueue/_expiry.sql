@@ -142,6 +142,8 @@ comment on function mdm._parse_expiries(jsonb) is
 create or replace function mdm._set_expiries(p_job_ids bigint[], p_expiries interval[])
 returns void
 language plpgsql
+set enable_seqscan = off
+set jit = off
 as $$
 begin
   insert into mdm.aa_job_expiry (job_id, expires_after, check_at)

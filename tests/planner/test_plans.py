@@ -44,7 +44,7 @@ ELSEWHERE = {
     *("_check_long_waits", "_overdue_jobs", "_flow", "_root_obstacle", "_slot_holders"),
     *("_diagnose", "_diagnose_holder"),
     # inlined, so their calls are not counted
-    *("_unparked_jobs", "_parked_jobs", "_claimed_jobs", "_waiting_jobs", "_keys_of_jobs"),
+    *("_unparked_jobs", "_parked_jobs", "_claimed_jobs", "_waiting_jobs", "_keys_of_jobs", "_expiries"),
     # only after an accident
     *("_trim_at_isolated_job", "_cancel_former_blockers", "_back_off_if_blamed"),
     *("lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),

@@ -88,7 +88,7 @@ def test_drain_includes_the_reactions(app, conn, dsn):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "options"),
-    [("crash", "--processes 1"), ("timeout", "--processes 1"), ("timeout", ""), ("error", "")],
+    [("crash", "--processes 1"), ("timeout", "--processes 1 --grace 1"), ("timeout", ""), ("error", "")],
 )
 def test_real_runner_reacts(conn, dsn, how, options):
     register(dsn, mortal.jobs)

@@ -31,6 +31,7 @@ DECIDED_BY_CELERY: Final = {
     "max_delay": "retry_backoff_max",
     "jitter": "retry_jitter",
     "timeout": "time_limit",
+    "expires_after": "expires",  # which also marks the result as revoked
     "queue": "task_routes",
 }
 

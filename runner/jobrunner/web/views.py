@@ -23,6 +23,7 @@ JOB_ID: Final = re.compile(r"(#?)([0-9]{1,18})")
 OVERVIEW_KINDS: Final = 12
 WEBHOOK_ROWS: Final = 100
 ROUTINE_REASONS: Final = (
+    "expires",
     "not due",
     "waits for its batch",
     "behind others",

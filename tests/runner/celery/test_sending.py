@@ -272,6 +272,7 @@ def test_any_task_name_gets_a_kind(shop):
         (lambda shop: shop.app.steps["worker"].add("shop:Probe"), "bootstep shop:Probe"),
         (lambda shop: shop.task(name="t", Strategy="batches:Strategy")(lambda: None), "Strategy"),
         (lambda shop: shop.task(name="t", job_settings={"max_attempts": 2})(lambda: None), "max_retries"),
+        (lambda shop: shop.task(name="t", job_settings={"expires_after": 9})(lambda: None), "Celery's expires"),
         (lambda shop: shop.task(name="t", job_settings={"colour": 2})(lambda: None), "colour is unknown"),
         (lambda shop: [shop.task(name="t")(lambda: None), shop.jobs.handler("t")(lambda: None)], "native handler"),
         (lambda shop: shop.conf.update(imports=["absent_tasks"]), "absent_tasks"),

@@ -305,6 +305,22 @@ def under_floors(conn: Connection) -> Iterator[Step]:
     make_kind(conn, TWIN, fair=False, max_running_per_tenant=None)
 
 
+def expiring(conn: Connection) -> Iterator[Step]:
+    """Expiry and the reaction to a death, on a kind of their own."""
+    kind = make_kind(conn, "planned_expiry", expires_after="1h", on_death="planned_reaction")
+    make_kind(conn, "planned_reaction")
+    late = {"job_kind": kind, "available_at": "2h ago"}
+    own = Jsonb([{**late, "expires_after": "1m"}] * 3)
+    yield "enqueue_jobs, expiry", {PKEY}, lambda by: call(by, "enqueue_jobs", jobs=own)
+    call(conn, "enqueue_jobs", jobs=Jsonb([late] * 3))
+    yield "expire_jobs", {CLAIM, PARKED, PKEY}, lambda by: call(by, "expire_jobs")
+    call(conn, "enqueue_jobs", jobs=Jsonb([late, late, {"job_kind": kind}]))
+    yield "claim_job, expiry", {CLAIM, PARKED, PKEY}, lambda by: claim_one(by, kind)
+    [running] = rows(conn, "select id, lease_no from mdm.aa_job where status = 'running' and job_kind = %s", kind)
+    yield "fail_job, reaction", {PKEY}, lambda by: fail(by, running, retryable=False)
+    call(conn, "finish_jobs", **leases(claim(conn, "planned_reaction", limit=100)))
+
+
 def whole_life(conn: Connection) -> Iterator[Step]:
     yield from claims(conn)
     yield from ends(conn)
@@ -315,3 +331,4 @@ def whole_life(conn: Connection) -> Iterator[Step]:
     yield from rated(conn)
     yield from interventions(conn)
     yield from under_floors(conn)
+    yield from expiring(conn)

@@ -1,0 +1,41 @@
+"""Claims, maintenance and producers that meet the same expired jobs."""
+
+from functools import partial
+from threading import Barrier
+
+from psycopg.types.json import Jsonb
+
+from factories.jobs import call, claim, ids, make_kind, statuses, value, violations
+from sessions import DEADLINE_SECONDS, results
+
+KIND, REACTION = "perishable", "perished"
+
+
+def test_each_job_expires_once_or_runs_once(conn, session):
+    make_kind(conn, KIND, expires_after="1h", on_death=REACTION)
+    make_kind(conn, REACTION)
+    late = [{"available_at": "2h ago"}, {"available_at": "5m ago", "expires_after": "1m"}]
+    in_time = [{"available_at": "5m ago"}, {"available_at": "2h ago", "expires_after": "3h"}]
+    jobs = [{"job_kind": KIND, **each} for each in (late + in_time) * 100]
+    made = [row["job_id"] for row in call(conn, "enqueue_jobs", jobs=Jsonb(jobs))]
+    start = Barrier(4, timeout=DEADLINE_SECONDS)
+
+    def work(worker):
+        start.wait()
+        taken = []
+        while batch := claim(worker, KIND, limit=7):
+            taken += ids(batch)
+        return taken
+
+    def maintain(worker):
+        start.wait()
+        while call(worker, "expire_jobs", limit=5)[0]["has_more"]:
+            pass
+        return []
+
+    calls = [partial(each, session(patient=False)) for each in (work, work, maintain, maintain)]
+    taken = [job_id for batch in results(calls) for job_id in batch]
+    assert sorted(taken) == sorted(made[2::4] + made[3::4])
+    assert statuses(conn) == {"failed": 200, "running": 200, "pending": 200}
+    assert value(conn, "select count(distinct payload #> '{dead,id}') from mdm.aa_job") == 200
+    assert violations(conn) == {}
