@@ -153,7 +153,7 @@ def test_mistakes_are_reported_where_they_are_made(app):
 
     def another(dead: DeadJob): ...
 
-    with pytest.raises(TypeError, match="to is missing, dead is unknown.*takes `dead: DeadJob`"):
+    with pytest.raises(TypeError, match=r"to is missing, dead is unknown.*takes `dead: DeadJob`"):
         app.send.on_death(no_dead)
     with pytest.raises(ValueError, match="already has the on_death handler failed"):
         app.send.on_death(another)

@@ -34,6 +34,7 @@ class Job:
     priority: int
     due_at: datetime
     status: str = "pending"
+    has_started: bool = False  # since its enqueue or replay
 
     @property
     def place(self):
@@ -89,6 +90,7 @@ class IdealQueue:
     def start(self, job):
         kind = self.kinds[job.kind]
         job.status = "running"
+        job.has_started = True
         kind.tokens -= 1
         if job.tenant in kind.tokens_of:
             kind.tokens_of[job.tenant] -= 1

@@ -97,11 +97,27 @@ class Scenario:
             chosen = self.random.choice(stuck or waiting)
             if stuck and self.random.random() < 0.7:
                 call(self.conn, "replay_job" if chosen.status == "dlq" else "run_job_now", job_id=chosen.id)
+                chosen.has_started = chosen.has_started and chosen.status != "dlq"
                 chosen.status, chosen.due_at = "pending", job(self.conn, chosen.id)["available_at"]
             else:
                 call(self.conn, "stop_job", job_id=chosen.id)
                 del self.ideal.jobs[chosen.id]
             self.sweep_soon()
+
+    def expire(self):
+        """Let some jobs expire where they are. To the ideal queue they are gone."""
+        now = self.now()
+        unstarted = [one for one in self.ideal.having("pending") if one.due_at < now and not one.has_started]
+        if self.random.random() < 0.7:
+            unstarted = [one for one in unstarted if one.key is None]
+        chosen = self.random.sample(unstarted, len(unstarted) // 2)
+        for one in chosen:
+            self.conn.execute("select mdm._set_expiries(array[%s::bigint], '{1 microsecond}')", [one.id])
+            del self.ideal.jobs[one.id]
+        # A job that no claim reaches keeps its place on a lock key until maintenance comes.
+        if any(one.key for one in chosen):
+            call(self.conn, "expire_jobs")
+        self.sweep_soon()
 
     def pause_or_resume(self):
         paused = [name for name, kind in self.ideal.kinds.items() if kind.paused]
@@ -166,7 +182,7 @@ class Scenario:
         assert self.started
 
 
-def play(conn, connect, seed, *, is_bound, has_floors):
+def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False):
     for tenant in TENANTS:
         conn.execute("insert into mdm.aa_tenant (id) values (%s)", [tenant])
     served = TENANTS[:3] if is_bound else EVERYBODY
@@ -177,11 +193,12 @@ def play(conn, connect, seed, *, is_bound, has_floors):
             [served],
         )
     scenario = Scenario(conn, connect(role="mdm_worker"), served, seed)
+    expiries = [scenario.expire] * (4 if has_expiry else 0)
     if not has_floors:
-        scenario.play()
+        scenario.play(*expiries)
         return
     with old_snapshot(connect()):
-        scenario.play(*[lambda: survey(conn, every_line=True)] * 4)
+        scenario.play(*[lambda: survey(conn, every_line=True)] * 4, *expiries)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -189,6 +206,11 @@ def play(conn, connect, seed, *, is_bound, has_floors):
 @pytest.mark.parametrize("is_bound", [False, True], ids=["unbound", "bound"])
 def test_claims_follow_the_ideal_queue(conn, connect, seed, is_bound, has_floors):
     play(conn, connect, f"{seed} {is_bound} {has_floors}", is_bound=is_bound, has_floors=has_floors)
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 30))])
+def test_expired_jobs_do_not_disturb_the_order(conn, connect, seed):
+    play(conn, connect, f"expiry {seed}", is_bound=seed % 3 == 0, has_floors=seed % 2 == 0, has_expiry=True)
 
 
 @pytest.mark.slow
