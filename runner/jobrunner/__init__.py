@@ -6,7 +6,6 @@ An application that only enqueues imports nothing of the runner here, and no dri
 from jobrunner.app import HandlerSettings
 from jobrunner.bulk import BulkContext, BulkKind
 from jobrunner.context import Chunk, Context
-from jobrunner.dead_job import DeadJob
 from jobrunner.errors import (
     Cancelled,
     LeaseLost,
@@ -21,7 +20,7 @@ from jobrunner.job import Job
 from jobrunner.jobs import Jobs, Kind
 from jobrunner.requirements import needs
 from jobrunner.settings import Options, Settings
-from jobrunner.status import JobCounts, JobStatus
+from jobrunner.status import DeadJob, JobCounts, JobStatus
 
 __all__ = [
     "BulkContext",

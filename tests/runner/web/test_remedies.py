@@ -132,6 +132,15 @@ def test_limit_command_shows_and_changes_limits(guarded, conn):
         assert limit("--tenant=acme", bad) == 2
 
 
+def test_pages_show_expiry_and_the_reaction_to_a_death(dashboard, guarded, conn):
+    make_kind(conn, "sms", expires_after="5m", on_death="sms_failed")
+    job_id = enqueue(conn, "sms")
+    browser = Browser(dashboard).log_in(MONITOR)
+    assert "Expiry after a wait of 5 min On death enqueues sms_failed" in browser.text("/kinds/sms")
+    assert "it is cancelled unless it starts within 5 min" in browser.text(f"/jobs/{job_id}")
+    assert "expires_after=300s,on_death=sms_failed" in run(guarded.dsn(), "kinds", "--json")[1]
+
+
 def test_pages_show_queues_bulk_kinds_strict_order_and_retries(dashboard, guarded, conn):
     jobs = Jobs()
     jobs.bulk(Visit, size=50, queue="stats", warn_after="1h")(record_visits)
