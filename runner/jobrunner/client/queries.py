@@ -40,7 +40,8 @@ SAVE_AND_FINISH: Final = (
     + JOB
 )
 
-# Returns a statement that sets again what has been set in this session. PostgreSQL does not list custom settings.
+# Returns a statement that sets again what has been set in this session. PostgreSQL does not list custom settings, so
+# the operator names those in mdm.keep_settings.
 SESSION_SETTINGS: Final = """
     select 'select ' || string_agg(concat('pg_catalog.set_config(', quote_literal(s.name), ', ',
       quote_literal(current_setting(s.name)), ', false)'), ', ' order by s.place)
@@ -49,5 +50,9 @@ SESSION_SETTINGS: Final = """
       from pg_catalog.pg_settings g
       where g.source = 'session'
         and not starts_with(g.name, 'transaction_')
+      union all
+      select k.name, 0
+      from regexp_split_to_table('mdm.keep_settings,' || current_setting('mdm.keep_settings', true), '[, ]+') k (name)
+      where current_setting(k.name, true) is not null
       union all
       values ('session_authorization', 1), ('role', 2)) s (name, place)"""

@@ -34,7 +34,7 @@ SEED = 41
 GENERATED = 25
 # What the operator has configured. PgBouncer applies the time zone for its client, and the rest in connect_query.
 TIME_ZONE = "Asia/Tokyo"
-SETTINGS = {"search_path": "shop", "statement_timeout": "90000"}
+SETTINGS = {"search_path": "shop", "statement_timeout": "90000", "app.region": "north"}
 SCHEMA = """
     create schema shop; create schema mdm_monitor; create schema hidden;
     create table public.seen (id bigint generated always as identity, script int, value text);
@@ -62,7 +62,8 @@ SCHEMA = """
     grant usage on schema shop, mdm_monitor, hidden to public;
     grant all on all tables in schema public, shop, mdm_monitor to public"""
 SESSION = "concat_ws(' ', current_user, current_setting('search_path'), current_setting('timezone'), {})".format(
-    "current_setting('datestyle'), current_setting('statement_timeout'), current_setting('intervalstyle')"
+    "current_setting('datestyle'), current_setting('statement_timeout'), current_setting('intervalstyle'), "
+    "current_setting('app.region')"
 )
 
 Mood = enum.Enum("Mood", "glad")
@@ -234,6 +235,7 @@ def in_runner(request, jobs, dsn):
 
 def behind_pooler(request, jobs, dsn):
     connect_query = "; ".join(f"set {name} = {to}" for name, to in SETTINGS.items())
+    connect_query += '; set mdm.keep_settings = "app.region, app.never_set"'
     with (
         pgbouncer(request.getfixturevalue("pg_server").server, connect_query=connect_query) as port,
         ExitStack() as stack,
