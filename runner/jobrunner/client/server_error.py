@@ -9,6 +9,8 @@ from jobrunner.errors import LEASE_LOST
 
 # Transient SQLSTATEs: connection, conflict, resources, shutdown, read-only after a failover, and timeouts.
 TRANSIENT: Final = ("08", "40", "53", "57", "58", "25006", "25P03", "55P03")
+# The server cannot read an argument: a character outside its encoding, invalid JSON, or JSON that is nested too deeply.
+UNREADABLE: Final = ("22021", "22P02", "22P05", "54001")
 
 
 class ServerError(NamedTuple):
@@ -20,8 +22,11 @@ class ServerError(NamedTuple):
 
     @property
     def is_refusal(self) -> bool:
-        """Whether a function met an obstacle such as a trigger, rather than an outage, conflict or lost lease."""
-        return "PL/pgSQL" in self.context and not self.sqlstate.startswith((LEASE_LOST, *TRANSIENT))
+        """Whether a function met an obstacle such as a trigger, rather than an outage, conflict or lost lease.
+
+        An error without a context arose outside any function, for example because the transaction was aborted.
+        """
+        return bool(self.context) and not self.sqlstate.startswith((LEASE_LOST, *TRANSIENT, *UNREADABLE))
 
 
 def server_error(error: BaseException) -> ServerError:

@@ -15,6 +15,7 @@ import psycopg
 
 from jobrunner.client.server_error import TRANSIENT
 from jobrunner.db.call import first_line
+from jobrunner.db.connect_failures import is_login_refused, is_server_full
 from jobrunner.logs import event
 
 T = TypeVar("T")
@@ -24,12 +25,6 @@ LONGEST_PAUSE_SECONDS: Final = 1.0
 TRUSTED_SECONDS: Final = 30.0  # if a job crashed the server, it is claimed again within this time
 # The sources of errors without a specific code, when an upgrade has replaced a running server's libraries.
 LOADING: Final = ("internal_load_library", "incompatible_module_error")
-# libpq reports no SQLSTATE for a failed login.
-LOGIN_REFUSED: Final = re.compile(
-    "authentication failed|no password supplied|not permitted to log in|pg_hba.conf|permission denied for database"
-    '|role ".*" does not exist|certificate (expired|revoked)'
-)
-SERVER_FULL: Final = re.compile("too many|connection slots|no more connections")
 FULL_SECONDS: Final = 10.0  # a thread that lacks a connection tries again well within this time
 MAX_CAUSES: Final = 100  # logged for one outage
 
@@ -39,22 +34,6 @@ def is_transient(error: psycopg.Error) -> bool:
     if error.sqlstate is None:
         return not isinstance(error, psycopg.DataError | psycopg.ProgrammingError)
     return error.sqlstate.startswith(TRANSIENT) or error.diag.source_function in LOADING
-
-
-def is_login_refused(error: psycopg.Error) -> bool:
-    """Return whether the server is up but rejects the credentials, as it does once a password or token has expired."""
-    if error.sqlstate is not None:
-        return False
-    if LOGIN_REFUSED.search(str(error)):
-        return True
-    if error.pgconn is None or not error.pgconn.used_password:
-        return False
-    # In another language or a proxy's words, a refusal still quotes the user or mentions the password. A connection
-    # also fails after a good password if the server is a standby, shuts down or dies, and those are outages.
-    reason = first_line(error).split(" failed: ", 2)[-1]  # without the host, which may have the user's name
-    user = re.escape(error.pgconn.user.decode(errors="replace"))
-    is_about_login = re.search(rf"password|[^\w\s]\s?{user}\s?[^\w\s]", reason, re.IGNORECASE)
-    return bool(is_about_login) and not SERVER_FULL.search(reason)
 
 
 class OutageTracker:
@@ -86,7 +65,7 @@ class OutageTracker:
         with self._lock:
             self._down_since = self._down_since or monotonic()
             self.login_refused = self.login_refused or is_login_refused(error)
-            if error.sqlstate is None and SERVER_FULL.search(cause):
+            if is_server_full(error):
                 self._full_at = monotonic()
             is_new = cause not in self._causes and len(self._causes) < MAX_CAUSES
             if is_new:

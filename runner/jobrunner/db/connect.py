@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace
@@ -16,7 +15,7 @@ from uuid import uuid4
 import psycopg
 from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
-from psycopg.errors import Diagnostic, QueryCanceled
+from psycopg.errors import ConnectionTimeout, Diagnostic, QueryCanceled
 
 from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.logs import event
@@ -31,8 +30,6 @@ DEFAULTS: Final[dict[str, str | int]] = {
 }
 # The claims rely on READ COMMITTED. An option at the start of the session overrules the settings of role and database.
 ISOLATION: Final = r"-c default_transaction_isolation=read\ committed"
-# Each pooler words its refusal of start-up options differently.
-OPTIONS_REFUSED: Final = re.compile("option|parameter|support", re.IGNORECASE)
 SESSION_FACTS: Final = (
     "select pg_backend_pid(), source = 'client' from pg_settings where name = 'default_transaction_isolation'"
 )
@@ -96,17 +93,25 @@ def detect(target: Target) -> Target:
 
 def _probe(target: Target) -> Target:
     pooled = replace(target, pooler=True)
-    try:
-        conn = connect(target, "start")
-    except psycopg.OperationalError as error:
-        if not OPTIONS_REFUSED.search(str(error)):
-            raise
+    conn = _connect_unless_refused(target)
+    if conn is None:
         connect(pooled, "start").close()  # raises if the options were not the cause
+        conn = _connect_unless_refused(target)  # the server may have come up in between
+    if conn is None:
         return pooled
     with closing(conn):
         [(pid, has_options)] = conn.execute(SESSION_FACTS).fetchall()
         is_direct = pid == conn.info.backend_pid or (has_options and keeps_session(conn, target))
     return target if is_direct else pooled
+
+
+def _connect_unless_refused(target: Target) -> JobConnection | None:
+    try:
+        return connect(target, "start")
+    except ConnectionTimeout:
+        raise
+    except psycopg.OperationalError:
+        return None
 
 
 def keeps_session(conn: psycopg.Connection[Any], target: Target) -> bool:

@@ -9,6 +9,7 @@ from typing import Final
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from jobrunner.db.connect_failures import remedy_for
 from jobrunner.errors import ConnectError, UsageError
 
 # A URL whose password ends too early: libpq would take the rest of it for the host or port, and name it in its error.
@@ -22,22 +23,6 @@ PG_VARIABLES: Final = {
     "PGDATABASE": "dbname",
     "PGUSER": "user",
 }
-# Part of the message of the server or libpq -> the remedy. Messages in other languages get NOT_REACHED.
-REMEDIES: Final = (
-    ("password authentication failed", "check the password in the DSN, PGPASSWORD or ~/.pgpass"),
-    ("no password supplied", "give a password in the DSN, PGPASSWORD or ~/.pgpass"),
-    ("does not exist", "create it first, or correct the DSN"),
-    ("no pg_hba.conf entry", "ask the server's administrator to let this user in"),
-    ("too many clients", "raise max_connections or lower --concurrency"),
-    ("too many connections", "raise the CONNECTION LIMIT of the login or database, or lower --concurrency"),
-    ("connection slots", "raise max_connections or lower --concurrency"),
-    ("no more connections", "raise the pooler's limit or lower --concurrency"),
-    ("could not translate host name", "correct the host in the DSN"),
-    ("definition of service", "add it to ~/.pg_service.conf, or correct PGSERVICE or service= in the DSN"),
-    ("failed to resolve host", "correct the host in the DSN"),
-    ("[Errno -", "correct the host in the DSN"),  # psycopg 3.2 passes on the resolver's own error
-)
-NOT_REACHED: Final = "is the server running, and are host and port right?"
 
 
 def resolve_dsn(option: str | None, environ: Mapping[str, str]) -> str:
@@ -78,5 +63,4 @@ def connect_error(error: psycopg.Error) -> ConnectError:
     lines = [line.strip() for line in str(error).splitlines() if line.strip()]
     message = lines[-1] if len(lines) > 1 and lines[-1].startswith("connection to") else lines[0]
     message = message.removeprefix("connection failed: ")
-    remedy = next((text for mark, text in REMEDIES if mark in message), NOT_REACHED)
-    return ConnectError(f"cannot connect: {message}: {remedy}")
+    return ConnectError(f"cannot connect: {message}: {remedy_for(message)}")

@@ -7,6 +7,7 @@ import socketserver
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import count
 from typing import Any
 
 import psycopg
@@ -18,17 +19,24 @@ from servers.pgbouncer import through
 
 pytestmark = pytest.mark.any_version
 
-REFUSAL = b"SFATAL\0C0A000\0MThis proxy does not support command-line options\0\0"
+REFUSAL = b"SFATAL\0C0A000\0MThis proxy says no\0\0"
 
 
 @contextmanager
 def proxy(conn: Connection, behaviour: str) -> Iterator[int]:
     """Relay a loopback port to the server, and report a process id of its own."""
 
+    arrivals = count()
+
     class Relay(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             data = self.request.recv(65536)
-            if behaviour == "refuses everything" or (behaviour == "refuses options" and b"options\0" in data):
+            refusals = {
+                "refuses everything": True,
+                "refuses options": b"options\0" in data,
+                "refuses once": next(arrivals) == 0,
+            }
+            if refusals.get(behaviour):
                 self.request.sendall(b"E" + (len(REFUSAL) + 4).to_bytes(4) + REFUSAL)
                 return
             with socket.socket(socket.AF_UNIX) as server, suppress(OSError):
@@ -58,7 +66,8 @@ def proxy(conn: Connection, behaviour: str) -> Iterator[int]:
 
 
 @pytest.mark.parametrize(
-    ("behaviour", "is_pooler"), [("relays", False), ("refuses options", True), ("drops notifications", True)]
+    ("behaviour", "is_pooler"),
+    [("relays", False), ("refuses once", False), ("refuses options", True), ("drops notifications", True)],
 )
 def test_a_proxy_is_judged_by_what_it_does(
     conn: Connection, dsn: str, behaviour: str, is_pooler: bool, monkeypatch: pytest.MonkeyPatch

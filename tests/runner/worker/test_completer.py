@@ -99,6 +99,20 @@ def test_completion_that_stays_refused_fails_the_job(claimed: Claimed, monkeypat
     assert job(claimed.conn, claimed.middle)["last_error"].endswith("while completing the job: the audit is full")
 
 
+def test_result_is_kept_although_a_trigger_raises_a_data_error(
+    claimed: Claimed, lines: pytest.LogCaptureFixture
+) -> None:
+    claimed.conn.execute(REFUSE.format(claimed.middle).encode())
+    claimed.conn.execute("""
+        create or replace function public.refuse() returns trigger language plpgsql
+        as 'begin raise invalid_text_representation; end'""")
+    claimed.report(*[RESULT] * 5, leaving=1)
+    eventually(lambda: said(lines, "end_refused"))
+    claimed.conn.execute("drop trigger refuse on mdm.aa_audit_log")
+    eventually(lambda: statuses(claimed.conn) == {"done": 5})
+    assert claimed.steps("result") == [7] * 5
+
+
 def test_result_that_the_server_cannot_read_is_dropped(claimed: Claimed, lines: pytest.LogCaptureFixture) -> None:
     claimed.report(RESULT, RESULT, Outcome(Verdict.DONE, result="1e999999"), RESULT, RESULT)
     assert statuses(claimed.conn) == {"done": 5}

@@ -12,7 +12,7 @@ from psycopg.conninfo import make_conninfo
 
 from devkit.devserver import Server
 from factories.jobs import Connection, actions, age, claim_one, enqueue, job, make_kind, status, value
-from jobrunner.db.backoff import is_login_refused
+from jobrunner.db.connect_failures import is_login_refused
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import Context, Job
 from runnerkit import eventually, said, serving

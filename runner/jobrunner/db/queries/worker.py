@@ -145,6 +145,11 @@ def save_steps(job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str) 
     return Call(f"select saved.jobs from {SAVED}", nothing, arguments)
 
 
+def read_json(text: str) -> Call[None]:
+    """Raise if the server cannot read a text as JSON."""
+    return Call("select %(text)s::jsonb is null", nothing, {"text": text})
+
+
 def finish_jobs(job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str | None = None) -> Call[set[int]]:
     """Finish many jobs and return the IDs whose lease was valid. `steps` is a JSON array with an object per job."""
     leases = {"job_ids": _array(job_ids), "lease_nos": _array(lease_nos)}

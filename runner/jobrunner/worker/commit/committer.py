@@ -16,7 +16,8 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import is_login_refused, is_transient
+from jobrunner.db.backoff import is_transient
+from jobrunner.db.connect_failures import is_login_refused
 from jobrunner.db.queries.worker import extend_jobs
 from jobrunner.worker.commit.completer import GATHER_SECONDS, GATHERED_ENOUGH, SLOW, Completer
 from jobrunner.worker.commit.lone_commits import IDLE_SECONDS, PATIENCE_SECONDS, LoneCommits, Uncommitted

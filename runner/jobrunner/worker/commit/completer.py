@@ -21,7 +21,8 @@ import psycopg
 
 from jobrunner.db.backoff import OutageTracker, is_transient
 from jobrunner.db.call import first_line
-from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, release_job, release_jobs
+from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, read_json, release_job, release_jobs
+from jobrunner.db.session import Session
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released
 from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import final_steps
@@ -38,6 +39,7 @@ MAX_BATCH: Final = 1000  # keeps a batch of the largest results well below the s
 LOCK_SECONDS: Final = 0.2  # how long a report waits for a locked row, and so holds up the others
 RETRY_SECONDS: Final = 1.0
 SLOW: Final = ("55P03", "57014")  # a lock, or a statement_timeout that is too short for the batch
+BAD_VALUE: Final = ("22", "54")  # such as text outside the database's encoding, or JSON that is nested too deeply
 
 Batch = dict[Lease, Outcome]
 Send = Callable[[Batch], None]
@@ -156,7 +158,7 @@ class Completer(Service):
     def _refused(self, lease: Lease, retry: Retry, error: psycopg.Error) -> None:
         """Retry for a while rather than repeat finished work. Then fail the job, or else leave it to recovery."""
         outcome = retry.outcome
-        storable = without_unreadable_steps(lease, outcome, error)
+        storable = without_unreadable_steps(self.session, lease, outcome, error)
         if storable is not None:
             retry.outcome = storable
             return
@@ -245,9 +247,10 @@ def completion_refused(error: psycopg.Error) -> Outcome:
     return failed(f"{type(error).__name__} while completing the job: {first_line(error)}")
 
 
-def without_unreadable_steps(lease: Lease, outcome: Outcome, error: psycopg.Error) -> Outcome | None:
-    """If the error may be due to the job's progress, result or traceback, drop them and return the bare outcome."""
-    if not (_is_unreadable_value(error) and _steps(lease, outcome)):
+def without_unreadable_steps(session: Session, lease: Lease, outcome: Outcome, error: psycopg.Error) -> Outcome | None:
+    """If the error is due to the job's progress, result or traceback, drop them and return the bare outcome."""
+    steps = steps_of({lease: outcome})
+    if not (steps and (error.sqlstate or "").startswith(BAD_VALUE) and _is_unreadable(session, steps)):
         return None
     if outcome.result is not None:
         job_event(logging.WARNING, "result_dropped", lease.row, reason=first_line(error))
@@ -255,6 +258,10 @@ def without_unreadable_steps(lease: Lease, outcome: Outcome, error: psycopg.Erro
     return replace(outcome, result=None, traceback=None)
 
 
-def _is_unreadable_value(error: psycopg.Error) -> bool:
-    """Return whether the server could not read an argument, such as text outside the database's encoding."""
-    return (error.sqlstate or "").startswith(("22", "54")) and "PL/pgSQL" not in (error.diag.context or "")
+def _is_unreadable(session: Session, steps: str) -> bool:
+    """Ask the server to read the steps and nothing else, because a trigger can raise the same errors as they do."""
+    try:
+        session.run(read_json(steps))
+    except psycopg.Error as error:
+        return (error.sqlstate or "").startswith(BAD_VALUE)
+    return False

@@ -17,8 +17,9 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import Backoff, is_login_refused, is_transient
+from jobrunner.db.backoff import Backoff, is_transient
 from jobrunner.db.call import first_line
+from jobrunner.db.connect_failures import is_login_refused
 from jobrunner.db.session import Session
 from jobrunner.db.session_state import lock_limit
 from jobrunner.execution.attempt import UNCOMMITTED
@@ -184,7 +185,7 @@ class LoneCommits:
         if has_given_way and isinstance(result.error, psycopg.errors.QueryCanceled):
             return 0.0
         pending.spent_seconds += monotonic() - began
-        return self._recover(pending, result)
+        return self._recover(session, pending, result)
 
     def _commit(self, session: Session, pending: PendingCommit) -> Committed | CommitFailure:
         """Raises psycopg.Error if no transaction can begin, which is not the job's fault."""
@@ -217,7 +218,7 @@ class LoneCommits:
     def _limit_seconds(self, job: Uncommitted) -> float:
         return self._runtime.kinds[job.lease.row.job_kind].handler_timeout_seconds or inf
 
-    def _recover(self, pending: PendingCommit, failure: CommitFailure) -> float | None:
+    def _recover(self, session: Session, pending: PendingCommit, failure: CommitFailure) -> float | None:
         """End the job, or return the pause before its statements are sent again."""
         job = pending.job
         error = failure.error
@@ -227,7 +228,7 @@ class LoneCommits:
         if failure.cause is Cause.STATEMENT:
             return self._end(pending, write_failed(error))
         if failure.cause is Cause.REFUSED:
-            return self._refused(pending, error)
+            return self._refused(session, pending, error)
         if self._runtime.stopped.is_set():
             return 0.0  # and is released then
         limit_seconds = self._limit_seconds(job)
@@ -247,10 +248,10 @@ class LoneCommits:
             return PAUSE_SECONDS
         return self._end(pending, write_failed(error))
 
-    def _refused(self, pending: PendingCommit, error: psycopg.Error) -> float | None:
+    def _refused(self, session: Session, pending: PendingCommit, error: psycopg.Error) -> float | None:
         """Deal with a refused completion as the completer does."""
         job = pending.job
-        storable = without_unreadable_steps(job.lease, job.outcome, error)
+        storable = without_unreadable_steps(session, job.lease, job.outcome, error)
         if storable is not None:
             job.outcome = storable
             return 0.0

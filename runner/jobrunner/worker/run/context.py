@@ -12,8 +12,9 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from jobrunner.client.queries import FINISH, SAVE_AND_FINISH
-from jobrunner.db.backoff import Backoff, is_login_refused
+from jobrunner.db.backoff import Backoff
 from jobrunner.db.call import Call, first_line, lease_lost
+from jobrunner.db.connect_failures import is_login_refused
 from jobrunner.db.queries.worker import check_lease, get_payload, get_step, save_step
 from jobrunner.db.session import Session
 from jobrunner.errors import LEASE_LOST, Cancelled, PermanentError

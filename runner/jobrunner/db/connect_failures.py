@@ -1,0 +1,62 @@
+"""Tells why a connection could not be opened. This is the only module that reads the wording of a database error.
+
+libpq gives such an error no SQLSTATE, and its ping answers alike for a wrong password, a full server and a standby.
+A text that is not recognized counts as an outage: the runner keeps its jobs, and tries again.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import psycopg
+
+from jobrunner.db.call import first_line
+
+LOGIN_REFUSED: Final = re.compile(
+    "authentication failed|no password supplied|not permitted to log in|pg_hba.conf|permission denied for database"
+    '|role ".*" does not exist|certificate (expired|revoked)'
+)
+SERVER_FULL: Final = re.compile("too many|connection slots|no more connections")
+# Part of the message of the server or libpq -> the remedy. Messages in other languages get NOT_REACHED.
+REMEDIES: Final = (
+    ("password authentication failed", "check the password in the DSN, PGPASSWORD or ~/.pgpass"),
+    ("no password supplied", "give a password in the DSN, PGPASSWORD or ~/.pgpass"),
+    ("does not exist", "create it first, or correct the DSN"),
+    ("no pg_hba.conf entry", "ask the server's administrator to let this user in"),
+    ("too many clients", "raise max_connections or lower --concurrency"),
+    ("too many connections", "raise the CONNECTION LIMIT of the login or database, or lower --concurrency"),
+    ("connection slots", "raise max_connections or lower --concurrency"),
+    ("no more connections", "raise the pooler's limit or lower --concurrency"),
+    ("could not translate host name", "correct the host in the DSN"),
+    ("definition of service", "add it to ~/.pg_service.conf, or correct PGSERVICE or service= in the DSN"),
+    ("failed to resolve host", "correct the host in the DSN"),
+    ("[Errno -", "correct the host in the DSN"),  # psycopg 3.2 passes on the resolver's own error
+)
+NOT_REACHED: Final = "is the server running, and are host and port right?"
+
+
+def is_login_refused(error: psycopg.Error) -> bool:
+    """Return whether the server is up but rejects the credentials, as it does once a password or token has expired."""
+    if error.sqlstate is not None:
+        return False
+    if (error.pgconn is not None and error.pgconn.needs_password) or LOGIN_REFUSED.search(str(error)):
+        return True
+    if error.pgconn is None or not error.pgconn.used_password:
+        return False
+    # In another language or a proxy's words, a refusal still quotes the user or mentions the password. A connection
+    # also fails after a good password if the server is a standby, shuts down or dies, and those are outages.
+    reason = first_line(error).split(" failed: ", 2)[-1]  # without the host, which may have the user's name
+    user = re.escape(error.pgconn.user.decode(errors="replace"))
+    is_about_login = re.search(rf"password|[^\w\s]\s?{user}\s?[^\w\s]", reason, re.IGNORECASE)
+    return bool(is_about_login) and not SERVER_FULL.search(reason)
+
+
+def is_server_full(error: psycopg.Error) -> bool:
+    """Return whether the server, the login or a pooler has no connection left. Only a health warning depends on it."""
+    return error.sqlstate is None and SERVER_FULL.search(first_line(error)) is not None
+
+
+def remedy_for(message: str) -> str:
+    """Return the advice that goes with the message of a failed connection."""
+    return next((remedy for mark, remedy in REMEDIES if mark in message), NOT_REACHED)
