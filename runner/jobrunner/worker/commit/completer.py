@@ -230,8 +230,8 @@ class Completer(Service):
 
 def _steps(lease: Lease, outcome: Outcome) -> str:
     """Return what is stored with an outcome, as the members of a JSON object."""
-    if outcome is DONE and lease.progress is None:  # the usual case
-        return ""
+    if lease.progress is None and outcome.traceback is None:  # the usual case
+        return "" if outcome.result is None else f'"result":{outcome.result}'
     steps = final_steps(lease.progress, outcome.result, outcome.traceback)
     return ",".join(f'"{name}":{text}' for name, text in steps.items())
 
