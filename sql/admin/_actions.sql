@@ -69,11 +69,15 @@ set enable_seqscan = off
 set jit = off
 as $$
 begin
-  perform mdm._reopen_batch(p_job.id);
+  -- A call that replays many jobs may have replayed this one already, with its parent.
+  if (select j.completed_at is null from mdm.aa_job j where j.id = p_job.id) then
+    return;
+  end if;
+  perform mdm._repeat_last_wait(p_job.id, p_reason, p_actor_principal_id);
   update mdm.aa_job j
   set status = 'pending',
     attempts = 0,
-    available_at = case when mdm._waits_for_batch(j.id) then j.available_at else clock_timestamp() end,
+    available_at = case when mdm._is_waiting(j.id) then j.available_at else clock_timestamp() end,
     due_at = null,
     lease_no = null,
     claimed_by = null,
@@ -104,6 +108,10 @@ as $$
 declare
   c_max_notify_bytes constant int := 7999;
 begin
+  -- A call that cancels many jobs may have cancelled this one already, with its parent.
+  if (select j.status = 'failed' from mdm.aa_job j where j.id = p_job.id) then
+    return;
+  end if;
   if p_job.status = 'running' then
     perform mdm._add_holds(p_job.claimed_by, array[p_job.id]);
   end if;
@@ -121,8 +129,12 @@ begin
     -- Lets the runner cancel the handler now, instead of at its next heartbeat.
     perform mdm._notify(mdm.cut_bytes('stop ' || p_job.claimed_by, c_max_notify_bytes));
   end if;
+  perform mdm._note_ends(array[p_job.id]);
+  if mdm._is_workflow(p_job.id) then
+    perform mdm._cancel_children(p_job.id, p_actor_principal_id);
+  end if;
 end
 $$;
 
 comment on function mdm._stop_locked(mdm.aa_job, text, uuid) is
-  'Cancels a locked job, audits job_stop and notifies its runner. Private.';
+  'Cancels a locked job and its descendants, audits job_stop and notifies its runner. Private.';

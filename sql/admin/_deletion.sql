@@ -48,16 +48,15 @@ begin
     perform mdm._run_cleanup_hooks(v_undone);
   end if;
 
+  perform mdm._erase_waits(p_job_ids);
   delete from mdm.aa_job_step s where s.job_id = any (p_job_ids);
   delete from mdm.aa_job_expiry e where e.job_id = any (p_job_ids);
-  delete from mdm.aa_job_batch b where b.job_id = any (p_job_ids);
-  delete from mdm.aa_job_batch_closed b where b.job_id = any (p_job_ids);
   delete from mdm.aa_job j where j.id = any (p_job_ids);
 end
 $$;
 
 comment on function mdm._erase_jobs(bigint[]) is
-  'Deletes jobs with their steps and batches, after calling the cleanup functions of their kinds. Private.';
+  'Deletes jobs with their steps and waits, after calling the cleanup functions of their kinds. Private.';
 
 -- A dead job stops blocking its lock key once a newer job has its idempotency key, and later jobs run. Without that
 -- newer job it would block the key again, and a replay would be out of order.

@@ -1,4 +1,4 @@
--- Deletes a pending, dead or cancelled job.
+-- Deletes a pending, dead or cancelled job. Nothing would use the results of its children, so they are cancelled.
 create or replace function mdm.discard_job(
   p_job_id bigint,
   p_reason text default null,
@@ -11,6 +11,7 @@ as $$
 begin
   perform mdm._lock_for_admin(p_job_id, array['pending', 'dlq', 'failed']::mdm.job_status[], 'discarded',
     'Cancel a running job first with mdm.stop_job; done jobs are deleted after their retention period.');
+  perform mdm._cancel_children(p_job_id, p_actor_principal_id);
   perform mdm._delete_jobs(array[p_job_id], p_reason, p_actor_principal_id);
   return 'discarded';
 end

@@ -7,7 +7,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
-  c_copied constant text[] := array['payload', 'last_error', 'idempotency_key'];
+  c_copied constant text[] := array['payload', 'last_error', 'idempotency_key', 'signal'];
   c_chunk constant int := 1000;
   v_ids bigint[];
   v_running bigint;
@@ -35,15 +35,18 @@ begin
     perform mdm._erase_jobs(v_ids[i : i + c_chunk - 1]);
   end loop;
   delete from mdm.aa_job_value v where v.tenant_id = p_tenant_id;
+  delete from mdm.aa_job_signal s where s.tenant_id = p_tenant_id;
 
   audit_rows := 0;
   if has_column_privilege('mdm.aa_audit_log', 'payload', 'update') then
     update mdm.aa_audit_log a
     set payload = a.payload - c_copied
-    where a.tenant_id = p_tenant_id and a.object_type = 'job' and a.payload ?| c_copied;
+    where a.tenant_id = p_tenant_id and a.object_type in ('job', 'signal') and a.payload ?| c_copied;
     get diagnostics audit_rows = row_count;
   elsif exists (
-    select from mdm.aa_audit_log a where a.tenant_id = p_tenant_id and a.object_type = 'job' and a.payload ?| c_copied)
+    select
+    from mdm.aa_audit_log a
+    where a.tenant_id = p_tenant_id and a.object_type in ('job', 'signal') and a.payload ?| c_copied)
   then
     perform mdm._raise('MJ007', 'the audit log holds job data of this tenant, and may not be changed', null,
       format('Ask its owner to run: grant update (payload) on mdm.aa_audit_log to %I;', current_user));
@@ -56,8 +59,8 @@ end
 $$;
 
 comment on function mdm.purge_tenant(uuid, text, uuid) is
-  'Permanently deletes a tenant''s jobs, steps, results, values and schedules, and removes payload snapshots, error '
-  'texts and idempotency keys from its audit rows. Returns the counts. Audited as one job_discard row for the '
+  'Permanently deletes a tenant''s jobs, steps, results, values, signals and schedules, and removes payload '
+  'snapshots, error texts and keys from its audit rows. Returns the counts. Audited as one job_discard row for the '
   'tenant, with the reason and the counts. Scans the jobs, the values and the audit log once. Errors: MJ004 jobs are '
   'running; MJ005 missing tenant or reason; MJ007 the login is bound to other tenants, or the platform''s audit log '
   'may not be updated.';

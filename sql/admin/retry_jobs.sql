@@ -31,7 +31,7 @@ begin
     where j.status = 'pending'
       and j.job_kind = any (v_kinds)
       and j.available_at > v_now
-      and not mdm._may_be_callback(j.available_at)  -- also leaves out parked jobs
+      and not mdm._may_be_waiting(j.available_at)  -- also leaves out parked jobs
       and j.attempts > 0
       and mdm._matches_filter(j, v_filter)
     order by j.available_at, j.id

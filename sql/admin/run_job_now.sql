@@ -1,4 +1,4 @@
--- Ends the delay or retry backoff of a pending job.
+-- Ends the delay, retry backoff or sleep of a pending job.
 create or replace function mdm.run_job_now(
   p_job_id bigint,
   p_reason text default null,
@@ -13,10 +13,16 @@ as $$
 declare
   v_job mdm.aa_job := mdm._lock_for_admin(p_job_id, array['pending']::mdm.job_status[], 'run now',
     'Only a pending job can be run now. For a dead or cancelled job, use mdm.replay_job.');
+  v_wait mdm.aa_job_wait := (select w from mdm.aa_job_wait w where w.job_id = p_job_id and w.state = 'open');
 begin
-  if mdm._waits_for_batch(p_job_id) then
+  if v_wait.wait_no = 0 then
     perform mdm._raise('MJ004', format('job %s is waiting for its batch', p_job_id), null,
       'It starts when all jobs of the batch have finished or been cancelled.');
+  elsif mdm._is_sleep(v_wait) then
+    perform mdm._close_wait(v_wait, null);
+  elsif v_wait.wait_no > 0 then
+    perform mdm._raise('MJ004', format('job %s is waiting for jobs or a signal, in wait %L', p_job_id, v_wait.name),
+      null, format('See mdm.explain_job(%s). Send the signal, or cancel those jobs.', p_job_id));
   end if;
   -- at infinity it is due, and waits for a lock key or a concurrency limit
   if v_job.available_at <= clock_timestamp() or v_job.available_at = mdm._parked() then
@@ -32,6 +38,6 @@ end
 $$;
 
 comment on function mdm.run_job_now(bigint, text, uuid) is
-  'Makes a delayed or retrying job due now, and returns due or already_due. Priorities, pauses, lock keys and limits '
-  'still apply. Audited as job_enqueued with run_now. Errors: MJ002 no such job; MJ004 it is not pending, or waits '
-  'for its batch.';
+  'Makes a delayed, retrying or sleeping job due now, and returns due or already_due. Priorities, pauses, lock keys '
+  'and limits still apply. Audited as job_enqueued with run_now. Errors: MJ002 no such job; MJ004 it is not pending, '
+  'or waits for jobs, a signal or its batch.';

@@ -61,21 +61,6 @@ $$;
 
 comment on function mdm._attempts_of(bigint) is 'Returns the failed attempts of a job. Private.';
 
--- The batch row decides. available_at cannot: see _may_be_callback.
-create or replace function mdm._waits_for_batch(p_job_id bigint)
-returns boolean
-language plpgsql
-stable
-parallel safe
-as $$
-begin
-  return exists (select from mdm.aa_job_batch b where b.job_id = p_job_id);
-end
-$$;
-
-comment on function mdm._waits_for_batch(bigint) is
-  'Returns whether a job is the callback of an open batch. Private.';
-
 create or replace function mdm._is_read_committed()
 returns boolean
 language sql

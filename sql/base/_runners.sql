@@ -56,7 +56,7 @@ $$;
 comment on function mdm._notify_runners(text) is
   'Notifies on channel mdm_jobs if a runner of the kind is waiting for work. Private.';
 
--- Tells runners to call run_schedules and close_batches now, instead of at their next planned time.
+-- Tells runners to call run_schedules and resolve_waits now, instead of at their next planned time.
 create or replace function mdm._notify_schedules()
 returns void
 language plpgsql
@@ -67,7 +67,7 @@ end
 $$;
 
 comment on function mdm._notify_schedules() is
-  'Notifies the runners that a schedule has changed or a batch has opened. Private.';
+  'Notifies the runners that a schedule has changed or a wait may be over. Private.';
 
 -- It reads the jobs of all tenants, because a bound login also deletes expired registrations.
 create or replace function mdm._workers_with_jobs()

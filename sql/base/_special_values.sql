@@ -1,9 +1,9 @@
 -- Names for the values that have a special meaning in a column. Each function is a single SQL expression without a
 -- SET clause, so the planner inlines it: a call costs nothing, and still matches the indexes.
 
--- A batch callback waits at this available_at, so that no claim finds it. It is the first time that enqueue refuses, so
--- no ordinary job has it. To ask whether a job is a waiting callback, use _waits_for_batch.
-create or replace function mdm._callback_time()
+-- A workflow or batch callback waits at this available_at, so that no claim finds it. It is the first time that enqueue
+-- refuses, so no ordinary job has it. To ask whether a job is waiting, use _is_waiting.
+create or replace function mdm._waiting_time()
 returns timestamptz
 language sql
 immutable
@@ -12,12 +12,12 @@ as $$
   select timestamptz '9999-12-31 00:00:00+00';
 $$;
 
-comment on function mdm._callback_time() is
-  'Returns the available_at of a callback whose batch is open. Private.';
+comment on function mdm._waiting_time() is
+  'Returns the available_at of a job with an open wait or batch. Private.';
 
 -- Callbacks enqueued before version 0.3.0 wait one day earlier, where ordinary jobs can be too. So the time can only
--- rule a job out, which saves the call of _waits_for_batch on a hot path.
-create or replace function mdm._may_be_callback(p_available_at timestamptz)
+-- rule a job out, which saves the call of _is_waiting on a hot path.
+create or replace function mdm._may_be_waiting(p_available_at timestamptz)
 returns boolean
 language sql
 immutable
@@ -26,8 +26,8 @@ as $$
   select p_available_at >= timestamptz '9999-12-30 00:00:00+00';
 $$;
 
-comment on function mdm._may_be_callback(timestamptz) is
-  'Returns false if no waiting callback has this available_at. Private.';
+comment on function mdm._may_be_waiting(timestamptz) is
+  'Returns false if no job with an open wait has this available_at. Private.';
 
 -- claimed_together counts the jobs of a claim, and recovery blames a job for a crash only if the count is 1. It sets
 -- this value when a job that was claimed alone turns out to have shared its process, or the process did not crash.

@@ -128,6 +128,7 @@ begin
   where (select k.on_death from mdm.aa_job_kind k where k.job_kind = d.job_kind) is not null
     and d.context -> mdm._reaction_mark() is null;
 
+  perform mdm._note_ends(p_job_ids);
   if v_reacting_ids is not null then
     perform mdm._enqueue_reactions(v_reacting_ids, p_cause, c_actor);
   end if;
@@ -135,5 +136,5 @@ end
 $$;
 
 comment on function mdm._record_deaths(bigint[], text, uuid) is
-  'Audits the jobs that this transaction has just dead-lettered or expired, and enqueues their reactions. p_cause is '
-  'error, crash or expired. Private.';
+  'Audits the jobs that this transaction has just dead-lettered or expired, tells their parents and enqueues their '
+  'reactions. p_cause is error, crash or expired. Private.';

@@ -83,7 +83,7 @@ returns timestamptz
 language sql
 as $$
   select case
-    when mdm._may_be_callback(mdm._deadline(p_job, p_expires_after)) then clock_timestamp() + p_expires_after
+    when mdm._may_be_waiting(mdm._deadline(p_job, p_expires_after)) then clock_timestamp() + p_expires_after
     else mdm._deadline(p_job, p_expires_after)
   end;
 $$;

@@ -2,7 +2,7 @@
 
 -- Marks jobs done, with an audit row and the note "superseded by <id>", if their key has a newer generation: that job
 -- will do the work, with the newer payload. The caller has locked the rows. One query checks them all, because claims
--- call this.
+-- call this. A workflow goes on beside the newer job, as a running job does.
 create or replace function mdm._retire_superseded(p_job_ids bigint[], p_actor_principal_id uuid)
 returns setof bigint
 language plpgsql
@@ -41,6 +41,7 @@ begin
     where g.idempotency_key is not null
     order by g.id
   loop
+    continue when mdm._is_workflow(v_job.id);
     update mdm.aa_job j
     set status = 'done',
       completed_at = clock_timestamp(),
@@ -48,6 +49,8 @@ begin
     where j.id = v_job.id;
     perform mdm.write_audit('job_done', p_actor_principal_id, v_job.tenant_id, 'job', v_job.id::text,
       jsonb_build_object('job_kind', v_job.job_kind, 'superseded_by', v_job.newest_id));
+    perform mdm._follow_successors(array[v_job.id]);
+    perform mdm._note_ends(array[v_job.id]);
     return next v_job.id;
   end loop;
 end
@@ -89,6 +92,7 @@ begin
   for no key update;
   if not found
     or v_job.status <> 'pending'
+    or mdm._is_workflow(p_job_id)
     -- It ran and was requeued meanwhile, and another producer added a generation. An update here would never run.
     or (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_key_no > v_job.key_no
   then
@@ -99,7 +103,7 @@ begin
     perform mdm._expire_locked(array[p_job_id], clock_timestamp());
     return false;
   end if;
-  v_is_callback := mdm._may_be_callback(v_job.available_at) and mdm._waits_for_batch(p_job_id);
+  v_is_callback := mdm._may_be_waiting(v_job.available_at) and mdm._is_waiting(p_job_id);
 
   update mdm.aa_job j
   set payload = coalesce(p_payload, j.payload),
@@ -165,7 +169,8 @@ begin
     if o_job_id is not null and not p_update then
       o_outcome := 'existing';
       return;
-    elsif v_newest.o_status = 'pending' then
+    -- A workflow would keep the outcomes that it got for its old payload.
+    elsif v_newest.o_status = 'pending' and not mdm._is_workflow(o_job_id) then
       v_updated := mdm._update_pending(o_job_id, p_payload, p_priority, p_available_at, p_max_attempts, p_context,
         p_lock_key, p_actor_principal_id);
       if v_updated then

@@ -36,7 +36,7 @@ as $$
     when octet_length(p_lock_key) not between 1 and 255 then 'lock_key'
     when p_on_conflict not in ('ignore', 'update') then 'on_conflict'
     when p_max_attempts < 1 then 'max_attempts'
-    when p_available_at < timestamptz '1970-01-01 00:00:00+00' or p_available_at >= mdm._callback_time()
+    when p_available_at < timestamptz '1970-01-01 00:00:00+00' or p_available_at >= mdm._waiting_time()
       then 'available_at'
   end;
 $$;

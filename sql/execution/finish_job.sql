@@ -32,11 +32,16 @@ begin
     from done d
     join mdm.aa_job_kind k on k.job_kind = d.job_kind
     where k.audit_level = 'full')
-  select d.limited_by into v_done from done d;
+  select d.limited_by, (select true from mdm.aa_job_wait_item i where i.child_id = p_job_id limit 1) as is_awaited
+  into v_done
+  from done d;
   if not found then
     perform mdm._raise_lease_lost(p_job_id, p_lease_no);
   elsif v_done.limited_by is not null then
     perform mdm._wake_next(array[p_job_id]);
+  end if;
+  if v_done.is_awaited then
+    perform mdm._note_ends(array[p_job_id]);
   end if;
 end
 $$;

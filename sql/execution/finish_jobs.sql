@@ -25,6 +25,7 @@ declare
   v_leases bigint[];
   v_done bigint[];
   v_limited bigint[];
+  v_is_awaited boolean;
 begin
   if cardinality(p_job_ids) <> cardinality(p_lease_nos) then
     perform mdm._raise('MJ005',
@@ -61,11 +62,15 @@ begin
     select v_now, 'job_done', v_actor, session_user, d.tenant_id, 'job', d.id::text, e.payload
     from done d
     join entry e on e.job_kind = d.job_kind)
-  select array_agg(d.id), array_agg(d.id) filter (where d.limited_by is not null)
-  into v_done, v_limited
+  select array_agg(d.id), array_agg(d.id) filter (where d.limited_by is not null),
+    (select true from mdm.aa_job_wait_item i where i.child_id = any (p_job_ids) limit 1)
+  into v_done, v_limited, v_is_awaited
   from done d;
   if v_limited is not null then
     perform mdm._wake_next(v_limited);
+  end if;
+  if v_is_awaited then
+    perform mdm._note_ends(v_done);
   end if;
   return query
     select d.id

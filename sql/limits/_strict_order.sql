@@ -42,18 +42,24 @@ as $$
 begin
   return exists (
     select
-    from mdm.aa_job_batch b
-    -- The member that close_batches watches is usually the answer.
-    cross join lateral unnest(b.waits_for || b.member_ids) m (id)
-    where b.job_id = p_job_id
-      and (select j.completed_at is null from mdm._all_jobs j where j.id = m.id));
+    from mdm.aa_job_wait w
+    -- The member that resolve_waits watches is usually the answer.
+    cross join lateral (values (w.watched_place, w.watched_place), (1, w.size)) r (low, high)
+    cross join lateral (
+      select
+      from mdm.aa_job_wait_item i
+      where i.job_id = p_job_id and i.wait_no = 0 and i.place between r.low and r.high
+        and (select j.completed_at is null from mdm._all_jobs j where j.id = i.child_id)
+      limit 1) m
+    where w.job_id = p_job_id and w.wait_no = 0 and w.state = 'open');
 end
 $$;
 
 comment on function mdm._has_unfinished_members(bigint) is
   'Whether a job is the callback of a batch that still has pending or running jobs. Private.';
 
--- A batch's callback is older than its members, so it would wait for them forever if it blocked their key. Inlined.
+-- A batch's callback is older than its members, so it would wait for them forever if it blocked their key. A
+-- workflow has begun its work, and keeps its place while it waits. Inlined.
 create or replace function mdm._may_block(p_job mdm.aa_job)
 returns boolean
 language sql
@@ -62,7 +68,7 @@ parallel safe
 as $$
   select case
     when p_job.status = 'dlq' then mdm._is_dead_blocker(p_job)
-    when mdm._may_be_callback(p_job.available_at) and p_job.due_at is null
+    when mdm._may_be_waiting(p_job.available_at) and p_job.due_at is null
       then not mdm._has_unfinished_members(p_job.id)
     else true
   end;

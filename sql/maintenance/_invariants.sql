@@ -32,9 +32,9 @@ begin
         then 'more_attempts_than_allowed' end,
       case when j.available_at = mdm._parked() and j.status = 'pending' and (j.due_at is null or j.limited_by is null)
         then 'asleep_in_vain' end,
-      -- A batch callback that waits must have a batch to wait for.
-      case when j.status = 'pending' and j.available_at = mdm._callback_time()
-          and not exists (select from mdm.aa_job_batch b where b.job_id = j.id)
+      -- A job that waits must have an open wait or batch.
+      case when j.status = 'pending' and j.available_at = mdm._waiting_time()
+          and not mdm._is_waiting(j.id)
         then 'closing_job_without_batch' end,
       case when k.job_kind is null
         then 'unregistered_kind' end], null)), j.id
@@ -44,7 +44,7 @@ begin
     union all
     -- A tenant-bound login cannot tell a missing job from a hidden one.
     select 'step_without_job', s.job_id
-    from (select o.job_id from mdm.aa_job_step o union all select b.job_id from mdm.aa_job_batch b) s
+    from (select o.job_id from mdm.aa_job_step o union all select w.job_id from mdm.aa_job_wait w) s
     where s.job_id between v_from and v_to
       and (select mdm.bound_tenants()) is null
       and not exists (select from mdm.aa_job j where j.id = s.job_id);

@@ -24,8 +24,9 @@ begin
   for v_part in
     select p.place, p.name, p.cleanup_function
     from (
-      values (1, 'recover', null), (1, 'wake', null), (1, 'expire', null), (2, 'batches', null), (2, 'minutes', null),
-        (3, 'purge', null), (3, 'buckets', null), (3, 'values', null), (5, 'invariants', null), (6, 'schedules', null)
+      values (1, 'recover', null), (1, 'wake', null), (1, 'expire', null), (2, 'waits', null), (2, 'minutes', null),
+        (3, 'purge', null), (3, 'buckets', null), (3, 'values', null), (3, 'signals', null),
+        (5, 'invariants', null), (6, 'schedules', null)
       union all
       select c_tables, r.table_name, null
       from mdm.aa_job_retention r
@@ -51,7 +52,8 @@ begin
           when 'wake' then mdm._sweep(null, '{}', null)
           when 'buckets' then mdm._drop_full_buckets()
           when 'values' then mdm._purge_values(c_log_rows_per_job * v_limit)
-          when 'batches' then mdm.close_batches()
+          when 'signals' then mdm._purge_signals(c_log_rows_per_job * v_limit)
+          when 'waits' then mdm._resolve_all_waits()
           -- A schedule that is catching up gets one job per call, so ask for another round.
           when 'schedules'
             then (select v_limit from mdm.run_schedules() s where s.jobs > 0 and s.next_at <= clock_timestamp())
@@ -70,7 +72,7 @@ end
 $$;
 
 comment on function mdm.cleanup_step(int) is
-  'Runs one round of maintenance: recovery, expiry, batch callbacks, statistics, retention, the kinds'' cleanup '
+  'Runs one round of maintenance: recovery, expiry, waits, batches, statistics, retention, the kinds'' cleanup '
   'functions, invariant checks and due schedules. Recovers and deletes at most p_limit (1 to 10,000) jobs. Returns '
   'true if more is left. A part that fails raises a warning, and the others continue. Does nothing while another '
   'session is doing maintenance. Errors: MJ005 invalid limit.';

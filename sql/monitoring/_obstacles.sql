@@ -144,6 +144,55 @@ $$;
 comment on function mdm._rate_obstacles(mdm.aa_job, mdm.aa_job_kind) is
   'The rates that a pending job waits for. Private.';
 
+create or replace function mdm._wait_obstacles(p_job mdm.aa_job)
+returns table (reason text, detail text, until timestamptz, blocker_id bigint)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_wait mdm.aa_job_wait := (select w from mdm.aa_job_wait w where w.job_id = p_job.id and w.state = 'open');
+  v_open record;
+begin
+  if v_wait.job_id is null then
+    return;
+  end if;
+  select count(i.child_id) as jobs, max(i.child_id) as last_id, count(i.signal) as signals, min(i.signal) as signal
+  into v_open
+  from mdm._wait_items(p_job.id, v_wait.wait_no) i
+  where i.status in ('pending', 'running');
+  until := v_wait.deadline;
+
+  if mdm._is_sleep(v_wait) then
+    reason := 'sleeping';
+    detail := format('the sleep %L ends at %s', v_wait.name, date_trunc('second', v_wait.deadline));
+    return next;
+    return;
+  end if;
+  if v_open.signals > 0 then
+    reason := 'waits for a signal';
+    detail := format('wait %L needs the signal %L%s%s', v_wait.name, v_open.signal,
+      ' of tenant ' || p_job.tenant_id::text, ', and ' || nullif(v_open.signals - 1, 0)::text || ' more');
+    return next;
+  end if;
+  if v_open.jobs > 0 or v_open.signals = 0 then
+    reason := case when v_wait.wait_no = 0 then 'waits for its batch' else 'waits for jobs' end;
+    blocker_id := v_open.last_id;
+    detail := case
+      when v_open.jobs > 0
+        then format('%s%s of %s jobs are unfinished, including job %s', 'wait ' || quote_literal(v_wait.name) || ': ',
+          v_open.jobs, v_wait.size, v_open.last_id)
+      else format('%s is complete; a runner or mdm.close_batches() will make this job due',
+        coalesce('wait ' || quote_literal(v_wait.name), 'the batch'))
+    end;
+    return next;
+  end if;
+end
+$$;
+
+comment on function mdm._wait_obstacles(mdm.aa_job) is
+  'The batch, children, signals or sleep that a pending job waits for. Private.';
+
 create or replace function mdm._time_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint, moved_at timestamptz)
 language plpgsql
@@ -151,18 +200,7 @@ stable
 parallel safe
 as $$
 begin
-  return query
-    select 'waits for its batch'::text,
-      case when o.jobs > 0
-        then format('%s of %s jobs are unfinished, including job %s', o.jobs, cardinality(b.member_ids), o.last_id)
-        else 'the batch is complete; a runner or mdm.close_batches() will make this job due' end,
-      null::timestamptz, o.last_id, null::timestamptz
-    from mdm.aa_job_batch b
-    cross join lateral (
-      select count(*) as jobs, max(m.id) as last_id
-      from mdm.aa_job m
-      where m.id = any (b.member_ids) and m.status in ('pending', 'running')) o
-    where b.job_id = p_job.id;
+  return query select o.*, null::timestamptz from mdm._wait_obstacles(p_job) o;
   if not found and p_job.available_at > clock_timestamp() and p_job.due_at is null then
     return query select 'not due'::text,
       case
@@ -179,7 +217,7 @@ end
 $$;
 
 comment on function mdm._time_obstacles(mdm.aa_job) is
-  'The batch or the time that a pending job waits for. A retry last moved at its first failure. Private.';
+  'The wait or the time that a pending job waits for. A retry last moved at its first failure. Private.';
 
 -- Runners are recorded in an unlogged table, so a standby cannot tell and returns no row.
 create or replace function mdm._runner_obstacles(p_job mdm.aa_job)

@@ -134,14 +134,14 @@ declare
 begin
   if v_batch_id is not null then
     return array(
-      select m.id
-      from mdm._batches() b
-      cross join unnest(b.member_ids) m (id)
-      where b.job_id = v_batch_id
-        and m.id < v_before_id
+      select i.child_id
+      from mdm.aa_job_wait_item i
+      where i.job_id = v_batch_id
+        and i.wait_no = 0
+        and i.child_id < v_before_id
         -- A login that can see the callback can see the whole batch.
         and exists (select from mdm.aa_job c where c.id = v_batch_id)
-      order by m.id desc
+      order by i.place desc
       limit p_rows);
   elsif v_key is not null then
     -- The key's index begins with the tenant and the kind, so probe it for each pair.

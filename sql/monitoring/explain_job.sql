@@ -71,7 +71,7 @@ begin
       end,
       null::timestamptz
     from mdm._expiries(array[p_job_id]) e
-    where not mdm._may_be_callback(e.expires_at);
+    where not mdm._may_be_waiting(e.expires_at);
 end
 $$;
 

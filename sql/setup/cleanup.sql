@@ -1,8 +1,10 @@
 -- Runs after the new functions are committed. Each file commits by itself, so no lock is held for long.
+\ir compat/move_batches.sql
 \ir tenant_trigger.sql
 \ir compat/yoyo_tables.sql
 \ir compat/restrict_indexer.sql
 \ir compat/await_old_calls.sql
 \ir compat/drop_superseded.sql
 \ir compat/drop_obsolete.sql
+\ir compat/drop_batch_tables.sql
 \ir row_security.sql

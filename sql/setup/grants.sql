@@ -54,6 +54,8 @@ grant execute on function
   mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid, text),
   mdm.enqueue_jobs(jsonb, uuid),
   mdm.enqueue_batch(jsonb, jsonb, uuid),
+  mdm.send_signal(text, jsonb, uuid, interval, uuid),
+  mdm.get_signal(text, uuid),
   mdm.get_django_task(bigint),
   mdm.get_job(bigint)
 to mdm_producer, mdm_worker, mdm_admin;
@@ -75,6 +77,8 @@ grant execute on function
   mdm.save_step(bigint, bigint, text, jsonb),
   mdm.save_steps(bigint[], bigint[], jsonb[]),
   mdm.get_step(bigint, bigint, text),
+  mdm.wait_for_jobs(bigint, bigint, text, jsonb, interval, uuid),
+  mdm.get_waits(bigint, bigint),
   mdm.lease_state(bigint, bigint),
   mdm.finish_job(bigint, bigint, uuid),
   mdm.finish_jobs(bigint[], bigint[], uuid),
@@ -129,7 +133,7 @@ grant execute on function
   mdm.run_schedule(text, uuid, uuid)
 to mdm_admin;
 grant execute on function mdm.next_time(text, text, timestamptz) to mdm_producer, mdm_worker, mdm_admin, mdm_monitor;
-grant execute on function mdm.run_schedules(), mdm.close_batches() to mdm_worker, mdm_admin;
+grant execute on function mdm.run_schedules(), mdm.resolve_waits(), mdm.close_batches() to mdm_worker, mdm_admin;
 grant select on mdm.v_job_schedule to mdm_monitor, mdm_admin;
 
 -- Maintenance

@@ -27,3 +27,4 @@
 \ir ../migrations/0025_warn_after.sql
 \ir ../migrations/0026_runner_health.sql
 \ir ../migrations/0027_expiry.sql
+\ir ../migrations/0028_waits.sql

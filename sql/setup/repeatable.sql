@@ -26,6 +26,7 @@
 \ir ../base/lock_holders.sql
 \ir ../base/_runners.sql
 \ir ../base/_lookups.sql
+\ir ../base/_wait_events.sql
 \ir ../base/_try_lock_maintenance.sql
 \ir ../base/note_upkeep.sql
 \ir act_as/platform.sql
@@ -59,11 +60,8 @@
 \ir ../enqueue/_expiry.sql
 \ir ../enqueue/_idempotency.sql
 \ir ../enqueue/_validation.sql
-\ir ../enqueue/_callbacks.sql
 \ir ../enqueue/enqueue_job.sql
 \ir ../enqueue/enqueue_jobs.sql
-\ir ../enqueue/enqueue_batch.sql
-\ir ../enqueue/close_batches.sql
 
 -- [claim]
 \ir ../claim/_worker_lock.sql
@@ -108,6 +106,21 @@
 \ir ../execution/rate_limits.sql
 \ir ../execution/check_tenants.sql
 
+-- [waits]
+\ir ../waits/_items.sql
+\ir ../waits/_wait_validation.sql
+\ir ../waits/_opening.sql
+\ir ../waits/_closing.sql
+\ir ../waits/_events.sql
+\ir ../waits/_wait_retention.sql
+\ir ../waits/wait_for_jobs.sql
+\ir ../waits/get_waits.sql
+\ir ../waits/send_signal.sql
+\ir ../waits/get_signal.sql
+\ir ../waits/enqueue_batch.sql
+\ir ../waits/resolve_waits.sql
+\ir ../waits/close_batches.sql
+
 -- [values]
 \ir ../values/_values.sql
 \ir ../values/put_value.sql
@@ -134,6 +147,7 @@
 \ir ../admin/_kinds.sql
 \ir ../admin/_deletion.sql
 \ir ../admin/_actions.sql
+\ir ../admin/_workflows.sql
 \ir ../admin/_declarations.sql
 \ir ../admin/find_jobs.sql
 \ir ../admin/replay_job.sql
@@ -158,7 +172,6 @@
 \ir ../admin/cancel_job.sql
 
 -- [monitoring]
-\ir ../monitoring/_batches.sql
 \ir ../monitoring/_explain.sql
 \ir ../monitoring/_rates.sql
 \ir ../monitoring/job_rates.sql

@@ -37,6 +37,7 @@ LAYERS = (
     "enqueue",
     "claim",
     "execution",
+    "waits",
     "values",
     "schedules",
     "admin",

@@ -37,7 +37,7 @@ ENGINE: Final = {
     ),
     "Run maintenance": (
         "cleanup_jobs schedule_cleanup unschedule_cleanup cleanup_step recover_stale_jobs purge_jobs run_schedules "
-        "expire_jobs close_batches watch_invariants set_retention table_retention"
+        "expire_jobs resolve_waits close_batches watch_invariants set_retention table_retention"
     ),
     "Write jobs in SQL": (
         "run_sql_jobs run_sql_job_step sql_job_kinds write_audit bound_tenants backoff cut_bytes lock_holders "

@@ -51,9 +51,9 @@ def lost_relations(conn: Connection, *, engine_only: bool) -> tuple[str, ...]:
     Stand-ins are left out: a platform may have its own tables, with other indexes.
     """
     expected: set[tuple[str, str]] = set()
-    for migration, path in migration_files(engine_only=engine_only).items():
-        if migration in STAND_IN_MIGRATIONS:
-            continue
+    migrations = migration_files(engine_only=engine_only)
+    paths = [path for migration, path in migrations.items() if migration not in STAND_IN_MIGRATIONS]
+    for path in (*paths, *phase_files("cleanup", engine_only=engine_only)):  # which drops what is no longer used
         for verb, kind, name in RELATION.findall(text_of(path)):
             if verb == "create":
                 expected.add((kind, name))

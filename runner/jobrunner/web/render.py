@@ -14,7 +14,7 @@ from jobrunner.formatting import ago, duration, process, span
 from jobrunner.web import charts, formats
 
 STATUS_NAMES: Final = {"pending": "pending", "running": "running", "done": "done", "failed": "cancelled", "dlq": "dead"}
-# mdm._callback_time(): a batch callback waits at this time, which no other job can have.
+# mdm._waiting_time(): a batch callback waits at this time, which no other job can have.
 CALLBACK_TIME: Final = datetime(9999, 12, 31, tzinfo=UTC)
 
 

@@ -1,5 +1,11 @@
 -- Private functions of earlier releases that nothing calls any more.
 drop function if exists
+  mdm._batches(),
+  mdm._callback_time(),
+  mdm._may_be_callback(timestamptz),
+  mdm._open_batch(bigint, bigint[]),
+  mdm._reopen_batch(bigint),
+  mdm._waits_for_batch(bigint),
   mdm._explain_limits(mdm.aa_job),
   mdm._explain_rates(mdm.aa_job, mdm.aa_job_kind),
   mdm._explain_runners(mdm.aa_job),

@@ -12,7 +12,7 @@ PLANTED = {
     "pending_without_attempts_left": ("pending", "update mdm.aa_job set attempts = max_attempts"),
     "more_attempts_than_allowed": ("running", "update mdm.aa_job set attempts = max_attempts + 1"),
     "unregistered_kind": ("pending", "update mdm.aa_job set job_kind = 'nope'"),
-    "closing_job_without_batch": ("pending", "update mdm.aa_job set available_at = mdm._callback_time()"),
+    "closing_job_without_batch": ("pending", "update mdm.aa_job set available_at = mdm._waiting_time()"),
     "step_without_job": (
         "pending",
         "with gone as (delete from mdm.aa_job returning id)"

@@ -72,7 +72,7 @@ def test_callback_starts_when_all_have_ended_and_knows_how(conn: Connection) -> 
     assert claimed["id"] == closing
     assert claimed["payload"] == {"tell": "steward", "batch": {"done": 2, "dlq": 1, "failed": 1, "deleted": 1}}
     assert close(conn) == 0
-    assert value(conn, "select count(*) from mdm.aa_job_batch") == 0
+    assert value(conn, "select count(*) from mdm.aa_job_wait where state = 'open'") == 0
 
 
 def test_retries_and_recoveries_are_no_end(conn: Connection) -> None:
@@ -149,7 +149,7 @@ def test_jobs_that_exist_become_part_of_the_batch_and_the_same_batch_is_enqueued
     batch = [{"idempotency_key": "import-1"}, {"idempotency_key": "import-2"}, {"idempotency_key": "import-2"}]
     then = {**THEN, "idempotency_key": "night"}
     closing = enqueue_batch(conn, *batch, then=then)
-    assert existing in value(conn, "select member_ids from mdm.aa_job_batch")
+    assert existing in value(conn, "select array_agg(child_id) from mdm.aa_job_wait_item")
     assert enqueue_batch(conn, *batch, {}, then=then) == closing
     assert statuses(conn) == {"done": 1, "pending": 2}
     finish(conn, claim_one(conn))
@@ -216,7 +216,7 @@ def test_callback_can_be_stopped_and_discarded(conn: Connection, act: str) -> No
     finish(conn, claim_one(conn))
     close(conn)
     assert status(conn, closing) == ("failed" if act == "stop_job" else "gone")
-    assert value(conn, "select count(*) from mdm.aa_job_batch") == 0
+    assert value(conn, "select count(*) from mdm.aa_job_wait where state = 'open'") == 0
     assert violations(conn) == {}
 
 
@@ -275,7 +275,7 @@ def test_callback_of_an_earlier_release_still_waits_for_its_batch(conn: Connecti
 
 def test_callback_that_lost_its_batch_is_reported_and_can_be_run(conn: Connection) -> None:
     callback = enqueue_batch(conn, {})
-    conn.execute("delete from mdm.aa_job_batch")
+    conn.execute("delete from mdm.aa_job_wait")
     assert violations(conn) == {"closing_job_without_batch": 1}
     call(conn, "run_job_now", job_id=callback)
     assert (claim_one(conn, "last")["id"], violations(conn)) == (callback, {})
@@ -305,9 +305,10 @@ def test_checking_an_open_batch_does_not_read_all_its_jobs(conn: Connection) -> 
     closing = enqueue_batch(conn, *[{}] * 5000)
     claimed = claim(conn, limit=4999)
     call(conn, "finish_jobs", job_ids=[row["id"] for row in claimed], lease_nos=[row["lease_no"] for row in claimed])
-    before = rows(conn, "select xmin, waits_for from mdm.aa_job_batch")
     assert close(conn) == 0
-    assert rows(conn, "select xmin, waits_for from mdm.aa_job_batch") == before
+    before = rows(conn, "select xmin, watched_place from mdm.aa_job_wait")
+    call(conn, "cleanup_step")
+    assert rows(conn, "select xmin, watched_place from mdm.aa_job_wait") == before
     finish(conn, claim_one(conn))
     assert close(conn) == 1
     assert counted(conn, closing)["done"] == 5000
@@ -327,7 +328,7 @@ def test_replayed_callback_waits_for_replayed_members_and_counts_again(conn: Con
     finish(conn, claim_one(conn))
     assert close(conn) == 1
     assert claim_one(conn, "last")["payload"]["batch"] == {"done": 2, "dlq": 0, "failed": 0, "deleted": 0}
-    assert rows(conn, "select from mdm.aa_job_batch_closed") == []
+    assert rows(conn, "select from mdm.aa_job_wait union all select from mdm.aa_job_wait_item") == []
 
 
 def test_members_of_a_failed_batch_are_forgotten_with_its_callback(conn: Connection) -> None:
@@ -335,6 +336,6 @@ def test_members_of_a_failed_batch_are_forgotten_with_its_callback(conn: Connect
     fail(conn, claim_one(conn), retryable=False)
     close(conn)
     fail(conn, claim_one(conn, "last"), retryable=False)
-    assert value(conn, "select job_id from mdm.aa_job_batch_closed") == callback
+    assert value(conn, "select job_id from mdm.aa_job_wait where state = 'closed'") == callback
     call(conn, "discard_job", job_id=callback)
-    assert rows(conn, "select from mdm.aa_job_batch_closed") == []
+    assert rows(conn, "select from mdm.aa_job_wait union all select from mdm.aa_job_wait_item") == []

@@ -19,7 +19,7 @@ begin
   if v_callback.outcome = 'existing' then
     return v_callback.job_id;
   end if;
-  v_member_ids := array(select distinct e.job_id from mdm.enqueue_jobs(p_jobs, p_actor_principal_id) e);
+  v_member_ids := array(select distinct e.job_id from mdm.enqueue_jobs(p_jobs, p_actor_principal_id) e order by 1);
   v_problem := case
     when v_member_ids = '{}' then 'the batch has no jobs'
     when p_then ?| '{available_at,on_conflict}' then 'p_then has available_at or on_conflict'
@@ -33,7 +33,10 @@ begin
     perform mdm._raise('MJ005', v_problem, 'p_then is the callback, which runs when all of p_jobs have finished.',
       'Pass at least one job, and a separate callback that has their tenant or no tenant.');
   end if;
-  perform mdm._open_batch(v_callback.job_id, v_member_ids);
+  insert into mdm.aa_job_wait_item (job_id, wait_no, place, tenant_id, child_id)
+  select v_callback.job_id, 0, m.place, (p_then ->> 'tenant_id')::uuid, m.id
+  from unnest(v_member_ids) with ordinality m (id, place);
+  perform mdm._open_batch_wait(v_callback.job_id);
   return v_callback.job_id;
 end
 $$;

@@ -1,0 +1,114 @@
+-- What cancelling and replaying a job do to its waits and its children. Both call back into _actions.sql for each
+-- child, and so go down level by level. They lock a parent before its children, and those in the order of id.
+
+-- A child with an idempotency key may be shared, so it stays. So do the members of a batch.
+create or replace function mdm._cancel_children(p_job_id bigint, p_actor_principal_id uuid)
+returns void
+language plpgsql
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_child mdm.aa_job;
+begin
+  perform mdm._drop_deadline(w) from mdm.aa_job_wait w where w.job_id = p_job_id and w.state = 'open';
+  update mdm.aa_job_wait w
+  set state = 'reset'
+  where w.job_id = p_job_id and w.wait_no > 0 and w.state = 'open';
+
+  -- After a timeout, the children of an earlier wait may still run, and so may those of a child that has ended.
+  for v_child in
+    select j.*
+    from mdm.aa_job j
+    where j.id = any (array(select i.child_id from mdm.aa_job_wait_item i where i.job_id = p_job_id and i.wait_no > 0))
+      and (j.idempotency_key is null and (j.completed_at is null or mdm._is_workflow(j.id))) is true
+    order by j.id
+    for update
+  loop
+    if v_child.completed_at is null then
+      perform mdm._stop_locked(v_child, format('its parent, job %s, was cancelled', p_job_id), p_actor_principal_id);
+    else
+      perform mdm._cancel_children(v_child.id, p_actor_principal_id);
+    end if;
+  end loop;
+end
+$$;
+
+comment on function mdm._cancel_children(bigint, uuid) is
+  'Ends the open wait of a locked workflow, and cancels its unfinished descendants. Private.';
+
+-- A step after a failed wait shows that the handler has acted on the failure, so that wait stands.
+create or replace function mdm._is_repeatable(p_wait mdm.aa_job_wait)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return p_wait.state = 'reset' or (p_wait.outcomes @? '$[*] ? (@.status != "done")' and not exists (
+    select
+    from mdm.aa_job_step s
+    where s.job_id = p_wait.job_id
+      and s.saved_at > p_wait.closed_at
+      and s.name not in ('progress', 'result', 'traceback')
+      and not starts_with(s.name, 'jobrunner.')
+      and not mdm._is_attempt_step(s.name)));
+end
+$$;
+
+comment on function mdm._is_repeatable(mdm.aa_job_wait) is
+  'Returns whether a replay repeats this wait, which is the last of its workflow. Private.';
+
+-- Only the last wait can be repeated: what the handler did after an earlier one depends on its outcomes. Children that
+-- cannot be replayed lose their item, and wait_for_jobs enqueues them anew.
+create or replace function mdm._repeat_last_wait(p_job_id bigint, p_reason text, p_actor_principal_id uuid)
+returns void
+language plpgsql
+set plan_cache_mode = force_generic_plan
+as $$
+declare
+  v_wait mdm.aa_job_wait;
+  v_child mdm.aa_job;
+  v_replayed bigint[] := '{}';
+begin
+  select w.* into v_wait from mdm.aa_job_wait w where w.job_id = p_job_id order by w.wait_no desc limit 1;
+  if v_wait.wait_no = 0 and v_wait.state = 'closed' then
+    perform mdm._open_batch_wait(p_job_id);
+    return;
+  elsif (v_wait.wait_no > 0 and mdm._is_repeatable(v_wait)) is not true then
+    return;
+  end if;
+  update mdm.aa_job_wait w
+  set (state, closed_at, outcomes) = ('reset', null, null)
+  where w.job_id = p_job_id and w.wait_no = v_wait.wait_no;
+
+  for v_child in
+    select j.*
+    from mdm.aa_job j
+    where j.id = any (array(
+        select i.child_id from mdm._wait_items(p_job_id, v_wait.wait_no) i where i.status in ('dlq', 'failed')))
+    order by j.id
+    for update
+  loop
+    continue when v_child.status not in ('dlq', 'failed')
+      or (mdm._newest_of_key(v_child.tenant_id, v_child.job_kind, v_child.idempotency_key)).o_key_no > v_child.key_no;
+    perform mdm._replay_locked(v_child, p_reason, p_actor_principal_id);
+    v_replayed := v_replayed || v_child.id;
+  end loop;
+  perform mdm._run_cleanup_hooks(v_replayed);
+
+  delete from mdm.aa_job_wait_item d
+  where d.job_id = p_job_id
+    and d.wait_no = v_wait.wait_no
+    and d.place = any (array(
+      select i.place
+      from mdm._wait_items(p_job_id, v_wait.wait_no) i
+      where i.status not in ('pending', 'running', 'done')
+        or v_wait.outcomes -> (i.place - 1) ->> 'status' = 'no_result'));
+end
+$$;
+
+comment on function mdm._repeat_last_wait(bigint, text, uuid) is
+  'Has a locked job that is being replayed wait again for what has failed, and replays those children. A callback '
+  'counts its batch again. Private.';

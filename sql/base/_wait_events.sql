@@ -1,0 +1,108 @@
+-- What the folders above waits/ need of it: whether a job waits, and a way to say that an awaited job has ended.
+
+-- The wait's row decides. available_at cannot: see _may_be_waiting.
+create or replace function mdm._is_waiting(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  return exists (select from mdm.aa_job_wait w where w.job_id = p_job_id and w.state = 'open');
+end
+$$;
+
+comment on function mdm._is_waiting(bigint) is
+  'Returns whether a job has an open wait, or is the callback of an open batch. Private.';
+
+-- Such a job is pending for most of its life, but has begun its work as a running job has.
+create or replace function mdm._is_workflow(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  return exists (select from mdm.aa_job_wait w where w.job_id = p_job_id and w.wait_no > 0);
+end
+$$;
+
+comment on function mdm._is_workflow(bigint) is 'Returns whether a job has ever called wait_for_jobs. Private.';
+
+-- Every way to end or delete a job calls this. It only inserts, so the members of a fan-out never wait for each other,
+-- and nothing is decided before their ends have committed. Maintenance finds a wait for which it was not called.
+create or replace function mdm._note_ends(p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+begin
+  insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
+  select i.tenant_id, i.job_id
+  from unnest(p_job_ids) e (id)
+  cross join lateral (select a.tenant_id, a.job_id from mdm.aa_job_wait_item a where a.child_id = e.id offset 0) i
+  group by i.tenant_id, i.job_id;
+  if found then
+    perform mdm._notify_schedules();
+  end if;
+end
+$$;
+
+comment on function mdm._note_ends(bigint[]) is
+  'Has resolve_waits check the jobs that wait for these, which have just ended. Private.';
+
+-- A done job has an error only if a newer job with its idempotency key has superseded it. Inlined.
+create or replace function mdm._is_superseded(p_job mdm.aa_job)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_job.status::text = 'done' and p_job.idempotency_key is not null and p_job.last_error is not null;
+$$;
+
+comment on function mdm._is_superseded(mdm.aa_job) is
+  'Returns whether a job is done without having done its work. Private.';
+
+-- The newer job does the work, so a workflow waits for that one instead. A batch counts the old one as done.
+create or replace function mdm._follow_successors(p_child_ids bigint[])
+returns int
+language plpgsql
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_old record;
+  v_count int := 0;
+begin
+  for v_old in
+    select j.id, n.o_id as successor_id
+    from mdm.aa_job j
+    cross join lateral mdm._newest_of_key(j.tenant_id, j.job_kind, j.idempotency_key) n
+    where j.id = any (p_child_ids)
+      and mdm._is_superseded(j) is true
+      and n.o_key_no > j.key_no
+  loop
+    update mdm.aa_job_wait_item i
+    set child_id = v_old.successor_id
+    where i.child_id = v_old.id
+      and i.wait_no > 0;
+    if found then
+      perform mdm._note_ends(array[v_old.successor_id]);
+      v_count := v_count + 1;
+    end if;
+  end loop;
+  return v_count;
+end
+$$;
+
+comment on function mdm._follow_successors(bigint[]) is
+  'Points the workflows that wait for superseded jobs at their successors. Returns for how many it did. Private.';

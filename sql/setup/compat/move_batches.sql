@@ -1,0 +1,35 @@
+-- Batches had tables of their own until version 0.4.0. They are moved here rather than in a migration, because the old
+-- functions use those tables until the new ones have committed. drop_batch_tables.sql moves what a call in flight adds.
+create or replace procedure pg_temp.move_batches()
+language plpgsql
+as $$
+declare
+  c_role constant text := current_setting('role');
+begin
+  if to_regclass('mdm.aa_job_batch') is null then
+    return;
+  end if;
+  call pg_temp.act_as('mdm_owner');
+  with open as (delete from mdm.aa_job_batch b returning b.job_id, b.member_ids),
+  closed as (delete from mdm.aa_job_batch_closed c returning c.job_id, c.member_ids),
+  batch as materialized (
+    select b.*, (select j.tenant_id from mdm._all_jobs j where j.id = b.job_id) as tenant_id
+    from (select o.*, 'open' as state from open o union all select c.*, 'closed' from closed c) b),
+  wait as (
+    insert into mdm.aa_job_wait (job_id, wait_no, state, size, closed_at)
+    select b.job_id, 0, b.state, cardinality(b.member_ids), case when b.state = 'closed' then clock_timestamp() end
+    from batch b
+    on conflict do nothing),
+  item as (
+    insert into mdm.aa_job_wait_item (job_id, wait_no, place, tenant_id, child_id)
+    select b.job_id, 0, row_number() over (partition by b.job_id order by m.id), b.tenant_id, m.id
+    from batch b
+    cross join lateral unnest(b.member_ids) m (id)
+    on conflict do nothing)
+  insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
+  select b.tenant_id, b.job_id from batch b where b.state = 'open';
+  perform set_config('role', c_role, false);
+end
+$$;
+
+call pg_temp.move_batches();

@@ -1,0 +1,125 @@
+-- Finding and taking the events of aa_job_wait_event.
+
+-- While an old snapshot is held, a scan from the start reads every event that has been taken since. After such a slow
+-- scan the session reads only recent events for a while, which delays only those of long transactions. It keeps that in
+-- the setting mdm.wait_scan; losing it, as behind a pooler, costs one more slow scan.
+create or replace function mdm._plan_event_scan(out o_since timestamptz, out o_whole_at timestamptz)
+returns record
+language plpgsql
+as $$
+declare
+  c_slow constant interval := '5 milliseconds';
+  c_pause_factor constant int := 20;
+  c_commit_time constant interval := '1 second';
+  c_began constant timestamptz := clock_timestamp();
+  c_noted constant jsonb := nullif(current_setting('mdm.wait_scan', true), '')::jsonb;
+  v_first timestamptz;
+begin
+  o_since := '-infinity';
+  if c_began < (c_noted ->> 'whole_at')::timestamptz then
+    o_since := (c_noted ->> 'since')::timestamptz;
+    o_whole_at := (c_noted ->> 'whole_at')::timestamptz;
+  end if;
+  select e.due_at into v_first from mdm.aa_job_wait_event e where e.due_at >= o_since order by e.due_at limit 1;
+  o_since := least(v_first, c_began - c_commit_time);
+  if o_whole_at is null and clock_timestamp() - c_began > c_slow then
+    o_whole_at := clock_timestamp() + c_pause_factor * (clock_timestamp() - c_began);
+  end if;
+  if o_whole_at is not null then
+    perform set_config('mdm.wait_scan', jsonb_build_object('since', o_since, 'whole_at', o_whole_at)::text, false);
+  end if;
+end
+$$;
+
+comment on function mdm._plan_event_scan() is
+  'Returns the time from which to read events and, if earlier ones may be left, when to read all again. Private.';
+
+-- An event for a signal or a child is replaced by one for each job that waits for it, because there may be more of
+-- those than one call should check.
+create or replace function mdm._take_events(
+  p_since timestamptz,
+  p_until timestamptz,
+  p_tenant_ids uuid[],
+  out o_events int,
+  out o_waiter_ids bigint[])
+returns record
+language plpgsql
+as $$
+declare
+  c_limit constant int := 1000;
+begin
+  with taken as (
+    delete from mdm.aa_job_wait_event e
+    where e.ctid = any (array(
+      select d.ctid
+      from mdm.aa_job_wait_event d
+      where d.due_at between p_since and p_until
+        and (p_tenant_ids is null or d.tenant_id = any (p_tenant_ids))
+      order by d.due_at
+      limit c_limit
+      for update skip locked))
+    returning e.tenant_id, e.waiter_id, e.child_id, e.signal),
+  child as (
+    select t.tenant_id, t.child_id, (select j.status from mdm.aa_job j where j.id = t.child_id) as status
+    from taken t
+    where t.child_id is not null
+    group by t.tenant_id, t.child_id),
+  replaced as (
+    insert into mdm.aa_job_wait_event (due_at, tenant_id, waiter_id, child_id)
+    select p_until + interval '1 second', c.tenant_id, null, c.child_id
+    from child c
+    where c.status = 'running'
+    union all
+    select p_until, i.tenant_id, i.job_id, null
+    from child c
+    cross join lateral (
+      select a.tenant_id, a.job_id from mdm.aa_job_wait_item a where a.child_id = c.child_id offset 0) i
+    where (c.status in ('pending', 'running')) is not true
+    union all
+    select p_until, t.tenant_id, i.job_id, null::bigint
+    from taken t
+    cross join lateral (
+      select a.job_id
+      from mdm.aa_job_wait_item a
+      where a.signal = t.signal
+        and (a.tenant_id = t.tenant_id or (a.tenant_id is null and t.tenant_id is null))
+      offset 0) i
+    where t.signal is not null)
+  select count(*), array_agg(distinct t.waiter_id) filter (where t.waiter_id is not null)
+  into o_events, o_waiter_ids
+  from taken t;
+end
+$$;
+
+comment on function mdm._take_events(timestamptz, timestamptz, uuid[]) is
+  'Deletes some due events, skipping locked ones. Returns their number, and the jobs whose waits to check. Private.';
+
+-- The guarantee behind the events: it finds a wait whose child was ended by hand, or whose event is lost.
+create or replace function mdm._resolve_all_waits()
+returns int
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_sort = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+begin
+  insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
+  select j.tenant_id, w.job_id
+  from (
+    select o.job_id
+    from mdm.aa_job_wait o
+    where o.state = 'open'
+      and (o.deadline <= clock_timestamp() or coalesce((
+        select i.status not in ('pending', 'running')
+        from mdm._wait_items(o.job_id, o.wait_no) i
+        where i.place = coalesce(o.watched_place, o.size)), true))
+    offset 0) w
+  cross join lateral (select a.tenant_id from mdm.aa_job a where a.id = w.job_id offset 0) j;
+  return mdm.close_batches();
+end
+$$;
+
+comment on function mdm._resolve_all_waits() is
+  'Reads one item of each open wait, and closes those that are over. Returns how many there were. Private.';

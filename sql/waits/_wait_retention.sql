@@ -1,0 +1,92 @@
+-- Deleting jobs and signals without taking an outcome that a workflow still needs. It is copied to the workflow's item
+-- first, so a purge never has to skip anything. A batch only counts its members, and counts those as deleted.
+
+create or replace function mdm._erase_waits(p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_awaited bigint[];
+begin
+  perform mdm._drop_deadline(w) from mdm.aa_job_wait w where w.job_id = any (p_job_ids) and w.state = 'open';
+  delete from mdm.aa_job_wait w where w.job_id = any (p_job_ids);
+  delete from mdm.aa_job_wait_item i where i.job_id = any (p_job_ids);
+
+  v_awaited := array(
+    select distinct i.child_id
+    from mdm.aa_job_wait_item i
+    where i.child_id = any (p_job_ids)
+      and mdm._may_still_run(i.job_id));
+  if v_awaited = '{}' then
+    return;
+  end if;
+  update mdm.aa_job_wait_item i
+  set (outcome, ended_at) = (
+    select mdm._outcome_of_job(j.id), j.completed_at
+    from mdm.aa_job j
+    where j.id = i.child_id and j.completed_at is not null)
+  where i.child_id = any (v_awaited)
+    and i.wait_no > 0;
+  perform mdm._note_ends(v_awaited);
+end
+$$;
+
+comment on function mdm._erase_waits(bigint[]) is
+  'Deletes the waits of locked jobs that are about to be deleted, and saves their outcomes for their parents. Private.';
+
+-- The job may be hidden from this login.
+create or replace function mdm._may_still_run(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return coalesce((select j.status <> 'done' from mdm.aa_job j where j.id = p_job_id), true);
+end
+$$;
+
+comment on function mdm._may_still_run(bigint) is
+  'Returns false only for a job that is done, and so cannot be replayed. Private.';
+
+create or replace function mdm._purge_signals(p_limit int)
+returns int
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_tenant_ids constant uuid[] := mdm.bound_tenants();
+  v_signal mdm.aa_job_signal;
+  v_count int := 0;
+begin
+  for v_signal in
+    select s.*
+    from mdm.aa_job_signal s
+    where s.expires_at <= statement_timestamp()
+      and (c_tenant_ids is null or s.tenant_id = any (c_tenant_ids))
+    order by s.expires_at
+    limit p_limit
+    for update skip locked
+  loop
+    update mdm.aa_job_wait_item i
+    set (outcome, ended_at) = (jsonb_build_object('status', 'done', 'result', v_signal.value), v_signal.sent_at)
+    where i.signal = v_signal.key
+      and i.tenant_id is not distinct from v_signal.tenant_id
+      and i.outcome is null
+      and mdm._may_still_run(i.job_id);
+    delete from mdm.aa_job_signal s where s.id = v_signal.id;
+    v_count := v_count + 1;
+  end loop;
+  return v_count;
+end
+$$;
+
+comment on function mdm._purge_signals(int) is
+  'Deletes up to p_limit expired signals, after saving them for the jobs that wait for them. Private.';

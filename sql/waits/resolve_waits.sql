@@ -1,0 +1,65 @@
+-- Makes the jobs due whose waits are over. It waits for no job's lock, and its cost follows the events, not the open
+-- waits.
+--
+-- Rejected: deciding in the transaction that ends a child. The last two children would each see the other unfinished,
+-- unless all of them took turns at a lock on the wait.
+create or replace function mdm.resolve_waits(out jobs int, out next_at timestamptz)
+returns record
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_look_ahead constant interval := '1 minute';
+  c_now constant timestamptz := clock_timestamp();
+  c_tenant_ids constant uuid[] := mdm.bound_tenants();
+  v_scan record := mdm._plan_event_scan();
+  v_taken record;
+  v_job_id bigint;
+  v_job record;
+  v_wait mdm.aa_job_wait;
+  v_is_closed boolean;
+  v_kinds text[] := '{}';
+begin
+  jobs := 0;
+  while jobs = 0 loop
+    v_taken := mdm._take_events(v_scan.o_since, c_now, c_tenant_ids);
+    exit when v_taken.o_events = 0;
+    foreach v_job_id in array coalesce(v_taken.o_waiter_ids, '{}') loop
+      continue when not mdm._is_waiting(v_job_id);
+      select j.job_kind, j.tenant_id into v_job from mdm.aa_job j where j.id = v_job_id for no key update skip locked;
+      if not found then
+        -- Another session has the job, and may have read the wait before this event. Leave it to the next call.
+        insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
+        select j.tenant_id, j.id from mdm.aa_job j where j.id = v_job_id;
+        continue;
+      end if;
+      select w.* into v_wait from mdm.aa_job_wait w where w.job_id = v_job_id and w.state = 'open';
+      continue when not found;
+      v_is_closed := mdm._close_if_over(v_wait, v_job.tenant_id);
+      if v_is_closed then
+        jobs := jobs + 1;
+        v_kinds := case when v_job.job_kind = any (v_kinds) then v_kinds else v_kinds || v_job.job_kind end;
+      end if;
+    end loop;
+  end loop;
+  perform mdm._notify_runners(k.job_kind) from unnest(v_kinds) k (job_kind);
+
+  next_at := least(v_scan.o_whole_at, (
+    select e.due_at
+    from mdm.aa_job_wait_event e
+    where e.due_at between v_scan.o_since and c_now + c_look_ahead
+      and (c_tenant_ids is null or e.tenant_id = any (c_tenant_ids))
+    order by e.due_at
+    limit 1));
+end
+$$;
+
+comment on function mdm.resolve_waits() is
+  'Makes up to 1,000 jobs due whose waits or batches are over, and returns how many. next_at says when to call again '
+  'within the next minute, or is NULL. Call it also after the notification schedules on channel mdm_jobs. Runners do '
+  'that, and maintenance calls it too.';

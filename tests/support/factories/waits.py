@@ -1,0 +1,51 @@
+"""A worker's side of a workflow, in SQL."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from psycopg.types.json import Jsonb
+
+from factories.jobs import Connection, call, claim_one, enqueue, finish, make_kind, value
+
+CHILD = {"job_kind": "reindex"}
+
+
+def start_parent(conn: Connection, kind: str = "parent", **options: Any) -> dict[str, Any]:
+    """Enqueue and claim a job that is to wait."""
+    if not value(conn, "select count(*) from mdm.aa_job_kind where job_kind = %s", kind):
+        make_kind(conn, kind)
+    enqueue(conn, kind, **options)
+    return claim_one(conn, kind)
+
+
+def wait(conn: Connection, parent: dict[str, Any], *items: Any, name: str = "first", timeout: str | None = None) -> Any:
+    """Return the outcomes, or None if the job now waits."""
+    query = "select mdm.wait_for_jobs(%s, %s, %s, %s, %s::interval)"
+    return value(conn, query, parent["id"], parent["lease_no"], name, Jsonb(list(items)), timeout)
+
+
+def finish_with(conn: Connection, child: dict[str, Any], result: Any) -> None:
+    call(conn, "save_step", job_id=child["id"], lease_no=child["lease_no"], name="result", value=Jsonb(result))
+    finish(conn, child)
+
+
+def send(conn: Connection, key: str, content: Any = None, **options: Any) -> bool:
+    return bool(call(conn, "send_signal", key=key, value=Jsonb(content), **options)[0]["send_signal"])
+
+
+def resolve(conn: Connection) -> int:
+    """Return how many jobs became due."""
+    return int(value(conn, "select mdm.close_batches()") or 0)
+
+
+def resume(conn: Connection, name: str = "first", kind: str = "parent") -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    """Claim a parent whose wait is over, and return it with the outcomes."""
+    resolve(conn)
+    parent = claim_one(conn, kind)
+    return parent, wait(conn, parent, name=name)
+
+
+def brief(outcomes: list[dict[str, Any]]) -> list[Any]:
+    """Return each result, or the status if it is not done."""
+    return [each["result"] if each["status"] == "done" else each["status"] for each in outcomes]
