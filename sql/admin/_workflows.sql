@@ -70,7 +70,7 @@ as $$
 declare
   v_wait mdm.aa_job_wait;
   v_child mdm.aa_job;
-  v_replayed bigint[] := '{}';
+  v_replayed bigint[] := array[]::bigint[];
 begin
   select w.* into v_wait from mdm.aa_job_wait w where w.job_id = p_job_id order by w.wait_no desc limit 1;
   if v_wait.wait_no = 0 and v_wait.state = 'closed' then

@@ -8,9 +8,9 @@ returns record
 language plpgsql
 as $$
 declare
-  c_slow constant interval := '5 milliseconds';
+  c_slow constant interval := interval '5 milliseconds';
   c_pause_factor constant int := 20;
-  c_commit_time constant interval := '1 second';
+  c_commit_time constant interval := interval '1 second';
   c_began constant timestamptz := clock_timestamp();
   c_noted constant jsonb := nullif(current_setting('mdm.wait_scan', true), '')::jsonb;
   v_first timestamptz;

@@ -125,7 +125,7 @@ declare
     'error', 'the results of one wait may have 16 MiB: store them elsewhere and return references');
   v_item record;
   v_outcome jsonb;
-  v_outcomes jsonb[] := '{}';
+  v_outcomes jsonb[] := array[]::jsonb[];
   v_bytes bigint := 0;
 begin
   for v_item in select i.* from mdm._wait_items(p_wait.job_id, p_wait.wait_no) i order by i.place loop

@@ -15,7 +15,7 @@ as $$
 declare
   v_ids bigint[];
   v_existing bigint[];
-  v_gone bigint[] := '{}';
+  v_gone bigint[] := array[]::bigint[];
   v_missing record;
 begin
   select array_agg(e.job_id order by e.ord), array_agg(e.job_id) filter (where e.outcome <> 'inserted')

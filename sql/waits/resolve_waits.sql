@@ -14,7 +14,7 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  c_look_ahead constant interval := '1 minute';
+  c_look_ahead constant interval := interval '1 minute';
   c_now constant timestamptz := clock_timestamp();
   c_tenant_ids constant uuid[] := mdm.bound_tenants();
   v_scan record := mdm._plan_event_scan();
@@ -23,7 +23,7 @@ declare
   v_job record;
   v_wait mdm.aa_job_wait;
   v_is_closed boolean;
-  v_kinds text[] := '{}';
+  v_kinds text[] := array[]::text[];
 begin
   jobs := 0;
   while jobs = 0 loop

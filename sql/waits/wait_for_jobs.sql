@@ -41,7 +41,7 @@ begin
   if p_jobs = '[]' then
     insert into mdm.aa_job_wait (job_id, wait_no, name, state, size, depth, closed_at, outcomes)
     values (p_job_id, v_wait.wait_no, p_name, 'closed', 0, v_wait.depth, clock_timestamp(), '[]');
-    return '[]';
+    return jsonb '[]';
   end if;
   insert into mdm.aa_job_wait (job_id, wait_no, name, state, size, depth, deadline)
   values (p_job_id, v_wait.wait_no, p_name, 'open', jsonb_array_length(p_jobs), v_wait.depth, v_wait.deadline)

@@ -50,4 +50,4 @@ def test_plpgsql_check_finds_nothing(extensions: set[str]) -> None:
                 conn.execute("create extension pg_cron")
             # without pg_cron the functions that schedule name a schema that is not there
             found = [row for row in conn.execute(FINDINGS) if cron or "schedule_cleanup" not in row[0]]
-    assert found == []
+    assert found == [], "\n".join(map(str, found))

@@ -105,7 +105,12 @@ def test_options_are_those_of_the_job(conn: Connection) -> None:
 def test_typed_options_and_settings_match_the_sql_functions(conn: Connection) -> None:
     names = value(conn, "select proargnames from pg_proc where oid = to_regproc('mdm.enqueue_job')")
     options = {COLUMNS.get(name, name) for name in Options.__annotations__}
-    assert options == {name.removeprefix("p_") for name in names} - {"job_kind", "payload", "actor_principal_id"}
+    # enqueue_job keeps its released signature, so later options exist only as keys of enqueue_jobs.
+    keys = {name.removeprefix("p_") for name in names} | {"expires_after"}
+    assert options == keys - {"job_kind", "payload", "actor_principal_id"}
+    with pytest.raises(psycopg.Error) as unknown:
+        conn.execute("""select mdm.enqueue_jobs('[{"job_kind": "reindex", "retries": 3}]')""")
+    assert unknown.value.diag.message_hint.endswith("of mdm.enqueue_job without p_, and expires_after.")
     with pytest.raises(psycopg.Error) as refused:
         make_kind(conn, "ship_order", retries=3)
     known = re.findall(r"\w+", str(refused.value.diag.message_hint).partition(".")[0].removeprefix("The settings are "))
