@@ -5,7 +5,7 @@ An application that only enqueues imports nothing of the runner here, and no dri
 
 from jobrunner.app import HandlerSettings
 from jobrunner.bulk import BulkContext, BulkKind
-from jobrunner.context import Chunk, Context
+from jobrunner.context import Chunk, Context, Signal
 from jobrunner.errors import (
     Cancelled,
     LeaseLost,
@@ -15,6 +15,8 @@ from jobrunner.errors import (
     RetryLater,
     Snooze,
     UncommittedJobWarning,
+    WaitFailed,
+    WaitOutcome,
 )
 from jobrunner.job import Job
 from jobrunner.jobs import Jobs, Kind
@@ -42,8 +44,11 @@ __all__ = [
     "PermanentError",
     "RetryLater",
     "Settings",
+    "Signal",
     "Snooze",
     "UncommittedJobWarning",
+    "WaitFailed",
+    "WaitOutcome",
     "needs",
 ]
 __version__ = "0.4.0"

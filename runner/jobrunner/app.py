@@ -12,19 +12,21 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, TypeVar, Unpack, overload
+from uuid import UUID
 from weakref import WeakValueDictionary
 
 from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
 from jobrunner.client.default import DefaultConnection
-from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, STATUS
+from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, SEND_SIGNAL, STATUS
 from jobrunner.client.transaction import ENQUEUE_MANY, query
+from jobrunner.context import Signal
 from jobrunner.durations import parse_duration
 from jobrunner.job import Handler
 from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule, Shared, send_jobs
 from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
-from jobrunner.settings import Settings, columns, schedule, warn_of_idle_settings
+from jobrunner.settings import Settings, columns, interval_text, schedule, warn_of_idle_settings
 from jobrunner.status import JobCounts, JobStatus, read_counts, read_status
 
 HookFunction = TypeVar("HookFunction", bound=Call)
@@ -300,6 +302,33 @@ class Jobs(Mapping[str, Handler]):
             raise ValueError("the batch has no jobs: enqueue the callback by itself")
         batch = f'{{"jobs": {members}, "callback": {dump(then)}}}'
         return send_jobs(transaction, ENQUEUE_BATCH, batch, lambda ids: ids[0])
+
+    def signal(
+        self, *args: Any, value: Any = None, tenant_id: UUID | str | None = None, keep: float | str | timedelta = "30d"
+    ) -> Any:
+        """Send a signal when you commit. Return False if its key has been sent before: the first value wins.
+
+        Args:
+            *args: The connection or session as for `Kind.enqueue`, which you can leave out to use the default. Then
+                the key, and optionally the value.
+            value: What `ctx.wait` returns, up to 64 KiB of JSON.
+            tenant_id: The tenant of the jobs that wait for it.
+            keep: How long jobs that are not waiting yet can still get it.
+
+        Raises:
+            TypeError: There is no connection or no key, or the value is not JSON.
+            ValueError: The key is not a text of 1 to 255 bytes.
+
+        Example:
+            jobs.signal(session, "review-7", {"by": "steward"})
+        """
+        transaction, args = self._shared.connection.split(args)
+        if not 1 <= len(args) <= (2 if value is None else 1):
+            raise TypeError('signal() takes a key and a value: jobs.signal(session, "review-7", {"by": "steward"})')
+        signal = args[0] if isinstance(args[0], Signal) else Signal(args[0])
+        value = args[1] if len(args) > 1 else value
+        arguments = {"key": signal.key, "value": value, "tenant_id": tenant_id, "keep": interval_text("keep", keep)}
+        return send_jobs(transaction, SEND_SIGNAL, dump(arguments), lambda rows: rows[0])
 
     @overload
     def status(self, transaction: Asynchronous, job_id: int) -> Coroutine[Any, Any, JobStatus | None]: ...

@@ -1,14 +1,40 @@
-"""The `ctx` argument of a handler: transactions, steps, progress and cancellation."""
+"""The `ctx` argument of a handler: transactions, steps, waits, progress and cancellation."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     import psycopg  # an application with another driver may have none
+
+
+@dataclass(frozen=True, slots=True)
+class Signal:
+    """Something that `ctx.wait` can wait for, and `Jobs.signal` sends.
+
+    Args:
+        key: Up to 255 bytes. A tenant's signal is sent once, so put what it is about in the key.
+
+    Raises:
+        ValueError: The key is not such a text.
+
+    Example:
+        review = ctx.wait("review", Signal(f"review-{catalog}"), timeout="3d")
+    """
+
+    key: str
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.key, str) or "\0" in self.key or not 1 <= len(self.key.encode()) <= 255:
+            raise ValueError(f"the key of a signal must be a text of 1 to 255 bytes, got {self.key!r:.60}")
+
+
+Awaited = Mapping[str, Any] | Signal | Iterable[Mapping[str, Any] | Signal]
 
 
 class Chunk(Protocol):
@@ -124,6 +150,38 @@ class Context(Protocol):
 
         Example:
             receipt = ctx.step("charge", lambda: charge(order_id))
+        """
+
+    def wait(self, name: str, awaited: Awaited, *, timeout: float | str | timedelta | None = None) -> Any:
+        """Wait for jobs or signals, and return the result, or for a list the results in order.
+
+        The first call with a name enqueues the jobs and ends this run; the statements of `write()` commit with it.
+        **The handler then starts again from the top,** and the same call returns. Put outside effects in `step()`.
+        In an async handler, await the call.
+
+        Args:
+            name: Identifies the wait within the job, in 1 to 200 bytes. In a loop, use a different name each time.
+            awaited: A job from `Kind.new`, a `Signal`, or a list of up to 100,000 of those.
+            timeout: How long to wait, in seconds or as a duration. Afterwards the jobs keep running.
+
+        Raises:
+            WaitFailed: All have ended, and one of them badly; or the timeout has passed.
+            PermanentError: The name is invalid or was used before, or a chunk has committed outside a step.
+            RuntimeError: The caller is in a step, `connection()` or a chunk is open, or the job is already finished.
+
+        Example:
+            rows = ctx.wait("load", [load.new(name) for name in names])
+        """
+
+    def sleep(self, name: str, duration: float | str | timedelta) -> Any:
+        """Wait for a time without using a worker. As after `wait()`, the handler starts again from the top.
+
+        Args:
+            name: As for `wait()`.
+            duration: In seconds or as a duration.
+
+        Example:
+            ctx.sleep("embargo", "1h")
         """
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:

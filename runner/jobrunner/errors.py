@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 from jobrunner.durations import parse_duration
 
@@ -17,6 +17,15 @@ REFUSED: Final = "MJ006"
 NOT_ALLOWED: Final = "MJ007"
 
 NO_SCHEMA: Final = "3F000"  # PostgreSQL's own
+
+ENDINGS: Final = {
+    "dlq": "is dead",
+    "failed": "was cancelled",
+    "deleted": "was discarded",
+    "timeout": "has timed out",
+    "cycle": "can never end",
+    "no_result": "has no result",
+}
 
 
 class JobrunnerError(Exception):
@@ -78,6 +87,58 @@ class PayloadError(PermanentError):
         with pytest.raises(PayloadError, match="order_id is missing"):
             call(ship_order, {})
     """
+
+
+class WaitOutcome(NamedTuple):
+    """What became of one job or signal of a wait.
+
+    Attributes:
+        status: "done", "dlq" (dead), "failed" (cancelled or expired), "deleted" (discarded), "timeout", "cycle" (the
+            job waits for its own parent) or "no_result" (it is done, but its result was too large or not JSON).
+        result: The job's result, or the signal's value.
+        error: The job's last error, or why it has no result.
+        job_id: The job, if it is one.
+        signal: The key, if it is a signal.
+
+    Example:
+        loaded = [each.result for each in error.outcomes if each.status == "done"]
+    """
+
+    status: str
+    result: Any = None
+    error: str | None = None
+    job_id: int | None = None
+    signal: str | None = None
+
+
+class WaitFailed(PermanentError):
+    """Raised by `ctx.wait` when a job has ended badly or the timeout has passed. Uncaught, it kills the waiting job.
+
+    Args:
+        name: The name of the wait.
+        outcomes: A `WaitOutcome` for each job and signal, in order. Both are also attributes.
+
+    Example:
+        try:
+            ctx.wait("load", [load.new(name) for name in names])
+        except WaitFailed as error:
+            dead = [each.job_id for each in error.outcomes if each.status == "dlq"]
+    """
+
+    def __init__(self, name: str, outcomes: list[WaitOutcome]) -> None:
+        super().__init__(name, outcomes)
+        self.name = name
+        self.outcomes = outcomes
+
+    def __str__(self) -> str:
+        bad = [each for each in self.outcomes if each.status != "done"]
+        if not bad:
+            return f"wait {self.name!r} has failed"
+        first = bad[0]
+        what = f"signal {first.signal!r}" if first.signal else f"job {first.job_id}" if first.job_id else "a job"
+        count = f" ({len(bad)} of {len(self.outcomes)} ended badly)" if len(self.outcomes) > 1 else ""
+        error = f": {first.error}" if first.error else ""
+        return f"wait {self.name!r}{count}: {what} {ENDINGS.get(first.status, first.status)}{error}"
 
 
 class PayloadWarning(UserWarning):

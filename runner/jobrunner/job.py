@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import lru_cache
 from inspect import isfunction
@@ -142,6 +143,9 @@ class JobPayload(NamedTuple):
 
 
 Handler = Callable[[Job, Context], object]  # its result; an async one returns an awaitable
+
+# While a handler is called as a function, `Kind.new` adds its kind here, so that a wait can run the child.
+DESCRIBED: Final[ContextVar[dict[str, Callable[[], Handler]] | None]] = ContextVar("described", default=None)
 
 # The handlers for which a JobPayload suffices. An attribute would not do: functools.wraps copies it to a wrapper.
 PAYLOAD_HANDLERS: Final[WeakSet[Handler]] = WeakSet()

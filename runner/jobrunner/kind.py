@@ -17,7 +17,7 @@ from jobrunner.client.default import DefaultConnection, awaited, is_database_han
 from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import ENQUEUE, ENQUEUE_MANY, query
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
-from jobrunner.job import PAYLOAD_HANDLERS, Context, Handler, Job
+from jobrunner.job import DESCRIBED, PAYLOAD_HANDLERS, Context, Handler, Job
 from jobrunner.middleware import Errors, Hook, retry_only, surround
 from jobrunner.payload.encoding import dump
 from jobrunner.payload.parameters import Parameters
@@ -119,7 +119,8 @@ class Kind(Generic[Q, R]):
         """Call the function now with the arguments of `enqueue`, and return its result. No job is stored.
 
         `job` is a stand-in with ID 0, in its first and last attempt. `ctx` stores no steps or progress. Middleware does
-        not run, and exceptions propagate. Await the call if the handler is async.
+        not run, and exceptions propagate. Await the call if the handler is async. A wait runs its jobs on the spot,
+        once each. Sleeps are skipped, and a signal that has not been sent yet times out.
 
         Args:
             *args: Optionally the connection or session for `ctx.connection()`, if it is not the default one. You commit
@@ -210,7 +211,7 @@ class Kind(Generic[Q, R]):
     @overload
     def new(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
     def new(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> dict[str, Any]:
-        """Describe a job for `Jobs.enqueue_many` or `Jobs.enqueue_batch`, without enqueuing it.
+        """Describe a job for `Context.wait`, `Jobs.enqueue_many` or `Jobs.enqueue_batch`, without enqueuing it.
 
         Args:
             *args: The handler's arguments by position, without `job` and `ctx`.
@@ -226,6 +227,8 @@ class Kind(Generic[Q, R]):
         payload = self._parameters.payload(*args, **kwargs)
         if OBSERVERS:
             OBSERVERS[-1].described(self)
+        if (described := DESCRIBED.get()) is not None:
+            described[self.job_kind] = self.handler
         job: dict[str, Any] = {"job_kind": self.job_kind, "payload": payload}
         if self._options:
             job |= columns(self._options, Options)

@@ -152,6 +152,20 @@ def warn_of_idle_settings(kind: str, defaults: Mapping[str, Any], own: Mapping[s
         call_site().warn(message, UserWarning)
 
 
+def interval_text(name: str, value: Any) -> str | None:
+    """Write seconds or a duration for the database. A time that has already passed counts as 0."""
+    if value is None:
+        return None
+    try:
+        return _interval(max(0.0, parse_duration(_from_seconds(value)).total_seconds()))
+    except ValueError as error:
+        raise ValueError(f"{name}={error}") from None
+
+
+def _interval(seconds: float) -> str:
+    return f"{Decimal(str(seconds)):f} seconds"  # never with an exponent
+
+
 def _from_seconds(value: Any) -> Any:
     """Turn a number into a timedelta, and leave anything else to the parsers."""
     if isinstance(value, bool) or not isinstance(value, int | float):
@@ -171,7 +185,7 @@ def _convert(name: str, value: Any) -> Any:
             seconds = parse_duration(_from_seconds(value)).total_seconds()
             if name in EXPIRIES and not 0 < seconds <= MAX_EXPIRY_SECONDS:
                 raise ValueError(f"{value!r} is out of range: use a positive duration of up to 100 years, or None")
-            return f"{Decimal(str(seconds)):f} seconds"  # never with an exponent
+            return _interval(seconds)
         return parse_time(_from_seconds(value)) if name == "at" else value
     except ValueError as error:
         raise ValueError(f"{name}={error}") from None

@@ -13,6 +13,7 @@ GROUPS: Final = {
     "Define and enqueue jobs": "Jobs Kind Options HandlerSettings Settings needs",
     "Write a handler": "Context Job Chunk",
     "Retry, postpone or give up": "RetryLater Snooze PermanentError DeadJob",
+    "Wait for jobs and signals": "Signal WaitFailed WaitOutcome",
     "Look up jobs": "JobStatus JobCounts",
     "Handle jobs in bulk": "BulkContext BulkKind",
     "Errors and warnings": "Cancelled LeaseLost PayloadError PayloadWarning UncommittedJobWarning",

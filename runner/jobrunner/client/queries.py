@@ -21,6 +21,10 @@ CANCEL: Final = """
 ENQUEUE_BATCH: Final = """
     select mdm.enqueue_batch(a.jobs, a.callback)
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (jobs jsonb, callback jsonb)"""
+SEND_SIGNAL: Final = """
+    select mdm.send_signal(a.key, a.value, a.tenant_id, a.keep)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (key text, value jsonb, tenant_id uuid, keep interval)"""
+GET_SIGNAL: Final = "select s.value::text from mdm.get_signal(cast(cast({} as text) as jsonb) ->> 0) s"
 MAY_USE_ROLES: Final = """
     select r.rolsuper or r.rolcreaterole or coalesce(pg_has_role(to_regrole('mdm_owner'), 'member'), false)
     from pg_catalog.pg_roles r

@@ -12,7 +12,8 @@ WAITING: Final = """
     order by j.id"""
 CLAIMED: Final = """
     select (to_jsonb(j) || jsonb_build_object('steps', (
-      select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id)))::text"""
+      select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id), 'waits', (
+      select jsonb_object_agg(w.name, w.outcomes::text) from mdm.get_waits(j.id, j.lease_no) w)))::text"""
 # Each call refers to the result of the one before, so that the claim runs last and sees the jobs that became due.
 # A test does not wait for rates, so the buckets are refilled.
 CLAIM: Final = f"""{CLAIMED}
@@ -24,13 +25,14 @@ CLAIM_MORE: Final = f"""{CLAIMED}
     from jsonb_to_record(cast(cast({{}} as text) as jsonb)) as w (job_kind text, tenant_id uuid, size int)
     cross join lateral mdm.claim_job('test/1/test', array[w.job_kind],
       case when w.tenant_id is not null then array[w.tenant_id] end, w.size) j"""
-# Batch callbacks and jobs that wait for a lock key or limit have later times than this.
+# Jobs with an open wait, and those that wait for a lock key or limit, have later times than this.
 # Returns the ID and kind of every pending job, and whether it was delayed.
 SKIP_DELAYS: Final = """
     select json_build_array(j.id, j.job_kind, j.is_delayed)::text, case when j.is_delayed then mdm.run_job_now(j.id) end
     from (
       select p.id, p.job_kind,
-        p.available_at > statement_timestamp() and p.available_at < '9999-12-30 00:00+00' as is_delayed
+        p.available_at > statement_timestamp() and p.available_at < '9999-12-30 00:00+00' or exists (
+          select from mdm.aa_job_wait w where w.job_id = p.id and w.state = 'open' and mdm._is_sleep(w)) as is_delayed
       from mdm.aa_job p
       where p.job_kind in (select jsonb_array_elements_text(cast(cast({} as text) as jsonb)))
         and p.status = 'pending'
@@ -38,7 +40,7 @@ SKIP_DELAYS: Final = """
       offset 0) j"""
 ENDED_JOB: Final = """
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (
-      id bigint, lease_no bigint, steps jsonb, message text, retryable boolean, seconds float)"""
+      id bigint, lease_no bigint, steps jsonb, message text, retryable boolean, seconds float, waits text)"""
 SAVE_STEPS: Final = f"""
     select count(mdm.save_step(j.id, j.lease_no, s.step ->> 0, cast(s.step ->> 1 as jsonb))) {ENDED_JOB}
     cross join lateral jsonb_array_elements(j.steps) s (step)"""
@@ -47,7 +49,12 @@ FAIL: Final = f"""
     select mdm.fail_job(j.id, j.lease_no, j.message, j.retryable, make_interval(secs => j.seconds))::text {ENDED_JOB}"""
 RELEASE: Final = f"""
     select mdm.release_job(j.id, j.lease_no, make_interval(secs => j.seconds), j.message)::text {ENDED_JOB}"""
-CLEAR: Final = "select mdm._delete_jobs(array(select j.id from mdm.aa_job j), cast({} as text), null)::text"
+WAIT: Final = f"""
+    select count(mdm.wait_for_jobs(j.id, j.lease_no, w.name, w.jobs, w.timeout)) {ENDED_JOB}
+    cross join lateral jsonb_to_recordset(cast(j.waits as jsonb)) as w (name text, jobs jsonb, timeout interval)"""
+CLEAR: Final = """
+    with signals as (delete from mdm.aa_job_signal)
+    select mdm._delete_jobs(array(select j.id from mdm.aa_job j), cast({} as text), null)::text"""
 NOTHING: Final = "select cast({} as text)"
 
 READ_SETTING: Final = "select current_setting(cast({} as text))"

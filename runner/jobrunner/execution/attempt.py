@@ -17,9 +17,11 @@ from enum import Enum, auto
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
 
-from jobrunner.errors import Cancelled
-from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed
-from jobrunner.execution.steps import UNAWAITED, Steps, encode_progress
+from jobrunner.errors import Cancelled, PermanentError
+from jobrunner.execution.outcome import DONE, DroppedResult, Outcome, Suspended, Verdict, encode_result, failed
+from jobrunner.execution.steps import UNAWAITED, Steps, encode_progress, is_in_step
+from jobrunner.execution.waits import UNAWAITED as UNAWAITED_WAIT
+from jobrunner.execution.waits import SavedWaits, Wait, Waits
 
 if TYPE_CHECKING:
     from jobrunner.execution.writes import Writes
@@ -81,6 +83,9 @@ class Attempt(ABC):
     _in_chunk = False
     _is_closed = False
     _steps: Steps | None = None
+    _waits: Waits | None = None
+    _suspension: Outcome | None = None  # once set, it is the outcome, whatever the handler does next
+    _has_unsaved_chunk = False  # a chunk outside any step, which every run would repeat
 
     # -- for the handler
 
@@ -103,6 +108,7 @@ class Attempt(ABC):
         self._borrow_connection("chunk()")
         chunk = JobChunk(self._begin_chunk(), self.logger)
         self._in_chunk = True
+        self._has_unsaved_chunk = self._has_unsaved_chunk or not is_in_step()
         try:
             yield chunk
         except BaseException as error:
@@ -132,6 +138,12 @@ class Attempt(ABC):
     def step(self, name: str, function: Callable[[], object]) -> Any:
         return self.run_step(name, function, in_coroutine=False)
 
+    def wait(self, name: str, awaited: object, *, timeout: object = None) -> Any:
+        return self.run_wait(Wait.of(name, awaited, timeout), in_coroutine=False)
+
+    def sleep(self, name: str, duration: object) -> Any:
+        return self.run_wait(Wait.sleep(name, duration), in_coroutine=False)
+
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         self._store_progress(encode_progress(done, total, note))
 
@@ -146,6 +158,20 @@ class Attempt(ABC):
         if in_coroutine or self._is_on_event_loop or iscoroutinefunction(function):
             return steps.run_async(name, function, self._checked_store_async)
         return steps.run(name, function, self._checked_store)
+
+    def run_wait(self, wait: Wait, *, in_coroutine: bool) -> Any:
+        waits = self._waits = self._waits or Waits()
+
+        async def run() -> Any:
+            waits.unawaited -= 1
+            self._check_wait(waits, wait)
+            return await self._serve_wait_async(wait)
+
+        if in_coroutine or self._is_on_event_loop:
+            waits.unawaited += 1
+            return run()
+        self._check_wait(waits, wait)
+        return self._serve_wait(wait)
 
     @property
     def transaction(self) -> Transaction:
@@ -163,20 +189,25 @@ class Attempt(ABC):
         Further calls are refused: the handler has returned, but a thread that it started may live on.
         """
         self._is_closed = True
-        if self._steps is None and not self.has_used_connection and self.early_finish is _NOT_FINISHED:
+        if self._waits is not None:
+            if self._suspension is not None:
+                return self._suspension
+        elif self._steps is None and not self.has_used_connection and self.early_finish is _NOT_FINISHED:
             return outcome
         if outcome.verdict is Verdict.DONE and (mistake := self._find_mistake()):
             outcome = failed(mistake)
         is_accepted = self.early_finish is EarlyFinish.ACCEPTED and outcome.verdict is Verdict.DONE
         if not (is_accepted or self.early_finish is EarlyFinish.COMMITTED):
             return outcome
-        if outcome is not DONE:
+        if outcome is not DONE and not isinstance(outcome.result, DroppedResult):
             self._note_late(outcome if outcome.result is None else failed(LATE_RESULT))
         return DONE if self._early_result is None else Outcome(Verdict.DONE, result=self._early_result)
 
     def _find_mistake(self) -> str | None:
         if self._steps is not None and self._steps.unawaited:
             return UNAWAITED
+        if self._waits is not None and self._waits.unawaited:
+            return UNAWAITED_WAIT
         if self._in_chunk or self.early_finish is EarlyFinish.FAILED:
             return UNCOMMITTED
         return {Transaction.ABORTED: ABORTED, Transaction.LOST: UNUSABLE}.get(self.transaction)
@@ -190,6 +221,45 @@ class Attempt(ABC):
     async def _checked_store_async(self, name: str, text: str | None) -> str | None:
         self._require_no_transaction("step()")
         return await self._store_step_async(name, text)
+
+    def _check_wait(self, waits: Waits, wait: Wait) -> None:
+        """Refuse a wait after anything that the next run would write again."""
+        self._require_unfinished("wait()")
+        if is_in_step():
+            raise RuntimeError("wait() inside a step: call it in the handler itself, which saves its outcome too")
+        if self._connection is not None or self._in_chunk:
+            raise RuntimeError(
+                "wait() inside a transaction of the job, which every later run would repeat: "
+                "before a wait, use ctx.write(), or a chunk inside ctx.step()"
+            )
+        if self._has_unsaved_chunk:
+            raise PermanentError(
+                "wait() after a chunk, which every later run would repeat: put the chunk in ctx.step()"
+            )
+        self.raise_if_cancelled()
+        waits.use(wait.name)
+
+    def _serve_wait(self, wait: Wait) -> Any:
+        assert self._waits is not None
+        if self._waits.saved is None:
+            self._waits.saved = self._load_waits()
+        return self._resume_or_suspend(self._waits, wait)
+
+    async def _serve_wait_async(self, wait: Wait) -> Any:
+        assert self._waits is not None
+        if self._waits.saved is None:
+            self._waits.saved = await self._load_waits_async()
+            self._require_unfinished("wait()")  # another task may have suspended the job meanwhile
+        return self._resume_or_suspend(self._waits, wait)
+
+    def _resume_or_suspend(self, waits: Waits, wait: Wait) -> Any:
+        if waits.has_suspended(wait.name):
+            self.writes = None
+        outcomes = waits.outcomes(wait)
+        if outcomes is not None:
+            return wait.result(outcomes)
+        self._suspension = Outcome(Verdict.WAITING, wait.name, waits=waits.encode_new())
+        raise Suspended(self._suspension)
 
     def _note_finish(self, accepted: bool) -> None:
         self.early_finish = EarlyFinish.ACCEPTED if accepted else EarlyFinish.FAILED
@@ -210,6 +280,8 @@ class Attempt(ABC):
         self.raise_if_cancelled()
 
     def _require_unfinished(self, what: str) -> None:
+        if self._suspension is not None:  # a `finally` block runs again in the next run
+            raise Suspended(self._suspension)
         self._require_running(what)
         if self.early_finish in _FINISHED:
             raise RuntimeError(f"{what} after the transaction that finished the job")
@@ -272,6 +344,12 @@ class Attempt(ABC):
 
     @abstractmethod
     async def _store_step_async(self, name: str, text: str | None) -> str | None: ...
+
+    @abstractmethod
+    def _load_waits(self) -> SavedWaits: ...
+
+    @abstractmethod
+    async def _load_waits_async(self) -> SavedWaits: ...
 
     @abstractmethod
     def _store_progress(self, text: str) -> None: ...

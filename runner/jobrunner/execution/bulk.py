@@ -114,6 +114,12 @@ class BulkCall:
     def step(self, name: str, function: object) -> NoReturn:
         _refuse("step()")
 
+    def wait(self, name: str, awaited: object, *, timeout: object = None) -> NoReturn:
+        _refuse("wait()")
+
+    def sleep(self, name: str, duration: object) -> NoReturn:
+        _refuse("sleep()")
+
     # -- for the runner and for tests
 
     def add(self, item: object, job: Job) -> None:

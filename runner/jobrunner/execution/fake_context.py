@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime
@@ -13,13 +13,18 @@ from types import FrameType
 from typing import Any, Final
 
 from jobrunner.client.default import awaited
-from jobrunner.execution.inline import LOGGER, InlineAttempt
+from jobrunner.client.queries import GET_SIGNAL
+from jobrunner.client.transaction import query
+from jobrunner.execution.inline import LOGGER
+from jobrunner.execution.inline_waits import DirectAttempt
 from jobrunner.execution.outcome import DONE, Verdict, await_result
 from jobrunner.execution.unfinished import raise_if_unfinished
-from jobrunner.job import Job
+from jobrunner.execution.waits import Wait
+from jobrunner.job import DESCRIBED, Handler, Job
+from jobrunner.payload.encoding import dump
 
 # The attempt that `call` is running. It is not kept in the FakeContext, which a test may use for several at once.
-_called: Final[ContextVar[InlineAttempt | None]] = ContextVar("attempt", default=None)
+_called: Final[ContextVar[DirectAttempt | None]] = ContextVar("attempt", default=None)
 
 
 class FakeContext:
@@ -31,6 +36,8 @@ class FakeContext:
         transaction: The test's connection or session, which `ctx.write()`, `ctx.connection()` and `ctx.chunk()` use.
             Without one, `ctx.write()` only checks its arguments.
         cancelled: Whether the handler has been told to stop.
+        signals: The values of signals, by key. A wait for any other times out. A wait for jobs calls their handlers
+            once, and sleeps are skipped.
 
     Example:
         call(ship_order, {"order_id": 7}, FakeContext(job_connection))
@@ -39,8 +46,11 @@ class FakeContext:
     logger: Final[logging.LoggerAdapter[logging.Logger]] = LOGGER
     stopping = False
 
-    def __init__(self, transaction: Any = None, *, cancelled: bool = False) -> None:
+    def __init__(
+        self, transaction: Any = None, *, cancelled: bool = False, signals: Mapping[str, Any] | None = None
+    ) -> None:
         self._transaction = transaction
+        self._signals = signals or {}
         self.cancelled = cancelled
 
     def write(self, sql: Any, params: Any = None) -> None:
@@ -59,6 +69,15 @@ class FakeContext:
         """Call the function, and return its result as JSON would. In an async handler, await the call."""
         return self._attempt().run_step(name, function, in_coroutine=_is_in_coroutine(sys._getframe(1)))
 
+    def wait(self, name: str, awaited: Any, *, timeout: Any = None) -> Any:
+        """Call the handlers of the jobs, and look up the signals. In an async handler, await the call."""
+        wait = Wait.of(name, awaited, timeout)
+        return self._attempt().run_wait(wait, in_coroutine=_is_in_coroutine(sys._getframe(1)))
+
+    def sleep(self, name: str, duration: Any) -> Any:
+        """Return at once. In an async handler, await the call."""
+        return self._attempt().run_wait(Wait.sleep(name, duration), in_coroutine=_is_in_coroutine(sys._getframe(1)))
+
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         """Accept a progress report."""
         self._attempt().progress(done, total, note)
@@ -74,13 +93,16 @@ class FakeContext:
     def _get_transaction(self) -> Any:
         return self._transaction
 
-    def _attempt(self) -> InlineAttempt:
-        attempt = _called.get() or _SingleUse(self, is_job=False)
+    def _get_signal(self, key: str) -> Any:
+        return [dump(self._signals[key])] if key in self._signals else []
+
+    def _attempt(self) -> DirectAttempt:
+        attempt = _called.get() or _SingleUse(self, _run_child, None, is_job=False)
         attempt.caller = self  # `call` may have been given a wrapper around this context
         return attempt
 
 
-class _SingleUse(InlineAttempt):
+class _SingleUse(DirectAttempt):
     """Serves one use of the context by a function that the test has called itself, so that nothing sees it return."""
 
     def write(self, sql: Any, params: Any = None) -> None:
@@ -101,6 +123,9 @@ class InlineContext(FakeContext):
     def _get_transaction(self) -> Any:
         return self._find_transaction()
 
+    def _get_signal(self, key: str) -> Any:
+        return query(self._find_transaction(), GET_SIGNAL, dump([key]), list)
+
 
 def inline_job(job_kind: str, payload: dict[str, Any]) -> Job:
     """Return the `job` of `Kind.run`. Nothing retries the call, so its first attempt is also its last."""
@@ -114,7 +139,7 @@ def run_attempt(run: Callable[[], Any], *, is_job: bool = True, bulk_jobs: int =
     Raises what would fail the attempt in a runner. With `bulk_jobs`, the result has an outcome for each of them.
     `InlineAttempt` explains `is_job`; without it, what the result holds is the caller's business too.
     """
-    attempt = InlineAttempt(FakeContext(), is_job=is_job)
+    attempt = DirectAttempt(FakeContext(), _run_child, _called.get(), is_job=is_job)
     attempt.job_count = bulk_jobs or 1
     attempt.is_bulk = bulk_jobs > 0
 
@@ -146,15 +171,22 @@ def run_attempt(run: Callable[[], Any], *, is_job: bool = True, bulk_jobs: int =
     return after(writing, result) if isawaitable(writing) else result
 
 
+def _run_child(parent: DirectAttempt, handler: Handler, job: Mapping[str, Any]) -> Any:
+    ctx: Any = parent.caller
+    return run_attempt(lambda: handler(inline_job(job["job_kind"], job["payload"]), ctx), is_job=parent.is_job)
+
+
 @contextmanager
-def _calling(attempt: InlineAttempt) -> Iterator[None]:
+def _calling(attempt: DirectAttempt) -> Iterator[None]:
     token = _called.set(attempt)
+    described = DESCRIBED.set(attempt.handlers)
     try:
         yield
     except BaseException:
         attempt.roll_back()
         raise
     finally:
+        DESCRIBED.reset(described)
         _called.reset(token)
 
 

@@ -16,6 +16,7 @@ from jobrunner.execution.attempt import ABORTED, Attempt, EarlyFinish, Transacti
 from jobrunner.execution.bulk import NO_COMMIT
 from jobrunner.execution.completion import Completion
 from jobrunner.execution.outcome import Outcome
+from jobrunner.execution.waits import SavedWaits
 from jobrunner.logs import JobLogger
 
 if TYPE_CHECKING:  # both import psycopg, which an application with another driver may lack
@@ -36,12 +37,16 @@ class Caller(Protocol):
     def _get_transaction(self) -> Any:
         """Return the caller's connection or session, or None."""
 
+    def _get_signal(self, key: str) -> Any:
+        """Return a list with the JSON text of a signal's value, which is empty if it is unsent. It may be awaitable."""
+
 
 class InlineAttempt(Attempt):
     """Serves one run of a handler in the caller's transaction.
 
     Attributes:
         saved: The JSON texts of its steps.
+        saved_waits: Those of its earlier runs.
         last_progress: As JSON.
         is_job: Whether it stands for a job in a runner. If not, it is a part of its caller's work: it gets the caller's
             connection as it is, and leaves settings and deferred checks to the caller's commit.
@@ -52,6 +57,7 @@ class InlineAttempt(Attempt):
     def __init__(self, caller: Caller, *, is_job: bool = True, is_atomic: bool = False) -> None:
         self.caller = caller
         self.saved: dict[str, str] = {}
+        self.saved_waits: SavedWaits = {}
         self.last_progress: str | None = None
         self.is_job = is_job
         self.is_atomic = is_atomic
@@ -184,6 +190,12 @@ class InlineAttempt(Attempt):
 
     async def _store_step_async(self, name: str, text: str | None) -> str | None:
         return self._store_step(name, text)
+
+    def _load_waits(self) -> SavedWaits:
+        return self.saved_waits
+
+    async def _load_waits_async(self) -> SavedWaits:
+        return self.saved_waits
 
     def _store_progress(self, text: str) -> None:
         self.last_progress = text

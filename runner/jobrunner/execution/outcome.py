@@ -35,6 +35,7 @@ class Verdict(Enum):
     DONE = 1
     FAILED = 2
     RELEASED = 3
+    WAITING = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,7 @@ class Outcome:
     traceback: str | None = None
     result: str | None = None  # what the handler returned, as JSON
     error: BaseException | None = None  # what it raised, for log handlers such as Sentry's
+    waits: str | None = None  # the calls of mdm.wait_for_jobs that suspend the job, as JSON
 
     def in_attempt(self, attempts: int, max_attempts: int) -> Outcome:
         """Add the reason why a retry that the handler asked for does not happen."""
@@ -58,6 +60,24 @@ class Outcome:
 
 
 DONE: Final = Outcome(Verdict.DONE)
+
+
+class Suspended(BaseException):
+    """Unwinds a handler that has to wait. It is not an `Exception`, which handlers catch."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        super().__init__(outcome.text)
+        self.outcome = outcome
+
+
+class DroppedResult(str):
+    """Takes the place of a result that cannot be stored, so that a waiting job gets the reason rather than None."""
+
+    __slots__ = ()
+
+    @classmethod
+    def because(cls, reason: object) -> DroppedResult:
+        return cls(json.dumps(clean(reason).encode("ascii", "replace").decode()))  # any database can store ASCII
 
 
 def run_handler(
@@ -115,8 +135,7 @@ def outcome_of_result(result: object, context: Context) -> Outcome:
     except PermanentError as error:
         reason = error
     raise_if_unfinished(result)  # whatever shows unfinished work is not JSON, so only this path needs to look
-    _warn_of_dropped_result(reason, context.logger)
-    return DONE
+    return Outcome(Verdict.DONE, result=_drop_result(reason, context.logger))
 
 
 def _raised(error: BaseException, keep_locals: bool) -> Outcome:
@@ -131,6 +150,8 @@ def _raised(error: BaseException, keep_locals: bool) -> Outcome:
 
 def outcome_of(error: BaseException) -> Outcome:
     """Return the outcome of a handler that has raised this error."""
+    if isinstance(error, Suspended):
+        return error.outcome
     if isinstance(error, Snooze):
         return replace(released(error.reason, error.seconds), error=error)
     message, traceback, where = describe(error)
@@ -152,12 +173,12 @@ def encode_result(result: object, logger: logging.LoggerAdapter[logging.Logger])
     try:
         return None if result is None else to_json(result, "the result")
     except PermanentError as error:
-        _warn_of_dropped_result(error, logger)
-        return None
+        return _drop_result(error, logger)
 
 
-def _warn_of_dropped_result(error: PermanentError, logger: logging.LoggerAdapter[logging.Logger]) -> None:
+def _drop_result(error: PermanentError, logger: logging.LoggerAdapter[logging.Logger]) -> DroppedResult:
     event(logging.WARNING, "result_dropped", **(logger.extra or {}), reason=str(error))
+    return DroppedResult.because(error)
 
 
 def to_json(value: object, what: str) -> str:

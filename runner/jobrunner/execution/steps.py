@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from jobrunner.client.default import awaited
 from jobrunner.errors import PermanentError
-from jobrunner.execution.outcome import to_json
+from jobrunner.execution.outcome import DroppedResult, to_json
 from jobrunner.logs import event
 
 RESERVED_NAMES: Final = ("progress", "result", "traceback")
@@ -40,7 +40,7 @@ class Steps:
 
     def run(self, name: str, function: Callable[[], object], store: Store) -> Any:
         """Return the saved value of a step. If there is none, call the function and save its value first."""
-        _check_name(name)
+        _check_step_name(name)
         text = store(name, None)
         if text is None:
             with _inside_step():
@@ -60,7 +60,7 @@ class Steps:
                 await store(name, text)
             return self._use(name, text)
 
-        _check_name(name)
+        _check_step_name(name)
         self.unawaited += 1
         return run()
 
@@ -79,7 +79,11 @@ def encode_progress(done: float, total: float | None, note: str | None) -> str:
 
 def final_steps(progress: str | None, result: str | None, traceback: str | None = None) -> dict[str, str]:
     """Return the JSON texts that are saved when an attempt ends. `progress` and `result` are JSON already."""
-    steps = {"progress": progress, "result": result, "traceback": None if traceback is None else json.dumps(traceback)}
+    steps = {
+        "progress": progress,
+        "jobrunner.dropped_result" if isinstance(result, DroppedResult) else "result": result,
+        "traceback": None if traceback is None else json.dumps(traceback),
+    }
     return {name: text for name, text in steps.items() if text is not None}
 
 
@@ -96,7 +100,7 @@ def _encode(name: str, value: object) -> str:
     return to_json(value, f"the value of step {name!r}")
 
 
-def _check_name(name: object) -> None:
+def _check_step_name(name: object) -> None:
     """Raise PermanentError for a name under which no value can be saved."""
     text = name if isinstance(name, str) else str(name)  # the driver also sends a number or a UUID as text
     if text in RESERVED_NAMES:
@@ -106,8 +110,15 @@ def _check_name(name: object) -> None:
             f"a step cannot be called {text[:50]!r}: names that begin with {RESERVED_PREFIX!r} are reserved for the"
             " errors of failed attempts"
         )
+    check_name(text, "step")
+
+
+def check_name(name: object, what: str) -> str:
+    """Return the name of a step or wait as text. Raises PermanentError if the database could not store it."""
+    text = name if isinstance(name, str) else str(name)
     if any(character == "\0" or "\ud800" <= character <= "\udfff" for character in text):
-        raise PermanentError(f"the step name {text[:50]!r} has a NUL character or a lone surrogate: remove it")
+        raise PermanentError(f"the {what} name {text[:50]!r} has a NUL character or a lone surrogate: remove it")
     size = len(text.encode())
     if not 1 <= size <= NAME_BYTES:
-        raise PermanentError(f"the step name {text[:50]!r} has {size} bytes: use 1 to {NAME_BYTES}")
+        raise PermanentError(f"the {what} name {text[:50]!r} has {size} bytes: use 1 to {NAME_BYTES}")
+    return text

@@ -20,7 +20,7 @@ OTHER: Final = "other"
 # Seconds. Waiting goes from an idle queue to a backlog of days, running from a few milliseconds to the longest kinds.
 WAIT_BUCKETS: Final = (0.01, 0.05, 0.1, 0.5, 1, 5, 15, 60, 300, 900, 3600, 14400, 86400)
 RUN_BUCKETS: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 15, 60, 300, 900, 3600)
-OUTCOMES: Final = ("done", "failed", "dlq", "superseded", "released", "lost")
+OUTCOMES: Final = ("done", "failed", "dlq", "superseded", "released", "waiting", "lost")
 
 
 class Meter:

@@ -82,7 +82,7 @@ def enqueued(transaction: Any, kind: str | Kind[..., Any]) -> Any:
 
 
 def clear(transaction: Any) -> Any:
-    """Delete every job in the database, for tests that commit. Kinds and schedules stay.
+    """Delete every job and signal in the database, for tests that commit. Kinds and schedules stay.
 
     Args:
         transaction: A connection or session of the login that installed the schema. Await the call if it is
@@ -108,14 +108,15 @@ def run_due(
 ) -> Any:
     """Run due jobs in the test's transaction until none is left, and return them.
 
-    That includes the jobs that they enqueue, and batch callbacks. Middleware runs, and results are stored.
+    That includes the jobs that they enqueue or wait for, and batch callbacks. A workflow is listed once for each run,
+    and stays pending while it waits for a signal. Middleware runs, and results are stored.
 
     Args:
         transaction: The test's connection or session. If it is asynchronous, await the call; async handlers then
             run on the test's event loop.
         handlers: Your `Jobs`, or `jobrunner.django.handlers()`.
         raise_errors: If false, an exception retries, snoozes or dead-letters its job, as in a runner.
-        delayed: If true, delayed, retried and snoozed jobs run too, without waiting. The login needs `mdm_admin`.
+        delayed: If true, delayed, retried, snoozed and sleeping jobs run too. The login needs `mdm_admin`.
 
     Raises:
         Exception: Whatever a handler raises, unless `raise_errors` is false.

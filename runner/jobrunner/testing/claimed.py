@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final, get_type_hints
 
-from jobrunner.client.testing_queries import FAIL, FINISH, RELEASE, SAVE_STEPS
+from jobrunner.client.testing_queries import FAIL, FINISH, RELEASE, SAVE_STEPS, WAIT
 from jobrunner.client.transaction import query
 from jobrunner.execution.attempt import running_loop
 from jobrunner.execution.bulk import Bisection, BulkCall
@@ -17,25 +17,28 @@ from jobrunner.execution.fake_context import FakeContext
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, run_handler, write_failed
 from jobrunner.execution.steps import final_steps
+from jobrunner.execution.waits import SavedWaits
 from jobrunner.job import Context, Handler, Job
 from jobrunner.payload.decoding import load
 from jobrunner.payload.encoding import dump
 
-_ENDINGS: Final = {Verdict.DONE: FINISH, Verdict.FAILED: FAIL, Verdict.RELEASED: RELEASE}
+_ENDINGS: Final = {Verdict.DONE: FINISH, Verdict.FAILED: FAIL, Verdict.RELEASED: RELEASE, Verdict.WAITING: WAIT}
+_COMMITTING: Final = (Verdict.DONE, Verdict.WAITING)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Claimed:
-    """A running job, with the JSON texts of the steps that its earlier attempts have saved."""
+    """A running job, with the JSON texts of the steps and waits that its earlier runs have saved."""
 
     job: Job
     steps: dict[str, str]
+    waits: SavedWaits
 
     @classmethod
     def from_json(cls, text: str) -> Claimed:
         row = json.loads(text)
         job = Job(**{name: load(hint, row[name]) for name, hint in get_type_hints(Job).items()})
-        return cls(job, row["steps"] or {})
+        return cls(job, row["steps"] or {}, row["waits"] or {})
 
 
 class ClaimedCall:
@@ -55,6 +58,7 @@ class ClaimedCall:
         self._raise_errors = raise_errors
         self._attempt = InlineAttempt(FakeContext(transaction), is_atomic=not raise_errors)
         self._attempt.saved.update(jobs[0].steps)
+        self._attempt.saved_waits = jobs[0].waits
         self._attempt.job_count = len(jobs)
         self._attempt.is_bulk = bisection is not None
         self._bulk = BulkCall((each.job for each in jobs), self._attempt)
@@ -72,6 +76,8 @@ class ClaimedCall:
 
     def _returned(self, outcome: Outcome) -> None:
         self.outcome = self._attempt.close(outcome)
+        if self.outcome.verdict is Verdict.WAITING:
+            return
         self._failures = self._bulk.failures()
         error = outcome.error or next(iter(self._bulk.errors.values()), None)
         if error is None and self.outcome.verdict is not Verdict.DONE:
@@ -83,7 +89,7 @@ class ClaimedCall:
 
     def commit(self) -> Any:
         """Keep the writes if any job has succeeded. Returns an awaitable if that has to wait."""
-        if self.outcome.verdict is Verdict.DONE and len(self._failures) < len(self._jobs):
+        if self.outcome.verdict in _COMMITTING and len(self._failures) < len(self._jobs):
             return self._attempt.commit()
         return self._attempt.roll_back()
 
@@ -95,7 +101,7 @@ class ClaimedCall:
         except Exception as error:
             if self._raise_errors:
                 raise
-            if self.outcome.verdict is Verdict.DONE:
+            if self.outcome.verdict in _COMMITTING:
                 self.outcome = replace(write_failed(error), error=error)
                 self._attempt.roll_back()
 
@@ -125,6 +131,7 @@ class ClaimedCall:
             "message": outcome.text,
             "retryable": outcome.retryable,
             "seconds": outcome.after_seconds,
+            "waits": outcome.waits,
         }
         if steps:
             yield query(self._transaction, SAVE_STEPS, dump(ending), list)

@@ -150,6 +150,8 @@ class Drain:
         try:
             yield
         except Exception as error:
+            if call.outcome.verdict is Verdict.WAITING:  # the database has refused the wait, and says why
+                raise
             reported = original_error(call.outcome.error or error)
             reported.add_note(
                 f"Job {call.job.id} ({call.job.job_kind}) could not be ended. In a test, its handler must not abort or"

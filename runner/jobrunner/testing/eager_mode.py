@@ -125,7 +125,8 @@ class _Eager:
 
 @contextmanager
 def _draining(enqueue: _Enqueue, answer: Any) -> Iterator[None]:
-    enqueue.job_ids = frozenset(answer if isinstance(answer, list) else [answer])
+    job_ids = [] if isinstance(answer, bool) else answer  # a signal enqueues nothing, but may wake a job
+    enqueue.job_ids = frozenset(job_ids if isinstance(job_ids, list) else [job_ids])
     token = in_eager_job.set(True)
     try:
         yield

@@ -77,6 +77,16 @@ class Reporter(Totals):
         for row in rows if logger.isEnabledFor(logging.DEBUG) else ():
             job_event(logging.DEBUG, "job_done", row)
 
+    def note_stored(self, jobs: Sequence[tuple[ClaimedRow, Outcome]]) -> None:
+        """Report the jobs of a commit. One that waits counts as released, because it has used no attempt."""
+        self.note_done([row for row, outcome in jobs if outcome.waits is None])
+        for row, outcome in jobs:
+            if outcome.waits is not None:
+                with self._lock:
+                    self.released += 1
+                self.meter.ended([row.job_kind], "waiting")
+                job_event(logging.INFO, "job_waiting", row, wait=outcome.text)
+
     def note_failed(self, row: ClaimedRow, status: str, retry_in_seconds: float | None, outcome: Outcome) -> None:
         """Report a failed run. `status` is the job's new one."""
         total = FAILURE_TOTALS[status]

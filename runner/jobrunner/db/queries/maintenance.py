@@ -8,19 +8,18 @@ from jobrunner.db.call import Call, function_call, nothing, outcomes
 
 
 class Scheduled(NamedTuple):
-    """How many jobs may start now, and in how many seconds the next schedule is due."""
+    """How many jobs may start now, and in how many seconds to ask again."""
 
     jobs: int
-    has_batches: bool  # whether any batch is open
-    next_seconds: float  # infinity = there is no schedule
+    next_seconds: float  # infinity = no schedule or wait needs it
 
 
 def run_schedules() -> Call[Scheduled]:
-    """Enqueue the jobs of due schedules, and close the batches whose jobs have ended."""
+    """Enqueue the jobs of due schedules, and make the jobs due whose waits are over."""
     return Call(
-        """select s.jobs + coalesce(closed, 0), closed is not null,
-             coalesce(date_part('epoch', s.next_at - clock_timestamp()), 'infinity')
-           from mdm.run_schedules() s, mdm.close_batches() closed""",
+        """select s.jobs + w.jobs,
+             coalesce(date_part('epoch', least(s.next_at, w.next_at) - clock_timestamp()), 'infinity')
+           from mdm.run_schedules() s, mdm.resolve_waits() w""",
         lambda rows: Scheduled._make(rows[0]),
     )
 

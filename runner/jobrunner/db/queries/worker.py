@@ -139,6 +139,11 @@ def save_step(job_id: int, lease_no: int, *, name: str, value: str) -> Call[str 
     return function_call("save_step", lambda rows: rows[0][0], "save_step::text", **arguments)
 
 
+def get_waits(job_id: int, lease_no: int) -> Call[dict[str, str | None]]:
+    """Read the outcomes of a job's waits as JSON texts, by name; MJ001 when the lease is lost."""
+    return function_call("get_waits", dict, "name, outcomes::text", job_id=job_id, lease_no=lease_no)
+
+
 def save_steps(job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str) -> Call[None]:
     """Save the steps of those jobs whose lease is valid. `steps` is as for `finish_jobs`."""
     arguments = {"job_ids": _array(job_ids), "lease_nos": _array(lease_nos), "steps": steps}
@@ -165,6 +170,31 @@ def finish_jobs_atomically(job_ids: Sequence[int], lease_nos: Sequence[int], *, 
         return function_call("finish_jobs_atomically", nothing, **leases)
     sql = f"select mdm.finish_jobs_atomically(saved.ids, %(lease_nos)s) from {SAVED}"
     return Call(sql, nothing, {**leases, "steps": steps})
+
+
+def finish_or_wait(
+    job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str | None, waits: Sequence[str | None]
+) -> Call[None]:
+    """Suspend each job that has a JSON array of waits, and finish the others; MJ001 when any lease is lost."""
+    jobs = list(zip(job_ids, lease_nos, waits, strict=True))
+    waiting = (f'{{"id":{job_id},"lease_no":{lease_no},"waits":{text}}}' for job_id, lease_no, text in jobs if text)
+    return Call(
+        f"""select mdm.finish_jobs_atomically(%(done_ids)s, %(done_lease_nos)s), (
+              select count(mdm.wait_for_jobs(j.id, j.lease_no, w.name, w.jobs, w.timeout))
+              from jsonb_to_recordset(%(waiting)s) as j (id bigint, lease_no bigint, waits jsonb)
+              cross join lateral jsonb_to_recordset(j.waits) as w (name text, jobs jsonb, timeout interval)
+              where saved.jobs >= 0)
+            from {SAVED}""",
+        nothing,
+        {
+            "job_ids": _array(job_ids),
+            "lease_nos": _array(lease_nos),
+            "steps": steps,
+            "done_ids": _array([job_id for job_id, _, text in jobs if not text]),
+            "done_lease_nos": _array([lease_no for _, lease_no, text in jobs if not text]),
+            "waiting": f"[{','.join(waiting)}]",
+        },
+    )
 
 
 def fail_jobs(

@@ -100,6 +100,8 @@ class Fetcher(Service):
         if self._active and now >= self._schedules.due_at:
             self._run_schedules()
         claimed = self._claim_and_dispatch(now)
+        if self._leases.count:
+            self._schedules.run_soon()
         self._dispatch_gathered()
         if not claimed:
             self._wait(now)
@@ -268,7 +270,7 @@ class Fetcher(Service):
         config = self._config
         if config.mode is Mode.SERVE:
             return False
-        became_due = self._run_schedules()  # the last job of a batch may just have ended
+        became_due = self._run_schedules()  # the last job of a batch or wait may just have ended
         if became_due:
             return False
         if config.mode is Mode.DRAIN:  # a claim gives up after parking a few thousand jobs

@@ -1,4 +1,4 @@
-"""Asks the database to run due schedules and close finished batches, and knows when to ask next."""
+"""Asks the database to run due schedules and resolve waits, and knows when to ask next."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from jobrunner.db.session import Session
 from jobrunner.logs import event
 
 MIN_SECONDS: Final = 0.1
-POLL_SECONDS: Final = 0.9  # while a batch is open, or notifications do not arrive
-MAX_SECONDS: Final = 10.0  # otherwise a notification announces new schedules
+POLL_SECONDS: Final = 0.9  # while jobs run, whose ends may not notify, or notifications do not arrive
+MAX_SECONDS: Final = 10.0  # otherwise a notification announces new schedules, and waits that may be over
 ERROR_SECONDS: Final = 60.0
 
 
@@ -26,21 +26,29 @@ class ScheduleTimer:
     def __init__(self, session: Session) -> None:
         self.due_at = 0.0
         self._session = session
+        self._is_refused = False
 
     def reset(self) -> None:
-        """Make the timer due, because a schedule or batch has changed."""
+        """Make the timer due, because a schedule has changed or a wait may be over."""
         self.due_at = 0.0
+
+    def run_soon(self) -> None:
+        """Poll, because a job is running. Its session may have turned notifications off."""
+        if not self._is_refused:
+            self.due_at = min(self.due_at, monotonic() + POLL_SECONDS)
 
     def run(self, *, notified: bool) -> int:
         """Return how many jobs became due. A permanent error is only logged, so that claims go on."""
         try:
-            jobs, has_batches, next_seconds = self._session.run(run_schedules())
+            jobs, next_seconds = self._session.run(run_schedules())
         except psycopg.Error as error:
             if is_transient(error):
                 raise
             event(logging.ERROR, "schedules_refused", error=first_line(error), sqlstate=error.sqlstate)
+            self._is_refused = True
             self.due_at = monotonic() + ERROR_SECONDS
             return 0
-        longest = MAX_SECONDS if notified and not has_batches else POLL_SECONDS
+        self._is_refused = False
+        longest = MAX_SECONDS if notified else POLL_SECONDS
         self.due_at = monotonic() + min(max(MIN_SECONDS, next_seconds), longest)
         return jobs

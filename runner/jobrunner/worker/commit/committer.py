@@ -28,6 +28,7 @@ from jobrunner.worker.service import Service
 
 MAX_JOBS: Final = 500  # in one transaction
 MAX_BYTES: Final = 8 * 2**20  # a transaction takes no further job beyond this
+MAX_SHARED_WAIT: Final = 65536  # characters; enqueuing more children would hold up the other jobs
 # A transaction is slow if it is cancelled, or if its statements exceed both of these on the server: its jobs would be
 # done sooner side by side. The network and the commit do not count, because sharing saves those.
 SLOW_SECONDS: Final = 0.1
@@ -65,8 +66,12 @@ class Committer(Service):
         return max(0, self._inbox.qsize() + self._grouped - self._allowance) + self._alone.backlog
 
     def submit(self, job: Uncommitted) -> None:
-        """Take over a job whose handler has returned."""
-        self._inbox.put(job)
+        """Take over a job whose handler has returned, or waits."""
+        waits = job.outcome.waits
+        if waits is not None and len(waits) > MAX_SHARED_WAIT:
+            self._alone.submit(job)
+        else:
+            self._inbox.put(job)
 
     def wake(self) -> None:
         self._inbox.put(None)
@@ -147,7 +152,7 @@ class Committer(Service):
         if result.write_seconds > max(SLOW_SECONDS, SLOW_SECONDS_PER_JOB * len(group)):
             self._note_slow(kind)
         self._committed += len(group)
-        self._runtime.reporter.note_done([job.lease.row for job in group])
+        self._runtime.reporter.note_stored([(job.lease.row, job.outcome) for job in group])
         self._runtime.leases.forget(job.lease for job in group)
         return []
 

@@ -23,7 +23,7 @@ from jobrunner.db.backoff import OutageTracker, is_transient
 from jobrunner.db.call import first_line
 from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, read_json, release_job, release_jobs
 from jobrunner.db.session import Session
-from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released
+from jobrunner.execution.outcome import DONE, DroppedResult, Outcome, Verdict, failed, released
 from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import final_steps
 from jobrunner.logs import job_event
@@ -231,7 +231,10 @@ class Completer(Service):
 def _steps(lease: Lease, outcome: Outcome) -> str:
     """Return what is stored with an outcome, as the members of a JSON object."""
     if lease.progress is None and outcome.traceback is None:  # the usual case
-        return "" if outcome.result is None else f'"result":{outcome.result}'
+        if outcome.result is None:
+            return ""
+        if not isinstance(outcome.result, DroppedResult):
+            return f'"result":{outcome.result}'
     steps = final_steps(lease.progress, outcome.result, outcome.traceback)
     return ",".join(f'"{name}":{text}' for name, text in steps.items())
 
@@ -252,10 +255,12 @@ def without_unreadable_steps(session: Session, lease: Lease, outcome: Outcome, e
     steps = steps_of({lease: outcome})
     if not (steps and (error.sqlstate or "").startswith(BAD_VALUE) and _is_unreadable(session, steps)):
         return None
+    result = None
     if outcome.result is not None:
+        result = DroppedResult.because(f"the database cannot store the result: {first_line(error)}")
         job_event(logging.WARNING, "result_dropped", lease.row, reason=first_line(error))
     lease.progress = None
-    return replace(outcome, result=None, traceback=None)
+    return replace(outcome, result=result, traceback=None)
 
 
 def _is_unreadable(session: Session, steps: str) -> bool:

@@ -7,7 +7,7 @@ import logging
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
 from random import uniform
@@ -22,10 +22,12 @@ from jobrunner.db.call import first_line
 from jobrunner.db.connect_failures import is_login_refused
 from jobrunner.db.session import Session
 from jobrunner.db.session_state import lock_limit
+from jobrunner.errors import UNKNOWN_KIND
 from jobrunner.execution.attempt import UNCOMMITTED
 from jobrunner.execution.bulk import TIMEOUT_CODE
 from jobrunner.execution.outcome import Outcome, failed, released, write_failed
 from jobrunner.execution.refusals import PAUSE_SECONDS, Refusals
+from jobrunner.execution.waits import REFUSALS
 from jobrunner.execution.writes import Writes
 from jobrunner.logs import event, job_event
 from jobrunner.worker.commit.completer import Completer, completion_refused, without_unreadable_steps
@@ -43,6 +45,7 @@ FIRST_LOCK_SECONDS: Final = 0.2
 LONGEST_PAUSE_SECONDS: Final = 2.0  # between turns; a completion waits for its job's row no longer than this either
 IDLE_SECONDS: Final = 5.0  # an idle thread closes its connection after this long
 PATIENCE_SECONDS: Final = 0.2  # statements that take longer are slow, and none is cancelled sooner
+WAITING: Final = "the answer to the commit of its wait was lost"
 MAX_TRANSIENT_ERRORS: Final = 3  # beyond that, the job's own statement is probably the cause
 
 
@@ -104,7 +107,7 @@ class LoneCommits:
 
     def report_lost(self, job: Uncommitted) -> None:
         """Hand over a job without a valid lease. The completer finds out whether its commit went through."""
-        self._completer.end(job.lease, failed(UNCOMMITTED))
+        self._completer.end(job.lease, failed(UNCOMMITTED) if job.outcome.waits is None else released(WAITING))
 
     def close(self) -> None:
         """Let the threads exit."""
@@ -178,7 +181,7 @@ class LoneCommits:
             return pause_seconds
         backoff.reset()
         if isinstance(result, Committed):
-            self._runtime.reporter.note_done([pending.job.lease.row])
+            self._runtime.reporter.note_stored([(pending.job.lease.row, pending.job.outcome)])
             self._runtime.leases.forget([pending.job.lease])
             return None
         has_given_way = pending.is_slow and session not in self._slow_sessions
@@ -255,6 +258,8 @@ class LoneCommits:
         if storable is not None:
             job.outcome = storable
             return 0.0
+        if job.outcome.waits is not None and (error.sqlstate or "").startswith(REFUSALS):
+            return self._end(pending, _wait_refused(job.outcome, error))
         pending.refusals.record(error)
         if pending.refusals.is_exhausted:
             return self._end(pending, completion_refused(error))
@@ -263,3 +268,9 @@ class LoneCommits:
     def _end(self, pending: PendingCommit, outcome: Outcome) -> float | None:
         self._completer.end(pending.job.lease, outcome)
         return None
+
+
+def _wait_refused(waiting: Outcome, error: psycopg.Error) -> Outcome:
+    """Only an unknown kind is worth a retry: a deployment may be about to register it."""
+    text = " ".join(filter(None, [f"{error.diag.message_primary}.", error.diag.message_hint]))
+    return replace(failed(f"wait {waiting.text!r} was refused: {text}"), retryable=error.sqlstate == UNKNOWN_KIND)

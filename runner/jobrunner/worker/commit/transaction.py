@@ -1,4 +1,4 @@
-"""The one way in which the runner commits a handler's writes: together with the completion of their jobs.
+"""The one way in which the runner commits a handler's writes: together with the completion or wait of their jobs.
 
 Workers, bulk calls, the committer and lone commits all call `commit`. They decide only what follows a failure: to send
 the statements again, to split the jobs, or to end them.
@@ -18,7 +18,7 @@ from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import Call
 from jobrunner.db.libpq import Statement
-from jobrunner.db.queries.worker import finish_job, finish_jobs_atomically
+from jobrunner.db.queries.worker import finish_job, finish_jobs_atomically, finish_or_wait
 from jobrunner.db.session import IS_READ_ONLY, READ_ONLY, CommitLost, Session
 from jobrunner.db.session_state import RUN_DEFERRED, completion_limits
 from jobrunner.errors import LEASE_LOST
@@ -45,7 +45,7 @@ class Cause(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """The jobs are done."""
+    """The jobs are done or waiting."""
 
     write_seconds: float  # how long their recorded statements took on the server
 
@@ -144,6 +144,9 @@ def _finish(
 
 def _completion(outcomes: Batch) -> Call[None]:
     steps = steps_of(outcomes)
+    waits = [outcome.waits for outcome in outcomes.values()]
+    if any(waits):
+        return finish_or_wait(*keys(outcomes), steps=steps, waits=waits)
     if steps is None and len(outcomes) == 1:  # which is cheaper for the server
         return finish_job(*next(iter(outcomes)).key)
     return finish_jobs_atomically(*keys(outcomes), steps=steps)

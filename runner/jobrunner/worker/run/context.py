@@ -15,7 +15,7 @@ from jobrunner.client.queries import FINISH, SAVE_AND_FINISH
 from jobrunner.db.backoff import Backoff
 from jobrunner.db.call import Call, first_line, lease_lost
 from jobrunner.db.connect_failures import is_login_refused
-from jobrunner.db.queries.worker import check_lease, get_payload, get_step, save_step
+from jobrunner.db.queries.worker import check_lease, get_payload, get_step, get_waits, save_step
 from jobrunner.db.session import Session
 from jobrunner.errors import LEASE_LOST, Cancelled, PermanentError
 from jobrunner.execution.attempt import Attempt, EarlyFinish, Transaction
@@ -23,6 +23,7 @@ from jobrunner.execution.completion import Completion
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released, write_failed
 from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import final_steps
+from jobrunner.execution.waits import SavedWaits
 from jobrunner.execution.writes import Writes
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import job_event, job_logger
@@ -232,6 +233,12 @@ class JobContext(Attempt):
     def _step_call(self, name: str, text: str | None) -> Call[str | None]:
         key = self._lease.key
         return get_step(*key, name=name) if text is None else save_step(*key, name=name, value=text)
+
+    def _load_waits(self) -> SavedWaits:
+        return self._query(get_waits(*self._lease.key))
+
+    async def _load_waits_async(self) -> SavedWaits:
+        return await self._runtime.shared_sessions.run(partial(self._query, get_waits(*self._lease.key)))
 
     def _store_progress(self, text: str) -> None:
         for job in self._lease.jobs:

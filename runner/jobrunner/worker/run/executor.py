@@ -13,6 +13,7 @@ from typing import Final, cast
 from jobrunner.db.session import Session
 from jobrunner.execution.attempt import UNCOMMITTED
 from jobrunner.execution.outcome import Outcome, Verdict, await_outcome, failed, released, run_handler
+from jobrunner.execution.writes import Writes
 from jobrunner.integrations.spans import job_span, tracing
 from jobrunner.job import Job, job_builder
 from jobrunner.worker.commit.committer import Committer
@@ -125,6 +126,8 @@ class Executor:
             self._report_finished(lease, outcome)
         elif context.writes is not None and outcome.verdict is Verdict.DONE:
             self._committer.submit(Uncommitted(lease, outcome, context.writes))
+        elif outcome.waits is not None:
+            self._committer.submit(Uncommitted(lease, outcome, context.writes or Writes()))
         else:
             self._completer.end(lease, outcome)
 

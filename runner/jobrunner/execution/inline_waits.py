@@ -1,0 +1,104 @@
+"""Waits without a queue, for `Kind.run` and `jobrunner.testing.call`: children run on the spot, and time is skipped."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import json
+from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from inspect import isawaitable
+from typing import Any
+
+from jobrunner.client.default import awaited
+from jobrunner.errors import PermanentError
+from jobrunner.execution.inline import Caller, InlineAttempt
+from jobrunner.execution.outcome import to_json
+from jobrunner.execution.waits import Wait
+from jobrunner.job import Handler
+from jobrunner.payload.encoding import dump
+
+Resolve = Callable[[Any], Awaitable[Any]]  # returns an answer, after waiting for it if it is awaitable
+Saved = dict[str, Any]  # an outcome, as mdm.wait_for_jobs returns it
+
+
+class DirectAttempt(InlineAttempt):
+    """Serves a handler that is called as a function. It runs once, because nothing suspends it.
+
+    Attributes:
+        handlers: Those of the kinds whose `new` it has called.
+    """
+
+    def __init__(
+        self,
+        caller: Caller,
+        run_child: Callable[[DirectAttempt, Handler, Mapping[str, Any]], Any],
+        parent: DirectAttempt | None,
+        *,
+        is_job: bool,
+    ) -> None:
+        super().__init__(caller, is_job=is_job)
+        self.handlers: dict[str, Callable[[], Handler]] = parent.handlers if parent else {}
+        self._shared: dict[tuple[str, str], Saved] = parent._shared if parent else {}  # by idempotency key
+        self._run_child = run_child
+        self._cause: Exception | None = None
+
+    def _serve_wait(self, wait: Wait) -> Any:
+        try:
+            self._run(wait, _blocking).send(None)  # with `_blocking`, the coroutine never yields
+        except StopIteration as ended:
+            return ended.value
+
+    async def _serve_wait_async(self, wait: Wait) -> Any:
+        return await self._run(wait, awaited)
+
+    async def _run(self, wait: Wait, resolve: Resolve) -> Any:
+        await resolve(self.commit())  # the children may need what has been written so far
+        self.writes = None
+        self._cause = None
+        outcomes = [await self._outcome(wait, item, resolve) for item in wait.items]
+        try:
+            return wait.result(outcomes)
+        except PermanentError as error:
+            raise error from self._cause
+
+    async def _outcome(self, wait: Wait, item: Mapping[str, Any], resolve: Resolve) -> Saved:
+        if "sleep" in item:
+            return {"status": "done"}
+        if "signal" in item:
+            sent = await resolve(self.caller._get_signal(item["signal"]))
+            if not sent and wait.timeout is None:
+                raise RuntimeError(
+                    f"the signal {item['signal']!r} has not been sent, and a direct call cannot wait: "
+                    "send it first, or enqueue the job"
+                )
+            return {**item, "status": "done", "result": json.loads(sent[0])} if sent else {**item, "status": "timeout"}
+        if item.get("idempotency_key") is None:
+            return await self._child_outcome(item, resolve)
+        key = (item["job_kind"], item["idempotency_key"])
+        if key not in self._shared:
+            self._shared[key] = {"status": "cycle", "error": f"{key[0]} waits for itself"}
+            self._shared[key] = await self._child_outcome(item, resolve)
+        return self._shared[key]
+
+    async def _child_outcome(self, item: Mapping[str, Any], resolve: Resolve) -> Saved:
+        if item["job_kind"] not in self.handlers:
+            raise RuntimeError(f"a direct call cannot run {item['job_kind']}: call its `new` inside the handler")
+        handler = self.handlers[item["job_kind"]]()
+        try:
+            result = await resolve(self._run_child(self, handler, json.loads(dump(item))))
+        except Exception as error:
+            self._cause = self._cause or error
+            return {"status": "dlq", "error": f"{type(error).__name__}: {error}"}
+        try:
+            return {"status": "done", "result": json.loads(to_json(result, "the result"))}
+        except PermanentError as error:
+            return {"status": "no_result", "error": str(error)}
+
+
+async def _blocking(answer: Any) -> Any:
+    """Run an async child of a plain handler. This thread may already have an event loop."""
+    if not isawaitable(answer):
+        return answer
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(contextvars.copy_context().run, asyncio.run, awaited(answer)).result()

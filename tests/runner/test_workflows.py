@@ -1,0 +1,348 @@
+"""ctx.wait, ctx.sleep and signals: in a runner, in the test helpers and in direct calls."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import make_dataclass
+from types import SimpleNamespace
+
+import psycopg
+import pytest
+
+from factories.jobs import call as sql_call
+from factories.jobs import job, make_kind, make_tenant, statuses, value, violations
+from jobrunner import Jobs, PermanentError, Signal, WaitFailed
+from jobrunner.testing import FakeContext, call, eager, run_due
+from jobrunner.worker.claim import fetcher, schedule_timer
+from runnerkit import drain, eventually, serving
+
+pytestmark = pytest.mark.any_version
+
+NOTE = "insert into note values (%s)"
+
+
+@pytest.fixture
+def app(conn):
+    conn.execute("create table note (text text primary key); grant all on note to public")
+    jobs = Jobs(max_attempts=1)
+    ran = []
+
+    @jobs.handler
+    def double(number: int):
+        ran.append(number)
+        if number < 0:
+            raise ValueError("negative")
+        return 2 * number
+
+    @jobs.handler
+    async def names(count: int):
+        return list(range(count))
+
+    @jobs.handler
+    def publish(ctx, count: int):
+        ctx.write(NOTE, ["begun"])
+        numbers = ctx.wait("list", names.new(count))
+        doubled = ctx.wait("load", [double.new(number) for number in numbers])
+        ctx.write(NOTE, ["loaded"])
+        try:
+            review = ctx.wait("review", Signal("review"), timeout="3d")
+        except WaitFailed as error:
+            return error.outcomes[0].status
+        ctx.sleep("embargo", "20ms")
+        ctx.write(NOTE, ["published"])
+        return {"rows": sum(doubled), "by": review["by"]}
+
+    @jobs.handler
+    async def publish_async(ctx, count: int):
+        ctx.write(NOTE, ["begun"])
+        numbers = await ctx.wait("list", names.new(count))
+        doubled = await ctx.wait("load", (double.new(number) for number in numbers))
+        ctx.write(NOTE, ["loaded"])
+        review = await ctx.wait("review", Signal("review"), timeout="3d")
+        await ctx.sleep("embargo", 0.02)
+        ctx.write(NOTE, ["published"])
+        return {"rows": sum(doubled), "by": review["by"]}
+
+    def define(function, **settings):
+        kind = jobs.handler(function, **settings)
+        make_kind(conn, kind.job_kind, **kind.kind_settings)
+        return kind
+
+    for name in jobs:
+        make_kind(conn, name, max_attempts=1)
+    yield SimpleNamespace(
+        jobs=jobs, ran=ran, define=define, double=double, publish=publish, publish_async=publish_async
+    )
+    conn.execute("drop table note")
+
+
+@pytest.fixture(params=["runner", "run_due"])
+def run_all(request, conn, dsn, app):
+    if request.param == "runner":
+        return lambda: drain(dsn, dict(app.jobs))
+
+    def run():
+        with conn.transaction():
+            run_due(conn, app.jobs, raise_errors=False)
+
+    return run
+
+
+def notes(conn):
+    return value(conn, "select coalesce(array_agg(text order by text), '{}') from note")
+
+
+@pytest.mark.parametrize("count", [0, 3])
+@pytest.mark.parametrize("name", ["publish", "publish_async"])
+def test_runner_runs_a_workflow_without_polling(conn, dsn, app, name, count, monkeypatch):
+    for module, constant in [(schedule_timer, "POLL_SECONDS"), (schedule_timer, "MAX_SECONDS")]:
+        monkeypatch.setattr(module, constant, 3600)
+    with serving(dsn, dict(app.jobs), concurrency=1):
+        job_id = getattr(app, name).enqueue(conn, count)
+        eventually(lambda: notes(conn) == ["begun", "loaded"])
+        assert (job(conn, job_id)["status"], job(conn, job_id)["attempts"]) == ("pending", 0)
+        assert app.jobs.signal(conn, "review", {"by": "steward"}) is True
+        assert app.jobs.signal(conn, "review", value={"by": "other"}) is False
+        eventually(lambda: statuses(conn) == {"done": 2 + count})
+    assert app.jobs.status(conn, job_id).result == {"rows": count * (count - 1), "by": "steward"}
+    assert (sorted(app.ran), notes(conn)) == (list(range(count)), ["begun", "loaded", "published"])
+    assert violations(conn) == {}
+
+
+def test_runner_polls_while_children_run_in_case_their_ends_do_not_notify(conn, dsn, app, monkeypatch):
+    monkeypatch.setattr(schedule_timer, "MAX_SECONDS", 3600)
+    monkeypatch.setattr(schedule_timer, "POLL_SECONDS", 0.05)
+    monkeypatch.setattr(fetcher, "LONGEST_POLL_SECONDS", 0.05)
+
+    @app.define
+    def parent(ctx):
+        return ctx.wait("one", app.double.new(1))
+
+    with serving(psycopg.conninfo.make_conninfo(dsn, options="-c mdm.notify=off"), dict(app.jobs)):
+        parent.enqueue(conn)
+        eventually(lambda: statuses(conn) == {"done": 2})
+
+
+@pytest.mark.parametrize("way", ["run_due", "eager", "run", "call"])
+@pytest.mark.parametrize("name", ["publish", "publish_async"])
+def test_helpers_run_the_whole_workflow(conn, app, name, way):
+    kind = getattr(app, name)
+    signal = {"by": "steward"}
+    with conn.transaction():
+        if way == "run_due":
+            job_id = kind.enqueue(conn, 3)
+            run_due(conn, app.jobs, delayed=True)
+            assert app.jobs.status(conn, job_id).status == "pending"
+            app.jobs.signal(conn, "review", signal)
+            run_due(conn, app.jobs, delayed=True)
+            result = app.jobs.status(conn, job_id).result
+        elif way == "eager":
+            with eager():
+                job_id = kind.enqueue(conn, 3)
+                app.jobs.signal(conn, "review", signal)
+            result = app.jobs.status(conn, job_id).result
+        elif way == "run":
+            app.jobs.signal(conn, "review", signal)
+            result = kind.run(conn, 3)
+        else:
+            result = call(kind, {"count": 3}, FakeContext(conn, signals={"review": signal}))
+        result = asyncio.run(result) if asyncio.iscoroutine(result) else result
+    assert (result, app.ran, notes(conn)) == ({"rows": 6, "by": "steward"}, [0, 1, 2], ["begun", "loaded", "published"])
+
+
+def test_direct_call_times_out_an_unsent_signal_and_reports_children_as_a_runner_would(app):
+    assert call(app.publish, {"count": 1}) == "timeout"
+
+    @app.define
+    def parent(ctx, numbers: list[int]):
+        ctx.wait("load", [app.double.options(key=str(number)).new(number) for number in numbers])
+        ctx.wait("never", Signal("never"))
+
+    with pytest.raises(WaitFailed, match=r"\(1 of 3 ended badly\): a job is dead: ValueError") as raised:
+        parent.run([1, 1, -1])
+    assert (app.ran, type(raised.value.__cause__)) == ([0, 1, -1], ValueError)
+    with pytest.raises(RuntimeError, match="the signal 'never' has not been sent"):
+        call(parent, {"numbers": []})
+
+
+def test_uncaught_failure_kills_the_parent_and_a_replay_repeats_only_that_child(conn, app, run_all):
+    broken = [True]
+
+    @app.define
+    def flaky():
+        if broken:
+            raise PermanentError("not yet")
+        return "repaired"
+
+    def parent(ctx):
+        ctx.write(NOTE, ["once"])
+        return ctx.wait("both", [app.double.new(1), flaky.new()])
+
+    job_id = app.define(parent, max_attempts=5).enqueue(conn)
+    run_all()
+    assert (job(conn, job_id)["status"], job(conn, job_id)["attempts"]) == ("dlq", 1)
+    assert job(conn, job_id)["last_error"] == (
+        f"WaitFailed: wait 'both' (1 of 2 ended badly): job {job_id + 2} is dead: PermanentError: not yet"
+    )
+    broken.clear()
+    sql_call(conn, "replay_job", job_id=job_id)
+    run_all()
+    assert (app.jobs.status(conn, job_id).result, app.ran, notes(conn)) == ([2, "repaired"], [1], ["once"])
+
+
+@pytest.mark.parametrize("caught", [Exception, BaseException])
+def test_wait_cannot_be_swallowed(conn, app, run_all, caught):
+    @app.define
+    def parent(ctx):
+        result = "swallowed"
+        try:
+            with contextlib.suppress(caught):
+                result = ctx.wait("one", app.double.new(4))
+        finally:
+            with contextlib.suppress(caught):
+                ctx.write(NOTE, [str(result)])
+        return result
+
+    job_id = parent.enqueue(conn)
+    run_all()
+    assert (app.jobs.status(conn, job_id).result, notes(conn)) == (8, ["8"])
+
+
+def test_concurrent_waits_of_an_async_handler_take_turns(conn, app, run_all):
+    @app.define
+    async def parent(ctx):
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(ctx.wait(f"n{n}", app.double.new(n))) for n in range(3)]
+        return [task.result() for task in tasks]
+
+    job_id = parent.enqueue(conn)
+    run_all()
+    assert (app.jobs.status(conn, job_id).result, sorted(app.ran)) == ([0, 2, 4], [0, 1, 2])
+
+
+def test_wait_that_was_empty_stays_empty_and_steps_run_once(conn, app, run_all):
+    lists = [[], [app.double.new(9)]]
+    steps = []
+
+    def write_in_chunk(ctx):
+        steps.append(1)
+        with ctx.chunk() as chunk:
+            chunk.connection.execute(NOTE, ["chunk"])
+
+    @app.define
+    def parent(ctx):
+        ctx.step("chunk", lambda: write_in_chunk(ctx))
+        ctx.write(NOTE, ["before"])
+        ctx.progress(1, 2)
+        return [ctx.wait("changing", lists.pop(0)), ctx.wait("one", app.double.new(1))]
+
+    job_id = parent.enqueue(conn)
+    run_all()
+    assert (app.jobs.status(conn, job_id).result, notes(conn), steps) == ([[], 2], ["before", "chunk"], [1])
+
+
+def test_failed_write_enqueues_no_child(conn, app, run_all):
+    conn.execute(NOTE, ["begun"])
+    job_id = app.publish.enqueue(conn, 1)
+    run_all()
+    assert (statuses(conn), "UniqueViolation in write()" in job(conn, job_id)["last_error"]) == ({"dlq": 1}, True)
+
+
+@pytest.mark.parametrize("result", ["x" * 70_000, object()], ids=["large", "not JSON"])
+def test_dropped_result_is_an_error_for_the_parent(conn, app, run_all, result):
+    @app.define
+    def child():
+        return result
+
+    @app.define
+    def parent(ctx):
+        ctx.wait("one", child.new())
+
+    job_id = parent.enqueue(conn)
+    run_all()
+    assert f"job {job_id + 1} has no result: the result " in job(conn, job_id)["last_error"]
+    assert app.jobs.status(conn, job_id + 1).result is None
+
+
+def in_connection(ctx, child):
+    ctx.connection().execute(NOTE, ["lost"])
+    ctx.wait("one", child)
+
+
+def after_chunk(ctx, child):
+    with ctx.chunk():
+        pass
+    ctx.wait("one", child)
+
+
+async def unawaited(ctx, child):
+    ctx.wait("one", child).close()
+
+
+@pytest.mark.parametrize(
+    ("mistake", "told"),
+    [
+        (in_connection, "before a wait, use ctx.write()"),
+        (after_chunk, "put the chunk in ctx.step()"),
+        (unawaited, "a wait was never awaited"),
+        (lambda ctx, child: ctx.step("outer", lambda: ctx.wait("one", child)), "wait() inside a step"),
+        (lambda ctx, child: [ctx.wait("one", []) for _ in range(2)], "wait 'one' is used twice"),
+        (lambda ctx, child: ctx.wait("", child), "the wait name '' has 0 bytes"),
+        (lambda ctx, child: ctx.wait("one", "double"), "takes a job from `new`"),
+        (lambda ctx, child: ctx.wait("one", child, timeout="soon"), "timeout="),
+        (lambda ctx, child: ctx.wait("one", Signal("")), "a text of 1 to 255 bytes"),
+        (lambda ctx, child: ctx.sleep("1h", None), "needs a name and a duration"),
+    ],
+)
+def test_mistakes_are_refused_with_a_remedy(conn, app, run_all, mistake, told):
+    @app.define
+    def parent(ctx):
+        return mistake(ctx, app.double.new(1))
+
+    job_id = parent.enqueue(conn)
+    run_all()
+    assert (statuses(conn), notes(conn)) == ({"dlq": 1}, [])
+    assert told in job(conn, job_id)["last_error"]
+
+
+def test_refused_wait_fails_only_its_own_job_in_a_shared_commit(conn, dsn, app):
+    ours, theirs = make_tenant(conn), make_tenant(conn)
+
+    def parent(ctx, number: int):
+        ctx.write(NOTE, [str(number)])
+        child = {3: {"job_kind": "nope"}, 5: app.double.options(tenant_id=theirs).new(5)}.get(number)
+        if number % 2:
+            ctx.wait("one", child or app.double.new(number))
+
+    kind = app.define(parent, max_attempts=2).options(tenant_id=ours)
+    ids = app.jobs.enqueue_many(conn, [kind.new(number) for number in range(8)])
+    drain(dsn, dict(app.jobs), concurrency=8)
+    assert (notes(conn), sorted(app.ran)) == (list("012467"), [1, 7])
+    unknown, foreign = job(conn, ids[3]), job(conn, ids[5])
+    assert (unknown["status"], foreign["status"]) == ("pending", "dlq")
+    assert unknown["last_error"].startswith("wait 'one' was refused: unknown job kind 'nope'")
+    assert "Children get the tenant of their parent" in foreign["last_error"]
+
+
+def test_bulk_handler_can_be_a_child_of_a_large_fan_out(conn, app, run_all):
+    item = make_dataclass("Item", [("number", int), ("padding", str)])
+
+    @app.jobs.bulk(item, size=100)
+    def square(items):
+        return [each.number**2 for each in items]
+
+    @app.define
+    def parent(ctx):
+        return sum(ctx.wait("all", [square.new(number, "x" * 1000) for number in range(100)]))
+
+    make_kind(conn, "square")
+    job_id = parent.enqueue(conn)
+    run_all()
+    assert app.jobs.status(conn, job_id).result == sum(number**2 for number in range(100))
+
+
+def test_signal_needs_a_key_and_at_most_one_value(conn, app):
+    for arguments in [(), ("key", 1, 2)]:
+        with pytest.raises(TypeError, match="takes a key and a value"):
+            app.jobs.signal(conn, *arguments)
