@@ -94,7 +94,7 @@ begin
     update mdm.aa_job_wait_item i
     set child_id = v_old.successor_id
     where i.child_id = v_old.id
-      and i.wait_no > 0;
+      and (i.wait_no > 0) is true;
     if found then
       perform mdm._note_ends(array[v_old.successor_id]);
       v_count := v_count + 1;

@@ -30,7 +30,7 @@ begin
     from mdm.aa_job j
     where j.id = i.child_id and j.completed_at is not null)
   where i.child_id = any (v_awaited)
-    and i.wait_no > 0;
+    and (i.wait_no > 0) is true;  -- or a plan made for an empty table reads the whole primary key
   perform mdm._note_ends(v_awaited);
 end
 $$;

@@ -93,7 +93,7 @@ declare
   v_depth int := coalesce((
     select (select w.depth + 1 from mdm.aa_job_wait w where w.job_id = i.job_id and w.wait_no = i.wait_no)
     from mdm.aa_job_wait_item i
-    where i.child_id = p_job_id and i.wait_no > 0
+    where i.child_id = p_job_id and (i.wait_no > 0) is true
     limit 1), 0);
 begin
   if coalesce(octet_length(p_name), 0) not between 1 and 200 then

@@ -9,8 +9,9 @@ import pytest
 
 from factories.floors import survey
 from factories.jobs import age, call, claim, claim_one, enqueue, fail, finish, make_kind, value
+from factories.waits import start_parent, wait
 from planner.life import KIND, TENANTS, TWIN
-from planner.loads import FOREIGN, fill, isolate_tenants
+from planner.loads import FOREIGN, analyze, fill, fill_waits, isolate_tenants
 from planner.plans import Connection, Open, buffers, watching
 
 ROWS = 200_000
@@ -335,3 +336,30 @@ def test_strict_order_does_not_read_the_backlog_of_a_key(make_database: Callable
         pages = buffers(conn, "select mdm.finish_job(%s, %s)", running["id"], running["lease_no"])
     assert running["id"] == first["id"] + 3
     assert pages <= 300
+
+
+def costs_of_a_wait(conn: Connection) -> dict[str, int]:
+    """Return the pages of each call that ends a wait for one child. The second of two: the first loads catalogs."""
+    finish_job, resolve_waits = "select mdm.finish_job(%s, %s)", "select * from mdm.resolve_waits()"
+    for _ in range(2):
+        plain = claim_one_new(conn)
+        found = {"finish_job": buffers(conn, finish_job, plain["id"], plain["lease_no"])}
+        wait(conn, start_parent(conn, TWIN), {"job_kind": KIND}, timeout="1 hour")
+        found["resolve_waits, idle"] = buffers(conn, resolve_waits)
+        child = claim_one(conn, KIND)
+        found["finish_job, awaited"] = buffers(conn, finish_job, child["id"], child["lease_no"])
+        found["resolve_waits"] = buffers(conn, resolve_waits)
+        finish(conn, claim_one(conn, TWIN))
+    return found
+
+
+def test_open_waits_cost_finish_job_and_resolve_waits_nothing(make_database: Callable[[], Open]) -> None:
+    """20,000 of them add only a level or two to each index, with plans from before and with new ones."""
+    connect = make_database()
+    conn = connect()
+    alone = costs_of_a_wait(conn)
+    fill_waits(conn, 20_000)
+    cached = costs_of_a_wait(conn)
+    analyze(conn)
+    for beside in (cached, costs_of_a_wait(connect())):
+        assert {name: (alone[name], pages) for name, pages in beside.items() if pages > alone[name] + 30} == {}

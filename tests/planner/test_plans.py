@@ -16,10 +16,11 @@ import pytest
 
 from factories.jobs import claim, enqueue
 from planner.life import CLAIM_TENANT, DONE, KIND, PKEY, TURN, WAITING, whole_life
-from planner.loads import LOADS, fill, isolate_tenants, make_statistics
+from planner.loads import LOADS, WAIT_TABLES, analyze, fill, fill_waits, isolate_tenants, make_statistics
 from planner.plans import Connection, Open, watching
 
 ROWS = 50_000
+WAITS = 2_000
 FEW = 100  # rows that a step may throw away: other jobs that run, never those that fill the table
 SWEEP = {WAITING, DONE}  # any claim may sweep, and look whether a survey is due
 PLANNED_ANEW = {"get_job", "get_django_task", "v_job_dlq", "v_job_running", "v_job_stale"}  # at each call
@@ -35,6 +36,7 @@ ELSEWHERE = {
     *("_claimed_job", "_holds_lease", "_index_job", "_lock_import", "_open_payloads", "_scan_job", "claim_deliveries"),
     *("_open_imports", "mark_email", "reindex_chunk", "wake_outbox"),
     *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind", "retry_jobs"),
+    "_resolve_all_waits",
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview", "job_runners"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
@@ -45,18 +47,23 @@ ELSEWHERE = {
     *("_diagnose", "_diagnose_holder"),
     # inlined, so their calls are not counted
     *("_unparked_jobs", "_parked_jobs", "_claimed_jobs", "_waiting_jobs", "_keys_of_jobs", "_expiries"),
+    "_wait_items",
     # only after an accident
     *("_trim_at_isolated_job", "_cancel_former_blockers", "_back_off_if_blamed"),
-    *("lease_state", "run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
+    *("run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
-WORKER_STEPS = ("claim", "finish", "fail", "release", "extend", "save", "recover", "close", "check", "get_payload")
+PRODUCER_STEPS = ("enqueue", "send_signal", "get_signal")
+WORKER_STEPS = (
+    *("claim", "finish", "fail", "release", "extend", "save", "recover", "close", "check", "get_payload"),
+    *("wait_for_jobs", "get_waits", "resolve_waits"),
+)
 STATISTICS = ("never", "when-empty", "of-one-tenant", "true")
 
 
 @contextmanager
 def as_documented_role(conn: Connection, step: str) -> Iterator[None]:
     """Take the steps of workers and producers with their own logins, and call private functions as their owner."""
-    role = "producer" if step.startswith("enqueue") else "worker" if step.startswith(WORKER_STEPS) else None
+    role = "producer" if step.startswith(PRODUCER_STEPS) else "worker" if step.startswith(WORKER_STEPS) else None
     if role:
         conn.execute(f"set session authorization test_mdm_{role}".encode())
     elif step.startswith("_"):
@@ -82,6 +89,9 @@ def departures(conn: Connection, sessions: Mapping[str, Connection] | None = Non
             allowed |= {CLAIM_TENANT} if TURN in wanted else set()  # depending on where the round starts
             if not wanted <= used <= allowed or watch.removed > FEW or watch.jit:
                 found[name] = f"used {sorted(used)}, not {sorted(wanted)}; {watch.removed} thrown away; jit {watch.jit}"
+            for waits in map(watch.of, WAIT_TABLES):
+                if waits.read > FEW:
+                    found[f"{name}: {waits.table}"] = f"read {waits.read} rows by {sorted(waits.indexes)}"
     return found
 
 
@@ -95,8 +105,9 @@ def test_plans_use_their_indexes_under_any_statistics(
     make_statistics(conn, statistics)
     assert set(departures(cached)) <= PLANNED_ANEW
     fill(conn, load, ROWS)
+    fill_waits(conn, WAITS)
     if statistics == "true":
-        conn.execute("vacuum analyze mdm.aa_job")
+        analyze(conn)
     assert departures(cached) == {}, "with plans cached while the table was empty"
     assert departures(connect()) == {}, "with fresh plans"
     isolate_tenants(conn)
@@ -113,6 +124,7 @@ def test_plans_hold_in_sessions_that_do_one_thing_only(make_database: Callable[[
     departures(conn, sessions)
     conn.execute("truncate mdm.aa_job, mdm.aa_job_upkeep")
     fill(conn, "tenants", ROWS)
+    fill_waits(conn, WAITS)
     assert departures(conn, sessions) == {}
 
 
@@ -130,7 +142,8 @@ def test_plans_do_not_depend_on_the_settings_of_the_session(make_database: Calla
     connect = make_database()
     conn = connect()
     fill(conn, "tenants", ROWS)
-    conn.execute("vacuum analyze mdm.aa_job")
+    fill_waits(conn, WAITS)
+    analyze(conn)
     conn.execute(f"set plan_cache_mode = {mode}; set random_page_cost = 40".encode())
     assert departures(conn) == {}
 
@@ -173,4 +186,4 @@ def test_plan_watcher_detects_a_table_scan(make_database: Callable[[], Open]) ->
     """)
     with watching(conn) as watch:
         conn.execute("select public.walk()")
-    assert (watch.indexes, watch.removed) == ({"seq"}, 100)
+    assert (watch.indexes, watch.removed, watch.of("aa_job").read) == ({"seq"}, 100, 100)

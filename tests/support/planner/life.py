@@ -28,6 +28,7 @@ from factories.jobs import (
     rows,
 )
 from factories.limits import pass_time
+from factories.waits import send, wait
 from planner.plans import Connection
 
 KIND = "planned"
@@ -142,11 +143,15 @@ def others(conn: Connection) -> Iterator[Step]:
     [dead] = batch_of(conn, 1)
     fail(conn, dead, retryable=False)
     yield "replay_job, no key", {KEY, PKEY}, lambda by: call(by, "replay_job", job_id=dead["id"])
-    jobs, then = Jsonb([{"job_kind": KIND}] * 3), Jsonb({"job_kind": TWIN})
+    member, callback = (make_kind(conn, f"planned_{name}") for name in ("member", "callback"))
+    jobs, then = Jsonb([{"job_kind": member}] * 3), Jsonb({"job_kind": callback})
     yield "enqueue_batch", set(), lambda by: call(by, "enqueue_batch", jobs=jobs, then=then)
     yield "close_batches, open", {PKEY}, lambda by: call(by, "close_batches")
-    call(conn, "finish_jobs", **leases(claim(conn, KIND, limit=3)))
+    call(conn, "finish_jobs", **leases(claim(conn, member, limit=3)))
     yield "close_batches", {PKEY}, lambda by: call(by, "close_batches")
+    for _ in range(3):
+        enqueue(conn, KIND)
+    call(conn, "finish_jobs", **leases(claim(conn, KIND, limit=3)))
     batch = claim(conn, KIND, limit=10)
     finish(conn, batch[0])
     for claimed in batch[1:]:
@@ -321,6 +326,46 @@ def expiring(conn: Connection) -> Iterator[Step]:
     call(conn, "finish_jobs", **leases(claim(conn, "planned_reaction", limit=100)))
 
 
+def workflows(conn: Connection) -> Iterator[Step]:
+    """A workflow that waits for children and a signal, is cancelled and replayed, and ends; on kinds of their own."""
+    kind = make_kind(conn, "planned_flow", strict_order=True, retention_done="1 hour")
+    part = make_kind(conn, "planned_part", retention_done="1 hour")
+    items = [{"job_kind": part, "lock_key": f"part {n}"} for n in range(2)]
+    items += [{"job_kind": part, "idempotency_key": "shared"}, {"job_kind": part}, {"signal": "approved"}]
+
+    def resolve(by: Connection) -> None:
+        call(by, "resolve_waits")
+
+    conn.execute("delete from mdm.aa_job where idempotency_key in ('kept', 'shared')")
+    enqueue(conn, part, idempotency_key="shared")
+    job_id = enqueue(conn, kind, lock_key="flow")
+    first = claim_one(conn, kind)
+    yield "wait_for_jobs", {PKEY, KEY, WAITING}, lambda by: wait(by, first, *items, timeout="1 hour")
+    yield "resolve_waits", {PKEY}, resolve
+    yield "explain_job, waiting", {PKEY, LOCK_KEY, KEY_ORDER}, lambda by: call(by, "explain_job", job_id=job_id)
+    yield "cancel_job, workflow", {PKEY}, lambda by: call(by, "cancel_job", job_id=job_id)
+    yield "replay_job, workflow", {PKEY, KEY}, lambda by: call(by, "replay_job", job_id=job_id)
+    again = claim_one(conn, kind)
+    yield "wait_for_jobs", {PKEY, WAITING}, lambda by: wait(by, again, *items)
+    shared, *keyed, plain = claim(conn, part, limit=4)
+    yield "finish_job, awaited", {PKEY}, lambda by: finish(by, plain)
+    yield "finish_jobs, awaited", {PKEY}, lambda by: call(by, "finish_jobs", **leases([shared]))
+    call(conn, "finish_jobs", **leases(keyed))
+    yield "send_signal", set(), lambda by: send(by, "approved", keep=timedelta(0))
+    yield "get_signal", set(), lambda by: call(by, "get_signal", key="approved")
+    yield "_purge_signals", {PKEY}, lambda by: call(by, "_purge_signals", limit=10)
+    conn.execute("update mdm.aa_job set completed_at = '2000-01-01' where id = %s", (plain["id"],))
+    yield "purge_jobs, workflow", {DONE, DEAD, PKEY}, lambda by: call(by, "purge_jobs")
+    yield "resolve_waits", {PKEY}, resolve
+    last = claim_one(conn, kind)
+    yield "get_waits", {PKEY}, lambda by: call(by, "get_waits", job_id=job_id, lease_no=last["lease_no"])
+    wait(conn, last, {"sleep": "1 hour"}, name="nap")
+    yield "run_job_now, sleep", {PKEY}, lambda by: call(by, "run_job_now", job_id=job_id)
+    finish(conn, claim_one(conn, kind))
+    conn.execute("update mdm.aa_job set completed_at = '2000-01-01' where id = %s", (job_id,))
+    yield "purge_jobs, workflow", {DONE, DEAD, PKEY}, lambda by: call(by, "purge_jobs")
+
+
 def whole_life(conn: Connection) -> Iterator[Step]:
     yield from claims(conn)
     yield from ends(conn)
@@ -332,3 +377,4 @@ def whole_life(conn: Connection) -> Iterator[Step]:
     yield from interventions(conn)
     yield from under_floors(conn)
     yield from expiring(conn)
+    yield from workflows(conn)

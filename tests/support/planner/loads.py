@@ -23,11 +23,37 @@ LOADS: dict[str, dict[str, str]] = {
     "not-due": {"tenant": "null", "kind": KIND, "priority": "g % 5 + 1", "due": "10 hours"},
     "tenants": {"tenant": TENANT, "kind": KIND, "priority": "101", "due": "-1 second"},
 }
+WAIT_TABLES = ("aa_job_wait", "aa_job_wait_item", "aa_job_wait_event", "aa_job_signal")
+# Each waits for a child that is not due and for a signal, with a timeout. As many other signals have been sent.
+OPEN_WAITS: LiteralString = """
+    do $$
+    declare
+      v_job mdm.aa_job;
+    begin
+      for v_job in
+        insert into mdm.aa_job (job_kind, priority, max_attempts, available_at)
+        select 'foreign', 1, 5, mdm._waiting_time() from generate_series(1, {rows})
+        returning *
+      loop
+        insert into mdm.aa_job_wait (job_id, wait_no, name, state, size, deadline)
+        values (v_job.id, 1, 'load', 'open', 2, '2100-01-01');
+        with child as (
+          insert into mdm.aa_job (job_kind, priority, max_attempts, available_at)
+          values ('foreign', 1, 5, '2100-01-01')
+          returning id)
+        insert into mdm.aa_job_wait_item (job_id, wait_no, place, child_id, signal)
+        values (v_job.id, 1, 1, (select id from child), null), (v_job.id, 1, 2, null, 'unsent ' || v_job.id);
+        insert into mdm.aa_job_wait_event (due_at, waiter_id) values ('2100-01-01', v_job.id);
+        insert into mdm.aa_job_signal (key, value, expires_at) values ('sent ' || v_job.id, 'null', '2100-01-01');
+      end loop;
+    end $$
+"""
 
 
 def prepare(conn: Connection) -> None:
     """Two kinds of one priority, a kind to fill the table with, and a thousand tenants; no autovacuum."""
-    conn.execute("alter table mdm.aa_job set (autovacuum_enabled = off)")
+    for table in ("aa_job", *WAIT_TABLES):
+        conn.execute(f"alter table mdm.{table} set (autovacuum_enabled = off)".encode())
     for kind in (KIND, TWIN, FOREIGN):
         make_kind(conn, kind, retention_done="1 hour", retention_dlq="1 hour", retention_failed="1 hour")
     conn.execute("insert into mdm.aa_tenant (id) select unnest(%s::uuid[])", (TENANTS,))
@@ -38,12 +64,22 @@ def fill(conn: Connection, load: str, rows: int, **other: str) -> None:
     conn.execute(INSERT.format(rows=rows, **{**LOADS[load], **other}).encode())
 
 
+def fill_waits(conn: Connection, rows: int) -> None:
+    """Fill the tables of waits with workflows for which nothing happens."""
+    conn.execute(OPEN_WAITS.format(rows=rows).encode())
+
+
+def analyze(conn: Connection) -> None:
+    for table in ("aa_job", *WAIT_TABLES):
+        conn.execute(f"vacuum analyze mdm.{table}".encode())
+
+
 def make_statistics(conn: Connection, statistics: str) -> None:
     """Tell the planner something that will not be true."""
     if statistics == "of-one-tenant":
         fill(conn, "tenants", 20_000, tenant=f"'{TENANTS[1]}'")
     if statistics != "never":
-        conn.execute("vacuum analyze mdm.aa_job")
+        analyze(conn)
     if statistics == "of-one-tenant":
         conn.execute("truncate mdm.aa_job")
 

@@ -33,6 +33,7 @@ class Watch:
     table: str = "aa_job"
     indexes: set[str] = field(default_factory=set)
     removed: int = 0
+    read: int = 0  # the most rows that one scan has kept or removed
     jit: bool = False
     plans: list[Plan] = field(default_factory=list)
 
@@ -58,10 +59,18 @@ class Watch:
                 self.indexes.add(node.get("Index Name", "seq"))
             lost = node.get("Rows Removed by Filter", 0) + node.get("Rows Removed by Index Recheck", 0)
             self.removed = max(self.removed, lost * node["Actual Loops"])
+            self.read = max(self.read, (node["Actual Rows"] + lost) * node["Actual Loops"])
         if "Join Filter" in node and self.reaches(node):
             self.removed = max(self.removed, node.get("Rows Removed by Join Filter", 0) * node["Actual Loops"])
         for child in node.get("Plans", ()):
             self.walk(child, relation if node["Node Type"].startswith("Bitmap") else None)
+
+    def of(self, table: str) -> Watch:
+        """What the same statements did to another table."""
+        other = Watch(table)
+        for plan in self.plans:
+            other.walk(plan["Plan"], None)
+        return other
 
     def reaches(self, node: Plan) -> bool:
         """Whether the table is read below this node."""
