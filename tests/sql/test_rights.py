@@ -43,10 +43,12 @@ UPKEEP = {
     "cleanup_jobs",
     "run_schedules",
     "close_batches",
+    "resolve_waits",
 }
 WITHOUT_A_RUNNER = {"run_sql_jobs", "run_sql_job_step", "sql_job_kinds"}
 PRODUCING = {
     *("put_value", "get_values", "delete_values", "add_value_part", "get_value_parts"),
+    *("send_signal", "get_signal"),
     "job_schema_revision",
     "enqueue_batch",
     "enqueue_job",
@@ -107,7 +109,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | SETTINGS
     | {"check_lease", "lease_state", "finish_job", "finish_jobs", "release_job", "release_jobs", "extend_jobs"}
     | {"get_payload", "release_claims", "save_step", "save_steps", "get_step", "fail_jobs", "finish_jobs_atomically"}
-    | {"end_job_writes"}
+    | {"end_job_writes", "wait_for_jobs", "get_waits"}
     | {
         "job_metrics",
         "count_jobs",
