@@ -8,9 +8,10 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
+import psycopg
 import pytest
 
-from doclogins import INSTALLER, installed_server, page_database
+from doclogins import INSTALLER, as_login, installed_server, page_database
 from docpages import PRODUCER, ROLES, Session, blocks, commands, matches, normalised, pages
 from servers.cluster import ROOT, PgServer, missing
 
@@ -23,6 +24,16 @@ WORDS = (
     "vacuum",
 )  # fmt: skip
 RUNNABLE = ("console", "sql", "python")
+
+
+# As much of the demo as the workflow guide needs.
+DEMO_DATA = """
+    insert into mdm.aa_tenant (id, name) values (gen_random_uuid(), 'Europe');
+    insert into mdm.ddm_entity_type (type_key) values ('airport'), ('city');
+    insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes)
+    select mdm.find_tenant('Europe'), t.id, 'ber', '{}' from mdm.ddm_entity_type t;
+    grant select on mdm.ddm_entity, mdm.ddm_entity_type to runner;
+"""
 
 
 def name(path: Path) -> str:
@@ -39,12 +50,16 @@ def server() -> Iterator[PgServer]:
 
 def run_page(path: Path, server: PgServer, folder: Path) -> None:
     """Run a page on the engine alone, unless it is about the built-in kinds."""
-    built_in_kinds = path.parent.name == "built-in-jobs" or path.name in ("kinds.md", "imports.md")
+    built_in_kinds = path.parent.name == "built-in-jobs" or path.name in ("kinds.md", "imports.md", "workflows.md")
     (folder / "sql").symlink_to(ROOT / "sql")  # pages are read in the checkout
     with (
         page_database(server, built_in_kinds=built_in_kinds) as logins,
         closing(Session(logins, server.server.bin, folder)) as session,
     ):
+        if path.name == "workflows.md":
+            logins.create_grantees(DEMO_DATA)
+            with psycopg.connect(as_login(logins.uri, INSTALLER)) as conn:
+                conn.execute(DEMO_DATA)
         for block in blocks(path):
             session.run(block)
 
