@@ -19,6 +19,7 @@ ENGINE: Final = {
     "Write a worker": "claim_job finish_job fail_job release_job extend_jobs check_lease lease_state announce_runner",
     "Report many jobs at once": "finish_jobs finish_jobs_atomically end_job_writes fail_jobs release_jobs",
     "Save steps and results": "save_step get_step save_steps",
+    "Wait for jobs and signals": "wait_for_jobs get_waits send_signal get_signal",
     "Share values between jobs": "put_value get_values delete_values add_value_part get_value_parts",
     "Configure kinds and limits": (
         "set_job_kind pause_kind resume_kind set_tenant_limit set_default_rate_limits declare_job_kind "
