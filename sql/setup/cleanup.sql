@@ -1,5 +1,4 @@
 -- Runs after the new functions are committed. Each file commits by itself, so no lock is held for long.
-\ir compat/move_batches.sql
 \ir tenant_trigger.sql
 \ir compat/yoyo_tables.sql
 \ir compat/restrict_indexer.sql

@@ -250,3 +250,6 @@
 \ir grants.sql
 \ir compat/forwarders.sql
 \ir act_as/installer.sql
+
+-- [stored data that only the new functions can read]
+\ir compat/move_batches.sql

@@ -1,5 +1,5 @@
--- Batches had tables of their own until version 0.4.0. They are moved here rather than in a migration, because the old
--- functions use those tables until the new ones have committed. drop_batch_tables.sql moves what a call in flight adds.
+-- Batches had tables of their own until version 0.4.0. They move in the transaction that replaces the functions, so
+-- that old and new ones each find them. drop_batch_tables.sql moves what a call in flight has locked or added.
 create or replace procedure pg_temp.move_batches()
 language plpgsql
 as $$
@@ -10,8 +10,16 @@ begin
     return;
   end if;
   call pg_temp.act_as('mdm_owner');
-  with open as (delete from mdm.aa_job_batch b returning b.job_id, b.member_ids),
-  closed as (delete from mdm.aa_job_batch_closed c returning c.job_id, c.member_ids),
+  with open as (
+    delete from mdm.aa_job_batch b
+    where b.job_id in (select l.job_id from mdm.aa_job_batch l for update skip locked)
+    returning b.job_id, b.member_ids),
+  closed as (
+    delete from mdm.aa_job_batch_closed c
+    where c.job_id in (select l.job_id from mdm.aa_job_batch_closed l for update skip locked)
+    returning c.job_id, c.member_ids),
+  -- Without roles, a bound installer cannot see the tenant of every callback. Bound runners then get no events for
+  -- that batch, and close it in their maintenance.
   batch as materialized (
     select b.*, (select j.tenant_id from mdm._all_jobs j where j.id = b.job_id) as tenant_id
     from (select o.*, 'open' as state from open o union all select c.*, 'closed' from closed c) b),
@@ -28,6 +36,9 @@ begin
     on conflict do nothing)
   insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
   select b.tenant_id, b.job_id from batch b where b.state = 'open';
+  if found then
+    perform mdm._notify_schedules();
+  end if;
   perform set_config('role', c_role, false);
 end
 $$;

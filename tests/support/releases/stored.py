@@ -4,15 +4,18 @@ import threading
 from contextlib import contextmanager
 
 import psycopg
+from psycopg.types.json import Jsonb
 
 from factories.entities import add_entities, chunk, make_stale, make_type
-from factories.jobs import call, claim_one, enqueue, fail, make_job, make_kind, make_tenant, rows, value
+from factories.jobs import call, claim_one, enqueue, fail, finish, make_job, make_kind, make_tenant, rows, value
 from sessions import background, result
 
 RUNNER = ("--handlers", "releases.handlers", "--kinds", "write,plain", "--log-format", "json")
 STATES = ("dlq", "done", "failed", "running", "pending")
 # The installer's own records, what every runner rewrites, and a table whose rows become steps.
-NOT_COMPARED = "yoyo|^aa_schema_|^aa_job_(runner|upkeep|minute)$|^aa_reindex_progress$"
+NOT_COMPARED = "yoyo|^aa_schema_|^aa_job_(runner|upkeep|minute|wait_event)$|^aa_reindex_progress$"
+# The tables of batches before version 0.4.0, with the state of the wait that each row becomes.
+BATCH_TABLES = {"aa_job_batch": "open", "aa_job_batch_closed": "closed"}
 
 
 def fill(conn):
@@ -51,14 +54,43 @@ def _fill_version_2(conn):
     call(conn, "save_step", job_id=running["id"], lease_no=running["lease_no"], name="half", value={"at": 5})
     conn.execute("select mdm.set_schedule('leap day', p_job_kind => 'stored', p_cron => '0 0 29 2 *')")
     conn.execute("""select mdm.enqueue_batch('[{"job_kind": "stored"}]', '{"job_kind": "stored"}')""")
+    store_batches(conn, "stored", value(conn, "select id from mdm.aa_tenant where name = 'North'"))
+
+
+def store_batches(conn, kind, tenant):
+    """Store a closed and an open batch of a tenant. Return the IDs of their callbacks, which have this kind.
+
+    Each has a done and a dead member. The open one also has a member of `kind`, which is due in a day.
+    """
+    make_kind(conn, "member")
+    member, callback = ({"job_kind": name, "tenant_id": str(tenant)} for name in ("member", kind))
+    delayed = {**callback, "available_at": value(conn, "select (now() + '1 day')::text")}
+    callbacks = []
+    for members in ([member, member], [member, delayed, member]):
+        callbacks.append(value(conn, "select mdm.enqueue_batch(%s, %s)", Jsonb(members), Jsonb(callback)))
+        finish(conn, claim_one(conn, "member"))
+        fail(conn, claim_one(conn, "member"), retryable=False)
+    assert value(conn, "select mdm.close_batches()") == 1
+    return callbacks
 
 
 def all_rows(conn):
+    """Return the rows of each table. Batches of old releases are returned as the waits that they must become."""
     tables = rows(conn, "select tablename from pg_tables where schemaname = 'mdm' and tablename !~ %s", NOT_COMPARED)
-    return {
+    found = {
         name: [row for (row,) in conn.execute(f"select to_jsonb(t) from mdm.{name} t")]
         for name in (table["tablename"] for table in tables)
     }
+    tenants = {job["id"]: job["tenant_id"] for job in found["aa_job"]}
+    for table, state in BATCH_TABLES.items():
+        for batch in found.pop(table, ()):
+            key, members = {"job_id": batch["job_id"], "wait_no": 0}, sorted(batch["member_ids"])
+            found.setdefault("aa_job_wait", []).append({**key, "state": state, "size": len(members)})
+            found.setdefault("aa_job_wait_item", []).extend(
+                {**key, "place": place, "child_id": member, "tenant_id": tenants[batch["job_id"]]}
+                for place, member in enumerate(members, 1)
+            )
+    return found
 
 
 def lost_rows(before, after):
