@@ -119,13 +119,15 @@ returns void
 language plpgsql
 as $$
 declare
+  c_ids constant bigint[] := p_job_id || array(select mdm._waiting_ancestors(p_job_id));
   v_blocker record;
 begin
   select a.id, a.lock_key
   into v_blocker
-  from mdm.aa_job a
-  where a.id = any (p_job_id || array(select mdm._waiting_ancestors(p_job_id)))
-    and (a.job_kind = any (mdm._strict_kinds())) is true
+  from unnest(c_ids) c (id)
+  cross join lateral (
+    select j.id, j.job_kind, j.tenant_id, j.lock_key from mdm.aa_job j where j.id = c.id offset 0) a
+  where a.job_kind = any (mdm._strict_kinds())
     and mdm._is_workflow(a.id)
     and exists (
       select
