@@ -73,7 +73,6 @@ begin
   if (select j.completed_at is null from mdm.aa_job j where j.id = p_job.id) then
     return;
   end if;
-  perform mdm._repeat_last_wait(p_job.id, p_reason, p_actor_principal_id);
   update mdm.aa_job j
   set status = 'pending',
     attempts = 0,
@@ -86,6 +85,8 @@ begin
     claimed_together = null,
     completed_at = null
   where j.id = p_job.id;
+  -- The job is pending by now, which ends the recursion if it is part of a cycle.
+  perform mdm._repeat_last_wait(p_job.id, p_reason, p_actor_principal_id);
   perform mdm._plan_expiry_checks(array[p_job.id]);
   -- A handler that must not run twice keeps this record to tell a recovery from a first run. A replay is a first run.
   delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.run';

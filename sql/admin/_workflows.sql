@@ -1,6 +1,36 @@
 -- What cancelling and replaying a job do to its waits and its children. Both call back into _actions.sql for each
 -- child, and so go down level by level. They lock a parent before its children, and those in the order of id.
 
+-- finish_jobs and its like lock in the order of id. Going down one branch after the other would deadlock with them, so
+-- all that _cancel_children will reach is locked first, in that order.
+create or replace function mdm._lock_descendants(p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_ids bigint[];
+begin
+  with recursive descendant (id, is_unfinished) as (
+    select p.id, false from unnest(p_job_ids) p (id)
+    union
+    select c.id, c.completed_at is null
+    from descendant d
+    cross join lateral (
+      select a.child_id from mdm.aa_job_wait_item a where a.job_id = d.id and a.wait_no > 0 offset 0) i
+    cross join lateral (
+      select j.id, j.idempotency_key, j.completed_at from mdm.aa_job j where j.id = i.child_id offset 0) c
+    where c.idempotency_key is null)
+  select array_agg(d.id) into v_ids from descendant d where d.is_unfinished;
+  perform from mdm.aa_job j where j.id = any (v_ids) order by j.id for update;
+end
+$$;
+
+comment on function mdm._lock_descendants(bigint[]) is
+  'Locks the unfinished jobs that cancelling these locked jobs would cancel too. Private.';
+
 -- A child with an idempotency key may be shared, so it stays. So do the members of a batch.
 create or replace function mdm._cancel_children(p_job_id bigint, p_actor_principal_id uuid)
 returns void
@@ -12,6 +42,7 @@ as $$
 declare
   v_child mdm.aa_job;
 begin
+  perform mdm._lock_descendants(array[p_job_id]);
   perform mdm._drop_deadline(w) from mdm.aa_job_wait w where w.job_id = p_job_id and w.state = 'open';
   update mdm.aa_job_wait w
   set state = 'reset'

@@ -14,6 +14,8 @@ declare
   v_ids bigint[] := array(select j.id from mdm._lock_dead(p_filter, coalesce(p_limit, 1000)) j);
 begin
   if not coalesce(p_dry_run, true) then
+    perform mdm._lock_descendants(v_ids);
+    perform mdm._cancel_children(d.id, p_actor_principal_id) from unnest(v_ids) d (id) where mdm._is_workflow(d.id);
     perform mdm._delete_jobs(v_ids, p_reason, p_actor_principal_id);
   end if;
   return query

@@ -21,6 +21,7 @@ declare
   v_unindexed jsonb := v_filter - c_indexed - case when v_tenant_id is null then '' else 'tenant_id' end;
   -- Read more candidates than the limit, because some may be locked, and far more if the index cannot apply the filter.
   v_rows int := case when v_unindexed = '{}' then 20000 else 1000000 end;
+  v_ids bigint[];
   v_job mdm.aa_job;
 begin
   perform mdm._check_limit(p_limit);
@@ -29,8 +30,8 @@ begin
       null, 'Use pending or running.');
   end if;
 
-  for v_job in
-    select j.*
+  v_ids := array(
+    select j.id
     from mdm.aa_job j
     where j.id = any (array(
         select w.id
@@ -41,8 +42,12 @@ begin
       and mdm._matches_filter(j, v_filter)
     order by j.id
     limit v_limit
-    for update skip locked
-  loop
+    for update skip locked);
+  if not coalesce(p_dry_run, true) then
+    perform mdm._lock_descendants(v_ids);
+  end if;
+
+  for v_job in select j.* from mdm.aa_job j where j.id = any (v_ids) order by j.id loop
     job_id := v_job.id;
     outcome := 'would_stop';
     if not coalesce(p_dry_run, true) then

@@ -84,7 +84,7 @@ declare
   v_count int := 0;
 begin
   for v_old in
-    select j.id, n.o_id as successor_id
+    select j.id, j.tenant_id, n.o_id as successor_id
     from mdm.aa_job j
     cross join lateral mdm._newest_of_key(j.tenant_id, j.job_kind, j.idempotency_key) n
     where j.id = any (p_child_ids)
@@ -97,6 +97,9 @@ begin
       and (i.wait_no > 0) is true;
     if found then
       perform mdm._note_ends(array[v_old.successor_id]);
+      -- The successor may be ending right now, in a statement that has not seen these items.
+      insert into mdm.aa_job_wait_event (due_at, tenant_id, child_id)
+      values (clock_timestamp() + interval '1 second', v_old.tenant_id, v_old.successor_id);
       v_count := v_count + 1;
     end if;
   end loop;

@@ -193,3 +193,20 @@ def test_purging_a_tenant_leaves_nothing_of_its_workflows(conn):
     call(conn, "purge_tenant", tenant_id=tenant, reason="asked")
     assert (resolve(conn), rows(conn, LEFTOVERS), status(conn, parent["id"])) == (0, [], "gone")
     assert rows(conn, "select from mdm.aa_audit_log where payload ? 'signal'") == []
+
+
+def test_jobs_that_died_of_a_cycle_can_be_replayed(conn):
+    first, second = (start_parent(conn, idempotency_key=key) for key in "ab")
+    wait(conn, first, {"job_kind": "parent", "idempotency_key": "b"})
+    wait(conn, second, {"job_kind": "parent", "idempotency_key": "a"})
+    assert [die_of_wait(conn)[1] for _ in range(2)] == [["cycle"], ["dlq"]]
+    call(conn, "replay_job", job_id=first["id"])
+    assert statuses(conn) == {"pending": 2}
+    assert [actions(conn, each["id"]).count("job_replay") for each in (first, second)] == [1, 1]
+
+
+def test_discarding_dead_parents_in_bulk_cancels_their_children(conn):
+    wait(conn, start_parent(conn), CHILD, timeout="0")
+    die_of_wait(conn)
+    call(conn, "discard_jobs", filter={"job_kind": "parent"}, dry_run=False)
+    assert statuses(conn) == {"failed": 1}

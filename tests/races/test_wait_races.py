@@ -1,0 +1,46 @@
+"""Workflows beside the calls that end their children."""
+
+from __future__ import annotations
+
+import pytest
+
+from factories.jobs import call, claim, claim_one, enqueue, fail, finish, ids, statuses
+from factories.waits import CHILD, resolve, resume, start_parent, wait
+from sessions import background, result, wait_until_blocked
+
+
+@pytest.mark.parametrize("act", ["cancel_job", "stop_jobs"])
+def test_cancelling_a_tree_does_not_deadlock_with_finishing_its_leaves(conn, session, act):
+    root = start_parent(conn)
+    wait(conn, root, {"job_kind": "parent"}, {"job_kind": "parent"})
+    branches = claim(conn, "parent", limit=2)
+    for branch in reversed(branches):
+        wait(conn, branch, CHILD)
+    leaves = claim(conn, limit=2)
+    worker, admin = session(autocommit=False), session()
+    finish(worker, leaves[0])
+    arguments = {"job_id": root["id"]}
+    if act == "stop_jobs":
+        conn.execute("delete from mdm.aa_job_wait_item where job_id = %s", (root["id"],))  # two separate trees
+        arguments = {"filter": {"job_kind": "parent"}, "dry_run": False}
+    cancelling = background(call, admin, act, **arguments)
+    wait_until_blocked(conn, admin, cancelling)
+    call(worker, "finish_jobs", job_ids=ids(leaves[1:]), lease_nos=[leaves[1]["lease_no"]])
+    worker.commit()
+    result(cancelling)
+    assert statuses(conn) == {"failed": 3, "done": 2}
+
+
+def test_successor_that_is_just_finishing_ends_the_wait(conn, session):
+    wait(conn, start_parent(conn), {**CHILD, "idempotency_key": "base"})
+    old = claim_one(conn)
+    newer = enqueue(conn, idempotency_key="base", on_conflict="update")
+    successor = claim_one(conn)
+    conn.execute("update mdm.aa_job_wait set watched_place = 1")
+    worker = session(autocommit=False)
+    finish(worker, successor)
+    fail(conn, old, retry_after="0")
+    assert (claim(conn), resolve(conn)) == ([], 0)
+    worker.commit()
+    conn.execute("update mdm.aa_job_wait_event set due_at = now()")
+    assert resume(conn)[1] == [{"job_id": newer, "status": "done", "result": None}]
