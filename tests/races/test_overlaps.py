@@ -1,7 +1,8 @@
-"""Random pairs of public calls overlap. No rate is exceeded, and afterwards claims alone run every job that may run."""
+"""Pairs of public calls overlap. No rate is exceeded, and afterwards no job or wait needs maintenance to go on."""
 
 import os
 from collections import Counter
+from itertools import product
 from random import Random
 
 import psycopg
@@ -11,6 +12,7 @@ from factories.jobs import (
     age,
     call,
     claim,
+    claim_one,
     enqueue,
     fail,
     finish,
@@ -21,8 +23,10 @@ from factories.jobs import (
     release,
     rows,
     value,
+    violations,
 )
 from factories.limits import BLOCKER, pass_time
+from factories.waits import CHILD, clear_jobs, finish_with, resolve, send, start_parent, wait
 from runnerkit import eventually
 from sessions import background, is_blocked, result
 
@@ -216,3 +220,87 @@ def test_claims_alone_run_every_job_after_two_calls_overlap(conn, session):
         if stalled_jobs(conn):
             stalls[seed] = done
     assert not stalls, "\n".join(f"seed {seed}: {done}" for seed, done in stalls.items())
+
+
+SHARED = {**CHILD, "idempotency_key": "shared"}
+SIGNAL = {"signal": "review"}
+# The open waits that have no unfinished job and no unsent signal.
+OVER = """
+    select w.job_id
+    from mdm.aa_job_wait w
+    where w.state = 'open' and not exists (
+      select
+      from mdm.aa_job_wait_item i
+      left join mdm.aa_job j on j.id = i.child_id
+      where (i.job_id, i.wait_no) = (w.job_id, w.wait_no)
+        and (j.status in ('pending', 'running') or i.signal not in (select key from mdm.aa_job_signal)))
+"""
+# The unfinished jobs without a key whose parent is cancelled.
+ORPHANS = """
+    select c.id
+    from mdm.aa_job_wait_item i
+    join mdm.aa_job p on p.id = i.job_id
+    join mdm.aa_job c on c.id = i.child_id
+    where p.status = 'failed' and c.completed_at is null and c.idempotency_key is null
+"""
+
+
+def workflow_calls(conn):
+    """Begin workflows that one call each would end, change or join. Returns these calls by name."""
+    clear_jobs(conn)
+    parent, dead, *others = [start_parent(conn) for _ in range(4)]
+    wait(conn, dead, CHILD, SHARED, timeout="0")
+    dead_child, shared = sorted(claim(conn, limit=2), key=lambda job: job["idempotency_key"] or "")
+    fail(conn, dead_child, retryable=False)
+    resolve(conn)
+    fail(conn, claim_one(conn, "parent"), retryable=False)
+    wait(conn, others[0], SIGNAL)
+    wait(conn, parent, CHILD, SHARED)
+    child = claim_one(conn)  # the events of these two waits are left for the calls
+    joiner = others[1]
+    return {
+        "wait for the shared job": lambda by: wait(by, joiner, SHARED),
+        "wait for the signal": lambda by: wait(by, joiner, SIGNAL),
+        "child waits": lambda by: wait(by, child, CHILD, SHARED),
+        "send": lambda by: send(by, SIGNAL["signal"]),
+        "resolve": lambda by: call(by, "resolve_waits"),
+        "child finishes": lambda by: finish_with(by, child, 1),
+        "shared job finishes": lambda by: finish(by, shared),
+        "shared job dies": lambda by: fail(by, shared, retryable=False),
+        "both finish": lambda by: call(
+            by, "finish_jobs", job_ids=ids([child, shared]), lease_nos=[child["lease_no"], shared["lease_no"]]
+        ),
+        "cancel shared job": lambda by: call(by, "cancel_job", job_id=shared["id"]),
+        "cancel parent": lambda by: call(by, "cancel_job", job_id=parent["id"]),
+        "replay parent": lambda by: call(by, "replay_job", job_id=dead["id"]),
+        "discard dead child": lambda by: call(by, "discard_job", job_id=dead_child["id"]),
+    }
+
+
+def resolve_later(conn):
+    """Resolve now, and as a runner would in a second, when it looks at shared jobs again."""
+    resolve(conn)
+    conn.execute(
+        "update mdm.aa_job_wait_event set due_at = now() where ctid in ("
+        " select ctid from mdm.aa_job_wait_event where child_id is not null for update skip locked)"
+    )
+    resolve(conn)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commits", [(0, 1), (1, 0)], ids=["in-order", "reversed"])
+def test_events_alone_close_every_wait_after_any_two_calls_overlap(conn, session, commits):
+    sessions = [session(autocommit=False), session(autocommit=False)]
+    resolver = session(patient=False)
+    for pair in product(workflow_calls(conn), repeat=2):
+        found = workflow_calls(conn)
+        attempt(found[pair[0]], sessions[0])
+        second = background(attempt, found[pair[1]], sessions[1])
+        eventually(lambda call=second: call.done() or is_blocked(conn, sessions[1].info.backend_pid), every=0.001)
+        for number in commits if second.done() else (0, 1):
+            if number == 1:
+                result(second)
+            sessions[number].commit()
+            # The first time, this takes the events of one call before it can see the other.
+            resolve_later(resolver)
+        assert (rows(conn, OVER), rows(conn, ORPHANS), violations(conn)) == ([], [], {}), pair

@@ -49,3 +49,11 @@ def resume(conn: Connection, name: str = "first", kind: str = "parent") -> tuple
 def brief(outcomes: list[dict[str, Any]]) -> list[Any]:
     """Return each result, or the status if it is not done."""
     return [each["result"] if each["status"] == "done" else each["status"] for each in outcomes]
+
+
+def clear_jobs(conn: Connection) -> None:
+    """Delete all jobs, waits and signals, between the rounds of a test."""
+    conn.execute(
+        "delete from mdm.aa_job; delete from mdm.aa_job_step; delete from mdm.aa_job_signal;"
+        " delete from mdm.aa_job_wait; delete from mdm.aa_job_wait_item; delete from mdm.aa_job_wait_event"
+    )
