@@ -19,6 +19,7 @@ from chaos import (
     storm,
     supervisor,
     windows,
+    workflows,
     zombies,
 )
 from chaos.world import world
@@ -31,6 +32,7 @@ CHAPTERS = {
     "silent": silent.run,
     "returns": returns.run,
     "order": order.run,
+    "workflows": workflows.run,
     "rates": rates.run,
     "disk": disk.run,
     "failover": failover.run,

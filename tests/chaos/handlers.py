@@ -14,8 +14,8 @@ from time import monotonic, sleep, time
 
 import psycopg
 
-from chaos.kinds import CHUNKS, STORM, WINDOWS
-from jobrunner import BulkContext, Jobs
+from chaos.kinds import BRANCHES, CHUNKS, STORM, WINDOWS, WORKFLOWS
+from jobrunner import BulkContext, Jobs, Signal
 from jobrunner.errors import PermanentError, Snooze
 from jobrunner.job import Context, Handler, Job
 
@@ -175,6 +175,42 @@ def flaky_in_bulk(ctx: BulkContext, items: list[Item]) -> None:
     ctx.write("select 1 / %s", [min(job.attempts - 1 + job.id % 3 for job in map(ctx.job, items))])
 
 
+def root(job: Job, ctx: Context) -> list[object]:
+    """A chain of two, a fan-out, a signal and a sleep, with one effect before each and one at the end."""
+
+    def write(part: int) -> None:
+        ctx.write(INSERT, (job.id, part, os.getpid()))
+
+    def child(kind: str, number: int) -> dict[str, object]:
+        return {"job_kind": kind, "payload": {"root": job.id, "number": number}}
+
+    number = job.id
+    for part in range(2):
+        write(part)
+        number = ctx.wait(f"link {part}", child("f_leaf", number))
+    write(2)
+    numbers = ctx.wait("branches", [child("f_branch", number + n) for n in range(BRANCHES)])
+    write(3)
+    answer = ctx.wait("go", Signal(f"go {job.id}"))
+    write(4)
+    ctx.sleep("rest", 0.2)
+    write(5)
+    return [numbers, answer]
+
+
+def branch(job: Job, ctx: Context) -> object:
+    """One effect, and the result of a leaf."""
+    ctx.write(INSERT, (job.id, 0, os.getpid()))
+    return ctx.wait("leaf", {"job_kind": "f_leaf", "payload": job.payload})
+
+
+def leaf(job: Job, ctx: Context) -> int:
+    """One effect, and the next number."""
+    sleep(0.2)
+    ctx.write(INSERT, (job.id, 0, os.getpid()))
+    return int(job.payload["number"]) + 1
+
+
 BASES: dict[str, Handler] = {
     "bulk": Jobs().bulk(Item, size=10)(in_bulk).handler(),
     "flaky_bulk": Jobs().bulk(Item, size=10, wait=0.2)(flaky_in_bulk).handler(),
@@ -193,5 +229,8 @@ BASES: dict[str, Handler] = {
     "stuck": stuck,
     "crash": crash,
     "timeouts": timeouts,
+    "root": root,
+    "branch": branch,
+    "leaf": leaf,
 }
-HANDLERS: dict[str, Handler] = {kind: BASES[base] for kind, base in {**WINDOWS, **STORM}.items()}
+HANDLERS: dict[str, Handler] = {kind: BASES[base] for kind, base in {**WINDOWS, **STORM, **WORKFLOWS}.items()}

@@ -75,6 +75,8 @@ STORM: Final = {
     "s_poison": "poison",
     "s_timeouts": "timeouts",
 }
+BRANCHES: Final = 3
+WORKFLOWS: Final = {"f_root": "root", "f_branch": "branch", "f_leaf": "leaf"}
 # handler -> the status its jobs end in, and their effects
 ENDS: Final = {
     "effect": ("done", 1),
@@ -94,4 +96,7 @@ ENDS: Final = {
     "crash": ("failed", 0),
     "stuck": ("dlq", 0),
     "timeouts": ("done", 1),
+    "root": ("done", 6),
+    "branch": ("done", 1),
+    "leaf": ("done", 1),
 }

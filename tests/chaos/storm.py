@@ -26,14 +26,16 @@ from runnerkit import KILL, TERM, Command, faults
 
 SKEW: Final = str(Path(__file__).parent / "skew")
 TIMEOUTS: Final = ("statement timeout", "lock timeout", "idle-in-transaction timeout")
+HELD: Final = "select split_part(claimed_by, '/', 2), count(*) from mdm.aa_job where status = 'running' group by 1"
 CLIENTS: Final = "select pid from pg_stat_activity where backend_type = 'client backend' and application_name like %s"
 
 
 class Storm:
     """The runners, and what is done to them."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, kinds: list[str]) -> None:
         self.world = world
+        self.kinds = kinds
         self.proxy = Proxy(socket_path(world.server))
         self.dead: list[int] = []
         self.deeds: Counter[str] = Counter()
@@ -44,7 +46,7 @@ class Storm:
         dsn = self.proxy.dsn() if number == 2 else None
         extra = {"PATHS": SKEW} if number == 3 else {}
         arguments = ("--concurrency", "3", "--grace", "5", "--log-level", "warning")
-        return self.world.runner(list(STORM), *arguments, dsn=dsn, **extra)
+        return self.world.runner(self.kinds, *arguments, dsn=dsn, **extra)
 
     def replace(self, number: int) -> None:
         """Open a new runner in the place of a dead one."""
@@ -62,10 +64,33 @@ class Storm:
                 self.world.expect(code == ConnectError.exit_code, f"a runner ended with {code}: {runner.log[-500:]}")
                 self.replace(number)
 
+    def stop(self, conn: Connection) -> None:
+        """End the runners in good order, and recover what is left."""
+        for runner in self.runners:
+            runner.signal(TERM)
+        for runner in self.runners:
+            # told to stop before it had started; started while there was no server
+            self.world.expect(
+                runner.end() in (0, 5, -TERM, ConnectError.exit_code),
+                f"a runner ended with {runner.process.returncode}: {runner.log[-500:]}",
+            )
+            self.world.expect(not faults(runner.log), f"a runner's log has a fault: {faults(runner.log)}")
+            runner.close()
+        self.proxy.close()
+        recover_of(conn, [*self.dead, *(runner.pid for runner in self.runners)])
+
     # -- the deeds
 
     def kill(self) -> None:
-        number = random.randrange(4)
+        self._kill(random.randrange(4))
+
+    def kill_busy(self) -> None:
+        """Kill the runner that has the most jobs."""
+        with self.world.connect() as conn:
+            held = dict(conn.execute(HELD).fetchall())
+        self._kill(max(range(4), key=lambda number: held.get(str(self.runners[number].pid), 0)))
+
+    def _kill(self, number: int) -> None:
         self.runners[number].signal(KILL)
         self.runners[number].end()
         self.replace(number)
@@ -136,7 +161,7 @@ def run(world: World, conn: Connection) -> None:
     conn.execute("alter database mdm set statement_timeout = '400ms'")
     conn.execute("alter database mdm set idle_in_transaction_session_timeout = '500ms'")
     producers = [by_psycopg(world.server, list(STORM), 0.02), by_pg8000(world.server, list(STORM), 0.02)]
-    storm = Storm(world)
+    storm = Storm(world, list(STORM))
     for producer in producers:
         producer.start()
     with recovery(world, storm):
@@ -193,18 +218,7 @@ def _settle(world: World, conn: Connection, storm: Storm, producers: list[Produc
     """End producers and runners in good order, recover what is left, and let one runner do it."""
     for producer in producers:
         producer.stop()
-    for runner in storm.runners:
-        runner.signal(TERM)
-    for runner in storm.runners:
-        # told to stop before it had started; started while there was no server
-        world.expect(
-            runner.end() in (0, 5, -TERM, ConnectError.exit_code),
-            f"a runner ended with {runner.process.returncode}: {runner.log[-500:]}",
-        )
-        world.expect(not faults(runner.log), f"a runner's log has a fault: {faults(runner.log)}")
-        runner.close()
-    storm.proxy.close()
-    recover_of(conn, [*storm.dead, *(runner.pid for runner in storm.runners)])
+    storm.stop(conn)
     rest = world.runner(list(STORM), "--drain-all", "--concurrency", "8")
     world.expect(rest.end(180) == 0, f"the runner that does the rest: {rest.log[-500:]}")
     rest.close()
