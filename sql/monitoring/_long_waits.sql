@@ -79,9 +79,9 @@ language plpgsql
 as $$
 declare
   c_most_steps constant int := 10;
-  c_order constant text[] := array['lock key blocked', 'waits for its batch', 'not due', 'kind paused',
-    'no connections', 'lock key taken', 'limit reached', 'no live runner', 'rate limited', 'workers busy',
-    'row locked', 'behind others'];
+  c_order constant text[] := array['lock key blocked', 'waits for its batch', 'waits for jobs',
+    'waits for a signal', 'sleeping', 'not due', 'kind paused', 'no connections', 'lock key taken', 'limit reached',
+    'no live runner', 'rate limited', 'workers busy', 'row locked', 'behind others'];
   v_job mdm.aa_job := p_job;
 begin
   for i in 1 .. c_most_steps loop
@@ -93,7 +93,7 @@ begin
       and (o.reason <> 'no live runner' or not (
         select mdm._has_unregistered_worker(k, p_moved_since) from mdm.aa_job_kind k where k.job_kind = v_job.job_kind))
     order by (o.moved_at > p_moved_since and o.reason <> 'not due') is true, array_position(c_order, o.reason);
-    exit when (o_reason in ('lock key blocked', 'waits for its batch', 'behind others')) is not true;
+    exit when (o_reason in ('lock key blocked', 'waits for its batch', 'waits for jobs', 'behind others')) is not true;
     select j.* into v_job from mdm.aa_job j where j.id = o_blocker_id;
     exit when v_job.status is distinct from 'pending';
   end loop;
@@ -249,6 +249,22 @@ begin
       o_problem := format('job %s must finish first, and is %s', o_job_id, left(v_root.o_detail, 300));
       o_remedy := format('%s mdm.run_job_now(%2$s), or skip it with "jobrunner stop %2$s".',
         case when v_waiter.attempts > 0 then 'Fix the cause and call' else 'Call' end, o_job_id);
+    when o_cause = 'waits for a signal' then
+      o_cause := 'signal';
+      o_problem := format('job %s must finish first, and its %s', o_job_id, v_root.o_detail);
+      o_remedy := format('Send it from the job''s page in the dashboard or with "jobrunner signal KEY%s", or skip the '
+        'job with "jobrunner stop %s".', ' --tenant ' || v_waiter.tenant_id::text, o_job_id);
+    when o_cause = 'sleeping' then
+      o_cause := 'sleep';
+      o_problem := format('job %s must finish first, and %s', o_job_id, v_root.o_detail);
+      o_remedy := format('Let it sleep, or call mdm.run_job_now(%s).', o_job_id);
+    when o_cause = 'waits for jobs' and v_root.o_blocker_id is not null
+      and (select j.claimed_at <= c_moved_since from mdm.aa_job j where j.id = v_root.o_blocker_id) is not true
+    then
+      o_cause := 'workflow';
+      o_problem := format('job %s must finish first, and its workflow has reached job %s', v_waiter.id, o_job_id);
+      o_remedy := format('Raise warn_after of %s if the workflow needs this long.', p_job.job_kind);
+      o_job_id := v_waiter.id;
     when o_cause = 'kind paused' then
       o_problem := format('the kind %s is paused', v_waiter.job_kind);
       o_remedy := format('Run "jobrunner resume %s".', v_waiter.job_kind);
@@ -267,7 +283,7 @@ begin
       o_is_moving := p_job.due_at is not null;
       o_problem := 'all workers are busy' || coalesce(', the longest with job ' || v_root.o_blocker_id, '');
       o_remedy := 'Add runners, or raise --concurrency.';
-    when o_cause in ('lock key taken', 'limit reached', 'workers busy', 'waits for its batch')
+    when o_cause in ('lock key taken', 'limit reached', 'workers busy', 'waits for its batch', 'waits for jobs')
       and v_root.o_blocker_id is not null
     then
       o_is_moving := o_is_moving and o_cause <> 'workers busy';
@@ -282,6 +298,7 @@ begin
           where k.job_kind = v_waiter.job_kind
             and mdm._tenant_max_running(k, v_waiter.tenant_id, null) < mdm._unlimited()))
         when 'workers busy' then 'one'
+        when 'waits for jobs' then format('up the workflow of job %s', v_waiter.id)
         else format('up the batch of job %s', v_waiter.id)
       end) h;
     when o_cause in ('limit reached', 'rate limited') then
@@ -300,7 +317,7 @@ begin
       o_cause := coalesce(o_cause, 'unknown');
       o_job_id := v_waiter.id;
   end case;
-  if not v_is_direct and o_cause not in ('retrying job', 'delayed job', 'dead job') then
+  if not v_is_direct and o_cause not in ('retrying job', 'delayed job', 'dead job', 'signal', 'sleep', 'workflow') then
     o_problem := format('job %s must finish first, but %s', v_waiter.id, o_problem);
   end if;
 end
@@ -320,6 +337,8 @@ set max_parallel_workers_per_gather = 0
 as $$
 declare
   c_day_seconds constant int := 86400;
+  -- Work goes on, or waits as its handler intends.
+  c_no_standstill constant text[] := array['workers busy', 'unknown', 'signal', 'sleep', 'workflow'];
 begin
   return query
     with line as materialized (
@@ -372,7 +391,7 @@ begin
       group by j.job_kind, j.cause, j.job_id, j.is_slow)
     select m.job_kind, 'long_wait', m.tenant_id, m.jobs, date_trunc('second', clock_timestamp() - m.since)::text,
       format('Jobs are waiting too long: %s. %s', m.problem, m.remedy), format('%s waits: %s', m.job_kind, m.problem),
-      m.since, m.job_id, m.cause, not m.is_slow and m.cause not in ('workers busy', 'unknown')
+      m.since, m.job_id, m.cause, not m.is_slow and m.cause <> all (c_no_standstill)
     from merged m
     where m.place <= case when m.cause in ('workers busy', 'unknown') then 1 else 3 end;
 end

@@ -144,6 +144,7 @@ $$;
 comment on function mdm._rate_obstacles(mdm.aa_job, mdm.aa_job_kind) is
   'The rates that a pending job waits for. Private.';
 
+-- Of a large wait, only the items just before an unfinished one are counted.
 create or replace function mdm._wait_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint)
 language plpgsql
@@ -151,16 +152,23 @@ stable
 parallel safe
 as $$
 declare
+  c_counted constant int := 1000;
   v_wait mdm.aa_job_wait := (select w from mdm.aa_job_wait w where w.job_id = p_job.id and w.state = 'open');
+  v_last_place int := v_wait.size;
+  v_at_least text;
   v_open record;
 begin
   if v_wait.job_id is null then
     return;
+  elsif v_wait.size > c_counted then
+    v_last_place := (mdm._unfinished_item(v_wait)).o_place;
+    v_at_least := 'at least ';
   end if;
   select count(i.child_id) as jobs, max(i.child_id) as last_id, count(i.signal) as signals, min(i.signal) as signal
   into v_open
   from mdm._wait_items(p_job.id, v_wait.wait_no) i
-  where i.status in ('pending', 'running');
+  where i.place between v_last_place - c_counted + 1 and v_last_place
+    and i.status in ('pending', 'running');
   until := v_wait.deadline;
 
   if mdm._is_sleep(v_wait) then
@@ -172,7 +180,7 @@ begin
   if v_open.signals > 0 then
     reason := 'waits for a signal';
     detail := format('wait %L needs the signal %L%s%s', v_wait.name, v_open.signal,
-      ' of tenant ' || p_job.tenant_id::text, ', and ' || nullif(v_open.signals - 1, 0)::text || ' more');
+      ' of tenant ' || p_job.tenant_id::text, concat(', and ', v_at_least) || nullif(v_open.signals - 1, 0) || ' more');
     return next;
   end if;
   if v_open.jobs > 0 or v_open.signals = 0 then
@@ -180,8 +188,8 @@ begin
     blocker_id := v_open.last_id;
     detail := case
       when v_open.jobs > 0
-        then format('%s%s of %s jobs are unfinished, including job %s', 'wait ' || quote_literal(v_wait.name) || ': ',
-          v_open.jobs, v_wait.size, v_open.last_id)
+        then format('%s%s%s of %s jobs are unfinished, including job %s', 'wait ' || quote_literal(v_wait.name) || ': ',
+          v_at_least, v_open.jobs, v_wait.size, v_open.last_id)
       else format('%s is complete; a runner or mdm.close_batches() will make this job due',
         coalesce('wait ' || quote_literal(v_wait.name), 'the batch'))
     end;

@@ -254,7 +254,7 @@ begin
             or j.idempotency_key is not distinct from p_filter ->> 'idempotency_key')
           and (not p_filter ? 'delayed'
             or (j.status = 'pending' and j.available_at > statement_timestamp() and j.available_at < mdm._parked()))
-          and (not p_filter ? 'retrying' or j.attempts > 0)
+          and (not p_filter ? 'retrying' or (j.attempts > 0 and j.available_at <> mdm._waiting_time()))
           and (not p_filter ? 'lock_key' or j.lock_key is not distinct from p_filter ->> 'lock_key')
           and (not p_filter ? 'payload' or not exists (
             select

@@ -255,7 +255,8 @@ begin
     from mdm.aa_job j
     where j.id = any (v_job_ids)
       and j.completed_at is null
-      and j.attempts > (j.claimed_at is not null)::int;
+      and j.attempts > (j.claimed_at is not null)::int
+      and j.available_at <> mdm._waiting_time();  -- its retry has got as far as a wait
 end
 $$;
 
@@ -451,6 +452,7 @@ begin
     cross join lateral (
       select case
         when s.status = 'running' then 'is still running'
+        when mdm._is_workflow(s.last_job_id) and mdm._is_waiting(s.last_job_id) then 'is a workflow that still waits'
         when s.attempts > 0 then 'is retrying'
         else 'has not started'
       end) t (state)

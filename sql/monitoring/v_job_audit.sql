@@ -21,11 +21,11 @@ where a.action in ('job_enqueued', 'job_done', 'job_dlq', 'job_replay', 'job_dis
   and (bound.tenant_ids is null or a.tenant_id = any (bound.tenant_ids));
 
 comment on view mdm.v_job_audit is
-  'The audit log''s entries about jobs, kinds and schedules, including those of deleted jobs. A login that is bound to '
-  'tenants sees only theirs. Filter by occurred_at, or the whole log is scanned.';
+  'The audit log''s entries about jobs, signals, kinds and schedules, including those of deleted jobs. A login that '
+  'is bound to tenants sees only theirs. Filter by occurred_at, or the whole log is scanned.';
 comment on column mdm.v_job_audit.occurred_at is 'Time of the action.';
 comment on column mdm.v_job_audit.action is 'What happened, such as job_discard.';
-comment on column mdm.v_job_audit.object_type is 'Type of the object, such as job, job_kind or job_schedule.';
+comment on column mdm.v_job_audit.object_type is 'Type of the object, such as job, job_kind, job_schedule or signal.';
 comment on column mdm.v_job_audit.object_id is 'ID or name of the object, as text.';
 comment on column mdm.v_job_audit.tenant_id is 'Tenant, or NULL if the object has none.';
 comment on column mdm.v_job_audit.tenant_name is 'Name of the tenant.';

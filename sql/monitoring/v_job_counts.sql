@@ -19,7 +19,7 @@ order by k.job_kind;
 comment on view mdm.v_job_counts is 'Exact job counts by kind and state.';
 comment on column mdm.v_job_counts.job_kind is 'Job kind.';
 comment on column mdm.v_job_counts.due is 'Pending and due now.';
-comment on column mdm.v_job_counts.later is 'Pending but not yet due: retries and delayed jobs.';
+comment on column mdm.v_job_counts.later is 'Pending but not yet due: retries, delayed jobs, and those that wait.';
 comment on column mdm.v_job_counts.running is 'Claimed by a worker.';
 comment on column mdm.v_job_counts.done is 'Done and not yet purged.';
 comment on column mdm.v_job_counts.failed is 'Stopped (cancelled) jobs.';

@@ -9,8 +9,10 @@ from (
   cross join lateral mdm.find_entries(j.id) a
   left join mdm.aa_principal p on p.id = a.actor_principal_id
   union all
-  select j.id, coalesce(j.completed_at, j.heartbeat_at, j.claimed_at, j.due_at, j.available_at), 'is ' || j.status,
-    null, null,
+  select j.id,
+    coalesce(j.completed_at, j.heartbeat_at, j.claimed_at, j.due_at,
+      (select w.opened_at from mdm.aa_job_wait w where w.job_id = j.id and w.state = 'open'), j.available_at),
+    'is ' || j.status, null, null,
     concat_ws(', ',
       format('attempt %s of %s', j.attempts, j.max_attempts),
       'worker ' || j.claimed_by,

@@ -189,6 +189,7 @@ grant execute on function
   mdm.job_rates(),
   mdm.job_stats(text),
   mdm.job_batch(bigint),
+  mdm.job_workflow(bigint),
   mdm.job_timeline(bigint, boolean),
   mdm.search_jobs(jsonb, int, jsonb, interval),
   mdm.job_runners(),

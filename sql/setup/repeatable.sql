@@ -204,6 +204,8 @@
 \ir ../monitoring/job_forecast.sql
 \ir ../monitoring/tenant_limits.sql
 \ir ../monitoring/job_batch.sql
+\ir ../monitoring/_workflow_tree.sql
+\ir ../monitoring/job_workflow.sql
 \ir ../monitoring/job_timeline.sql
 \ir ../monitoring/search_jobs.sql
 \ir ../monitoring/job_stats.sql

@@ -82,6 +82,7 @@ WATCHING = {
     "job_backlog",
     "job_rates",
     "job_batch",
+    "job_workflow",
     "job_timeline",
     "search_jobs",
     "job_stats",
@@ -381,7 +382,7 @@ def test_functions_never_use_objects_from_the_callers_search_path(trapped: Calla
     call(admin, "group_dead_jobs", filter={"similar_error": "x 1"})
     for function in ("job_overview", "job_minutes", "job_runners", "job_tenants", "job_backlog", "job_stats"):
         call(admin, function)
-    for function in ("job_timeline", "job_batch"):
+    for function in ("job_timeline", "job_batch", "job_workflow"):
         call(admin, function, job_id=dead["id"])
     call(admin, "search_jobs", filter={"text": "x", "payload": {"a": 1}})
     call(admin, "stop_jobs", filter={"tenant": str(tenant_id), "last_error": "x"}, dry_run=False)

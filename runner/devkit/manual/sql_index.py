@@ -30,7 +30,9 @@ ENGINE: Final = {
         "cancel_job stop_job stop_jobs replay_job replay_jobs run_job_now retry_jobs discard_job discard_jobs "
         "purge_tenant"
     ),
-    "Find and inspect jobs": "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch",
+    "Find and inspect jobs": (
+        "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch job_workflow"
+    ),
     "Monitor the queue": (
         "job_overview job_backlog job_runners job_tenants job_stats job_minutes job_metrics count_jobs count_runners "
         "oldest_due job_rates job_warnings job_incidents job_forecast tenant_limits oldest_transaction is_bound_login "

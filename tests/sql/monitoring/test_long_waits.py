@@ -9,6 +9,7 @@ from json import dumps
 
 import pytest
 
+from factories import waits
 from factories.dashboard import bind
 from factories.jobs import call, claim, claim_one, enqueue, fail, finish, make_kind, make_tenant, refused, rows, value
 from factories.limits import pass_time
@@ -142,6 +143,35 @@ def head_behind_its_batch(conn, tenant):
     return {"lock_key": "k"}, "the batch is complete"
 
 
+def waiting_head(conn, tenant, *items):
+    head = strict_head(conn, tenant)
+    waits.wait(conn, claim_one(conn, OTHER), *items)
+    return head
+
+
+def head_behind_a_hung_child(conn, tenant):
+    head = waiting_head(conn, tenant, {"job_kind": OTHER}, {"signal": "go"})
+    child = claim_one(conn, OTHER)
+    return {"lock_key": "k"}, f"job {child['id']} (other) has held up the workflow of job {head} for 16 min"
+
+
+def head_behind_a_paused_grandchild(conn, tenant):
+    waiting_head(conn, tenant, {"job_kind": OTHER})
+    waits.wait(conn, claim_one(conn, OTHER), {"job_kind": OTHER})
+    call(conn, "pause_kind", job_kind=OTHER)
+    return {"lock_key": "k"}, "must finish first, but the kind other is paused"
+
+
+def head_behind_a_signal(conn, tenant):
+    head = waiting_head(conn, tenant, {"signal": "go"})
+    return {"lock_key": "k"}, f"job {head} must finish first, and its wait 'first' needs the signal 'go'"
+
+
+def sleeping_head(conn, tenant):
+    head = waiting_head(conn, tenant, {"sleep": "1 day"})
+    return {"lock_key": "k"}, f"job {head} must finish first, and the sleep 'first' ends at"
+
+
 def no_runner(conn, tenant):
     announce(conn, kinds=[OTHER])
     return {}, "no runner serves this kind"
@@ -172,6 +202,10 @@ WAYS = {
     paused_head: "kind paused",
     head_behind_a_hung_slot: "lock key blocked",
     head_behind_its_batch: "waits for its batch",
+    head_behind_a_hung_child: "waits for jobs",
+    head_behind_a_paused_grandchild: "waits for jobs",
+    head_behind_a_signal: "waits for a signal",
+    sleeping_head: "sleeping",
     no_runner: "no live runner",
     no_connections: "no connections",
     locked_rows: "row locked",
@@ -252,6 +286,45 @@ def test_warn_after_decides_when_and_a_paused_kind_raises_nothing(conn, monitor)
     assert incidents(monitor) == []
     with refused("MJ005"):
         make_kind(conn, KIND, warn_after="0s")
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize(
+    ("item", "remedy"), [({"signal": "go"}, '"jobrunner signal KEY --tenant '), ({"sleep": "9 days"}, "run_job_now")]
+)
+def test_signal_or_sleep_is_no_incident_and_no_standstill_for_the_jobs_behind(conn, monitor, item, remedy, is_nested):
+    tenant = make_tenant(conn)
+    waiter = waiting_head(conn, tenant, {"job_kind": OTHER} if is_nested else item)
+    if is_nested:
+        child = claim_one(conn, OTHER)
+        waits.wait(conn, child, item)
+        waiter = child["id"]
+    wait(conn, 3 * 24 * 60)
+    assert incidents(monitor) == []
+    assert rows(monitor, "select * from mdm.v_job_health where warning is not null and subject = %s", OTHER) == []
+    enqueue(conn, KIND, lock_key="k", tenant_id=tenant)
+    assert claim(conn, KIND) == []
+    wait(conn)
+    [incident] = incidents(monitor)
+    assert (incident["job_id"], incident["is_critical"]) == (waiter, False)
+    assert remedy in incident["warning"]
+
+
+def test_workflow_is_a_standstill_for_the_jobs_behind_only_once_its_child_hangs(conn, monitor):
+    head = waiting_head(conn, None, {"job_kind": OTHER})
+    enqueue(conn, KIND, lock_key="k")
+    assert claim(conn, KIND) == []
+    wait(conn)
+    child = claim_one(conn, OTHER)
+    assert [(each["job_id"], each["is_critical"]) for each in incidents(monitor)] == [(head, False)]
+    wait(conn)
+    assert [(each["job_id"], each["is_critical"]) for each in incidents(monitor)] == [(child["id"], True)]
+
+
+def test_explain_job_counts_only_a_part_of_a_large_wait(conn, monitor):
+    head = waiting_head(conn, None, *[{"job_kind": OTHER}] * 1100)
+    [obstacle] = call(monitor, "explain_job", job_id=head)
+    assert obstacle["detail"] == f"wait 'first': at least 1000 of 1100 jobs are unfinished, including job {head + 1100}"
 
 
 def test_bound_login_is_not_told_of_another_tenants_job(conn, monitor):
@@ -364,5 +437,8 @@ def test_schedule_that_keeps_skipping_names_its_job(conn, monitor):
     conn.execute("update mdm.aa_job_schedule set last_at = last_at - interval '21 minutes'")
     [incident] = incidents(monitor)
     assert incident["summary"] == f"Schedule poll skips its runs: job {job['id']} is still running"
-    finish(conn, job)
+    waits.wait(conn, job, {"signal": "go"})
+    assert incidents(monitor)[0]["summary"].endswith("is a workflow that still waits")
+    waits.send(conn, "go")
+    finish(conn, waits.resume(conn, kind=KIND)[0])
     assert incidents(monitor) == []

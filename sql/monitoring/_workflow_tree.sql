@@ -1,0 +1,213 @@
+-- The rows of job_workflow. A workflow can have millions of jobs, so both what is read and what is returned have a
+-- budget. The tables of waits have no tenant policy: they are reached only through jobs that the login can see.
+
+-- A job with an idempotency key can have several parents, of which this takes one.
+create or replace function mdm._lineage(p_job_id bigint)
+returns table (job_id bigint, height int, wait_no int, place int)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_most_levels constant int := 100;
+  v_ids bigint[] := '{}';
+begin
+  job_id := p_job_id;
+  for v_height in 0 .. c_most_levels loop
+    height := v_height;
+    return next;
+    v_ids := v_ids || job_id;
+    select i.job_id, i.wait_no, i.place
+    into job_id, wait_no, place
+    from mdm.aa_job_wait_item i
+    where i.child_id = v_ids[height + 1]
+      and i.wait_no > 0
+      and i.job_id <> all (v_ids)
+      and (select true from mdm.aa_job j where j.id = i.job_id)
+    limit 1;
+    exit when not found;
+  end loop;
+end
+$$;
+
+comment on function mdm._lineage(bigint) is
+  'Returns a job and its visible ancestors, each with the wait and the place that lead down to the job. Private.';
+
+-- Jobs and signals can be purged after a wait has closed, and a signal can come too late. The outcomes then say what
+-- the handler was told. Inlined.
+create or replace function mdm._shown_items(p_job_id bigint, p_wait_no int, p_statuses jsonb)
+returns table (place int, child_id bigint, signal text, status text, ended_at timestamptz)
+language sql
+stable
+parallel safe
+as $$
+  select i.place, i.child_id, i.signal,
+    coalesce(case when i.signal is not null or i.status = 'deleted' then p_statuses ->> (i.place - 1) end, i.status),
+    i.ended_at
+  from mdm._wait_items(p_job_id, p_wait_no) i;
+$$;
+
+comment on function mdm._shown_items(bigint, int, jsonb) is
+  'Returns the items of a wait. p_statuses has the statuses of its outcomes, or is NULL while it has none. Private.';
+
+create or replace function mdm._summarize_wait(
+  p_job_id bigint,
+  p_wait_no int,
+  p_statuses jsonb,
+  out o_counts jsonb,
+  out o_places int[])
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_examples constant int := 5;
+begin
+  with part as materialized (
+    select i.status, count(*) as items, (array_agg(i.place order by i.place))[:c_examples] as places
+    from mdm._shown_items(p_job_id, p_wait_no, p_statuses) i
+    group by i.status, i.signal is null)
+  select (select jsonb_object_agg(c.status, c.items)
+      from (select p.status, sum(p.items) as items from part p group by p.status) c),
+    array(select unnest(p.places) from part p)
+  into o_counts, o_places;
+end
+$$;
+
+comment on function mdm._summarize_wait(bigint, int, jsonb) is
+  'Counts all items of a wait by status, and returns the places of the first jobs and signals of each. Private.';
+
+-- The budget goes to the job itself, then to its ancestors, then to the others level by level, and within a job to its
+-- latest waits. path has the wait number and place of each step down from the root, and so sorts the rows into a tree.
+create or replace function mdm._workflow_rows(p_job_id bigint)
+returns table (
+  path int[],
+  type text,
+  job_id bigint,
+  parent_id bigint,
+  name text,
+  status text,
+  since timestamptz,
+  ended_at timestamptz,
+  deadline timestamptz,
+  size int,
+  counts jsonb)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_first_items constant int := 10;
+  c_most_waits constant int := 30;
+  v_rows_left int := 200;
+  v_reads_left int := 120000;
+  v_queue jsonb[];
+  v_next int := 0;
+  v_expanded bigint[] := '{}';
+  v_node record;
+  v_wait record;
+  v_item record;
+  v_statuses jsonb;
+  v_places int[];
+begin
+  with line as materialized (select l.* from mdm._lineage(p_job_id) l)
+  select array_agg(to_jsonb(l) || jsonb_build_object(
+      'parent_id', (select a.job_id from line a where a.height = l.height + 1),
+      'path', array(
+        select s.step
+        from line a
+        cross join lateral (values (1, a.wait_no), (2, a.place)) s (no, step)
+        where a.height > l.height
+        order by a.height desc, s.no)) order by l.height)
+  into v_queue
+  from line l;
+
+  while v_next < cardinality(v_queue) loop
+    v_next := v_next + 1;
+    select n.*
+    into v_node
+    from jsonb_to_record(v_queue[v_next])
+      n (job_id bigint, parent_id bigint, path int[], wait_no int, place int, status text, ended_at timestamptz);
+    return query
+      select v_node.path, 'job', v_node.job_id, v_node.parent_id, j.job_kind,
+        case when w.is_waiting then 'waiting' else coalesce(j.status::text, v_node.status) end,
+        j.created_at, coalesce(j.completed_at, v_node.ended_at), null::timestamptz, w.waits, null::jsonb
+      from (
+        select count(*)::int as waits, bool_or(o.state = 'open') as is_waiting
+        from mdm.aa_job_wait o
+        where o.job_id = v_node.job_id
+          and o.wait_no > 0
+          and (select true from mdm.aa_job v where v.id = v_node.job_id)) w
+      left join mdm.aa_job j on j.id = v_node.job_id;
+    continue when v_node.job_id = any (v_expanded) or not exists (select from mdm.aa_job j where j.id = v_node.job_id);
+    v_expanded := v_expanded || v_node.job_id;
+
+    for v_wait in
+      select w.*, mdm._is_sleep(w) as is_sleep
+      from mdm.aa_job_wait w
+      where w.job_id = v_node.job_id
+        and w.wait_no > 0
+        and (w.wait_no = v_node.wait_no or w.wait_no > (
+          select max(o.wait_no) - c_most_waits from mdm.aa_job_wait o where o.job_id = v_node.job_id))
+      order by w.wait_no desc
+    loop
+      continue when v_rows_left <= 0 and v_wait.wait_no is distinct from v_node.wait_no;
+      v_statuses := jsonb_path_query_array(v_wait.outcomes, '$[*].status');
+      v_places := '{}';
+      counts := null;
+      if not v_wait.is_sleep and v_rows_left > 0 then
+        if v_wait.size <= v_reads_left then
+          v_reads_left := v_reads_left - v_wait.size;
+          select s.o_counts, s.o_places
+          into counts, v_places
+          from mdm._summarize_wait(v_node.job_id, v_wait.wait_no, v_statuses) s;
+        end if;
+        v_places := v_places || array(select generate_series(1, least(v_wait.size, c_first_items)));
+      end if;
+      return query
+        select v_node.path || v_wait.wait_no, case when v_wait.is_sleep then 'sleep' else 'wait' end, null::bigint,
+          v_node.job_id, v_wait.name,
+          case
+            when v_wait.state = 'open' then 'waiting'
+            when v_wait.state = 'reset' then 'reset'
+            when v_statuses ? 'timeout' then 'timeout'
+            when v_statuses @? '$[*] ? (@ != "done")' then 'failed'
+            else 'done'
+          end,
+          v_wait.opened_at, v_wait.closed_at, v_wait.deadline, case when v_wait.is_sleep then 0 else v_wait.size end,
+          counts;
+      v_rows_left := v_rows_left - 1;
+
+      for v_item in
+        select i.*, v_node.path || v_wait.wait_no || i.place as path
+        from (select distinct unnest(v_places)) p (place)
+        cross join lateral (
+          select s.*
+          from mdm._shown_items(v_node.job_id, v_wait.wait_no, v_statuses) s
+          where s.place = p.place
+          offset 0) i
+        where (v_wait.wait_no, i.place) is distinct from (v_node.wait_no, v_node.place)  -- that job is in the queue
+        order by i.place
+      loop
+        v_rows_left := v_rows_left - 1;
+        if v_item.signal is null then
+          v_queue := v_queue || jsonb_build_object('job_id', v_item.child_id, 'parent_id', v_node.job_id,
+            'path', v_item.path, 'status', v_item.status, 'ended_at', v_item.ended_at);
+        else
+          return query
+            select v_item.path, 'signal', null::bigint, v_node.job_id, v_item.signal,
+              case
+                when v_item.status <> 'pending' then v_item.status
+                when v_wait.state = 'open' then 'waiting'
+                else 'reset'
+              end,
+              null::timestamptz, v_item.ended_at, null::timestamptz, 0, null::jsonb;
+        end if;
+      end loop;
+    end loop;
+  end loop;
+end
+$$;
+
+comment on function mdm._workflow_rows(bigint) is 'Returns the rows of job_workflow, unordered. Private.';
