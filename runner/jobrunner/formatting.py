@@ -1,14 +1,17 @@
-"""Formats times and runner names for the command line and the dashboard, and parses the times that users type."""
+"""Formats times and runner names for the command line and the dashboard, and parses what users type."""
 
 from __future__ import annotations
 
+import json
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import Final, NoReturn
 
 from jobrunner.durations import parse_time
 from jobrunner.errors import UsageError
 
 UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
+# mdm._waiting_time(): a workflow or batch callback waits at this time, which no other job can have.
+WAITING_TIME: Final = datetime(9999, 12, 31, tzinfo=UTC)
 
 
 def span(length: timedelta | float | None) -> str:
@@ -46,3 +49,21 @@ def instant(text: str, *, past: bool = False) -> datetime:
         return parse_time(text, past=past)
     except ValueError as error:
         raise UsageError(str(error)) from None
+
+
+def signal_value(text: str) -> str:
+    """Check the JSON that a user typed, and return it as text so that numbers keep every digit. Raises UsageError."""
+    text = text.strip() or "null"
+    try:
+        json.loads(text, parse_int=str, parse_constant=_refuse_constant)
+    except RecursionError:
+        raise UsageError("the signal's value is nested too deeply: send a flatter one") from None
+    except ValueError as error:
+        raise UsageError(
+            f'the signal\'s value is not valid JSON ({error}): put text in double quotes, as in {{"by": "Ada"}}'
+        ) from None
+    return text
+
+
+def _refuse_constant(name: str) -> NoReturn:
+    raise ValueError(f"JSON has no {name}")

@@ -8,7 +8,7 @@ from typing import Any, Final
 import typer
 
 from jobrunner.cli.output import show, show_json, show_one
-from jobrunner.formatting import duration
+from jobrunner.formatting import WAITING_TIME, duration
 
 REASON_FIELDS: Final = ("reason", "detail", "until")
 
@@ -28,7 +28,7 @@ def show_details(
             fields["why"] = [dict(zip(REASON_FIELDS, row, strict=True)) for row in _reason_rows(reasons)]
         show_json(fields | {"history": [moment._asdict() for moment in history]})
         return
-    show_one(job._asdict())
+    show_one(job._asdict() | ({"available_at": None} if job.available_at == WAITING_TIME else {}))
     if reasons is not None:
         typer.echo("")
         show_reasons(reasons)
@@ -56,6 +56,8 @@ def _field(job: Any, name: str) -> Any:
             return job.tenant_name or job.tenant_id
         case "attempts":
             return f"{job.attempts}/{job.max_attempts}"
+        case "at" if job.at == WAITING_TIME:
+            return "on hold"
         case "duration_seconds":
             return duration(job.duration_seconds)
     return getattr(job, name)

@@ -51,7 +51,7 @@ app = typer.Typer(
 app.callback(invoke_without_command=True, epilog=EPILOG)(run)
 for command in (
     *(for_each_database(schema.migrate), enqueue.enqueue, for_each_database(status.status), kinds.kinds),
-    *(admin.pause, admin.resume, limit.limit, admin.explain, admin.stop, recover.recover),
+    *(admin.pause, admin.resume, limit.limit, admin.explain, admin.stop, admin.signal, recover.recover),
     *(for_each_database(doctor.doctor), top.top, web.web, exporter.exporter, schema.uninstall),
 ):
     app.command()(command)

@@ -1,4 +1,4 @@
-"""Actions on jobs, kinds, tenants, schedules and webhooks. An action is a verb and the fields of a form."""
+"""Actions on jobs, signals, kinds, tenants, schedules and webhooks. An action is a verb and the fields of a form."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries import dashboard, limits, operator, webhooks
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
+from jobrunner.formatting import signal_value
 from jobrunner.web.formats import plural
 from jobrunner.web.logins import Login
 from jobrunner.web.search import PAGE_SIZE, SEARCH_KEYS, filter_of
@@ -55,8 +56,11 @@ ACTIONS: Final = {
     "replay": Action("Replay", "replay_job", "A replayed job runs again, with its attempts reset."),
     "discard": Action("Discard", "discard_job", "A discarded job is deleted. The audit log keeps its payload."),
     "stop": Action("Stop", "stop_job", "A stopped job is cancelled. It runs again only if you replay it."),
-    "run": Action("Run", "run_job_now", "A delayed job becomes due now. Pauses and limits still apply."),
+    "run": Action("Run", "run_job_now", "A delayed or sleeping job becomes due now. Pauses and limits still apply."),
     "retry": Action("Retry", "retry_jobs", "Jobs that are waiting for a retry run now. Other jobs keep their time."),
+    "signal": Action(
+        "Send", "send_signal", "Every job of this tenant that waits for it gets the value, which cannot be changed."
+    ),
     "recover": Action(
         "Recover", "recover_runner", "Other runners take over its jobs. If it is still alive, they may run twice."
     ),
@@ -103,6 +107,8 @@ def perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
         tenant_id = UUID(fields["tenant_id"]) if fields.get("tenant_id") else None
         returned = login.act(dashboard.change_schedule(ACTIONS[verb].function, fields["schedule"], tenant_id))
         return ON_SCHEDULES[verb].format(name=fields["schedule"], result=returned)
+    if verb == "signal":
+        return _send_signal(login, fields)
     if verb == "recover":
         runners = runners_to_recover(login, fields)
         jobs = sum(len(login.act(recover_runner(runner.runner_id, crashed=True))) for runner in runners)
@@ -124,6 +130,16 @@ def runners_to_recover(login: Login, fields: Mapping[str, str]) -> list[Any]:
     if fields.get("all"):
         return login.ask(operator.vanished_runners())
     return [operator.vanished_runner(login.ask(operator.job_runners()), fields["runner"])]
+
+
+def job_awaiting_signal(login: Login, fields: Mapping[str, str]) -> Any:
+    """Return the job that the fields name. Raises UsageError unless it waits for their signal."""
+    job_id, key = int(fields["job_id"]), fields["signal"]
+    signals = [row for row in login.ask(dashboard.job_workflow(job_id)) if row.type == "signal"]
+    jobs = login.ask(dashboard.show_job(job_id))
+    if jobs and (job_id, key, "waiting") in [(row.parent_id, row.name, row.status) for row in signals]:
+        return jobs[0]
+    raise UsageError(f"Job {job_id} is not waiting for the signal {key}. It may have been sent, or the wait has ended.")
 
 
 def current_limits(login: Login, verb: str, fields: Mapping[str, str]) -> dict[str, str]:
@@ -173,6 +189,13 @@ def _change_each(login: Login, calls: list[Call[str]], *, keep: bool) -> Result:
             if outcome == "already_due":
                 notes.append(f"Skipped: job {call.params['job_id']} is already due.")
     return Result(len(calls) - len(notes), notes)
+
+
+def _send_signal(login: Login, fields: Mapping[str, str]) -> str:
+    key, value = fields["signal"], signal_value(fields.get("value", ""))
+    tenant_id = job_awaiting_signal(login, fields).tenant_id
+    is_first = login.act(operator.send_signal(key=key, json_text=value, tenant_id=tenant_id, actor_principal_id=None))
+    return f"Signal {key} was sent." if is_first else f"Signal {key} had been sent already, and keeps its first value."
 
 
 def _change_kind(login: Login, verb: str, fields: Mapping[str, str]) -> str:

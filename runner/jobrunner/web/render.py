@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -10,12 +9,10 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse
 
 from jobrunner.db.queries.limits import format_rate
-from jobrunner.formatting import ago, duration, process, span
+from jobrunner.formatting import WAITING_TIME, ago, duration, process, span
 from jobrunner.web import charts, formats
 
 STATUS_NAMES: Final = {"pending": "pending", "running": "running", "done": "done", "failed": "cancelled", "dlq": "dead"}
-# mdm._waiting_time(): a batch callback waits at this time, which no other job can have.
-CALLBACK_TIME: Final = datetime(9999, 12, 31, tzinfo=UTC)
 
 
 def render(template: str, status: int, **values: Any) -> HTMLResponse:
@@ -56,4 +53,4 @@ _pages.filters |= {
     "sparkline": charts.sparkline,
     "timestamp": formats.timestamp,
 }
-_pages.globals.update(link=link, status_names=STATUS_NAMES, callback_time=CALLBACK_TIME)
+_pages.globals.update(link=link, status_names=STATUS_NAMES, waiting_time=WAITING_TIME)

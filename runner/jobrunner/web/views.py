@@ -26,10 +26,13 @@ ROUTINE_REASONS: Final = (
     "expires",
     "not due",
     "waits for its batch",
+    "waits for jobs",
+    "waits for a signal",
+    "sleeping",
     "behind others",
     "next in line",
 )  # nothing to do with a kind
-TARGET_KEYS: Final = ("job_id", "schedule", "runner", "all", "endpoint", "event")
+TARGET_KEYS: Final = ("job_id", "schedule", "runner", "all", "endpoint", "event", "signal")
 
 Fields = Mapping[str, Any]
 Page = tuple[str, dict[str, Any]]
@@ -92,7 +95,7 @@ def jobs(login: Login, fields: Fields) -> Page:
 
 
 def job(login: Login, fields: Fields) -> Page:
-    """One job with its timeline and batch."""
+    """One job with its timeline, batch and workflow."""
     job_id = int(fields["job_id"])
     rows = login.ask(dashboard.show_job(job_id))
     if not rows:
@@ -107,6 +110,7 @@ def job(login: Login, fields: Fields) -> Page:
         "timeline": timeline,
         "other_error": None if job.last_error in shown else job.last_error,
         "batches": login.ask(dashboard.job_batch(job_id)),
+        "workflow": login.ask(dashboard.job_workflow(job_id)),
         "json_characters": dashboard.JSON_CHARACTERS,
         "refreshable": not full_audit,
     }
@@ -202,6 +206,7 @@ def act(login: Login, fields: Fields) -> Page:
         "preview": actions.change_jobs(login, calls, fields, keep=False) if calls else None,
         "limits": actions.current_limits(login, verb, fields) if verb in actions.LIMIT_FIELDS else {},
         "runners": actions.runners_to_recover(login, fields) if verb == "recover" and "all" in target else [],
+        "waiter": actions.job_awaiting_signal(login, fields) if verb == "signal" else None,
         "pauses": actions.PAUSES,
         "not_allowed": actions.NOT_ALLOWED,
         "back": local_path(fields.get("back")),

@@ -19,14 +19,19 @@ from factories.jobs import (
     Connection,
     audit,
     call,
+    claim,
+    claim_one,
     enqueue,
     enqueue_many,
+    fail,
     make_job,
     make_kind,
     make_tenant,
     status,
     statuses,
+    value,
 )
+from factories.waits import CHILD, finish_with, resume, start_parent, wait
 from servers.cluster import crash
 
 pytestmark = [pytest.mark.any_version, pytest.mark.slow]
@@ -77,6 +82,36 @@ def test_pages_render_correctly_in_every_theme_and_size(
                 path=f"{folder}/{name}-{look['color_scheme']}-{look['viewport']['width']}.png", full_page=True
             )
     assert {path: complaints for path, complaints in found.items() if complaints} == {}
+
+
+@pytest.mark.parametrize("look", LOOKS, ids=lambda look: f"{look['color_scheme']}-{look['viewport']['width']}")
+def test_workflow_renders_correctly_and_takes_its_signal_by_keyboard(
+    browser: Browser, dashboard: str, conn: Connection, look: dict[str, Any]
+) -> None:
+    parent = start_parent(conn, "publish", tenant_id=make_tenant(conn, "Acme"))
+    wait(conn, parent, CHILD, name="list")
+    finish_with(conn, claim_one(conn), 3)
+    parent, _ = resume(conn, "list", "publish")
+    wait(conn, parent, *[CHILD] * 40, {"signal": "review-7"}, name="load", timeout="3 days")
+    done, dead, sleeper, _ = claim(conn, limit=4)
+    finish_with(conn, done, 120)
+    fail(conn, dead, retryable=False)
+    wait(conn, sleeper, {"sleep": "1 hour"}, name="embargo")
+    person, folder = Person(browser, dashboard, **look).log_in("ops"), os.environ.get("DASHBOARD_PICTURES")
+    person.page.goto(f"/jobs/{sleeper['id']}")
+    for name in ("workflow", "signal"):
+        if name == "signal":
+            person.press("Send signal")
+            person.reads("Value as JSON")
+        if folder:
+            person.page.screenshot(
+                path=f"{folder}/{name}-{look['color_scheme']}-{look['viewport']['width']}.png", full_page=True
+            )
+        assert person.findings() == []
+    person.write('{"by": "Ada"}')
+    person.press("Send this signal")
+    person.reads("Signal review-7 was sent.")
+    assert value(conn, "select value from mdm.aa_job_signal") == {"by": "Ada"}
 
 
 def test_every_action_works_by_keyboard(browser: Browser, dashboard: str, conn: Connection) -> None:

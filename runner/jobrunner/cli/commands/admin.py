@@ -1,4 +1,4 @@
-"""The subcommands pause, resume, explain and stop. Each calls one function of schema mdm."""
+"""The subcommands pause, resume, explain, stop and signal. Each calls one function of schema mdm."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from jobrunner.cli.actions import one_by_one
 from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, JobIds, Reason, Yes, open_session, principal
 from jobrunner.cli.job_output import show_reasons
 from jobrunner.cli.output import cell, say
-from jobrunner.db.queries.operator import explain_job, pause_kind, resume_kind, stop_job
+from jobrunner.cli.tenants import tenant_ids
+from jobrunner.db.queries.operator import explain_job, pause_kind, resume_kind, send_signal, stop_job
 from jobrunner.errors import UsageError
-from jobrunner.formatting import instant
+from jobrunner.formatting import instant, signal_value
 
 
 def pause(
@@ -64,3 +65,19 @@ def stop(
     act = partial(stop_job, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
         one_by_one(session, jobs, "stop", act, yes=yes, as_json=as_json)
+
+
+def signal(
+    key: str,
+    value: Annotated[str | None, typer.Option(help="The JSON that the wait returns. Default: null.")] = None,
+    tenant: Annotated[str | None, typer.Option(help="Tenant of the waiting jobs (name or id). Default: none.")] = None,
+    actor: Actor = None,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Send a signal to the jobs that wait for it, now or within 30 days. The first value wins."""
+    send = partial(send_signal, key=key, json_text=signal_value(value or ""), actor_principal_id=principal(actor))
+    with open_session(dsn, "mdm_producer") as session:
+        is_first = session.run(send(tenant_id=None if tenant is None else tenant_ids(session, [tenant])[0]))
+    said = "was sent" if is_first else "had been sent already, and keeps its first value"
+    say(f"signal {cell(key, cut=None)} {said}", {"key": key, "sent": is_first}, as_json=as_json)

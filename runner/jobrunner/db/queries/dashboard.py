@@ -122,6 +122,12 @@ def job_batch(job_id: int) -> Call[list[Any]]:
     return function_call("job_batch", list, columns, job_id=job_id)
 
 
+def job_workflow(job_id: int) -> Call[list[Any]]:
+    """Return the workflow of a job as the rows of a tree, or none."""
+    columns = "depth, type, job_id, parent_id, name, status, since, ended_at, deadline, counts, omitted"
+    return function_call("job_workflow", list, columns, job_id=job_id)
+
+
 def job_backlog() -> Call[list[Any]]:
     """Return the job counts and the time to drain of each kind."""
     return Call(
@@ -146,7 +152,7 @@ def job_stats(period: str) -> Call[list[Any]]:
 
 
 def run_job_now(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
-    """Make a delayed job due."""
+    """Make a delayed or sleeping job due."""
     return function_call("run_job_now", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
 
 

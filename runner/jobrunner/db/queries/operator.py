@@ -89,6 +89,13 @@ def stop_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | None
     return function_call("stop_job", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
 
 
+def send_signal(*, key: str, json_text: str, tenant_id: UUID | None, actor_principal_id: UUID | None) -> Call[bool]:
+    """Send a signal; returns false if it had been sent before. MJ005 bad key or value, MJ007 another's tenant."""
+    return function_call(
+        "send_signal", value, key=key, value=json_text, tenant_id=tenant_id, actor_principal_id=actor_principal_id
+    )
+
+
 def replay_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[int, str]]]:
     """Replay the dead jobs that match a filter; returns ids and outcomes. MJ005 bad filter, MJ006 empty one."""
     return function_call("replay_jobs", outcomes, "job_id, outcome", filter=Jsonb(filter), **options)

@@ -1,0 +1,127 @@
+"""A workflow in the dashboard and on the command line: its tree, its signals and its sleeps."""
+
+from __future__ import annotations
+
+import json
+from decimal import Decimal
+
+import pytest
+
+from browser import ADMIN, MONITOR, Browser
+from factories.dashboard import bind
+from factories.jobs import call, claim_one, make_tenant, rows, value
+from factories.waits import CHILD, resume, start_parent, wait
+from incli import run
+
+SIGNALS = "select key, tenant_id, value from mdm.aa_job_signal"
+
+
+def awaiting(conn, key="review-7", **options):
+    parent = start_parent(conn, **options)
+    wait(conn, parent, {"signal": key}, name="review", timeout="3 days")
+    return parent["id"]
+
+
+def test_job_page_shows_the_tree_and_links_children_with_their_parent(dashboard, conn):
+    parent = start_parent(conn)
+    wait(conn, parent, *[CHILD] * 12, name="load")
+    child = claim_one(conn)
+    browser = Browser(dashboard).log_in(MONITOR)
+    text = browser.text(f"/jobs/{parent['id']}")
+    assert f"Workflow parent #{parent['id']} waiting" in text
+    assert "Wait load waiting 11 pending, 1 running (2 not shown)" in text
+    assert f'href="/jobs/{child["id"]}"' in browser.get(f"/jobs/{parent['id']}").text
+    assert f'<dt>Parent<dd><a href="/jobs/{parent["id"]}">' in browser.get(f"/jobs/{child['id']}").text
+
+
+def test_administrator_sends_the_awaited_signal_for_the_tenant_of_the_job(dashboard, conn):
+    acme, other = make_tenant(conn, "Acme"), make_tenant(conn, "Other")
+    job_id = awaiting(conn, tenant_id=acme)
+    browser = Browser(dashboard).log_in(ADMIN)
+    form = f"/act/signal?job_id={job_id}&signal=review-7"
+    assert form.replace("&", "&amp;") in browser.get(f"/jobs/{job_id}").text
+    assert "Signal review-7 Tenant Acme" in browser.text(form)
+    fields = {"job_id": job_id, "signal": "review-7", "tenant_id": str(other)}
+    assert browser.post("/act/signal", value='{"by": "Ada"}', **fields).status_code == 303
+    text = browser.text(f"/jobs/{job_id}")
+    assert "Signal review-7 was sent." in text
+    assert "Signal review-7 received" in text
+    assert "Ada" not in text
+    assert "is not waiting for the signal" in browser.post("/act/signal", value="2", **fields).text
+    assert rows(conn, SIGNALS) == [{"key": "review-7", "tenant_id": acme, "value": {"by": "Ada"}}]
+    assert resume(conn, "review")[1][0]["result"] == {"by": "Ada"}
+    assert value(conn, "select session_role from mdm.v_job_audit where object_type = 'signal'") == ADMIN
+
+
+def test_bad_value_is_explained_and_an_empty_one_is_null(dashboard, conn):
+    fields = {"job_id": awaiting(conn), "signal": "review-7"}
+    browser = Browser(dashboard).log_in(ADMIN)
+    for text, expected in (("yes", "not valid JSON"), ("NaN", "JSON has no NaN"), ('"\\u0000"', "cannot store it")):
+        answer = browser.post("/act/signal", value=text, **fields)
+        assert (answer.status_code, expected in answer.text) == (400, True)
+    assert browser.post("/act/signal", value="[" * 20_000, **fields).status_code == 400
+    assert rows(conn, SIGNALS) == []
+    browser.post("/act/signal", value=" \r\n", **fields)
+    assert rows(conn, SIGNALS) == [{"key": "review-7", "tenant_id": None, "value": None}]
+
+
+def test_signal_needs_the_right_login_tenant_and_origin(dashboard, conn):
+    acme, other = make_tenant(conn, "Acme"), make_tenant(conn, "Other")
+    ours, theirs = awaiting(conn, tenant_id=acme), awaiting(conn, tenant_id=other)
+    bind(conn, ADMIN, acme)
+    monitor, admin = Browser(dashboard).log_in(MONITOR), Browser(dashboard).log_in(ADMIN)
+    assert "Send signal" not in monitor.text(f"/jobs/{ours}")
+    assert monitor.post("/act/signal", job_id=ours, signal="review-7").status_code == 403
+    assert admin.post("/act/signal", job_id=theirs, signal="review-7").status_code == 400
+    assert admin.client.post("/act/signal", data={"job_id": ours, "signal": "review-7"}).status_code == 403
+    assert rows(conn, SIGNALS) == []
+    assert admin.post("/act/signal", job_id=ours, signal="review-7").status_code == 303
+
+
+def test_names_and_keys_stay_text(dashboard, conn):
+    parent, markup = start_parent(conn), '"><i>a&b</i>'
+    wait(conn, parent, {"signal": markup}, name=markup)
+    browser = Browser(dashboard).log_in(ADMIN)
+    form = browser.client.get("/act/signal", params={"job_id": parent["id"], "signal": markup})
+    browser.post("/act/signal", job_id=parent["id"], signal=markup)
+    for page in (form, browser.get(f"/jobs/{parent['id']}")):
+        assert "<i>" not in page.text
+        assert "&lt;i&gt;a&amp;b" in page.text
+    assert value(conn, "select key from mdm.aa_job_signal") == markup
+
+
+def test_run_now_ends_a_sleep(dashboard, conn):
+    parent = start_parent(conn)
+    wait(conn, parent, {"sleep": "1 hour"}, name="embargo")
+    browser = Browser(dashboard).log_in(ADMIN)
+    assert "Run now" in browser.text(f"/jobs/{parent['id']}")
+    assert "Run 1 job?" in browser.text(f"/act/run?job_id={parent['id']}")
+    assert "Sleep embargo waiting End sleep" in browser.text(f"/jobs/{parent['id']}")
+    browser.post("/act/run", job_id=parent["id"])
+    assert "Sleep embargo done" in browser.text(f"/jobs/{parent['id']}")
+    assert claim_one(conn, "parent")["id"] == parent["id"]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_nobody_is_shown_the_time_at_which_a_workflow_waits(dashboard, guarded, conn, is_cancelled):
+    job_id = awaiting(conn)
+    if is_cancelled:
+        call(conn, "stop_job", job_id=job_id)
+    browser = Browser(dashboard).log_in(MONITOR)
+    shown = [browser.get(path).text for path in ("/", "/jobs", f"/jobs/{job_id}", "/kinds/parent")]
+    for command in ("jobs list", f"jobs show {job_id}", f"explain {job_id}", "jobs search --kind parent", "status"):
+        code, out, log = run(guarded.dsn(), *command.split())
+        assert (code, bool(out)) == (0, True), log
+        shown.append(out)
+    assert [text for text in shown if "9999-" in text or "allback" in text] == []
+
+
+def test_command_sends_a_signal_once(guarded, conn):
+    acme = make_tenant(conn, "Acme")
+    command = (guarded.dsn(), "signal", "review-7", "--tenant", "Acme", "--value")
+    code, _, log = run(*command, "yes")
+    assert (code, "not valid JSON" in log) == (2, True)
+    assert run(*command, "0.10000000000000000001") == (0, "signal review-7 was sent\n", "")
+    assert json.loads(run(*command, "2", "--json")[1]) == {"key": "review-7", "sent": False}
+    stored = rows(conn, "select tenant_id, value::numeric from mdm.aa_job_signal")
+    assert stored == [{"tenant_id": acme, "value": Decimal("0.10000000000000000001")}]
