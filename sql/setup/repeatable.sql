@@ -251,7 +251,8 @@
 \ir seed.sql
 \ir grants.sql
 \ir compat/forwarders.sql
-\ir act_as/installer.sql
 
 -- [stored data that only the new functions can read]
+\ir act_as/installer.sql
 \ir compat/move_batches.sql
+\ir act_as/installer.sql
