@@ -10,7 +10,7 @@ parallel safe
 as $$
 declare
   c_most_levels constant int := 100;
-  v_ids bigint[] := '{}';
+  v_ids bigint[] := array[]::bigint[];
 begin
   job_id := p_job_id;
   for v_height in 0 .. c_most_levels loop
@@ -21,7 +21,7 @@ begin
     into job_id, wait_no, place
     from mdm.aa_job_wait_item i
     where i.child_id = v_ids[height + 1]
-      and i.wait_no > 0
+      and (i.wait_no > 0) is true
       and i.job_id <> all (v_ids)
       and (select true from mdm.aa_job j where j.id = i.job_id)
     limit 1;
@@ -104,7 +104,7 @@ declare
   v_reads_left int := 120000;
   v_queue jsonb[];
   v_next int := 0;
-  v_expanded bigint[] := '{}';
+  v_expanded bigint[] := array[]::bigint[];
   v_node record;
   v_wait record;
   v_item record;
@@ -154,7 +154,7 @@ begin
     loop
       continue when v_rows_left <= 0 and v_wait.wait_no is distinct from v_node.wait_no;
       v_statuses := jsonb_path_query_array(v_wait.outcomes, '$[*].status');
-      v_places := '{}';
+      v_places := array[]::int[];
       counts := null;
       if not v_wait.is_sleep and v_rows_left > 0 then
         if v_wait.size <= v_reads_left then
