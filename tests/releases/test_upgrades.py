@@ -71,7 +71,7 @@ def test_changed_and_deleted_rows_are_reported(fresh_dsn, connect):
     conn = connect(dsn=fresh_dsn)
     fill(conn)
     before = all_rows(conn)
-    conn.execute("update mdm.aa_job set priority = 120000 where status = 'dlq'")
+    conn.execute("update mdm.aa_job set priority = 120000 where idempotency_key = 'dlq'")
     conn.execute("delete from mdm.aa_job_wait_item where place = 3")
     assert sorted(table for table, _ in lost_rows(before, all_rows(conn))) == ["aa_job", "aa_job_wait_item"]
 

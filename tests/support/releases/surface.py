@@ -19,7 +19,9 @@ SQL_FACTS = """
     with routines as (select * from pg_proc where pronamespace = 'mdm'::regnamespace and proname !~ '^_'),
     relations as (
       select * from pg_class
-      where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'v') and relname !~ '^_|yoyo|aa_reindex_progress')
+      where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'v') and relname !~ '^_|yoyo'
+        -- Only the owner could read these tables, and an upgrade moves their rows.
+        and relname not in ('aa_reindex_progress', 'aa_job_batch', 'aa_job_batch_closed'))
     select format('signature %s(%s) returns %s %s', p.proname, pg_get_function_identity_arguments(p.oid),
       pg_get_function_result(p.oid),
       array(select a.attname from pg_attribute a where a.attrelid = t.typrelid and a.attnum > 0 order by a.attnum))
