@@ -47,6 +47,7 @@ class ClaimedRow(NamedTuple):
     run_alone: bool
     last_error: str | None
     limited: bool = False  # it holds a lock key, or counts towards a concurrency limit
+    committed_writes: str | None = None  # the step that counts the statements which its waits have committed
 
 
 class Job(NamedTuple):
@@ -68,7 +69,7 @@ class Job(NamedTuple):
         claimed_by: The ID of the runner.
         claimed_at: When this attempt was claimed.
         created_at: When the job was enqueued.
-        releases: How often the job was released without using an attempt.
+        releases: How often the job was released without using an attempt. All its waits count as one.
         recoveries: How often the job was recovered from a dead runner.
         last_error: The error of the last failed attempt.
 
@@ -103,7 +104,7 @@ class Job(NamedTuple):
         # This runs for every job, and unpacking is cheaper than reading the fields by name.
         (
             job_id, lease_no, job_kind, tenant_id, priority, available, payload, context, attempts, max_attempts,
-            key, key_no, claimed_by, claimed, created, releases, recoveries, _, last_error, _,
+            key, key_no, claimed_by, claimed, created, releases, recoveries, _, last_error, _, _,
         ) = row  # fmt: skip
         available_at = _instant(available)
         fields = (

@@ -120,7 +120,7 @@ class Kind(Generic[Q, R]):
 
         `job` is a stand-in with ID 0, in its first and last attempt. `ctx` stores no steps or progress. Middleware does
         not run, and exceptions propagate. Await the call if the handler is async. A wait runs its jobs on the spot,
-        once each. Sleeps are skipped, and a signal that has not been sent yet times out.
+        once each and with middleware. Sleeps are skipped, and a signal that has not been sent yet times out.
 
         Args:
             *args: Optionally the connection or session for `ctx.connection()`, if it is not the default one. You commit

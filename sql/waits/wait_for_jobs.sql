@@ -88,6 +88,8 @@ begin
   update mdm.aa_job j
   set status = 'pending',
     attempts = greatest(j.attempts - 1, 0),
+    -- Only once: many releases are a warning sign, and many waits are not.
+    releases = greatest(j.releases, 1),
     available_at = mdm._waiting_time(),
     due_at = null,
     claimed_by = null,

@@ -212,6 +212,7 @@ def test_wait_cannot_be_swallowed(conn, app, run_all, caught):
 def test_concurrent_waits_of_an_async_handler_take_turns(conn, app, run_all):
     @app.define
     async def parent(ctx):
+        ctx.write(NOTE, ["once"])
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(ctx.wait(f"n{n}", app.double.new(n))) for n in range(3)]
         return [task.result() for task in tasks]
@@ -240,6 +241,86 @@ def test_wait_that_was_empty_stays_empty_and_steps_run_once(conn, app, run_all):
     job_id = parent.enqueue(conn)
     run_all()
     assert (app.jobs.status(conn, job_id).result, notes(conn), steps) == ([[], 2], ["before", "chunk"], [1])
+
+
+@pytest.mark.parametrize(
+    ("change", "told"), [("skips", "has skipped wait 'poll'"), ("writes more", "2 statements were recorded before")]
+)
+def test_run_that_takes_another_path_cannot_repeat_a_write(conn, app, run_all, change, told):
+    runs = []
+
+    @app.define
+    def parent(ctx):
+        runs.append(1)
+        for number in range(len(runs) if change == "writes more" else 1):
+            ctx.write(NOTE, [f"run {len(runs)}, write {number}"])
+        if len(runs) == 1 or change == "writes more":
+            ctx.wait("poll", app.double.new(1))
+
+    job_id = parent.enqueue(conn)
+    run_all()
+    assert (notes(conn), job(conn, job_id)["status"]) == (["run 1, write 0"], "dlq")
+    assert told in job(conn, job_id)["last_error"]
+
+
+def test_polling_loop_may_skip_its_waits_and_write_afterwards(conn, app, run_all):
+    @app.define
+    def parent(ctx):
+        if not app.ran:
+            ctx.wait("poll", app.double.new(1))
+        ctx.write(NOTE, ["ready"])
+
+    parent.enqueue(conn)
+    run_all()
+    assert (notes(conn), statuses(conn)) == (["ready"], {"done": 2})
+
+
+def test_other_tasks_lose_no_step_or_write_to_a_wait(conn, app, run_all):
+    sent = []
+
+    async def send():
+        await asyncio.sleep(0.02)
+        sent.append(1)
+
+    @app.define
+    async def parent(ctx):
+        async def late_wait():
+            await asyncio.sleep(0.01 if sent else 0)
+            await ctx.wait("one", app.double.new(1))
+
+        async def write_after_step():
+            await ctx.step("send", send)
+            await asyncio.sleep(0 if app.ran else 30)
+            ctx.write(NOTE, ["sent"])
+
+        async with asyncio.TaskGroup() as group:
+            group.create_task(write_after_step())
+            group.create_task(late_wait())
+
+    parent.enqueue(conn)
+    run_all()
+    assert (sent, notes(conn), statuses(conn)) == ([1], ["sent"], {"done": 2})
+
+
+@pytest.mark.parametrize("way", ["run", "call"])
+def test_direct_child_has_its_tenant_and_loses_its_writes_if_it_fails(conn, app, way):
+    tenant = make_tenant(conn)
+
+    @app.define
+    def child(job, ctx):
+        ctx.connection().execute(NOTE, ["partial"])
+        raise ValueError(job.tenant_id)
+
+    @app.define
+    def parent(ctx):
+        try:
+            ctx.wait("one", (child.options(tenant_id=tenant) if way == "run" else child).new())
+        except WaitFailed as error:
+            ctx.write(NOTE, [error.outcomes[0].error])
+
+    with conn.transaction():
+        parent.run(conn) if way == "run" else call(parent, {}, FakeContext(conn), tenant_id=tenant)
+    assert notes(conn) == [f"ValueError: {tenant}"]
 
 
 def test_failed_write_enqueues_no_child(conn, app, run_all):
@@ -340,6 +421,21 @@ def test_bulk_handler_can_be_a_child_of_a_large_fan_out(conn, app, run_all):
     job_id = parent.enqueue(conn)
     run_all()
     assert app.jobs.status(conn, job_id).result == sum(number**2 for number in range(100))
+
+
+def test_results_that_a_bulk_child_drops_are_an_error_for_the_parent(conn, app, run_all):
+    @app.jobs.bulk(make_dataclass("Item", [("number", int)]))
+    def square(items):
+        return {"count": len(items)}
+
+    @app.define
+    def parent(ctx):
+        ctx.wait("one", square.new(1))
+
+    make_kind(conn, "square")
+    job_id = parent.enqueue(conn)
+    run_all()
+    assert "has no result: a bulk handler returns None, or a list" in job(conn, job_id)["last_error"]
 
 
 def test_signal_needs_a_key_and_at_most_one_value(conn, app):

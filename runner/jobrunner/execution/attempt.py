@@ -7,6 +7,7 @@ of a test.
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import threading
 from abc import ABC, abstractmethod
@@ -18,7 +19,16 @@ from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
 
 from jobrunner.errors import Cancelled, PermanentError
-from jobrunner.execution.outcome import DONE, DroppedResult, Outcome, Suspended, Verdict, encode_result, failed
+from jobrunner.execution.outcome import (
+    DONE,
+    DroppedResult,
+    Outcome,
+    Suspended,
+    Verdict,
+    encode_result,
+    failed,
+    outcome_of,
+)
 from jobrunner.execution.steps import UNAWAITED, Steps, encode_progress, is_in_step
 from jobrunner.execution.waits import UNAWAITED as UNAWAITED_WAIT
 from jobrunner.execution.waits import SavedWaits, Wait, Waits
@@ -33,6 +43,8 @@ LATE_RESULT: Final = (
     "the result was returned after the job had finished, and is lost: "
     "give it to chunk.finish() or ctx.finish(session, result)"
 )
+
+STEP_POLL_SECONDS: Final = 0.005
 
 _first_write: Final = threading.Lock()  # the threads of a handler must all add to the same `writes`
 
@@ -76,6 +88,7 @@ class Attempt(ABC):
     # Most jobs change none of these, and so do not pay for setting them.
     job_count = 1  # more in a call of a bulk handler
     writes: Writes | None = None
+    committed_writes: str | None = None  # the JSON text of that step, if an earlier run has saved it
     has_used_connection = False
     early_finish = EarlyFinish.NONE
     _early_result: str | None = None
@@ -111,6 +124,8 @@ class Attempt(ABC):
         self._has_unsaved_chunk = self._has_unsaved_chunk or not is_in_step()
         try:
             yield chunk
+            if chunk.finishes:
+                self._refuse_repeated_writes()
         except BaseException as error:
             if not self._is_closed:  # otherwise the connection may be serving another job
                 self._in_chunk = False
@@ -160,12 +175,15 @@ class Attempt(ABC):
         return steps.run(name, function, self._checked_store)
 
     def run_wait(self, wait: Wait, *, in_coroutine: bool) -> Any:
-        waits = self._waits = self._waits or Waits()
+        waits = self._get_waits()
 
         async def run() -> Any:
             waits.unawaited -= 1
-            self._check_wait(waits, wait)
-            return await self._serve_wait_async(wait)
+            if is_in_step():  # which is refused, and must not queue behind a wait that waits for the step
+                self._check_wait(waits, wait)
+            async with waits.turn:
+                self._check_wait(waits, wait)
+                return await self._serve_wait_async(wait)
 
         if in_coroutine or self._is_on_event_loop:
             waits.unawaited += 1
@@ -189,10 +207,15 @@ class Attempt(ABC):
         Further calls are refused: the handler has returned, but a thread that it started may live on.
         """
         self._is_closed = True
-        if self._waits is not None:
-            if self._suspension is not None:
-                return self._suspension
-        elif self._steps is None and not self.has_used_connection and self.early_finish is _NOT_FINISHED:
+        if self._suspension is not None:
+            return self._suspension
+        if self.committed_writes is not None and outcome.verdict is Verdict.DONE:
+            try:
+                self._refuse_repeated_writes()
+            except PermanentError as error:
+                outcome = outcome_of(error)
+        is_simple = self._steps is None and self._waits is None and not self.has_used_connection
+        if is_simple and self.early_finish is _NOT_FINISHED:
             return outcome
         if outcome.verdict is Verdict.DONE and (mistake := self._find_mistake()):
             outcome = failed(mistake)
@@ -239,27 +262,41 @@ class Attempt(ABC):
         self.raise_if_cancelled()
         waits.use(wait.name)
 
+    def _get_waits(self) -> Waits:
+        waits = self._waits = self._waits or Waits(json.loads(self.committed_writes or "{}"))
+        return waits
+
     def _serve_wait(self, wait: Wait) -> Any:
-        assert self._waits is not None
-        if self._waits.saved is None:
-            self._waits.saved = self._load_waits()
-        return self._resume_or_suspend(self._waits, wait)
+        waits = self._get_waits()
+        if waits.saved is None:
+            waits.saved = self._load_waits()
+        return self._resume_or_suspend(waits, wait)
 
     async def _serve_wait_async(self, wait: Wait) -> Any:
-        assert self._waits is not None
-        if self._waits.saved is None:
-            self._waits.saved = await self._load_waits_async()
-            self._require_unfinished("wait()")  # another task may have suspended the job meanwhile
-        return self._resume_or_suspend(self._waits, wait)
+        waits = self._get_waits()
+        if waits.saved is None:
+            waits.saved = await self._load_waits_async()
+        # The step of another task would run again if the job were suspended before it is saved.
+        while waits.saved.get(wait.name) is None and self._steps is not None and self._steps.running:
+            await asyncio.sleep(STEP_POLL_SECONDS)
+        return self._resume_or_suspend(waits, wait)
 
     def _resume_or_suspend(self, waits: Waits, wait: Wait) -> Any:
-        if waits.has_suspended(wait.name):
+        if self.writes is not None and waits.are_committed(wait.name, len(self.writes.statements)):
             self.writes = None
         outcomes = waits.outcomes(wait)
         if outcomes is not None:
             return wait.result(outcomes)
-        self._suspension = Outcome(Verdict.WAITING, wait.name, waits=waits.encode_new())
+        committed = None
+        if self.writes is not None:
+            waits.refuse_skipped()
+            committed = json.dumps({**waits.committed, wait.name: len(self.writes.statements)})
+        self._suspension = Outcome(Verdict.WAITING, wait.name, waits=waits.encode_new(), committed_writes=committed)
         raise Suspended(self._suspension)
+
+    def _refuse_repeated_writes(self) -> None:
+        if self.writes is not None and self.committed_writes is not None:
+            self._get_waits().refuse_skipped()
 
     def _note_finish(self, accepted: bool) -> None:
         self.early_finish = EarlyFinish.ACCEPTED if accepted else EarlyFinish.FAILED

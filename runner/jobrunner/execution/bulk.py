@@ -9,7 +9,16 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 from uuid import UUID
 
 from jobrunner.errors import RetryLater
-from jobrunner.execution.outcome import DONE, Outcome, Verdict, encode_result, failed, outcome_of, released
+from jobrunner.execution.outcome import (
+    DONE,
+    DroppedResult,
+    Outcome,
+    Verdict,
+    encode_result,
+    failed,
+    outcome_of,
+    released,
+)
 from jobrunner.execution.unfinished import errors_in, raise_if_unfinished
 from jobrunner.job import Context, Job
 from jobrunner.logs import event
@@ -59,6 +68,7 @@ class BulkCall:
         self.results: dict[int, object] = {}
         self.retry_on: Errors | None = None
         self._context = context
+        self._dropped: Outcome | None = None  # that of every job, if the results cannot be matched to them
         self._failed_while_aborted: set[int] = set()
         self._items: dict[int, tuple[object, Job]] = {}  # by id(); keeping the item keeps its id() unique
 
@@ -138,6 +148,7 @@ class BulkCall:
             raise_if_unfinished(results, known=[original_error(error) for error in self.errors.values()])
             reason = "a bulk handler returns None, or a list with one result for each item that it was given"
             event(logging.WARNING, "result_dropped", **(self.logger.extra or {}), reason=reason)
+            self._dropped = Outcome(Verdict.DONE, result=DroppedResult.because(reason))
             return
         for item, result, error in zip(items, results, errors_in(results), strict=True):
             if error is None:
@@ -162,7 +173,9 @@ class BulkCall:
     def success(self, job_id: int) -> Outcome:
         """Return the outcome of a job that is done."""
         result = self.results.get(job_id)
-        return DONE if result is None else Outcome(Verdict.DONE, result=encode_result(result, self.logger))
+        if result is None:
+            return self._dropped or DONE
+        return Outcome(Verdict.DONE, result=encode_result(result, self.logger))
 
 
 class Bisection(Generic[J]):

@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from inspect import CO_COROUTINE, isasyncgen, isawaitable, iscoroutine, isgenerator
 from types import FrameType
 from typing import Any, Final
+from uuid import UUID
 
 from jobrunner.client.default import awaited
 from jobrunner.client.queries import GET_SIGNAL
@@ -133,13 +134,17 @@ def inline_job(job_kind: str, payload: dict[str, Any]) -> Job:
     return Job(0, 0, job_kind, None, 100, now, payload, None, 1, 1, None, 0, "inline", now, now, 0, 0, None)
 
 
-def run_attempt(run: Callable[[], Any], *, is_job: bool = True, bulk_jobs: int = 0) -> Any:
+def run_attempt(
+    run: Callable[[], Any], *, is_job: bool = True, is_atomic: bool = False, bulk_jobs: int = 0, tenant_id: Any = None
+) -> Any:
     """Call a handler whose context is a `FakeContext`, as one attempt. Await the result of an async handler.
 
     Raises what would fail the attempt in a runner. With `bulk_jobs`, the result has an outcome for each of them.
-    `InlineAttempt` explains `is_job`; without it, what the result holds is the caller's business too.
+    `InlineAttempt` explains `is_atomic` and `is_job`; without that, what the result holds is the caller's business too.
     """
     attempt = DirectAttempt(FakeContext(), _run_child, _called.get(), is_job=is_job)
+    attempt.is_atomic = is_atomic
+    attempt.tenant_id = tenant_id
     attempt.job_count = bulk_jobs or 1
     attempt.is_bulk = bulk_jobs > 0
 
@@ -172,8 +177,11 @@ def run_attempt(run: Callable[[], Any], *, is_job: bool = True, bulk_jobs: int =
 
 
 def _run_child(parent: DirectAttempt, handler: Handler, job: Mapping[str, Any]) -> Any:
+    """A child stands for a job even under `Kind.run`: its parent may catch its failure and go on."""
     ctx: Any = parent.caller
-    return run_attempt(lambda: handler(inline_job(job["job_kind"], job["payload"]), ctx), is_job=parent.is_job)
+    tenant_id = UUID(job["tenant_id"]) if job.get("tenant_id") else parent.tenant_id
+    stand_in = inline_job(job["job_kind"], job["payload"])._replace(tenant_id=tenant_id)
+    return run_attempt(lambda: handler(stand_in, ctx), is_atomic=True, tenant_id=tenant_id)
 
 
 @contextmanager

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from inspect import isawaitable
 from typing import Any
+from uuid import UUID
 
 from jobrunner.client.default import awaited
 from jobrunner.errors import PermanentError
@@ -40,6 +41,7 @@ class DirectAttempt(InlineAttempt):
         super().__init__(caller, is_job=is_job)
         self.handlers: dict[str, Callable[[], Handler]] = parent.handlers if parent else {}
         self._shared: dict[tuple[str, str], Saved] = parent._shared if parent else {}  # by idempotency key
+        self.tenant_id: UUID | None = None
         self._run_child = run_child
         self._cause: Exception | None = None
 
@@ -83,7 +85,9 @@ class DirectAttempt(InlineAttempt):
 
     async def _child_outcome(self, item: Mapping[str, Any], resolve: Resolve) -> Saved:
         if item["job_kind"] not in self.handlers:
-            raise RuntimeError(f"a direct call cannot run {item['job_kind']}: call its `new` inside the handler")
+            raise RuntimeError(
+                f"a direct call cannot run {item['job_kind']}: it takes jobs from `new` in the handler; use run_due"
+            )
         handler = self.handlers[item["job_kind"]]()
         try:
             result = await resolve(self._run_child(self, handler, json.loads(dump(item))))

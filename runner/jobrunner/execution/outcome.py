@@ -51,6 +51,7 @@ class Outcome:
     result: str | None = None  # what the handler returned, as JSON
     error: BaseException | None = None  # what it raised, for log handlers such as Sentry's
     waits: str | None = None  # the calls of mdm.wait_for_jobs that suspend the job, as JSON
+    committed_writes: str | None = None  # the new value of that step, if writes commit with the wait
 
     def in_attempt(self, attempts: int, max_attempts: int) -> Outcome:
         """Add the reason why a retry that the handler asked for does not happen."""

@@ -19,6 +19,7 @@ RESERVED_NAMES: Final = ("progress", "result", "traceback")
 # mdm.save_step has the next two rules as well, but could apply them only after the step's function has run.
 RESERVED_PREFIX: Final = "attempt "
 NAME_BYTES: Final = 200
+COMMITTED_WRITES: Final = "jobrunner.committed_writes"  # has the number of statements for each wait's name
 
 UNAWAITED: Final = "a step was never awaited, so it did not run: write `await ctx.step(...)` in an async handler"
 
@@ -35,6 +36,7 @@ class Steps:
 
     def __init__(self, logger: logging.LoggerAdapter[logging.Logger]) -> None:
         self.unawaited = 0
+        self.running = 0  # async steps that have started, and are not saved yet
         self._logger = logger
         self._uses: Counter[str] = Counter()
 
@@ -53,11 +55,15 @@ class Steps:
 
         async def run() -> Any:
             self.unawaited -= 1
-            text = await store(name, None)
-            if text is None:
-                with _inside_step():
-                    text = _encode(name, await awaited(function()))
-                await store(name, text)
+            self.running += 1
+            try:
+                text = await store(name, None)
+                if text is None:
+                    with _inside_step():
+                        text = _encode(name, await awaited(function()))
+                    await store(name, text)
+            finally:
+                self.running -= 1
             return self._use(name, text)
 
         _check_step_name(name)
@@ -77,12 +83,15 @@ def encode_progress(done: float, total: float | None, note: str | None) -> str:
     return to_json({"done": done, "total": total, "note": note}, "the progress")
 
 
-def final_steps(progress: str | None, result: str | None, traceback: str | None = None) -> dict[str, str]:
-    """Return the JSON texts that are saved when an attempt ends. `progress` and `result` are JSON already."""
+def final_steps(
+    progress: str | None, result: str | None, traceback: str | None = None, committed_writes: str | None = None
+) -> dict[str, str]:
+    """Return the JSON texts that are saved when an attempt ends. All but `traceback` are JSON already."""
     steps = {
         "progress": progress,
         "jobrunner.dropped_result" if isinstance(result, DroppedResult) else "result": result,
         "traceback": None if traceback is None else json.dumps(traceback),
+        COMMITTED_WRITES: committed_writes,
     }
     return {name: text for name, text in steps.items() if text is not None}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -14,6 +15,7 @@ from jobrunner.payload.encoding import dump
 from jobrunner.settings import interval_text
 
 UNAWAITED: Final = "a wait was never awaited: write `await ctx.wait(...)` or `await ctx.sleep(...)` in an async handler"
+SAME_PATH: Final = "let writes and waits depend only on the payload, steps and earlier waits, or write after the wait"
 # The SQLSTATEs with which mdm.wait_for_jobs refuses its arguments; 22 is a value that the server cannot read.
 REFUSALS: Final = (UNKNOWN_KIND, BAD_ARGUMENT, NOT_ALLOWED, "22")
 
@@ -71,14 +73,17 @@ class Waits:
     """The waits of one run.
 
     Attributes:
+        committed: How many recorded statements have committed with each wait of the earlier runs, if any.
         saved: None until they have been read.
         new: Those that this run begins. All but the last are empty, and so have returned at once. They are saved all
             the same, so that a later run cannot find something to wait for there.
     """
 
+    committed: dict[str, int]
     saved: SavedWaits | None = None
     new: list[Wait] = field(default_factory=list)
     unawaited: int = 0
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)  # concurrent waits go in the same order in every run
     _names: set[str] = field(default_factory=set)
 
     def use(self, name: str) -> None:
@@ -95,9 +100,19 @@ class Waits:
         self.new.append(wait)
         return None if wait.items else []
 
-    def has_suspended(self, name: str) -> bool:
-        """Whether an earlier run ended at this wait, and so has committed the writes before it."""
-        return (self.saved or {}).get(name, "[]") != "[]"
+    def are_committed(self, name: str, statements: int) -> bool:
+        """Return whether the statements before a wait have committed. Raises PermanentError if only some have."""
+        committed = self.committed.get(name, 0)
+        if 0 < committed < statements:
+            raise PermanentError(
+                f"{statements} statements were recorded before wait {name!r}, and at first {committed}: {SAME_PATH}"
+            )
+        return committed > 0
+
+    def refuse_skipped(self) -> None:
+        """Statements that are still recorded could be those that a skipped wait has committed."""
+        if skipped := self.committed.keys() - self._names:
+            raise PermanentError(f"this run has skipped wait {min(skipped)!r}, which has committed writes: {SAME_PATH}")
 
     def encode_new(self) -> str:
         """Return the JSON array of the calls that suspend the job."""

@@ -55,7 +55,7 @@ def call(
         stand_ins = [_stand_in(each, {"id": number, **job}) for number, each in enumerate(payload, 1)]
         return call_in_bulk(run, stand_ins, ctx or FakeContext())
     stand_in = _stand_in(payload, job)
-    return run_attempt(lambda: run(stand_in, ctx or FakeContext()))
+    return run_attempt(lambda: run(stand_in, ctx or FakeContext()), tenant_id=stand_in.tenant_id)
 
 
 def _stand_in(payload: object, fields: Mapping[str, Any]) -> Job:

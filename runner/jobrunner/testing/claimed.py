@@ -16,7 +16,7 @@ from jobrunner.execution.bulk import Bisection, BulkCall
 from jobrunner.execution.fake_context import FakeContext
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, run_handler, write_failed
-from jobrunner.execution.steps import final_steps
+from jobrunner.execution.steps import COMMITTED_WRITES, final_steps
 from jobrunner.execution.waits import SavedWaits
 from jobrunner.job import Context, Handler, Job
 from jobrunner.payload.decoding import load
@@ -59,6 +59,7 @@ class ClaimedCall:
         self._attempt = InlineAttempt(FakeContext(transaction), is_atomic=not raise_errors)
         self._attempt.saved.update(jobs[0].steps)
         self._attempt.saved_waits = jobs[0].waits
+        self._attempt.committed_writes = jobs[0].steps.get(COMMITTED_WRITES)
         self._attempt.job_count = len(jobs)
         self._attempt.is_bulk = bisection is not None
         self._bulk = BulkCall((each.job for each in jobs), self._attempt)
@@ -81,7 +82,7 @@ class ClaimedCall:
         self._failures = self._bulk.failures()
         error = outcome.error or next(iter(self._bulk.errors.values()), None)
         if error is None and self.outcome.verdict is not Verdict.DONE:
-            error = RuntimeError(self.outcome.text)
+            error = self.outcome.error or RuntimeError(self.outcome.text)
             self.outcome = replace(self.outcome, error=error)
         if error is not None and (self._raise_errors or (error is outcome.error and _interrupts_test(error))):
             self._attempt.roll_back()
@@ -123,7 +124,7 @@ class ClaimedCall:
         """Run the statements that end a job, and yield each answer."""
         attempt = self._attempt
         steps = {name: text for name, text in attempt.saved.items() if name not in self._jobs[0].steps}
-        steps |= final_steps(attempt.last_progress, outcome.result, outcome.traceback)
+        steps |= final_steps(attempt.last_progress, outcome.result, outcome.traceback, outcome.committed_writes)
         ending = {
             "id": claimed.job.id,
             "lease_no": claimed.job.lease_no,

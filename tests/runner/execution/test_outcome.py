@@ -23,6 +23,7 @@ from jobrunner.execution.outcome import (
     clean,
     run_handler,
 )
+from jobrunner.execution.steps import final_steps
 from jobrunner.job import ClaimedRow, Context, Handler, Job
 from jobrunner.logs import job_logger
 from runnerkit import said
@@ -104,7 +105,8 @@ def test_outcome_has_what_a_handler_returns_as_json(result: object, text: str) -
 def test_result_that_cannot_be_stored_is_dropped_with_a_warning(
     result: object, match: str, lines: pytest.LogCaptureFixture
 ) -> None:
-    assert ran(lambda job, ctx: result) is DONE
+    outcome = ran(lambda job, ctx: result)
+    assert (outcome.verdict, list(final_steps(None, outcome.result))) == (Verdict.DONE, ["jobrunner.dropped_result"])
     [line] = said(lines, "result_dropped")
     assert line["job_id"] == 7
     assert match in line["reason"]

@@ -69,7 +69,7 @@ def test_waiting_uses_no_slot_lock_key_or_attempt(conn):
     other = enqueue(conn, "parent", lock_key="catalog")
     assert claim(conn, "parent") == []
     wait(conn, parent, SIGNAL)
-    assert (job(conn, parent["id"])["attempts"], job(conn, parent["id"])["releases"]) == (0, 0)
+    assert (job(conn, parent["id"])["attempts"], job(conn, parent["id"])["releases"]) == (0, 1)
     assert claim_one(conn, "parent")["id"] == other
     assert violations(conn) == {}
 

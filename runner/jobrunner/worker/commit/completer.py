@@ -230,12 +230,12 @@ class Completer(Service):
 
 def _steps(lease: Lease, outcome: Outcome) -> str:
     """Return what is stored with an outcome, as the members of a JSON object."""
-    if lease.progress is None and outcome.traceback is None:  # the usual case
+    if lease.progress is None and outcome.traceback is None and outcome.waits is None:  # the usual case
         if outcome.result is None:
             return ""
         if not isinstance(outcome.result, DroppedResult):
             return f'"result":{outcome.result}'
-    steps = final_steps(lease.progress, outcome.result, outcome.traceback)
+    steps = final_steps(lease.progress, outcome.result, outcome.traceback, outcome.committed_writes)
     return ",".join(f'"{name}":{text}' for name, text in steps.items())
 
 

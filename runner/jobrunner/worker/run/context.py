@@ -56,6 +56,7 @@ class JobContext(Attempt):
         self._session = session
         self._runtime = runtime
         self._ttl_seconds = ttl_seconds
+        self.committed_writes = lease.row.committed_writes
 
     @property
     def cancelled(self) -> bool:
