@@ -13,6 +13,7 @@ import pytest
 from factories.jobs import call as sql_call
 from factories.jobs import job, make_kind, make_tenant, statuses, value, violations
 from jobrunner import Jobs, PermanentError, Signal, WaitFailed
+from jobrunner.client import testing_queries
 from jobrunner.testing import FakeContext, call, eager, run_due
 from jobrunner.worker.claim import fetcher, schedule_timer
 from runnerkit import drain, eventually, serving
@@ -149,6 +150,12 @@ def test_helpers_run_the_whole_workflow(conn, app, name, way):
             result = call(kind, {"count": 3}, FakeContext(conn, signals={"review": signal}))
         result = asyncio.run(result) if asyncio.iscoroutine(result) else result
     assert (result, app.ran, notes(conn)) == ({"rows": 6, "by": "steward"}, [0, 1, 2], ["begun", "loaded", "published"])
+
+
+@pytest.mark.parametrize(("name", "argument"), [("CLAIM", "[]"), ("CLAIM_MORE", "{}"), ("SKIP_DELAYS", "[]")])
+def test_statements_of_the_helpers_stay_below_the_cost_of_jit(conn, name, argument):
+    [plan] = value(conn, "explain (format json) " + getattr(testing_queries, name).format("%s"), argument)
+    assert plan["Plan"]["Total Cost"] < 100_000
 
 
 def test_direct_call_times_out_an_unsent_signal_and_reports_children_as_a_runner_would(app):

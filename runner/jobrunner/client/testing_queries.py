@@ -15,9 +15,10 @@ CLAIMED: Final = """
       select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id), 'waits', (
       select jsonb_object_agg(w.name, w.outcomes::text) from mdm.get_waits(j.id, j.lease_no) w)))::text"""
 # Each call refers to the result of the one before, so that the claim runs last and sees the jobs that became due.
-# A test does not wait for rates, so the buckets are refilled.
+# A test does not wait for rates, so the buckets are refilled. Without the limit the planner expects a million rows, and
+# spends a second on JIT.
 CLAIM: Final = f"""{CLAIMED}
-    from (select mdm.close_batches() from mdm.expire_jobs(10000)) closed (c)
+    from (select mdm.close_batches() from mdm.expire_jobs(10000) limit 1) closed (c)
     cross join lateral mdm.claim_job('test/1/test', array(
       select k.value from jsonb_array_elements_text(cast(cast({{}} as text) as jsonb)) k
       where c is distinct from -1 and mdm._refill_buckets(k.value) >= 0)) j"""
