@@ -122,6 +122,43 @@ def test_long_waits_are_explained_at_a_bounded_cost(make_database: Callable[[], 
     assert max(costs) <= 10_000, costs
 
 
+def test_open_waits_are_monitored_at_a_bounded_cost(make_database: Callable[[], Open]) -> None:
+    """100,000 jobs wait for a signal each, and one job waits for them all."""
+    connect = make_database()
+    conn, monitor = connect(), connect(user="test_mdm_monitor")
+    parent = enqueue(conn, KIND)
+    limits = {
+        "select * from mdm.job_incidents()": 2_000,
+        "select * from mdm.job_metrics()": 15_000,
+        "select * from mdm.v_job_health": 15_000,
+        f"select * from mdm.explain_job({parent})": 10_000,
+        f"select * from mdm.job_workflow({parent})": 500_000,  # it counts the children
+    }
+    for query in limits:
+        monitor.execute(query.encode())  # caches the plans while the tables are empty
+    conn.execute(
+        """with child as (
+             insert into mdm.aa_job (job_kind, priority, max_attempts, available_at)
+             select %(kind)s, 100, 5, mdm._waiting_time() from generate_series(1, 100000)
+             returning id),
+           wait as (
+             insert into mdm.aa_job_wait (job_id, wait_no, name, state, size)
+             select id, 1, 'review', 'open', 1 from child
+             union all
+             select %(parent)s, 1, 'all', 'open', 100000)
+           insert into mdm.aa_job_wait_item (job_id, wait_no, place, child_id, signal)
+           select id, 1, 1, null, 'review-' || id from child
+           union all
+           select %(parent)s, 1, row_number() over (order by id), id, null from child""",
+        {"kind": KIND, "parent": parent},
+    )
+    conn.execute("update mdm.aa_job set available_at = mdm._waiting_time() where id = %s", (parent,))
+    costs = {query: buffers(monitor, query) for query in limits}
+    assert {query: cost for query, cost in costs.items() if cost > limits[query]} == {}
+    tree = monitor.execute("select counts, omitted from mdm.job_workflow(%s)", (parent + 50_000,)).fetchall()
+    assert (len(tree), tree[1]) == (2 + 11 * 3, ({"pending": 100_000}, 100_000 - 11))
+
+
 def test_tenant_ranking_stops_counting_at_its_limit(make_database: Callable[[], Open]) -> None:
     """A tenant with 100,000 pending jobs, then 200,000, and 30,000 dead ones; as when the table was never vacuumed."""
     connect = make_database()
