@@ -34,6 +34,8 @@ begin
   for i in 1 .. jobs by c_chunk loop
     perform mdm._erase_jobs(v_ids[i : i + c_chunk - 1]);
   end loop;
+  -- A parent without a tenant must not keep the copies that _erase_jobs has made for it.
+  update mdm.aa_job_wait_item i set outcome = null where i.child_id = any (v_ids) and i.outcome is not null;
   delete from mdm.aa_job_value v where v.tenant_id = p_tenant_id;
   delete from mdm.aa_job_signal s where s.tenant_id = p_tenant_id;
 

@@ -210,3 +210,11 @@ def test_discarding_dead_parents_in_bulk_cancels_their_children(conn):
     die_of_wait(conn)
     call(conn, "discard_jobs", filter={"job_kind": "parent"}, dry_run=False)
     assert statuses(conn) == {"failed": 1}
+
+
+def test_purging_a_tenant_gives_a_parent_without_one_no_result(conn):
+    tenant = make_tenant(conn)
+    wait(conn, start_parent(conn), {**CHILD, "tenant_id": str(tenant)})
+    finish_with(conn, claim_one(conn), "personal")
+    call(conn, "purge_tenant", tenant_id=tenant, reason="asked")
+    assert brief(resume(conn)[1]) == ["deleted"]
