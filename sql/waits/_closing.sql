@@ -1,5 +1,5 @@
 -- Deciding whether a wait is over. Only the current state counts, so a check may be repeated at any time. The caller
--- has locked the job that waits.
+-- has locked the job that waits, and makes it due afterwards.
 
 -- Dead and cancelled members can be replayed, so such a batch is kept for a replay of its callback. A cancelled
 -- callback gets the counts too.
@@ -29,15 +29,14 @@ begin
     where w.job_id = p_job_id and w.wait_no = 0;
   end if;
   update mdm.aa_job j
-  set available_at = clock_timestamp(),
-    payload = j.payload || jsonb_build_object('batch', v_counts)
+  set payload = j.payload || jsonb_build_object('batch', v_counts)
   where j.id = p_job_id;
   return true;
 end
 $$;
 
 comment on function mdm._close_batch(bigint) is
-  'Gives a callback the counts of its batch and makes it due, unless a member is unfinished. Private.';
+  'Gives a callback the counts of its batch, unless a member is unfinished. Private.';
 
 create or replace function mdm._close_wait(p_wait mdm.aa_job_wait, p_unfinished jsonb)
 returns boolean
@@ -53,13 +52,12 @@ begin
   set (state, closed_at, outcomes) = ('closed', clock_timestamp(), c_outcomes)
   where w.job_id = p_wait.job_id and w.wait_no = p_wait.wait_no;
   perform mdm._drop_deadline(p_wait);
-  update mdm.aa_job j set available_at = clock_timestamp() where j.id = p_wait.job_id;
   return true;
 end
 $$;
 
 comment on function mdm._close_wait(mdm.aa_job_wait, jsonb) is
-  'Saves the outcomes of a wait and makes its job due, unless an item is unfinished and p_unfinished is NULL. Private.';
+  'Saves the outcomes of a wait, unless an item is unfinished and p_unfinished is NULL. Private.';
 
 -- A cycle is looked for here rather than in wait_for_jobs, where two jobs that join each other at the same moment would
 -- both see none.

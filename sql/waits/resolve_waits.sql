@@ -20,18 +20,18 @@ declare
   v_scan record := mdm._plan_event_scan();
   v_taken record;
   v_job_id bigint;
-  v_job record;
+  v_tenant_id uuid;
   v_wait mdm.aa_job_wait;
   v_is_closed boolean;
-  v_kinds text[] := array[]::text[];
+  v_due bigint[] := array[]::bigint[];
+  v_kinds text[];
 begin
-  jobs := 0;
-  while jobs = 0 loop
+  while v_due = '{}' loop
     v_taken := mdm._take_events(v_scan.o_since, c_now, c_tenant_ids);
     exit when v_taken.o_events = 0;
     foreach v_job_id in array coalesce(v_taken.o_waiter_ids, '{}') loop
       continue when not mdm._is_waiting(v_job_id);
-      select j.job_kind, j.tenant_id into v_job from mdm.aa_job j where j.id = v_job_id for no key update skip locked;
+      select j.tenant_id into v_tenant_id from mdm.aa_job j where j.id = v_job_id for no key update skip locked;
       if not found then
         -- Another session has the job, and may have read the wait before this event. Leave it to the next call.
         insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
@@ -40,14 +40,20 @@ begin
       end if;
       select w.* into v_wait from mdm.aa_job_wait w where w.job_id = v_job_id and w.state = 'open';
       continue when not found;
-      v_is_closed := mdm._close_if_over(v_wait, v_job.tenant_id);
+      v_is_closed := mdm._close_if_over(v_wait, v_tenant_id);
       if v_is_closed then
-        jobs := jobs + 1;
-        v_kinds := case when v_job.job_kind = any (v_kinds) then v_kinds else v_kinds || v_job.job_kind end;
+        v_due := v_due || v_job_id;
       end if;
     end loop;
   end loop;
-  perform mdm._notify_runners(k.job_kind) from unnest(v_kinds) k (job_kind);
+  jobs := cardinality(v_due);
+  if jobs > 0 then
+    -- One statement for all, because setting up an update of aa_job costs more than a row does.
+    with due as (
+      update mdm.aa_job j set available_at = clock_timestamp() where j.id = any (v_due) returning j.job_kind)
+    select array_agg(distinct d.job_kind) into v_kinds from due d;
+    perform mdm._notify_runners(k.job_kind) from unnest(v_kinds) k (job_kind);
+  end if;
 
   next_at := least(v_scan.o_whole_at, (
     select e.due_at
