@@ -94,7 +94,8 @@ $$;
 comment on function mdm._take_events(timestamptz, timestamptz, uuid[]) is
   'Deletes some due events, skipping locked ones. Returns their number, and the jobs whose waits to check. Private.';
 
--- The guarantee behind the events: it finds a wait whose child was ended by hand, or whose event is lost.
+-- The guarantee behind the events: it finds a wait whose child was ended by hand, or whose event is lost. A long purge
+-- has thousands of rounds, so a session that has read many waits does not read them again for a minute.
 create or replace function mdm._resolve_all_waits()
 returns int
 language plpgsql
@@ -104,7 +105,17 @@ set enable_sort = off
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
+declare
+  c_many constant int := 1000;
+  c_pause_seconds constant int := 60;
+  c_now constant numeric := extract(epoch from clock_timestamp());
 begin
+  if exists (select from mdm.aa_job_wait w where w.state = 'open' offset c_many) then
+    if c_now < nullif(current_setting('mdm.wait_check_at', true), '')::numeric then
+      return mdm.close_batches();
+    end if;
+    perform set_config('mdm.wait_check_at', (c_now + c_pause_seconds)::text, false);
+  end if;
   insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
   select j.tenant_id, w.job_id
   from (

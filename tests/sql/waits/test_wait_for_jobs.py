@@ -105,6 +105,25 @@ def test_maintenance_closes_a_wait_without_any_event(conn, lost):
     assert len(claim(conn, "parent")) == 1
 
 
+@pytest.mark.slow
+def test_rounds_of_one_cleanup_do_not_each_read_many_open_waits(conn, connect):
+    make_kind(conn, "parent")
+    call(conn, "enqueue_jobs", jobs=Jsonb([{"job_kind": "parent"}] * 1003))
+    first, second, *others = [parent for _ in range(3) for parent in claim(conn, "parent", limit=500)]
+    for parent in others:
+        wait(conn, parent, SIGNAL)
+    wait(conn, first, {"signal": "lost"})
+    wait(conn, second, {"signal": "noted"})
+    call(conn, "cleanup_step")
+    send(conn, "lost")
+    conn.execute("delete from mdm.aa_job_wait_event")
+    send(conn, "noted")
+    call(conn, "cleanup_step")
+    assert [parent["id"] for parent in claim(conn, "parent", limit=2)] == [second["id"]]
+    call(connect(), "cleanup_step")
+    assert claim_one(conn, "parent")["id"] == first["id"]
+
+
 def test_fan_in_fires_once_when_the_last_children_end_together(conn, connect):
     wait(conn, start_parent(conn), CHILD, CHILD)
     workers = [connect(autocommit=False) for _ in range(2)]
