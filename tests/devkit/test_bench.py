@@ -113,6 +113,23 @@ def test_bench_gives_the_guarantee_of_each_way_to_write_over_a_network() -> None
     }
 
 
+@pytest.mark.slow
+def test_bench_runs_workflows_without_dbos_and_finds_no_waits_in_plain_jobs() -> None:
+    if not (devserver.find_bin() / "pgbench").exists():
+        missing("pgbench", f"{devserver.find_bin()} comes without it")
+    done = bench("--quick", "--json", "--peer=dbos", "workflows")
+    assert done.returncode == 0, done.stderr
+    assert "dbos is left out" in done.stderr
+    values = {figure["measure"]: figure["value"] for figure in map(json.loads, done.stdout.splitlines())}
+    assert values["10 waits, from the child's return to the parent, p50"] > 0
+    assert values["20 chains of 10"] > 0
+    assert values["a fan-out of 200"] > 0
+    assert values["1,000 open waits: first round of maintenance"] > 0
+    assert values["1,000 plain jobs: the runner's statements"] > 0
+    assert values["1,000 plain jobs: calls of get_waits and wait_for_jobs"] == 0
+    assert values["1,000 plain jobs: rows in the tables of waits"] == 0
+
+
 WRONG_ROWS = """
 from dataclasses import replace
 import psycopg

@@ -38,8 +38,8 @@ def pickup(bench: Bench) -> None:
             stack.enter_context(worker(bench, queue, dsn))
             conns[queue] = stack.enter_context(psycopg.connect(dsn))
         sleep(SETTLE_SECONDS + trust_seconds(bench, OURS))
-        waits = _waits(bench, conns, count)
-        committed_late = _waits(bench, {OURS: conns[OURS]}, late, LATE_SECONDS)
+        waits = pickup_seconds(bench, conns, count)
+        committed_late = pickup_seconds(bench, {OURS: conns[OURS]}, late, LATE_SECONDS)
     ours, bare = waits.pop(OURS), waits.pop(BARE)
     what = f"{count} single enqueues, commit to start"
     for queue, seconds in {**waits, BARE: bare}.items():
@@ -54,7 +54,7 @@ def pickup(bench: Bench) -> None:
         _idle(bench, dsn, idle)
 
 
-def _waits(
+def pickup_seconds(
     bench: Bench, conns: Mapping[Queue, Connection], count: int, late_seconds: float = 0.0
 ) -> dict[Queue, list[float]]:
     """Enqueue one job after the other, each queue's in turn; the seconds from the commit to the start of each."""

@@ -153,6 +153,8 @@ PEERS: Final = (
         on_redis=True,
     ),
 )
+# Only the scenario workflows measures it.
+DBOS: Final = Queue("dbos", left="", title="DBOS", driver="peer_dbos.py", variable="BENCH_PYTHON", needs="dbos")
 
 
 def interpreter(peer: Queue) -> str:
@@ -168,11 +170,14 @@ def label(bench: Bench, queue: Queue) -> str:
 
 def peers(bench: Bench, *, on_redis: bool = False) -> list[Queue]:
     """Return the requested peers that work here. Those on Redis have no enqueue in SQL, so they only drain."""
-    wanted = [peer for peer in PEERS if peer.name in bench.options.peers and (on_redis or not peer.on_redis)]
-    for peer in wanted:
-        if peer.name not in bench.usable_peers:
-            bench.usable_peers[peer.name] = _try_peer(bench, peer)
-    return [peer for peer in wanted if bench.usable_peers[peer.name]]
+    return [peer for peer in PEERS if (on_redis or not peer.on_redis) and is_usable(bench, peer)]
+
+
+def is_usable(bench: Bench, peer: Queue) -> bool:
+    """Return whether a peer was requested and works here. It is tried once."""
+    if peer.name in bench.options.peers and peer.name not in bench.usable_peers:
+        bench.usable_peers[peer.name] = _try_peer(bench, peer)
+    return bench.usable_peers.get(peer.name, False)
 
 
 def _try_peer(bench: Bench, peer: Queue) -> bool:

@@ -12,9 +12,10 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from kit import Options, durable_server
-from queues import PEERS
+from queues import DBOS, PEERS
 from scenarios import SCENARIOS
 from work import WORKLOADS, WRITES
+from workflows import PARTS
 
 from devkit.aging import TRAFFIC
 from devkit.leftovers import begin_run
@@ -36,7 +37,7 @@ def main(arguments: list[str] | None = None) -> int:
     output = parser.add_mutually_exclusive_group()
     output.add_argument("--json", action="store_true", help="print one JSON object a line for each figure")
     output.add_argument("--markdown", action="store_true", help="also print the comparisons as Markdown tables")
-    peer_names = [peer.name for peer in PEERS]
+    peer_names = [peer.name for peer in (*PEERS, DBOS)]
     which_peers = parser.add_mutually_exclusive_group()
     which_peers.add_argument("--peers", action="store_true", help="run the installed peers too")
     which_peers.add_argument(
@@ -54,9 +55,9 @@ def main(arguments: list[str] | None = None) -> int:
         "--workload",
         action="append",
         default=[],
-        choices=[*WORKLOADS, *WRITES, *TRAFFIC],
+        choices=[*WORKLOADS, *WRITES, *TRAFFIC, *PARTS],
         metavar="NAME",
-        help="workloads, write, network and held-snapshot: only this one (repeatable)",
+        help="workloads, write, network, held-snapshot and workflows: only this one (repeatable)",
     )
     parser.add_argument("--chart", type=Path, metavar="FILE", help="drain: draw the result as an SVG file")
     options = parser.parse_args(arguments)

@@ -26,6 +26,7 @@ from supervised import databases, processes
 from sweeps import sweep
 from throttled import throttled
 from webhooks import webhooks
+from workflows import workflows
 from workloads import waiting, workloads
 from writes import distant, network, write
 
@@ -38,6 +39,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "network": network,
     "distant": distant,
     "pickup": pickup,
+    "workflows": workflows,
     "slow-job": slow_job,
     "steady": steady,
     "late-commits": late_commits,

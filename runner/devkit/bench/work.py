@@ -27,6 +27,8 @@ class Work:
     audit_level: str = "full"
     bulk_size: int | None = None  # jobs per call of a bulk handler
     writes: bool = False  # job n inserts n into bench_effect
+    children: int = 0  # of each workflow
+    children_run: str = "queued"  # DBOS also has "in-process" and "steps"
 
 
 PLAIN: Final = Work(concurrency=16)
