@@ -121,7 +121,8 @@ def test_bench_runs_workflows_without_dbos_and_finds_no_waits_in_plain_jobs() ->
     assert done.returncode == 0, done.stderr
     assert "dbos is left out" in done.stderr
     values = {figure["measure"]: figure["value"] for figure in map(json.loads, done.stdout.splitlines())}
-    assert values["10 waits, from the child's return to the parent, p50"] > 0
+    assert values["10 waits, from the child's completion to the parent's start, p50"] > 0
+    assert values["10 waits, from the child's return to its result in the parent, p50"] > 0
     assert values["20 chains of 10"] > 0
     assert values["a fan-out of 200"] > 0
     assert values["1,000 open waits: first round of maintenance"] > 0

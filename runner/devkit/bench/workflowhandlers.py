@@ -39,6 +39,8 @@ def clock() -> float:
 
 
 @jobs.handler
-def resume(ctx: Context) -> None:
-    """Record when the child returned, and when its result arrived."""
+def resume(ctx: Context) -> float:
+    """Record when the child returned, and when its result arrived. Return when this run started."""
+    started_at = time()
     record(ctx.wait("child", clock.new()))
+    return started_at

@@ -21,6 +21,12 @@ from work import Work
 
 KINDS: Final = ("increment", "chain", "fan_out", "clock", "resume")
 PATIENCE_SECONDS: Final = 120
+# The seconds from each child's completion, before its commit, until its parent's handler started.
+HANDOVERS: Final = """
+    select s.value::float - date_part('epoch', c.completed_at)
+    from mdm.aa_job_wait_item i
+    join mdm.aa_job c on c.id = i.child_id
+    join mdm.aa_job_step s on s.job_id = i.job_id and s.name = 'result'"""
 # Only queued children can run on any worker, as ours do. The others stay in their parent's process.
 DBOS_WAYS: Final = {
     "queued": "child workflows on a queue",
@@ -37,7 +43,7 @@ def workflows(bench: Bench) -> None:
 
 
 def _resume(bench: Bench) -> None:
-    """One parent at a time. The child's commit and the parent's read of its result are part of the time."""
+    """One parent at a time. The longer time adds the completer's delay, and the parent's read of the result."""
     count = 10 if bench.quick else 100
     with bench.database() as dsn, psycopg.connect(dsn, autocommit=True) as conn, _runner(bench, dsn):
         sleep(0 if bench.quick else SETTLE_SECONDS + trust_seconds(bench, OURS))
@@ -45,7 +51,10 @@ def _resume(bench: Bench) -> None:
             conn.execute("select mdm.enqueue_job('resume')")
             wait_until(lambda finished=finished: bench.started() > finished, 30, "the end of a wait")  # type: ignore[misc]
         seconds = [resumed - returned for returned, resumed in bench.starts()]
-    bench.times("workflows", f"{count} waits, from the child's return to the parent", seconds, 50, 99)
+        wait_until(lambda: conn.execute(HANDOVERS).rowcount == count, 30, "the last parent's completion")
+        handovers = [row[0] for row in conn.execute(HANDOVERS)]
+    bench.times("workflows", f"{count} waits, from the child's completion to the parent's start", handovers, 50, 99)
+    bench.times("workflows", f"{count} waits, from the child's return to its result in the parent", seconds, 50, 99)
 
 
 def _chains(bench: Bench) -> None:
