@@ -221,4 +221,4 @@ def test_every_series_of_a_kind_is_there_from_the_start() -> None:
     registry = CollectorRegistry()
     PrometheusMeter(registry, [KIND])
     text = prometheus_client.generate_latest(registry).decode()
-    assert [value(text, "mdm_jobs_attempts_total", kind=KIND, outcome=each) for each in OUTCOMES] == [0.0] * 6
+    assert [value(text, "mdm_jobs_attempts_total", kind=KIND, outcome=each) for each in OUTCOMES] == [0.0] * 7
