@@ -125,6 +125,31 @@ def test_runner_polls_while_children_run_in_case_their_ends_do_not_notify(conn, 
         eventually(lambda: statuses(conn) == {"done": 2})
 
 
+@pytest.mark.parametrize("rival_commits", ["before", "after"])
+def test_drain_runs_a_parent_whose_wait_another_runner_has_ended(conn, connect, dsn, app, monkeypatch, rival_commits):
+    """The other runner comes between the empty claim and this runner's own look at the waits."""
+    rival = connect(autocommit=False)
+    run = schedule_timer.ScheduleTimer.run
+
+    def run_beside_rival(timer, **options):
+        value(rival, "select mdm.close_batches()")
+        if rival_commits == "before":
+            rival.commit()
+        jobs = run(timer, **options)
+        rival.commit()
+        return jobs
+
+    @app.define
+    def parent(ctx):
+        return ctx.wait("one", app.double.new(1))
+
+    monkeypatch.setattr(schedule_timer, "POLL_SECONDS", 3600)
+    monkeypatch.setattr(schedule_timer.ScheduleTimer, "run", run_beside_rival)
+    parent.enqueue(conn)
+    drain(dsn, dict(app.jobs))
+    assert statuses(conn) == {"done": 2}
+
+
 @pytest.mark.parametrize("way", ["run_due", "eager", "run", "call"])
 @pytest.mark.parametrize("name", ["publish", "publish_async"])
 def test_helpers_run_the_whole_workflow(conn, app, name, way):

@@ -37,6 +37,7 @@ UNSTARTED_SECONDS: Final = 1.0  # a job that waits this long for a worker is rel
 COMPLETER_POLL_SECONDS: Final = 0.01  # while the next claim has to wait for the completer
 FIRST_POLL_SECONDS: Final = 0.05  # after a claim that found jobs; doubles after each empty one
 LONGEST_POLL_SECONDS: Final = 1.0
+DRAIN_RECHECKS: Final = 100  # a second's worth; after that, a wait that stays locked no longer holds up --drain
 THROTTLED_POLL_SECONDS: Final = 0.1  # no notification announces that a rate-limited job is due
 
 
@@ -77,6 +78,7 @@ class Fetcher(Service):
         self._claim_at = 0.0
         self._release_at = inf
         self._poll_seconds = FIRST_POLL_SECONDS
+        self._rechecks = 0  # how many more empty claims --drain may need
         self._blocked_jobs = 0  # how many were waiting for a lock key or limit at the last count
 
     @property
@@ -158,6 +160,8 @@ class Fetcher(Service):
             self._follow_rates(rows, ended)
             self._isolation.claimed(rows, ended)
             throttled = self._dispatch(rows)
+        if rows:
+            self._rechecks = DRAIN_RECHECKS
         full = len(rows) >= size
         has_limits = bool(start_seconds(rows)) or self._limits.apply_to(rows) or any(row.limited for row in rows)
         self._prefetch.plan_top_up(full=full, has_limits=has_limits, now=ended)
@@ -272,6 +276,9 @@ class Fetcher(Service):
             return False
         became_due = self._run_schedules()  # the last job of a batch or wait may just have ended
         if became_due:
+            return False
+        if config.mode is Mode.DRAIN and self._rechecks:  # another runner may have ended that wait since the claim
+            self._rechecks = self._rechecks - 1 if self._schedules.is_behind else 0
             return False
         if config.mode is Mode.DRAIN:  # a claim gives up after parking a few thousand jobs
             before = self._blocked_jobs

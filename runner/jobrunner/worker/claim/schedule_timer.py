@@ -25,6 +25,7 @@ class ScheduleTimer:
 
     def __init__(self, session: Session) -> None:
         self.due_at = 0.0
+        self.is_behind = False  # the last run left something due, which another session may have been handling
         self._session = session
         self._is_refused = False
 
@@ -49,6 +50,7 @@ class ScheduleTimer:
             self.due_at = monotonic() + ERROR_SECONDS
             return 0
         self._is_refused = False
+        self.is_behind = next_seconds <= 0
         longest = MAX_SECONDS if notified else POLL_SECONDS
         self.due_at = monotonic() + min(max(MIN_SECONDS, next_seconds), longest)
         return jobs
