@@ -6,7 +6,7 @@ import os
 from collections import Counter
 
 import pytest
-from hypothesis import HealthCheck, Phase, settings
+from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
@@ -205,14 +205,19 @@ def test_workflows_match_the_model(conn):
     make_kind(conn, KIND)
     seen = Counter()
     long = os.environ.get("HYPOTHESIS_PROFILE") == "long"
-    run_state_machine_as_test(
-        lambda: WorkflowLife(conn, seen),
-        settings=settings(
-            max_examples=2000 if long else 40,
-            stateful_step_count=40,
-            deadline=None,
-            suppress_health_check=list(HealthCheck),
-            phases=list(Phase) if long else [Phase.explicit, Phase.reuse, Phase.generate],
-        ),
-    )
-    assert seen.keys() >= {"done", "dlq", "failed", "deleted", "timeout", "repeated"}
+    wanted = {"done", "dlq", "failed", "deleted", "timeout", "repeated"}
+    # Hypothesis also draws from the constants of loaded modules, so one seed need not reach the same cases in each run.
+    for number in range(10):
+        run_state_machine_as_test(
+            seed(None if long else number)(lambda: WorkflowLife(conn, seen)),
+            settings=settings(
+                max_examples=2000 if long else 40,
+                stateful_step_count=40,
+                deadline=None,
+                suppress_health_check=list(HealthCheck),
+                phases=list(Phase) if long else [Phase.explicit, Phase.reuse, Phase.generate],
+            ),
+        )
+        if seen.keys() >= wanted:
+            break
+    assert seen.keys() >= wanted
