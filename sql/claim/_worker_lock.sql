@@ -1,4 +1,4 @@
--- The advisory lock on a worker's ID. Claims share it, and release_claims takes it exclusively, so that it sees the
+-- The advisory lock on a worker's ID. Claims share it, and release_claims waits for them, so that it sees the
 -- jobs of a claim whose answer was lost. Any login can take an advisory lock, so only holders that may claim count.
 
 create or replace function mdm._worker_lock_class()
@@ -30,3 +30,31 @@ $$;
 
 comment on function mdm._try_lock_worker(text) is
   'Takes the shared lock on a worker''s ID. Returns false while release_claims runs for that worker. Private.';
+
+-- Only the claims that have begun are waited for. Those of several sessions can overlap without end, so the lock may
+-- never be free. This polls, because a lock request would also wait for the holders that do not count.
+create or replace function mdm._await_claims(p_worker_id text)
+returns void
+language plpgsql
+as $$
+declare
+  v_is_locked boolean;
+  v_claims text[];
+begin
+  loop
+    v_is_locked := pg_try_advisory_xact_lock(mdm._worker_lock_class(), hashtext(p_worker_id));
+    exit when v_is_locked is not false;  -- NULL if p_worker_id is NULL
+    v_claims := array(
+      select l.virtual_xid
+      from mdm._held_locks('mdm.claim_job', mdm._worker_lock_class(), hashtext(p_worker_id)) l
+      where v_claims is null
+        or l.virtual_xid = any (v_claims));
+    exit when v_claims = '{}';
+    perform pg_sleep(0.01);
+  end loop;
+end
+$$;
+
+comment on function mdm._await_claims(text) is
+  'Waits for the end of a worker''s claims that are in progress. Takes the exclusive lock on its ID, unless a later '
+  'claim has begun meanwhile. Private.';

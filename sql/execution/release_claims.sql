@@ -1,6 +1,5 @@
 -- Releases the jobs that a worker claimed without knowing it, because the answer to its claim was lost. They would
--- otherwise wait for the stale_ttl. The server may still be executing that claim, so this first waits for the advisory
--- lock that claim_job holds for the worker.
+-- otherwise wait for the stale_ttl. The server may still be executing that claim, so this first waits for it.
 create or replace function mdm.release_claims(p_worker_id text, p_known_ids bigint[] default '{}')
 returns setof bigint
 language plpgsql
@@ -10,16 +9,9 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  v_locked boolean;
   v_ids bigint[];
 begin
-  loop
-    v_locked := pg_try_advisory_xact_lock(mdm._worker_lock_class(), hashtext(p_worker_id));
-    exit when v_locked is not false;  -- NULL if p_worker_id is NULL
-    -- Any login can hold the lock, but only one that may claim is worth waiting for.
-    exit when mdm.lock_holders('mdm.claim_job', mdm._worker_lock_class(), hashtext(p_worker_id)) = '{}';
-    perform pg_sleep(0.01);
-  end loop;
+  perform mdm._await_claims(p_worker_id);
   v_ids := array(
     select j.id
     from mdm.aa_job j

@@ -32,9 +32,11 @@ from factories.jobs import (
     rows,
     status,
     statuses,
+    value,
     violations,
 )
-from sessions import DEADLINE_SECONDS, Connection, results
+from runnerkit import eventually
+from sessions import DEADLINE_SECONDS, Connection, background, result, results
 
 Session = Callable[..., Connection]
 CLAIMERS = 4
@@ -257,6 +259,20 @@ def test_workers_with_the_same_name_cannot_finish_each_others_jobs(conn: Connect
         call(second, "finish_job", job_id=mine[0]["id"], lease_no=yours[0]["lease_no"])
     assert (raised.value.sqlstate, raised.value.diag.message_detail) == ("MJ001", "claimed again")
     assert statuses(conn) == {"running": 50}
+
+
+def test_release_claims_waits_for_claims_in_progress_but_not_for_later_ones(conn: Connection, session: Session) -> None:
+    first, second = enqueue(conn), enqueue(conn)
+    lost, later, releaser = session(autocommit=False), session(autocommit=False), session()
+    pid = releaser.info.backend_pid
+    assert ids(claim(lost)) == [first]
+    released = background(call, releaser, "release_claims", worker_id="w1")
+    eventually(lambda: value(conn, "select wait_event = 'PgSleep' from pg_stat_activity where pid = %s", pid))
+    assert ids(claim(later)) == [second]
+    lost.commit()
+    assert result(released) == [{"release_claims": first}]
+    later.commit()
+    assert (status(conn, first), status(conn, second)) == ("pending", "running")
 
 
 def test_claim_skips_an_update_in_progress_and_then_takes_the_new_payload(conn: Connection, session: Session) -> None:
