@@ -34,7 +34,7 @@ from factories.jobs import (
 )
 from factories.limits import ENDS, parked
 from runnerkit import eventually
-from sessions import Connection, background, result
+from sessions import Connection, assert_running, background, result
 
 Session = Callable[..., Connection]
 OTHER = "index_sync"
@@ -107,7 +107,7 @@ def test_limits_always_hold_and_every_job_runs(conn: Connection, session: Sessio
             [found] = conn.execute(LOOK).fetchall()
             most = [max(a, b or 0) for a, b in zip(most, found, strict=True)]
             looks += 1
-        assert not any(worker.done() for worker in workers), [worker.exception() for worker in workers]
+        assert_running(workers)
         recover(conn)  # a recovery passes over what somebody else holds at that moment
         return not {"pending", "running"} & set(statuses(conn))
 
@@ -157,7 +157,7 @@ def test_limit_of_a_kind_holds_over_logins_that_see_one_tenant_each(conn: Connec
             for _ in range(50):
                 most = max(most, value(conn, "select count(*) from mdm.aa_job where status = 'running'"))
                 looks += 1
-            assert not any(worker.done() for worker in workers), [worker.exception() for worker in workers]
+            assert_running(workers)
         assert most == 3
         assert looks > 100
     finally:

@@ -39,6 +39,13 @@ def result(future: Future[T]) -> T:
     return future.result(DEADLINE_SECONDS)
 
 
+def assert_running(futures: Sequence[Future[Any]]) -> None:
+    """Raise the error of a call in the background that should not have ended yet."""
+    for future in futures:
+        if future.done():
+            raise AssertionError(f"the call returned {future.result()!r}")
+
+
 def wait_until_blocked(observer: Connection, waiting: Connection, future: Future[Any]) -> None:
     """Wait until another session stands in the way of `waiting`; fail when its call goes through instead."""
     until = monotonic() + DEADLINE_SECONDS
