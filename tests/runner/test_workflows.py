@@ -14,9 +14,11 @@ from factories.jobs import call as sql_call
 from factories.jobs import job, make_kind, make_tenant, statuses, value, violations
 from jobrunner import Jobs, PermanentError, Signal, WaitFailed
 from jobrunner.client import testing_queries
+from jobrunner.db.connect import Target
 from jobrunner.testing import FakeContext, call, eager, run_due
 from jobrunner.worker.claim import fetcher, schedule_timer
 from runnerkit import drain, eventually, serving
+from servers.pgbouncer import pgbouncer, through
 
 pytestmark = pytest.mark.any_version
 
@@ -78,10 +80,20 @@ def app(conn):
     conn.execute("drop table note")
 
 
-@pytest.fixture(params=["runner", "run_due"])
+@pytest.fixture
+def pooled(pg_server, dsn):
+    """The database behind PgBouncer, with fewer connections than a runner has."""
+    with pgbouncer(pg_server.server, servers=2) as port:
+        yield through(dsn, port)
+
+
+@pytest.fixture(params=["runner", pytest.param("pooler", marks=pytest.mark.slow), "run_due"])
 def run_all(request, conn, dsn, app):
     if request.param == "runner":
         return lambda: drain(dsn, dict(app.jobs))
+    if request.param == "pooler":
+        pooled = request.getfixturevalue("pooled")
+        return lambda: drain(pooled, dict(app.jobs), pooler=True)
 
     def run():
         with conn.transaction():
@@ -123,6 +135,37 @@ def test_runner_polls_while_children_run_in_case_their_ends_do_not_notify(conn, 
     with serving(psycopg.conninfo.make_conninfo(dsn, options="-c mdm.notify=off"), dict(app.jobs)):
         parent.enqueue(conn)
         eventually(lambda: statuses(conn) == {"done": 2})
+
+
+@pytest.mark.slow
+def test_two_runners_share_workflows_behind_a_pooler_under_an_old_snapshot(conn, connect, pooled, app):
+    """Neither runner is notified, and their statements meet on the same two server connections."""
+
+    @app.define
+    def order(ctx, number: int):
+        ctx.write(NOTE, [f"begun {number}"])
+        parts = ctx.wait("parts", [app.double.new(number), app.double.new(1)])
+        review = ctx.wait("review", Signal(f"review-{number}"))
+        ctx.sleep("embargo", "20ms")
+        ctx.write(NOTE, [f"ended {number}"])
+        return sum(parts) + review
+
+    backup = connect()
+    backup.execute("begin isolation level repeatable read; select count(*) from mdm.aa_job")
+    numbers = range(30)
+    config = {"target": Target(pooled, pooler=True), "listen": None, "concurrency": 3}
+    with serving(pooled, dict(app.jobs), **config), serving(pooled, dict(app.jobs), **config):
+        job_ids = [order.options(lock_key=f"k{number % 4}").enqueue(conn, number) for number in numbers]
+        eventually(lambda: statuses(conn) == {"done": 60, "pending": 30})
+        with psycopg.connect(pooled, autocommit=True, prepare_threshold=None) as steward:
+            for number in numbers:
+                app.jobs.signal(steward, f"review-{number}", 100)
+        eventually(lambda: statuses(conn) == {"done": 90})
+    backup.close()
+    assert [app.jobs.status(conn, job_id).result for job_id in job_ids] == [2 * number + 102 for number in numbers]
+    assert sorted(app.ran) == sorted([*numbers, *[1] * 30])
+    assert len(notes(conn)) == 60
+    assert violations(conn) == {}
 
 
 @pytest.mark.parametrize("rival_commits", ["before", "after"])
