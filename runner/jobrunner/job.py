@@ -18,6 +18,9 @@ from jobrunner.requirements import Need, needs
 
 __all__ = ["Chunk", "ClaimedRow", "Context", "Handler", "Job", "Need", "needs"]
 
+# The step that has, for each wait's name, the number of statements which have committed with it.
+COMMITTED_WRITES: Final = "jobrunner.committed_writes"
+
 _decode: Final = json.JSONDecoder().raw_decode
 
 
@@ -47,7 +50,7 @@ class ClaimedRow(NamedTuple):
     run_alone: bool
     last_error: str | None
     limited: bool = False  # it holds a lock key, or counts towards a concurrency limit
-    committed_writes: str | None = None  # the step that counts the statements which its waits have committed
+    committed_writes: str | None = None  # the JSON text of that step
 
 
 class Job(NamedTuple):

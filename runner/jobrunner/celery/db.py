@@ -24,7 +24,7 @@ from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.db.connect import Target, connect, detect
 from jobrunner.deploy.api import dsn_of
 from jobrunner.errors import LEASE_LOST, LeaseLost, UsageError
-from jobrunner.execution.attempt import running_loop
+from jobrunner.execution.coroutines import running_loop
 from jobrunner.job import Job
 
 T = TypeVar("T")

@@ -399,10 +399,3 @@ class Attempt(ABC):
 # Every job asks for these, and looking up the member of an enum is slow.
 _NOT_FINISHED: Final = EarlyFinish.NONE
 _FINISHED: Final = (EarlyFinish.ACCEPTED, EarlyFinish.COMMITTED)
-
-
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from jobrunner.client.default import is_django
 from jobrunner.client.testing_queries import NOTHING
 from jobrunner.client.transaction import driver_connection
-from jobrunner.execution.attempt import ABORTED, Attempt, EarlyFinish, Transaction, running_loop
+from jobrunner.execution.attempt import ABORTED, Attempt, EarlyFinish, Transaction
 from jobrunner.execution.bulk import NO_COMMIT
 from jobrunner.execution.completion import Completion
+from jobrunner.execution.coroutines import running_loop
 from jobrunner.execution.outcome import Outcome
 from jobrunner.execution.waits import SavedWaits
 from jobrunner.logs import JobLogger

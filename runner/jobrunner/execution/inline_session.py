@@ -21,7 +21,8 @@ from jobrunner.client.testing_queries import END_JOB, NOTE_SESSION, READ_SETTING
 from jobrunner.client.transaction import execute, query
 from jobrunner.db.connect import JobConnection
 from jobrunner.db.libpq import Statement
-from jobrunner.execution.attempt import Transaction, running_loop
+from jobrunner.execution.attempt import Transaction
+from jobrunner.execution.coroutines import running_loop
 
 
 class LentConnection(JobConnection):

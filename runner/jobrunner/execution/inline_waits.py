@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextvars
 import json
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from inspect import isawaitable
 from typing import Any
 from uuid import UUID
 
 from jobrunner.client.default import awaited
 from jobrunner.errors import PermanentError
+from jobrunner.execution.coroutines import run_blocking
 from jobrunner.execution.inline import Caller, InlineAttempt
 from jobrunner.execution.outcome import to_json
 from jobrunner.execution.waits import Wait
@@ -101,8 +99,5 @@ class DirectAttempt(InlineAttempt):
 
 
 async def _blocking(answer: Any) -> Any:
-    """Run an async child of a plain handler. This thread may already have an event loop."""
-    if not isawaitable(answer):
-        return answer
-    with ThreadPoolExecutor(1) as thread:
-        return thread.submit(contextvars.copy_context().run, asyncio.run, awaited(answer)).result()
+    """Run an async child of a plain handler."""
+    return run_blocking(awaited(answer)) if isawaitable(answer) else answer

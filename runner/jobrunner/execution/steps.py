@@ -13,13 +13,13 @@ from typing import Any, Final
 from jobrunner.client.default import awaited
 from jobrunner.errors import PermanentError
 from jobrunner.execution.outcome import DroppedResult, to_json
+from jobrunner.job import COMMITTED_WRITES
 from jobrunner.logs import event
 
 RESERVED_NAMES: Final = ("progress", "result", "traceback")
 # mdm.save_step has the next two rules as well, but could apply them only after the step's function has run.
 RESERVED_PREFIX: Final = "attempt "
 NAME_BYTES: Final = 200
-COMMITTED_WRITES: Final = "jobrunner.committed_writes"  # has the number of statements for each wait's name
 
 UNAWAITED: Final = "a step was never awaited, so it did not run: write `await ctx.step(...)` in an async handler"
 

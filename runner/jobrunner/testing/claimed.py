@@ -11,14 +11,14 @@ from typing import Any, Final, get_type_hints
 
 from jobrunner.client.testing_queries import FAIL, FINISH, RELEASE, SAVE_STEPS, WAIT
 from jobrunner.client.transaction import query
-from jobrunner.execution.attempt import running_loop
 from jobrunner.execution.bulk import Bisection, BulkCall
+from jobrunner.execution.coroutines import running_loop
 from jobrunner.execution.fake_context import FakeContext
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, run_handler, write_failed
-from jobrunner.execution.steps import COMMITTED_WRITES, final_steps
+from jobrunner.execution.steps import final_steps
 from jobrunner.execution.waits import SavedWaits
-from jobrunner.job import Context, Handler, Job
+from jobrunner.job import COMMITTED_WRITES, Context, Handler, Job
 from jobrunner.payload.decoding import load
 from jobrunner.payload.encoding import dump
 

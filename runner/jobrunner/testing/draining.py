@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Awaitable, Coroutine, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from inspect import isawaitable
 from typing import Any, Final, LiteralString
@@ -13,8 +12,8 @@ from typing import Any, Final, LiteralString
 from jobrunner.client.default import awaited, is_django
 from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, SKIP_DELAYS
 from jobrunner.client.transaction import query
-from jobrunner.execution.attempt import running_loop
 from jobrunner.execution.bulk import Bisection, bulk_of
+from jobrunner.execution.coroutines import run_blocking
 from jobrunner.execution.outcome import Verdict
 from jobrunner.job import Handler, Job
 from jobrunner.middleware import original_error
@@ -76,11 +75,8 @@ class Drain:
             from asgiref.sync import async_to_sync
 
             async_to_sync(awaited)(handler)
-        elif running_loop() is None:
-            asyncio.run(handler)
-        else:  # a coroutine is using a synchronous connection, and blocks its own loop
-            with ThreadPoolExecutor(1) as thread:
-                thread.submit(contextvars.copy_context().run, asyncio.run, handler).result()
+        else:
+            run_blocking(handler)
 
     # -- claims
 

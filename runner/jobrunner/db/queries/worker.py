@@ -12,7 +12,7 @@ from uuid import UUID
 from psycopg.pq import Format
 
 from jobrunner.db.call import Call, function_call, ids, nothing, value
-from jobrunner.job import ClaimedRow
+from jobrunner.job import COMMITTED_WRITES, ClaimedRow
 
 # Longer delays are cut before they are sent; the database limits them to the kind's max_delay.
 MAX_DELAY_SECONDS: Final = 3650 * 86400.0
@@ -21,19 +21,19 @@ MAX_DELAY_SECONDS: Final = 3650 * 86400.0
 # be read would fail the whole claim. The stored size is known without reading the value, but may be the compressed one:
 # 144 kB of numbers such as 1e100000 are stored in 2 kB, and are a gigabyte of text. What fits may still be large.
 # A job that has waited has been released, so no other pays for reading a step.
-CLAIMED: Final = """j.id, j.lease_no, j.job_kind, j.tenant_id::text, j.priority, date_part('epoch', j.available_at),
+CLAIMED: Final = f"""j.id, j.lease_no, j.job_kind, j.tenant_id::text, j.priority, date_part('epoch', j.available_at),
     (select p.text
     from (
       select case
           when pg_column_size(j.payload) > 8192 then null
-          when pg_column_compression(j.payload) is null or pg_column_size(j.payload || '{}') <= 8192
+          when pg_column_compression(j.payload) is null or pg_column_size(j.payload || '{{}}') <= 8192
             then j.payload::text
         end as text offset 0) p
     where octet_length(p.text) <= 65536), j.context::text,
     j.attempts, j.max_attempts, j.idempotency_key, j.key_no, j.claimed_by,
     date_part('epoch', j.claimed_at), date_part('epoch', j.created_at),
     j.releases, j.recoveries, j.run_alone, j.last_error, coalesce(j.lock_key, j.limited_by) is not null,
-    case when j.releases > 0 then mdm.get_step(j.id, j.lease_no, 'jobrunner.committed_writes')::text end"""
+    case when j.releases > 0 then mdm.get_step(j.id, j.lease_no, '{COMMITTED_WRITES}')::text end"""
 # Applies to this statement's transaction only. With a synchronous standby, a failover must not forget the claim.
 WITHOUT_WAIT: Final = """set_config('synchronous_commit', case
     when current_setting('synchronous_standby_names') = '' then 'off'
