@@ -95,8 +95,12 @@ def _probe(target: Target) -> Target:
     pooled = replace(target, pooler=True)
     conn = _connect_unless_refused(target)
     if conn is None:
-        connect(pooled, "start").close()  # raises if the options were not the cause
-        conn = _connect_unless_refused(target)  # the server may have come up in between
+        with closing(connect(pooled, "start")) as plain:  # raises if the options were not the cause
+            [(pid, _)] = plain.execute(SESSION_FACTS).fetchall()
+            is_server = pid == plain.info.backend_pid
+        if is_server:  # it was starting or full
+            return target
+        conn = _connect_unless_refused(target)  # a proxy's server may have come up in between
     if conn is None:
         return pooled
     with closing(conn):

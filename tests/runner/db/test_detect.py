@@ -24,17 +24,19 @@ REFUSAL = b"SFATAL\0C0A000\0MThis proxy says no\0\0"
 
 @contextmanager
 def proxy(conn: Connection, behaviour: str) -> Iterator[int]:
-    """Relay a loopback port to the server, and report a process id of its own."""
+    """Relay a loopback port to the server, and report a process id of its own unless it stands for a full server."""
 
     arrivals = count()
 
     class Relay(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             data = self.request.recv(65536)
+            arrival = next(arrivals)
             refusals = {
                 "refuses everything": True,
                 "refuses options": b"options\0" in data,
-                "refuses once": next(arrivals) == 0,
+                "refuses once": arrival == 0,
+                "is nearly full": arrival != 1,
             }
             if refusals.get(behaviour):
                 self.request.sendall(b"E" + (len(REFUSAL) + 4).to_bytes(4) + REFUSAL)
@@ -52,7 +54,7 @@ def proxy(conn: Connection, behaviour: str) -> Iterator[int]:
             with server.makefile("rb") as stream, suppress(OSError):
                 while head := stream.read(5):
                     body = stream.read(int.from_bytes(head[1:]) - 4)
-                    if head.startswith(b"K"):
+                    if head.startswith(b"K") and behaviour != "is nearly full":
                         body = (1).to_bytes(4) + body[4:]
                     if not (head.startswith(b"A") and behaviour == "drops notifications"):
                         self.request.sendall(head + body)
@@ -67,7 +69,13 @@ def proxy(conn: Connection, behaviour: str) -> Iterator[int]:
 
 @pytest.mark.parametrize(
     ("behaviour", "is_pooler"),
-    [("relays", False), ("refuses once", False), ("refuses options", True), ("drops notifications", True)],
+    [
+        ("relays", False),
+        ("refuses once", False),
+        ("is nearly full", False),
+        ("refuses options", True),
+        ("drops notifications", True),
+    ],
 )
 def test_a_proxy_is_judged_by_what_it_does(
     conn: Connection, dsn: str, behaviour: str, is_pooler: bool, monkeypatch: pytest.MonkeyPatch
