@@ -166,7 +166,8 @@ class Context(Protocol):
 
         Raises:
             WaitFailed: All have ended, and one of them badly; or the timeout has passed.
-            PermanentError: The name is invalid or was used before, or a chunk has committed outside a step.
+            PermanentError: The name is invalid or was used before, a chunk has committed outside a step, or another
+                task or thread has called `write()`.
             RuntimeError: The caller is in a step, `connection()` or a chunk is open, or the job is already finished.
 
         Example:

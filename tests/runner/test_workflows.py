@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import make_dataclass
 from types import SimpleNamespace
 
@@ -17,6 +19,7 @@ from jobrunner.client import testing_queries
 from jobrunner.db.connect import Target
 from jobrunner.testing import FakeContext, call, eager, run_due
 from jobrunner.worker.claim import fetcher, schedule_timer
+from jobrunner.worker.commit import committer
 from runnerkit import drain, eventually, serving
 from servers.pgbouncer import pgbouncer, through
 
@@ -377,6 +380,84 @@ def test_other_tasks_lose_no_step_or_write_to_a_wait(conn, app, run_all):
     assert (sent, notes(conn), statuses(conn)) == ([1], ["sent"], {"done": 2})
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_step_in_another_thread_is_saved_before_the_job_waits(conn, app, run_all, is_async):
+    started = threading.Event()
+    runs = []
+
+    def send(ctx):
+        runs.append(1)
+        with ctx.chunk() as chunk:
+            started.set()
+            chunk.connection.execute("select pg_sleep(0.05)")
+            chunk.connection.execute(NOTE, ["sent"])
+
+    def plain(ctx):
+        with ThreadPoolExecutor(1) as thread:
+            sent = thread.submit(ctx.step, "send", lambda: send(ctx))
+            assert started.wait(60)
+            if app.ran:
+                sent.result()
+            return ctx.wait("one", app.double.new(1))
+
+    async def concurrent(ctx):
+        sent = asyncio.create_task(asyncio.to_thread(ctx.step, "send", lambda: send(ctx)))
+        await (sent if app.ran else asyncio.to_thread(started.wait, 60))
+        return await ctx.wait("one", app.double.new(1))
+
+    job_id = app.define(concurrent if is_async else plain).enqueue(conn)
+    run_all()
+    assert (app.jobs.status(conn, job_id).result, runs, notes(conn)) == (2, [1], ["sent"])
+
+
+def test_tasks_inherit_the_writes_before_them_and_add_their_own(conn, app, run_all):
+    @app.define
+    async def parent(ctx):
+        async def branch():
+            ctx.write(NOTE, ["branch"])
+            return await ctx.wait("one", app.double.new(1))
+
+        ctx.write(NOTE, ["root"])
+        [result] = await asyncio.gather(branch())
+        ctx.write(NOTE, [f"got {result}"])
+        await ctx.wait("two", app.double.new(2))
+
+    parent.enqueue(conn)
+    run_all()
+    assert (notes(conn), statuses(conn)) == (["branch", "got 2", "root"], {"done": 3})
+
+
+@pytest.mark.parametrize("way", ["run", "call"])
+def test_direct_call_of_another_kind_keeps_the_callers_writes_its_own(conn, app, way):
+    @app.define
+    def helper(ctx):
+        ctx.write(NOTE, ["helper"])
+
+    @app.define
+    def parent(ctx):
+        ctx.write(NOTE, ["parent"])
+        helper.run(conn)
+        return ctx.wait("one", app.double.new(1))
+
+    with conn.transaction():
+        assert (parent.run(conn) if way == "run" else call(parent, {}, FakeContext(conn))) == 2
+    assert notes(conn) == ["helper", "parent"]
+
+
+def test_direct_call_does_not_take_its_own_limits_for_a_childs_failure(app):
+    @app.define
+    def child(ctx):
+        ctx.wait("review", Signal("review"))
+
+    @app.define
+    def parent(ctx):
+        with contextlib.suppress(WaitFailed):
+            ctx.wait("one", child.new())
+
+    with pytest.raises(RuntimeError, match="a direct call cannot wait"):
+        call(parent, {})
+
+
 @pytest.mark.parametrize("way", ["run", "call"])
 def test_direct_child_has_its_tenant_and_loses_its_writes_if_it_fails(conn, app, way):
     tenant = make_tenant(conn)
@@ -436,11 +517,37 @@ async def unawaited(ctx, child):
     ctx.wait("one", child).close()
 
 
+async def beside_writing_task(ctx, child):
+    """In the next run, the step returns at once, and the write may come before or after the wait."""
+
+    async def charge():
+        ctx.write(NOTE, [await ctx.step("charge", lambda: "charged")])
+
+    await asyncio.gather(charge(), ctx.wait("one", child))
+
+
+def after_writing_thread(ctx, child):
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(ctx.write, NOTE, ["lost"])
+    ctx.wait("one", child)
+
+
+def test_direct_call_refuses_another_tasks_write_before_a_wait(app):
+    @app.define
+    async def parent(ctx):
+        await beside_writing_task(ctx, app.double.new(1))
+
+    with pytest.raises(PermanentError, match="write them in the task that waits"):
+        asyncio.run(call(parent, {}))
+
+
 @pytest.mark.parametrize(
     ("mistake", "told"),
     [
         (in_connection, "before a wait, use ctx.write()"),
         (after_chunk, "put the chunk in ctx.step()"),
+        (beside_writing_task, "write them in the task that waits"),
+        (after_writing_thread, "write them in the task that waits"),
         (unawaited, "a wait was never awaited"),
         (lambda ctx, child: ctx.step("outer", lambda: ctx.wait("one", child)), "wait() inside a step"),
         (lambda ctx, child: [ctx.wait("one", []) for _ in range(2)], "wait 'one' is used twice"),
@@ -479,6 +586,21 @@ def test_refused_wait_fails_only_its_own_job_in_a_shared_commit(conn, dsn, app):
     assert (unknown["status"], foreign["status"]) == ("pending", "dlq")
     assert unknown["last_error"].startswith("wait 'one' was refused: unknown job kind 'nope'")
     assert "Children get the tenant of their parent" in foreign["last_error"]
+
+
+def test_shared_commit_takes_a_limited_number_of_children(conn, dsn, app, monkeypatch):
+    monkeypatch.setattr(committer, "MAX_SHARED_WAIT", 1000)
+    everybody = threading.Barrier(8)
+
+    @app.define
+    def parent(ctx):
+        everybody.wait(60)
+        ctx.wait("parts", [{"job_kind": "double", "payload": {"padding": "x" * 600}}])
+
+    app.jobs.enqueue_many(conn, [parent.new()] * 8)
+    drain(dsn, {"parent": app.jobs["parent"]}, concurrency=8)
+    by_commit = conn.execute("select count(*) from mdm.aa_job where job_kind = 'double' group by xmin::text").fetchall()
+    assert (sum(children for (children,) in by_commit), max(by_commit) <= (2,)) == (8, True)
 
 
 def test_bulk_handler_can_be_a_child_of_a_large_fan_out(conn, app, run_all):

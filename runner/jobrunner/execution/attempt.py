@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
 from inspect import iscoroutinefunction
+from time import sleep
 from typing import TYPE_CHECKING, Any, Final
 
 from jobrunner.errors import Cancelled, PermanentError
@@ -97,7 +98,7 @@ class Attempt(ABC):
     _is_closed = False
     _steps: Steps | None = None
     _waits: Waits | None = None
-    _suspension: Outcome | None = None  # once set, it is the outcome, whatever the handler does next
+    _suspension: Outcome | None = None
     _has_unsaved_chunk = False  # a chunk outside any step, which every run would repeat
 
     # -- for the handler
@@ -175,21 +176,35 @@ class Attempt(ABC):
         return steps.run(name, function, self._checked_store)
 
     def run_wait(self, wait: Wait, *, in_coroutine: bool) -> Any:
+        """Running steps of other tasks and threads end first. One that is not saved yet would run again."""
         waits = self._get_waits()
 
         async def run() -> Any:
             waits.unawaited -= 1
-            if is_in_step():  # which is refused, and must not queue behind a wait that waits for the step
-                self._check_wait(waits, wait)
+            self._refuse_wait_in_step()
             async with waits.turn:
+                if waits.saved is None:
+                    waits.saved = await self._load_waits_async()
+                while self._has_running_step():
+                    await asyncio.sleep(STEP_POLL_SECONDS)
                 self._check_wait(waits, wait)
                 return await self._serve_wait_async(wait)
 
         if in_coroutine or self._is_on_event_loop:
             waits.unawaited += 1
             return run()
+        self._refuse_wait_in_step()
+        while self._has_running_step():
+            sleep(STEP_POLL_SECONDS)
         self._check_wait(waits, wait)
+        if waits.saved is None:
+            waits.saved = self._load_waits()
         return self._serve_wait(wait)
+
+    @property
+    def suspension(self) -> Outcome | None:
+        """The outcome of a run that has stopped to wait, whatever the handler has raised or returned since."""
+        return self._suspension
 
     @property
     def transaction(self) -> Transaction:
@@ -245,11 +260,17 @@ class Attempt(ABC):
         self._require_no_transaction("step()")
         return await self._store_step_async(name, text)
 
-    def _check_wait(self, waits: Waits, wait: Wait) -> None:
-        """Refuse a wait after anything that the next run would write again."""
+    def _refuse_wait_in_step(self) -> None:
         self._require_unfinished("wait()")
         if is_in_step():
             raise RuntimeError("wait() inside a step: call it in the handler itself, which saves its outcome too")
+
+    def _has_running_step(self) -> bool:
+        return self._steps is not None and bool(self._steps.running) and not self.cancelled
+
+    def _check_wait(self, waits: Waits, wait: Wait) -> None:
+        """Refuse a wait after anything that the next run would write again."""
+        self._require_unfinished("wait()")
         if self._connection is not None or self._in_chunk:
             raise RuntimeError(
                 "wait() inside a transaction of the job, which every later run would repeat: "
@@ -267,32 +288,24 @@ class Attempt(ABC):
         return waits
 
     def _serve_wait(self, wait: Wait) -> Any:
+        """Return the wait's result, or suspend the job."""
         waits = self._get_waits()
-        if waits.saved is None:
-            waits.saved = self._load_waits()
-        return self._resume_or_suspend(waits, wait)
-
-    async def _serve_wait_async(self, wait: Wait) -> Any:
-        waits = self._get_waits()
-        if waits.saved is None:
-            waits.saved = await self._load_waits_async()
-        # The step of another task would run again if the job were suspended before it is saved.
-        while waits.saved.get(wait.name) is None and self._steps is not None and self._steps.running:
-            await asyncio.sleep(STEP_POLL_SECONDS)
-        return self._resume_or_suspend(waits, wait)
-
-    def _resume_or_suspend(self, waits: Waits, wait: Wait) -> Any:
-        if self.writes is not None and waits.are_committed(wait.name, len(self.writes.statements)):
+        if self.writes is not None and wait.name in waits.committed:
+            waits.refuse_more(wait.name, self.writes.count_own())
             self.writes = None
         outcomes = waits.outcomes(wait)
         if outcomes is not None:
             return wait.result(outcomes)
         committed = None
-        if self.writes is not None:
+        if self.writes is not None and self.writes.statements:
+            statements = self.writes.count_own()
             waits.refuse_skipped()
-            committed = json.dumps({**waits.committed, wait.name: len(self.writes.statements)})
+            committed = json.dumps({**waits.committed, wait.name: statements})
         self._suspension = Outcome(Verdict.WAITING, wait.name, waits=waits.encode_new(), committed_writes=committed)
         raise Suspended(self._suspension)
+
+    async def _serve_wait_async(self, wait: Wait) -> Any:
+        return self._serve_wait(wait)
 
     def _refuse_repeated_writes(self) -> None:
         if self.writes is not None and self.committed_writes is not None:

@@ -20,7 +20,7 @@ from jobrunner.execution.inline import LOGGER
 from jobrunner.execution.inline_waits import DirectAttempt
 from jobrunner.execution.outcome import DONE, Verdict, await_result
 from jobrunner.execution.unfinished import raise_if_unfinished
-from jobrunner.execution.waits import Wait
+from jobrunner.execution.waits import RECORDED, Wait
 from jobrunner.job import DESCRIBED, Handler, Job
 from jobrunner.payload.encoding import dump
 
@@ -188,12 +188,14 @@ def _run_child(parent: DirectAttempt, handler: Handler, job: Mapping[str, Any]) 
 def _calling(attempt: DirectAttempt) -> Iterator[None]:
     token = _called.set(attempt)
     described = DESCRIBED.set(attempt.handlers)
+    recorded = RECORDED.get()  # the caller may be a handler too
     try:
         yield
     except BaseException:
         attempt.roll_back()
         raise
     finally:
+        RECORDED.set(recorded)
         DESCRIBED.reset(described)
         _called.reset(token)
 

@@ -8,17 +8,21 @@ from inspect import isawaitable
 from typing import Any
 from uuid import UUID
 
-from jobrunner.client.default import awaited
+from jobrunner.client.default import DefaultConnection, awaited
 from jobrunner.errors import PermanentError
-from jobrunner.execution.coroutines import run_blocking
+from jobrunner.execution.coroutines import run_blocking, running_loop
 from jobrunner.execution.inline import Caller, InlineAttempt
 from jobrunner.execution.outcome import to_json
 from jobrunner.execution.waits import Wait
 from jobrunner.job import Handler
 from jobrunner.payload.encoding import dump
 
-Resolve = Callable[[Any], Awaitable[Any]]  # returns an answer, after waiting for it if it is awaitable
+Resolve = Callable[[Callable[[], Any]], Awaitable[Any]]  # calls a function, and waits for its answer if need be
 Saved = dict[str, Any]  # an outcome, as mdm.wait_for_jobs returns it
+
+
+class CannotWait(RuntimeError):
+    """Says that a workflow needs a queue. It is no failure of a child, so a parent must not see it as one."""
 
 
 class DirectAttempt(InlineAttempt):
@@ -50,10 +54,12 @@ class DirectAttempt(InlineAttempt):
             return ended.value
 
     async def _serve_wait_async(self, wait: Wait) -> Any:
-        return await self._run(wait, awaited)
+        return await self._run(wait, _from_loop)
 
     async def _run(self, wait: Wait, resolve: Resolve) -> Any:
-        await resolve(self.commit())  # the children may need what has been written so far
+        if self.writes is not None:
+            self.writes.count_own()  # refuses what a runner would
+        await resolve(self.commit)  # the children may need what has been written so far
         self.writes = None
         self._cause = None
         outcomes = [await self._outcome(wait, item, resolve) for item in wait.items]
@@ -66,9 +72,9 @@ class DirectAttempt(InlineAttempt):
         if "sleep" in item:
             return {"status": "done"}
         if "signal" in item:
-            sent = await resolve(self.caller._get_signal(item["signal"]))
+            sent = await resolve(lambda: self.caller._get_signal(item["signal"]))
             if not sent and wait.timeout is None:
-                raise RuntimeError(
+                raise CannotWait(
                     f"the signal {item['signal']!r} has not been sent, and a direct call cannot wait: "
                     "send it first, or enqueue the job"
                 )
@@ -83,12 +89,14 @@ class DirectAttempt(InlineAttempt):
 
     async def _child_outcome(self, item: Mapping[str, Any], resolve: Resolve) -> Saved:
         if item["job_kind"] not in self.handlers:
-            raise RuntimeError(
+            raise CannotWait(
                 f"a direct call cannot run {item['job_kind']}: it takes jobs from `new` in the handler; use run_due"
             )
         handler = self.handlers[item["job_kind"]]()
         try:
-            result = await resolve(self._run_child(self, handler, json.loads(dump(item))))
+            result = await resolve(lambda: self._run_child(self, handler, json.loads(dump(item))))
+        except CannotWait:
+            raise
         except Exception as error:
             self._cause = self._cause or error
             return {"status": "dlq", "error": f"{type(error).__name__}: {error}"}
@@ -98,6 +106,22 @@ class DirectAttempt(InlineAttempt):
             return {"status": "no_result", "error": str(error)}
 
 
-async def _blocking(answer: Any) -> Any:
-    """Run an async child of a plain handler."""
-    return run_blocking(awaited(answer)) if isawaitable(answer) else answer
+async def _blocking(function: Callable[[], Any]) -> Any:
+    """Serve a plain handler, whose child may be async."""
+    answer = function()
+    if not isawaitable(answer):
+        return answer
+    if DefaultConnection.of_framework is None or running_loop() is not None:
+        return run_blocking(awaited(answer))
+    from asgiref.sync import async_to_sync  # Django's queries must come back to this thread, which has the transaction
+
+    return async_to_sync(awaited)(answer)
+
+
+async def _from_loop(function: Callable[[], Any]) -> Any:
+    """Serve an async handler. Other sessions than Django's may belong to this thread, so they stay on it."""
+    if DefaultConnection.of_framework is None:
+        return await awaited(function())
+    from asgiref.sync import sync_to_async  # Django refuses a query on the event loop
+
+    return await awaited(await sync_to_async(function)())

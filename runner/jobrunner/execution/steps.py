@@ -36,18 +36,19 @@ class Steps:
 
     def __init__(self, logger: logging.LoggerAdapter[logging.Logger]) -> None:
         self.unawaited = 0
-        self.running = 0  # async steps that have started, and are not saved yet
+        self.running: list[str] = []  # the steps that have started, and are not saved yet
         self._logger = logger
         self._uses: Counter[str] = Counter()
 
     def run(self, name: str, function: Callable[[], object], store: Store) -> Any:
         """Return the saved value of a step. If there is none, call the function and save its value first."""
         _check_step_name(name)
-        text = store(name, None)
-        if text is None:
-            with _inside_step():
-                text = _encode(name, function())
-            store(name, text)
+        with self._running(name):
+            text = store(name, None)
+            if text is None:
+                with _inside_step():
+                    text = _encode(name, function())
+                store(name, text)
         return self._use(name, text)
 
     def run_async(self, name: str, function: Callable[[], object], store: AsyncStore) -> Coroutine[Any, Any, Any]:
@@ -55,20 +56,25 @@ class Steps:
 
         async def run() -> Any:
             self.unawaited -= 1
-            self.running += 1
-            try:
+            with self._running(name):
                 text = await store(name, None)
                 if text is None:
                     with _inside_step():
                         text = _encode(name, await awaited(function()))
                     await store(name, text)
-            finally:
-                self.running -= 1
             return self._use(name, text)
 
         _check_step_name(name)
         self.unawaited += 1
         return run()
+
+    @contextmanager
+    def _running(self, name: str) -> Iterator[None]:
+        self.running.append(name)
+        try:
+            yield
+        finally:
+            self.running.remove(name)
 
     def _use(self, name: str, text: str) -> Any:
         self._uses[name] += 1

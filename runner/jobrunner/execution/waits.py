@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterable, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -18,6 +19,9 @@ UNAWAITED: Final = "a wait was never awaited: write `await ctx.wait(...)` or `aw
 SAME_PATH: Final = "let writes and waits depend only on the payload, steps and earlier waits, or write after the wait"
 # The SQLSTATEs with which mdm.wait_for_jobs refuses its arguments; 22 is a value that the server cannot read.
 REFUSALS: Final = (UNKNOWN_KIND, BAD_ARGUMENT, NOT_ALLOWED, "22")
+
+# A token of a `Writes`, and how many of its statements this task or thread has recorded, or inherited at its start.
+RECORDED: Final[ContextVar[tuple[object, int]]] = ContextVar("recorded", default=(None, 0))
 
 # By name, the outcomes of the waits that earlier runs have begun, as JSON. None is a wait that a replay repeats.
 SavedWaits = Mapping[str, str | None]
@@ -100,14 +104,12 @@ class Waits:
         self.new.append(wait)
         return None if wait.items else []
 
-    def are_committed(self, name: str, statements: int) -> bool:
-        """Return whether the statements before a wait have committed. Raises PermanentError if only some have."""
-        committed = self.committed.get(name, 0)
-        if 0 < committed < statements:
+    def refuse_more(self, name: str, statements: int) -> None:
+        """The statements before a wait that has committed some are dropped, so none of them may be new."""
+        if statements > (committed := self.committed[name]):
             raise PermanentError(
                 f"{statements} statements were recorded before wait {name!r}, and at first {committed}: {SAME_PATH}"
             )
-        return committed > 0
 
     def refuse_skipped(self) -> None:
         """Statements that are still recorded could be those that a skipped wait has committed."""

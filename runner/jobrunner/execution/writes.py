@@ -12,6 +12,7 @@ import psycopg
 from jobrunner.db.libpq import CACHED_CHARACTERS, Statement, capture
 from jobrunner.errors import PermanentError
 from jobrunner.execution.steps import is_in_step
+from jobrunner.execution.waits import RECORDED
 
 MAX_STATEMENTS: Final = 1000  # of one job
 MAX_BYTES: Final = 8 * 2**20  # of their texts and parameters
@@ -37,6 +38,7 @@ class Writes:
         self.size_bytes = 0
         self.notifications: tuple[Hashable, ...] = ()  # the statements that call pg_notify, with their values
         self._jobs = jobs
+        self._token = object()
 
     def add(self, sql: Any, params: Any = None) -> None:
         """Record a statement with the current values of its parameters. `Context.write` lists what is raised."""
@@ -61,6 +63,21 @@ class Writes:
         self.size_bytes = size_bytes
         if notifies:
             self.notifications += ((statement.sql, *statement.params),)
+        token, recorded = RECORDED.get()
+        RECORDED.set((self._token, recorded + 1 if token is self._token else 1))
+
+    def count_own(self) -> int:
+        """Count the statements for a wait. Raises PermanentError if another task or thread has recorded any.
+
+        A later run knows them only by their number, and another task may have got further by then, or less far.
+        """
+        statements = len(self.statements)
+        if statements and RECORDED.get() != (self._token, statements):
+            raise PermanentError(
+                "wait() after a write() in another task or thread, which a later run could repeat: "
+                "return the values from there, and write them in the task that waits"
+            )
+        return statements
 
 
 def _size_bytes(statement: Statement) -> int:

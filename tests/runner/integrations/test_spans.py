@@ -88,6 +88,19 @@ def test_span_of_a_failed_run_has_its_error(
     assert str(event.attributes["exception.stacktrace"]).endswith("ValueError: broken")
 
 
+def test_wait_in_a_task_group_is_no_error(conn: Connection, dsn: str, spans: InMemorySpanExporter) -> None:
+    make_kind(conn, KIND)
+    enqueue(conn, KIND)
+
+    async def handler(job: Job, ctx: Context) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(ctx.sleep("embargo", "1h"))
+
+    drain(dsn, {KIND: handler})
+    [span] = spans.get_finished_spans()
+    assert (span.status.is_unset, span.events) == (True, ())
+
+
 def test_job_that_its_handler_enqueues_belongs_to_the_trace_of_the_producer(
     conn: Connection, dsn: str, spans: InMemorySpanExporter
 ) -> None:

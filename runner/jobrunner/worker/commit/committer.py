@@ -213,13 +213,16 @@ def _groups(jobs: Group) -> Iterator[Group]:
     """Cut jobs into groups that fit one transaction."""
     group: Group = []
     size_bytes = 0
+    wait_characters = 0
     for job in jobs:
-        if len(group) >= MAX_JOBS or size_bytes >= MAX_BYTES:
+        if len(group) >= MAX_JOBS or size_bytes >= MAX_BYTES or wait_characters >= MAX_SHARED_WAIT:
             yield group
             group = []
             size_bytes = 0
+            wait_characters = 0
         group.append(job)
         size_bytes += job.writes.size_bytes
+        wait_characters += len(job.outcome.waits or "")
     yield group
 
 

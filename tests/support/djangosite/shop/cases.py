@@ -12,7 +12,8 @@ from django.db import connection, transaction
 from django.test import TestCase, TransactionTestCase, override_settings
 from django.utils import timezone
 
-from jobrunner import Cancelled, Jobs
+from jobrunner import Cancelled, Jobs, Signal
+from jobrunner.client.default import awaited
 from jobrunner.django import Backend, handlers
 from jobrunner.errors import UsageError
 from jobrunner.testing import clear, enqueued, run_due
@@ -72,6 +73,22 @@ class InOneTransaction(TestCase):
         assert again == result
         assert (again.task, again.args, again.kwargs) == (result.task, ["tea"], {"copies": 2})
         assert (again.status, again.attempts, again.started_at) == (api.TaskResultStatus.READY, 0, None)
+
+    def test_direct_workflow_mixes_plain_and_async_handlers_in_the_tests_transaction(self):
+        direct = Jobs()
+
+        @direct.handler
+        def place(ctx):
+            Order.objects.create(item="tea")
+            return ctx.wait("count", count_orders.new())
+
+        @direct.handler
+        async def parent(ctx):
+            return [await ctx.wait("place", place.new()), await ctx.wait("review", Signal("review"))]
+
+        direct.signal(connection, "review", "yes")
+        assert async_to_sync(awaited)(parent.run()) == [1, "yes"]
+        assert (place.run(), items()) == (2, ["tea", "tea"])
 
     def test_only_tasks_have_results(self):
         for result_id in ("0", "seven", "9" * 30, str(place_order.enqueue("tea"))):
