@@ -58,6 +58,29 @@ $$;
 comment on function mdm._note_ends(bigint[]) is
   'Has resolve_waits check the jobs that wait for these, which have just ended. Private.';
 
+-- A wait can join a job with an idempotency key at any time, so it may commit unseen by the transaction that ends the
+-- job. This event names the job, so its waiters are looked up later, and it repeats for as long as the job is running.
+-- Waits add it because a completion does no extra work. A pending job is not watched, so cancelling adds it too.
+create or replace function mdm._watch_if_shared(p_job_id bigint)
+returns void
+language plpgsql
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+begin
+  insert into mdm.aa_job_wait_event (due_at, tenant_id, child_id)
+  select clock_timestamp() + interval '1 second', j.tenant_id, j.id
+  from mdm.aa_job j
+  where j.id = p_job_id
+    and (j.idempotency_key is not null) is true;  -- keeps the planner to the primary key
+end
+$$;
+
+comment on function mdm._watch_if_shared(bigint) is
+  'If a job has an idempotency key, has resolve_waits check the waits for it in a second, or once it stops running. '
+  'Private.';
+
 -- A done job has an error only if a newer job with its idempotency key has superseded it. Inlined.
 create or replace function mdm._is_superseded(p_job mdm.aa_job)
 returns boolean
@@ -84,7 +107,7 @@ declare
   v_count int := 0;
 begin
   for v_old in
-    select j.id, j.tenant_id, n.o_id as successor_id
+    select j.id, n.o_id as successor_id
     from mdm.aa_job j
     cross join lateral mdm._newest_of_key(j.tenant_id, j.job_kind, j.idempotency_key) n
     where j.id = any (p_child_ids)
@@ -97,9 +120,7 @@ begin
       and (i.wait_no > 0) is true;
     if found then
       perform mdm._note_ends(array[v_old.successor_id]);
-      -- The successor may be ending right now, in a statement that has not seen these items.
-      insert into mdm.aa_job_wait_event (due_at, tenant_id, child_id)
-      values (clock_timestamp() + interval '1 second', v_old.tenant_id, v_old.successor_id);
+      perform mdm._watch_if_shared(v_old.successor_id);
       v_count := v_count + 1;
     end if;
   end loop;

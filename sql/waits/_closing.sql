@@ -61,7 +61,7 @@ comment on function mdm._close_wait(mdm.aa_job_wait, jsonb) is
 
 -- A cycle is looked for here rather than in wait_for_jobs, where two jobs that join each other at the same moment would
 -- both see none.
-create or replace function mdm._close_if_over(p_wait mdm.aa_job_wait, p_tenant_id uuid)
+create or replace function mdm._close_if_over(p_wait mdm.aa_job_wait)
 returns boolean
 language plpgsql
 as $$
@@ -78,7 +78,7 @@ begin
     v_followed := mdm._follow_successors(array(
       select i.child_id from mdm.aa_job_wait_item i where i.job_id = p_wait.job_id and i.wait_no = p_wait.wait_no));
     if v_followed > 0 then
-      return mdm._close_if_over(p_wait, p_tenant_id);
+      return mdm._close_if_over(p_wait);
     end if;
     return mdm._close_wait(p_wait, case when c_is_late then jsonb '{"status": "timeout"}' end);
   elsif not c_is_batch and p_wait.job_id in (select mdm._waiting_ancestors(p_wait.job_id)) then
@@ -90,15 +90,11 @@ begin
     update mdm.aa_job_wait w
     set watched_place = v_unfinished.o_place
     where w.job_id = p_wait.job_id and w.wait_no = p_wait.wait_no;
-    -- A job that is older than the wait may be ending right now, in a statement that has not seen the wait.
-    if v_unfinished.o_is_shared then
-      insert into mdm.aa_job_wait_event (due_at, tenant_id, child_id)
-      values (clock_timestamp() + interval '1 second', p_tenant_id, v_unfinished.o_child_id);
-    end if;
+    perform mdm._watch_if_shared(v_unfinished.o_child_id);
   end if;
   return false;
 end
 $$;
 
-comment on function mdm._close_if_over(mdm.aa_job_wait, uuid) is
+comment on function mdm._close_if_over(mdm.aa_job_wait) is
   'Closes an open wait if all its items have ended, its deadline has passed or it is part of a cycle. Private.';

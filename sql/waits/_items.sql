@@ -3,12 +3,12 @@
 
 -- An unsent signal and a sleep are pending. The offsets keep the planner to the unique indexes. Inlined.
 create or replace function mdm._wait_items(p_job_id bigint, p_wait_no int)
-returns table (place int, child_id bigint, signal text, is_shared boolean, status text, ended_at timestamptz)
+returns table (place int, child_id bigint, signal text, status text, ended_at timestamptz)
 language sql
 stable
 parallel safe
 as $$
-  select i.place, i.child_id, i.signal, j.idempotency_key is not null,
+  select i.place, i.child_id, i.signal,
     case
       when i.outcome is not null then i.outcome ->> 'status'
       when i.child_id is not null then coalesce(j.status::text, 'deleted')
@@ -18,7 +18,7 @@ as $$
     coalesce(i.ended_at, j.completed_at, s.sent_at)
   from mdm.aa_job_wait_item i
   left join lateral (
-    select c.status, c.completed_at, c.idempotency_key from mdm.aa_job c where c.id = i.child_id offset 0) j on true
+    select c.status, c.completed_at from mdm.aa_job c where c.id = i.child_id offset 0) j on true
   left join lateral (
     select g.sent_at
     from mdm.aa_job_signal g
@@ -51,22 +51,18 @@ $$;
 comment on function mdm._is_sleep(mdm.aa_job_wait) is 'Returns whether a wait is only for its deadline. Private.';
 
 -- The last item is likely to end last. From there the search goes down, so a wait reads each item about once.
-create or replace function mdm._unfinished_item(
-  p_wait mdm.aa_job_wait,
-  out o_place int,
-  out o_child_id bigint,
-  out o_is_shared boolean)
+create or replace function mdm._unfinished_item(p_wait mdm.aa_job_wait, out o_place int, out o_child_id bigint)
 returns record
 language plpgsql
 stable
 parallel safe
 as $$
 begin
-  select u.place, u.child_id, u.is_shared
-  into o_place, o_child_id, o_is_shared
+  select u.place, u.child_id
+  into o_place, o_child_id
   from (values (1, coalesce(p_wait.watched_place, p_wait.size)), (p_wait.watched_place + 1, p_wait.size)) r (low, high)
   cross join lateral (
-    select i.place, i.child_id, i.is_shared
+    select i.place, i.child_id
     from mdm._wait_items(p_wait.job_id, p_wait.wait_no) i
     where i.place between r.low and r.high
       and i.status in ('pending', 'running')

@@ -20,7 +20,6 @@ declare
   v_scan record := mdm._plan_event_scan();
   v_taken record;
   v_job_id bigint;
-  v_tenant_id uuid;
   v_wait mdm.aa_job_wait;
   v_is_closed boolean;
   v_due bigint[] := array[]::bigint[];
@@ -31,7 +30,7 @@ begin
     exit when v_taken.o_events = 0;
     foreach v_job_id in array coalesce(v_taken.o_waiter_ids, '{}') loop
       continue when not mdm._is_waiting(v_job_id);
-      select j.tenant_id into v_tenant_id from mdm.aa_job j where j.id = v_job_id for no key update skip locked;
+      perform from mdm.aa_job j where j.id = v_job_id for no key update skip locked;
       if not found then
         -- Another session has the job, and may have read the wait before this event. Leave it to the next call.
         insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
@@ -40,7 +39,7 @@ begin
       end if;
       select w.* into v_wait from mdm.aa_job_wait w where w.job_id = v_job_id and w.state = 'open';
       continue when not found;
-      v_is_closed := mdm._close_if_over(v_wait, v_tenant_id);
+      v_is_closed := mdm._close_if_over(v_wait);
       if v_is_closed then
         v_due := v_due || v_job_id;
       end if;

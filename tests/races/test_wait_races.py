@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from factories.jobs import call, claim, claim_one, enqueue, fail, finish, ids, statuses
-from factories.waits import CHILD, resolve, resume, start_parent, wait
+from factories.waits import CHILD, brief, resolve, resume, start_parent, wait
 from sessions import background, result, wait_until_blocked
 
 
@@ -44,3 +44,28 @@ def test_successor_that_is_just_finishing_ends_the_wait(conn, session):
     worker.commit()
     conn.execute("update mdm.aa_job_wait_event set due_at = now()")
     assert resume(conn)[1] == [{"job_id": newer, "status": "done", "result": None}]
+
+
+@pytest.mark.parametrize(("act", "status"), [("cancel_job", "failed"), ("discard_job", "deleted")])
+@pytest.mark.parametrize("unseen", ["new wait", "wait that follows its successor"])
+def test_cancelling_a_shared_child_ends_a_wait_that_it_cannot_see(conn, session, act, status, unseen):
+    shared = {**CHILD, "idempotency_key": "base"}
+    admin = session(autocommit=False)
+    if unseen == "new wait":
+        child = enqueue(conn, idempotency_key="base")
+        admin.execute("set transaction isolation level repeatable read")
+        admin.execute("select 1")
+        wait(conn, start_parent(conn), shared)
+        call(admin, act, job_id=child)
+    else:
+        wait(conn, start_parent(conn), shared)
+        old = claim_one(conn)
+        call(admin, act, job_id=enqueue(conn, idempotency_key="base", on_conflict="update"))
+        fail(conn, old, retry_after="0")
+        assert claim(conn) == []
+    for _ in range(2):
+        conn.execute("update mdm.aa_job_wait_event set due_at = now()")
+        assert resolve(conn) == 0
+    admin.commit()
+    conn.execute("update mdm.aa_job_wait_event set due_at = now()")
+    assert brief(resume(conn)[1]) == [status]
