@@ -3,36 +3,48 @@
 -- While an old snapshot is held, a scan from the start reads every event that has been taken since. After such a slow
 -- scan the session reads only recent events for a while, which delays only those of long transactions. It keeps that in
 -- the setting mdm.wait_scan; losing it, as behind a pooler, costs one more slow scan.
-create or replace function mdm._plan_event_scan(out o_since timestamptz, out o_whole_at timestamptz)
+create or replace function mdm._plan_event_scan(
+  p_tenant_ids uuid[],
+  out o_since timestamptz,
+  out o_whole_at timestamptz)
 returns record
 language plpgsql
 as $$
 declare
   c_slow constant interval := interval '5 milliseconds';
   c_pause_factor constant int := 20;
+  c_longest_pause constant interval := interval '10 seconds';  -- the scan may only have waited for a lock
   c_commit_time constant interval := interval '1 second';
   c_began constant timestamptz := clock_timestamp();
   c_noted constant jsonb := nullif(current_setting('mdm.wait_scan', true), '')::jsonb;
   v_first timestamptz;
+  v_took interval;
+  v_pause_until timestamptz;
 begin
   o_since := '-infinity';
   if c_began < (c_noted ->> 'whole_at')::timestamptz then
     o_since := (c_noted ->> 'since')::timestamptz;
     o_whole_at := (c_noted ->> 'whole_at')::timestamptz;
   end if;
-  select e.due_at into v_first from mdm.aa_job_wait_event e where e.due_at >= o_since order by e.due_at limit 1;
+  select e.due_at
+  into v_first
+  from mdm.aa_job_wait_event e
+  where e.due_at between o_since and c_began
+    and (p_tenant_ids is null or e.tenant_id = any (p_tenant_ids))
+  order by e.due_at
+  limit 1;
   o_since := least(v_first, c_began - c_commit_time);
-  if o_whole_at is null and clock_timestamp() - c_began > c_slow then
-    o_whole_at := clock_timestamp() + c_pause_factor * (clock_timestamp() - c_began);
-  end if;
-  if o_whole_at is not null then
-    perform set_config('mdm.wait_scan', jsonb_build_object('since', o_since, 'whole_at', o_whole_at)::text, false);
+  v_took := clock_timestamp() - c_began;
+  v_pause_until := coalesce(o_whole_at,
+    case when v_took > c_slow then clock_timestamp() + least(c_pause_factor * v_took, c_longest_pause) end);
+  if v_pause_until is not null then
+    perform set_config('mdm.wait_scan', jsonb_build_object('since', o_since, 'whole_at', v_pause_until)::text, false);
   end if;
 end
 $$;
 
-comment on function mdm._plan_event_scan() is
-  'Returns the time from which to read events and, if earlier ones may be left, when to read all again. Private.';
+comment on function mdm._plan_event_scan(uuid[]) is
+  'Returns the time from which to read events and, if that may skip some, when to read all again. Private.';
 
 -- An event for a signal or a child is replaced by one for each job that waits for it, because there may be more of
 -- those than one call should check.

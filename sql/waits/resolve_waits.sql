@@ -17,7 +17,7 @@ declare
   c_look_ahead constant interval := interval '1 minute';
   c_now constant timestamptz := clock_timestamp();
   c_tenant_ids constant uuid[] := mdm.bound_tenants();
-  v_scan record := mdm._plan_event_scan();
+  v_scan record := mdm._plan_event_scan(c_tenant_ids);
   v_taken record;
   v_job_id bigint;
   v_wait mdm.aa_job_wait;
