@@ -7,7 +7,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
-  -- Deleting a row of a log costs much less than deleting a job.
+  -- Deleting a row of a log, or reading a wait, costs much less than deleting a job.
   c_log_rows_per_job constant int := 10;
   c_tables constant int := 7;  -- the place of the tables that have a retention
   v_limit int := coalesce(p_limit, 500);
@@ -53,7 +53,7 @@ begin
           when 'buckets' then mdm._drop_full_buckets()
           when 'values' then mdm._purge_values(c_log_rows_per_job * v_limit)
           when 'signals' then mdm._purge_signals(c_log_rows_per_job * v_limit)
-          when 'waits' then mdm._resolve_all_waits()
+          when 'waits' then mdm._maintain_waits(c_log_rows_per_job * v_limit)
           -- A schedule that is catching up gets one job per call, so ask for another round.
           when 'schedules'
             then (select v_limit from mdm.run_schedules() s where s.jobs > 0 and s.next_at <= clock_timestamp())

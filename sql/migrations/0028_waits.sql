@@ -47,6 +47,11 @@ create table mdm.aa_job_wait_event (
   constraint aa_job_wait_event_subject_check check (num_nonnulls(waiter_id, child_id, signal) = 1))
 with (autovacuum_vacuum_scale_factor = 0.01);
 
+create table mdm.aa_job_wait_pass (
+  login text primary key,
+  after_id bigint,
+  paused_until timestamptz);
+
 create table mdm.aa_job_signal (
   id bigint generated always as identity primary key,
   key text not null,
@@ -93,6 +98,10 @@ comment on column mdm.aa_job_wait_event.tenant_id is 'A tenant-bound login takes
 comment on column mdm.aa_job_wait_event.waiter_id is 'Check the open wait of this job.';
 comment on column mdm.aa_job_wait_event.child_id is 'Check the waits for this job, once it is not running.';
 comment on column mdm.aa_job_wait_event.signal is 'Check the waits for the signal with this key.';
+comment on table mdm.aa_job_wait_pass is 'How far maintenance has rechecked the open waits, if there are many.';
+comment on column mdm.aa_job_wait_pass.login is 'Each login has its own pass, because it may see only some tenants.';
+comment on column mdm.aa_job_wait_pass.after_id is 'The last job that was rechecked; NULL = the pass is complete.';
+comment on column mdm.aa_job_wait_pass.paused_until is 'The earliest start of the next pass.';
 comment on table mdm.aa_job_signal is 'The signals that have been sent.';
 comment on column mdm.aa_job_signal.id is 'Identifies the signal in the audit log.';
 comment on column mdm.aa_job_signal.key is 'What jobs wait for. It is unique for a tenant.';

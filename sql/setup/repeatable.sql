@@ -121,6 +121,7 @@
 \ir ../waits/enqueue_batch.sql
 \ir ../waits/resolve_waits.sql
 \ir ../waits/close_batches.sql
+\ir ../waits/_wait_maintenance.sql
 
 -- [values]
 \ir ../values/_values.sql

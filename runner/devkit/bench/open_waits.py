@@ -92,7 +92,7 @@ def _idle_percent(conns: list[Connection], seconds: float) -> list[float]:
 
 
 def _maintenance_ms(dsn: str) -> list[float]:
-    """Time two rounds on a new connection. A runner does the first every five minutes, and more during a purge."""
+    """Time two rounds on a new connection. Each rechecks a slice of the open waits."""
     times = []
     with psycopg.connect(dsn, autocommit=True) as conn:
         for _ in range(2):

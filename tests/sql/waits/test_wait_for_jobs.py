@@ -120,8 +120,49 @@ def test_rounds_of_one_cleanup_do_not_each_read_many_open_waits(conn, connect):
     send(conn, "noted")
     call(conn, "cleanup_step")
     assert [parent["id"] for parent in claim(conn, "parent", limit=2)] == [second["id"]]
+    conn.execute("update mdm.aa_job_wait_pass set paused_until = paused_until - interval '1 minute'")
     call(connect(), "cleanup_step")
     assert claim_one(conn, "parent")["id"] == first["id"]
+
+
+def lose_the_signal_of_waits(conn, count, **options):
+    for _ in range(count):
+        wait(conn, start_parent(conn, **options), SIGNAL)
+    send(conn, "review", **options)
+    conn.execute("delete from mdm.aa_job_wait_event")
+
+
+def test_each_round_of_maintenance_rechecks_the_next_waits_whatever_its_session(conn, connect):
+    for _ in range(10):
+        wait(conn, start_parent(conn), {"signal": "unsent"})
+    lose_the_signal_of_waits(conn, 15)
+    for woken in (0, 10, 5):
+        assert call(connect(), "cleanup_step", limit=1) == [{"cleanup_step": True}]
+        assert len(claim(conn, "parent", limit=99)) == woken
+    assert call(conn, "cleanup_step", limit=10) == [{"cleanup_step": False}]
+
+
+def test_bound_login_does_not_use_up_the_recheck_of_other_tenants(conn, connect):
+    lose_the_signal_of_waits(conn, 10, tenant_id=make_tenant(conn))
+    bind_worker(conn, make_tenant(conn))
+    call(connect(role="mdm_worker"), "cleanup_step", limit=1)
+    call(conn, "cleanup_step", limit=1)
+    assert len(claim(conn, "parent", limit=99)) == 10
+
+
+def test_health_warns_if_maintenance_keeps_failing_to_resolve_waits(conn, connect):
+    call(conn, "cleanup_step")
+    wait(conn, start_parent(conn), SIGNAL, timeout="0")
+    conn.execute("update mdm.aa_job_upkeep set last_at = last_at - interval '16 minutes', next_at = null")
+    holder, cleaner = connect(autocommit=False), connect()
+    holder.execute("lock table mdm.aa_job_wait_event")
+    cleaner.execute("set lock_timeout = '10ms'")
+    call(cleaner, "cleanup_step")
+    holder.rollback()
+    overdue = "select item from mdm.v_job_health where warning like 'Maintenance is overdue.%%'"
+    assert rows(conn, overdue) == [{"item": "waits"}]
+    call(conn, "cleanup_step")
+    assert rows(conn, overdue) == []
 
 
 def test_fan_in_fires_once_when_the_last_children_end_together(conn, connect):
