@@ -87,7 +87,8 @@ begin
   where j.id = p_job.id;
   -- The job is pending by now, which ends the recursion if it is part of a cycle.
   perform mdm._repeat_last_wait(p_job.id, p_reason, p_actor_principal_id);
-  perform mdm._plan_expiry_checks(array[p_job.id]);
+  perform mdm._restart_expiry(p_job.id);
+  delete from mdm.aa_job_refused_reaction r where r.job_id = p_job.id;
   -- A handler that must not run twice keeps this record to tell a recovery from a first run. A replay is a first run.
   delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.run';
   perform mdm.write_audit('job_replay', p_actor_principal_id, p_job.tenant_id, 'job', p_job.id::text,

@@ -29,7 +29,7 @@ begin
     return 'already_due';
   end if;
   update mdm.aa_job j set available_at = clock_timestamp() where j.id = p_job_id;
-  perform mdm._plan_expiry_checks(array[p_job_id]);
+  perform mdm._restart_expiry(p_job_id);
   perform mdm.write_audit('job_enqueued', p_actor_principal_id, v_job.tenant_id, 'job', p_job_id::text,
     jsonb_build_object('job_kind', v_job.job_kind, 'updated', true, 'run_now', true, 'reason', p_reason));
   perform mdm._notify_runners(v_job.job_kind);

@@ -43,6 +43,19 @@ $$;
 comment on function mdm._not_to_blame() is
   'Returns a claimed_together with which recovery refunds the attempt. Private.';
 
+-- A claim overwrites claimed_together, so the lowest bit of its random lease number keeps whether that was NULL.
+create or replace function mdm._is_first_lease(p_lease_no bigint)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_lease_no & 1 = 1;
+$$;
+
+comment on function mdm._is_first_lease(bigint) is
+  'Returns whether a job had not started since its enqueue or replay when it got this lease. Private.';
+
 -- The errors of failed attempts are stored as steps, under names that handlers may not use.
 create or replace function mdm._attempt_step(p_lease_no bigint)
 returns text

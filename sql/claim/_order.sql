@@ -131,6 +131,7 @@ create or replace function mdm._lock_next_jobs(
   out o_ids bigint[],
   out o_may_wait boolean,
   out o_are_all boolean,
+  out o_may_expire boolean,
   out o_has_expired boolean)
 returns record
 language plpgsql
@@ -208,6 +209,7 @@ begin
           v_ids := mdm._array_except(v_ids, array(select mdm._retire_superseded(v_ids, null)));
         end if;
         if v_locked.o_may_expire then
+          o_may_expire := true;
           v_expired_ids := mdm._expire_locked(v_ids, p_now);
           if v_expired_ids <> '{}' then
             v_ids := mdm._array_except(v_ids, v_expired_ids);
@@ -252,7 +254,7 @@ $$;
 comment on function mdm._lock_next_jobs(mdm._claim_lane[], int, int, bigint[], jsonb, timestamptz, jsonb) is
   'Locks the next p_limit jobs of the lanes, counting p_kept_ids, and p_ahead more whatever room their kinds have. '
   'Retires the superseded jobs that it meets, and cancels the expired ones. Returns the ids, whether any has a lock '
-  'key or limit to check, whether they are all the due jobs, and whether it has met an expired job. Private.';
+  'key or limit to check, whether they are all the due jobs, and whether any can expire or has expired. Private.';
 
 -- While jobs keep having to wait, it looks further and further ahead, only to park them. A large backlog would take too
 -- long, so after v_most_parked jobs the claim skips their keys and tenants, and leaves the rest to the next claims. It
@@ -264,6 +266,7 @@ create or replace function mdm._choose_jobs(
   p_now timestamptz,
   out o_ids bigint[],
   out o_limits jsonb,
+  out o_may_expire boolean,
   out o_has_expired boolean)
 returns record
 language plpgsql
@@ -295,7 +298,10 @@ begin
 
   for v_round in 1 .. c_most_rounds loop
     v_next := mdm._lock_next_jobs(p_lanes, p_limit, v_ahead, v_kept_ids, v_skipped, p_now, v_kept_turns);
-    o_has_expired := o_has_expired is true or v_next.o_has_expired;
+    if v_next.o_may_expire then
+      o_may_expire := true;
+      o_has_expired := o_has_expired is true or v_next.o_has_expired;
+    end if;
     if v_ahead = 0 then
       o_ids := v_next.o_ids;
       v_turns := v_next.io_last_turns;
@@ -343,4 +349,4 @@ $$;
 
 comment on function mdm._choose_jobs(mdm._claim_lane[], text[], int, timestamptz) is
   'Locks the next p_limit jobs that may run, and takes their tokens. Also returns, as {id: name}, the tenant or kind '
-  'limit that each counts against, and whether it has cancelled an expired job. Private.';
+  'limit that each counts against, and whether any job that it met can expire or has expired. Private.';

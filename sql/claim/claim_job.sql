@@ -22,7 +22,7 @@ set jit = off
 as $$
 declare
   c_most_tries constant int := 4;  -- a woken job may have to be parked for another limit, and then others are next
-  c_lease_mask constant bigint := 9007199254740991;  -- 2^53 - 1, so that JavaScript reads a lease number exactly
+  c_lease_mask constant bigint := 9007199254740990;  -- even and below 2^53, so that JavaScript reads it exactly
   v_limit int;
   v_may_claim boolean;
   v_tenant_ids uuid[];
@@ -94,6 +94,9 @@ begin
 
   -- 6. Start the attempts.
   if cardinality(v_ids) > 0 then
+    if v_batch.o_may_expire then
+      perform mdm._report_expiries(v_ids);
+    end if;
     return query
       with claimed as (
         update mdm._all_jobs_whole j
@@ -101,7 +104,8 @@ begin
           claimed_by = p_worker_id,
           claimed_at = v_now,
           heartbeat_at = null,
-          lease_no = uuid_hash_extended((select gen_random_uuid()), j.id) & c_lease_mask,
+          lease_no = uuid_hash_extended((select gen_random_uuid()), j.id) & c_lease_mask
+            | (j.claimed_together is null)::int,  -- see _is_first_lease
           attempts = mdm._increment(j.attempts),
           claimed_together = cardinality(v_ids),
           limited_by = case
@@ -131,4 +135,6 @@ comment on function mdm.claim_job(text, text[], uuid[], int, jsonb) is
   'mean that the queue is empty. If a kind has max_rate or max_rate_per_tenant, the setting mdm.claim_rates holds '
   '{kind: {claim_in, start_within, per_tenant}} until the transaction ends: the seconds until a waiting job gets its '
   'token (null = none waits), the seconds within which the claimed jobs must start to keep to the rate, and whether '
-  'the tenants'' own rates are enforced. Raises MJ005 for an invalid argument.';
+  'the tenants'' own rates are enforced. Likewise, mdm.claim_expiries holds {id: seconds} for the jobs that expire '
+  'unless they start within that time; return a late one with release_unstarted_jobs. Raises MJ005 for an invalid '
+  'argument.';

@@ -1,5 +1,6 @@
 -- What follows when a job dies or expires: its audit row, and a job of the kind that on_death names, the "reaction".
--- Every way to die calls _record_deaths, in the transaction that ends the job. Writes aa_job and aa_audit_log.
+-- Every way to die calls _record_deaths, in the transaction that ends the job. Writes aa_job, aa_audit_log and
+-- aa_job_refused_reaction.
 
 create or replace function mdm._reaction_mark()
 returns text
@@ -72,7 +73,7 @@ comment on function mdm._reaction_to(bigint, text) is
   'Returns the reaction to the death of a job, as an element for enqueue_jobs. Private.';
 
 -- A reaction that is refused, as by a disabled kind, must keep neither its death nor other reactions from being
--- recorded. They are tried together first, because each try is a subtransaction.
+-- recorded, so it is put aside. They are tried together first, because each try is a subtransaction.
 create or replace function mdm._enqueue_reactions(p_job_ids bigint[], p_cause text, p_actor_principal_id uuid)
 returns void
 language plpgsql
@@ -88,13 +89,68 @@ exception
     if cardinality(p_job_ids) > 1 then
       perform mdm._enqueue_reactions(array[d.id], p_cause, p_actor_principal_id) from unnest(p_job_ids) d (id);
     else
-      raise warning 'the on_death job for job % was not enqueued: %', p_job_ids[1], sqlerrm using errcode = sqlstate;
+      insert into mdm.aa_job_refused_reaction (job_id, job_kind, cause, refusal, refused_at)
+      select j.id, j.job_kind, p_cause, replace(sqlerrm, ' (element 1 of p_jobs)', ''), clock_timestamp()
+      from mdm.aa_job j
+      where j.id = p_job_ids[1]
+      on conflict (job_id) do nothing;
     end if;
 end
 $$;
 
 comment on function mdm._enqueue_reactions(bigint[], text, uuid) is
-  'Enqueues the reactions to these dead jobs, and warns of each that is refused. Private.';
+  'Enqueues the reactions to these dead jobs, and keeps those that are refused for _retry_reactions. Private.';
+
+-- The current on_death counts, so that correcting a misspelled name delivers the reactions, and removing it drops them.
+create or replace function mdm._retry_reactions(p_limit int)
+returns boolean
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
+  v_kind record;
+  v_ids bigint[];
+  v_group record;
+  v_has_more boolean := false;
+begin
+  for v_kind in
+    select k.job_kind, k.on_death
+    from mdm.aa_job_kind k
+    where k.on_death is null
+      or (select o.enabled from mdm.aa_job_kind o where o.job_kind = k.on_death)
+  loop
+    v_ids := array(
+      select r.job_id
+      from mdm.aa_job_refused_reaction r
+      where r.job_kind = v_kind.job_kind
+        and (c_sees_all_tenants or (select true from mdm.aa_job j where j.id = r.job_id))
+      order by r.refused_at
+      limit p_limit
+      for update skip locked);
+    continue when v_ids = '{}';
+    for v_group in
+      with taken as (delete from mdm.aa_job_refused_reaction r where r.job_id = any (v_ids) returning r.job_id, r.cause)
+      select t.cause, array_agg(t.job_id order by t.job_id) as ids
+      from taken t
+      where v_kind.on_death is not null
+      group by t.cause
+    loop
+      perform mdm._enqueue_reactions(v_group.ids, v_group.cause, null);
+    end loop;
+    -- Reactions that are refused again are no reason to come back.
+    v_has_more := v_has_more or (cardinality(v_ids) = p_limit
+      and (select count(*) from mdm.aa_job_refused_reaction r where r.job_id = any (v_ids)) < p_limit);
+  end loop;
+  return v_has_more;
+end
+$$;
+
+comment on function mdm._retry_reactions(int) is
+  'Enqueues up to p_limit refused reactions of each kind, and returns whether to call it again. Private.';
 
 -- A reaction's own death gets no reaction, or a kind that names itself would fill the queue.
 create or replace function mdm._record_deaths(p_job_ids bigint[], p_cause text, p_actor_principal_id uuid)

@@ -1,11 +1,12 @@
--- Expiry. A job that no worker has claimed within expires_after of its due time is cancelled. _expiries is the rule,
+-- Expiry. A job that has not started within expires_after of its first due time is cancelled. _expiries is the rule,
 -- and follows from the job's row, so a changed setting also applies to waiting jobs. Claims apply it to every job that
 -- they lock, and _expire_overdue finds the jobs that no claim reaches. Waits for no job. Writes aa_job and
 -- aa_job_expiry.
 
--- Only a claim sets claimed_together, and only a replay clears it. attempts and lease_no would not do: a recovery can
--- reset both. A batch's callback is due so late that it cannot expire while it waits. Inlined.
-create or replace function mdm._deadline(p_job mdm.aa_job, p_expires_after interval)
+-- A claim sets claimed_together. A replay clears it, and so does a worker that returns a first lease unused. attempts
+-- and lease_no would not do: a recovery can reset both. A batch's callback is due so late that it cannot expire while
+-- it waits. Inlined.
+create or replace function mdm._deadline(p_job mdm.aa_job, p_expires_after interval, p_first_due_at timestamptz)
 returns timestamptz
 language sql
 stable
@@ -13,11 +14,11 @@ parallel safe
 as $$
   select case
     when p_job.completed_at is null and p_job.claimed_together is null
-      then coalesce(p_job.due_at, p_job.available_at) + p_expires_after
+      then coalesce(p_first_due_at, p_job.due_at, p_job.available_at) + p_expires_after
   end;
 $$;
 
-comment on function mdm._deadline(mdm.aa_job, interval) is
+comment on function mdm._deadline(mdm.aa_job, interval, timestamptz) is
   'Returns when a job with this expires_after expires; NULL if it has started or ended. Private.';
 
 create or replace function mdm._expiries(p_job_ids bigint[])
@@ -27,14 +28,33 @@ stable
 parallel safe
 as $$
   select j.id,
-    mdm._deadline(j, coalesce(
-      (select e.expires_after from mdm.aa_job_expiry e where e.job_id = j.id),
-      (select k.expires_after from mdm.aa_job_kind k where k.job_kind = j.job_kind)))
+    mdm._deadline(j,
+      coalesce(e.expires_after, (select k.expires_after from mdm.aa_job_kind k where k.job_kind = j.job_kind)),
+      e.first_due_at)
   from mdm.aa_job j
+  left join lateral (select o.* from mdm.aa_job_expiry o where o.job_id = j.id offset 0) e on true
   where j.id = any (p_job_ids);
 $$;
 
 comment on function mdm._expiries(bigint[]) is 'Returns when each of these jobs expires; NULL = never. Private.';
+
+-- A worker may hold a job for a while before it starts it, so it has to know the deadline.
+create or replace function mdm._report_expiries(p_job_ids bigint[])
+returns void
+language plpgsql
+as $$
+declare
+  v_now timestamptz := clock_timestamp();
+begin
+  perform set_config('mdm.claim_expiries',
+    coalesce(jsonb_object_agg(e.id, extract(epoch from e.expires_at - v_now))::text, ''), true)
+  from mdm._expiries(p_job_ids) e
+  where e.expires_at is not null;
+end
+$$;
+
+comment on function mdm._report_expiries(bigint[]) is
+  'Sets mdm.claim_expiries for the jobs that a claim is about to return. Private.';
 
 create or replace function mdm._expire_locked(p_job_ids bigint[], p_now timestamptz)
 returns bigint[]
@@ -42,6 +62,7 @@ language plpgsql
 as $$
 declare
   v_ids bigint[];
+  v_retired bigint[];
   v_limited bigint[];
 begin
   select array_agg(e.id)
@@ -51,6 +72,9 @@ begin
   if v_ids is null then
     return array[]::bigint[];
   end if;
+  -- The newer job will do the work, so nobody must be told that it was left undone.
+  v_retired := array(select mdm._retire_superseded(v_ids, null));
+  v_ids := mdm._array_except(v_ids, v_retired);
 
   with expired as (
     update mdm.aa_job j
@@ -67,29 +91,33 @@ begin
   where e.limited_by is not null
     or e.lock_key is not null;
   perform mdm._record_deaths(v_ids, 'expired', null);
-  if v_limited is not null then
-    perform mdm._wake_next(v_limited);
+  if v_limited is not null or v_retired <> '{}' then
+    perform mdm._wake_next(v_retired || v_limited);
   end if;
-  return v_ids;
+  return v_ids || v_retired;
 end
 $$;
 
 comment on function mdm._expire_locked(bigint[], timestamptz) is
-  'Cancels those of the locked jobs that had expired at p_now, and returns their ids. Private.';
+  'Cancels those of the locked jobs that had expired at p_now, or retires them if they are superseded. Returns their '
+  'ids. Private.';
 
--- Nothing tells aa_job_expiry when a batch closes. A callback that still waits has at least its whole time left.
-create or replace function mdm._expiry_check_at(p_job mdm.aa_job, p_expires_after interval)
+-- Nothing tells aa_job_expiry when a batch closes, or when a job comes back unstarted. A callback that still waits has
+-- at least its whole time left.
+create or replace function mdm._expiry_check_at(p_job mdm.aa_job, p_expires_after interval, p_first_due_at timestamptz)
 returns timestamptz
 language sql
 as $$
   select case
-    when mdm._may_be_waiting(mdm._deadline(p_job, p_expires_after)) then clock_timestamp() + p_expires_after
-    else mdm._deadline(p_job, p_expires_after)
+    when p_job.status = 'running' and mdm._is_first_lease(p_job.lease_no) then clock_timestamp() + interval '1 minute'
+    when mdm._may_be_waiting(mdm._deadline(p_job, p_expires_after, p_first_due_at))
+      then clock_timestamp() + p_expires_after
+    else mdm._deadline(p_job, p_expires_after, p_first_due_at)
   end;
 $$;
 
-comment on function mdm._expiry_check_at(mdm.aa_job, interval) is
-  'Returns the earliest time at which a job with its own expiry can expire; NULL if it has started or ended. Private.';
+comment on function mdm._expiry_check_at(mdm.aa_job, interval, timestamptz) is
+  'Returns when maintenance has to look at a job of aa_job_expiry next; NULL if it has started or ended. Private.';
 
 create or replace function mdm._plan_expiry_checks(p_job_ids bigint[])
 returns void
@@ -100,14 +128,57 @@ set jit = off
 as $$
 begin
   update mdm.aa_job_expiry e
-  set check_at = (select mdm._expiry_check_at(j, e.expires_after) from mdm.aa_job j where j.id = e.job_id)
+  set check_at = (
+    select mdm._expiry_check_at(j,
+      coalesce(e.expires_after, (select k.expires_after from mdm.aa_job_kind k where k.job_kind = j.job_kind)),
+      e.first_due_at)
+    from mdm.aa_job j
+    where j.id = e.job_id)
   where e.job_id = any (p_job_ids);
 end
 $$;
 
 comment on function mdm._plan_expiry_checks(bigint[]) is
-  'Sets when maintenance looks at those of the jobs that have their own expiry. Call it when a job that has not '
-  'started becomes due earlier. Private.';
+  'Sets when maintenance looks at those of the jobs that are in aa_job_expiry. Private.';
+
+create or replace function mdm._restart_expiry(p_job_id bigint)
+returns void
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  update mdm.aa_job_expiry e set first_due_at = null where e.job_id = p_job_id;
+  if found then
+    perform mdm._plan_expiry_checks(array[p_job_id]);
+  end if;
+end
+$$;
+
+comment on function mdm._restart_expiry(bigint) is
+  'Makes a locked job''s expiry count from the due time that a user has just given it. Private.';
+
+-- A worker that postpones a job again and again, as for a rate limit of its own, must not put off its expiry.
+create or replace function mdm._keep_deadlines(p_job_ids bigint[])
+returns void
+language plpgsql
+as $$
+begin
+  insert into mdm.aa_job_expiry as e (job_id, first_due_at, check_at)
+  select j.id, coalesce(j.due_at, j.available_at), clock_timestamp()
+  from mdm.aa_job j
+  where j.id = any (p_job_ids)
+    and mdm._is_first_lease(j.lease_no)
+    and (j.job_kind = any (array(select k.job_kind from mdm.aa_job_kind k where k.expires_after is not null))
+      or (select true from mdm.aa_job_expiry o where o.job_id = j.id)) is true
+  on conflict (job_id) do update
+  set first_due_at = excluded.first_due_at
+  where e.first_due_at is null;
+end
+$$;
+
+comment on function mdm._keep_deadlines(bigint[]) is
+  'Saves the first due time of those of the locked running jobs that can expire, before they are postponed. Private.';
 
 create or replace function mdm._parse_expiries(p_jobs jsonb)
 returns interval[]
@@ -146,17 +217,17 @@ set enable_seqscan = off
 set jit = off
 as $$
 begin
-  insert into mdm.aa_job_expiry (job_id, expires_after, check_at)
+  insert into mdm.aa_job_expiry as e (job_id, expires_after, check_at)
   -- A list may update a job several times, and then the last value counts.
   select distinct on (u.job_id) u.job_id, u.expires_after,
-    (select mdm._expiry_check_at(j, u.expires_after) from mdm.aa_job j where j.id = u.job_id)
+    (select mdm._expiry_check_at(j, u.expires_after, null) from mdm.aa_job j where j.id = u.job_id)
   from unnest(p_job_ids, p_expiries) with ordinality u (job_id, expires_after, ord)
   where u.job_id is not null
     and u.expires_after is not null
   order by u.job_id, u.ord desc
   on conflict (job_id) do update
   set expires_after = excluded.expires_after,
-    check_at = excluded.check_at;
+    check_at = coalesce(e.first_due_at + excluded.expires_after, excluded.check_at);
 end
 $$;
 
@@ -208,7 +279,8 @@ begin
         from mdm._parked_jobs(v_kind.job_kind) j
         where j.due_at <= v_kind.due_before) o
       where o.claimed_together is null
-        and (select true from mdm.aa_job_expiry e where e.job_id = o.id) is null
+        and (select e.expires_after from mdm.aa_job_expiry e where e.job_id = o.id) is null
+        and o.id <> all (v_ids)
       limit p_limit - cardinality(v_ids));
   end loop;
 

@@ -116,8 +116,8 @@ begin
     context = coalesce(p_context, j.context),
     lock_key = coalesce(p_lock_key, j.lock_key)
   where j.id = p_job_id;
-  if v_job.expires_at is not null then
-    perform mdm._plan_expiry_checks(array[p_job_id]);
+  if v_job.expires_at is not null and p_available_at is not null then
+    perform mdm._restart_expiry(p_job_id);
   end if;
   insert into mdm.aa_audit_log (
     occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)

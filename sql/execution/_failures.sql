@@ -58,7 +58,7 @@ begin
         and mdm._interrupted_by_failover(j.claimed_at, j.recoveries)
     loop
       perform mdm._release_locked(array[v_job.id], array[p_retry_afters[v_job.place]],
-        'interrupted by a failover: ' || v_errors[v_job.place]);
+        'interrupted by a failover: ' || v_errors[v_job.place], false);
       update mdm.aa_job j
       set recoveries = j.recoveries + 1
       where j.id = v_job.id;

@@ -21,7 +21,11 @@ comment on function mdm._clamp_delay(interval, interval) is
 -- Makes locked running jobs pending and refunds their attempt, unless a newer job with the same key supersedes them.
 -- The ids must be sorted: width_bucket finds each job's delay by binary search. A join could reuse a plan cached for a
 -- much smaller table.
-create or replace function mdm._release_locked(p_job_ids bigint[], p_retry_afters interval[], p_reason text)
+create or replace function mdm._release_locked(
+  p_job_ids bigint[],
+  p_retry_afters interval[],
+  p_reason text,
+  p_is_unstarted boolean)
 returns void
 language plpgsql
 as $$
@@ -44,6 +48,7 @@ begin
         j.available_at),
       due_at = null,
       last_error = coalesce(mdm.cut_bytes('released: ' || p_reason, mdm._max_error_bytes()), j.last_error),
+      claimed_together = case when not (p_is_unstarted and mdm._is_first_lease(j.lease_no)) then j.claimed_together end,
       claimed_by = null,
       claimed_at = null,
       heartbeat_at = null
@@ -61,6 +66,66 @@ begin
 end
 $$;
 
-comment on function mdm._release_locked(bigint[], interval[], text) is
+comment on function mdm._release_locked(bigint[], interval[], text, boolean) is
   'Releases locked running jobs. The ids are ascending, with one delay each; with a NULL delay the job keeps its '
-  'place. Private.';
+  'place. With p_is_unstarted, no handler ran under these leases. Private.';
+
+create or replace function mdm._release_leased_many(
+  p_job_ids bigint[],
+  p_lease_nos bigint[],
+  p_retry_afters interval[],
+  p_is_unstarted boolean)
+returns bigint[]
+language plpgsql
+as $$
+declare
+  v_locked record;
+begin
+  if cardinality(p_retry_afters) <> cardinality(p_job_ids) then
+    perform mdm._raise('MJ005',
+      format('%s job ids but %s delays', cardinality(p_job_ids), cardinality(p_retry_afters)), null,
+      'Pass one delay for each job id, or NULL for none.');
+  end if;
+  v_locked := mdm._lock_leased_many(p_job_ids, p_lease_nos, p_retry_afters);
+  if p_is_unstarted and array_remove(v_locked.o_retry_afters, null) <> '{}' then
+    perform mdm._keep_deadlines(v_locked.o_ids);
+  end if;
+  perform mdm._release_locked(v_locked.o_ids, v_locked.o_retry_afters, null, p_is_unstarted);
+  return v_locked.o_ids;
+end
+$$;
+
+comment on function mdm._release_leased_many(bigint[], bigint[], interval[], boolean) is
+  'Releases the jobs that are running under the given leases, and returns their ids. Private.';
+
+-- The server may still be executing a claim of the worker, so this first waits for it.
+create or replace function mdm._release_unknown(p_worker_id text, p_known_ids bigint[], p_unstarted_after timestamptz)
+returns setof bigint
+language plpgsql
+as $$
+declare
+  v_jobs record;
+begin
+  perform mdm._await_claims(p_worker_id);
+  for v_jobs in
+    select (l.claimed_at > p_unstarted_after) is true as is_unstarted, array_agg(l.id order by l.id) as ids
+    from (
+      select j.id, j.claimed_at
+      from mdm.aa_job j
+      where j.status = 'running'
+        and j.claimed_by = p_worker_id
+        and j.id <> all (coalesce(p_known_ids, '{}'))
+      order by j.id
+      for no key update skip locked) l
+    group by 1
+  loop
+    perform mdm._release_locked(
+      v_jobs.ids, array_fill(null::interval, array[cardinality(v_jobs.ids)]), null, v_jobs.is_unstarted);
+    return query select unnest(v_jobs.ids);
+  end loop;
+end
+$$;
+
+comment on function mdm._release_unknown(text, bigint[], timestamptz) is
+  'Releases the running jobs of a worker, except p_known_ids and locked ones, and returns their ids. Those that were '
+  'claimed after p_unstarted_after have not started. Private.';

@@ -56,7 +56,7 @@ begin
       select r.o_job_id, (select j.job_kind from mdm.aa_job j where j.id = r.o_job_id), r.o_outcome
       from mdm._recover_locked(v_locked, '{}') r;
   else
-    perform mdm._release_locked(v_locked, array_fill(null::interval, array[cardinality(v_locked)]), null);
+    perform mdm._release_locked(v_locked, array_fill(null::interval, array[cardinality(v_locked)]), null, false);
     return query
       select j.id, j.job_kind, j.status::text
       from mdm.aa_job j

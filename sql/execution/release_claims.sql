@@ -8,26 +8,8 @@ set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
 set jit = off
 as $$
-declare
-  v_ids bigint[];
 begin
-  perform mdm._await_claims(p_worker_id);
-  v_ids := array(
-    select j.id
-    from mdm.aa_job j
-    where j.status = 'running'
-      and j.claimed_by = p_worker_id
-      and j.id <> all (coalesce(p_known_ids, '{}'))
-    order by j.id
-    for no key update skip locked);
-  -- With an empty array, the planner may pick any partial index and scan all of it.
-  if v_ids = '{}' then
-    return;
-  end if;
-  perform mdm._release_locked(v_ids, array_fill(null::interval, array[cardinality(v_ids)]), null);
-  return query
-    select l.id
-    from unnest(v_ids) l (id);
+  return query select mdm._release_unknown(p_worker_id, p_known_ids, null);
 end
 $$;
 

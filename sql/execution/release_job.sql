@@ -16,7 +16,7 @@ set jit = off
 as $$
 begin
   perform mdm._lock_leased(p_job_id, p_lease_no);
-  perform mdm._release_locked(array[p_job_id], array[p_retry_after], mdm._redact_error(p_job_id, p_reason));
+  perform mdm._release_locked(array[p_job_id], array[p_retry_after], mdm._redact_error(p_job_id, p_reason), false);
 end
 $$;
 

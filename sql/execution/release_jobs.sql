@@ -1,4 +1,4 @@
--- Releases many jobs at once, such as rate-limited jobs or those that a stopping worker has not started.
+-- Releases many jobs at once. For expiry they count as started, as after release_job.
 create or replace function mdm.release_jobs(
   p_job_ids bigint[],
   p_lease_nos bigint[],
@@ -13,19 +13,8 @@ set enable_mergejoin = off
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
-declare
-  v_locked record;
 begin
-  if cardinality(p_retry_afters) <> cardinality(p_job_ids) then
-    perform mdm._raise('MJ005',
-      format('%s job ids but %s delays', cardinality(p_job_ids), cardinality(p_retry_afters)), null,
-      'Pass one delay for each job id, or NULL for none.');
-  end if;
-  v_locked := mdm._lock_leased_many(p_job_ids, p_lease_nos, p_retry_afters);
-  perform mdm._release_locked(v_locked.o_ids, v_locked.o_retry_afters, null);
-  return query
-    select l.id
-    from unnest(v_locked.o_ids) l (id);
+  return query select unnest(mdm._release_leased_many(p_job_ids, p_lease_nos, p_retry_afters, false));
 end
 $$;
 

@@ -1,17 +1,25 @@
--- Cancels the expired jobs that no claim reaches: parked ones, and those of a paused, full or unserved kind.
+-- Cancels the expired jobs that no claim reaches: parked ones, and those of a paused, full or unserved kind. Also
+-- retries the reactions that were refused.
 create or replace function mdm.expire_jobs(p_limit int default 500)
 returns table (jobs int, has_more boolean)
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 as $$
+declare
+  c_limit constant int := coalesce(p_limit, 500);
+  v_has_reactions boolean;
 begin
   perform mdm._check_limit(p_limit);
-  return query select e.o_expired, e.o_has_more from mdm._expire_overdue(coalesce(p_limit, 500), clock_timestamp()) e;
+  v_has_reactions := mdm._retry_reactions(c_limit);
+  return query
+    select e.o_expired, e.o_has_more or v_has_reactions
+    from mdm._expire_overdue(c_limit, clock_timestamp()) e;
 end
 $$;
 
 comment on function mdm.expire_jobs(int) is
   'Cancels up to p_limit (1 to 10,000) jobs that have not started within their expires_after. Returns how many, and '
   'whether to call it again. Runners call it every minute, and mdm.cleanup_jobs includes it. A claim never starts '
-  'an expired job in any case. Audited as job_stop with the reason expired. Raises MJ005 for an invalid limit.';
+  'an expired job in any case. Audited as job_stop with the reason expired. Also enqueues the on_death jobs that '
+  'were refused earlier. Raises MJ005 for an invalid limit.';

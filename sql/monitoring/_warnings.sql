@@ -464,3 +464,37 @@ $$;
 
 comment on function mdm._check_schedules() is
   'Reports the schedules that have skipped at least two runs, the first of them longer than warn_after ago. Private.';
+
+create or replace function mdm._check_refused_reactions()
+returns setof mdm._incident
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $$
+declare
+  c_counted constant int := 1000;
+begin
+  return query
+    select k.job_kind, 'refused_reactions', null::uuid, count(*),
+      format('%s%s waiting: %s', count(*), case when count(*) = c_counted then ' or more' end, min(d.refusal)),
+      format('Jobs have died, but their on_death kind %s refuses the reactions. Register or enable it, or correct '
+        'on_death. They are then enqueued within a minute.', k.on_death),
+      format('Dead %s jobs wait for their reaction', k.job_kind),
+      min(d.completed_at), min(d.id), 'refused reaction', false
+    from mdm.aa_job_kind k
+    cross join lateral (
+      select j.id, j.completed_at, r.refusal
+      from mdm.aa_job_refused_reaction r
+      cross join lateral (select a.id, a.completed_at from mdm.aa_job a where a.id = r.job_id offset 0) j
+      where r.job_kind = k.job_kind
+      limit c_counted) d
+    where k.on_death is not null
+    group by k.job_kind;
+end
+$$;
+
+comment on function mdm._check_refused_reactions() is
+  'Reports each kind with dead jobs whose on_death job could not be enqueued. Private.';

@@ -93,7 +93,9 @@
 \ir ../execution/fail_jobs.sql
 \ir ../execution/release_job.sql
 \ir ../execution/release_jobs.sql
+\ir ../execution/release_unstarted_jobs.sql
 \ir ../execution/release_claims.sql
+\ir ../execution/release_lost_claims.sql
 \ir ../execution/recover_stale_jobs.sql
 \ir ../execution/recover_runner.sql
 \ir ../execution/recover_crash.sql

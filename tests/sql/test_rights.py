@@ -110,7 +110,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | SETTINGS
     | {"check_lease", "lease_state", "finish_job", "finish_jobs", "release_job", "release_jobs", "extend_jobs"}
     | {"get_payload", "release_claims", "save_step", "save_steps", "get_step", "fail_jobs", "finish_jobs_atomically"}
-    | {"end_job_writes", "wait_for_jobs", "get_waits"}
+    | {"end_job_writes", "wait_for_jobs", "get_waits", "release_unstarted_jobs", "release_lost_claims"}
     | {
         "job_metrics",
         "count_jobs",

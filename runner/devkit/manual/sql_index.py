@@ -17,7 +17,9 @@ ESSENTIALS: Final = {
 ENGINE: Final = {
     "Enqueue jobs": "enqueue_job enqueue_jobs enqueue_batch get_job find_tenant",
     "Write a worker": "claim_job finish_job fail_job release_job extend_jobs check_lease lease_state announce_runner",
-    "Report many jobs at once": "finish_jobs finish_jobs_atomically end_job_writes fail_jobs release_jobs",
+    "Report many jobs at once": (
+        "finish_jobs finish_jobs_atomically end_job_writes fail_jobs release_jobs release_unstarted_jobs"
+    ),
     "Save steps and results": "save_step get_step save_steps",
     "Wait for jobs and signals": "wait_for_jobs get_waits send_signal get_signal",
     "Share values between jobs": "put_value get_values delete_values add_value_part get_value_parts",
@@ -48,7 +50,8 @@ ENGINE: Final = {
     ),
     "Used by the runner": (
         "job_schema_version job_schema_revision job_kind_settings rate_limits check_tenants get_payload "
-        "release_claims recover_runner recover_crash report_connections describe_handler sync_holds get_django_task"
+        "release_claims release_lost_claims recover_runner recover_crash report_connections describe_handler "
+        "sync_holds get_django_task"
     ),
     "Used by views and triggers": (
         "find_jobs find_entries find_holders first_job_at force_row_security isolate_tenants lower_floors"

@@ -108,7 +108,7 @@ def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> li
 
 def _refused(session: Session, kinds: Iterable[str]) -> list[Registered]:
     return [
-        Registered(kind, f"on_death names {name}, which is not registered or is disabled: deaths get no reaction")
+        Registered(kind, f"on_death names {name}, which is not registered or is disabled: reactions wait for it")
         for kind, name in session.run(refused_reactions(kinds=kinds))
     ]
 

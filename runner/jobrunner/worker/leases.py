@@ -35,9 +35,11 @@ class Lease:
     row: ClaimedRow
     extended_at: float  # when it was claimed or last extended
     start_by: float = inf  # after this, starting it could exceed its rate
+    expires_at: float = inf  # after this, it must not start at all
     dispatched: bool = False  # it has been offered to the workers
     in_bisection: bool = False  # a worker has its bulk call, and will get to it
     started_at: float = 0.0  # when a worker took it
+    was_called: bool = False  # it has been in a bulk call, although it may be waiting for another
     cancelled_at: float = 0.0  # when its handler was told to stop
     session: Session | None = None  # its worker's
     on_loop: bool = False  # its handler runs on the event loop, or waits to start there
@@ -142,7 +144,7 @@ class Leases:
             if lease.ending:
                 return False
             now = monotonic()
-            if now > lease.start_by:
+            if now > lease.start_by or now > lease.expires_at:
                 self._late += lease.members if isinstance(lease, BulkLease) else [lease]
                 return False
             lease.session = session
@@ -152,14 +154,18 @@ class Leases:
     def start_call(self, call: BulkLease, jobs: Iterable[Lease]) -> bool:
         """Start a bulk handler's call for those of the jobs that are still waiting. False if none is."""
         with self._lock:
-            running = [job for job in jobs if not job.ending]
+            now = monotonic()
+            waiting = [job for job in jobs if not job.ending]
+            running = [job for job in waiting if job.was_called or now <= job.expires_at]
+            self._late += set(waiting).difference(running)
             if not running:
                 return False
-            call.started_at = monotonic()  # first, because the watchdog reads it last
+            call.started_at = now  # first, because the watchdog reads it last
             call.excused = False
             call.running = running
             for job in running:
                 job.started_at = call.started_at
+                job.was_called = True
             self._calls.add(call)
             return True
 

@@ -1,6 +1,7 @@
 -- Private functions of earlier releases that nothing calls any more.
 drop function if exists
   mdm._batches(),
+  mdm._release_locked(bigint[], interval[], text),
   mdm._callback_time(),
   mdm._may_be_callback(timestamptz),
   mdm._open_batch(bigint, bigint[]),

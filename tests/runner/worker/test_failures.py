@@ -143,6 +143,7 @@ def test_claim_whose_answer_was_lost_is_released_after_the_reconnect(
         held.entered()
         assert job(db, lost)["attempts"] == 1, "it was not charged for the claim that nobody heard of"
         assert job(db, lost)["releases"] == 1
+        assert value(db, "select mdm._is_first_lease(%s)", job(db, lost)["lease_no"]), "it could still have expired"
         assert status(db, first) == "running", "what the runner knows of stays with it"
         held.out.set()
         eventually(lambda: statuses(db) == {"done": 3})
@@ -160,14 +161,14 @@ def test_claim_that_the_server_commits_after_the_loss_is_released_too(
     with serving(through(proxy, fresh_dsn), {KIND: lambda job, ctx: None}, listen=None):
         eventually(lambda: blocked(db, "mdm.claim_job("))
         proxy.cut()
-        eventually(lambda: value(db, f"select count(*) {SESSIONS} and strpos(query, 'mdm.release_claims(') > 0"))
+        eventually(lambda: value(db, f"select count(*) {SESSIONS} and strpos(query, 'mdm.release_lost_claims(') > 0"))
         db.execute("select pg_advisory_unlock(1)")
         eventually(lambda: status(db, job_id) == "done")
     assert job(db, job_id)["releases"] == 1
 
 
 def test_lost_claim_that_cannot_be_released_stops_no_other(db: Connection, fresh_dsn: str, proxy: Proxy) -> None:
-    db.execute("alter function mdm._release_locked(bigint[], interval[], text) rename to _refused")
+    db.execute("alter function mdm._release_locked(bigint[], interval[], text, boolean) rename to _refused")
     with serving(through(proxy, fresh_dsn), {KIND: lambda job, ctx: None}, listen=None):
         proxy.arm(gate := Gate("mdm.claim_job(", answer=True))
         assert gate.reached.wait(30)

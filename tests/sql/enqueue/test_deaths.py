@@ -128,19 +128,59 @@ def test_death_of_a_reaction_ends_the_chain(conn, next_kind):
     assert statuses(conn) == {"dlq": 2}
 
 
-@pytest.mark.parametrize("how", ["fail_job", "stale", "expiry in a claim"])
-@pytest.mark.parametrize("problem", ["disabled", "deleted", "needs a tenant"])
-def test_refused_reaction_warns_and_the_death_is_recorded(conn, how, problem):
-    warnings = []
-    conn.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+def waiting_reactions(conn):
+    return [row for row in call(conn, "job_incidents") if row["name"] == "refused_reactions"]
+
+
+@pytest.mark.parametrize("how", ["fail_job", "timeout", "stale", "expiry in a claim"])
+@pytest.mark.parametrize("problem", ["disabled", "unknown", "needs a tenant"])
+def test_refused_reaction_waits_with_a_warning_and_the_death_is_recorded(conn, how, problem):
     make_kind(conn, REACTION, enabled=problem != "disabled", tenant_required=True)
-    if problem == "deleted":
-        conn.execute("delete from mdm.aa_job_kind where job_kind = %s", (REACTION,))
+    if problem == "unknown":
+        make_kind(conn, KIND, on_death="misspelled")
     job_id = kill(conn, how)
+    assert call(conn, "expire_jobs", limit=1) == [{"jobs": 0, "has_more": False}]
     assert (status(conn, job_id), reactions(conn)) == ("failed" if "expiry" in how else "dlq", [])
-    [warning] = warnings
-    assert warning.startswith(f"the on_death job for job {job_id} was not enqueued")
+    [warning] = waiting_reactions(conn)
+    assert (warning["job_kind"], warning["amount"], warning["job_id"]) == (KIND, 1, job_id)
+    assert problem in warning["value"]
+    assert "p_jobs" not in warning["value"]
     assert violations(conn) == {}
+
+    make_kind(conn, REACTION, enabled=True, tenant_required=False)
+    make_kind(conn, KIND, on_death=REACTION)
+    for _ in range(2):
+        call(conn, "cleanup_step")
+    assert [(each["id"], each["cause"]) for each in described(conn)] == [(job_id, DEATHS[how][0])]
+    assert waiting_reactions(conn) == []
+
+
+@pytest.mark.parametrize("remedy", ["replay_job", "discard_job", "no on_death"])
+def test_refused_reaction_is_dropped_when_it_is_obsolete(conn, remedy):
+    make_kind(conn, REACTION, enabled=False)
+    job_id = kill(conn, "fail_job")
+    if remedy == "no on_death":
+        make_kind(conn, KIND, on_death=None)
+    else:
+        call(conn, remedy, job_id=job_id)
+    make_kind(conn, REACTION, enabled=True)
+    call(conn, "expire_jobs")
+    assert reactions(conn) == rows(conn, "select from mdm.aa_job_refused_reaction") == []
+
+
+def test_refused_reactions_are_retried_in_portions_and_by_tenant(conn, connect, tenant):
+    make_kind(conn, REACTION, enabled=False)
+    foreign = kill(conn, "fail_job")
+    own = [kill(conn, "fail_job", tenant_id=tenant) for _ in range(3)]
+    make_kind(conn, REACTION, enabled=True)
+    bind_to_tenant(conn, "test_mdm_worker", tenant)
+    bind_to_tenant(conn, "test_mdm_admin", tenant)
+    assert [warning["amount"] for warning in waiting_reactions(connect("mdm_admin"))] == [3]
+    worker = connect("mdm_worker")
+    assert [call(worker, "expire_jobs", limit=2)[0]["has_more"] for _ in range(2)] == [True, False]
+    assert [each["id"] for each in described(conn)] == own
+    call(conn, "expire_jobs")
+    assert [each["id"] for each in described(conn)] == [*own, foreign]
 
 
 def test_refused_reaction_does_not_take_the_others_along(conn, tenant):

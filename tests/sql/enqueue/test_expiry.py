@@ -1,5 +1,6 @@
 """Expiry: a job that has not started within expires_after of its due time never does."""
 
+import json
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -28,7 +29,7 @@ from factories.jobs import (
     value,
     violations,
 )
-from factories.limits import parked
+from factories.limits import parked, release_many
 from installed import bind_to_tenant
 
 KIND, OTHER = "perishable", "durable"
@@ -75,6 +76,7 @@ def pass_hours(conn, hours):
         by,
     )
     conn.execute("update mdm.aa_job_expiry set check_at = check_at - %(by)s", by)
+    conn.execute("update mdm.aa_job_expiry set first_due_at = first_due_at - %(by)s", by)
 
 
 def expire(conn, **parameters):
@@ -137,15 +139,102 @@ def crash_together(conn, claimed):
     assert [job(conn, claimed["id"])[name] for name in ("attempts", "lease_no")] == [0, None]
 
 
-@pytest.mark.parametrize("interrupt", [fail, release, crash_together])
+def release_unstarted(conn, claimed, delay=None):
+    leases = {"job_ids": [claimed["id"]], "lease_nos": [claimed["lease_no"]]}
+    assert call(conn, "release_unstarted_jobs", **leases, retry_afters=[delay] if delay else None)
+
+
+def lose_answer(conn, claimed, last_claimed_at=None):
+    assert call(conn, "release_lost_claims", worker_id="w1", known_ids=None, last_claimed_at=last_claimed_at)
+
+
+def give_up(conn, claimed):
+    """The worker has heard of the claim, so it may have run the job."""
+    lose_answer(conn, claimed, claimed["claimed_at"])
+
+
+def kill_worker(conn, claimed):
+    assert call(conn, "release_claims", worker_id="w1")
+
+
+def wait(conn, claimed):
+    call(
+        conn,
+        "wait_for_jobs",
+        job_id=claimed["id"],
+        lease_no=claimed["lease_no"],
+        name="w",
+        jobs=Jsonb([{"sleep": "1h"}]),
+    )
+    call(conn, "run_job_now", job_id=claimed["id"])
+
+
+@pytest.mark.parametrize("return_job", [release_unstarted, lose_answer])
+@pytest.mark.parametrize("finder", ["claim", "maintenance"])
+def test_job_that_comes_back_unstarted_still_expires(conn, add, return_job, finder):
+    job_id = add()
+    return_job(conn, claim_one(conn, KIND))
+    claimed = claim_one(conn, KIND)
+    pass_hours(conn, 2)
+    assert expire(conn) == 0
+    return_job(conn, claimed)
+    pass_hours(conn, 0.1)
+    assert expire(conn) == 1 if finder == "maintenance" else claim(conn, KIND) == []
+    assert status(conn, job_id) == "failed"
+    assert violations(conn) == {}
+
+
+def test_postponing_an_unstarted_job_does_not_move_its_deadline(conn, add):
+    make_kind(conn, KIND, max_delay="1 day")
+    job_id = add()
+    for delay in (timedelta(minutes=20), timedelta(minutes=20), timedelta(hours=5)):
+        release_unstarted(conn, claim_one(conn, KIND), delay)
+        assert expire(conn) == 0
+        pass_hours(conn, 0.4)
+    assert (expire(conn), status(conn, job_id)) == (1, "failed")
+    call(conn, "replay_job", job_id=job_id)
+    assert ids(claim(conn, KIND)) == [job_id]
+
+
+def test_claim_reports_the_time_left_to_jobs_that_have_not_started(conn, add):
+    add()
+    release(conn, claim_one(conn, KIND))
+    unstarted = add(available_at=ago(minutes=30))
+    enqueue(conn, OTHER)
+    with conn.transaction():
+        assert len(claim(conn, KIND, OTHER, limit=3)) == 3
+        report = json.loads(value(conn, "select current_setting('mdm.claim_expiries')"))
+    assert list(report) == [str(unstarted)]
+    assert 900 < report[str(unstarted)] <= 1800
+
+
+def test_superseded_job_is_retired_rather_than_expired(conn, add, connect):
+    make_kind(conn, KIND, on_death=OTHER)
+    old = add(idempotency_key="k")
+    claimed = claim_one(conn, KIND)
+    producer = connect()
+    with producer.transaction():  # the release does not see the new job yet
+        new = enqueue(producer, KIND, idempotency_key="k", on_conflict="update", available_at=ago(days=-1))
+        release_unstarted(conn, claimed)
+    pass_hours(conn, 2)
+    expire(conn)
+    assert job(conn, old)["last_error"] == f"superseded by {new}"
+    assert statuses(conn) == {"done": 1, "pending": 1}
+
+
+@pytest.mark.parametrize("interrupt", [fail, release, release_many, crash_together, give_up, kill_worker, wait])
 def test_job_that_has_started_does_not_expire_until_it_is_replayed(conn, add, interrupt):
     job_id = add()
     interrupt(conn, claim_one(conn, KIND))
+    for return_job in (release_unstarted, lose_answer):
+        pass_hours(conn, 3)
+        return_job(conn, claim_one(conn, KIND))
     pass_hours(conn, 3)
     assert expire(conn) == 0
     fail(conn, claim_one(conn, KIND), retryable=False)
 
     call(conn, "replay_job", job_id=job_id)
+    release_unstarted(conn, claim_one(conn, KIND))
     assert expire(conn) == 0
     pass_hours(conn, 2)
     assert (expire(conn), status(conn, job_id)) == (1, "failed")

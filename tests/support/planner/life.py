@@ -116,6 +116,9 @@ def ends(conn: Connection) -> Iterator[Step]:
     yield "release_jobs", {PKEY}, lambda by: call(by, "release_jobs", **leases(batch))
     claim(conn, KIND, limit=3, worker_id="w2")
     yield "release_claims", {RUNNING, PKEY}, lambda by: call(by, "release_claims", worker_id="w2")
+    claim(conn, KIND, limit=3, worker_id="w2")
+    lost = {"worker_id": "w2", "known_ids": [0], "last_claimed_at": None}
+    yield "release_lost_claims", {RUNNING, PKEY}, lambda by: call(by, "release_lost_claims", **lost)
     for number in range(2):
         enqueue(conn, KIND, idempotency_key=f"ended {number}")
     *batch, keyed, other = claim(conn, KIND, limit=5)
@@ -323,6 +326,16 @@ def expiring(conn: Connection) -> Iterator[Step]:
     yield "claim_job, expiry", {CLAIM, PARKED, PKEY}, lambda by: claim_one(by, kind)
     [running] = rows(conn, "select id, lease_no from mdm.aa_job where status = 'running' and job_kind = %s", kind)
     yield "fail_job, reaction", {PKEY}, lambda by: fail(by, running, retryable=False)
+    enqueue(conn, kind)
+    unstarted = {**leases(claim(conn, kind)), "retry_afters": [timedelta(0)]}
+    yield "release_unstarted_jobs", {PKEY}, lambda by: call(by, "release_unstarted_jobs", **unstarted)
+    make_kind(conn, "planned_reaction", enabled=False)
+    doomed = claim_one(conn, kind)
+    yield "fail_job, refused reaction", {PKEY}, lambda by: fail(by, doomed, retryable=False)
+    yield "_check_refused_reactions", {PKEY}, lambda by: call(by, "_check_refused_reactions")
+    make_kind(conn, "planned_reaction", enabled=True)
+    make_kind(conn, kind, expires_after=None)
+    yield "expire_jobs, refused reaction", {PKEY}, lambda by: call(by, "expire_jobs")
     call(conn, "finish_jobs", **leases(claim(conn, "planned_reaction", limit=100)))
 
 

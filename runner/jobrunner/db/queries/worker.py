@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -40,9 +40,10 @@ WITHOUT_WAIT: Final = """set_config('synchronous_commit', case
     else current_setting('synchronous_commit') end, true) s,"""
 # An empty claim then checks the parked jobs even if that is slow.
 FORCE_SWEEP: Final = "set_config('mdm.sweep', 'always', true) f,"
-# If a kind has a rate, a last row without an ID brings the claim's report. Even an empty claim has one.
-RATES: Final = f"""select null, null, current_setting('mdm.claim_rates', true){", null" * (len(ClaimedRow._fields) - 3)}
-    where current_setting('mdm.claim_rates', true) <> ''"""
+# A last row without an ID brings the claim's report on rates and expiries, if any. Even an empty claim can have one.
+REPORT: Final = f"""select null, null, current_setting('mdm.claim_rates', true),
+      current_setting('mdm.claim_expiries', true){", null" * (len(ClaimedRow._fields) - 4)}
+    where current_setting('mdm.claim_rates', true) <> '' or current_setting('mdm.claim_expiries', true) <> ''"""
 # Only a running job can save steps, so the calls that end jobs take their arguments from this subquery.
 SAVED: Final = """(
     select %(job_ids)s::bigint[] as ids, count(*) as jobs
@@ -59,12 +60,13 @@ class KindRate(NamedTuple):
 
 
 class Claimed(list[ClaimedRow]):
-    """The jobs of a claim, and its report on the kinds that have a rate."""
+    """The jobs of a claim, and its report on the kinds that have a rate and the jobs that can expire."""
 
     def __init__(self, rows: Sequence[Sequence[Any]]) -> None:
         self.rates: Mapping[str, KindRate] = {}
+        self.expire_in_seconds: Mapping[str, float] = {}  # by job ID
         if rows and rows[-1][0] is None:
-            report = json.loads(rows[-1][2])
+            report, self.expire_in_seconds = (json.loads(text or "{}") for text in rows[-1][2:4])
             self.rates = {kind: KindRate._make(map(rate.get, KindRate._fields)) for kind, rate in report.items()}
             rows = rows[:-1]
         super().__init__([tuple.__new__(ClaimedRow, row) for row in rows])
@@ -92,7 +94,7 @@ def claim_job(
             from {settings} mdm.claim_job(p_worker_id => %(worker_id)s, p_kinds => %(kinds)s,
               p_tenant_ids => %(tenant_ids)s, p_limit => %(limit)s, p_floor => %(floor)s) j
             union all
-            {RATES}""",
+            {REPORT}""",
         Claimed,
         {
             "worker_id": worker_id,
@@ -113,6 +115,17 @@ def get_payload(job_id: int, lease_no: int) -> Call[str]:
 def release_claims(*, worker_id: str, known_ids: Sequence[int]) -> Call[set[int]]:
     """Release the jobs that a worker has claimed without knowing it, and return their IDs."""
     return function_call("release_claims", ids, worker_id=worker_id, known_ids=_array(known_ids))
+
+
+def release_lost_claims(*, worker_id: str, known_ids: Sequence[int], last_claimed_epoch: float) -> Call[set[int]]:
+    """Like `release_claims`. Jobs that were claimed after the last claim that the worker heard of can still expire."""
+    return function_call(
+        "release_lost_claims",
+        ids,
+        worker_id=worker_id,
+        known_ids=_array(known_ids),
+        last_claimed_at=datetime.fromtimestamp(last_claimed_epoch, UTC),
+    )
 
 
 def check_lease(job_id: int, lease_no: int) -> Call[None]:
@@ -245,13 +258,12 @@ def release_job(
 
 
 def release_jobs(
-    job_ids: Sequence[int], lease_nos: Sequence[int], *, retry_after_seconds: Sequence[float | None]
+    job_ids: Sequence[int], lease_nos: Sequence[int], *, retry_after_seconds: Sequence[float | None], unstarted: bool
 ) -> Call[set[int]]:
     """Release many jobs at no attempt, and return the accepted IDs. A job without a delay keeps its place."""
     retry_afters = [_interval(seconds) for seconds in retry_after_seconds]
-    return function_call(
-        "release_jobs", ids, job_ids=_array(job_ids), lease_nos=_array(lease_nos), retry_afters=retry_afters
-    )
+    name = "release_unstarted_jobs" if unstarted else "release_jobs"
+    return function_call(name, ids, job_ids=_array(job_ids), lease_nos=_array(lease_nos), retry_afters=retry_afters)
 
 
 def extend_jobs(job_ids: Sequence[int], lease_nos: Sequence[int]) -> Call[set[int]]:

@@ -15,7 +15,7 @@ import psycopg
 from jobrunner.db.backoff import OutageTracker, is_transient
 from jobrunner.db.connect import connect
 from jobrunner.db.queries.producer import count_open, count_waiting
-from jobrunner.db.queries.worker import Claimed, claim_job, release_claims
+from jobrunner.db.queries.worker import Claimed, claim_job, release_lost_claims
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
@@ -34,6 +34,7 @@ from jobrunner.worker.run.workers import Workers
 from jobrunner.worker.service import Service
 
 UNSTARTED_SECONDS: Final = 1.0  # a job that waits this long for a worker is released: another runner may be free
+MIN_EXPIRY_SECONDS: Final = 0.1  # in a backlog, every claimed job is about to expire, and none would ever start
 COMPLETER_POLL_SECONDS: Final = 0.01  # while the next claim has to wait for the completer
 FIRST_POLL_SECONDS: Final = 0.05  # after a claim that found jobs; doubles after each empty one
 LONGEST_POLL_SECONDS: Final = 1.0
@@ -74,6 +75,7 @@ class Fetcher(Service):
         self._schedules = ScheduleTimer(self.session)
         self._stopping = threading.Event()
         self._answer_lost = False
+        self._last_claimed_epoch = 0.0  # of the latest claim that was answered, by the server's clock
         self._jobs_left = 1 if config.mode is Mode.ONCE else config.max_jobs or inf
         self._claim_at = 0.0
         self._release_at = inf
@@ -117,8 +119,11 @@ class Fetcher(Service):
         if not self._answer_lost:
             return
         known = [lease.row.id for lease in self._leases.held]
+        release = release_lost_claims(
+            worker_id=self._config.runner_id, known_ids=known, last_claimed_epoch=self._last_claimed_epoch
+        )
         try:
-            found = self.session.run(release_claims(worker_id=self._config.runner_id, known_ids=known))
+            found = self.session.run(release)
         except psycopg.Error as error:
             self._answer_lost = is_transient(error)  # after a permanent error they are left to recovery
             raise
@@ -127,7 +132,7 @@ class Fetcher(Service):
             event(logging.WARNING, "jobs_released", count=len(found), reason="the answer to their claim was lost")
 
     def _release_unstarted(self, now: float) -> None:
-        self._completer.release_unstarted(self._leases.take_late(), "too late for its rate")
+        self._completer.release_unstarted(self._leases.take_late(), "too late for its rate or expiry")
         if now >= self._release_at:
             self._release_at = inf
             dispatched = [lease for lease in self._leases.held if lease.dispatched and not lease.in_bisection]
@@ -202,10 +207,13 @@ class Fetcher(Service):
             force_sweep=may_be_last,
         )
         try:
-            return self.session.run(claim)
+            rows = self.session.run(claim)
         except psycopg.Error:
             self._answer_lost = True
             raise
+        if rows:
+            self._last_claimed_epoch = max(self._last_claimed_epoch, rows[0].claimed_epoch)
+        return rows
 
     def _follow_rates(self, claimed: Claimed, now: float) -> None:
         per_tenant_kinds = self._rates.per_tenant_kinds
@@ -223,6 +231,8 @@ class Fetcher(Service):
         start_by = self._rates.start_by(rows, now)
         for lease in leases if start_by else ():
             lease.start_by = start_by.get(lease.row.job_kind, inf)
+        for lease in leases if rows.expire_in_seconds else ():
+            lease.expires_at = now + max(rows.expire_in_seconds.get(str(lease.row.id), inf), MIN_EXPIRY_SECONDS)
         if leases and leases[0].row.run_alone:
             self._isolation.begin(leases[0])
         else:

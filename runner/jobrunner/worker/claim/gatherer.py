@@ -64,7 +64,8 @@ class Gatherer:
                 ready.append(BulkLease.of(self._groups.pop(key).leases))
             elif group.due_at > now:
                 wait_seconds = bulk.wait_seconds - _seconds_due(row) if may_wait(lease) else 0.0
-                group.due_at = min(group.due_at, now + wait_seconds)
+                # Half the time to its expiry is left for finding a worker.
+                group.due_at = min(group.due_at, now + wait_seconds, (now + lease.expires_at) / 2)
         return ready
 
     def take_due(self, now: float) -> list[Lease]:

@@ -204,8 +204,10 @@ class Completer(Service):
                 self._reporter.note_failed(lease.row, *accepted[lease.row.id], outcome)
 
     def _release_batch(self, batch: Batch) -> None:
-        delays = [outcome.after_seconds for outcome in batch.values()]
-        self.session.run(release_jobs(*keys(batch), retry_after_seconds=delays))
+        for was_called in {lease.was_called for lease in batch}:
+            leases = [lease for lease in batch if lease.was_called == was_called]
+            delays = [batch[lease].after_seconds for lease in leases]
+            self.session.run(release_jobs(*keys(leases), retry_after_seconds=delays, unstarted=not was_called))
         for reason in {outcome.text for outcome in batch.values()}:
             self._reporter.note_unstarted(
                 [lease.row for lease, outcome in batch.items() if outcome.text == reason], reason

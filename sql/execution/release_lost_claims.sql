@@ -1,0 +1,21 @@
+-- release_claims for a worker that is alive, and so knows which claims it has heard of. p_known_ids alone does not say
+-- that: the worker may have run a job and given up on reporting its outcome.
+create or replace function mdm.release_lost_claims(
+  p_worker_id text,
+  p_known_ids bigint[],
+  p_last_claimed_at timestamptz)
+returns setof bigint
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  return query select mdm._release_unknown(p_worker_id, p_known_ids, coalesce(p_last_claimed_at, '-infinity'));
+end
+$$;
+
+comment on function mdm.release_lost_claims(text, bigint[], timestamptz) is
+  'Like release_claims, after the answer to a claim was lost. p_last_claimed_at is the latest claimed_at that the '
+  'worker has received, or NULL if there is none. Jobs that were claimed later have not started, and can still expire.';
