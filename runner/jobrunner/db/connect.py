@@ -121,16 +121,16 @@ def _connect_unless_refused(target: Target) -> JobConnection | None:
 def keeps_session(conn: psycopg.Connection[Any], target: Target) -> bool:
     """Test whether an idle connection keeps its server session: only then does a notification reach it."""
     channel = sql.Identifier(f"mdm_probe_{uuid4().hex}")
-    try:
-        conn.execute(sql.SQL("listen {}").format(channel))
-        with closing(connect(target, "start")) as other:
+    with closing(connect(target, "start")) as other:
+        try:
+            conn.execute(sql.SQL("listen {}").format(channel))
             other.execute(sql.SQL("notify {}").format(channel))
-        received = list(conn.notifies(timeout=PROBE_SECONDS, stop_after=1))
-        conn.execute(sql.SQL("unlisten {}").format(channel))
-    except QueryCanceled:  # says nothing about a pooler
-        raise
-    except psycopg.Error:  # a standby, or a pooler that forbids LISTEN
-        return False
+            received = list(conn.notifies(timeout=PROBE_SECONDS, stop_after=1))
+            conn.execute(sql.SQL("unlisten {}").format(channel))
+        except QueryCanceled:  # says nothing about a pooler
+            raise
+        except psycopg.Error:  # a standby, or a pooler that forbids LISTEN
+            return False
     return bool(received)
 
 

@@ -36,6 +36,7 @@ def proxy(conn: Connection, behaviour: str) -> Iterator[int]:
                 "refuses everything": True,
                 "refuses options": b"options\0" in data,
                 "refuses once": arrival == 0,
+                "refuses the second": arrival == 1,
                 "is nearly full": arrival != 1,
             }
             if refusals.get(behaviour):
@@ -86,8 +87,9 @@ def test_a_proxy_is_judged_by_what_it_does(
         assert detect(Target(through(dsn, port))).pooler is is_pooler
 
 
-def test_a_refusal_that_remains_without_options_is_raised(conn: Connection, dsn: str) -> None:
-    with proxy(conn, "refuses everything") as port, pytest.raises(psycopg.OperationalError, match="This proxy"):
+@pytest.mark.parametrize("behaviour", ["refuses everything", "refuses the second"])
+def test_a_refusal_that_is_not_about_options_is_raised(conn: Connection, dsn: str, behaviour: str) -> None:
+    with proxy(conn, behaviour) as port, pytest.raises(psycopg.OperationalError, match="This proxy"):
         detect(Target(through(dsn, port)))
 
 
