@@ -17,6 +17,7 @@ from factories.jobs import job, make_kind, make_tenant, statuses, value, violati
 from jobrunner import Jobs, PermanentError, Signal, WaitFailed
 from jobrunner.client import testing_queries
 from jobrunner.db.connect import Target
+from jobrunner.execution import writes
 from jobrunner.testing import FakeContext, call, eager, run_due
 from jobrunner.worker.claim import fetcher, schedule_timer
 from jobrunner.worker.commit import committer
@@ -341,6 +342,47 @@ def test_run_that_takes_another_path_cannot_repeat_a_write(conn, app, run_all, c
     assert told in job(conn, job_id)["last_error"]
 
 
+def test_caught_refusal_still_fails_the_job(conn, app, run_all):
+    @app.define
+    def parent(ctx):
+        for number in range(1 + len(app.ran)):
+            ctx.write(NOTE, [f"{len(app.ran)} children, write {number}"])
+        with contextlib.suppress(Exception):
+            ctx.wait("one", app.double.new(1))
+
+    job_id = parent.enqueue(conn)
+    run_all()
+    assert (notes(conn), job(conn, job_id)["status"]) == (["0 children, write 0"], "dlq")
+    assert "2 statements were recorded before" in job(conn, job_id)["last_error"]
+
+
+def test_write_in_progress_in_another_thread_does_not_slip_into_a_wait(conn, app, run_all, monkeypatch):
+    capturing, ended = threading.Event(), threading.Event()
+    capture = writes.capture
+
+    def slow_capture(*statement):
+        capturing.set()
+        ended.wait(60)
+        return capture(*statement)
+
+    @app.define
+    def parent(ctx):
+        capturing.clear()
+        ended.clear()
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(ctx.write, NOTE, [f"after {len(app.ran)} children"])
+            assert capturing.wait(60)
+            try:
+                ctx.wait("one", app.double.new(1))
+            finally:
+                ended.set()
+
+    monkeypatch.setattr(writes, "capture", slow_capture)
+    parent.enqueue(conn)
+    run_all()
+    assert (statuses(conn), notes(conn)) == ({"done": 2}, ["after 1 children"])
+
+
 def test_polling_loop_may_skip_its_waits_and_write_afterwards(conn, app, run_all):
     @app.define
     def parent(ctx):
@@ -526,6 +568,16 @@ async def beside_writing_task(ctx, child):
     await asyncio.gather(charge(), ctx.wait("one", child))
 
 
+async def beside_waiting_task(ctx, child):
+    """The second wait must not hide the refusal of the first."""
+
+    async def branch(name):
+        ctx.write(NOTE, [name])
+        await ctx.wait(name, child)
+
+    await asyncio.gather(branch("a"), branch("b"))
+
+
 def after_writing_thread(ctx, child):
     with ThreadPoolExecutor(1) as thread:
         thread.submit(ctx.write, NOTE, ["lost"])
@@ -547,6 +599,7 @@ def test_direct_call_refuses_another_tasks_write_before_a_wait(app):
         (in_connection, "before a wait, use ctx.write()"),
         (after_chunk, "put the chunk in ctx.step()"),
         (beside_writing_task, "write them in the task that waits"),
+        (beside_waiting_task, "write them in the task that waits"),
         (after_writing_thread, "write them in the task that waits"),
         (unawaited, "a wait was never awaited"),
         (lambda ctx, child: ctx.step("outer", lambda: ctx.wait("one", child)), "wait() inside a step"),

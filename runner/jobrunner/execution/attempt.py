@@ -47,8 +47,6 @@ LATE_RESULT: Final = (
 
 STEP_POLL_SECONDS: Final = 0.005
 
-_first_write: Final = threading.Lock()  # the threads of a handler must all add to the same `writes`
-
 
 class Transaction(Enum):
     """The state of the transaction that `connection()` or `chunk()` has begun."""
@@ -90,6 +88,7 @@ class Attempt(ABC):
     job_count = 1  # more in a call of a bulk handler
     writes: Writes | None = None
     committed_writes: str | None = None  # the JSON text of that step, if an earlier run has saved it
+    forced_outcome: Outcome | None = None  # a wait has ended the run, whatever the handler does next
     has_used_connection = False
     early_finish = EarlyFinish.NONE
     _early_result: str | None = None
@@ -98,18 +97,21 @@ class Attempt(ABC):
     _is_closed = False
     _steps: Steps | None = None
     _waits: Waits | None = None
-    _suspension: Outcome | None = None
     _has_unsaved_chunk = False  # a chunk outside any step, which every run would repeat
 
     # -- for the handler
 
     def write(self, sql: Any, params: Any = None) -> None:
+        from jobrunner.execution.writes import Writes, prepare  # needs psycopg, which other drivers' users may lack
+
         self._require_unfinished("write()")
         if self._in_chunk:
             raise RuntimeError("write() inside a chunk would not commit with it: use chunk.connection.execute()")
-        with _first_write:
-            writes = self.writes = self.writes or self._new_writes()
-        writes.add(sql, params)
+        statement, notifies = prepare(sql, params)
+        with self._writes_lock():
+            self._require_unfinished("write()")  # another thread may have ended the run meanwhile
+            self.writes = self.writes or Writes(self.job_count)
+            self.writes.add(statement, notifies=notifies)
 
     def connection(self) -> Any:
         if self._connection is None or self._is_closed:
@@ -187,7 +189,8 @@ class Attempt(ABC):
                     waits.saved = await self._load_waits_async()
                 while self._has_running_step():
                     await asyncio.sleep(STEP_POLL_SECONDS)
-                self._check_wait(waits, wait)
+                self._check_wait()
+                waits.use(wait.name)
                 return await self._serve_wait_async(wait)
 
         if in_coroutine or self._is_on_event_loop:
@@ -196,15 +199,11 @@ class Attempt(ABC):
         self._refuse_wait_in_step()
         while self._has_running_step():
             sleep(STEP_POLL_SECONDS)
-        self._check_wait(waits, wait)
+        self._check_wait()
         if waits.saved is None:
             waits.saved = self._load_waits()
+        waits.use(wait.name)
         return self._serve_wait(wait)
-
-    @property
-    def suspension(self) -> Outcome | None:
-        """The outcome of a run that has stopped to wait, whatever the handler has raised or returned since."""
-        return self._suspension
 
     @property
     def transaction(self) -> Transaction:
@@ -222,8 +221,8 @@ class Attempt(ABC):
         Further calls are refused: the handler has returned, but a thread that it started may live on.
         """
         self._is_closed = True
-        if self._suspension is not None:
-            return self._suspension
+        if self.forced_outcome is not None:
+            return self.forced_outcome
         if self.committed_writes is not None and outcome.verdict is Verdict.DONE:
             try:
                 self._refuse_repeated_writes()
@@ -268,7 +267,7 @@ class Attempt(ABC):
     def _has_running_step(self) -> bool:
         return self._steps is not None and bool(self._steps.running) and not self.cancelled
 
-    def _check_wait(self, waits: Waits, wait: Wait) -> None:
+    def _check_wait(self) -> None:
         """Refuse a wait after anything that the next run would write again."""
         self._require_unfinished("wait()")
         if self._connection is not None or self._in_chunk:
@@ -281,31 +280,46 @@ class Attempt(ABC):
                 "wait() after a chunk, which every later run would repeat: put the chunk in ctx.step()"
             )
         self.raise_if_cancelled()
-        waits.use(wait.name)
 
     def _get_waits(self) -> Waits:
         waits = self._waits = self._waits or Waits(json.loads(self.committed_writes or "{}"))
         return waits
 
     def _serve_wait(self, wait: Wait) -> Any:
-        """Return the wait's result, or suspend the job."""
+        """Return the wait's result, or end the run."""
         waits = self._get_waits()
+        with self._writes_lock():
+            try:
+                self._drop_committed_writes(waits, wait)
+                outcomes = waits.outcomes(wait)
+                if outcomes is None:
+                    self.forced_outcome = self._suspension(waits, wait)
+                    raise Suspended(self.forced_outcome)
+            except PermanentError as error:  # a handler that caught it could commit the refused statements
+                self.forced_outcome = outcome_of(error)
+                raise
+        return wait.result(outcomes)
+
+    async def _serve_wait_async(self, wait: Wait) -> Any:
+        return self._serve_wait(wait)
+
+    def _drop_committed_writes(self, waits: Waits, wait: Wait) -> None:
         if self.writes is not None and wait.name in waits.committed:
             waits.refuse_more(wait.name, self.writes.count_own())
             self.writes = None
-        outcomes = waits.outcomes(wait)
-        if outcomes is not None:
-            return wait.result(outcomes)
+
+    def _suspension(self, waits: Waits, wait: Wait) -> Outcome:
         committed = None
         if self.writes is not None and self.writes.statements:
             statements = self.writes.count_own()
             waits.refuse_skipped()
             committed = json.dumps({**waits.committed, wait.name: statements})
-        self._suspension = Outcome(Verdict.WAITING, wait.name, waits=waits.encode_new(), committed_writes=committed)
-        raise Suspended(self._suspension)
+        return Outcome(Verdict.WAITING, wait.name, waits=waits.encode_new(), committed_writes=committed)
 
-    async def _serve_wait_async(self, wait: Wait) -> Any:
-        return self._serve_wait(wait)
+    def _writes_lock(self) -> threading.RLock:
+        """Guards `writes` among the handler's threads. It is made on first use, because most jobs never need it."""
+        lock: threading.RLock = vars(self).setdefault("_lock", threading.RLock())
+        return lock
 
     def _refuse_repeated_writes(self) -> None:
         if self.writes is not None and self.committed_writes is not None:
@@ -330,8 +344,8 @@ class Attempt(ABC):
         self.raise_if_cancelled()
 
     def _require_unfinished(self, what: str) -> None:
-        if self._suspension is not None:  # a `finally` block runs again in the next run
-            raise Suspended(self._suspension)
+        if self.forced_outcome is not None:  # a `finally` block runs again in the next run
+            raise Suspended(self.forced_outcome)
         self._require_running(what)
         if self.early_finish in _FINISHED:
             raise RuntimeError(f"{what} after the transaction that finished the job")
@@ -358,10 +372,6 @@ class Attempt(ABC):
     @abstractmethod
     def _is_on_event_loop(self) -> bool:
         """Whether the caller runs on the loop of async handlers."""
-
-    @abstractmethod
-    def _new_writes(self) -> Writes:
-        """Return an empty `Writes`. It needs psycopg, which an application with another driver may lack."""
 
     @abstractmethod
     def _begin(self) -> Any:

@@ -20,9 +20,8 @@ from jobrunner.execution.outcome import Outcome
 from jobrunner.execution.waits import SavedWaits
 from jobrunner.logs import JobLogger
 
-if TYPE_CHECKING:  # both import psycopg, which an application with another driver may lack
+if TYPE_CHECKING:  # it imports psycopg, which an application with another driver may lack
     from jobrunner.execution.inline_session import Loan
-    from jobrunner.execution.writes import Writes
 
 T = TypeVar("T")
 
@@ -113,11 +112,6 @@ class InlineAttempt(Attempt):
     def _is_on_event_loop(self) -> bool:
         return self._loop is not None and self._loop is running_loop()
 
-    def _new_writes(self) -> Writes:
-        from jobrunner.execution.writes import Writes
-
-        return Writes(self.job_count)
-
     def _lend(self) -> Any:
         """Return the driver's connection behind the caller's. The runner's rules apply only to that of psycopg."""
         if self._loan is None:
@@ -196,6 +190,7 @@ class InlineAttempt(Attempt):
         return self.saved_waits
 
     async def _load_waits_async(self) -> SavedWaits:
+        await asyncio.sleep(0)  # the handler's other tasks run meanwhile, as in a runner
         return self.saved_waits
 
     def _store_progress(self, text: str) -> None:

@@ -40,19 +40,8 @@ class Writes:
         self._jobs = jobs
         self._token = object()
 
-    def add(self, sql: Any, params: Any = None) -> None:
-        """Record a statement with the current values of its parameters. `Context.write` lists what is raised."""
-        if is_in_step():
-            raise RuntimeError(
-                "write() inside a step: a later attempt would skip the step, and lose the write; "
-                "return the values from the step, and write after it"
-            )
-        statement = capture(sql, params)
-        notifies = (_check_cached if len(statement.sql) <= CACHED_CHARACTERS else _check)(statement.sql)
-        if len(statement.params) > MAX_PARAMETERS:
-            raise psycopg.OperationalError(
-                f"a statement takes at most {MAX_PARAMETERS} parameters, got {len(statement.params)}: pass lists"
-            )
+    def add(self, statement: Statement, *, notifies: bool) -> None:
+        """Record what `prepare` has returned. Raises PermanentError beyond the allowance."""
         size_bytes = self.size_bytes + _size_bytes(statement)
         if len(self.statements) >= MAX_STATEMENTS * self._jobs or size_bytes > MAX_BYTES * self._jobs:
             raise PermanentError(
@@ -78,6 +67,25 @@ class Writes:
                 "return the values from there, and write them in the task that waits"
             )
         return statements
+
+
+def prepare(sql: Any, params: Any) -> tuple[Statement, bool]:
+    """Return a statement with the current values of its parameters, and whether it sends a notification.
+
+    `Context.write` lists what is raised.
+    """
+    if is_in_step():
+        raise RuntimeError(
+            "write() inside a step: a later attempt would skip the step, and lose the write; "
+            "return the values from the step, and write after it"
+        )
+    statement = capture(sql, params)
+    notifies = (_check_cached if len(statement.sql) <= CACHED_CHARACTERS else _check)(statement.sql)
+    if len(statement.params) > MAX_PARAMETERS:
+        raise psycopg.OperationalError(
+            f"a statement takes at most {MAX_PARAMETERS} parameters, got {len(statement.params)}: pass lists"
+        )
+    return statement, notifies
 
 
 def _size_bytes(statement: Statement) -> int:

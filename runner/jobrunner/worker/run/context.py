@@ -24,7 +24,6 @@ from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released
 from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import final_steps
 from jobrunner.execution.waits import SavedWaits
-from jobrunner.execution.writes import Writes
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import job_event, job_logger
 from jobrunner.middleware import original_error
@@ -179,9 +178,6 @@ class JobContext(Attempt):
     @property
     def _is_on_event_loop(self) -> bool:
         return self._runtime.event_loop.is_current
-
-    def _new_writes(self) -> Writes:
-        return Writes(self.job_count)
 
     def _begin(self) -> psycopg.Connection[Any]:
         connection = self._retry(lambda: self._session.begin(self._ttl_seconds))

@@ -61,7 +61,7 @@ class Executor:
         if self._tracing:
             with job_span(lease.row) as record:
                 outcome = run_handler(handler, load, context, wait_for)
-                record(context.suspension or outcome)
+                record(context.forced_outcome or outcome)
         else:  # even an empty context manager shows in the profile of short jobs
             outcome = run_handler(handler, load, context, wait_for)
         self._complete(lease, context, outcome)
@@ -75,7 +75,7 @@ class Executor:
         context = self._begin(lease, session)
         with job_span(lease.row) if self._tracing else NO_SPAN as record:
             outcome = await self._runtime.event_loop.run_job(lease, await_outcome(self._call(lease, context), context))
-            record(context.suspension or outcome)
+            record(context.forced_outcome or outcome)
         if isinstance(outcome.error, asyncio.CancelledError) and self._runtime.event_loop.is_cancelled_by_owner:
             outcome = released("the application cancelled the task", after_seconds=1)
         if context.has_used_connection:
