@@ -65,6 +65,13 @@ groups:
           summary: '{{ $value }} dead jobs of kind {{ $labels.kind }} block their lock keys.'
           runbook: 'jobrunner status names them; fix the cause, then jobrunner dlq replay, or cancel them.'
 
+      - alert: ReactionsRefused
+        expr: max by (database, kind) (mdm_jobs_warning_refused_reactions) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} dead jobs of kind {{ $labels.kind }} wait for their on_death job.'
+          runbook: 'Register or enable the kind that on_death names, or correct the setting.'
+
       - alert: WebhookEndpointFailing
         expr: >-
           max by (database, kind, tenant) (mdm_jobs_warning_failing_endpoint) > 0

@@ -60,6 +60,8 @@ tests:
         values: '_ 2x5'
       - series: 'mdm_jobs_warning_blocked_key{kind="reindex", tenant="", instance="b"}'
         values: '_ 2x5'
+      - series: 'mdm_jobs_warning_refused_reactions{kind="reindex", tenant="", instance="a"}'
+        values: '_ 3x5'
       - series: 'mdm_jobs_warning_failing_endpoint{kind="outbox_dispatch", tenant="t", instance="a"}'
         values: '_ 1x5'
       - series: 'mdm_jobs_warning_disabled_endpoint{kind="outbox_dispatch", tenant="u", instance="a"}'
@@ -102,6 +104,15 @@ tests:
             exp_annotations:
               summary: '2 dead jobs of kind reindex block their lock keys.'
               runbook: 'jobrunner status names them; fix the cause, then jobrunner dlq replay, or cancel them.'
+      - eval_time: 0m
+        alertname: ReactionsRefused
+      - eval_time: 2m
+        alertname: ReactionsRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: reindex}
+            exp_annotations:
+              summary: '3 dead jobs of kind reindex wait for their on_death job.'
+              runbook: 'Register or enable the kind that on_death names, or correct the setting.'
       - eval_time: 0m
         alertname: WebhookEndpointFailing
       - eval_time: 2m
