@@ -90,7 +90,9 @@ def test_chains_that_start_together_advance_together(conn):
     assert starts == chains * 3
 
 
-@pytest.mark.parametrize("settings", [{}, {"strict_order": True}, {"fair": True}, {"max_running_per_tenant": 1}], ids=str)
+@pytest.mark.parametrize(
+    "settings", [{}, {"strict_order": True}, {"fair": True}, {"max_running_per_tenant": 1}], ids=str
+)
 def test_no_floor_hides_a_parent_whose_wake_up_commits_late(conn, connect, settings):
     make_kind(conn, "parent", **settings)
     options = {"tenant_id": make_tenant(conn), "lock_key": "k"}
