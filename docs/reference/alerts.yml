@@ -152,6 +152,7 @@ groups:
           or min by (database) (mdm_jobs_purge_age_seconds) > 900
           or min by (database) (mdm_jobs_compact_age_seconds) > 900
           or min by (database) (mdm_jobs_invariants_age_seconds) > 900
+          or min by (database) (mdm_jobs_waits_age_seconds) > 900
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -68,7 +68,6 @@ as $$
   select format('mdm_jobs_%s_age_seconds', u.part), null, null,
     extract(epoch from clock_timestamp() - u.last_at)::double precision
   from mdm.aa_job_upkeep u
-  where u.part <> 'waits'  -- the exporter has no such gauge
   union all
   select 'mdm_jobs_warning_' || w.name, w.tenant_id, w.job_kind, sum(w.amount)::double precision
   from mdm.job_warnings() w

@@ -50,6 +50,7 @@ HELP: Final = {
     "mdm_jobs_purge_age_seconds": "Time since expired jobs were last purged.",
     "mdm_jobs_compact_age_seconds": "Time since the outbox was last compacted.",
     "mdm_jobs_invariants_age_seconds": "Time since the invariants were last checked.",
+    "mdm_jobs_waits_age_seconds": "Time since open waits were last rechecked.",
     "mdm_jobs_violations": "Inconsistent jobs found in the last 24 hours.",
 }
 

@@ -69,7 +69,8 @@ def test_job_metrics_reports_the_time_since_maintenance(conn: Connection) -> Non
     conn.execute("call mdm.cleanup_jobs()")
     conn.execute("update mdm.aa_job_upkeep set last_at = last_at - interval '1000 s'")
     ages = {row["metric"]: row["value"] for row in call(conn, "job_metrics") if row["metric"].endswith("age_seconds")}
-    assert set(ages) == {f"mdm_jobs_{part}_age_seconds" for part in ("recover", "purge", "compact", "invariants")}
+    parts = ("recover", "purge", "compact", "invariants", "waits")
+    assert set(ages) == {f"mdm_jobs_{part}_age_seconds" for part in parts}
     assert all(1000 <= seconds < 1060 for seconds in ages.values())
 
 
