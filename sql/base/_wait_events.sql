@@ -60,7 +60,7 @@ comment on function mdm._note_ends(bigint[]) is
 
 -- A wait can join a job with an idempotency key at any time, so it may commit unseen by the transaction that ends the
 -- job. This event names the job, so its waiters are looked up later, and it repeats for as long as the job is running.
--- Waits add it because a completion does no extra work. A pending job is not watched, so cancelling adds it too.
+-- Waits add it because a completion does no extra work. A pending job is not watched, so ending one adds it too.
 create or replace function mdm._watch_if_shared(p_job_id bigint)
 returns void
 language plpgsql
@@ -95,7 +95,8 @@ comment on function mdm._is_superseded(mdm.aa_job) is
   'Returns whether a job is done without having done its work. Private.';
 
 -- The newer job does the work, so a workflow waits for that one instead. A batch counts the old one as done.
-create or replace function mdm._follow_successors(p_child_ids bigint[])
+-- Claims call this, so it skips locked items. A wait follows its own before it closes, and passes its job for that.
+create or replace function mdm._follow_successors(p_child_ids bigint[], p_waiter_id bigint)
 returns int
 language plpgsql
 set enable_seqscan = off
@@ -117,7 +118,11 @@ begin
     update mdm.aa_job_wait_item i
     set child_id = v_old.successor_id
     where i.child_id = v_old.id
-      and (i.wait_no > 0) is true;
+      and (i.wait_no > 0 and (i.job_id = p_waiter_id or i.ctid = any (array(
+        select l.ctid
+        from mdm.aa_job_wait_item l
+        where l.child_id = v_old.id
+        for no key update skip locked)))) is true;
     if found then
       perform mdm._note_ends(array[v_old.successor_id]);
       perform mdm._watch_if_shared(v_old.successor_id);
@@ -128,5 +133,5 @@ begin
 end
 $$;
 
-comment on function mdm._follow_successors(bigint[]) is
+comment on function mdm._follow_successors(bigint[], bigint) is
   'Points the workflows that wait for superseded jobs at their successors. Returns for how many it did. Private.';

@@ -111,7 +111,6 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
   v_kind record;
   v_ids bigint[];
   v_group record;
@@ -127,7 +126,8 @@ begin
       select r.job_id
       from mdm.aa_job_refused_reaction r
       where r.job_kind = v_kind.job_kind
-        and (c_sees_all_tenants or (select true from mdm.aa_job j where j.id = r.job_id))
+        -- The lock makes a replay wait, which would not see a row that is refused again. It also hides other tenants.
+        and (select true from mdm.aa_job j where j.id = r.job_id for key share skip locked)
       order by r.refused_at
       limit p_limit
       for update skip locked);

@@ -49,7 +49,7 @@ begin
     where j.id = v_job.id;
     perform mdm.write_audit('job_done', p_actor_principal_id, v_job.tenant_id, 'job', v_job.id::text,
       jsonb_build_object('job_kind', v_job.job_kind, 'superseded_by', v_job.newest_id));
-    perform mdm._follow_successors(array[v_job.id]);
+    perform mdm._follow_successors(array[v_job.id], null);
     perform mdm._note_ends(array[v_job.id]);
     return next v_job.id;
   end loop;

@@ -76,7 +76,8 @@ begin
   elsif v_unfinished.o_place is null or c_is_late then
     -- A child may have been superseded before this wait had committed.
     v_followed := mdm._follow_successors(array(
-      select i.child_id from mdm.aa_job_wait_item i where i.job_id = p_wait.job_id and i.wait_no = p_wait.wait_no));
+      select i.child_id from mdm.aa_job_wait_item i where i.job_id = p_wait.job_id and i.wait_no = p_wait.wait_no),
+      p_wait.job_id);
     if v_followed > 0 then
       return mdm._close_if_over(p_wait);
     end if;

@@ -5,8 +5,8 @@ from threading import Barrier
 
 from psycopg.types.json import Jsonb
 
-from factories.jobs import call, claim, ids, make_kind, statuses, value, violations
-from sessions import DEADLINE_SECONDS, results
+from factories.jobs import call, claim, claim_one, enqueue, fail, ids, make_kind, statuses, value, violations
+from sessions import DEADLINE_SECONDS, background, result, results, wait_until_blocked
 
 KIND, REACTION = "perishable", "perished"
 
@@ -39,3 +39,19 @@ def test_each_job_expires_once_or_runs_once(conn, session):
     assert statuses(conn) == {"failed": 200, "running": 200, "pending": 200}
     assert value(conn, "select count(distinct payload #> '{dead,id}') from mdm.aa_job") == 200
     assert violations(conn) == {}
+
+
+def test_replay_drops_a_reaction_that_is_just_being_refused_again(conn, session):
+    make_kind(conn, "alarm", tenant_required=True)
+    make_kind(conn, "reindex", on_death="alarm")
+    job_id = enqueue(conn)
+    fail(conn, claim_one(conn), retryable=False)
+    maintenance, admin = session(autocommit=False), session()
+    call(maintenance, "expire_jobs")
+    replayed = background(call, admin, "replay_job", job_id=job_id)
+    wait_until_blocked(conn, admin, replayed)
+    maintenance.commit()
+    result(replayed)
+    make_kind(conn, "alarm", tenant_required=False)
+    call(conn, "expire_jobs")
+    assert claim(conn, "alarm") == []

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from factories.jobs import call, claim, claim_one, enqueue, fail, finish, ids, statuses
-from factories.waits import CHILD, brief, resolve, resume, start_parent, wait
+from factories.jobs import call, claim, claim_one, enqueue, fail, finish, ids, make_kind, statuses
+from factories.waits import CHILD, brief, finish_with, resolve, resume, start_parent, wait
 from sessions import background, result, wait_until_blocked
 
 
@@ -69,3 +69,34 @@ def test_cancelling_a_shared_child_ends_a_wait_that_it_cannot_see(conn, session,
     admin.commit()
     conn.execute("update mdm.aa_job_wait_event set due_at = now()")
     assert brief(resume(conn)[1]) == [status]
+
+
+def test_expiry_of_a_shared_child_ends_a_wait_that_it_cannot_see(conn, session):
+    child = enqueue(conn, idempotency_key="base", available_at="2020-01-01")
+    make_kind(conn, "reindex", expires_after="1 minute")
+    maintenance = session(autocommit=False)
+    maintenance.execute("set transaction isolation level repeatable read")
+    maintenance.execute("select 1")
+    wait(conn, start_parent(conn), {**CHILD, "idempotency_key": "base"})
+    assert resolve(conn) == 0
+    conn.execute("delete from mdm.aa_job_wait_event")  # those of the new wait have been taken
+    call(maintenance, "expire_jobs")
+    maintenance.commit()
+    conn.execute("update mdm.aa_job_wait_event set due_at = now()")
+    [outcome] = resume(conn)[1]
+    assert (outcome["job_id"], outcome["status"]) == (child, "failed")
+
+
+def test_superseding_a_child_does_not_wait_for_the_discard_of_its_parent(conn, session):
+    parent = start_parent(conn)
+    wait(conn, parent, {**CHILD, "idempotency_key": "base"})
+    old = claim_one(conn)
+    newer = enqueue(conn, idempotency_key="base", on_conflict="update")
+    admin, worker = session(autocommit=False), session(patient=False)
+    call(admin, "discard_job", job_id=parent["id"])
+    fail(worker, old, retry_after="0")
+    successor = claim_one(worker)
+    admin.rollback()
+    assert resolve(conn) == 0
+    finish_with(conn, successor, "new")
+    assert resume(conn)[1] == [{"job_id": newer, "status": "done", "result": "new"}]
