@@ -21,6 +21,7 @@ from jobrunner.execution import writes
 from jobrunner.testing import FakeContext, call, eager, run_due
 from jobrunner.worker.claim import fetcher, schedule_timer
 from jobrunner.worker.commit import committer
+from jobrunner.worker.run.context import JobContext
 from runnerkit import drain, eventually, serving
 from servers.pgbouncer import pgbouncer, through
 
@@ -299,6 +300,28 @@ def test_concurrent_waits_of_an_async_handler_take_turns(conn, app, run_all):
     job_id = parent.enqueue(conn)
     run_all()
     assert (app.jobs.status(conn, job_id).result, sorted(app.ran)) == ([0, 2, 4], [0, 1, 2])
+
+
+def test_waits_of_several_threads_suspend_the_job_once(conn, dsn, app, monkeypatch):
+    both = threading.Barrier(2)
+    load_waits = JobContext._load_waits
+    runs = []
+
+    def load_together(context):
+        both.wait(60)
+        return load_waits(context)
+
+    @app.define
+    def parent(ctx):
+        runs.append(1)
+        with ThreadPoolExecutor(2) as threads:
+            return list(threads.map(lambda n: ctx.wait(f"n{n}", app.double.new(n)), [1, 2]))
+
+    monkeypatch.setattr(JobContext, "_load_waits", load_together)
+    job_id = parent.enqueue(conn)
+    with serving(dsn, dict(app.jobs)):
+        eventually(lambda: statuses(conn) == {"done": 3})
+    assert (app.jobs.status(conn, job_id).result, len(runs)) == ([2, 4], 3)
 
 
 def test_wait_that_was_empty_stays_empty_and_steps_run_once(conn, app, run_all):

@@ -108,7 +108,7 @@ class Attempt(ABC):
         if self._in_chunk:
             raise RuntimeError("write() inside a chunk would not commit with it: use chunk.connection.execute()")
         statement, notifies = prepare(sql, params)
-        with self._writes_lock():
+        with self._thread_lock():
             self._require_unfinished("write()")  # another thread may have ended the run meanwhile
             self.writes = self.writes or Writes(self.job_count)
             self.writes.add(statement, notifies=notifies)
@@ -172,7 +172,8 @@ class Attempt(ABC):
     # -- for the executor
 
     def run_step(self, name: str, function: Callable[[], object], *, in_coroutine: bool) -> Any:
-        steps = self._steps = self._steps or Steps(self.logger)
+        with self._thread_lock():
+            steps = self._steps = self._steps or Steps(self.logger)
         if in_coroutine or self._is_on_event_loop or iscoroutinefunction(function):
             return steps.run_async(name, function, self._checked_store_async)
         return steps.run(name, function, self._checked_store)
@@ -222,7 +223,9 @@ class Attempt(ABC):
         """
         self._is_closed = True
         if self.forced_outcome is not None:
-            return self.forced_outcome
+            # A refusal that the handler has let through also has the handler's line by now.
+            is_same = outcome.error is not None and outcome.error is self.forced_outcome.error
+            return outcome if is_same else self.forced_outcome
         if self.committed_writes is not None and outcome.verdict is Verdict.DONE:
             try:
                 self._refuse_repeated_writes()
@@ -282,13 +285,15 @@ class Attempt(ABC):
         self.raise_if_cancelled()
 
     def _get_waits(self) -> Waits:
-        waits = self._waits = self._waits or Waits(json.loads(self.committed_writes or "{}"))
-        return waits
+        with self._thread_lock():
+            self._waits = self._waits or Waits(json.loads(self.committed_writes or "{}"))
+            return self._waits
 
     def _serve_wait(self, wait: Wait) -> Any:
         """Return the wait's result, or end the run."""
         waits = self._get_waits()
-        with self._writes_lock():
+        with self._thread_lock():
+            self._require_unfinished("wait()")  # another thread's wait may have come first
             try:
                 self._drop_committed_writes(waits, wait)
                 outcomes = waits.outcomes(wait)
@@ -316,9 +321,9 @@ class Attempt(ABC):
             committed = json.dumps({**waits.committed, wait.name: statements})
         return Outcome(Verdict.WAITING, wait.name, waits=waits.encode_new(), committed_writes=committed)
 
-    def _writes_lock(self) -> threading.RLock:
-        """Guards `writes` among the handler's threads. It is made on first use, because most jobs never need it."""
-        lock: threading.RLock = vars(self).setdefault("_lock", threading.RLock())
+    def _thread_lock(self, name: str = "_state_lock") -> threading.RLock:
+        """Guards what a handler's threads share. It is made on first use, because most jobs never need it."""
+        lock: threading.RLock = vars(self).setdefault(name, threading.RLock())
         return lock
 
     def _refuse_repeated_writes(self) -> None:

@@ -242,7 +242,14 @@ class JobContext(Attempt):
             job.progress = text
 
     def _query(self, call: Call[T], session: Session | None = None) -> T:
-        return self._retry(lambda: (session or self._session).run(call))
+        def run() -> T:
+            if session is not None:
+                return session.run(call)
+            # A session serves one thread at a time. The event loop takes the other lock, and must not wait for a query.
+            with self._thread_lock("_session_lock"):
+                return self._session.run(call)
+
+        return self._retry(run)
 
     def _retry(self, call: Callable[[], T]) -> T:
         """Wait out an outage. Only for calls that are safe to repeat."""
