@@ -45,6 +45,7 @@ def deaf(kind: str, where: str, left: str, after: str, at: str = "commit", **mor
 
 CLAIM, FINISH, BATCH = "mdm.claim_job(", "mdm.finish_job(", "mdm.finish_jobs("
 FAIL, RELEASE, EXTEND = "mdm.fail_jobs(", "mdm.release_job", "mdm.extend_jobs("  # released one by one or together
+UNSTARTED = "mdm.release_unstarted_jobs("
 SHARED = "mdm.finish_job"  # finish_jobs_atomically, or finish_job for a transaction with only one
 STOP: Final = {"at": SYNC, "place": "before", "stops": True}
 # Puts bad rows into the batches: the result of every third job is refused for a second after its claim.
@@ -87,7 +88,7 @@ ALL: Final = (
     deaf("w_fail_unanswered", "fail committed, answer lost", "pending", FAIL, SYNC),
     cut("w_release_uncommitted", "while releasing at the stop", "running", RELEASE, **STOP),
     deaf("w_release_unanswered", "released at the stop, answer lost", "pending", RELEASE, **STOP),
-    cut("w_throttle_uncommitted", "while releasing for the rate limit", "running", RELEASE, SYNC, throttled=True),
+    cut("w_throttle_uncommitted", "while releasing for the rate limit", "running", UNSTARTED, SYNC, throttled=True),
     cut(
         "w_heartbeat_uncommitted",
         "in a heartbeat, before its commit",
