@@ -12,12 +12,11 @@ from factories.jobs import age, call, claim, claim_one, enqueue, fail, finish, m
 from factories.waits import start_parent, wait
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import FOREIGN, analyze, fill, fill_waits, isolate_tenants
-from planner.plans import Connection, Open, buffers, watching
+from planner.plans import NEITHER_SWEEP_NOR_SURVEY, Connection, Open, buffers, watching
 
 ROWS = 200_000
 NOT_DUE_PRIORITIES = 20
 HORIZON = 4  # pages: an empty claim and its sweep each look for the last survey
-NO_SURVEY: LiteralString = "select set_config('mdm.survey_at', (extract(epoch from clock_timestamp()) + 9)::text, true)"
 THROTTLED = TENANTS[-2]
 CLAIM: LiteralString = "select * from mdm.claim_job('w', %s::text[], %s::uuid[], %s)"
 
@@ -27,7 +26,7 @@ def cost(conn: Connection, kinds: list[str], tenants: list[str] | None = None, l
     touched = []
     for _ in range(2):
         with conn.transaction(force_rollback=True):
-            conn.execute(NO_SURVEY)
+            conn.execute(NEITHER_SWEEP_NOR_SURVEY)
             touched.append(buffers(conn, CLAIM, kinds, tenants, limit))
     return touched[-1]
 

@@ -9,17 +9,13 @@ from factories.floors import floors, old_snapshot, survey
 from factories.jobs import claim, enqueue
 from factories.limits import parked
 from installed import bind_to_tenant
-from planner.plans import buffers
+from planner.plans import NEITHER_SWEEP_NOR_SURVEY, buffers
 from runnerkit import eventually
 
 JOBS = 20_000
 CLAIM = "select * from mdm.claim_job('measured', %s::text[], null, 16, '{}')"
 FINISH = "select mdm.finish_jobs(%s::bigint[], %s::bigint[])"
 LEASES = "select array_agg(id), array_agg(lease_no) from mdm.aa_job where claimed_by = 'measured'"
-NEITHER_SWEEP_NOR_SURVEY = """
-    select set_config(timer, (extract(epoch from clock_timestamp()) + 9)::text, true)
-    from unnest(array['mdm.sweep_at', 'mdm.survey_at']) timer
-"""
 
 
 def costs(conn, traffic, *kinds):

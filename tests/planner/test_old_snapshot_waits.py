@@ -10,15 +10,11 @@ from factories.floors import old_snapshot, survey
 from factories.jobs import call, claim_one, finish, make_kind, make_tenant, value
 from factories.waits import CHILD, send, start_parent, wait
 from installed import bind_to_tenant
-from planner.plans import buffers
+from planner.plans import NEITHER_SWEEP_NOR_SURVEY, buffers
 from runnerkit import eventually
 from sessions import background, result, wait_until_blocked
 
 RESOLVE = "select * from mdm.resolve_waits()"
-NEITHER_SWEEP_NOR_SURVEY = """
-    select set_config(timer, (extract(epoch from clock_timestamp()) + 9)::text, true)
-    from unnest(array['mdm.sweep_at', 'mdm.survey_at']) timer
-"""
 RUN_250_WORKFLOWS = """
     do $$
     declare

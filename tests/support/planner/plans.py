@@ -24,6 +24,11 @@ SETTINGS: LiteralString = """
     set auto_explain.log_format = json;
     set auto_explain.log_level = notice;
 """
+# Both come when their time is up, so they would be part of a measured claim only now and then.
+NEITHER_SWEEP_NOR_SURVEY: LiteralString = """
+    select set_config(timer, (extract(epoch from clock_timestamp()) + 9)::text, true)
+    from unnest(array['mdm.sweep_at', 'mdm.survey_at']) timer
+"""
 
 
 @dataclass
