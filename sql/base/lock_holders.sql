@@ -1,4 +1,4 @@
--- Says whether one of our advisory locks is held by a login that counts; see _advisory_locks.sql.
+-- The modes in which other sessions hold one of our advisory locks. _advisory_locks.sql says which sessions count.
 create or replace function mdm.lock_holders(p_function regproc, p_class int, p_key int)
 returns text[]
 language sql

@@ -29,7 +29,7 @@ end
 $$;
 
 comment on function mdm._try_lock_worker(text) is
-  'Takes the shared lock on a worker''s ID. Returns false while release_claims runs for that worker. Private.';
+  'Takes the shared lock on a worker''s ID. Returns false while release_claims has the exclusive one. Private.';
 
 -- Only the claims that have begun are waited for. Those of several sessions can overlap without end, so the lock may
 -- never be free. This polls, because a lock request would also wait for the holders that do not count.

@@ -73,7 +73,7 @@ comment on function mdm._reaction_to(bigint, text) is
   'Returns the reaction to the death of a job, as an element for enqueue_jobs. Private.';
 
 -- A reaction that is refused, as by a disabled kind, must keep neither its death nor other reactions from being
--- recorded, so it is put aside. They are tried together first, because each try is a subtransaction.
+-- recorded, so it is saved for a retry. They are tried together first, because each try is a subtransaction.
 create or replace function mdm._enqueue_reactions(p_job_ids bigint[], p_cause text, p_actor_principal_id uuid)
 returns void
 language plpgsql
