@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+from functools import cache
 from typing import Any, Final, NoReturn, cast
 
 import psycopg
@@ -76,7 +77,7 @@ def execute(arguments: list[str]) -> int:
     """Run a command line; returns the exit code."""
     environment.drop_service_ports(os.environ)
     try:
-        code = int(app(arguments, prog_name="jobrunner", standalone_mode=False) or 0)
+        code = int(_command()(arguments, prog_name="jobrunner", standalone_mode=False) or 0)
     except JobrunnerError as error:
         return _complain(str(error), error.exit_code)
     except _ParseError as error:
@@ -94,6 +95,12 @@ def execute(arguments: list[str]) -> int:
         found = command_error(error)
         return _complain(str(found), found.exit_code)
     return _complain("interrupted", code) if code == InterruptedCommand.exit_code else code
+
+
+@cache
+def _command() -> Any:
+    """Build the parser once. Calling `app` would inspect every command again."""
+    return typer.main.get_command(app)
 
 
 def _complain(message: str, code: int) -> int:

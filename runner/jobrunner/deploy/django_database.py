@@ -14,7 +14,6 @@ from jobrunner.client.default import DefaultConnection
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.queries.process import database_identity
 from jobrunner.db.session import Session
-from jobrunner.deploy.api import libpq_dsn
 from jobrunner.logs import event
 
 ADDRESS_KEYS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")
@@ -40,6 +39,8 @@ def warn_of_other_database(target: Target) -> None:
 
 
 def _django_dsns() -> list[str]:
+    from jobrunner.deploy.api import libpq_dsn  # imports yoyo, which other runners do not need
+
     app_connection = DefaultConnection.of_framework
     try:
         connections = [app_connection()] if app_connection else import_module("django.db").connections.all()

@@ -6,6 +6,7 @@ import hashlib
 import posixpath
 import re
 from collections.abc import Sequence
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +16,7 @@ PHASES: Final = ("preflight", "migrations", "repeatable", "cleanup")
 INCLUDE: Final = re.compile(r"\\ir (\S+)")
 
 
+@cache
 def data_dir(name: str) -> Path:
     """Return the directory `sql` or `migrations`: of the installed wheel, else of the checkout."""
     here = Path(__file__).resolve().parents[1]
