@@ -6,6 +6,7 @@ import gc
 import logging
 import os
 from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -19,19 +20,20 @@ from devkit import devserver
 from devkit.devserver import Server
 from devkit.leftovers import begin_run
 from factories.jobs import make_kind, make_tenant
-from jobrunner import schema
 from parts import PARTS, has_only_slow_tests, is_in_part
 from servers.cluster import (
+    ROLES,
     PgServer,
-    clean,
     database,
     force_row_security,
     has_pg_cron,
     make_logins,
     missing,
     running_server,
+    share_clusters,
     what_it_holds,
 )
+from servers.shared import SharedDatabase
 from sqlcoverage import GATE, sql_coverage
 
 Connection = psycopg.Connection[Any]
@@ -39,11 +41,14 @@ Connection = psycopg.Connection[Any]
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", choices=PARTS, help="run only this part of the suite")
+    parser.addoption("--new-sessions", action="store_true", help="reuse no backend between connections")
     parser.addoption("--sql-coverage", action="store_true", help="report what the PL/pgSQL functions ran, and gate it")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     begin_run()
+    if not hasattr(config, "workerinput"):
+        share_clusters()
     sql_coverage.wanted = config.getoption("--sql-coverage")
 
 
@@ -55,6 +60,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)
         gc.enable()
 
 
@@ -114,14 +120,13 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 @pytest.fixture(scope="session")
 def pg_server() -> Iterator[PgServer]:
     """The session's server, from $JOBRUNNER_PG_BIN or what devserver.find_bin finds."""
-    with running_server() as server:
+    with running_server(migrated=True) as server:
         yield PgServer(server, str(server.socket_dir), server.port, server.superuser)
 
 
 def load_template(**where: Any) -> None:
-    """Migrate the template; pytest-postgresql says where it is."""
+    """Add the logins when pytest-postgresql has copied the template from the migrated database."""
     dsn = make_conninfo(**{key: where[key] for key in ("host", "port", "user", "dbname")})
-    schema.migrate(dsn)
     with psycopg.connect(dsn, autocommit=True) as conn:
         make_logins(conn)
 
@@ -154,8 +159,7 @@ def cron_server() -> Iterator[Server]:
         "cron.use_background_workers": "on",
         "max_worker_processes": "20",
     }
-    with running_server(**options) as server:
-        schema.migrate(server.dsn("mdm"))
+    with running_server(migrated=True, **options) as server:
         with psycopg.connect(server.dsn("mdm"), autocommit=True) as conn:
             conn.execute("create extension pg_cron")
             make_logins(conn)
@@ -188,18 +192,24 @@ def fresh_dsn(pg_server: PgServer, template: Any) -> Iterator[str]:
 
 
 @pytest.fixture(scope="session")
-def shared_admin(pg_server: PgServer, template: Any) -> Iterator[Connection]:
-    """The connection that cleans the shared database."""
-    with database(pg_server, template.template_dbname) as dsn, psycopg.connect(dsn, autocommit=True) as conn:
-        force_row_security(conn)  # or it would depend on which tests ran before
-        yield conn
+def shared(pg_server: PgServer, template: Any) -> Iterator[SharedDatabase]:
+    logins = {pg_server.user, *(f"test_{role}" for role in ROLES)}
+    with database(pg_server, template.template_dbname) as dsn, closing(SharedDatabase(dsn, logins)) as found:
+        force_row_security(found.admin)  # or it would depend on which tests ran before
+        yield found
+
+
+@pytest.fixture(scope="session")
+def shared_admin(shared: SharedDatabase) -> Connection:
+    """The connection that cleans the shared database. It fires no triggers."""
+    return shared.admin
 
 
 @pytest.fixture
-def dsn(pg_server: PgServer, shared_admin: Connection) -> str:
-    """The shared migrated database, as the installer: no rows but the seed, no sessions left of earlier tests."""
-    clean(shared_admin)
-    return pg_server.dsn(shared_admin.info.dbname)
+def dsn(request: pytest.FixtureRequest, shared: SharedDatabase) -> Iterator[str]:
+    """The shared migrated database, as the installer: no rows but the seed, and no session state of earlier tests."""
+    with shared.used_by(request.node) as dsn:
+        yield dsn
 
 
 @pytest.fixture

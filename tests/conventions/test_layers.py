@@ -1,7 +1,6 @@
-"""The engine stands alone, and the kinds of a master data platform stand on it as any application's would.
+"""The engine works without the built-in kinds, which use it as any application would.
 
-What is the kinds' is what an installation has more than one of the engine alone. Neither the names of it may stand in a
-file of the engine, nor may a file of the kinds call a private function of the engine.
+No file of the engine names an object of the kinds, and no file of the kinds calls a private function of the engine.
 """
 
 from __future__ import annotations
@@ -39,21 +38,19 @@ def names(dsn: str) -> set[str]:
 
 @pytest.fixture(scope="module")
 def texts() -> dict[str, str]:
-    """Each file, its comments too: whoever reads the engine meets no guest."""
+    """The text of each file, including its comments."""
     return {path: (SQL / path).read_text(encoding="utf-8") for path in (*ENGINE, *KINDS)}
 
 
-def test_engine_names_nothing_of_the_kinds(empty_dsn: str, fresh_dsn: str, texts: dict[str, str]) -> None:
+def test_engine_and_kinds_keep_to_their_own_objects(empty_dsn: str, dsn: str, texts: dict[str, str]) -> None:
     schema.migrate(empty_dsn, engine_only=True)
-    guests = names(fresh_dsn) - names(empty_dsn)
-    assert {"ddm_entity", "aa_email_log", "send_email", "_create_deliveries", "reindex", "email_sent"} <= guests
-    found = {path: guests & set(re.findall(r"\w+", texts[path])) for path in ENGINE}
-    assert {path: named for path, named in found.items() if named} == {}
+    of_engine = names(empty_dsn)
+    of_kinds = names(dsn) - of_engine
+    assert {"ddm_entity", "aa_email_log", "send_email", "_create_deliveries", "reindex", "email_sent"} <= of_kinds
+    named = {path: of_kinds & set(re.findall(r"\w+", texts[path])) for path in ENGINE}
+    assert {path: found for path, found in named.items() if found} == {}, "the engine names objects of the kinds"
 
-
-def test_kinds_call_nothing_private_of_the_engine(empty_dsn: str, texts: dict[str, str]) -> None:
-    schema.migrate(empty_dsn, engine_only=True)
-    private = {name for name in names(empty_dsn) if name.startswith("_")}
+    private = {name for name in of_engine if name.startswith("_")}
     assert {"_raise", "_find_hook", "_retire_superseded"} <= private
-    found = {path: private & set(re.findall(r"\bmdm\.(_\w+)", texts[path])) for path in KINDS}
-    assert {path: called for path, called in found.items() if called} == {}
+    called = {path: private & set(re.findall(r"\bmdm\.(_\w+)", texts[path])) for path in KINDS}
+    assert {path: found for path, found in called.items() if found} == {}, "the kinds call private functions"

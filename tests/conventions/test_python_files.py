@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -24,13 +24,13 @@ STATEMENT = re.compile(
 )
 
 
-def strings(path: Path) -> Iterator[tuple[int, str]]:
+@cache
+def strings(path: Path) -> list[tuple[int, str]]:
     """The string constants of a module, without its docstrings."""
-    tree = ast.parse(path.read_text(encoding="utf-8"))
-    docs = {id(node.value) for node in ast.walk(tree) if isinstance(node, ast.Expr)}
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in docs:
-            yield node.lineno, node.value
+    nodes = list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
+    docs = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
+    constants = [node for node in nodes if isinstance(node, ast.Constant) and id(node) not in docs]
+    return [(node.lineno, node.value) for node in constants if isinstance(node.value, str)]
 
 
 @for_each_file(FILES)
@@ -47,7 +47,7 @@ def test_only_the_bookkeeping_knows_a_table(path: Path) -> None:
         for line, text in strings(path)
         if re.search(r"\b(from|join|into|update|table)\s+mdm\.(aa|ddm)_", text)
     ]
-    # no function shows what waits, which the tests of an application want to see
+    # The test helpers list pending jobs, which no function returns.
     assert path.name in ("bookkeeping.py", "removal.py", "testing_queries.py") or found == []
 
 

@@ -1,8 +1,6 @@
 """Rules for the tests themselves."""
 
-import ast
 import re
-from functools import cache
 
 import pytest
 
@@ -16,10 +14,8 @@ TEST_FILES = sorted((ROOT / "tests").rglob("test_*.py"))
 CODE = re.compile(r"(?!s3$)([a-z]|mj)\d+")
 
 
-@cache
 def names_of_tests(path):
-    tree = ast.parse(path.read_text(encoding="utf-8"))
-    return [node.name for node in tree.body if isinstance(node, ast.FunctionDef) and node.name.startswith("test_")]
+    return re.findall(r"^def (test_\w+)", path.read_text(encoding="utf-8"), re.MULTILINE)
 
 
 def codes_in(name):

@@ -12,7 +12,7 @@ import pytest
 from installed import hand_to_plain_owner
 from jobrunner import schema
 from jobrunner.schema.files import text_of
-from servers import cluster
+from servers import cluster, shared
 
 OWNER = "owner_of_all"
 # These tests expect separate privileges, or the results of a built-in kind.
@@ -43,21 +43,19 @@ migrate = schema.migrate
 def migrate_as_owner(dsn):
     migrate(hand_to_plain_owner(dsn, OWNER), no_roles=True)
     with psycopg.connect(dsn, autocommit=True) as conn:
-        seed(conn)
+        conn.execute(kinds_seed())
         for role in cluster.ROLES:
             if conn.execute("select to_regrole(%s)", (f"test_{role}",)).fetchone() == (None,):
                 conn.execute(f"create role test_{role} login in role {OWNER}")
 
 
-def seed(conn):
-    conn.execute("insert into mdm.aa_principal (name, kind) values ('unknown', 'system') on conflict do nothing")
-    conn.execute(text_of("setup/seed.sql"))
-    conn.execute(re.sub(r"'mdm\.\w+'", "null", text_of("kinds/setup/seed.sql")))
+def kinds_seed():
+    return re.sub(r"'mdm\.\w+'", "null", text_of("kinds/setup/seed.sql"))
 
 
 def pytest_configure(config):
     schema.migrate = migrate_as_owner
-    cluster.seed = seed
+    shared.kinds_seed = kinds_seed
 
 
 def pytest_collection_modifyitems(items):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
@@ -12,7 +13,8 @@ from psycopg import sql
 from browser import ADMIN, MONITOR, PASSWORD, PRODUCER, serving
 from devkit.devserver import Server
 from factories.jobs import Connection, value
-from servers.cluster import clean, make_logins, running_server
+from servers.cluster import make_logins, running_server
+from servers.shared import SharedDatabase
 
 
 @pytest.fixture(scope="module")
@@ -31,11 +33,17 @@ def guarded() -> Iterator[Server]:
         yield server
 
 
+@pytest.fixture(scope="module")
+def guarded_database(guarded: Server) -> Iterator[SharedDatabase]:
+    """Only the superuser reuses backends, so every other login has its password checked."""
+    with closing(SharedDatabase(guarded.dsn(), {guarded.superuser})) as shared:
+        yield shared
+
+
 @pytest.fixture
-def conn(guarded: Server) -> Iterator[Connection]:
+def conn(request: pytest.FixtureRequest, guarded_database: SharedDatabase) -> Iterator[Connection]:
     """The installer's connection to it, with nothing but the seed."""
-    with psycopg.connect(guarded.dsn(), autocommit=True) as connection:
-        clean(connection)
+    with guarded_database.used_by(request.node) as dsn, psycopg.connect(dsn, autocommit=True) as connection:
         yield connection
 
 

@@ -39,6 +39,15 @@ def all_pages(conn: Connection, job_filter: Any, limit: int) -> list[int]:
     return found
 
 
+def insert_many(conn, count, completed_at=None):
+    """Insert pending jobs, or done ones, without the cost of an enqueue and its audit."""
+    conn.execute(
+        """insert into mdm.aa_job (job_kind, priority, max_attempts, status, completed_at)
+           select 'reindex', 120, 5, %s, %s from generate_series(1, %s)""",
+        ("done" if completed_at else "pending", completed_at, count),
+    )
+
+
 def test_list_jobs_has_every_state(conn: Connection) -> None:
     made = {state: make_job(conn, state)["id"] for state in STATES[1:]}
     made["pending"] = make_job(conn, "pending")["id"]
@@ -105,10 +114,9 @@ def test_list_jobs_of_a_tenant_that_is_pending(conn: Connection) -> None:
     assert sorted(all_pages(conn, {"status": "pending", "tenant": "Acme"}, limit=1)) == ours
 
 
-def test_list_jobs_says_where_to_go_on_when_it_has_looked_at_many(conn: Connection) -> None:
-    """20,000 jobs are looked at for what no index knows; the one that is meant lies behind them."""
+def test_list_jobs_returns_a_cursor_after_scanning_20000_jobs(conn: Connection) -> None:
     wanted = enqueue(conn, "index_sync")
-    enqueue_many(conn, "reindex", 20_001)
+    insert_many(conn, 20_001)
     [row] = call(conn, "list_jobs", filter={"job_kind": "index_sync"})
     assert (row["job_id"], row["status"]) == (None, None)
     assert "20000 jobs looked at" in row["last_error"]
@@ -118,22 +126,16 @@ def test_list_jobs_says_where_to_go_on_when_it_has_looked_at_many(conn: Connecti
     assert listed(conn, {"job_kind": "index_sync", "status": "pending"}) == [wanted], "an index knows it"
 
 
-def test_list_jobs_ends_where_the_time_ends(conn: Connection) -> None:
-    """Nobody is sent on to jobs that are older than was asked for."""
-    enqueue_many(conn, "reindex", 20_001)
-    conn.execute("update mdm.aa_job set status = 'done', completed_at = '2020-01-01Z'")
+def test_list_jobs_returns_no_cursor_to_jobs_older_than_the_filter(conn: Connection) -> None:
+    insert_many(conn, 20_001, completed_at="2020-01-01Z")
     assert listed(conn, {"status": "done", "job_kind": "reindex", "completed_after": "2021-01-01Z"}) == []
 
 
-def test_list_jobs_without_a_status_finds_an_old_job_that_completed_recently(fresh_dsn, connect):
+def test_list_jobs_without_a_status_finds_an_old_job_that_completed_recently(conn):
     """Without a status the order is by ID, so reaching a job that completed too early proves nothing."""
-    conn = connect(dsn=fresh_dsn)  # keeps its dead rows out of the shared database
     wanted = enqueue(conn, "index_sync")
-    enqueue_many(conn, "reindex", 20_000)
-    conn.execute(
-        "update mdm.aa_job set status = 'done', completed_at = case id when %s then now() else '2020-01-01Z' end",
-        (wanted,),
-    )
+    conn.execute("update mdm.aa_job set status = 'done', completed_at = now()")
+    insert_many(conn, 20_000, completed_at="2020-01-01Z")
     recent = {"completed_after": "2021-01-01Z"}
     [row] = call(conn, "list_jobs", filter=recent)
     assert row["job_id"] is None

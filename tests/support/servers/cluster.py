@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import atexit
+import fcntl
 import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import cache
 from itertools import count
 from pathlib import Path
 from time import monotonic, sleep
@@ -37,7 +37,7 @@ OPTIONS = {
     "deadlock_timeout": "200ms",
     "shared_buffers": "128MB",
 }
-BLOATED_BYTES = 256 * 1024
+CLUSTERS = "MDM_TEST_CLUSTERS"  # in the environment: the directory of `share_clusters`
 _numbers = count(1)
 
 
@@ -52,7 +52,7 @@ class PgServer:
     password: str = ""
     options: str = ""
     maintenance_dbname: str = "postgres"
-    template_dbname: None = None
+    template_dbname: str = devserver.DATABASE
     dbname: str = "mdm_template"
 
     def dsn(self, dbname: str) -> str:
@@ -72,47 +72,62 @@ def has_pg_cron() -> bool:
     return any((major / "lib").glob("pg_cron.so")) or Path(f"/usr/lib/postgresql/{major.name}/lib/pg_cron.so").exists()
 
 
-@cache
-def blank_cluster(binaries: Path) -> Path:
-    """The files of a server that has nothing in it yet, made once a run: to copy them is quicker than initdb."""
+def share_clusters() -> None:
+    """Give the processes that this one starts a directory for the clusters that they copy."""
     base = make_base()
+    base.chmod(0o755)
     atexit.register(shutil.rmtree, base)
-    server = devserver.start(base, binaries)
-    devserver.stop(server)
-    return server.data
+    os.environ[CLUSTERS] = str(base)
 
 
-@cache
-def migrated_cluster(binaries: Path) -> Path:
-    """Like blank_cluster, with the schema installed in the database `mdm`."""
+def cluster_files(*, migrated: bool) -> Path:
+    """Return the data directory of a stopped server, made once a run. If `migrated`, `mdm` has the schema."""
+    if CLUSTERS not in os.environ:
+        share_clusters()
+    base = Path(os.environ[CLUSTERS], "migrated" if migrated else "blank")
+    with base.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not base.exists():
+            with _server(cluster_files(migrated=False) if migrated else None, OPTIONS) as server:
+                if migrated:
+                    schema.migrate(server.dsn())
+                    vacuum_catalogs(server.dsn())
+                devserver.stop(server)
+                base.mkdir()
+                server.data.rename(base / "data")
+    return base / "data"
+
+
+def vacuum_catalogs(dsn: str) -> None:
+    """Spare each copy of a database the dead catalog rows of its installation. Our tables keep their statistics."""
+    with psycopg.connect(dsn, autocommit=True) as conn:
+        catalogs = "select relname from pg_class where relnamespace = 'pg_catalog'::regnamespace and relkind = 'r'"
+        conn.execute(f"vacuum (freeze, analyze) {', '.join(name for (name,) in conn.execute(catalogs))}".encode())
+
+
+@contextmanager
+def _server(files: Path | None, options: dict[str, str]) -> Iterator[Server]:
     base = make_base()
-    atexit.register(shutil.rmtree, base)
-    subprocess.run(["cp", "-a", blank_cluster(binaries), base], check=True)
-    server = devserver.start(base, binaries, OPTIONS)
+    if files is not None:
+        subprocess.run(["cp", "-a", files, base], check=True)
+    server = devserver.start(base, options=options)
     try:
-        schema.migrate(server.dsn())
+        yield server
     finally:
         devserver.stop(server)
-    return server.data
+        shutil.rmtree(base)
 
 
 @contextmanager
 def running_server(*, migrated: bool = False, **options: str) -> Iterator[Server]:
     """A separate server, for tests that stop, kill or reconfigure it."""
-    cluster = (migrated_cluster if migrated else blank_cluster)(devserver.find_bin())
-    base = make_base()
-    subprocess.run(["cp", "-a", cluster, base], check=True)
-    server = devserver.start(base, options=sql_coverage.options({**OPTIONS, **options}))
-    try:
+    with _server(cluster_files(migrated=migrated), sql_coverage.options({**OPTIONS, **options})) as server:
         yield server
         if sql_coverage.wanted and devserver.running_pid(server) is not None:
             with psycopg.connect(server.dsn("postgres")) as conn:
                 names = databases(conn)
             for name in names:
                 sql_coverage.add(server.dsn(name))
-    finally:
-        devserver.stop(server)
-        shutil.rmtree(base)
 
 
 def crash(server: Server) -> None:
@@ -169,55 +184,22 @@ SESSIONS: LiteralString = """
     from pg_stat_activity
     where datname = current_database() and pid <> pg_backend_pid()
 """
-TABLES: LiteralString = """
-    select quote_ident(c.relname), pg_relation_size(c.oid)
-    from pg_class c
-    where c.relnamespace = 'mdm'::regnamespace and c.relkind = 'r'
-      and c.relname not like '%yoyo%' and c.relname not like 'aa_schema_%' and c.relname <> 'aa_job_lock'
-"""
 
 
-def end_sessions(conn: psycopg.Connection[Any], name: str | None = None, seconds: float = 30.0) -> None:
-    """End all other sessions of a database, by default this one, and wait until they are gone.
+def end_sessions(conn: psycopg.Connection[Any], name: str | None = None, *, keep: Sequence[int] = ()) -> None:
+    """End the other sessions of a database, by default this one, and wait until they are gone.
 
     Not by the timeout of pg_terminate_backend: the server looks every 100 ms only, which is longer than most tests.
     """
-    deadline = monotonic() + seconds
+    deadline = monotonic() + 30
     while conn.execute(
         "select pg_terminate_backend(pid) from pg_stat_activity"
         " where datname = coalesce(%s, current_database()) and pid <> pg_backend_pid()"
-        " and backend_type = 'client backend'",
-        (name,),
+        " and backend_type = 'client backend' and pid <> all (%s::int[])",
+        (name, list(keep)),
     ).fetchall():
         assert monotonic() < deadline, "a session of an earlier test does not end"
         sleep(0.001)
-
-
-def clean(conn: psycopg.Connection[Any]) -> None:
-    """Bring the shared database back to what migrate leaves: no sessions, no rows but the seed."""
-    end_sessions(conn)
-    tables = conn.execute(TABLES).fetchall()
-    deletes = "".join(f"delete from mdm.{name};" for name, size in tables if size)
-    with conn.transaction():
-        conn.execute("set local session_replication_role = replica")  # foreign keys ask for no order
-        conn.execute("set local lock_timeout = '10s'")
-        conn.execute(deletes.encode())
-        conn.execute("set local session_replication_role = origin")
-        seed(conn)
-    # Otherwise plans and sampled counts would depend on the tests that ran before.
-    for name, size in tables:
-        if size > BLOATED_BYTES:
-            conn.execute(f"vacuum full mdm.{name}".encode())
-            # VACUUM FULL leaves the count of dead rows, which the health checks read.
-            conn.execute("select pg_stat_force_next_flush()")
-            conn.execute("select pg_stat_reset_single_table_counters(%s::regclass)", (f"mdm.{name}",))
-
-
-def seed(conn: psycopg.Connection[Any]) -> None:
-    """Insert the rows of a new installation again."""
-    conn.execute("insert into mdm.aa_principal (name, kind) values ('unknown', 'system') on conflict do nothing")
-    for path in ("setup/seed.sql", "kinds/setup/seed.sql"):
-        conn.execute((ROOT / "sql" / path).read_bytes())
 
 
 def what_it_holds(dsn: str) -> str:
