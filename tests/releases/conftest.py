@@ -3,10 +3,12 @@
 import fcntl
 import os
 import pickle
+from contextlib import ExitStack
 
 import pytest
 
 from releases.versions import RELEASED, install_release
+from servers.cluster import cluster_files, running_server
 
 
 @pytest.fixture(scope="session")
@@ -30,6 +32,20 @@ def once_per_run(tmp_path_factory):
 def released(tmp_path_factory, once_per_run):
     """Return the installation of a released commit."""
     return lambda commit: once_per_run(commit, lambda: install_release(commit, tmp_path_factory.mktemp(commit)))
+
+
+@pytest.fixture
+def server_of():
+    """Return a function that starts a server with a release's schema. Each installer runs only once a run."""
+    with ExitStack() as stack:
+
+        def start(release, how="psql"):
+            files = cluster_files(
+                f"{release.name}-{how}", lambda server: release.install_schema(server, server.dsn(), how)
+            )
+            return stack.enter_context(running_server(files))
+
+        yield start
 
 
 @pytest.fixture(params=RELEASED)

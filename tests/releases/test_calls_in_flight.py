@@ -32,9 +32,8 @@ CALLS = [
 SINCE_VERSION_2 = ["select mdm.run_schedules()", "select mdm.save_step(%(id)s, %(lease_no)s, 'step', '1')"]
 
 
-def test_released_calls_survive_each_migration(own_server, release, connect):
-    dsn = own_server.dsn()
-    release.install_schema(own_server, dsn, "psql")
+def test_released_calls_survive_each_migration(server_of, release, connect):
+    dsn = server_of(release).dsn()
     conn = connect(dsn=dsn)
     for kind in ("waiting", "running", "other"):
         make_kind(conn, kind)

@@ -28,9 +28,9 @@ with psycopg.connect(sys.argv[1], autocommit=True) as connection:
 """
 
 
-def test_half_done_and_staged_imports_finish_in_order(own_server, release, connect):
-    dsn = own_server.dsn()
-    release.install_schema(own_server, dsn, "psql")
+def test_half_done_and_staged_imports_finish_in_order(server_of, release, connect):
+    server = server_of(release)
+    dsn = server.dsn()
     conn = connect(dsn=dsn)
     tenant, unit = make_tenant(conn), make_type(conn, "unit", searchable=["name"])
     add_attribute(conn, unit, "parent", reference_type_id=unit)
@@ -44,7 +44,7 @@ def test_half_done_and_staged_imports_finish_in_order(own_server, release, conne
     upload(conn, tenant, unit, [("c", {"name": "new"})])
     staged = value(conn, "select max(id) from mdm.aa_job where job_kind = 'bulk_import'")
 
-    CHECKOUT.install_schema(own_server, dsn, "psql")
+    CHECKOUT.install_schema(server, dsn, "psql")
     with (CHECKOUT if release.name == FIRST else release).start(dsn, "--kinds", "bulk_import"):
         eventually(lambda: "waiting for the earlier import" in (job(conn, staged)["last_error"] or ""))
         assert set(entities(conn, tenant)) == {"a"}
@@ -61,9 +61,9 @@ def test_half_done_and_staged_imports_finish_in_order(own_server, release, conne
 
 
 @pytest.mark.parametrize("release", RELEASED[2:], indirect=True)  # the first two read no files
-def test_file_that_a_release_imported_correctly_gives_the_same_entities(own_server, release, connect, tmp_path):
-    dsn = own_server.dsn()
-    release.install_schema(own_server, dsn, "psql")
+def test_file_that_a_release_imported_correctly_gives_the_same_entities(server_of, release, connect, tmp_path):
+    server = server_of(release)
+    dsn = server.dsn()
     conn = connect(dsn=dsn)
     register_products(conn)
     files = {make_tenant(conn, f"seed {seed}"): saved_file(seed) for seed in range(SAVED_FILES)}
@@ -76,6 +76,6 @@ def test_file_that_a_release_imported_correctly_gives_the_same_entities(own_serv
     correct = {tenant: saved for tenant, saved in files.items() if entities(conn, tenant) == saved.entities}
     assert len(correct) >= SAVED_FILES // 8
 
-    CHECKOUT.install_schema(own_server, dsn, "psql")
+    CHECKOUT.install_schema(server, dsn, "psql")
     for tenant, saved in correct.items():
         assert import_saved(conn, tenant, saved) == saved.entities, f"seed {list(files).index(tenant)}"

@@ -43,19 +43,24 @@ def assert_check_passes(dsn):
 
 
 @pytest.fixture
-def last(own_server, released, connect):
-    """A connection to a database of the last release that had the tables."""
-    released(LAST_WITH_TABLES).install_schema(own_server, own_server.dsn(), "psql")
-    return connect(dsn=own_server.dsn())
+def server(server_of, released):
+    """A server with the schema of the last release that had the tables."""
+    return server_of(released(LAST_WITH_TABLES))
+
+
+@pytest.fixture
+def last(server, connect):
+    return connect(dsn=server.dsn())
 
 
 @pytest.mark.parametrize("commit", RELEASED[1:])  # the first had no batches
-def test_open_batch_closes_under_the_runner_of_its_release(own_server, released, commit, how, connect):
-    release, dsn = released(commit), own_server.dsn()
-    release.install_schema(own_server, dsn, how)
+def test_open_batch_closes_under_the_runner_of_its_release(server_of, released, commit, how, connect):
+    release = released(commit)
+    server = server_of(release, how)
+    dsn = server.dsn()
     conn = connect(dsn=dsn)
     _, callback = store(conn)
-    CHECKOUT.install_schema(own_server, dsn, how)
+    CHECKOUT.install_schema(server, dsn, how)
     assert value(conn, OLD_TABLES) == 0
     assert_check_passes(dsn)
     assert_runner_closes(conn, release, dsn, callback)
@@ -93,29 +98,29 @@ def test_installer_that_is_no_superuser_moves_the_batches_of_all_tenants(
     assert job(conn, callback)["payload"] == {"batch": {"done": 1, "dlq": 1, "failed": 1, "deleted": 0}}
 
 
-def test_replayed_callback_counts_its_closed_batch_again(own_server, last):
+def test_replayed_callback_counts_its_closed_batch_again(server, last):
     callback, _ = store(last)
     call(last, "stop_job", job_id=callback)
-    schema.migrate(own_server.dsn())
+    schema.migrate(server.dsn())
     last.execute("select mdm.discard_job(id) from mdm.aa_job where status = 'dlq'")
     call(last, "replay_job", job_id=callback)
     assert value(last, "select mdm.close_batches()") == 1
     assert job(last, callback)["payload"] == {"batch": {"done": 1, "dlq": 0, "failed": 0, "deleted": 1}}
 
 
-def test_batches_work_if_the_installer_stops_before_its_cleanup(own_server, released, last, monkeypatch):
+def test_batches_work_if_the_installer_stops_before_its_cleanup(server, released, last, monkeypatch):
     def without_cleanup(phase, **options):
         return () if phase == "cleanup" else phase_files(phase, **options)
 
     _, callback = store(last)
     monkeypatch.setattr(install, "phase_files", without_cleanup)
-    schema.migrate(own_server.dsn())
+    schema.migrate(server.dsn())
     assert value(last, OLD_TABLES) == 2
-    assert_runner_closes(last, released(LAST_WITH_TABLES), own_server.dsn(), callback)
+    assert_runner_closes(last, released(LAST_WITH_TABLES), server.dsn(), callback)
 
 
-def test_batch_that_commits_during_the_upgrade_is_moved(own_server, released, how, last, connect):
-    dsn = own_server.dsn()
+def test_batch_that_commits_during_the_upgrade_is_moved(server, released, how, last, connect):
+    dsn = server.dsn()
     _, callback = store(last)
     schema_of_waits = "select to_regproc('mdm.resolve_waits') is not null"
     late = connect(dsn=dsn)
@@ -123,23 +128,23 @@ def test_batch_that_commits_during_the_upgrade_is_moved(own_server, released, ho
     with late.transaction():
         # Only the last statement of enqueue_batch: the others would hold up the migrations.
         late.execute("insert into mdm.aa_job_batch values (%s, %s, %s)", row)
-        upgrade = background(CHECKOUT.install_schema, own_server, dsn, how)
+        upgrade = background(CHECKOUT.install_schema, server, dsn, how)
         eventually(lambda: upgrade.done() or value(last, schema_of_waits), seconds=120)
     result(upgrade)
     assert value(last, OLD_TABLES) == 0
     assert_runner_closes(last, released(LAST_WITH_TABLES), dsn, callback)
 
 
-def test_view_of_an_application_keeps_the_emptied_tables_until_it_is_dropped(own_server, how, last):
-    dsn = own_server.dsn()
+def test_view_of_an_application_keeps_the_emptied_tables_until_it_is_dropped(server, how, last):
+    dsn = server.dsn()
     store(last)
     last.execute("create view public.open_batches as select job_id from mdm.aa_job_batch")
     before = all_rows(last)
-    CHECKOUT.install_schema(own_server, dsn, how)
+    CHECKOUT.install_schema(server, dsn, how)
     assert value(last, "select count(*) from public.open_batches") == 0
     assert lost_rows(before, all_rows(last)) == []
     assert_check_passes(dsn)
-    code, warnings = try_install(own_server, dsn)
+    code, warnings = try_install(server, dsn)
     assert (code, "are no longer used, but cannot be dropped" in warnings) == (0, True)
 
     last.execute("select mdm.stop_job(id) from mdm.aa_job where status = 'pending'")

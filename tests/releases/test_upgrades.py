@@ -23,10 +23,14 @@ LOAD = "from mdm.aa_job where job_kind in ('write', 'plain')"
 
 
 @pytest.fixture
-def old(own_server, release, how):
+def server(server_of, release, how):
+    return server_of(release, how)
+
+
+@pytest.fixture
+def old(server):
     """A connection to a database that the release has installed."""
-    release.install_schema(own_server, own_server.dsn(), how)
-    with psycopg.connect(own_server.dsn(), autocommit=True, prepare_threshold=None) as conn:
+    with psycopg.connect(server.dsn(), autocommit=True, prepare_threshold=None) as conn:
         yield conn
 
 
@@ -38,15 +42,15 @@ def wait_for_more_jobs(conn):
 
 @pytest.mark.parametrize("repetition", range(TRIES))
 def test_upgrade_under_load_keeps_every_row_and_costs_no_attempt(
-    own_server, release, how, old, pg_server, fresh_dsn, repetition
+    server, release, how, old, pg_server, fresh_dsn, repetition
 ):
-    dsn = own_server.dsn()
+    dsn = server.dsn()
     reindex = fill(old)
     before = all_rows(old)
     with release.start(dsn, *RUNNER) as runner:
         with clients(dsn):
             wait_for_more_jobs(old)
-            CHECKOUT.install_schema(own_server, dsn, how)
+            CHECKOUT.install_schema(server, dsn, how)
             wait_for_more_jobs(old)
         runner.signal(signal.SIGTERM)
         assert runner.end() == 0
@@ -61,7 +65,7 @@ def test_upgrade_under_load_keeps_every_row_and_costs_no_attempt(
     assert value(old, "select sum(deadlocks) from pg_stat_database") == 0
     assert lost_rows(before, all_rows(old)) == []
     assert violations(old) == {}
-    assert dump(own_server, dsn, seed=False) == dump(pg_server.server, fresh_dsn, seed=False)
+    assert dump(server, dsn, seed=False) == dump(pg_server.server, fresh_dsn, seed=False)
     assert schema.check(dsn).migrations == ()
     assert chunk(old, reindex)["rows_rebuilt"] == 30
     assert stale(old) == 0
@@ -76,13 +80,13 @@ def test_changed_and_deleted_rows_are_reported(fresh_dsn, connect):
     assert sorted(table for table, _ in lost_rows(before, all_rows(conn))) == ["aa_job", "aa_job_wait_item"]
 
 
-def test_job_finishes_while_the_upgrade_waits_for_its_transaction(own_server, how, old, connect):
+def test_job_finishes_while_the_upgrade_waits_for_its_transaction(server, how, old, connect):
     enqueue(old)
     claimed = claim_one(old)
-    worker = connect(dsn=own_server.dsn())
+    worker = connect(dsn=server.dsn())
     with worker.transaction():
         worker.execute("select mdm.check_lease(%s, %s)", (claimed["id"], claimed["lease_no"]))
-        upgrade = background(CHECKOUT.install_schema, own_server, own_server.dsn(), how)
+        upgrade = background(CHECKOUT.install_schema, server, server.dsn(), how)
         waits = "select exists (select from pg_stat_activity where wait_event in ('relation', 'PgSleep'))"
         eventually(lambda: value(old, waits), seconds=120)
         finish(worker, claimed)
@@ -103,14 +107,14 @@ APPLICATION = """
 """
 
 
-def test_application_keeps_its_views_functions_grants_and_columns(own_server, release, how, old, connect):
-    dsn = own_server.dsn()
+def test_application_keeps_its_views_functions_grants_and_columns(server, release, how, old, connect):
+    dsn = server.dsn()
     old.execute(APPLICATION)
-    release.install_schema(own_server, dsn, "psql")  # this put the application's column into a private view
+    release.install_schema(server, dsn, "psql")  # this put the application's column into a private view
     with pytest.raises(SchemaError, match="older than"):
         schema.require_schema(old)
     for _ in range(2):
-        CHECKOUT.install_schema(own_server, dsn, how)
+        CHECKOUT.install_schema(server, dsn, how)
         for login in ("shop", "member"):
             conn = connect(dsn=dsn, user=login)
             schema.require_schema(conn)
@@ -133,10 +137,11 @@ def test_upgrade_names_the_databases_whose_index_builds_it_stops(own_server, rel
     assert "can no longer build indexes in these databases: neighbour\n" in warnings
 
 
-def test_released_commands_work_on_the_new_schema_and_do_not_downgrade_it(own_server, released):
-    release, dsn = released(RELEASED[-1]), own_server.dsn()
-    release.run(dsn, "migrate")
-    CHECKOUT.install_schema(own_server, dsn, "psql")
+def test_released_commands_work_on_the_new_schema_and_do_not_downgrade_it(server_of, released):
+    release = released(RELEASED[-1])
+    server = server_of(release, "migrate")
+    dsn = server.dsn()
+    CHECKOUT.install_schema(server, dsn, "psql")
     for command in ("enqueue reindex", "status", "explain 1", "jobs show 1", "--kinds reindex --drain", "doctor"):
         release.run(dsn, *command.split())
     with release.start(dsn, "migrate") as command:

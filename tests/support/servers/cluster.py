@@ -8,7 +8,7 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -80,17 +80,17 @@ def share_clusters() -> None:
     os.environ[CLUSTERS] = str(base)
 
 
-def cluster_files(*, migrated: bool) -> Path:
-    """Return the data directory of a stopped server, made once a run. If `migrated`, `mdm` has the schema."""
+def cluster_files(name: str, install: Callable[[Server], object] | None = None) -> Path:
+    """Return the data directory of a stopped server on which `install` has run. Each name is made once a run."""
     if CLUSTERS not in os.environ:
         share_clusters()
-    base = Path(os.environ[CLUSTERS], "migrated" if migrated else "blank")
+    base = Path(os.environ[CLUSTERS], name)
     with base.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not base.exists():
-            with _server(cluster_files(migrated=False) if migrated else None, OPTIONS) as server:
-                if migrated:
-                    schema.migrate(server.dsn())
+            with _server(cluster_files("blank") if install else None, OPTIONS) as server:
+                if install:
+                    install(server)
                     vacuum_catalogs(server.dsn())
                 devserver.stop(server)
                 base.mkdir()
@@ -119,9 +119,11 @@ def _server(files: Path | None, options: dict[str, str]) -> Iterator[Server]:
 
 
 @contextmanager
-def running_server(*, migrated: bool = False, **options: str) -> Iterator[Server]:
-    """A separate server, for tests that stop, kill or reconfigure it."""
-    with _server(cluster_files(migrated=migrated), sql_coverage.options({**OPTIONS, **options})) as server:
+def running_server(files: Path | None = None, *, migrated: bool = False, **options: str) -> Iterator[Server]:
+    """A separate server, for tests that stop, kill or reconfigure it. It starts from a copy of `files`, if given."""
+    if migrated:
+        files = cluster_files("migrated", lambda server: schema.migrate(server.dsn()))
+    with _server(files or cluster_files("blank"), sql_coverage.options({**OPTIONS, **options})) as server:
         yield server
         if sql_coverage.wanted and devserver.running_pid(server) is not None:
             with psycopg.connect(server.dsn("postgres")) as conn:
