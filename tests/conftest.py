@@ -20,7 +20,7 @@ from devkit import devserver
 from devkit.devserver import Server
 from devkit.leftovers import begin_run
 from factories.jobs import make_kind, make_tenant
-from parts import PARTS, has_only_slow_tests, is_in_part
+from parts import PARTS, has_only_slow_tests, split
 from servers.cluster import (
     ROLES,
     PgServer,
@@ -71,8 +71,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     part = config.getoption("--part")
     if part:
-        config.hook.pytest_deselected(items=[item for item in items if not is_in_part(item, part)])
-        items[:] = [item for item in items if is_in_part(item, part)]
+        items[:], others = split(items, part)
+        config.hook.pytest_deselected(items=others)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -186,7 +186,7 @@ def empty_dsn(pg_server: PgServer) -> Iterator[str]:
 
 @pytest.fixture
 def fresh_dsn(pg_server: PgServer, template: Any) -> Iterator[str]:
-    """A migrated database for this test alone: for DDL, settings, and whatever cannot be deleted again."""
+    """A migrated database for this test alone: for settings, and DDL outside the schema `public`. It costs 0.3 s."""
     with database(pg_server, template.template_dbname) as dsn:
         yield dsn
 

@@ -184,6 +184,7 @@ def test_clock_that_steps_back_hides_nothing(fresh_dsn, connect):
         assert claim_one(conn, KIND)["id"] == second
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("key", [None, "k"])
 def test_claims_find_a_job_that_was_written_with_the_triggers_disabled(fresh_dsn, connect, key):
     conn = connect(dsn=fresh_dsn)

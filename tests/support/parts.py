@@ -1,6 +1,8 @@
 """The parts of the suite that bin/test runs."""
 
+from collections import defaultdict
 from functools import cache
+from itertools import count
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[1]
@@ -22,6 +24,10 @@ SLOW_PATHS = (
     "runner/metrics/test_exporter.py",
     "runner/supervisor/test_supervisor.py",
     "runner/web/test_chromium.py",
+    # These need a database or a dashboard for each test.
+    "runner/cli/commands/test_doctor.py",
+    "runner/kinds/index/test_handler.py",
+    "runner/web/test_remedies.py",
 )
 
 
@@ -34,13 +40,23 @@ def has_only_slow_tests(path):
     return path.match("test_*.py") and is_slow_file(path) and "mark.smoke" not in path.read_text(encoding="utf-8")
 
 
-def is_slow(item):
+def is_slow(item, case):
+    """Return whether only --all runs this case of a test. Cases count from 0."""
+    if sampled := item.get_closest_marker("sampled"):
+        return case % sampled.args[0] != 0 or bool(item.get_closest_marker("slow"))
     if item.get_closest_marker("smoke"):
         return False
     return bool(item.get_closest_marker("slow")) or is_slow_file(item.path)
 
 
-def is_in_part(item, part):
-    if part == "version-dependent":
-        return not item.get_closest_marker("any_version")
-    return is_slow(item) == (part == "slow")
+def split(items, part):
+    """Return the tests of a part, and the others."""
+    cases = defaultdict(count)
+    chosen, others = [], []
+    for item in items:
+        if part == "version-dependent":
+            is_chosen = not item.get_closest_marker("any_version")
+        else:
+            is_chosen = is_slow(item, next(cases[item.path, item.originalname])) == (part == "slow")
+        (chosen if is_chosen else others).append(item)
+    return chosen, others

@@ -121,6 +121,7 @@ def test_cli_enqueue_refuses_invalid_arguments(
     assert value(conn, "select count(*) from mdm.aa_job") == 0
 
 
+@pytest.mark.slow
 def test_cli_enqueue_refuses_300_megabytes(refused: Refused, conn: Connection, dsn: str, tmp_path: Path) -> None:
     path = tmp_path / "huge.json"
     with path.open("w") as file:
@@ -151,6 +152,7 @@ def test_cli_status_counts_jobs_by_state(conn: Connection, dsn: str) -> None:
     }  # fmt: skip
 
 
+@pytest.mark.slow
 def test_cli_kinds_shows_handlers_and_settings(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop", handler_timeout="90 seconds")
     code, out, _ = run(dsn, "kinds", "--handlers", "handlers.basic")
@@ -164,6 +166,7 @@ def test_cli_says_its_version(dsn: str) -> None:
     assert run(dsn, "--version") == (0, f"jobrunner {__version__}\n", "")
 
 
+@pytest.mark.slow
 def test_cli_help_documents_the_exit_codes(dsn: str) -> None:
     code, out, _ = run(dsn, "--help")
     text = " ".join(out.split())
@@ -214,6 +217,7 @@ def test_invalid_runner_options_are_refused_with_a_remedy(
     assert remedy in refused(dsn, 2, *arguments)
 
 
+@pytest.mark.slow
 def test_cli_warns_of_a_kind_that_is_not_registered_and_works_on(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop")
     enqueue(conn, "noop")
@@ -234,6 +238,7 @@ def test_cli_warns_of_a_tenant_that_does_not_exist_and_works_on(conn: Connection
     assert line.endswith(f'warning tenant_not_served tenant_id={unknown} problem="there is no such tenant"')
 
 
+@pytest.mark.slow
 def test_cli_warns_of_a_cap_of_a_kind_without_a_handler(conn: Connection, dsn: str) -> None:
     code, _, log = run(dsn, "--drain", "--kinds", "reindex", "--cap", "reindx=5,email_send=5")
     assert code == 0
@@ -352,6 +357,7 @@ def test_cli_logs_json_with_the_fields_of_the_job(conn: Connection, dsn: str) ->
     assert "hidden" not in err
 
 
+@pytest.mark.slow
 def test_cli_logs_what_ended_a_thread(conn: Connection, dsn: str) -> None:
     """One line, in the form of the log; the job of the thread has failed, and the drain goes on."""
     fatal, good = enqueue(conn, make_kind(conn, "saboteur")), enqueue(conn, make_kind(conn, "noop"))
@@ -441,6 +447,7 @@ def test_cli_migrate_and_check(refused: Refused, empty_dsn: str) -> None:
     assert run(empty_dsn, "migrate")[1].startswith("schema mdm is up to date (version 2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("role", "arguments"),
     [("mdm_producer", ("enqueue", "reindex")), ("mdm_worker", ("--drain",)), ("mdm_worker", ("status",))],

@@ -16,6 +16,7 @@ from runnerkit import eventually, jobrunner, options, serving
 from scraped import get
 
 
+@pytest.mark.slow
 def test_job_that_dies_with_its_runner_is_logged_and_counted(conn, dsn):
     make_kind(conn, "noop", max_attempts=1)
     job_id = enqueue(conn, "noop")
@@ -27,6 +28,7 @@ def test_job_that_dies_with_its_runner_is_logged_and_counted(conn, dsn):
         assert 'mdm_jobs_attempts_total{kind="noop",outcome="dlq"} 1.0' in get(port, "/metrics")[1]
 
 
+@pytest.mark.slow
 def test_exporter_serves_due_jobs_and_warnings_without_a_runner(conn, dsn):
     enqueue(conn)
     conn.execute("update mdm.aa_job set created_at = now() - interval '2 min', available_at = now() - interval '2 min'")

@@ -78,6 +78,7 @@ def test_job_does_not_fail_on_a_connection_that_broke_while_it_was_idle(
         conn.execute("drop table public.mark")
 
 
+@pytest.mark.slow
 def test_settings_that_cannot_be_found_are_named(dsn: str, project: dict[str, str]) -> None:
     code, _, err = run(dsn, "--handlers", "myjobs", "--drain", **(project | {"DJANGO_SETTINGS_MODULE": "mysetings"}))
     assert (code, err) == (

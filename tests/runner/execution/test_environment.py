@@ -77,6 +77,7 @@ def test_able_knows_what_the_kinds_of_the_package_need(kind: str) -> None:
         able({kind: HANDLERS[kind]}, {}, named=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("user", [None, "test_mdm_worker"])
 def test_command_refuses_in_one_line_with_exit_code_2(dsn: str, user: str | None) -> None:
     environ = {} if user is None else {"JOBRUNNER_DDL_DSN": make_conninfo(dsn, user=user)}
@@ -86,6 +87,7 @@ def test_command_refuses_in_one_line_with_exit_code_2(dsn: str, user: str | None
     assert "grant mdm_indexer to" in err
 
 
+@pytest.mark.slow
 def test_command_that_cannot_reach_what_a_kind_needs_ends_with_exit_code_4(dsn: str) -> None:
     nowhere = make_conninfo(dsn, dbname="nowhere")
     code, out, err = run(dsn, "--kinds", "index_sync", "--drain", JOBRUNNER_DDL_DSN=nowhere)

@@ -132,6 +132,7 @@ def test_program_does_not_outlive_the_runner_that_ends(conn: Connection, dsn: st
     assert (status(conn, job_id), value(conn, "select attempts from mdm.aa_job")) == ("pending", 0)
 
 
+@pytest.mark.slow
 def test_program_does_not_outlive_the_runner_that_is_killed(conn: Connection, dsn: str, tmp_path: Path) -> None:
     place = tmp_path / "program"
     pid = Path(f"{place}.pid")
@@ -158,6 +159,7 @@ def test_guard_finds_the_program_if_the_runner_dies_before_naming_it():
         assert process.returncode == -KILL
 
 
+@pytest.mark.slow
 def test_program_can_be_named_in_the_environment(conn: Connection, dsn: str) -> None:
     """One a line: a command has spaces."""
     other = make_kind(conn, "shrink")

@@ -188,6 +188,7 @@ def test_recoveries_are_counted(conn: Connection, dsn: str) -> None:
     assert attempts(text) == {"done": 1}
 
 
+@pytest.mark.slow
 def test_number_of_series_does_not_grow_with_tenants_or_errors(conn: Connection, dsn: str) -> None:
     """Many tenants, many errors, many kinds: the number of series does not grow."""
     kinds = tuple(make_kind(conn, f"kind_{number}", max_attempts=1) for number in range(4))

@@ -57,6 +57,7 @@ def test_check_finds_nothing_after_migrate_and_everything_before(dsn: str, empty
         assert conn.execute("select to_regnamespace('mdm')").fetchone() == (None,)
 
 
+@pytest.mark.slow
 def test_migrate_reports_and_reloads_a_changed_file(fresh_dsn: str) -> None:
     path = "maintenance/job_schema_version.sql"
     with psycopg.connect(fresh_dsn, autocommit=True) as conn:

@@ -92,6 +92,7 @@ def test_dashboard_does_not_lend_the_privileges_of_its_process(
         assert Browser(dashboard).post("/login", user=user, password=password).status_code == 401, user
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("back", ["//evil.example.org", "https://evil.example.org", "/\\evil.example.org", ""])
 def test_dashboard_sends_nobody_to_another_site(dashboard: str, back: str) -> None:
     answer = Browser(dashboard).post("/login", user=MONITOR, password=PASSWORD, back=back)
@@ -129,6 +130,7 @@ def test_dashboard_shows_jobs_in_every_state(dashboard: str, conn: Connection) -
     assert "Unresponsive; its jobs will be recovered" in browser.text("/runners")
 
 
+@pytest.mark.slow
 def test_dashboard_says_where_it_stopped_counting(dashboard: str, conn: Connection) -> None:
     acme = make_tenant(conn, "Acme")
     for state in ("pending", "dlq"):
@@ -193,6 +195,7 @@ def test_dashboard_shows_a_bound_login_its_tenant_only(dashboard: str, conn: Con
     assert (status(conn, mine), status(conn, other)) == ("gone", "dlq")
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("path", "code", "text"),
     [

@@ -54,9 +54,9 @@ class Claimed:
 
 
 @pytest.fixture
-def claimed(fresh_dsn: str, connect: Callable[..., Connection], monkeypatch: pytest.MonkeyPatch) -> Iterator[Claimed]:
+def claimed(dsn: str, connect: Callable[..., Connection], monkeypatch: pytest.MonkeyPatch) -> Iterator[Claimed]:
     monkeypatch.setattr(completer, "RETRY_SECONDS", 0.02)
-    made = Claimed(connect(dsn=fresh_dsn), fresh_dsn)
+    made = Claimed(connect(), dsn)
     yield made
     made.completer.stop()
     made.completer.join()

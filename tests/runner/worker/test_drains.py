@@ -46,6 +46,7 @@ def test_once_ends_when_its_job_hangs(conn: Connection, dsn: str) -> None:
     assert (tally.failed, sum(job(conn, job_id)["attempts"] for job_id in jobs)) == (1, 1)
 
 
+@pytest.mark.slow
 def test_drain_finds_a_job_behind_thousands_that_must_wait(conn: Connection, dsn: str) -> None:
     make_kind(conn, KIND, max_running_per_tenant=1)
     tenant, other = make_tenant(conn), make_tenant(conn)

@@ -379,6 +379,7 @@ REFUSAL = """
 """
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("writes", [True, False])
 def test_worker_leaves_to_recovery_what_the_database_refuses_to_end(
     fresh_dsn: str, connect: Any, lines: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, writes: bool

@@ -386,6 +386,7 @@ def test_runner_that_starts_beside_a_lock_waits_for_it_and_names_it(
         eventually(lambda: status(db, job_id) == "done")
 
 
+@pytest.mark.slow
 def test_command_that_meets_a_lock_does_not_say_that_it_cannot_connect(
     db: Connection, fresh_dsn: str, connect: Callable[..., Connection]
 ) -> None:

@@ -82,6 +82,7 @@ def test_drain_does_not_wait_for_a_slot_or_for_a_rate_of_zero(conn, dsn):
     assert drain(dsn, {KIND: noop, "held": noop}).done == 0
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("setting", ["max_rate", "max_rate_per_tenant"])
 def test_older_backlog_at_its_rate_does_not_hold_up_another_kind(conn, dsn, setting):
     make_kind(conn, KIND, **{setting: "100/s"})

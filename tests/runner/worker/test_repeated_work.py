@@ -47,7 +47,7 @@ REFUSE = """
     ],
 )
 def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
-    fresh_dsn: str,
+    dsn: str,
     connect: Callable[..., Connection],
     monkeypatch: pytest.MonkeyPatch,
     then: str,
@@ -57,7 +57,7 @@ def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
 ) -> None:
     monkeypatch.setattr(refusals, "PAUSE_SECONDS", 0.02)
     monkeypatch.setattr(refusals, "TRANSACTION_SECONDS", 3600)
-    db = connect(dsn=fresh_dsn)
+    db = connect()
     make_kind(db, KIND, base_delay="1 hour")
     job_id = enqueue(db, KIND)
     db.execute(REFUSE)
@@ -71,7 +71,7 @@ def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
             chunk.connection.execute("insert into public.written values (%s)", (job.attempts,))
             chunk.finish(result)
 
-    with serving(fresh_dsn, {KIND: chunked if in_chunk else handler}) as served:
+    with serving(dsn, {KIND: chunked if in_chunk else handler}) as served:
         eventually(lambda: value(db, "select last_value from public.refusals") > 2)
         if then == "accepted":
             db.execute("drop trigger refuse on mdm.aa_audit_log")
@@ -91,17 +91,18 @@ def test_refused_completion_is_retried_in_the_transaction_of_the_handler(
 
 
 @pytest.fixture
-def refusing(fresh_dsn, connect, monkeypatch):
+def refusing(dsn, connect, monkeypatch):
     """A database that refuses to complete its one job. The application's login has only direct grants."""
     monkeypatch.setattr(refusals, "PAUSE_SECONDS", 0.02)
     monkeypatch.setattr(refusals, "TRANSACTION_SECONDS", 3600)
-    db = connect(dsn=fresh_dsn)
+    db = connect()
     make_kind(db, KIND, base_delay="1 hour")
     enqueue(db, KIND)
     db.execute(REFUSE)
     db.execute("grant execute on function mdm.finish_job, mdm.save_step to test_mdm_producer")
     db.execute("grant select, insert on public.written to test_mdm_producer")
-    return db
+    yield db
+    db.execute("revoke execute on function mdm.finish_job, mdm.save_step from test_mdm_producer")
 
 
 def finishing(opened, dsn):
@@ -123,8 +124,8 @@ def status_and_writes(db):
 
 
 @pytest.mark.parametrize("opened", SYNC + ASYNC)
-def test_refused_finish_is_retried_through_every_driver(refusing, fresh_dsn, lines, opened):
-    with serving(fresh_dsn, {KIND: finishing(opened, fresh_dsn)}) as served:
+def test_refused_finish_is_retried_through_every_driver(refusing, dsn, lines, opened):
+    with serving(dsn, {KIND: finishing(opened, dsn)}) as served:
         eventually(lambda: value(refusing, "select last_value from public.refusals") > 2)
         refusing.execute("drop trigger refuse on mdm.aa_audit_log")
         eventually(lambda: served.tally.done)
@@ -136,9 +137,9 @@ def test_refused_finish_is_retried_through_every_driver(refusing, fresh_dsn, lin
 
 @pytest.mark.parametrize("opened", [by_psycopg, by_asyncpg])
 @pytest.mark.parametrize("then", ["time is up", "shutdown", "cancelled"])
-def test_refused_finish_is_given_up(refusing, fresh_dsn, monkeypatch, opened, then):
+def test_refused_finish_is_given_up(refusing, dsn, monkeypatch, opened, then):
     job_id = value(refusing, "select id from mdm.aa_job")
-    with serving(fresh_dsn, {KIND: finishing(opened, fresh_dsn)}) as served:
+    with serving(dsn, {KIND: finishing(opened, dsn)}) as served:
         eventually(lambda: value(refusing, "select last_value from public.refusals") > 2)
         if then == "time is up":
             monkeypatch.setattr(refusals, "TRANSACTION_SECONDS", 0)
@@ -151,29 +152,29 @@ def test_refused_finish_is_given_up(refusing, fresh_dsn, monkeypatch, opened, th
     assert then == "cancelled" or "the audit is full" in job(refusing, job_id)["last_error"]
 
 
-def test_refused_finish_does_not_block_the_event_loop(refusing, fresh_dsn):
+def test_refused_finish_does_not_block_the_event_loop(refusing, dsn):
     async def handler(job, ctx):
-        finishing(by_psycopg, fresh_dsn)(job, ctx)
+        finishing(by_psycopg, dsn)(job, ctx)
 
-    assert drain(fresh_dsn, {KIND: handler}).failed == 1
+    assert drain(dsn, {KIND: handler}).failed == 1
     assert value(refusing, "select last_value from public.refusals") == 1
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_finish_in_a_pipeline_raises_the_real_error_and_otherwise_works(refusing, fresh_dsn, autocommit):
+def test_finish_in_a_pipeline_raises_the_real_error_and_otherwise_works(refusing, dsn, autocommit):
     def handler(job, ctx):
         with (
-            psycopg.connect(fresh_dsn, autocommit=autocommit) as session,
+            psycopg.connect(dsn, autocommit=autocommit) as session,
             session.pipeline(),
             session.transaction() if autocommit else nullcontext(),
         ):
             session.execute("insert into public.written values (%s)", [job.attempts])
             ctx.finish(session)
 
-    drain(fresh_dsn, {KIND: handler})
+    drain(dsn, {KIND: handler})
     assert "the audit is full" in value(refusing, "select last_error from mdm.aa_job")
     refusing.execute("drop trigger refuse on mdm.aa_audit_log; select mdm.run_job_now(id) from mdm.aa_job")
-    drain(fresh_dsn, {KIND: handler})
+    drain(dsn, {KIND: handler})
     assert status_and_writes(refusing) == ("done", [2])
 
 
@@ -199,19 +200,17 @@ def test_finish_in_a_pipeline_needs_a_transaction(conn, dsn, style):
 
 
 @pytest.mark.parametrize("written", ["1", "aborts the transaction"])
-def test_swallowed_error_of_finish_does_not_complete_the_job_without_its_writes(
-    refusing, fresh_dsn, monkeypatch, written
-):
+def test_swallowed_error_of_finish_does_not_complete_the_job_without_its_writes(refusing, dsn, monkeypatch, written):
     monkeypatch.setattr(refusals, "TRANSACTION_SECONDS", 0)
 
     def handler(job, ctx):
-        with by_psycopg(fresh_dsn) as session, suppress(psycopg.Error):
+        with by_psycopg(dsn) as session, suppress(psycopg.Error):
             with suppress(psycopg.DataError):
                 query(session, WRITE, written, list)
             ctx.finish(session)
         refusing.execute("drop trigger refuse on mdm.aa_audit_log")
 
-    drain(fresh_dsn, {KIND: handler})
+    drain(dsn, {KIND: handler})
     assert status_and_writes(refusing) == ("pending", [])
 
 

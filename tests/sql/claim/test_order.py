@@ -201,6 +201,7 @@ def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False):
         scenario.play(*[lambda: survey(conn, every_line=True)] * 4, *expiries)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("has_floors", [False, True], ids=["fresh", "floors"])
 @pytest.mark.parametrize("is_bound", [False, True], ids=["unbound", "bound"])

@@ -92,6 +92,7 @@ def test_sweep_of_many_keys_starts_a_pause_for_all_sessions(conn):
         assert value(conn, "select paused_until from mdm.aa_job_sweep") > began
 
 
+@pytest.mark.new_sessions
 def test_other_sessions_observe_the_pause_unless_they_force_a_sweep(conn, connect):
     job_id = stall(conn)
     worker = connect(role="mdm_worker")
@@ -120,6 +121,7 @@ def test_pause_grows_with_the_lasting_cost_of_sweeps(conn, durations, seconds):
     assert before - 1e-3 <= began <= value(conn, clock) + 1e-3
 
 
+@pytest.mark.new_sessions
 def test_only_one_session_sweeps_after_a_shared_pause(conn, connect):
     job_id = stall(conn)
     sweeper = connect(autocommit=False)

@@ -87,6 +87,7 @@ def test_failing_cleanup_part_does_not_stop_the_others(fresh_dsn: str, connect: 
     assert status(conn, dead) == "dlq"
 
 
+@pytest.mark.new_sessions
 def test_cleanup_leaves_the_session_as_it_was(conn: Connection) -> None:
     conn.execute("set synchronous_commit = on")
     conn.execute("call mdm.cleanup_jobs()")

@@ -213,6 +213,7 @@ WAYS = {
 WITHOUT_A_CLAIM = (hung_workers, no_runner, no_connections, locked_rows)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(2 * len(WAYS)))
 def test_job_that_is_blocked_in_any_way_gets_a_warning_that_names_the_blocker(conn, connect, monitor, seed):
     chance = random.Random(seed)
@@ -349,6 +350,7 @@ def test_busy_workers_that_finish_jobs_get_the_advice_to_add_runners(conn, monit
     assert not incident["is_critical"]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("limit", ["key", "max_running", "max_running_per_tenant", "max_rate"])
 @pytest.mark.parametrize(("arrivals", "cause"), [(0, None), (2, "growing")])
 def test_moving_work_warns_only_if_its_backlog_grows(conn, connect, monitor, limit, arrivals, cause):
@@ -372,6 +374,7 @@ def test_moving_work_warns_only_if_its_backlog_grows(conn, connect, monitor, lim
     assert (forecast["drain_seconds"] == float("inf")) == forecast["is_growing"] == bool(cause)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("workers", ["busy", "idle", "claiming"])
 @pytest.mark.parametrize("limit", ["key", "max_running", "max_running_per_tenant", "max_rate", "max_rate_per_tenant"])
 def test_limit_that_is_not_reached_excuses_no_wait(conn, connect, monitor, limit, workers):
@@ -414,6 +417,7 @@ def test_rate_that_needs_more_than_a_day_warns(conn, monitor):
     assert incident["summary"] == "export waits: the backlog needs 3 days at its rate, limit or lock key"
 
 
+@pytest.mark.slow
 def test_long_line_that_moves_does_not_hide_one_that_hangs(conn, monitor):
     conn.execute("select mdm.enqueue_job(%s, p_lock_key => 'busy') from generate_series(1, 1100)", (KIND,))
     for _ in range(2):

@@ -132,6 +132,7 @@ def lose_the_signal_of_waits(conn, count, **options):
     conn.execute("delete from mdm.aa_job_wait_event")
 
 
+@pytest.mark.new_sessions
 def test_each_round_of_maintenance_rechecks_the_next_waits_whatever_its_session(conn, connect):
     for _ in range(10):
         wait(conn, start_parent(conn), {"signal": "unsent"})

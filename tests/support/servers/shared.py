@@ -15,10 +15,20 @@ TABLES = """
     where c.relnamespace = 'mdm'::regnamespace and c.relkind = 'r'
       and c.relname not like '%yoyo%' and c.relname not like 'aa_schema_%' and c.relname <> 'aa_job_lock'
 """
-# A function, so that its plans are cached. It returns the bloated tables.
+# A function, so that its plans are cached. It returns the bloated tables. Dropping the schema `public` as a whole
+# would discard the plans of every backend.
 CLEAN = """
     create function pg_temp.clean() returns setof regclass language plpgsql set lock_timeout = '10s' as $$
+    declare
+      v_drop text;
     begin
+      for v_drop in
+        select format('drop %s if exists %s cascade', o.type, o.identity)
+        from pg_depend d, pg_identify_object(d.classid, d.objid, 0) o
+        where d.refclassid = 'pg_namespace'::regclass and d.refobjid = 'public'::regnamespace
+      loop
+        execute v_drop;
+      end loop;
       {deletes}
       {seed}
       insert into mdm.aa_principal (name, kind) values ('unknown', 'system');
@@ -42,7 +52,7 @@ class SharedDatabase:
 
     @contextmanager
     def used_by(self, test):
-        """Leave no rows but the seed and no session state of earlier tests, and yield the DSN."""
+        """Leave no rows but the seed, nothing in `public` and no session state of earlier tests, and yield the DSN."""
         needs_new = test.config.getoption("--new-sessions") or test.get_closest_marker("new_sessions")
         if needs_new:
             self._backends.close()

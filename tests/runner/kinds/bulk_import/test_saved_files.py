@@ -10,7 +10,8 @@ pytestmark = pytest.mark.any_version
 FILES_PER_TEST = 10
 
 
-@pytest.mark.parametrize("batch", [*range(4), *(pytest.param(one, marks=pytest.mark.slow) for one in range(4, 30))])
+@pytest.mark.sampled(30)
+@pytest.mark.parametrize("batch", range(30))
 def test_saved_file_gives_its_entities(conn, batch):
     register_products(conn)
     for seed in range(batch * FILES_PER_TEST, (batch + 1) * FILES_PER_TEST):

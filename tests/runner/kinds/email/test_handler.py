@@ -221,6 +221,7 @@ def test_unusual_but_valid_email_is_sent_unchanged(conn: Connection, tenant: UUI
 STAGES = ("banner", "EHLO", "MAIL", "RCPT", "DATA", "in DATA", "dot")
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("stage", "how"),
     [("connect", "silent"), *((stage, how) for stage in STAGES for how in ("silent", "drip", "hang up"))],

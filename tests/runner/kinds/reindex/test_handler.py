@@ -117,6 +117,7 @@ def test_reindex_raises_permanent_error_for_a_bad_payload(conn: Connection, work
     assert progress(conn, running.id) is None
 
 
+@pytest.mark.slow
 def test_reindex_waits_out_a_short_transaction(
     conn: Connection, connect: Connect, worker: Connection, tenant: UUID, many: list[UUID]
 ) -> None:
@@ -136,6 +137,7 @@ def test_reindex_waits_out_a_short_transaction(
     assert stale(conn) == 0
 
 
+@pytest.mark.slow
 def test_reindex_snoozes_when_somebody_holds_a_row_for_long(
     conn: Connection, connect: Connect, worker: Connection, tenant: UUID, many: list[UUID],
     monkeypatch: pytest.MonkeyPatch,

@@ -171,6 +171,7 @@ def test_claim_deliveries_gives_an_endpoint_to_one_job_at_a_time(
     assert not {row["event_id"] for row in taken} & {row["event_id"] for row in others}
 
 
+@pytest.mark.slow
 def test_claim_deliveries_takes_large_bodies_a_few_at_a_time(conn: Connection, tenant: UUID) -> None:
     make_endpoint(conn, tenant)
     large = value(conn, "select string_agg(md5(n::text), '') from generate_series(1, 200000) n")  # 6 MB
