@@ -237,9 +237,6 @@ def test_claim_cost_over_several_lanes_is_proportional_to_the_batch_size(huge: C
     assert cost(huge, [TWIN, FOREIGN, KIND], limit=10) <= 400
 
 
-# -- B45
-
-
 LIFE: LiteralString = """
     do $$
     declare

@@ -218,7 +218,7 @@ def test_invalid_runner_options_are_refused_with_a_remedy(
 
 
 @pytest.mark.slow
-def test_cli_warns_of_a_kind_that_is_not_registered_and_works_on(conn: Connection, dsn: str) -> None:
+def test_runner_warns_of_an_unregistered_kind_and_continues(conn: Connection, dsn: str) -> None:
     make_kind(conn, "noop")
     enqueue(conn, "noop")
     code, out, err = run(dsn, *options(["noop", "killer"], "--drain"))
@@ -358,7 +358,7 @@ def test_cli_logs_json_with_the_fields_of_the_job(conn: Connection, dsn: str) ->
 
 
 @pytest.mark.slow
-def test_cli_logs_what_ended_a_thread(conn: Connection, dsn: str) -> None:
+def test_runner_logs_the_exception_that_killed_a_thread(conn: Connection, dsn: str) -> None:
     """One line, in the form of the log; the job of the thread has failed, and the drain goes on."""
     fatal, good = enqueue(conn, make_kind(conn, "saboteur")), enqueue(conn, make_kind(conn, "noop"))
     code, _, log = run(dsn, *options(["saboteur", "noop"], "--drain", "--log-format", "json", "--concurrency", "1"))

@@ -88,7 +88,7 @@ def test_command_refuses_in_one_line_with_exit_code_2(dsn: str, user: str | None
 
 
 @pytest.mark.slow
-def test_command_that_cannot_reach_what_a_kind_needs_ends_with_exit_code_4(dsn: str) -> None:
+def test_unreachable_requirement_of_a_kind_gives_exit_code_4(dsn: str) -> None:
     nowhere = make_conninfo(dsn, dbname="nowhere")
     code, out, err = run(dsn, "--kinds", "index_sync", "--drain", JOBRUNNER_DDL_DSN=nowhere)
     assert (code, out) == (4, "")

@@ -94,7 +94,7 @@ def test_dashboard_does_not_lend_the_privileges_of_its_process(
 
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("back", ["//evil.example.org", "https://evil.example.org", "/\\evil.example.org", ""])
-def test_dashboard_sends_nobody_to_another_site(dashboard: str, back: str) -> None:
+def test_dashboard_never_redirects_to_another_site(dashboard: str, back: str) -> None:
     answer = Browser(dashboard).post("/login", user=MONITOR, password=PASSWORD, back=back)
     assert answer.headers["location"] == "/"
     page = Browser(dashboard).log_in(ADMIN).get(f"/act/pause?job_kind=reindex&back={back}").text
@@ -213,7 +213,7 @@ def test_dashboard_shows_a_bound_login_its_tenant_only(dashboard: str, conn: Con
         ("/nowhere", 404, "no such page"),
     ],
 )
-def test_dashboard_says_what_is_wrong_with_an_address(dashboard: str, path: str, code: int, text: str) -> None:
+def test_dashboard_explains_an_invalid_url(dashboard: str, path: str, code: int, text: str) -> None:
     answer = Browser(dashboard).log_in(ADMIN).get(path)
     assert (answer.status_code, text in answer.text) == (code, True), answer.text
 

@@ -381,7 +381,7 @@ REFUSAL = """
 
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("writes", [True, False])
-def test_worker_leaves_to_recovery_what_the_database_refuses_to_end(
+def test_job_whose_outcome_is_refused_is_left_to_recovery(
     fresh_dsn: str, connect: Any, lines: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, writes: bool
 ) -> None:
     """It names that job, takes it for no outage, and ends what stands beside it."""

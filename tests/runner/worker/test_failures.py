@@ -387,7 +387,7 @@ def test_runner_that_starts_beside_a_lock_waits_for_it_and_names_it(
 
 
 @pytest.mark.slow
-def test_command_that_meets_a_lock_does_not_say_that_it_cannot_connect(
+def test_lock_timeout_is_not_reported_as_a_connection_failure(
     db: Connection, fresh_dsn: str, connect: Callable[..., Connection]
 ) -> None:
     db.execute(f"alter database {db.info.dbname} set lock_timeout = '100ms'".encode())

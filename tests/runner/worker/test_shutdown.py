@@ -186,7 +186,7 @@ def test_runner_ends_though_somebody_has_locked_the_table(
 
 
 @pytest.mark.slow
-def test_runner_ends_though_a_lock_has_not_let_it_start(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_runner_stops_while_a_lock_blocks_its_startup(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     db, holder = connect(dsn=fresh_dsn), connect(dsn=fresh_dsn, autocommit=False)
     make_kind(db, "noop")
     holder.execute("lock table mdm.aa_job in access exclusive mode")

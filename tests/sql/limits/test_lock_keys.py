@@ -253,7 +253,6 @@ def test_empty_or_overlong_lock_key_is_refused(conn: Connection, key: str) -> No
         call(conn, "enqueue_jobs", jobs=Jsonb([{"job_kind": KIND}, {"job_kind": KIND, "lock_key": key}]))
 
 
-@pytest.mark.slow
 def test_claim_gets_past_ten_thousand_jobs_of_one_lock_key(conn: Connection) -> None:
     """They are put aside by a few claims, and cost the next ones nothing."""
     call(conn, "enqueue_jobs", jobs=Jsonb([{"job_kind": KIND, "lock_key": "a"}] * 10_000))

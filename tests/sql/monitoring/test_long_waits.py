@@ -377,7 +377,7 @@ def test_moving_work_warns_only_if_its_backlog_grows(conn, connect, monitor, lim
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("workers", ["busy", "idle", "claiming"])
 @pytest.mark.parametrize("limit", ["key", "max_running", "max_running_per_tenant", "max_rate", "max_rate_per_tenant"])
-def test_limit_that_is_not_reached_excuses_no_wait(conn, connect, monitor, limit, workers):
+def test_unreached_limit_does_not_suppress_the_warning(conn, connect, monitor, limit, workers):
     if limit != "key":
         make_kind(conn, KIND, **{limit: "1000/s" if "rate" in limit else 10})
     tenant = make_tenant(conn)
@@ -417,7 +417,6 @@ def test_rate_that_needs_more_than_a_day_warns(conn, monitor):
     assert incident["summary"] == "export waits: the backlog needs 3 days at its rate, limit or lock key"
 
 
-@pytest.mark.slow
 def test_long_line_that_moves_does_not_hide_one_that_hangs(conn, monitor):
     conn.execute("select mdm.enqueue_job(%s, p_lock_key => 'busy') from generate_series(1, 1100)", (KIND,))
     for _ in range(2):

@@ -71,7 +71,7 @@ def holder(fresh_dsn: str, connect: Callable[..., Connection]) -> int:
 
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", QUERIES)
-def test_psql_shows_it_readably_at_100_columns(name: str, fresh_dsn: str, pg_server: PgServer, holder: int) -> None:
+def test_psql_output_fits_in_100_columns(name: str, fresh_dsn: str, pg_server: PgServer, holder: int) -> None:
     shown = psql(pg_server.server.bin, fresh_dsn, QUERIES[name]).replace(f"{holder:>11}", f"{'PID':>11}")
     shown = re.sub(rf"\b{holder}\b", "PID", shown)
     shown = re.sub(r"\b(\d\d:\d\d):\d\d\b(?![+.])", r"\1:ss", shown)

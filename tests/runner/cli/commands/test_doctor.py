@@ -32,7 +32,7 @@ def examined(dsn: str, *arguments: str) -> tuple[int, dict[str, Finding]]:
 
 
 @pytest.mark.smoke
-def test_doctor_finds_a_fresh_schema_in_order(conn: Connection, dsn: str) -> None:
+def test_doctor_passes_a_new_installation(conn: Connection, dsn: str) -> None:
     conn.execute("call mdm.cleanup_jobs()")
     code, found = examined(dsn)
     assert code == 0
@@ -86,7 +86,7 @@ def test_doctor_of_a_schema_that_psql_installed(fresh_dsn: str, connect: Callabl
 
 
 @pytest.mark.smoke
-def test_doctor_of_each_role_says_what_it_may_not_see(conn: Connection, dsn: str) -> None:
+def test_doctor_names_the_checks_that_a_role_cannot_run(conn: Connection, dsn: str) -> None:
     _, found = examined(make_conninfo(dsn, user="test_mdm_worker"))
     assert (found["roles"]["state"], found["roles"]["found"]) == ("ok", "test_mdm_worker has mdm_worker")
     assert found["upkeep"]["state"] == "warn"

@@ -1,4 +1,4 @@
-"""The kind bulk_import as a handler (S2.2, D24; faults B118, B119)."""
+"""The handler of the kind bulk_import."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""mdm.settle_imports: an upload whose job died without a word is failed in the end (S2.2)."""
+"""mdm.settle_imports marks an import as failed if its job died without reporting."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ BUILD = ["create index concurrently", "comment on index", "analyze mdm.ddm_entit
 
 @pytest.mark.sampled(8)
 @pytest.mark.parametrize("key", KEYS)
-def test_sync_index_builds_once_whatever_the_key(own: Connection, key: str) -> None:
+def test_attribute_index_is_built_once_for_any_key(own: Connection, key: str) -> None:
     thing = make_type(own, "thing", searchable=[key])
     fill(own, thing, key)
     claimed = claimed_sync(own, thing, key)
@@ -121,7 +121,7 @@ def test_index_names_keep_apart_what_looks_the_same(own: Connection) -> None:
 
 @pytest.mark.sampled(8)
 @pytest.mark.parametrize("type_key", [*KEYS, "x" * 38, "x" * 39])
-def test_gin_index_whatever_the_type_key(own: Connection, type_key: str) -> None:
+def test_gin_index_is_built_for_any_type_key(own: Connection, type_key: str) -> None:
     thing = make_type(own, type_key)
     fill(own, thing, type_key)
     own.execute("update mdm.ddm_entity_type set is_external_source_target = true")

@@ -88,7 +88,7 @@ def test_other_roles_and_temporary_tables_are_not_restricted(
 
 
 @pytest.mark.slow
-def test_function_of_somebody_else_is_taken_over(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+def test_installer_takes_over_a_function_of_another_owner(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     """An event trigger runs its function as whoever runs DDL: its owner could act as a superuser."""
     conn = connect(dsn=fresh_dsn)
     conn.execute(
