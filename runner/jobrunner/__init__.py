@@ -5,7 +5,7 @@ An application that only enqueues imports nothing of the runner here, and no dri
 
 from jobrunner.app import HandlerSettings
 from jobrunner.bulk import BulkContext, BulkKind
-from jobrunner.context import Chunk, Context, Signal
+from jobrunner.context import AsyncContext, Chunk, Context, Signal
 from jobrunner.errors import (
     Cancelled,
     LeaseLost,
@@ -25,6 +25,7 @@ from jobrunner.settings import Options, Settings
 from jobrunner.status import DeadJob, JobCounts, JobStatus
 
 __all__ = [
+    "AsyncContext",
     "BulkContext",
     "BulkKind",
     "Cancelled",

@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 
 from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
 from jobrunner.client.default import DefaultConnection
-from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, SEND_SIGNAL, STATUS
+from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL, STATUS
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
 from jobrunner.durations import parse_duration
@@ -304,7 +304,13 @@ class Jobs(Mapping[str, Handler]):
         return send_jobs(transaction, ENQUEUE_BATCH, batch, lambda ids: ids[0])
 
     def signal(
-        self, *args: Any, value: Any = None, tenant_id: UUID | str | None = None, keep: float | str | timedelta = "30d"
+        self,
+        *args: Any,
+        value: Any = None,
+        tenant_id: UUID | str | None = None,
+        keep: float | str | timedelta = "30d",
+        to: int | None = None,
+        replace: bool = False,
     ) -> Any:
         """Send a signal when you commit. Return False if its key has been sent before: the first value wins.
 
@@ -314,21 +320,30 @@ class Jobs(Mapping[str, Handler]):
             value: What `ctx.wait` returns, up to 64 KiB of JSON.
             tenant_id: The tenant of the jobs that wait for it.
             keep: How long jobs that are not waiting yet can still get it.
+            to: The ID of the job that waits for `Signal(key, own=True)`, which also supplies the tenant. The call
+                returns False if that job is done or does not exist.
+            replace: Correct the value. A workflow that has received the old one gets the new one at its next retry or
+                replay, unless it has saved a step or begun a wait since.
 
         Raises:
             TypeError: There is no connection or no key, or the value is not JSON.
-            ValueError: The key is not a text of 1 to 255 bytes.
+            ValueError: The key is not a text of 1 to 255 bytes, or with `to` 1 to 200.
 
         Example:
-            jobs.signal(session, "review-7", {"by": "steward"})
+            jobs.signal(session, "review", {"by": "steward"}, to=job_id)
         """
         transaction, args = self._shared.connection.split(args)
         if not 1 <= len(args) <= (2 if value is None else 1):
             raise TypeError('signal() takes a key and a value: jobs.signal(session, "review-7", {"by": "steward"})')
-        signal = args[0] if isinstance(args[0], Signal) else Signal(args[0])
-        value = args[1] if len(args) > 1 else value
-        arguments = {"key": signal.key, "value": value, "tenant_id": tenant_id, "keep": interval_text("keep", keep)}
-        return send_jobs(transaction, SEND_SIGNAL, dump(arguments), lambda rows: rows[0])
+        if isinstance(args[0], Signal) and args[0].own != (to is not None):
+            raise TypeError("a Signal with own=True is sent with to=job_id, and any other without")
+        key = args[0].key if isinstance(args[0], Signal) else Signal(args[0], own=to is not None).key
+        signal = {"key": key, "value": args[1] if len(args) > 1 else value}
+        options: dict[str, Any] = {"tenant_id": tenant_id, "keep": interval_text("keep", keep)}
+        if to is None and not replace:  # a login may have been granted only mdm.send_signal
+            return send_jobs(transaction, SEND_SIGNAL, dump(signal | options), lambda rows: rows[0])
+        options |= {"job_id": None if to is None else checked_job_id(to), "replace": bool(replace)}
+        return send_jobs(transaction, PUT_SIGNAL, dump({**signal, "options": options}), lambda rows: rows[0])
 
     @overload
     def status(self, transaction: Asynchronous, job_id: int) -> Coroutine[Any, Any, JobStatus | None]: ...
@@ -368,7 +383,7 @@ class Jobs(Mapping[str, Handler]):
 
         Args:
             transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
-            job_id: What `enqueue` returned.
+            job_id: What `enqueue` returned. If that job has continued in another, that one is cancelled.
             reason: Stored with the job and in the audit log.
 
         Raises:

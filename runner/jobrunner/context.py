@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
-from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Protocol
+from dataclasses import KW_ONLY, dataclass
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar, overload
+
+from jobrunner.errors import PermanentError
 
 if TYPE_CHECKING:
     import psycopg  # an application with another driver may have none
+
+T = TypeVar("T")
+
+
+class InvalidSignal(ValueError, PermanentError):
+    """The key of a signal is invalid. No retry would change that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,23 +26,31 @@ class Signal:
     """Something that `ctx.wait` can wait for, and `Jobs.signal` sends.
 
     Args:
-        key: Up to 255 bytes. A tenant's signal is sent once, so put what it is about in the key.
+        key: Up to 255 bytes. All jobs of a tenant share a key, and its first value stays for 30 days.
+        own: Whether the key is this workflow's own, of up to 200 bytes. Then it is sent with `to=job_id`.
 
     Raises:
-        ValueError: The key is not such a text.
+        ValueError: The key is not such a text. In a handler, that sends the job to the dead letter queue.
 
     Example:
-        review = ctx.wait("review", Signal(f"review-{catalog}"), timeout="3d")
+        review = ctx.wait("review", Signal("review", own=True), timeout="3d")
     """
 
     key: str
+    _: KW_ONLY
+    own: bool = False
 
     def __post_init__(self) -> None:
-        if not isinstance(self.key, str) or "\0" in self.key or not 1 <= len(self.key.encode()) <= 255:
-            raise ValueError(f"the key of a signal must be a text of 1 to 255 bytes, got {self.key!r:.60}")
+        most = 200 if self.own else 255
+        if not isinstance(self.key, str) or "\0" in self.key or not 1 <= len(self.key.encode()) <= most:
+            raise InvalidSignal(f"the key of a signal must be a text of 1 to {most} bytes, got {self.key!r:.60}")
 
 
-Awaited = Mapping[str, Any] | Signal | Iterable[Mapping[str, Any] | Signal]
+One = Mapping[str, Any] | Signal
+Awaited = One | Iterable[One]
+Rivals = Iterable[One | datetime | timedelta]
+Duration = float | str | timedelta
+Until = Literal["all", "failure"]
 
 
 class Chunk(Protocol):
@@ -136,7 +152,8 @@ class Context(Protocol):
     def step(self, name: str, function: Callable[[], object]) -> Any:
         """Call a function and save its result as JSON. Later attempts return the saved result instead of calling it.
 
-        In an async handler, write `await ctx.step(...)`; the function may then be async too.
+        In an async handler, write `await ctx.step(...)`; the function may then be async too. If the handler catches
+        the function's error and goes on to a wait, the same call raises that error in every later run.
 
         Args:
             name: Identifies the step within the job. In a loop, use a different name for each item. It has 1 to 200
@@ -152,7 +169,47 @@ class Context(Protocol):
             receipt = ctx.step("charge", lambda: charge(order_id))
         """
 
-    def wait(self, name: str, awaited: Awaited, *, timeout: float | str | timedelta | None = None) -> Any:
+    @overload
+    def wait(
+        self, name: str, awaited: One, *, timeout: Duration | None = None, until: Until = "all", returns: type[T]
+    ) -> T: ...
+    @overload
+    def wait(
+        self,
+        name: str,
+        awaited: Iterable[One],
+        *,
+        timeout: Duration | None = None,
+        until: Until = "all",
+        returns: type[T],
+    ) -> list[T]: ...
+    @overload
+    def wait(
+        self, name: str, awaited: Rivals, *, timeout: Duration | None = None, until: Literal["first"], returns: type[T]
+    ) -> tuple[int, T | None]: ...
+    @overload
+    def wait(
+        self,
+        name: str,
+        awaited: Rivals,
+        *,
+        timeout: Duration | None = None,
+        until: Literal["first"],
+        returns: Any = None,
+    ) -> tuple[int, Any]: ...
+    @overload
+    def wait(
+        self, name: str, awaited: Awaited, *, timeout: Duration | None = None, until: Until = "all", returns: Any = None
+    ) -> Any: ...
+    def wait(
+        self,
+        name: str,
+        awaited: Awaited | Rivals,
+        *,
+        timeout: float | str | timedelta | None = None,
+        until: str = "all",
+        returns: Any = None,
+    ) -> Any:
         """Wait for jobs or signals, and return the result, or for a list the results in order.
 
         The first call with a name enqueues the jobs and ends this run; the statements of `write()` commit with it.
@@ -163,26 +220,46 @@ class Context(Protocol):
             name: Identifies the wait within the job, in 1 to 200 bytes. In a loop, use a different name each time.
             awaited: A job from `Kind.new`, a `Signal`, or a list of up to 100,000 of those.
             timeout: How long to wait, in seconds or as a duration. Afterwards the jobs keep running.
+            until: "failure" also ends the wait as soon as one of a list has ended badly. "first" ends it with the first
+                to end, and returns its index and result; that list may also have one datetime or timedelta. Either
+                takes up to 1,000 items, and the other jobs keep running.
+            returns: The type of each result, which is restored as an argument is. By default it is plain JSON.
 
         Raises:
             WaitFailed: All have ended, and one of them badly; or the timeout has passed.
-            PermanentError: The name is invalid or was used before, a chunk has committed outside a step, or another
-                task or thread has called `write()`.
+            PermanentError: The name is invalid or was used before, a chunk has committed outside a step, another task
+                or thread has called `write()`, or this run contradicts an earlier one.
             RuntimeError: The caller is in a step, `connection()` or a chunk is open, or the job is already finished.
 
         Example:
             rows = ctx.wait("load", [load.new(name) for name in names])
         """
 
-    def sleep(self, name: str, duration: float | str | timedelta) -> Any:
+    def sleep(self, name: str, duration: float | str | timedelta | datetime) -> Any:
         """Wait for a time without using a worker. As after `wait()`, the handler starts again from the top.
 
         Args:
             name: As for `wait()`.
-            duration: In seconds or as a duration.
+            duration: In seconds or as a duration, or the end as a datetime with a time zone.
 
         Example:
             ctx.sleep("embargo", "1h")
+        """
+
+    def continue_with(self, job: Mapping[str, Any]) -> None:
+        """Continue this workflow in a new job without a history, which is enqueued when this one is done.
+
+        The new job has the same tenant and, unless you give it others, the same key, lock key and priority. Waiting
+        parents, own signals and `Jobs.cancel` follow it. The call is not awaited.
+
+        Args:
+            job: A job from `Kind.new`.
+
+        Raises:
+            RuntimeError: It was called before, or the caller is in a step or a chunk.
+
+        Example:
+            ctx.continue_with(subscription.new(customer, first_month=13))
         """
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
@@ -219,3 +296,62 @@ class Context(Protocol):
     @property
     def logger(self) -> logging.LoggerAdapter[logging.Logger]:
         """A logger that adds `job_id`, `job_kind`, `tenant_id`, `worker_id` and `attempt` to every line."""
+
+
+class AsyncContext(Context, Protocol):
+    """The `Context` of an async handler, for type checkers. They then know the results, and see a missing `await`.
+
+    Example:
+        @jobs.handler
+        async def order(ctx: AsyncContext, order_id: int):
+            receipt = await ctx.wait("charge", charge.new(order_id), returns=Receipt)
+    """
+
+    def step(self, name: str, function: Callable[[], object]) -> Coroutine[Any, Any, Any]:
+        """Return a coroutine for `Context.step`."""
+
+    @overload  # type: ignore[override]
+    def wait(
+        self, name: str, awaited: One, *, timeout: Duration | None = None, until: Until = "all", returns: type[T]
+    ) -> Coroutine[Any, Any, T]: ...
+    @overload
+    def wait(
+        self,
+        name: str,
+        awaited: Iterable[One],
+        *,
+        timeout: Duration | None = None,
+        until: Until = "all",
+        returns: type[T],
+    ) -> Coroutine[Any, Any, list[T]]: ...
+    @overload
+    def wait(
+        self, name: str, awaited: Rivals, *, timeout: Duration | None = None, until: Literal["first"], returns: type[T]
+    ) -> Coroutine[Any, Any, tuple[int, T | None]]: ...
+    @overload
+    def wait(
+        self,
+        name: str,
+        awaited: Rivals,
+        *,
+        timeout: Duration | None = None,
+        until: Literal["first"],
+        returns: Any = None,
+    ) -> Coroutine[Any, Any, tuple[int, Any]]: ...
+    @overload
+    def wait(
+        self, name: str, awaited: Awaited, *, timeout: Duration | None = None, until: Until = "all", returns: Any = None
+    ) -> Coroutine[Any, Any, Any]: ...
+    def wait(
+        self,
+        name: str,
+        awaited: Awaited | Rivals,
+        *,
+        timeout: float | str | timedelta | None = None,
+        until: str = "all",
+        returns: Any = None,
+    ) -> Any:
+        """Return a coroutine for `Context.wait`."""
+
+    def sleep(self, name: str, duration: float | str | timedelta | datetime) -> Coroutine[Any, Any, None]:
+        """Return a coroutine for `Context.sleep`."""

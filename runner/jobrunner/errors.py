@@ -94,7 +94,8 @@ class WaitOutcome(NamedTuple):
 
     Attributes:
         status: "done", "dlq" (dead), "failed" (cancelled or expired), "deleted" (discarded), "timeout", "cycle" (the
-            job waits for its own parent) or "no_result" (it is done, but its result was too large or not JSON).
+            job waits for its own parent), "no_result" (it is done, but its result was too large or not JSON) or
+            "pending" (another one has ended the wait early).
         result: The job's result, or the signal's value.
         error: The job's last error, or why it has no result.
         job_id: The job, if it is one.
@@ -131,7 +132,7 @@ class WaitFailed(PermanentError):
         self.outcomes = outcomes
 
     def __str__(self) -> str:
-        bad = [each for each in self.outcomes if each.status != "done"]
+        bad = [each for each in self.outcomes if each.status not in ("done", "pending")]
         if not bad:
             return f"wait {self.name!r} has failed"
         first = bad[0]

@@ -11,6 +11,7 @@ from jobrunner.errors import UsageError
 
 UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 # mdm._waiting_time(): a workflow or batch callback waits at this time, which no other job can have.
+CASCADING: Final = ("stop", "discard", "replay")  # the actions that also change the children of a workflow
 WAITING_TIME: Final = datetime(9999, 12, 31, tzinfo=UTC)
 
 
@@ -67,3 +68,10 @@ def signal_value(text: str) -> str:
 
 def _refuse_constant(name: str) -> NoReturn:
     raise ValueError(f"JSON has no {name}")
+
+
+def with_children(verb: str, children: int) -> str:
+    """Write the end of a confirmation that also changes children, such as " and cancel 80 children"."""
+    if not children:
+        return ""
+    return f" and {'' if verb == 'replay' else 'cancel '}{children:,} {'child' if children == 1 else 'children'}"

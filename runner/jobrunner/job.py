@@ -50,7 +50,7 @@ class ClaimedRow(NamedTuple):
     run_alone: bool
     last_error: str | None
     limited: bool = False  # it holds a lock key, or counts towards a concurrency limit
-    committed_writes: str | None = None  # the JSON text of the step COMMITTED_WRITES
+    history: str | None = None  # the brief form of mdm.get_history, if it may have waited
 
 
 class Job(NamedTuple):

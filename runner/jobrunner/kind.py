@@ -1,6 +1,7 @@
 """A job kind: a handler function, and the way to enqueue its jobs."""
 
 # An argument that matches the overload for asynchronous drivers also matches the next one. The first match wins.
+# The overloads name AsyncContext, because a function that takes a Context takes that too.
 # mypy: disable-error-code="overload-overlap"
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Any, Concatenate, Final, Generic, LiteralString, ParamSpec, P
 from jobrunner.client.default import DefaultConnection, awaited, is_database_handle, is_django
 from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import ENQUEUE, ENQUEUE_MANY, query
+from jobrunner.context import AsyncContext
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
 from jobrunner.job import DESCRIBED, PAYLOAD_HANDLERS, Context, Handler, Job
 from jobrunner.middleware import Errors, Hook, retry_only, surround
@@ -110,9 +112,9 @@ class Kind(Generic[Q, R]):
         return self._function(*args, **kwargs)
 
     @overload
-    def run(self: Kind[Concatenate[Job, Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def run(self: Kind[Concatenate[Job, AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     @overload
-    def run(self: Kind[Concatenate[Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def run(self: Kind[Concatenate[AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     @overload
     def run(self, /, *args: Any, **kwargs: Any) -> R: ...
     def run(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -167,7 +169,7 @@ class Kind(Generic[Q, R]):
         """Register a handler that runs once each time a job of this kind dies or expires, whatever the cause.
 
         It is a job of its own, with retries, and is enqueued in the transaction that records the death. A cancelled
-        job does not get one.
+        job gets one only if its kind has the setting `react_to_cancel`.
 
         Args:
             function: A function with the parameter `dead`, a `DeadJob`. It becomes a kind in the same queue. To choose
@@ -205,9 +207,11 @@ class Kind(Generic[Q, R]):
         return self._reactions.get(name) or self._shared.kinds.get(name)
 
     @overload
-    def new(self: Kind[Concatenate[Job, Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
+    def new(
+        self: Kind[Concatenate[Job, AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> dict[str, Any]: ...
     @overload
-    def new(self: Kind[Concatenate[Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
+    def new(self: Kind[Concatenate[AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
     @overload
     def new(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
     def new(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> dict[str, Any]:
@@ -237,11 +241,15 @@ class Kind(Generic[Q, R]):
 
     @overload
     def enqueue(
-        self: Kind[Concatenate[Job, Context, P], R], transaction: Asynchronous, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[Job, AsyncContext, P], R],
+        transaction: Asynchronous,
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
     ) -> Coroutine[Any, Any, int]: ...
     @overload
     def enqueue(
-        self: Kind[Concatenate[Context, P], R], transaction: Asynchronous, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[AsyncContext, P], R], transaction: Asynchronous, /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, int]: ...
     @overload
     def enqueue(
@@ -249,18 +257,18 @@ class Kind(Generic[Q, R]):
     ) -> Coroutine[Any, Any, int]: ...
     @overload
     def enqueue(
-        self: Kind[Concatenate[Job, Context, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[Job, AsyncContext, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
     ) -> int: ...
     @overload
     def enqueue(
-        self: Kind[Concatenate[Context, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[AsyncContext, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
     ) -> int: ...
     @overload
     def enqueue(self: Kind[P, R], transaction: object, /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
-    def enqueue(self: Kind[Concatenate[Job, Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    def enqueue(self: Kind[Concatenate[Job, AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
-    def enqueue(self: Kind[Concatenate[Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    def enqueue(self: Kind[Concatenate[AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
     def enqueue(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     def enqueue(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -288,18 +296,20 @@ class Kind(Generic[Q, R]):
 
     @overload
     async def aenqueue(
-        self: Kind[Concatenate[Job, Context, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[Job, AsyncContext, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
     ) -> int: ...
     @overload
     async def aenqueue(
-        self: Kind[Concatenate[Context, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[AsyncContext, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
     ) -> int: ...
     @overload
     async def aenqueue(self: Kind[P, R], transaction: object, /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
-    async def aenqueue(self: Kind[Concatenate[Job, Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    async def aenqueue(
+        self: Kind[Concatenate[Job, AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> int: ...
     @overload
-    async def aenqueue(self: Kind[Concatenate[Context, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    async def aenqueue(self: Kind[Concatenate[AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
     async def aenqueue(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     async def aenqueue(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> Any:

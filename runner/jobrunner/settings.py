@@ -65,6 +65,7 @@ class Settings(TypedDict, total=False):
         warn_after: How long a due job may wait before there is a warning; None is never. Default: 15 minutes.
         expires_after: A job that has not started this long after its due time is cancelled. Default: never.
         on_death: The kind of the job to enqueue when a job dies or expires. `Kind.on_death` sets it. Default: none.
+        react_to_cancel: Whether `on_death` also runs when an unfinished job is cancelled or discarded. Default: False.
 
     Example:
         @jobs.handler(max_attempts=5, base_delay="10s", timeout="5m")
@@ -94,6 +95,7 @@ class Settings(TypedDict, total=False):
     warn_after: float | str | timedelta | None
     expires_after: float | str | timedelta | None
     on_death: str | None
+    react_to_cancel: bool
 
 
 class Options(TypedDict, total=False):

@@ -107,7 +107,7 @@ class DeadJob:
         payload: Its arguments as JSON values, with "[redacted]" for those that its kind redacts. A payload of over
             1 MiB keeps only the arguments of up to 1 KiB.
         error: Its last error.
-        cause: How its last attempt ended, or "expired" if it never started.
+        cause: How its last attempt ended, "expired" if it never started, or with `react_to_cancel` "cancelled".
 
     Example:
         @send_mail.on_death
@@ -119,4 +119,4 @@ class DeadJob:
     job_kind: str
     payload: dict[str, Any]
     error: str
-    cause: Literal["error", "timeout", "crash", "expired"]
+    cause: Literal["error", "timeout", "crash", "expired", "cancelled"]

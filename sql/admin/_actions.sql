@@ -132,10 +132,11 @@ begin
     perform mdm._notify(mdm.cut_bytes('stop ' || p_job.claimed_by, c_max_notify_bytes));
   end if;
   perform mdm._note_ends(array[p_job.id]);
-  perform mdm._watch_if_shared(p_job.id);
+  perform mdm._watch_shared(array[p_job.id]);
   if mdm._is_workflow(p_job.id) then
     perform mdm._cancel_children(p_job.id, p_actor_principal_id);
   end if;
+  perform mdm._react_to_cancel(p_job, p_actor_principal_id);
 end
 $$;
 

@@ -57,7 +57,7 @@ declare
   c_rates constant text[] := array['max_rate', 'max_rate_per_tenant'];
   c_known constant text[] := c_durations || c_rates || array['description', 'jitter', 'max_attempts', 'priority',
     'audit_level', 'tenant_required', 'redact', 'enabled', 'fair', 'strict_order', 'max_running',
-    'max_running_per_tenant', 'step_function', 'cleanup_function', 'on_death'];
+    'max_running_per_tenant', 'step_function', 'cleanup_function', 'on_death', 'react_to_cancel'];
   v_settings jsonb := coalesce(p_settings, '{}');
   v_unknown text;
   v_key text;

@@ -1,14 +1,11 @@
 -- What cancelling and replaying a job do to its waits and its children. Both call back into _actions.sql for each
 -- child, and so go down level by level. They lock a parent before its children, and those in the order of id.
 
--- finish_jobs and its like lock in the order of id. Going down one branch after the other would deadlock with them, so
--- all that _cancel_children will reach is locked first, in that order.
-create or replace function mdm._lock_descendants(p_job_ids bigint[])
-returns void
+create or replace function mdm._unfinished_descendants(p_job_ids bigint[])
+returns bigint[]
 language plpgsql
-set enable_seqscan = off
-set plan_cache_mode = force_generic_plan
-set jit = off
+stable
+parallel safe
 as $$
 declare
   v_ids bigint[];
@@ -24,7 +21,26 @@ begin
       select j.id, j.idempotency_key, j.completed_at from mdm.aa_job j where j.id = i.child_id offset 0) c
     where c.idempotency_key is null)
   select array_agg(d.id) into v_ids from descendant d where d.is_unfinished;
-  perform from mdm.aa_job j where j.id = any (v_ids) order by j.id for update;
+  return v_ids;
+end
+$$;
+
+comment on function mdm._unfinished_descendants(bigint[]) is
+  'Returns the jobs that cancelling these would cancel too, or NULL. Private.';
+
+-- finish_jobs and its like lock in the order of id. Going down one branch after the other would deadlock with them, so
+-- all that _cancel_children will reach is locked first, in that order.
+create or replace function mdm._lock_descendants(p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_ids constant bigint[] := mdm._unfinished_descendants(p_job_ids);
+begin
+  perform from mdm.aa_job j where j.id = any (c_ids) order by j.id for update;
 end
 $$;
 
@@ -43,7 +59,9 @@ declare
   v_child mdm.aa_job;
 begin
   perform mdm._lock_descendants(array[p_job_id]);
-  perform mdm._drop_deadline(w) from mdm.aa_job_wait w where w.job_id = p_job_id and w.state = 'open';
+  perform mdm._drop_deadlines(array[w.job_id], array[w.deadline])
+  from mdm.aa_job_wait w
+  where w.job_id = p_job_id and w.state = 'open';
   update mdm.aa_job_wait w
   set state = 'reset'
   where w.job_id = p_job_id and w.wait_no > 0 and w.state = 'open';
@@ -69,45 +87,78 @@ $$;
 comment on function mdm._cancel_children(bigint, uuid) is
   'Ends the open wait of a locked workflow, and cancels its unfinished descendants. Private.';
 
--- A step after a failed wait shows that the handler has acted on the failure, so that wait stands.
-create or replace function mdm._is_repeatable(p_wait mdm.aa_job_wait)
+-- A child without a result is done, and so is never repeated.
+create or replace function mdm._needs_repeat(p_wait mdm.aa_job_wait)
 returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_wait.state = 'reset'
+    or p_wait.outcomes @? '$[*].status ? (@ != "done" && @ != "pending" && @ != "no_result")' is true;
+$$;
+
+comment on function mdm._needs_repeat(mdm.aa_job_wait) is
+  'Returns whether a wait was interrupted, or has failed in a way that a replay can repair. Private.';
+
+create or replace function mdm._is_replayable(p_job mdm.aa_job)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select p_job.status in ('dlq', 'failed')
+    and coalesce((mdm._newest_of_key(p_job.tenant_id, p_job.job_kind, p_job.idempotency_key)).o_key_no, 0)
+      <= p_job.key_no;
+$$;
+
+comment on function mdm._is_replayable(mdm.aa_job) is
+  'Returns whether a job is dead or cancelled, and is the newest with its idempotency key. Private.';
+
+create or replace function mdm._replayed_descendants(p_job_ids bigint[])
+returns bigint[]
 language plpgsql
 stable
 parallel safe
 as $$
 begin
-  return p_wait.state = 'reset' or (p_wait.outcomes @? '$[*] ? (@.status != "done")' and not exists (
-    select
-    from mdm.aa_job_step s
-    where s.job_id = p_wait.job_id
-      and s.saved_at > p_wait.closed_at
-      and s.name not in ('progress', 'result', 'traceback')
-      and not starts_with(s.name, 'jobrunner.')
-      and not mdm._is_attempt_step(s.name)));
+  return array(
+    with recursive replayed (id) as (
+      select unnest(p_job_ids)
+      union
+      select i.child_id
+      from replayed r
+      cross join lateral mdm._unused_wait(r.id) w
+      cross join lateral (
+        select a.child_id from mdm.aa_job_wait_item a where a.job_id = w.job_id and a.wait_no = w.wait_no offset 0) i
+      where w.wait_no > 0
+        and mdm._needs_repeat(w)
+        and (select mdm._is_replayable(j) from mdm.aa_job j where j.id = i.child_id))
+    select r.id from replayed r);
 end
 $$;
 
-comment on function mdm._is_repeatable(mdm.aa_job_wait) is
-  'Returns whether a replay repeats this wait, which is the last of its workflow. Private.';
+comment on function mdm._replayed_descendants(bigint[]) is
+  'Returns these jobs, and those that replaying them would replay too. Private.';
 
--- Only the last wait can be repeated: what the handler did after an earlier one depends on its outcomes. Children that
--- cannot be replayed lose their item, and wait_for_jobs enqueues them anew.
+-- Children that cannot be replayed lose their item, and open_waits enqueues them anew.
 create or replace function mdm._repeat_last_wait(p_job_id bigint, p_reason text, p_actor_principal_id uuid)
 returns void
 language plpgsql
 set plan_cache_mode = force_generic_plan
 as $$
 declare
-  v_wait mdm.aa_job_wait;
+  v_wait mdm.aa_job_wait := mdm._unused_wait(p_job_id);
   v_child mdm.aa_job;
   v_replayed bigint[] := array[]::bigint[];
 begin
-  select w.* into v_wait from mdm.aa_job_wait w where w.job_id = p_job_id order by w.wait_no desc limit 1;
-  if v_wait.wait_no = 0 and v_wait.state = 'closed' then
-    perform mdm._open_batch_wait(p_job_id);
+  if v_wait.job_id is null then
     return;
-  elsif (v_wait.wait_no > 0 and mdm._is_repeatable(v_wait)) is not true then
+  elsif v_wait.wait_no = 0 then
+    perform mdm._open_batch_wait(p_job_id) where v_wait.state = 'closed';
+    return;
+  elsif not mdm._needs_repeat(v_wait) then
+    perform mdm._correct_signals(v_wait);
     return;
   end if;
   update mdm.aa_job_wait w
@@ -118,12 +169,11 @@ begin
     select j.*
     from mdm.aa_job j
     where j.id = any (array(
-        select i.child_id from mdm._wait_items(p_job_id, v_wait.wait_no) i where i.status in ('dlq', 'failed')))
+        select i.child_id from mdm._item_states(p_job_id, v_wait.wait_no) i where i.status in ('dlq', 'failed')))
     order by j.id
     for update
   loop
-    continue when v_child.status not in ('dlq', 'failed')
-      or (mdm._newest_of_key(v_child.tenant_id, v_child.job_kind, v_child.idempotency_key)).o_key_no > v_child.key_no;
+    continue when not mdm._is_replayable(v_child);
     perform mdm._replay_locked(v_child, p_reason, p_actor_principal_id);
     v_replayed := v_replayed || v_child.id;
   end loop;
@@ -134,9 +184,8 @@ begin
     and d.wait_no = v_wait.wait_no
     and d.place = any (array(
       select i.place
-      from mdm._wait_items(p_job_id, v_wait.wait_no) i
-      where i.status not in ('pending', 'running', 'done')
-        or v_wait.outcomes -> (i.place - 1) ->> 'status' = 'no_result'));
+      from mdm._item_states(p_job_id, v_wait.wait_no) i
+      where i.status not in ('pending', 'running', 'done', 'no_result')));
 end
 $$;
 

@@ -9,22 +9,26 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
+  c_job_id constant bigint := mdm._latest_job(p_job_id);
   v_status mdm.job_status;
 begin
   select j.status
   into v_status
   from mdm.aa_job j
-  where j.id = p_job_id
+  where j.id = c_job_id
   for update;
-  if not found or v_status not in ('pending', 'running') then
+  if v_status = 'done' and mdm._latest_job(p_job_id) <> c_job_id then  -- it has just continued
+    return mdm.cancel_job(p_job_id, p_reason);
+  elsif not found or v_status not in ('pending', 'running') then
     return false;
   end if;
-  perform mdm.stop_job(p_job_id, p_reason);
+  perform mdm.stop_job(c_job_id, p_reason);
   return true;
 end
 $$;
 
 comment on function mdm.cancel_job(bigint, text) is
   'Cancels a pending or running job, as stop_job does, and returns true. Returns false if the job has finished, does '
-  'not exist or belongs to a tenant that the login cannot see. To let an application cancel jobs without being an '
-  'administrator: grant execute on function mdm.cancel_job to its login.';
+  'not exist or belongs to a tenant that the login cannot see. If the job has continued in another, that one is '
+  'cancelled. To let an application cancel jobs without being an administrator: grant execute on function '
+  'mdm.cancel_job to its login.';

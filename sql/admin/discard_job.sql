@@ -8,11 +8,13 @@ language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 as $$
-begin
-  perform mdm._lock_for_admin(p_job_id, array['pending', 'dlq', 'failed']::mdm.job_status[], 'discarded',
+declare
+  v_job mdm.aa_job := mdm._lock_for_admin(p_job_id, array['pending', 'dlq', 'failed']::mdm.job_status[], 'discarded',
     'Cancel a running job first with mdm.stop_job; done jobs are deleted after their retention period.');
+begin
   perform mdm._cancel_children(p_job_id, p_actor_principal_id);
-  perform mdm._watch_if_shared(p_job_id);
+  perform mdm._watch_shared(array[p_job_id]);
+  perform mdm._react_to_cancel(v_job, p_actor_principal_id);
   perform mdm._delete_jobs(array[p_job_id], p_reason, p_actor_principal_id);
   return 'discarded';
 end

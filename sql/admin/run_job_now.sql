@@ -8,6 +8,7 @@ language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
+set enable_bitmapscan = off
 set jit = off
 as $$
 declare
@@ -19,7 +20,11 @@ begin
     perform mdm._raise('MJ004', format('job %s is waiting for its batch', p_job_id), null,
       'It starts when all jobs of the batch have finished or been cancelled.');
   elsif mdm._is_sleep(v_wait) then
-    perform mdm._close_wait(v_wait, null);
+    perform mdm._drop_deadlines(array[p_job_id], array[v_wait.deadline]);
+    update mdm.aa_job_wait w
+    set deadline = least(w.deadline, clock_timestamp())
+    where w.job_id = p_job_id and w.wait_no = v_wait.wait_no;
+    perform mdm._close_waits(array[p_job_id]);
   elsif v_wait.wait_no > 0 then
     perform mdm._raise('MJ004', format('job %s is waiting for jobs or a signal, in wait %L', p_job_id, v_wait.name),
       null, format('See mdm.explain_job(%s). Send the signal, or cancel those jobs.', p_job_id));

@@ -48,6 +48,7 @@ begin
     warn_after = make_interval(secs => extract(epoch from v_new.warn_after)),
     expires_after = make_interval(secs => extract(epoch from v_new.expires_after)),
     on_death = v_new.on_death,
+    react_to_cancel = v_new.react_to_cancel,
     audit_level = v_new.audit_level,
     tenant_required = v_new.tenant_required,
     redact = v_new.redact,

@@ -82,6 +82,21 @@ $$;
 comment on function mdm._is_attempt_step(text) is
   'Returns whether a step name is reserved for the error of a failed attempt. Private.';
 
+-- The other steps are the records of the engine and of runners.
+create or replace function mdm._is_handler_step(p_name text)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_name not in ('progress', 'result', 'traceback')
+    and not starts_with(p_name, 'jobrunner.')
+    and not mdm._is_attempt_step(p_name);
+$$;
+
+comment on function mdm._is_handler_step(text) is
+  'Returns whether a step with this name is work that a handler has done. Private.';
+
 -- It is merged into the value of the attempt's step.
 create or replace function mdm._crash_mark()
 returns jsonb

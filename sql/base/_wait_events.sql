@@ -31,7 +31,39 @@ begin
 end
 $$;
 
-comment on function mdm._is_workflow(bigint) is 'Returns whether a job has ever called wait_for_jobs. Private.';
+comment on function mdm._is_workflow(bigint) is 'Returns whether a job has ever begun a wait. Private.';
+
+create or replace function mdm._has_step_since(p_job_id bigint, p_time timestamptz)
+returns boolean
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  return exists (
+    select
+    from mdm.aa_job_step s
+    where s.job_id = p_job_id
+      and (s.saved_at > p_time and mdm._is_handler_step(s.name)) is true);
+end
+$$;
+
+comment on function mdm._has_step_since(bigint, timestamptz) is
+  'Returns whether the handler of a job has saved a step after a time. Private.';
+
+-- Such a job must keep its payload, or new arguments would meet the steps and outcomes of the old ones.
+create or replace function mdm._has_history(p_job_id bigint)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select mdm._is_workflow(p_job_id) or mdm._has_step_since(p_job_id, '-infinity');
+$$;
+
+comment on function mdm._has_history(bigint) is 'Returns whether a job has saved a step or begun a wait. Private.';
 
 -- Every way to end or delete a job calls this. It only inserts, so the members of a fan-out never wait for each other,
 -- and nothing is decided before their ends have committed. Maintenance finds a wait for which it was not called.
@@ -61,7 +93,7 @@ comment on function mdm._note_ends(bigint[]) is
 -- A wait can join a job with an idempotency key at any time, so it may commit unseen by the transaction that ends the
 -- job. This event names the job, so its waiters are looked up later, and it repeats for as long as the job is running.
 -- Waits add it because a completion does no extra work. A pending job is not watched, so ending one adds it too.
-create or replace function mdm._watch_if_shared(p_job_id bigint)
+create or replace function mdm._watch_shared(p_job_ids bigint[])
 returns void
 language plpgsql
 set enable_seqscan = off
@@ -71,15 +103,15 @@ as $$
 begin
   insert into mdm.aa_job_wait_event (due_at, tenant_id, child_id)
   select clock_timestamp() + interval '1 second', j.tenant_id, j.id
-  from mdm.aa_job j
-  where j.id = p_job_id
-    and (j.idempotency_key is not null) is true;  -- keeps the planner to the primary key
+  from unnest(p_job_ids) g (id)
+  cross join lateral (select a.id, a.tenant_id, a.idempotency_key from mdm.aa_job a where a.id = g.id offset 0) j
+  where j.idempotency_key is not null;
 end
 $$;
 
-comment on function mdm._watch_if_shared(bigint) is
-  'If a job has an idempotency key, has resolve_waits check the waits for it in a second, or once it stops running. '
-  'Private.';
+comment on function mdm._watch_shared(bigint[]) is
+  'Has resolve_waits check the waits for those of these jobs that have an idempotency key, in a second or once they '
+  'stop running. Private.';
 
 -- A done job has an error only if a newer job with its idempotency key has superseded it. Inlined.
 create or replace function mdm._is_superseded(p_job mdm.aa_job)
@@ -125,7 +157,7 @@ begin
         for no key update skip locked)))) is true;
     if found then
       perform mdm._note_ends(array[v_old.successor_id]);
-      perform mdm._watch_if_shared(v_old.successor_id);
+      perform mdm._watch_shared(array[v_old.successor_id]);
       v_count := v_count + 1;
     end if;
   end loop;

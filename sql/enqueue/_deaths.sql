@@ -60,7 +60,7 @@ begin
         'job_kind', j.job_kind,
         -- _redact may replace a whole payload with a note.
         'payload', case when jsonb_typeof(r.payload) = 'object' then r.payload else '{}' end,
-        'error', j.last_error,
+        'error', coalesce(j.last_error, p_cause),
         'cause', case when p_cause = 'error' and j.last_error ^@ 'HandlerTimeout: ' then 'timeout' else p_cause end)))
     from mdm.aa_job j
     join mdm.aa_job_kind k on k.job_kind = j.job_kind
@@ -194,3 +194,22 @@ $$;
 comment on function mdm._record_deaths(bigint[], text, uuid) is
   'Audits the jobs that this transaction has just dead-lettered or expired, tells their parents and enqueues their '
   'reactions. p_cause is error, crash or expired. Private.';
+
+-- p_job is the row before the cancellation. A dead job has had its reaction.
+create or replace function mdm._react_to_cancel(p_job mdm.aa_job, p_actor_principal_id uuid)
+returns void
+language plpgsql
+as $$
+begin
+  perform mdm._enqueue_reactions(array[p_job.id], 'cancelled', mdm._actor(p_actor_principal_id))
+  from mdm.aa_job_kind k
+  where k.job_kind = p_job.job_kind
+    and k.react_to_cancel
+    and k.on_death is not null
+    and p_job.status in ('pending', 'running')
+    and p_job.context -> mdm._reaction_mark() is null;
+end
+$$;
+
+comment on function mdm._react_to_cancel(mdm.aa_job, uuid) is
+  'Enqueues the reaction to a job that is being cancelled or discarded, if its kind asks for one. Private.';

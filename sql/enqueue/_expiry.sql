@@ -91,7 +91,7 @@ begin
   where e.limited_by is not null
     or e.lock_key is not null;
   perform mdm._record_deaths(v_ids, 'expired', null);
-  perform mdm._watch_if_shared(e.id) from unnest(v_ids) e (id);
+  perform mdm._watch_shared(v_ids);
   if v_limited is not null or v_retired <> '{}' then
     perform mdm._wake_next(v_retired || v_limited);
   end if;

@@ -92,7 +92,7 @@ begin
   for no key update;
   if not found
     or v_job.status <> 'pending'
-    or mdm._is_workflow(p_job_id)
+    or mdm._has_history(p_job_id)
     -- It ran and was requeued meanwhile, and another producer added a generation. An update here would never run.
     or (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_key_no > v_job.key_no
   then
@@ -169,8 +169,7 @@ begin
     if o_job_id is not null and not p_update then
       o_outcome := 'existing';
       return;
-    -- A workflow would keep the outcomes that it got for its old payload.
-    elsif v_newest.o_status = 'pending' and not mdm._is_workflow(o_job_id) then
+    elsif v_newest.o_status = 'pending' and not mdm._has_history(o_job_id) then
       v_updated := mdm._update_pending(o_job_id, p_payload, p_priority, p_available_at, p_max_attempts, p_context,
         p_lock_key, p_actor_principal_id);
       if v_updated then

@@ -26,6 +26,7 @@ comment on function mdm._redacted_values(jsonb, text[]) is
 
 -- An error may quote a value in any form, so two rules apply. The lines in which PostgreSQL and SQLAlchemy list rows
 -- and parameters are dropped, up to the next exception of a traceback. In the rest, each redacted value is replaced.
+-- Those are in all that a run receives: the payload, the context, its steps and the outcomes of its waits.
 create or replace function mdm._redact_error(p_job_id bigint, p_text text)
 returns text
 language plpgsql
@@ -43,7 +44,18 @@ declare
   v_name text := coalesce(substring(p_text from '^\w+: '), '');
   v_text text := substr(p_text, length(v_name) + 1);
 begin
-  select mdm._redacted_values(jsonb_build_array(j.payload, j.context), k.redact)
+  select array(
+    select v.text
+    from (
+      values (j.payload), (j.context)
+      union all
+      select s.value from mdm.aa_job_step s where s.job_id = j.id
+      union all
+      select w.outcomes from mdm.aa_job_wait w where w.job_id = j.id) i (input)
+    cross join lateral unnest(mdm._redacted_values(i.input, k.redact)) v (text)
+    where strpos(p_text, left(v.text, c_start_length)) > 0
+    group by v.text
+    order by length(v.text) desc)
   into v_values
   from mdm.aa_job j
   cross join lateral (select a.redact from mdm.aa_job_kind a where a.job_kind = j.job_kind and a.redact <> '{}') k
@@ -71,4 +83,20 @@ end
 $$;
 
 comment on function mdm._redact_error(bigint, text) is
-  'Returns an error or traceback of a job without the values that its kind redacts. Private.';
+  'Returns an error, traceback or note of a job without the values that its kind redacts. Private.';
+
+create or replace function mdm._redact_progress(p_job_id bigint, p_progress jsonb)
+returns jsonb
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when jsonb_typeof(p_progress -> 'note') = 'string'
+      then jsonb_set(p_progress, '{note}', to_jsonb(mdm._redact_error(p_job_id, p_progress ->> 'note')))
+    else p_progress
+  end;
+$$;
+
+comment on function mdm._redact_progress(bigint, jsonb) is
+  'Returns the progress of a job without the redacted values in its note. Private.';

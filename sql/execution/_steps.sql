@@ -25,6 +25,29 @@ $$;
 comment on function mdm._checked_step(text, jsonb) is
   'Returns p_value, or raises MJ005 if the step cannot be stored. Private.';
 
+create or replace function mdm._store_step(
+  p_job_id bigint,
+  p_lease_no bigint,
+  p_name text,
+  p_value jsonb,
+  p_value_text text)
+returns void
+language plpgsql
+as $$
+begin
+  perform mdm.check_lease(p_job_id, p_lease_no);
+  insert into mdm.aa_job_step (job_id, name, value, value_text)
+  values (p_job_id, p_name, mdm._checked_step(p_name, p_value), p_value_text)
+  on conflict (job_id, name) do update
+  set (value, value_text, saved_at) = (excluded.value, excluded.value_text, excluded.saved_at);
+  -- The insert may have waited for the transaction that finished the job, whose final value must stay.
+  perform mdm.check_lease(p_job_id, p_lease_no);
+end
+$$;
+
+comment on function mdm._store_step(bigint, bigint, text, jsonb, text) is
+  'Saves a step under the job''s lease. Raises MJ001 or MJ005. Private.';
+
 -- Keeps the errors of failed attempts, since aa_job has only the last one. The ids must be sorted.
 create or replace function mdm._record_failed_attempts(p_job_ids bigint[], p_errors text[])
 returns void
@@ -67,3 +90,15 @@ $$;
 
 comment on function mdm._record_failed_attempts(bigint[], text[]) is
   'Keeps the time and error of each job''s last 100 failed attempts for mdm.get_job. Private.';
+
+-- save_steps replaces only the value, which outdates the text. Inlined.
+create or replace function mdm._step_text(p_value jsonb, p_value_text text)
+returns text
+language sql
+stable
+parallel safe
+as $$
+  select case when p_value_text::jsonb = p_value then p_value_text else p_value::text end;
+$$;
+
+comment on function mdm._step_text(jsonb, text) is 'Returns the value of a step as it was written. Private.';

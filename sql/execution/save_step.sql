@@ -9,13 +9,7 @@ begin
   if p_value is null then
     return mdm.get_step(p_job_id, p_lease_no, p_name);
   end if;
-  perform mdm.check_lease(p_job_id, p_lease_no);
-  insert into mdm.aa_job_step (job_id, name, value)
-  values (p_job_id, p_name, mdm._checked_step(p_name, p_value))
-  on conflict (job_id, name) do update
-  set (value, saved_at) = (excluded.value, excluded.saved_at);
-  -- The insert may have waited for the transaction that finished the job, whose final value must stay.
-  perform mdm.check_lease(p_job_id, p_lease_no);
+  perform mdm._store_step(p_job_id, p_lease_no, p_name, p_value, null);
   return p_value;
 end
 $$;

@@ -65,7 +65,8 @@ comment on function mdm._overdue_jobs(mdm.aa_job_kind) is
   'there. Private.';
 
 -- An obstacle that stands still comes before one that moves, and then the more specific before the more general. If
--- the job in the way is pending too, its own obstacle is the answer.
+-- the job in the way is pending too, its own obstacle is the answer. A walk that comes back to a job has found a
+-- deadlock: then the detail lists its jobs, and the blocker is the newest workflow or callback among them.
 create or replace function mdm._root_obstacle(
   p_job mdm.aa_job,
   p_moved_since timestamptz,
@@ -78,14 +79,18 @@ returns record
 language plpgsql
 as $$
 declare
-  c_most_steps constant int := 10;
+  c_most_steps constant int := 40;
   c_order constant text[] := array['lock key blocked', 'waits for its batch', 'waits for jobs',
     'waits for a signal', 'sleeping', 'not due', 'kind paused', 'no connections', 'lock key taken', 'limit reached',
     'no live runner', 'rate limited', 'workers busy', 'row locked', 'behind others'];
   v_job mdm.aa_job := p_job;
+  v_walked bigint[] := array[]::bigint[];
+  v_cycle bigint[];
+  v_victim_id bigint;
 begin
   for i in 1 .. c_most_steps loop
     o_waiter_id := v_job.id;
+    v_walked := v_walked || v_job.id;
     select o.reason, o.detail, o.moved_at, o.blocker_id
     into o_reason, o_detail, o_moved_at, o_blocker_id
     from mdm._obstacles(v_job) o
@@ -96,6 +101,16 @@ begin
     exit when (o_reason in ('lock key blocked', 'waits for its batch', 'waits for jobs', 'behind others')) is not true;
     select j.* into v_job from mdm.aa_job j where j.id = o_blocker_id;
     exit when v_job.status is distinct from 'pending';
+    continue when v_job.id <> all (v_walked);
+    v_cycle := v_walked[array_position(v_walked, v_job.id):];
+    v_victim_id := (select max(c.id) from unnest(v_cycle) c (id) where mdm._is_waiting(c.id));
+    if v_victim_id is not null then
+      o_reason := 'deadlock';
+      o_detail := (select string_agg(c.id::text, ', ' order by c.id) from unnest(v_cycle) c (id));
+      o_moved_at := null;
+      o_blocker_id := v_victim_id;
+    end if;
+    exit;
   end loop;
 end
 $$;
@@ -239,6 +254,11 @@ begin
   o_job_id := coalesce(v_root.o_blocker_id, nullif(v_waiter.id, p_job.id));
   o_is_moving := (v_root.o_moved_at > c_moved_since) is true;
   case
+    when o_cause = 'deadlock' then
+      o_problem := format('there is a deadlock: the jobs %s wait for each other and for each other''s lock keys',
+        v_root.o_detail);
+      o_remedy := format('Run "jobrunner stop %1$s", and "jobrunner dlq replay %1$s" once the others are done. Then '
+        'let these workflows take their lock keys in one order.', o_job_id);
     when o_cause = 'lock key blocked' then
       o_cause := 'dead job';
       o_problem := format('job %s is dead and blocks %s', o_job_id, v_key);
@@ -317,7 +337,9 @@ begin
       o_cause := coalesce(o_cause, 'unknown');
       o_job_id := v_waiter.id;
   end case;
-  if not v_is_direct and o_cause not in ('retrying job', 'delayed job', 'dead job', 'signal', 'sleep', 'workflow') then
+  if not v_is_direct
+    and o_cause not in ('retrying job', 'delayed job', 'dead job', 'deadlock', 'signal', 'sleep', 'workflow')
+  then
     o_problem := format('job %s must finish first, but %s', v_waiter.id, o_problem);
   end if;
 end

@@ -161,12 +161,12 @@ begin
   if v_wait.job_id is null then
     return;
   elsif v_wait.size > c_counted then
-    v_last_place := (mdm._unfinished_item(v_wait)).o_place;
+    v_last_place := (select u.place from mdm._next_unfinished(v_wait) u);
     v_at_least := 'at least ';
   end if;
   select count(i.child_id) as jobs, max(i.child_id) as last_id, count(i.signal) as signals, min(i.signal) as signal
   into v_open
-  from mdm._wait_items(p_job.id, v_wait.wait_no) i
+  from mdm._item_states(p_job.id, v_wait.wait_no) i
   where i.place between v_last_place - c_counted + 1 and v_last_place
     and i.status in ('pending', 'running');
   until := v_wait.deadline;
@@ -175,12 +175,15 @@ begin
     reason := 'sleeping';
     detail := format('the sleep %L ends at %s', v_wait.name, date_trunc('second', v_wait.deadline));
     return next;
-    return;
+    if v_wait.size = 1 then
+      return;
+    end if;
   end if;
   if v_open.signals > 0 then
     reason := 'waits for a signal';
     detail := format('wait %L needs the signal %L%s%s', v_wait.name, v_open.signal,
-      ' of tenant ' || p_job.tenant_id::text, concat(', and ', v_at_least) || nullif(v_open.signals - 1, 0) || ' more');
+      ' of tenant ' || mdm._tenant_name(p_job.tenant_id),
+      concat(', and ', v_at_least) || nullif(v_open.signals - 1, 0) || ' more');
     return next;
   end if;
   if v_open.jobs > 0 or v_open.signals = 0 then

@@ -7,8 +7,9 @@ language plpgsql
 as $$
 declare
   v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'), array[
-    'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'delayed', 'retrying', 'job_kind', 'status', 'tenant',
-    'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
+    'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'parent', 'wait', 'job_ids', 'delayed', 'retrying',
+    'job_kind', 'status', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error',
+    'similar_error']);
   v_key text;
 begin
   foreach v_key in array array['text', 'idempotency_key', 'lock_key'] loop
@@ -19,6 +20,13 @@ begin
   end loop;
   if v_filter ? 'batch' and coalesce(v_filter ->> 'batch', '') !~ '^[0-9]{1,18}$' then
     perform mdm._raise('MJ005', 'batch must be a job ID', null, 'Use the ID that mdm.enqueue_batch returned.');
+  end if;
+  if v_filter ?| '{parent,wait}' and coalesce(v_filter ->> 'parent', '') !~ '^[0-9]{1,18}$' then
+    perform mdm._raise('MJ005', 'parent must be a job ID', null, 'For example: {"parent": 7, "wait": "load"}.');
+  elsif v_filter ->> 'job_ids' !~ '^\[([0-9]{1,18}(, |\]$))+$' then
+    perform mdm._raise('MJ005', 'job_ids must be an array of job IDs', null, 'For example: {"job_ids": [7, 8]}.');
+  elsif num_nonnulls(v_filter -> 'batch', v_filter -> 'parent', v_filter -> 'job_ids') > 1 then
+    perform mdm._raise('MJ005', 'batch, parent and job_ids exclude each other', null, 'Use one of them.');
   end if;
   if v_filter -> 'retrying' <> 'true' then
     perform mdm._raise('MJ005', 'retrying must be true', null, 'Omit it to include jobs that have not failed.');
@@ -112,7 +120,7 @@ $$;
 comment on function mdm._payload_preview(jsonb, text[]) is
   'Returns the first 200 characters of a redacted payload. Private.';
 
--- The next jobs for the scan to examine. An idempotency key or a batch leads straight to its jobs.
+-- The next jobs for the scan to examine. An idempotency key, a batch or a parent leads straight to its jobs.
 create or replace function mdm._search_candidates(p_filter jsonb, p_before jsonb, p_rows int)
 returns bigint[]
 language plpgsql
@@ -142,6 +150,25 @@ begin
         -- A login that can see the callback can see the whole batch.
         and exists (select from mdm.aa_job c where c.id = v_batch_id)
       order by i.place desc
+      limit p_rows);
+  elsif p_filter ? 'parent' then
+    return array(
+      select distinct i.child_id
+      from mdm.aa_job_wait w
+      cross join lateral (
+        select a.child_id from mdm.aa_job_wait_item a where a.job_id = w.job_id and a.wait_no = w.wait_no offset 0) i
+      where w.job_id = (p_filter ->> 'parent')::bigint
+        and w.name = coalesce(p_filter ->> 'wait', w.name)
+        and i.child_id < v_before_id
+        and exists (select from mdm.aa_job c where c.id = (p_filter ->> 'parent')::bigint)
+      order by i.child_id desc
+      limit p_rows);
+  elsif p_filter ? 'job_ids' then
+    return array(
+      select distinct g.id::bigint
+      from jsonb_array_elements(p_filter -> 'job_ids') g (id)
+      where g.id::bigint < v_before_id
+      order by 1 desc
       limit p_rows);
   elsif v_key is not null then
     -- The key's index begins with the tenant and the kind, so probe it for each pair.
@@ -229,7 +256,7 @@ declare
   v_values jsonb := jsonb_build_object('text', v_text, 'number',
     case when v_text ~ '^-?(0|[1-9][0-9]{0,99})([.][0-9]{1,99})?$' then v_text::jsonb else to_jsonb(v_text) end);
   v_by_completion boolean := p_filter ->> 'status' in ('done', 'dlq', 'failed')
-    and not p_filter ?| '{batch,idempotency_key}';
+    and not p_filter ?| '{batch,parent,job_ids,idempotency_key}';
   v_oldest timestamptz := case when v_by_completion then (p_filter ->> 'completed_after')::timestamptz end;
   v_before jsonb := p_before;
   v_rows int := least(p_limit, c_chunk_rows);  -- if every candidate matches, the first chunk is enough
@@ -294,8 +321,8 @@ begin
     end loop;
     if cardinality(v_ids) < v_rows then
       return;
-    elsif p_filter ? 'batch' then
-      v_before := jsonb_build_array(0, null, v_ids[v_rows]);  -- a batch still lists its deleted jobs
+    elsif p_filter ?| '{batch,parent,job_ids}' then
+      v_before := jsonb_build_array(0, null, v_ids[v_rows]);  -- these also list deleted jobs
     end if;
     v_examined := v_examined + v_rows;
     exit when v_examined >= p_max_jobs or (v_rows = c_chunk_rows and clock_timestamp() > p_deadline);

@@ -42,9 +42,9 @@ stable
 parallel safe
 as $$
   select i.place, i.child_id, i.signal,
-    coalesce(case when i.signal is not null or i.status = 'deleted' then p_statuses ->> (i.place - 1) end, i.status),
+    coalesce(case when i.child_id is null or i.status = 'deleted' then p_statuses ->> (i.place - 1) end, i.status),
     i.ended_at
-  from mdm._wait_items(p_job_id, p_wait_no) i;
+  from mdm._item_states(p_job_id, p_wait_no) i;
 $$;
 
 comment on function mdm._shown_items(bigint, int, jsonb) is
@@ -144,7 +144,7 @@ begin
     v_expanded := v_expanded || v_node.job_id;
 
     for v_wait in
-      select w.*, mdm._is_sleep(w) as is_sleep
+      select w.*, w.size = 1 and mdm._is_sleep(w) as is_sleep
       from mdm.aa_job_wait w
       where w.job_id = v_node.job_id
         and w.wait_no > 0
@@ -172,7 +172,7 @@ begin
             when v_wait.state = 'open' then 'waiting'
             when v_wait.state = 'reset' then 'reset'
             when v_statuses ? 'timeout' then 'timeout'
-            when v_statuses @? '$[*] ? (@ != "done")' then 'failed'
+            when v_statuses @? '$[*] ? (@ != "done" && @ != "pending")' then 'failed'
             else 'done'
           end,
           v_wait.opened_at, v_wait.closed_at, v_wait.deadline, case when v_wait.is_sleep then 0 else v_wait.size end,
@@ -191,15 +191,17 @@ begin
         order by i.place
       loop
         v_rows_left := v_rows_left - 1;
-        if v_item.signal is null then
+        if v_item.child_id is not null then
           v_queue := v_queue || jsonb_build_object('job_id', v_item.child_id, 'parent_id', v_node.job_id,
             'path', v_item.path, 'status', v_item.status, 'ended_at', v_item.ended_at);
         else
           return query
-            select v_item.path, 'signal', null::bigint, v_node.job_id, v_item.signal,
+            select v_item.path, case when v_item.signal is null then 'sleep' else 'signal' end, null::bigint,
+              v_node.job_id, coalesce(v_item.signal, v_wait.name),
               case
                 when v_item.status <> 'pending' then v_item.status
                 when v_wait.state = 'open' then 'waiting'
+                when v_wait.state = 'closed' then 'skipped'
                 else 'reset'
               end,
               null::timestamptz, v_item.ended_at, null::timestamptz, 0, null::jsonb;

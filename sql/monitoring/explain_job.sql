@@ -34,7 +34,7 @@ begin
               where r.runner_id = v_job.claimed_by),
               (select ', but that runner lacks connections' from mdm._live_runners() r
               where r.runner_id = v_job.claimed_by and mdm._refused_since(r.runner_id) is not null)),
-            (select ', progress ' || s.value::text
+            (select ', progress ' || mdm._redact_progress(p_job_id, s.value)::text
             from mdm.aa_job_step s
             where s.job_id = p_job_id and s.name = 'progress')),
           coalesce(v_job.heartbeat_at, v_job.claimed_at) + v_kind.stale_ttl),

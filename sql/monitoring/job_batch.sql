@@ -36,7 +36,7 @@ begin
     v_stride * count(*) filter (where i.status = 'failed')::int
   into pending, running, done, dlq, failed
   from generate_series(v_stride, jobs, v_stride) s (place)
-  cross join lateral (select o.status from mdm._wait_items(callback_id, 0) o where o.place = s.place offset 0) i;
+  cross join lateral (select o.status from mdm._item_states(callback_id, 0) o where o.place = s.place offset 0) i;
   return next;
 end
 $$;

@@ -54,8 +54,7 @@ begin
       union all
       select s.saved_at, 3, 'step', null, null, s.name
       from mdm.aa_job_step s
-      where s.job_id = p_job_id and not mdm._is_attempt_step(s.name)
-        and s.name not in ('progress', 'result', 'traceback')
+      where s.job_id = p_job_id and mdm._is_handler_step(s.name)
       union all
       select least(s.saved_at, v_job.completed_at), 4, 'failed', (s.value ->> 'attempt')::int, null, s.value ->> 'error'
       from mdm.aa_job_step s

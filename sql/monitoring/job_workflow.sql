@@ -47,7 +47,8 @@ comment on function mdm.job_workflow(bigint) is
   'Returns the workflow that a job belongs to as a tree, each row followed by those below it; no rows if there is '
   'none. type is job (name is its kind, or NULL once it is deleted), wait, sleep or signal (name is its key). '
   'parent_id is the job that waits. A job has its own status, or waiting. The others are waiting, done, failed, '
-  'timeout, cycle, or reset by a cancellation or replay. counts has the items of a wait by status. The output is '
-  'bounded: a job shows its last 30 waits, and a wait its first 10 items and the first 5 of each status. After about '
+  'timeout, cycle, skipped because another item came first, or reset by a cancellation or replay. counts has the '
+  'items of a wait by status. The output is bounded: a job shows its last 30 waits, and a wait its first 10 '
+  'items and the first 5 of each status. After about '
   '200 rows only the path to p_job_id is added, and counts is NULL for a wait that would take the items read beyond '
   '120,000. omitted is the number of rows left out directly below a row: pass that job to see more of it.';

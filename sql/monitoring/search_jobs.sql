@@ -46,8 +46,9 @@ comment on function mdm.search_jobs(jsonb, int, jsonb, interval) is
   'Returns up to p_limit (1 to 10,000) jobs that match every key of p_filter, with the start of their redacted '
   'arguments and the duration of their last attempt. Takes the filter keys of list_jobs, and: idempotency_key (exact, '
   'uses an index); lock_key (exact); payload (fields compared as text, with dots for nesting, such as {"order.id": '
-  '4711}); text (part of either key, or a whole payload value); batch (a callback_id from job_batch); delayed (true '
+  '4711}); text (part of either key, or a whole payload value); batch (a callback_id from job_batch); parent (a '
+  'workflow''s ID, optionally with the name of its wait); job_ids (an array); delayed (true '
   'for pending jobs that are not yet due); retrying (true for those of them that have failed). Redacted values never '
-  'match. Jobs are ordered as in list_jobs, or newest first with idempotency_key or batch. The search stops after '
-  'about p_budget (at most 1 minute); a final row without job_id then means that more jobs remain. To continue, pass '
-  'the last row''s key as p_before. Raises MJ005 for an invalid argument.';
+  'match. Jobs are ordered as in list_jobs, or newest first with idempotency_key, batch, parent or job_ids. '
+  'The search stops after about p_budget (at most 1 minute); a final row without job_id then means that more '
+  'jobs remain. To continue, pass the last row''s key as p_before. Raises MJ005 for an invalid argument.';

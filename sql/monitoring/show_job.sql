@@ -36,7 +36,8 @@ as $$
     j.attempts, j.max_attempts, j.priority, j.created_at, coalesce(j.due_at, j.available_at), j.claimed_at,
     j.heartbeat_at, j.completed_at, j.claimed_by, j.releases, j.recoveries, j.idempotency_key, j.lock_key,
     mdm._redact(j.context, coalesce(k.redact, '{}'), 0), mdm._redact(j.payload, coalesce(k.redact, '{}'), 0),
-    j.last_error, g.progress, mdm._redact(g.result, coalesce(k.redact, '{}'), 0), g.errors,
+    j.last_error, mdm._redact_progress(j.id, g.progress),
+    mdm._redact(g.result, coalesce(k.redact, '{}'), 0), g.errors,
     (select s.value #>> '{}' from mdm.aa_job_step s where s.job_id = j.id and s.name = 'traceback')
   from mdm.aa_job j
   cross join lateral mdm.get_job(j.id) g
@@ -45,6 +46,6 @@ as $$
 $$;
 
 comment on function mdm.show_job(bigint) is
-  'Returns all details of a job, with its payload, context and result redacted. progress is the last reported '
-  'progress, result is the handler''s return value, errors lists the failed attempts, and traceback belongs to the '
-  'last failure. Returns no row if the job does not exist.';
+  'Returns all details of a job, with its payload, context, progress and result redacted. progress is the last '
+  'reported progress, result is the handler''s return value, errors lists the failed attempts, and traceback '
+  'belongs to the last failure. Returns no row if the job does not exist.';

@@ -28,3 +28,6 @@
 \ir ../migrations/0026_runner_health.sql
 \ir ../migrations/0027_expiry.sql
 \ir ../migrations/0028_waits.sql
+\ir ../migrations/0029_wait_history.sql
+\ir ../migrations/0030_step_text.sql
+\ir ../migrations/0031_react_to_cancel.sql

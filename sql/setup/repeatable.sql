@@ -103,6 +103,8 @@
 \ir ../execution/get_step.sql
 \ir ../execution/save_step.sql
 \ir ../execution/save_steps.sql
+\ir ../execution/save_step_text.sql
+\ir ../execution/forget_steps.sql
 \ir ../execution/announce_runner.sql
 \ir ../execution/sync_holds.sql
 \ir ../execution/job_kind_settings.sql
@@ -112,12 +114,18 @@
 -- [waits]
 \ir ../waits/_items.sql
 \ir ../waits/_wait_validation.sql
+\ir ../waits/_continuations.sql
+\ir ../waits/_corrections.sql
 \ir ../waits/_opening.sql
 \ir ../waits/_closing.sql
 \ir ../waits/_events.sql
 \ir ../waits/_wait_retention.sql
+\ir ../waits/open_waits.sql
 \ir ../waits/wait_for_jobs.sql
+\ir ../waits/get_history.sql
+\ir ../waits/continue_job.sql
 \ir ../waits/get_waits.sql
+\ir ../waits/put_signal.sql
 \ir ../waits/send_signal.sql
 \ir ../waits/get_signal.sql
 \ir ../waits/enqueue_batch.sql
@@ -158,6 +166,7 @@
 \ir ../admin/replay_jobs.sql
 \ir ../admin/discard_job.sql
 \ir ../admin/discard_jobs.sql
+\ir ../admin/count_affected_children.sql
 \ir ../admin/stop_job.sql
 \ir ../admin/aa_job_kind_stays.sql
 \ir ../admin/stop_jobs.sql
@@ -210,6 +219,7 @@
 \ir ../monitoring/job_batch.sql
 \ir ../monitoring/_workflow_tree.sql
 \ir ../monitoring/job_workflow.sql
+\ir ../monitoring/job_wait.sql
 \ir ../monitoring/job_timeline.sql
 \ir ../monitoring/search_jobs.sql
 \ir ../monitoring/job_stats.sql

@@ -1,5 +1,5 @@
--- Deciding whether a wait is over. Only the current state counts, so a check may be repeated at any time. The caller
--- has locked the job that waits, and makes it due afterwards.
+-- Deciding whether waits are over. Only the current state counts, so a check may be repeated at any time. The caller
+-- has locked the jobs that wait, and makes them due afterwards.
 
 -- Dead and cancelled members can be replayed, so such a batch is kept for a replay of its callback. A cancelled
 -- callback gets the counts too.
@@ -16,7 +16,7 @@ begin
     'failed', count(*) filter (where i.status = 'failed'),
     'deleted', count(*) filter (where i.status = 'deleted'))
   into v_counts
-  from mdm._wait_items(p_job_id, 0) i
+  from mdm._item_states(p_job_id, 0) i
   having count(*) filter (where i.status in ('pending', 'running')) = 0;
   if not found then  -- a member has just been replayed
     return false;
@@ -38,64 +38,145 @@ $$;
 comment on function mdm._close_batch(bigint) is
   'Gives a callback the counts of its batch, unless a member is unfinished. Private.';
 
-create or replace function mdm._close_wait(p_wait mdm.aa_job_wait, p_unfinished jsonb)
-returns boolean
+-- A child may have been superseded before its wait had committed. Returns the jobs whose waits have changed.
+create or replace function mdm._update_superseded_items(p_waits mdm.aa_job_wait[])
+returns bigint[]
 language plpgsql
 as $$
 declare
-  c_outcomes constant jsonb := mdm._wait_outcomes(p_wait, p_unfinished);
-begin
-  if c_outcomes is null then  -- a child has just been replayed
-    return false;
-  end if;
-  update mdm.aa_job_wait w
-  set (state, closed_at, outcomes) = ('closed', clock_timestamp(), c_outcomes)
-  where w.job_id = p_wait.job_id and w.wait_no = p_wait.wait_no;
-  perform mdm._drop_deadline(p_wait);
-  return true;
-end
-$$;
-
-comment on function mdm._close_wait(mdm.aa_job_wait, jsonb) is
-  'Saves the outcomes of a wait, unless an item is unfinished and p_unfinished is NULL. Private.';
-
--- A cycle is looked for here rather than in wait_for_jobs, where two jobs that join each other at the same moment would
--- both see none.
-create or replace function mdm._close_if_over(p_wait mdm.aa_job_wait)
-returns boolean
-language plpgsql
-as $$
-declare
-  c_is_batch constant boolean := p_wait.wait_no = 0;
-  c_is_late constant boolean := p_wait.deadline <= clock_timestamp();
-  v_unfinished record := mdm._unfinished_item(p_wait);
+  v_wait record;
   v_followed int;
+  v_job_ids bigint[] := array[]::bigint[];
 begin
-  if v_unfinished.o_place is null and c_is_batch then
-    return mdm._close_batch(p_wait.job_id);
-  elsif v_unfinished.o_place is null or c_is_late then
-    -- A child may have been superseded before this wait had committed.
-    v_followed := mdm._follow_successors(array(
-      select i.child_id from mdm.aa_job_wait_item i where i.job_id = p_wait.job_id and i.wait_no = p_wait.wait_no),
-      p_wait.job_id);
+  for v_wait in
+    select w.job_id, array_agg(i.child_id) as child_ids
+    from unnest(p_waits) w
+    cross join lateral (
+      select a.child_id from mdm.aa_job_wait_item a where a.job_id = w.job_id and a.wait_no = w.wait_no offset 0) i
+    where (select mdm._is_superseded(j) from mdm.aa_job j where j.id = i.child_id)
+    group by w.job_id
+  loop
+    v_followed := mdm._follow_successors(v_wait.child_ids, v_wait.job_id);
     if v_followed > 0 then
-      return mdm._close_if_over(p_wait);
+      v_job_ids := v_job_ids || v_wait.job_id;
     end if;
-    return mdm._close_wait(p_wait, case when c_is_late then jsonb '{"status": "timeout"}' end);
-  elsif not c_is_batch and p_wait.job_id in (select mdm._waiting_ancestors(p_wait.job_id)) then
-    return mdm._close_wait(p_wait, jsonb_build_object('status', 'cycle',
-      'error', format('job %s waits for itself: check the idempotency keys of its descendants', p_wait.job_id)));
-  end if;
-
-  if v_unfinished.o_place is distinct from p_wait.watched_place then
-    update mdm.aa_job_wait w
-    set watched_place = v_unfinished.o_place
-    where w.job_id = p_wait.job_id and w.wait_no = p_wait.wait_no;
-    perform mdm._watch_if_shared(v_unfinished.o_child_id);
-  end if;
-  return false;
+  end loop;
+  return v_job_ids;
 end
 $$;
 
-comment on function mdm._close_if_over(mdm.aa_job_wait) is
-  'Closes an open wait if all its items have ended, its deadline has passed or it is part of a cycle. Private.';
+comment on function mdm._update_superseded_items(mdm.aa_job_wait[]) is
+  'Points the items of these waits whose jobs are superseded at the successors. Private.';
+
+-- The rows exist, so this inserts nothing. It is no update, whose join could reuse a plan that was cached for a much
+-- smaller table.
+create or replace function mdm._save_outcomes(p_waits mdm.aa_job_wait[], p_endings text[], p_places int[])
+returns bigint[]
+language plpgsql
+as $$
+declare
+  v_closed record;
+begin
+  with closed as (
+    insert into mdm.aa_job_wait as w (job_id, wait_no, name, state, size, closed_at, outcomes)
+    select o.job_id, o.wait_no, '', 'closed', 0, clock_timestamp(), o.outcomes
+    from mdm._wait_outcomes(p_waits, p_endings, p_places) o
+    on conflict (job_id, wait_no) do update
+    set (state, closed_at, outcomes) = (excluded.state, excluded.closed_at, excluded.outcomes)
+    returning w.job_id, w.deadline)
+  select coalesce(array_agg(c.job_id), '{}') as job_ids,
+    array_agg(c.job_id) filter (where c.deadline is not null) as timed_ids,
+    array_agg(c.deadline) filter (where c.deadline is not null) as deadlines
+  into v_closed
+  from closed c;
+  if v_closed.timed_ids is not null then
+    perform mdm._drop_deadlines(v_closed.timed_ids, v_closed.deadlines);
+  end if;
+  return v_closed.job_ids;
+end
+$$;
+
+comment on function mdm._save_outcomes(mdm.aa_job_wait[], text[], int[]) is
+  'Closes those of these waits that are still over, and returns their jobs. See _wait_outcomes. Private.';
+
+-- The number of statements does not depend on the number of workflows. A cycle is looked for here rather than in
+-- open_waits, where two jobs that join each other at the same moment would both see none.
+create or replace function mdm._close_waits(p_job_ids bigint[])
+returns bigint[]
+language plpgsql
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+  v_over record;
+  v_job_id bigint;
+  v_is_closed boolean;
+  v_changed_ids bigint[];
+  v_closed_ids bigint[] := array[]::bigint[];
+begin
+  with state as materialized (
+    select o.wait, u.place, u.child_id, d.place as deciding_place,
+      case
+        when (o.wait).wait_no = 0 then null
+        when d.place is not null then 'pending'
+        when (o.wait).deadline <= c_now then 'timeout'
+        when u.place is null then null
+        when exists (select from mdm._waiting_ancestors(g.id) a (id) where a.id = g.id) then 'cycle'
+      end as ending
+    from unnest(p_job_ids) g (id)
+    cross join lateral (select w as wait from mdm.aa_job_wait w where w.job_id = g.id and w.state = 'open' offset 0) o
+    left join lateral mdm._next_unfinished(o.wait) u on true
+    left join lateral mdm._deciding_item(o.wait, c_now) d on true),
+  moved as materialized (
+    select s.wait, s.place, s.child_id
+    from state s
+    where s.ending is null and s.place is not null and s.place is distinct from (s.wait).watched_place),
+  watched as (
+    update mdm.aa_job_wait w
+    set watched_place = ((select jsonb_object_agg((m.wait).job_id, m.place) from moved m) -> w.job_id::text)::int
+    where w.job_id = any (array(select (m.wait).job_id from moved m)) and w.state = 'open')
+  select array_agg(s.wait) filter (where (s.wait).wait_no > 0) as waits,
+    array_agg(s.ending) filter (where (s.wait).wait_no > 0) as endings,
+    array_agg(s.deciding_place) filter (where (s.wait).wait_no > 0) as places,
+    array_agg((s.wait).job_id) filter (where (s.wait).wait_no = 0) as callback_ids,
+    -- Any child can end a wait that need not wait for all.
+    array(
+      select m.child_id from moved m where (m.wait).until = 'all' and m.child_id is not null
+      union all
+      select i.child_id
+      from moved m
+      cross join lateral mdm._item_states((m.wait).job_id, (m.wait).wait_no) i
+      where (m.wait).until <> 'all' and i.child_id is not null and i.status in ('pending', 'running')) as watched_ids,
+    array(select (c.wait).job_id from state c where c.ending = 'cycle' order by 1 offset 1) as cyclic_ids
+  into v_over
+  from state s
+  where (s.ending is not null or s.place is null)
+    -- Closing one wait breaks its cycle, so the others are checked again.
+    and (s.ending is distinct from 'cycle'
+      or (s.wait).job_id = (select min((c.wait).job_id) from state c where c.ending = 'cycle'));
+
+  if v_over.watched_ids <> '{}' then
+    perform mdm._watch_shared(v_over.watched_ids);
+  end if;
+  if v_over.waits is not null then
+    v_changed_ids := mdm._update_superseded_items(v_over.waits);
+    if v_changed_ids <> '{}' then
+      return mdm._close_waits(p_job_ids);
+    end if;
+    v_closed_ids := mdm._save_outcomes(v_over.waits, v_over.endings, v_over.places);
+  end if;
+  foreach v_job_id in array coalesce(v_over.callback_ids, '{}') loop
+    v_is_closed := mdm._close_batch(v_job_id);
+    if v_is_closed then
+      v_closed_ids := v_closed_ids || v_job_id;
+    end if;
+  end loop;
+  if v_over.cyclic_ids <> '{}' then
+    return v_closed_ids || mdm._close_waits(v_over.cyclic_ids);
+  end if;
+  return v_closed_ids;
+end
+$$;
+
+comment on function mdm._close_waits(bigint[]) is
+  'Closes the open waits of these jobs that have ended, have timed out or are part of a cycle, and returns those jobs. '
+  'Private.';

@@ -105,3 +105,29 @@ $$;
 
 comment on function mdm._take_events(timestamptz, timestamptz, uuid[]) is
   'Deletes some due events, skipping locked ones. Returns their number, and the jobs whose waits to check. Private.';
+
+-- Another session that has a job may have read its wait before the event, so that job is left to the next call.
+create or replace function mdm._try_lock_waiters(p_job_ids bigint[])
+returns bigint[]
+language plpgsql
+as $$
+declare
+  v_locked_ids bigint[];
+begin
+  with waiter as materialized (
+    select g.id, (select true from mdm.aa_job j where j.id = g.id for no key update skip locked) as is_locked
+    from unnest(p_job_ids) g (id)
+    where (select true from mdm.aa_job_wait w where w.job_id = g.id and w.state = 'open')),
+  postponed as (
+    insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
+    select j.tenant_id, w.id
+    from waiter w
+    cross join lateral (select a.tenant_id from mdm.aa_job a where a.id = w.id offset 0) j
+    where w.is_locked is null)
+  select coalesce(array_agg(w.id), '{}') into v_locked_ids from waiter w where w.is_locked;
+  return v_locked_ids;
+end
+$$;
+
+comment on function mdm._try_lock_waiters(bigint[]) is
+  'Locks and returns those of these jobs that have an open wait. One that is locked already gets a new event. Private.';

@@ -2,8 +2,9 @@
 -- and copied to the item only before they are deleted. These functions only read.
 
 -- An unsent signal and a sleep are pending. The offsets keep the planner to the unique indexes. Inlined.
-create or replace function mdm._wait_items(p_job_id bigint, p_wait_no int)
-returns table (place int, child_id bigint, signal text, status text, ended_at timestamptz)
+create or replace function mdm._item_states(p_job_id bigint, p_wait_no int)
+returns table (
+  place int, child_id bigint, signal text, status text, ended_at timestamptz, outcome jsonb, signal_value jsonb)
 language sql
 stable
 parallel safe
@@ -15,12 +16,12 @@ as $$
       when s.sent_at is not null then 'done'
       else 'pending'
     end,
-    coalesce(i.ended_at, j.completed_at, s.sent_at)
+    coalesce(i.ended_at, j.completed_at, s.sent_at), i.outcome, s.value
   from mdm.aa_job_wait_item i
   left join lateral (
     select c.status, c.completed_at from mdm.aa_job c where c.id = i.child_id offset 0) j on true
   left join lateral (
-    select g.sent_at
+    select g.sent_at, g.value
     from mdm.aa_job_signal g
     where i.signal is not null
       and g.key = i.signal
@@ -30,8 +31,8 @@ as $$
     and i.wait_no = p_wait_no;
 $$;
 
-comment on function mdm._wait_items(bigint, int) is
-  'Returns the items of a wait, each with the status of a job or deleted. Private.';
+comment on function mdm._item_states(bigint, int) is
+  'Returns the items of a wait, each with the status of a job or deleted, and its copied outcome or value. Private.';
 
 create or replace function mdm._is_sleep(p_wait mdm.aa_job_wait)
 returns boolean
@@ -40,77 +41,114 @@ stable
 parallel safe
 as $$
 begin
+  if (p_wait.size = 1 or p_wait.until = 'first') is not true then
+    return false;
+  end if;
   return exists (
     select
     from mdm.aa_job_wait_item i
-    where (i.job_id, i.wait_no, i.place) = (p_wait.job_id, p_wait.wait_no, 1)
+    where (i.job_id, i.wait_no) = (p_wait.job_id, p_wait.wait_no)
       and num_nonnulls(i.child_id, i.signal) = 0);
 end
 $$;
 
-comment on function mdm._is_sleep(mdm.aa_job_wait) is 'Returns whether a wait is only for its deadline. Private.';
+comment on function mdm._is_sleep(mdm.aa_job_wait) is
+  'Returns whether a wait is for its deadline, alone or as one of several of which the first counts. Private.';
 
--- The last item is likely to end last. From there the search goes down, so a wait reads each item about once.
-create or replace function mdm._unfinished_item(p_wait mdm.aa_job_wait, out o_place int, out o_child_id bigint)
-returns record
-language plpgsql
+-- The last item is likely to end last. From there the search goes down, so a wait reads each item about once. Inlined.
+create or replace function mdm._next_unfinished(p_wait mdm.aa_job_wait)
+returns table (place int, child_id bigint)
+language sql
 stable
 parallel safe
 as $$
-begin
   select u.place, u.child_id
-  into o_place, o_child_id
   from (values (1, coalesce(p_wait.watched_place, p_wait.size)), (p_wait.watched_place + 1, p_wait.size)) r (low, high)
   cross join lateral (
     select i.place, i.child_id
-    from mdm._wait_items(p_wait.job_id, p_wait.wait_no) i
+    from mdm._item_states(p_wait.job_id, p_wait.wait_no) i
     where i.place between r.low and r.high
       and i.status in ('pending', 'running')
     order by i.place desc
     limit 1) u
   limit 1;
-end
 $$;
 
-comment on function mdm._unfinished_item(mdm.aa_job_wait) is
-  'Returns an item of a wait that has not ended, or NULLs. Private.';
+comment on function mdm._next_unfinished(mdm.aa_job_wait) is
+  'Returns an item of a wait that has not ended, if there is one. Private.';
 
--- A worker that cannot store a result saves the reason under the step jobrunner.dropped_result.
-create or replace function mdm._outcome_of_job(p_job_id bigint)
-returns jsonb
-language plpgsql
+-- The times decide, so it does not matter how late this is called. A sleep ends at the deadline. Inlined.
+create or replace function mdm._deciding_item(p_wait mdm.aa_job_wait, p_now timestamptz)
+returns table (place int)
+language sql
 stable
 parallel safe
 as $$
-declare
-  c_error_bytes constant int := 1000;
-begin
-  return (
-    select case
-      when j.status <> 'done'
-        then jsonb_build_object('status', j.status, 'error', mdm.cut_bytes(j.last_error, c_error_bytes))
-      when mdm._is_superseded(j) then jsonb_build_object('status', 'deleted', 'error', j.last_error)
-      else coalesce(
-        (select jsonb_build_object('status', 'done', 'result', s.value)
-        from mdm.aa_job_step s
-        where s.job_id = p_job_id and s.name = 'result'),
-        (select jsonb_build_object('status', 'no_result', 'error', mdm.cut_bytes(s.value #>> '{}', c_error_bytes))
-        from mdm.aa_job_step s
-        where s.job_id = p_job_id and s.name = 'jobrunner.dropped_result'),
-        '{"status": "done", "result": null}')
+  select i.place
+  from mdm._item_states(p_wait.job_id, p_wait.wait_no) i
+  where p_wait.until <> 'all'
+    and case
+      when i.child_id is null and i.signal is null then p_wait.deadline <= p_now
+      when i.status in ('pending', 'running') or i.ended_at > p_wait.deadline then false
+      else p_wait.until = 'first' or i.status <> 'done' or exists (
+        select from mdm.aa_job_step s where s.job_id = i.child_id and s.name = 'jobrunner.dropped_result' offset 0)
     end
-    from mdm.aa_job j
-    where j.id = p_job_id);
-end
+  order by i.ended_at, i.place
+  limit 1;
 $$;
 
-comment on function mdm._outcome_of_job(bigint) is
-  'Returns the status of a job that has ended, with its result or error. Private.';
+comment on function mdm._deciding_item(mdm.aa_job_wait, timestamptz) is
+  'Returns the item whose end has ended a wait for the first item or the first failure, if there is one. Private.';
 
--- An item that ended after the deadline has timed out, however late this is called. It is a loop so that results
--- beyond the limit are not collected, and stable so that a purge cannot come between an item and its job.
-create or replace function mdm._wait_outcomes(p_wait mdm.aa_job_wait, p_unfinished jsonb)
+-- A worker that cannot store a result saves the reason under the step jobrunner.dropped_result.
+-- The result is apart from the rest, so that a caller reads a large one only if it needs it. Inlined.
+create or replace function mdm._ending_of_job(p_job_id bigint)
+returns table (outcome jsonb, result jsonb)
+language sql
+stable
+parallel safe
+as $$
+  select
+    case
+      when j.status <> 'done' then jsonb_build_object('status', j.status, 'error', mdm.cut_bytes(j.last_error, 1000))
+      when mdm._is_superseded(j) then jsonb_build_object('status', 'deleted', 'error', j.last_error)
+      when r.value is not null then '{"status": "done"}'
+      else coalesce((
+        select jsonb_build_object('status', 'no_result', 'error', mdm.cut_bytes(s.value #>> '{}', 1000))
+        from mdm.aa_job_step s
+        where s.job_id = p_job_id and s.name = 'jobrunner.dropped_result'), '{"status": "done"}')
+    end,
+    r.value
+  from mdm.aa_job j
+  left join lateral (
+    select s.value from mdm.aa_job_step s where s.job_id = p_job_id and s.name = 'result' offset 0) r on true
+  where j.id = p_job_id
+  offset 0;
+$$;
+
+comment on function mdm._ending_of_job(bigint) is
+  'Returns the status and error of a job that has ended, and its result. Private.';
+
+create or replace function mdm._with_result(p_outcome jsonb, p_result jsonb)
 returns jsonb
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when p_outcome = '{"status": "done"}' then jsonb_build_object('status', 'done', 'result', p_result)
+    else p_outcome
+  end;
+$$;
+
+comment on function mdm._with_result(jsonb, jsonb) is 'Adds the result to an outcome that lacks it. Private.';
+
+-- For each wait, p_endings has the status of its unfinished items, or NULL if there should be none, and p_places has
+-- its deciding item. An item that ended after the deadline counts as unfinished, however late this is called. It is a
+-- loop so that results beyond the limit are not collected, and one query so that a purge cannot come between an item
+-- and its job.
+create or replace function mdm._wait_outcomes(p_waits mdm.aa_job_wait[], p_endings text[], p_places int[])
+returns table (job_id bigint, wait_no int, outcomes jsonb)
 language plpgsql
 stable
 parallel safe
@@ -121,65 +159,81 @@ declare
     'error', 'the results of one wait may have 16 MiB: store them elsewhere and return references');
   v_item record;
   v_outcome jsonb;
-  v_outcomes jsonb[] := array[]::jsonb[];
-  v_bytes bigint := 0;
+  v_outcomes jsonb[];
+  v_bytes bigint;
+  v_is_over boolean;
 begin
-  for v_item in select i.* from mdm._wait_items(p_wait.job_id, p_wait.wait_no) i order by i.place loop
-    if v_item.child_id is null and v_item.signal is null then
+  for v_item in
+    select (g.wait).job_id, (g.wait).wait_no, (g.wait).size, (g.wait).until, (g.wait).deadline, g.ending,
+      g.deciding_place, i.*
+    from (select unnest(p_waits) as wait, unnest(p_endings) as ending, unnest(p_places) as deciding_place) g
+    cross join lateral (
+      select a.place, a.child_id, a.signal, a.status, a.ended_at,
+        coalesce(a.outcome, e.outcome, jsonb_build_object('status', a.status)) as outcome,
+        coalesce(e.result, a.signal_value) as result
+      from mdm._item_states((g.wait).job_id, (g.wait).wait_no) a
+      left join lateral mdm._ending_of_job(a.child_id) e on true
+      order by a.place) i
+  loop
+    if v_item.place = 1 then
+      v_outcomes := array[]::jsonb[];
+      v_bytes := 0;
+      v_is_over := true;
+    end if;
+    if v_item.until = 'first' and v_item.place <> v_item.deciding_place then
+      v_outcome := '{"status": "pending"}';
+    elsif v_item.child_id is null and v_item.signal is null and v_item.ending <> 'cycle' then
       v_outcome := '{"status": "done", "result": null}';
-    elsif v_item.status in ('pending', 'running') or v_item.ended_at > p_wait.deadline then
-      if p_unfinished is null then
-        return null;
+    elsif v_item.status in ('pending', 'running') or v_item.ended_at > v_item.deadline then
+      -- A child has just been replayed.
+      v_is_over := v_is_over and v_item.ending is not null and v_item.place is distinct from v_item.deciding_place;
+      v_outcome := jsonb_build_object('status', v_item.ending);
+      if v_item.ending = 'cycle' then
+        v_outcome := v_outcome || jsonb_build_object('error',
+          format('job %s waits for itself: check the idempotency keys of its descendants', v_item.job_id));
       end if;
-      v_outcome := p_unfinished;
     elsif v_bytes > c_max_bytes then
       v_outcome := case v_item.status when 'done' then c_too_large else jsonb_build_object('status', v_item.status) end;
     else
-      select coalesce(i.outcome,
-        case when i.child_id is not null then mdm._outcome_of_job(i.child_id) end,
-        (select jsonb_build_object('status', 'done', 'result', g.value)
-        from mdm.aa_job_signal g
-        where g.key = i.signal and (g.tenant_id = i.tenant_id or (g.tenant_id is null and i.tenant_id is null))),
-        '{"status": "deleted"}')
-      into v_outcome
-      from mdm.aa_job_wait_item i
-      where (i.job_id, i.wait_no, i.place) = (p_wait.job_id, p_wait.wait_no, v_item.place);
+      v_outcome := mdm._with_result(v_item.outcome, v_item.result);
       v_bytes := v_bytes + coalesce(octet_length(coalesce(v_outcome -> 'result', v_outcome -> 'error')::text), 0);
       v_outcome := case when v_bytes > c_max_bytes and v_outcome ? 'result' then c_too_large else v_outcome end;
     end if;
     v_outcomes := v_outcomes
       || (v_outcome || jsonb_strip_nulls(jsonb_build_object('job_id', v_item.child_id, 'signal', v_item.signal)));
+    if v_item.place = v_item.size and v_is_over then
+      job_id := v_item.job_id;
+      wait_no := v_item.wait_no;
+      outcomes := to_jsonb(v_outcomes);
+      return next;
+    end if;
   end loop;
-  return to_jsonb(v_outcomes);
 end
 $$;
 
-comment on function mdm._wait_outcomes(mdm.aa_job_wait, jsonb) is
-  'Returns the outcomes of a wait in order. An unfinished item gets p_unfinished; if that is NULL, so is the result. '
-  'Private.';
+comment on function mdm._wait_outcomes(mdm.aa_job_wait[], text[], int[]) is
+  'Returns the outcomes of those of these waits that are still over, each in order. Private.';
 
 -- It goes up rather than down, because a job has few ancestors and may have many descendants. UNION ends a cycle.
+-- Inlined.
 create or replace function mdm._waiting_ancestors(p_job_id bigint)
 returns setof bigint
-language plpgsql
+language sql
 stable
 parallel safe
 as $$
-begin
-  return query
-    with recursive ancestor (id, is_start) as (
-      values (p_job_id, true)
-      union
-      select p.job_id, false
-      from ancestor a
-      cross join lateral (
-        select i.job_id
-        from mdm.aa_job_wait_item i
-        where i.child_id = a.id
-          and (select w.state = 'open' from mdm.aa_job_wait w where w.job_id = i.job_id and w.wait_no = i.wait_no)
-        offset 0) p)
-    select a.id from ancestor a where not a.is_start;
-end
+  with recursive ancestor (id, is_start) as (
+    values (p_job_id, true)
+    union
+    select p.job_id, false
+    from ancestor a
+    cross join lateral (
+      select i.job_id
+      from mdm.aa_job_wait_item i
+      where i.child_id = a.id
+        and (select w.state = 'open' from mdm.aa_job_wait w where w.job_id = i.job_id and w.wait_no = i.wait_no)
+      offset 0) p)
+  select a.id from ancestor a where not a.is_start;
 $$;
 
 comment on function mdm._waiting_ancestors(bigint) is

@@ -1,52 +1,168 @@
--- Beginning a wait: its children, its events and its job's time. The caller has locked the job that waits.
+-- Beginning waits: their rows, children and events. All but the first need the lock on the job that waits.
 
--- Returns whether the wait shares a job that existed before. That job is locked, so that no purge takes its result
--- before the item has committed; if a purge was first, the job is enqueued again.
+-- In the order of id, as the other calls that end runs. The status is compared as text to keep the planner on the
+-- primary key.
+create or replace function mdm._lock_waiters(p_waits jsonb)
+returns void
+language plpgsql
+as $$
+declare
+  v_lost record;
+begin
+  if jsonb_typeof(p_waits) is distinct from 'array' then
+    perform mdm._raise('MJ005', 'p_waits is not a JSON array', null,
+      'Pass [{"job_id": 7, "lease_no": 1, "name": "...", "jobs": [...]}, ...].');
+  end if;
+  select g.job_id, g.lease_no
+  into v_lost
+  from (
+    select distinct r.job_id, r.lease_no
+    from jsonb_to_recordset(p_waits) r (job_id bigint, lease_no bigint)
+    order by r.job_id) g
+  where (
+    select true
+    from mdm.aa_job j
+    where j.id = g.job_id and j.lease_no = g.lease_no and j.status::text = 'running'
+    for no key update) is null;
+  if found then
+    perform mdm._raise_lease_lost(v_lost.job_id, v_lost.lease_no);
+  end if;
+end
+$$;
+
+comment on function mdm._lock_waiters(jsonb) is
+  'Locks the jobs of open_waits. Raises MJ001 unless each is running under its lease. Private.';
+
+-- A job that existed before is shared. It is locked, so that no purge takes its result before the item has committed.
+-- If a purge was first, or the job has just handed its key on to a successor, it is enqueued again.
 create or replace function mdm._enqueue_children(
-  p_job_id bigint,
-  p_wait_no int,
-  p_tenant_id uuid,
   p_jobs jsonb,
-  p_places int[],
+  p_items mdm.aa_job_wait_item[],
   p_actor_principal_id uuid)
-returns boolean
+returns void
 language plpgsql
 as $$
 declare
   v_ids bigint[];
-  v_existing bigint[];
-  v_gone bigint[] := array[]::bigint[];
+  v_shared_ids bigint[];
+  v_gone_ids bigint[] := array[]::bigint[];
   v_missing record;
 begin
   select array_agg(e.job_id order by e.ord), array_agg(e.job_id) filter (where e.outcome <> 'inserted')
-  into v_ids, v_existing
+  into v_ids, v_shared_ids
   from mdm.enqueue_jobs(p_jobs, p_actor_principal_id) e;
-  if v_existing is not null then
-    v_gone := array(
-      select unnest(v_existing)
-      except
-      select l.id from (select j.id from mdm.aa_job j where j.id = any (v_existing) order by j.id for key share) l);
+  if v_shared_ids is not null then
+    perform from mdm.aa_job j where j.id = any (v_shared_ids) order by j.id for key share;
+    v_gone_ids := array(
+      select s.id
+      from unnest(v_shared_ids) s (id)
+      where coalesce((
+        select j.status = 'done' and (mdm._newest_of_key(j.tenant_id, j.job_kind, j.idempotency_key)).o_id <> j.id
+        from mdm.aa_job j
+        where j.id = s.id), true));
   end if;
 
   insert into mdm.aa_job_wait_item (job_id, wait_no, place, tenant_id, child_id)
-  select p_job_id, p_wait_no, c.place, p_tenant_id, c.id
-  from unnest(v_ids, p_places) c (id, place)
-  where c.id <> all (v_gone);
-
-  if v_gone <> '{}' then
-    select jsonb_agg(p_jobs -> (c.ord::int - 1) order by c.ord) as jobs, array_agg(c.place order by c.ord) as places
-    into v_missing
-    from unnest(v_ids, p_places) with ordinality c (id, place, ord)
-    where c.id = any (v_gone);
-    perform mdm._enqueue_children(p_job_id, p_wait_no, p_tenant_id, v_missing.jobs, v_missing.places,
-      p_actor_principal_id);
+  select (c.item).job_id, (c.item).wait_no, (c.item).place, (c.item).tenant_id, c.id
+  from (select unnest(p_items) as item, unnest(v_ids) as id) c
+  where c.id <> all (v_gone_ids);
+  if v_shared_ids is null then
+    return;
   end if;
-  return v_existing is not null;
+
+  -- A new child will report its end. A shared one may have ended already, or be about to commit that.
+  perform mdm._request_check(w.job_id, w.tenant_id, clock_timestamp())
+  from (
+    select distinct (c.item).job_id, (c.item).tenant_id
+    from (select unnest(p_items) as item, unnest(v_ids) as id) c
+    where c.id in (select unnest(v_shared_ids))) w;
+  if v_gone_ids <> '{}' then
+    select jsonb_agg(c.job) as jobs, array_agg(c.item) as items
+    into v_missing
+    from (select jsonb_array_elements(p_jobs) as job, unnest(p_items) as item, unnest(v_ids) as id) c
+    where c.id = any (v_gone_ids);
+    perform mdm._enqueue_children(v_missing.jobs, v_missing.items, p_actor_principal_id);
+  end if;
 end
 $$;
 
-comment on function mdm._enqueue_children(bigint, int, uuid, jsonb, int[], uuid) is
-  'Enqueues a JSON array of jobs as the items of a wait, at p_places. Private.';
+comment on function mdm._enqueue_children(jsonb, mdm.aa_job_wait_item[], uuid) is
+  'Enqueues a JSON array of jobs, each as the item of a wait that p_items has for it. Private.';
+
+-- An empty wait is over at once. It is saved all the same, so that a later run cannot find something to wait for there.
+create or replace function mdm._insert_waits(p_requests mdm._wait_request[], p_actor_principal_id uuid)
+returns void
+language plpgsql
+as $$
+declare
+  v_new record;
+begin
+  with request as materialized (
+    select r.*, jsonb_array_length(r.items) as size,
+      case when r.items <> '[]' and (r.timeout is not null or r.items @? '$[*].sleep' or r.items @? '$[*].sleep_until')
+        then mdm._deadline_of(r) end as deadline
+    from unnest(p_requests) r),
+  wait as (
+    insert into mdm.aa_job_wait as w (
+      job_id, wait_no, name, state, size, depth, until, note, deadline, closed_at, outcomes)
+    select r.job_id, r.wait_no, r.name, case r.size when 0 then 'closed' else 'open' end, r.size, r.depth, r.until,
+      r.note, r.deadline, case r.size when 0 then clock_timestamp() end, case r.size when 0 then r.items end
+    from request r
+    on conflict (job_id, wait_no) do update
+    set (state, watched_place, opened_at, deadline, note)
+      = ('open', null, excluded.opened_at, excluded.deadline, coalesce(excluded.note, w.note))),
+  -- After a replay, most items are there already.
+  missing as materialized (
+    select r.job_id, r.wait_no, e.place::int, r.tenant_id, e.item, e.item ?| '{signal,sleep,sleep_until}' as is_passive
+    from request r
+    cross join lateral jsonb_array_elements(r.items) with ordinality e (item, place)
+    where r.old_state is null or (
+      select true
+      from mdm.aa_job_wait_item i
+      where (i.job_id, i.wait_no, i.place) = (r.job_id, r.wait_no, e.place::int)) is null),
+  passive as (
+    insert into mdm.aa_job_wait_item (job_id, wait_no, place, tenant_id, signal)
+    select m.job_id, m.wait_no, m.place, m.tenant_id, case
+      when m.item ? 'own' then mdm._own_signal_key(m.job_id, m.item ->> 'signal')
+      when m.item ? 'signal' then mdm._check_signal_key(m.item ->> 'signal')
+    end
+    from missing m
+    where m.is_passive),
+  -- A signal, and what a repeated wait is for, may have happened already or be about to commit.
+  event as (
+    insert into mdm.aa_job_wait_event (due_at, tenant_id, waiter_id)
+    select d.due_at, r.tenant_id, r.job_id
+    from request r
+    cross join lateral (
+      values (r.deadline), (case when r.old_state is not null or r.items @? '$[*].signal' then clock_timestamp() end))
+      d (due_at)
+    where d.due_at is not null
+    returning 1)
+  select jsonb_agg(m.item || jsonb_strip_nulls(jsonb_build_object('tenant_id', m.tenant_id))) as jobs,
+    array_agg((m.job_id, m.wait_no, m.place, m.tenant_id, null, null, null, null)::mdm.aa_job_wait_item) as items,
+    bool_or(m.item ? 'lock_key') as has_lock_key,
+    exists (select from event) as has_event
+  into v_new
+  from missing m
+  where not m.is_passive;
+
+  if v_new.has_event then
+    perform mdm._notify_schedules();
+  end if;
+  if v_new.has_lock_key then
+    perform mdm._check_strict_keys((c.item).job_id, jsonb_agg(c.job))
+    from (select unnest(v_new.items) as item, jsonb_array_elements(v_new.jobs) as job) c
+    where c.job ? 'lock_key'
+    group by (c.item).job_id;
+  end if;
+  if v_new.jobs is not null then
+    perform mdm._enqueue_children(v_new.jobs, v_new.items, p_actor_principal_id);
+  end if;
+end
+$$;
+
+comment on function mdm._insert_waits(mdm._wait_request[], uuid) is
+  'Saves valid waits with their items and events, and enqueues their children. Private.';
 
 create or replace function mdm._request_check(p_job_id bigint, p_tenant_id uuid, p_due_at timestamptz)
 returns void
@@ -62,23 +178,25 @@ comment on function mdm._request_check(bigint, uuid, timestamptz) is
   'Has resolve_waits check the open wait of a job at a time. Private.';
 
 -- Otherwise the event of a long timeout would outlive its wait. One that is due may be locked, and goes by itself.
-create or replace function mdm._drop_deadline(p_wait mdm.aa_job_wait)
+create or replace function mdm._drop_deadlines(p_job_ids bigint[], p_deadlines timestamptz[])
 returns void
 language plpgsql
 as $$
 begin
-  if p_wait.deadline is not null then
-    delete from mdm.aa_job_wait_event e
-    where e.ctid = any (array(
-      select d.ctid
-      from mdm.aa_job_wait_event d
-      where d.due_at = p_wait.deadline and d.waiter_id = p_wait.job_id
-      for update skip locked));
-  end if;
+  delete from mdm.aa_job_wait_event e
+  where e.ctid = any (array(
+    select d.at
+    from unnest(p_job_ids, p_deadlines) g (id, deadline)
+    cross join lateral (
+      select a.ctid as at
+      from mdm.aa_job_wait_event a
+      where a.due_at = g.deadline and a.waiter_id = g.id
+      for update skip locked) d));
 end
 $$;
 
-comment on function mdm._drop_deadline(mdm.aa_job_wait) is 'Deletes the event for the deadline of a wait. Private.';
+comment on function mdm._drop_deadlines(bigint[], timestamptz[]) is
+  'Deletes the events for the deadlines of these jobs'' waits. Private.';
 
 -- The members may all have ended already, so the batch is checked once it has committed.
 create or replace function mdm._open_batch_wait(p_job_id bigint)

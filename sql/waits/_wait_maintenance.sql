@@ -26,8 +26,9 @@ begin
   with slice as (
     select o.job_id, o.deadline <= clock_timestamp() or coalesce((
       select i.status not in ('pending', 'running')
-      from mdm._wait_items(o.job_id, o.wait_no) i
-      where i.place = coalesce(o.watched_place, o.size)), true) as may_be_over
+      from mdm._item_states(o.job_id, o.wait_no) i
+      where i.place = coalesce(o.watched_place, o.size)), true)
+      or exists (select from mdm._deciding_item(o, statement_timestamp())) as may_be_over
     from mdm.aa_job_wait o
     where o.state = 'open'
       and o.job_id > c_after_id

@@ -12,9 +12,13 @@ as $$
 declare
   v_awaited bigint[];
 begin
-  perform mdm._drop_deadline(w) from mdm.aa_job_wait w where w.job_id = any (p_job_ids) and w.state = 'open';
+  perform mdm._drop_deadlines(array_agg(w.job_id), array_agg(w.deadline))
+  from mdm.aa_job_wait w
+  where w.job_id = any (p_job_ids) and w.state = 'open'
+  having count(w.deadline) > 0;
   delete from mdm.aa_job_wait w where w.job_id = any (p_job_ids);
   delete from mdm.aa_job_wait_item i where i.job_id = any (p_job_ids);
+  delete from mdm.aa_job_continuation c where c.job_id = any (p_job_ids);
 
   v_awaited := array(
     select distinct i.child_id
@@ -26,8 +30,9 @@ begin
   end if;
   update mdm.aa_job_wait_item i
   set (outcome, ended_at) = (
-    select mdm._outcome_of_job(j.id), j.completed_at
+    select mdm._with_result(e.outcome, e.result), j.completed_at
     from mdm.aa_job j
+    cross join lateral mdm._ending_of_job(j.id) e
     where j.id = i.child_id and j.completed_at is not null)
   where i.child_id = any (v_awaited)
     and (i.wait_no > 0) is true;  -- or a plan made for an empty table reads the whole primary key

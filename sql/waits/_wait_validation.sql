@@ -31,87 +31,141 @@ $$;
 comment on function mdm._time_after(interval, text) is
   'Returns the time at which a duration ends, or NULL for NULL. Raises MJ005 if it is out of range. Private.';
 
--- Returns the end of the timeout or sleep.
-create or replace function mdm._check_wait_items(p_job mdm.aa_job, p_name text, p_jobs jsonb, p_timeout interval)
+-- Returns the end of the timeout or sleep. A time that has passed counts as now, or resolve_waits might skip its event.
+create or replace function mdm._deadline_of(p_request mdm._wait_request)
 returns timestamptz
 language plpgsql
 as $$
 declare
-  c_max_items constant int := 100000;
-  v_bad record;
+  c_now constant timestamptz := clock_timestamp();
+  c_sleep constant jsonb := jsonb_path_query_first(
+    p_request.items, '$[*] ? (exists(@.sleep) || exists(@.sleep_until))');
+  c_what constant text := format(
+    case when c_sleep is null then 'the timeout of wait %L' else 'the sleep %L' end, p_request.name);
+  v_time timestamptz;
 begin
-  if jsonb_typeof(p_jobs) is distinct from 'array' then
-    perform mdm._raise('MJ005', 'p_jobs is not a JSON array', null,
-      'Pass [{"job_kind": "...", "payload": {...}}, {"signal": "..."}, ...], or [] to wait for nothing.');
-  elsif jsonb_array_length(p_jobs) > c_max_items then
-    perform mdm._raise('MJ005',
-      format('wait %L is for %s jobs and signals, the limit is %s', p_name, jsonb_array_length(p_jobs), c_max_items),
-      null, 'Give each child more work, or let children wait for children of their own.');
+  if c_sleep ? 'sleep_until' then
+    v_time := greatest(mdm._parse_time(c_sleep ->> 'sleep_until', c_what, false), c_now);
+    if v_time > c_now + interval '100 years' then
+      perform mdm._raise('MJ005', format('%s ends at %s', c_what, v_time), null, 'Use a time within 100 years.');
+    end if;
+    return v_time;
   end if;
-
-  select c.ord, c.problem
-  into v_bad
-  from (
-    select e.ord, case
-      when jsonb_typeof(e.item) <> 'object' then 'is not an object'
-      when e.item ? 'signal' and (jsonb_typeof(e.item -> 'signal') <> 'string' or e.item - 'signal' <> '{}')
-        then 'is a signal, which has only its key'
-      when e.item ? 'sleep'
-        and (jsonb_array_length(p_jobs) > 1 or p_timeout is not null or e.item - 'sleep' <> '{}'
-          or jsonb_typeof(e.item -> 'sleep') <> 'string')
-        then 'is a sleep, which must be the only element, and takes an interval and no timeout'
-      -- A login that sees the job may resolve its waits, so it must see all children.
-      when (e.item ->> 'tenant_id')::uuid <> p_job.tenant_id then 'has another tenant than the job that waits'
-    end as problem
-    from jsonb_array_elements(p_jobs) with ordinality e (item, ord)) c
-  where c.problem is not null
-  limit 1;
-  if found then
-    perform mdm._raise('MJ005', format('element %s of wait %L %s', v_bad.ord, p_name, v_bad.problem), null,
-      'An element is a job as in mdm.enqueue_jobs, {"signal": "key"} or {"sleep": "1 hour"}. Children get the tenant '
-      'of their parent; only a job without one may name others.');
-  end if;
-  if p_jobs -> 0 ? 'sleep' then
-    return mdm._time_after((p_jobs -> 0 ->> 'sleep')::interval, format('the sleep %L', p_name));
-  end if;
-  return mdm._time_after(p_timeout, format('the timeout of wait %L', p_name));
+  return mdm._time_after(coalesce((c_sleep ->> 'sleep')::interval, p_request.timeout), c_what);
 end
 $$;
 
-comment on function mdm._check_wait_items(mdm.aa_job, text, jsonb, interval) is
-  'Raises MJ005 unless a job may wait for these items. Private.';
+comment on function mdm._deadline_of(mdm._wait_request) is
+  'Returns the deadline of a wait, or NULL. Raises MJ005 if it is out of range. Private.';
 
--- Returns the depth of the wait. Cancelling and replaying recurse that deep, and the handler reads all its waits at
--- each start.
-create or replace function mdm._check_new_wait(p_job_id bigint, p_wait_no int, p_name text)
-returns int
+create or replace function mdm._parse_waits(p_waits jsonb)
+returns mdm._wait_request[]
+language plpgsql
+as $$
+begin
+  return array(
+    select (g.job_id, (select j.tenant_id from mdm.aa_job j where j.id = g.job_id),
+      coalesce(o.wait_no, n.last_no + count(*) filter (where o.wait_no is null) over so_far),
+      g.name, g.jobs, coalesce(g.until, 'all'), g.timeout, g.note,
+      coalesce((
+        select (select w.depth + 1 from mdm.aa_job_wait w where w.job_id = i.job_id and w.wait_no = i.wait_no)
+        from mdm.aa_job_wait_item i
+        where i.child_id = g.job_id and (i.wait_no > 0) is true
+        limit 1), 0),
+      o.state, o.size)::mdm._wait_request
+    from rows from (
+        jsonb_to_recordset(p_waits) as (job_id bigint, name text, jobs jsonb, timeout interval, until text, note jsonb))
+      with ordinality g (job_id, name, jobs, timeout, until, note, ord)
+    cross join lateral (
+      select coalesce(max(w.wait_no), 0) as last_no from mdm.aa_job_wait w where w.job_id = g.job_id) n
+    left join lateral (
+      select w.wait_no, w.state, w.size from mdm.aa_job_wait w where w.job_id = g.job_id and w.name = g.name offset 0) o
+      on true
+    window so_far as (partition by g.job_id order by g.ord)
+    order by g.ord);
+end
+$$;
+
+comment on function mdm._parse_waits(jsonb) is
+  'Returns the waits of open_waits, each with its number and with what its job has saved under that name. Private.';
+
+-- Cancelling and replaying recurse as deep as the workflow is, and a handler reads all its waits at each start. A wait
+-- that can end early reads all its items whenever one of them ends.
+create or replace function mdm._check_waits(p_requests mdm._wait_request[])
+returns void
 language plpgsql
 as $$
 declare
+  c_max_items constant int := 100000;
+  c_max_early_items constant int := 1000;
   c_max_waits constant int := 1000;
   c_max_depth constant int := 100;
-  v_depth int := coalesce((
-    select (select w.depth + 1 from mdm.aa_job_wait w where w.job_id = i.job_id and w.wait_no = i.wait_no)
-    from mdm.aa_job_wait_item i
-    where i.child_id = p_job_id and (i.wait_no > 0) is true
-    limit 1), 0);
+  v_problem text[];  -- a message and a hint
 begin
-  if coalesce(octet_length(p_name), 0) not between 1 and 200 then
-    perform mdm._raise('MJ005', format('the name of a wait has %s bytes', coalesce(octet_length(p_name), 0)), null,
-      'Use a name of 1 to 200 bytes.');
-  elsif p_wait_no > c_max_waits then
-    perform mdm._raise('MJ005', format('job %s has waited %s times, which is the limit', p_job_id, c_max_waits), null,
-      'Wait for lists of jobs, or enqueue a new job that continues the work.');
-  elsif v_depth >= c_max_depth then
-    perform mdm._raise('MJ005', format('job %s has %s workflows above it, which is the limit', p_job_id, v_depth),
-      null, 'Check that the recursion ends, or wait in a loop instead.');
+  select c.problem
+  into v_problem
+  from (
+    select case
+      when jsonb_typeof(r.items) is distinct from 'array' then array['p_jobs is not a JSON array',
+        'Pass [{"job_kind": "...", "payload": {...}}, {"signal": "..."}, ...], or [] to wait for nothing.']
+      when coalesce(octet_length(r.name), 0) not between 1 and 200 then array[
+        format('the name of a wait has %s bytes', coalesce(octet_length(r.name), 0)), 'Use a name of 1 to 200 bytes.']
+      when r.until not in ('all', 'first', 'failure') then array[
+        format('wait %L has the until %L', r.name, r.until), 'Use all, first or failure.']
+      when jsonb_array_length(r.items) > m.max_items then array[
+        format('wait %L is for %s jobs and signals, the limit is %s', r.name, jsonb_array_length(r.items), m.max_items),
+        'Give each child more work, or let children wait for children of their own.']
+      when r.old_state = 'closed' or count(*) over (partition by r.job_id, r.name) > 1 then array[
+        format('wait %L of job %s has ended, or is listed twice', r.name, r.job_id),
+        'Give each wait its own name. mdm.get_history has the outcomes of those that have ended.']
+      when lag(r.items <> '[]') over (partition by r.job_id order by r.ordinality) then array[
+        format('wait %L comes after one that suspends job %s', r.name, r.job_id), 'Open it in the next run.']
+      when r.old_size <> jsonb_array_length(r.items) then array[
+        format('wait %L was for %s items, and is now for %s', r.name, r.old_size, jsonb_array_length(r.items)),
+        'A replayed job must wait for the same things. Build the list from the payload, steps and earlier waits.']
+      when r.wait_no > c_max_waits then array[
+        format('job %s has waited %s times, which is the limit', r.job_id, c_max_waits),
+        'Wait for lists of jobs, or continue in a new job: ctx.continue_with, or mdm.continue_job.']
+      when r.depth >= c_max_depth then array[
+        format('job %s has %s workflows above it, which is the limit', r.job_id, r.depth),
+        'Check that the recursion ends, or wait in a loop instead.']
+      else (
+        select array[format('element %s of wait %L %s', p.ord, r.name, p.problem),
+          'An element is a job as in mdm.enqueue_jobs, {"signal": "key"} or {"sleep": "1 hour"}. Children get the '
+          'tenant of their parent; only a job without one may name others.']
+        from (
+          select e.ord, case
+            when jsonb_typeof(e.item) <> 'object' then 'is not an object'
+            when e.item ? 'signal' and (jsonb_typeof(e.item -> 'signal') <> 'string'
+                or e.item - 'signal' not in ('{}', '{"own": true}'))
+              then 'is a signal, which has only its key'
+            when e.item ?| '{sleep,sleep_until}' and not (r.timeout is null
+                and (jsonb_array_length(r.items) = 1 or r.until = 'first')
+                and jsonb_array_length(jsonb_path_query_array(r.items, '$[*].sleep')
+                  || jsonb_path_query_array(r.items, '$[*].sleep_until')) = 1
+                and e.item - '{sleep,sleep_until}'::text[] = '{}'
+                and jsonb_typeof(coalesce(e.item -> 'sleep', e.item -> 'sleep_until')) = 'string')
+              then 'is a sleep, which must be the only element or, until the first, the only sleep, and takes an '
+                'interval or a time and no timeout'
+            -- A login that sees the job may resolve its waits, so it must see all children.
+            when (e.item ->> 'tenant_id')::uuid <> r.tenant_id then 'has another tenant than the job that waits'
+          end as problem
+          from jsonb_array_elements(r.items) with ordinality e (item, ord)) p
+        where p.problem is not null
+        limit 1)
+    end as problem
+    from unnest(p_requests) with ordinality r
+    cross join lateral (values (case r.until when 'all' then c_max_items else c_max_early_items end)) m (max_items)) c
+  where c.problem is not null
+  limit 1;
+  if found then
+    perform mdm._raise('MJ005', v_problem[1], null, v_problem[2]);
   end if;
-  return v_depth;
 end
 $$;
 
-comment on function mdm._check_new_wait(bigint, int, text) is
-  'Raises MJ005 for an invalid name, too many waits or too deep a workflow. Private.';
+comment on function mdm._check_waits(mdm._wait_request[]) is
+  'Raises MJ005 unless their jobs may begin these waits. Private.';
 
 -- A workflow blocks its strict lock key while it waits, so a later job with that key could never start.
 create or replace function mdm._check_strict_keys(p_job_id bigint, p_jobs jsonb)
@@ -119,7 +173,7 @@ returns void
 language plpgsql
 as $$
 declare
-  c_ids constant bigint[] := p_job_id || array(select mdm._waiting_ancestors(p_job_id));
+  c_ids constant bigint[] := p_job_id || array(select a.id from mdm._waiting_ancestors(p_job_id) a (id));
   v_blocker record;
 begin
   select a.id, a.lock_key

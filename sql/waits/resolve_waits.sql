@@ -19,31 +19,14 @@ declare
   c_tenant_ids constant uuid[] := mdm.bound_tenants();
   v_scan record := mdm._plan_event_scan(c_tenant_ids);
   v_taken record;
-  v_job_id bigint;
-  v_wait mdm.aa_job_wait;
-  v_is_closed boolean;
   v_due bigint[] := array[]::bigint[];
   v_kinds text[];
 begin
   while v_due = '{}' loop
     v_taken := mdm._take_events(v_scan.o_since, c_now, c_tenant_ids);
     exit when v_taken.o_events = 0;
-    foreach v_job_id in array coalesce(v_taken.o_waiter_ids, '{}') loop
-      continue when not mdm._is_waiting(v_job_id);
-      perform from mdm.aa_job j where j.id = v_job_id for no key update skip locked;
-      if not found then
-        -- Another session has the job, and may have read the wait before this event. Leave it to the next call.
-        insert into mdm.aa_job_wait_event (tenant_id, waiter_id)
-        select j.tenant_id, j.id from mdm.aa_job j where j.id = v_job_id;
-        continue;
-      end if;
-      select w.* into v_wait from mdm.aa_job_wait w where w.job_id = v_job_id and w.state = 'open';
-      continue when not found;
-      v_is_closed := mdm._close_if_over(v_wait);
-      if v_is_closed then
-        v_due := v_due || v_job_id;
-      end if;
-    end loop;
+    continue when v_taken.o_waiter_ids is null;
+    v_due := mdm._close_waits(mdm._try_lock_waiters(v_taken.o_waiter_ids));
   end loop;
   jobs := cardinality(v_due);
   if jobs > 0 then

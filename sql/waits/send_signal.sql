@@ -1,5 +1,4 @@
--- The sender neither locks nor reads the jobs that wait. The event names the signal, and resolve_waits finds them after
--- the commit; a wait that commits later has an event of its own.
+-- The usual case of put_signal.
 create or replace function mdm.send_signal(
   p_key text,
   p_value jsonb default null,
@@ -12,34 +11,9 @@ security definer
 set search_path = pg_catalog, pg_temp
 set jit = off
 as $$
-declare
-  c_max_bytes constant int := 64 * 1024;
-  v_id bigint;
 begin
-  perform mdm._check_signal_key(p_key);
-  if pg_column_size(p_value) > 16 * c_max_bytes or octet_length(p_value::text) > c_max_bytes then
-    perform mdm._raise('MJ005', format('the value of signal %L is larger than 64 KiB', p_key), null,
-      'Store it elsewhere and send a reference.');
-  elsif mdm._tenant_or_nil(p_tenant_id) <> all (mdm.bound_tenants()) then
-    perform mdm._raise('MJ007',
-      format('%s may not send signals for %s', session_user, coalesce('tenant ' || p_tenant_id, 'the platform')), null,
-      'Pass one of its tenants as p_tenant_id, or use another login.');
-  elsif p_tenant_id is not null and not exists (select from mdm.aa_tenant t where t.id = p_tenant_id) then
-    perform mdm._raise('MJ005', format('unknown tenant %s', p_tenant_id), null, 'Pass the tenant of the waiting job.');
-  end if;
-
-  insert into mdm.aa_job_signal (key, tenant_id, value, expires_at)
-  values (p_key, p_tenant_id, coalesce(p_value, 'null'), mdm._time_after(coalesce(p_keep, '30 days'), 'p_keep'))
-  on conflict do nothing
-  returning id into v_id;
-  if not found then
-    return false;
-  end if;
-  insert into mdm.aa_job_wait_event (tenant_id, signal) values (p_tenant_id, p_key);
-  perform mdm._notify_schedules();
-  perform mdm.write_audit('job_enqueued', p_actor_principal_id, p_tenant_id, 'signal', v_id::text,
-    jsonb_build_object('signal', p_key));
-  return true;
+  return mdm.put_signal(p_key, p_value, jsonb_build_object('tenant_id', p_tenant_id, 'keep', p_keep),
+    p_actor_principal_id);
 end
 $$;
 

@@ -127,7 +127,7 @@ def test_bench_runs_workflows_without_dbos_and_finds_no_waits_in_plain_jobs() ->
     assert values["a fan-out of 200"] > 0
     assert values["1,000 open waits: first round of maintenance"] > 0
     assert values["1,000 plain jobs: the runner's statements"] > 0
-    assert values["1,000 plain jobs: calls of get_waits and wait_for_jobs"] == 0
+    assert values["1,000 plain jobs: calls of get_history and open_waits"] == 0
     assert values["1,000 plain jobs: rows in the tables of waits"] == 0
 
 

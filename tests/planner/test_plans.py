@@ -34,28 +34,28 @@ NOT_RUN: LiteralString = """
 # Those of the kinds, what reads whole tables by its nature, and what is not reached by a life without accidents.
 ELSEWHERE = {
     *("_claimed_job", "_holds_lease", "_index_job", "_lock_import", "_open_payloads", "_scan_job", "claim_deliveries"),
-    *("_open_imports", "mark_email", "reindex_chunk", "wake_outbox"),
+    *("_open_imports", "mark_email", "reindex_chunk", "request_reindex", "wake_outbox"),
     *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind", "retry_jobs"),
     "_recheck_waits",
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview", "job_runners"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
     *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs", "_seconds_at_rate"),
-    *("job_tenants", "show_job", "stop_jobs", "job_workflow", "_workflow_rows", "_lineage"),
+    *("job_tenants", "show_job", "stop_jobs", "job_workflow", "_workflow_rows", "_lineage", "job_wait"),
     *("_jobs_in_retry", "_check_retrying", "_check_crashes", "_check_schedules", "oldest_transaction"),
     *("_check_long_waits", "_overdue_jobs", "_flow", "_root_obstacle", "_slot_holders"),
     *("_diagnose", "_diagnose_holder"),
     # inlined, so their calls are not counted
     *("_unparked_jobs", "_parked_jobs", "_claimed_jobs", "_waiting_jobs", "_keys_of_jobs", "_expiries"),
-    "_wait_items",
+    *("_item_states", "_ending_of_job"),
     # only after an accident
     *("_trim_at_isolated_job", "_cancel_former_blockers", "_back_off_if_blamed"),
     *("run_sql_job_step", "run_sql_jobs", "_enqueue_scheduled"),
 }
-PRODUCER_STEPS = ("enqueue", "send_signal", "get_signal")
+PRODUCER_STEPS = ("enqueue", "send_signal", "put_signal", "get_signal")
 WORKER_STEPS = (
     *("claim", "finish", "fail", "release", "extend", "save", "recover", "close", "check", "get_payload"),
-    *("wait_for_jobs", "get_waits", "resolve_waits"),
+    *("wait_for_jobs", "get_waits", "get_history", "continue_job", "resolve_waits"),
 )
 STATISTICS = ("never", "when-empty", "of-one-tenant", "true")
 

@@ -304,12 +304,12 @@ def test_concurrent_waits_of_an_async_handler_take_turns(conn, app, run_all):
 
 def test_waits_of_several_threads_suspend_the_job_once(conn, dsn, app, monkeypatch):
     both = threading.Barrier(2)
-    load_waits = JobContext._load_waits
+    complete_history = JobContext._complete_history
     runs = []
 
     def load_together(context):
         both.wait(60)
-        return load_waits(context)
+        complete_history(context)
 
     @app.define
     def parent(ctx):
@@ -317,15 +317,15 @@ def test_waits_of_several_threads_suspend_the_job_once(conn, dsn, app, monkeypat
         with ThreadPoolExecutor(2) as threads:
             return list(threads.map(lambda n: ctx.wait(f"n{n}", app.double.new(n)), [1, 2]))
 
-    monkeypatch.setattr(JobContext, "_load_waits", load_together)
+    monkeypatch.setattr(JobContext, "_complete_history", load_together)
     job_id = parent.enqueue(conn)
     with serving(dsn, dict(app.jobs)):
         eventually(lambda: statuses(conn) == {"done": 3})
     assert (app.jobs.status(conn, job_id).result, len(runs)) == ([2, 4], 3)
 
 
-def test_wait_that_was_empty_stays_empty_and_steps_run_once(conn, app, run_all):
-    lists = [[], [app.double.new(9)]]
+def test_wait_that_was_empty_must_stay_empty_and_steps_run_once(conn, app, run_all):
+    lists = [[], [app.double.new(9)], []]
     steps = []
 
     def write_in_chunk(ctx):
@@ -341,6 +341,9 @@ def test_wait_that_was_empty_stays_empty_and_steps_run_once(conn, app, run_all):
         return [ctx.wait("changing", lists.pop(0)), ctx.wait("one", app.double.new(1))]
 
     job_id = parent.enqueue(conn)
+    run_all()
+    assert "wait 'changing' was for 0 items, and is now for 1" in job(conn, job_id)["last_error"]
+    sql_call(conn, "replay_job", job_id=job_id)
     run_all()
     assert (app.jobs.status(conn, job_id).result, notes(conn), steps) == ([[], 2], ["before", "chunk"], [1])
 

@@ -48,7 +48,7 @@ UPKEEP = {
 WITHOUT_A_RUNNER = {"run_sql_jobs", "run_sql_job_step", "sql_job_kinds"}
 PRODUCING = {
     *("put_value", "get_values", "delete_values", "add_value_part", "get_value_parts"),
-    *("send_signal", "get_signal"),
+    *("send_signal", "put_signal", "get_signal"),
     "job_schema_revision",
     "enqueue_batch",
     "enqueue_job",
@@ -83,6 +83,7 @@ WATCHING = {
     "job_rates",
     "job_batch",
     "job_workflow",
+    "job_wait",
     "job_timeline",
     "search_jobs",
     "job_stats",
@@ -111,6 +112,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | {"check_lease", "lease_state", "finish_job", "finish_jobs", "release_job", "release_jobs", "extend_jobs"}
     | {"get_payload", "release_claims", "save_step", "save_steps", "get_step", "fail_jobs", "finish_jobs_atomically"}
     | {"end_job_writes", "wait_for_jobs", "get_waits", "release_unstarted_jobs", "release_lost_claims"}
+    | {"open_waits", "get_history", "continue_job", "save_step_text", "forget_steps"}
     | {
         "job_metrics",
         "count_jobs",
@@ -136,7 +138,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | SETTINGS
     | PRODUCING
     | WATCHING
-    | {"cancel_job"}
+    | {"cancel_job", "count_affected_children"}
     | {"replay_job", "discard_job", "stop_job", "replay_jobs", "discard_jobs", "stop_jobs", "replay_deliveries"}
     | {"describe_handler", "enable_webhook_endpoint"}
     | {"set_job_kind", "register_job_kind", "pause_kind", "resume_kind", "set_default_rate_limits", "set_tenant_limit"}

@@ -6,14 +6,14 @@ mypy does not notice a missing argument (`# missing`): it takes the first parame
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, assert_type
 
 import psycopg
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 from sqlalchemy.orm import Session
 
-from jobrunner import BulkContext, Context, Job, Jobs, JobStatus
+from jobrunner import AsyncContext, BulkContext, Context, Job, Jobs, JobStatus, Signal
 
 jobs = Jobs()
 
@@ -115,3 +115,25 @@ async def enqueue_async(
     assert_type(await jobs.enqueue_many(session, []), list[int])
     ship_order.enqueue(session, order_id=7) + 1  # wrong
     ship_order.enqueue(session, order_id=7)  # wrong
+
+
+@jobs.handler
+def workflow(ctx: Context) -> None:
+    assert_type(ctx.wait("one", ship_order.new(7)), Any)
+    assert_type(ctx.wait("one", ship_order.new(7), returns=Visit), Visit)
+    assert_type(ctx.wait("one", Signal("go", own=True), returns=list[int]), list[int])
+    assert_type(ctx.wait("all", [ship_order.new(7)], until="failure", returns=Visit), list[Visit])
+    assert_type(ctx.wait("any", [Signal("go"), timedelta(1)], until="first", returns=Visit), tuple[int, Visit | None])
+    ctx.sleep("nap", datetime.now(UTC))
+    ctx.wait("all", [Signal("go")], until="last")  # wrong
+    print(ctx.wait("one", ship_order.new(7), returns=Visit).colour)  # wrong
+
+
+@jobs.handler
+async def workflow_async(ctx: AsyncContext, order_id: int) -> None:
+    assert_type(await ctx.wait("one", ship_order.new(7), returns=Visit), Visit)
+    assert_type(await ctx.wait("all", [ship_order.new(7)], returns=Visit), list[Visit])
+    ctx.continue_with(workflow_async.new(order_id=8))
+    workflow_async.new(order_id="8")  # wrong
+    ctx.wait("approval", Signal("go"))  # wrong
+    ctx.step("charge", print)  # wrong

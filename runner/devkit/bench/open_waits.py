@@ -47,7 +47,9 @@ WAIT_ROWS: Final = """
     select (select count(*) from mdm.aa_job_wait) + (select count(*) from mdm.aa_job_wait_item)
       + (select count(*) from mdm.aa_job_wait_event)
 """
-WAIT_CALL: Final = re.compile(r"LOG:  duration: [\d.]+ ms  (?:statement|execute ).*mdm\.(?:get_waits|wait_for_jobs)\(")
+WAIT_CALL: Final = re.compile(
+    r"LOG:  duration: [\d.]+ ms  (?:statement|execute ).*mdm\.(?:get_history(?!\(j)|open_waits)\("
+)
 NONE: Final = "no open waits"
 
 
@@ -114,5 +116,5 @@ def plain_jobs(bench: Bench) -> None:
         rows = number_of(conn, WAIT_ROWS)
     what = f"{jobs:,} plain jobs"
     bench.report("workflows", f"{what}: the runner's statements", len(STATEMENT.findall(said)) / jobs, "per job")
-    bench.report("workflows", f"{what}: calls of get_waits and wait_for_jobs", len(WAIT_CALL.findall(said)), "calls")
+    bench.report("workflows", f"{what}: calls of get_history and open_waits", len(WAIT_CALL.findall(said)), "calls")
     bench.report("workflows", f"{what}: rows in the tables of waits", rows, "rows")

@@ -11,7 +11,7 @@ import griffe
 # The names that `jobrunner` exports, by task, with what most people need first.
 GROUPS: Final = {
     "Define and enqueue jobs": "Jobs Kind Options HandlerSettings Settings needs",
-    "Write a handler": "Context Job Chunk",
+    "Write a handler": "Context AsyncContext Job Chunk",
     "Retry, postpone or give up": "RetryLater Snooze PermanentError DeadJob",
     "Wait for jobs and signals": "Signal WaitFailed WaitOutcome",
     "Look up jobs": "JobStatus JobCounts",

@@ -20,8 +20,10 @@ ENGINE: Final = {
     "Report many jobs at once": (
         "finish_jobs finish_jobs_atomically end_job_writes fail_jobs release_jobs release_unstarted_jobs"
     ),
-    "Save steps and results": "save_step get_step save_steps",
-    "Wait for jobs and signals": "wait_for_jobs get_waits send_signal get_signal",
+    "Save steps and results": "save_step get_step save_steps save_step_text forget_steps",
+    "Wait for jobs and signals": (
+        "wait_for_jobs open_waits get_waits get_history continue_job send_signal put_signal get_signal"
+    ),
     "Share values between jobs": "put_value get_values delete_values add_value_part get_value_parts",
     "Configure kinds and limits": (
         "set_job_kind pause_kind resume_kind set_tenant_limit set_default_rate_limits declare_job_kind "
@@ -30,10 +32,10 @@ ENGINE: Final = {
     "Schedule jobs": "set_schedule alter_schedule pause_schedule resume_schedule run_schedule drop_schedule next_time",
     "Cancel, replay and delete jobs": (
         "cancel_job stop_job stop_jobs replay_job replay_jobs run_job_now retry_jobs discard_job discard_jobs "
-        "purge_tenant"
+        "count_affected_children purge_tenant"
     ),
     "Find and inspect jobs": (
-        "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch job_workflow"
+        "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch job_workflow job_wait"
     ),
     "Monitor the queue": (
         "job_overview job_backlog job_runners job_tenants job_stats job_minutes job_metrics count_jobs count_runners "

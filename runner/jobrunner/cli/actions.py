@@ -15,9 +15,10 @@ from jobrunner.cli.filters import warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import show
 from jobrunner.db.call import Call
-from jobrunner.db.queries.operator import get_job
+from jobrunner.db.queries.operator import count_affected_children, get_job
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError
+from jobrunner.formatting import CASCADING, with_children
 
 JOB_ERROR_CLASS: Final = "MJ"  # these SQLSTATEs refuse one job, and leave the others possible
 SHOWN: Final = 20  # more jobs than this are counted instead of listed
@@ -47,7 +48,7 @@ def one_by_one(
         gone = (None, None, "gone", None, None)
         states = [row for job_id in jobs for row in session.run(get_job(job_id=job_id)) or [(job_id, *gone)]]
         show(["job_id", "kind", "tenant", "status", "attempts", "last_error"], states, as_json=as_json)
-        if not confirmed(f"{verb} {jobs_text(len(jobs))}?"):
+        if not confirmed(f"{verb} {jobs_text(len(jobs))}{_children(session, verb, jobs)}?"):
             return
     outcomes = [_outcome(session.run, job_id, act(job_id)) for job_id in jobs]
     show(Outcome._fields, outcomes, as_json=as_json)
@@ -72,16 +73,17 @@ def in_bulk(
     if not yes:
         planned = session.run(call(dry_run=True))
         _show_outcomes(planned, limit, none, as_json=as_json)
-        count = sum(outcome.startswith("would_") for _, outcome in planned)
+        changed = [job_id for job_id, outcome in planned if outcome.startswith("would_")]
+        count = len(changed)
         which = jobs_text(count) if count == len(planned) else f"{count} of these {jobs_text(len(planned))}"
-        if not count or not confirmed(f"{verb} {which}?"):
+        if not count or not confirmed(f"{verb} {which}{_children(session, verb, changed)}?"):
             return
     _show_outcomes(session.run(call(dry_run=False)), limit, none, as_json=as_json)
 
 
 def confirmed(question: str) -> bool:
     """Ask on a terminal; elsewhere say that --yes is needed."""
-    if sys.stdin.isatty() and sys.stderr.isatty():
+    if _is_interactive():
         return typer.confirm(question, err=True)
     typer.echo("nothing was changed: add --yes to confirm", err=True)
     return False
@@ -90,6 +92,18 @@ def confirmed(question: str) -> bool:
 def jobs_text(count: int) -> str:
     """Write a number of jobs."""
     return f"{count} job" if count == 1 else f"{count} jobs"
+
+
+def _children(session: Session, verb: str, job_ids: Sequence[int]) -> str:
+    """Return the end of the question. Without a terminal nothing is asked, so the number is also printed."""
+    text = with_children(verb, session.run(count_affected_children(verb, job_ids))) if verb in CASCADING else ""
+    if text and not _is_interactive():
+        typer.echo(f"this would {verb} {jobs_text(len(job_ids))}{text}", err=True)
+    return text
+
+
+def _is_interactive() -> bool:
+    return sys.stdin.isatty() and sys.stderr.isatty()
 
 
 def _show_outcomes(outcomes: Outcomes, limit: int, none: str, *, as_json: bool) -> None:

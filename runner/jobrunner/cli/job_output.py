@@ -57,7 +57,7 @@ def _field(job: Any, name: str) -> Any:
         case "attempts":
             return f"{job.attempts}/{job.max_attempts}"
         case "at" if job.at == WAITING_TIME:
-            return "on hold"
+            return "waiting"
         case "duration_seconds":
             return duration(job.duration_seconds)
     return getattr(job, name)

@@ -24,7 +24,12 @@ ENQUEUE_BATCH: Final = """
 SEND_SIGNAL: Final = """
     select mdm.send_signal(a.key, a.value, a.tenant_id, a.keep)
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (key text, value jsonb, tenant_id uuid, keep interval)"""
+PUT_SIGNAL: Final = """
+    select mdm.put_signal(a.key, a.value, a.options)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (key text, value jsonb, options jsonb)"""
 GET_SIGNAL: Final = "select s.value::text from mdm.get_signal(cast(cast({} as text) as jsonb) ->> 0) s"
+CONTINUE: Final = "select mdm.continue_job(%s, %s, %s::text::jsonb)"  # for ctx.write
+HAS_WRITTEN: Final = "select pg_current_xact_id_if_assigned() is not null"
 MAY_USE_ROLES: Final = """
     select r.rolsuper or r.rolcreaterole or coalesce(pg_has_role(to_regrole('mdm_owner'), 'member'), false)
     from pg_catalog.pg_roles r

@@ -12,8 +12,9 @@ WAITING: Final = """
     order by j.id"""
 CLAIMED: Final = """
     select (to_jsonb(j) || jsonb_build_object('steps', (
-      select jsonb_object_agg(s.name, s.value::text) from mdm.aa_job_step s where s.job_id = j.id), 'waits', (
-      select jsonb_object_agg(w.name, w.outcomes::text) from mdm.get_waits(j.id, j.lease_no) w)))::text"""
+      select jsonb_object_agg(s.name, mdm._step_text(s.value, s.value_text))
+      from mdm.aa_job_step s
+      where s.job_id = j.id), 'history', mdm.get_history(j.id, j.lease_no)::text))::text"""
 # Each call refers to the result of the one before, so that the claim runs last and sees the jobs that became due.
 # A test does not wait for rates, so the buckets are refilled. Without the limit the planner expects a million rows, and
 # spends a second on JIT.
@@ -43,16 +44,14 @@ ENDED_JOB: Final = """
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (
       id bigint, lease_no bigint, steps jsonb, message text, retryable boolean, seconds float, waits text)"""
 SAVE_STEPS: Final = f"""
-    select count(mdm.save_step(j.id, j.lease_no, s.step ->> 0, cast(s.step ->> 1 as jsonb))) {ENDED_JOB}
+    select count(mdm.save_step_text(j.id, j.lease_no, s.step ->> 0, s.step ->> 1)) {ENDED_JOB}
     cross join lateral jsonb_array_elements(j.steps) s (step)"""
 FINISH: Final = f"select mdm.finish_job(j.id, j.lease_no)::text {ENDED_JOB}"
 FAIL: Final = f"""
     select mdm.fail_job(j.id, j.lease_no, j.message, j.retryable, make_interval(secs => j.seconds))::text {ENDED_JOB}"""
 RELEASE: Final = f"""
     select mdm.release_job(j.id, j.lease_no, make_interval(secs => j.seconds), j.message)::text {ENDED_JOB}"""
-WAIT: Final = f"""
-    select count(mdm.wait_for_jobs(j.id, j.lease_no, w.name, w.jobs, w.timeout)) {ENDED_JOB}
-    cross join lateral jsonb_to_recordset(cast(j.waits as jsonb)) as w (name text, jobs jsonb, timeout interval)"""
+WAIT: Final = f"select mdm.open_waits(cast(j.waits as jsonb))::text {ENDED_JOB}"
 CLEAR: Final = """
     with signals as (delete from mdm.aa_job_signal)
     select mdm._delete_jobs(array(select j.id from mdm.aa_job j), cast({} as text), null)::text"""

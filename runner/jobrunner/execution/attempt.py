@@ -7,19 +7,21 @@ of a test.
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from inspect import iscoroutinefunction
 from time import sleep
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
+from jobrunner.client.queries import CONTINUE
 from jobrunner.errors import Cancelled, PermanentError
+from jobrunner.execution.atomic_blocks import AtomicBlocks, Depths
+from jobrunner.execution.history import Contradiction, History
 from jobrunner.execution.outcome import (
     DONE,
     DroppedResult,
@@ -30,9 +32,11 @@ from jobrunner.execution.outcome import (
     failed,
     outcome_of,
 )
-from jobrunner.execution.steps import UNAWAITED, Steps, encode_progress, is_in_step
-from jobrunner.execution.waits import UNAWAITED as UNAWAITED_WAIT
-from jobrunner.execution.waits import SavedWaits, Wait, Waits
+from jobrunner.execution.steps import Steps, encode_progress
+from jobrunner.execution.task_state import is_in_step
+from jobrunner.execution.unawaited import Call, Unawaited
+from jobrunner.execution.waits import Wait
+from jobrunner.payload.encoding import dump
 
 if TYPE_CHECKING:
     from jobrunner.execution.writes import Writes
@@ -87,7 +91,8 @@ class Attempt(ABC):
     # Most jobs change none of these, and so do not pay for setting them.
     job_count = 1  # more in a call of a bulk handler
     writes: Writes | None = None
-    committed_writes: str | None = None  # the JSON text of that step, if an earlier run has saved it
+    saved_history: str | None = None  # what has come with the claim, from mdm.get_history
+    outer_blocks: Depths | None = None  # of Django, at the start; None if no wait unwinds the handler
     forced_outcome: Outcome | None = None  # a wait has ended the run, whatever the handler does next
     has_used_connection = False
     early_finish = EarlyFinish.NONE
@@ -95,8 +100,12 @@ class Attempt(ABC):
     _connection: Any = None  # set once connection() has begun a transaction
     _in_chunk = False
     _is_closed = False
+    _history: History | None = None
     _steps: Steps | None = None
-    _waits: Waits | None = None
+    _unawaited: Unawaited | None = None
+    _turn: asyncio.Lock | None = None  # concurrent waits go in the same order in every run
+    _loading: asyncio.Lock | None = None  # concurrent steps read the history once
+    _has_successor = False
     _has_unsaved_chunk = False  # a chunk outside any step, which every run would repeat
 
     # -- for the handler
@@ -112,6 +121,11 @@ class Attempt(ABC):
             self._require_unfinished("write()")  # another thread may have ended the run meanwhile
             self.writes = self.writes or Writes(self.job_count)
             self.writes.add(statement, notifies=notifies)
+            if self._history is not None:
+                try:
+                    self._history.check_write(len(self.writes.statements) - 1, statement)
+                except Contradiction as error:
+                    self._stop(error)
 
     def connection(self) -> Any:
         if self._connection is None or self._is_closed:
@@ -156,11 +170,21 @@ class Attempt(ABC):
     def step(self, name: str, function: Callable[[], object]) -> Any:
         return self.run_step(name, function, in_coroutine=False)
 
-    def wait(self, name: str, awaited: object, *, timeout: object = None) -> Any:
-        return self.run_wait(Wait.of(name, awaited, timeout), in_coroutine=False)
+    def wait(
+        self, name: str, awaited: object, *, timeout: object = None, until: str = "all", returns: Any = None
+    ) -> Any:
+        return self.run_wait(Wait.of(name, awaited, timeout, until, returns), in_coroutine=False)
 
     def sleep(self, name: str, duration: object) -> Any:
         return self.run_wait(Wait.sleep(name, duration), in_coroutine=False)
+
+    def continue_with(self, job: Mapping[str, Any]) -> None:
+        if not (isinstance(job, Mapping) and "job_kind" in job):
+            raise TypeError("continue_with() takes a job from `new`: ctx.continue_with(renew.new(month=13))")
+        if self._has_successor:
+            raise RuntimeError("continue_with() was called twice: a job has one successor")
+        self.write(CONTINUE, [*self._lease_key(), dump(job)])
+        self._has_successor = True
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         self._store_progress(encode_progress(done, total, note))
@@ -173,37 +197,56 @@ class Attempt(ABC):
 
     def run_step(self, name: str, function: Callable[[], object], *, in_coroutine: bool) -> Any:
         with self._thread_lock():
-            steps = self._steps = self._steps or Steps(self.logger)
+            if self._steps is None:
+                blocks = None if self.outer_blocks is None else AtomicBlocks(self.outer_blocks)
+                self._steps = Steps(self._get_history(), blocks, self._stop, self.logger)
+            steps = self._steps
+            call = steps.begin(name)
+
+        async def run(pending: Call) -> Any:
+            self._refuse_forgotten(await self._get_unawaited().start(pending))
+            self._require_no_transaction("step()")
+            await self._complete_history_async()
+            return await steps.run_async(call, function, self._checked_store_async)
+
         if in_coroutine or self._is_on_event_loop or iscoroutinefunction(function):
-            return steps.run_async(name, function, self._checked_store_async)
-        return steps.run(name, function, self._checked_store)
+            return run(self._get_unawaited().add(call.name, is_wait=False))
+        self._require_no_transaction("step()")
+        if self._unawaited is not None:
+            self._refuse_forgotten(self._unawaited.forgotten_wait())
+        self._complete_history()
+        return steps.run(call, function, self._checked_store)
 
     def run_wait(self, wait: Wait, *, in_coroutine: bool) -> Any:
         """Running steps of other tasks and threads end first. One that is not saved yet would run again."""
-        waits = self._get_waits()
+        history = self._get_history()
+        history.go_on()
 
-        async def run() -> Any:
-            waits.unawaited -= 1
+        async def run(pending: Call) -> Any:
+            self._refuse_forgotten(await self._get_unawaited().start(pending))
             self._refuse_wait_in_step()
-            async with waits.turn:
-                if waits.saved is None:
-                    waits.saved = await self._load_waits_async()
+            is_first = self._turn is None
+            self._turn = self._turn or asyncio.Lock()
+            async with self._turn:
+                await self._complete_history_async()
+                if is_first:
+                    await asyncio.sleep(0)  # the other tasks begin, whether or not the history had to be read
                 while self._has_running_step():
                     await asyncio.sleep(STEP_POLL_SECONDS)
                 self._check_wait()
-                waits.use(wait.name)
+                history.use_name(wait.name)
                 return await self._serve_wait_async(wait)
 
         if in_coroutine or self._is_on_event_loop:
-            waits.unawaited += 1
-            return run()
+            return run(self._get_unawaited().add(wait.name, is_wait=True))
         self._refuse_wait_in_step()
+        if self._unawaited is not None:
+            self._refuse_forgotten(self._unawaited.forgotten_wait())
         while self._has_running_step():
             sleep(STEP_POLL_SECONDS)
         self._check_wait()
-        if waits.saved is None:
-            waits.saved = self._load_waits()
-        waits.use(wait.name)
+        self._complete_history()
+        history.use_name(wait.name)
         return self._serve_wait(wait)
 
     @property
@@ -223,15 +266,13 @@ class Attempt(ABC):
         """
         self._is_closed = True
         if self.forced_outcome is not None:
-            # A refusal that the handler has let through also has the handler's line by now.
-            is_same = outcome.error is not None and outcome.error is self.forced_outcome.error
-            return outcome if is_same else self.forced_outcome
-        if self.committed_writes is not None and outcome.verdict is Verdict.DONE:
+            return self._overrule(outcome, self.forced_outcome)
+        if self.saved_history is not None and outcome.verdict is Verdict.DONE:
             try:
                 self._refuse_repeated_writes()
             except PermanentError as error:
                 outcome = outcome_of(error)
-        is_simple = self._steps is None and self._waits is None and not self.has_used_connection
+        is_simple = self._history is None and not self.has_used_connection
         if is_simple and self.early_finish is _NOT_FINISHED:
             return outcome
         if outcome.verdict is Verdict.DONE and (mistake := self._find_mistake()):
@@ -243,11 +284,18 @@ class Attempt(ABC):
             self._note_late(outcome if outcome.result is None else failed(LATE_RESULT))
         return DONE if self._early_result is None else Outcome(Verdict.DONE, result=self._early_result)
 
+    def _overrule(self, outcome: Outcome, forced: Outcome) -> Outcome:
+        if outcome.error is None:
+            return forced
+        if outcome.error is forced.error:  # a refusal that the handler has let through also has its line by now
+            return outcome
+        if forced.verdict is Verdict.WAITING and self._get_history().forget_unhandled(outcome.error):
+            return replace(forced, waits=self._get_history().encode_waits())
+        return forced
+
     def _find_mistake(self) -> str | None:
-        if self._steps is not None and self._steps.unawaited:
-            return UNAWAITED
-        if self._waits is not None and self._waits.unawaited:
-            return UNAWAITED_WAIT
+        if self._unawaited is not None and (forgotten := self._unawaited.first()):
+            return forgotten.complaint
         if self._in_chunk or self.early_finish is EarlyFinish.FAILED:
             return UNCOMMITTED
         return {Transaction.ABORTED: ABORTED, Transaction.LOST: UNUSABLE}.get(self.transaction)
@@ -282,44 +330,81 @@ class Attempt(ABC):
             raise PermanentError(
                 "wait() after a chunk, which every later run would repeat: put the chunk in ctx.step()"
             )
+        if self._has_successor:
+            raise PermanentError("wait() after continue_with(): return from the handler, and wait in the new job")
         self.raise_if_cancelled()
 
-    def _get_waits(self) -> Waits:
+    def _refuse_forgotten(self, forgotten: Call | None) -> None:
+        if forgotten is not None:
+            self._require_unfinished("step()")  # a wait that has ended the run may have cancelled its task
+            self._stop(RuntimeError(forgotten.complaint))
+
+    def _stop(self, error: Exception) -> NoReturn:
+        """End the run with an error. A handler that caught it could take another path, or commit refused writes."""
+        if self.forced_outcome is None:
+            self.forced_outcome = outcome_of(error)
+        raise error
+
+    def _get_unawaited(self) -> Unawaited:
         with self._thread_lock():
-            self._waits = self._waits or Waits(json.loads(self.committed_writes or "{}"))
-            return self._waits
+            self._unawaited = self._unawaited or Unawaited()
+            return self._unawaited
+
+    def _get_history(self) -> History:
+        if self._history is None:
+            with self._thread_lock():
+                self._history = self._history or History(self.saved_history, is_first_run=self._is_first_run)
+        return self._history
+
+    def _complete_history(self) -> None:
+        if not self._get_history().is_loaded:
+            text = self._load_history()
+            with self._thread_lock():
+                self._get_history().load(text)
+
+    async def _complete_history_async(self) -> None:
+        if not self._get_history().is_loaded:
+            self._loading = self._loading or asyncio.Lock()
+            async with self._loading:
+                if not self._get_history().is_loaded:
+                    text = await self._load_history_async()
+                    with self._thread_lock():
+                        self._get_history().load(text)
 
     def _serve_wait(self, wait: Wait) -> Any:
         """Return the wait's result, or end the run."""
-        waits = self._get_waits()
+        history = self._get_history()
         with self._thread_lock():
             self._require_unfinished("wait()")  # another thread's wait may have come first
             try:
-                self._drop_committed_writes(waits, wait)
-                outcomes = waits.outcomes(wait)
+                outcomes = history.outcomes(wait)
+                if history.has_committed(wait, self.writes):
+                    self.writes = None
                 if outcomes is None:
-                    self.forced_outcome = self._suspension(waits, wait)
-                    raise Suspended(self.forced_outcome)
-            except PermanentError as error:  # a handler that caught it could commit the refused statements
-                self.forced_outcome = outcome_of(error)
-                raise
+                    self._suspend(history, wait)
+            except PermanentError as error:
+                self._stop(error)
         return wait.result(outcomes)
 
     async def _serve_wait_async(self, wait: Wait) -> Any:
         return self._serve_wait(wait)
 
-    def _drop_committed_writes(self, waits: Waits, wait: Wait) -> None:
-        if self.writes is not None and wait.name in waits.committed:
-            waits.refuse_more(wait.name, self.writes.count_own())
-            self.writes = None
-
-    def _suspension(self, waits: Waits, wait: Wait) -> Outcome:
-        committed = None
-        if self.writes is not None and self.writes.statements:
-            statements = self.writes.count_own()
-            waits.refuse_skipped()
-            committed = json.dumps({**waits.committed, wait.name: statements})
-        return Outcome(Verdict.WAITING, wait.name, waits=waits.encode_new(), committed_writes=committed)
+    def _suspend(self, history: History, wait: Wait) -> NoReturn:
+        if self._steps is not None and self._steps.blocks and (names := self._steps.blocks.uncommitted_steps()):
+            self._forget_steps(names)
+            error = PermanentError(
+                f"wait {wait.name!r} would roll back the rows that step {names[0]!r} has written inside atomic(), so "
+                "that step is not saved: put atomic() inside the step, or end it before the wait"
+            )
+            self.forced_outcome = outcome_of(error)
+        else:
+            history.commit_errors()
+            committed = history.commit_writes(self.writes)
+            self.forced_outcome = Outcome(
+                Verdict.WAITING, wait.name, waits=history.encode_waits(), committed_writes=committed
+            )
+            self.writes = self.writes if committed else None
+        raise Suspended(self.forced_outcome)
 
     def _thread_lock(self, name: str = "_state_lock") -> threading.RLock:
         """Guards what a handler's threads share. It is made on first use, because most jobs never need it."""
@@ -327,8 +412,8 @@ class Attempt(ABC):
         return lock
 
     def _refuse_repeated_writes(self) -> None:
-        if self.writes is not None and self.committed_writes is not None:
-            self._get_waits().refuse_skipped()
+        if self.writes is not None and self.saved_history is not None:
+            self._get_history().refuse_skipped()
 
     def _note_finish(self, accepted: bool) -> None:
         self.early_finish = EarlyFinish.ACCEPTED if accepted else EarlyFinish.FAILED
@@ -411,10 +496,23 @@ class Attempt(ABC):
     async def _store_step_async(self, name: str, text: str | None) -> str | None: ...
 
     @abstractmethod
-    def _load_waits(self) -> SavedWaits: ...
+    def _forget_steps(self, names: list[str]) -> None: ...
+
+    @property
+    @abstractmethod
+    def _is_first_run(self) -> bool:
+        """Whether the job can have no waits, so that its history need not be read."""
 
     @abstractmethod
-    async def _load_waits_async(self) -> SavedWaits: ...
+    def _load_history(self) -> str:
+        """Return the whole of mdm.get_history."""
+
+    @abstractmethod
+    async def _load_history_async(self) -> str: ...
+
+    @abstractmethod
+    def _lease_key(self) -> tuple[int, int]:
+        """Return the job's ID and lease number."""
 
     @abstractmethod
     def _store_progress(self, text: str) -> None: ...

@@ -124,11 +124,14 @@ class BulkCall:
     def step(self, name: str, function: object) -> NoReturn:
         _refuse("step()")
 
-    def wait(self, name: str, awaited: object, *, timeout: object = None) -> NoReturn:
+    def wait(self, name: str, awaited: object, **options: object) -> NoReturn:
         _refuse("wait()")
 
     def sleep(self, name: str, duration: object) -> NoReturn:
         _refuse("sleep()")
+
+    def continue_with(self, job: object) -> NoReturn:
+        _refuse("continue_with()")
 
     # -- for the runner and for tests
 

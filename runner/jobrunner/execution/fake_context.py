@@ -19,8 +19,9 @@ from jobrunner.client.transaction import query
 from jobrunner.execution.inline import LOGGER
 from jobrunner.execution.inline_waits import DirectAttempt
 from jobrunner.execution.outcome import DONE, Verdict, await_result
+from jobrunner.execution.task_state import RECORDED
 from jobrunner.execution.unfinished import raise_if_unfinished
-from jobrunner.execution.waits import RECORDED, Wait
+from jobrunner.execution.waits import Wait
 from jobrunner.job import DESCRIBED, Handler, Job
 from jobrunner.payload.encoding import dump
 
@@ -70,14 +71,18 @@ class FakeContext:
         """Call the function, and return its result as JSON would. In an async handler, await the call."""
         return self._attempt().run_step(name, function, in_coroutine=_is_in_coroutine(sys._getframe(1)))
 
-    def wait(self, name: str, awaited: Any, *, timeout: Any = None) -> Any:
+    def wait(self, name: str, awaited: Any, *, timeout: Any = None, until: str = "all", returns: Any = None) -> Any:
         """Call the handlers of the jobs, and look up the signals. In an async handler, await the call."""
-        wait = Wait.of(name, awaited, timeout)
+        wait = Wait.of(name, awaited, timeout, until, returns)
         return self._attempt().run_wait(wait, in_coroutine=_is_in_coroutine(sys._getframe(1)))
 
     def sleep(self, name: str, duration: Any) -> Any:
         """Return at once. In an async handler, await the call."""
         return self._attempt().run_wait(Wait.sleep(name, duration), in_coroutine=_is_in_coroutine(sys._getframe(1)))
+
+    def continue_with(self, job: Mapping[str, Any]) -> None:
+        """Raise RuntimeError, because a successor needs a queue. Use `run_due`."""
+        self._attempt().continue_with(job)
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         """Accept a progress report."""
@@ -94,7 +99,7 @@ class FakeContext:
     def _get_transaction(self) -> Any:
         return self._transaction
 
-    def _get_signal(self, key: str) -> Any:
+    def _get_signal(self, key: str, *, is_own: bool) -> Any:
         return [dump(self._signals[key])] if key in self._signals else []
 
     def _attempt(self) -> DirectAttempt:
@@ -124,8 +129,8 @@ class InlineContext(FakeContext):
     def _get_transaction(self) -> Any:
         return self._find_transaction()
 
-    def _get_signal(self, key: str) -> Any:
-        return query(self._find_transaction(), GET_SIGNAL, dump([key]), list)
+    def _get_signal(self, key: str, *, is_own: bool) -> Any:
+        return [] if is_own else query(self._find_transaction(), GET_SIGNAL, dump([key]), list)  # it has no job
 
 
 def inline_job(job_kind: str, payload: dict[str, Any]) -> Job:

@@ -17,7 +17,6 @@ from jobrunner.execution.bulk import NO_COMMIT
 from jobrunner.execution.completion import Completion
 from jobrunner.execution.coroutines import running_loop
 from jobrunner.execution.outcome import Outcome
-from jobrunner.execution.waits import SavedWaits
 from jobrunner.logs import JobLogger
 
 if TYPE_CHECKING:  # it imports psycopg, which an application with another driver may lack
@@ -37,7 +36,7 @@ class Caller(Protocol):
     def _get_transaction(self) -> Any:
         """Return the caller's connection or session, or None."""
 
-    def _get_signal(self, key: str) -> Any:
+    def _get_signal(self, key: str, *, is_own: bool) -> Any:
         """Return a list with the JSON text of a signal's value, which is empty if it is unsent. It may be awaitable."""
 
 
@@ -46,7 +45,7 @@ class InlineAttempt(Attempt):
 
     Attributes:
         saved: The JSON texts of its steps.
-        saved_waits: Those of its earlier runs.
+        lease_key: The ID and lease number of its job.
         last_progress: As JSON.
         is_job: Whether it stands for a job in a runner. If not, it is a part of its caller's work: it gets the caller's
             connection as it is, and leaves settings and deferred checks to the caller's commit.
@@ -57,7 +56,7 @@ class InlineAttempt(Attempt):
     def __init__(self, caller: Caller, *, is_job: bool = True, is_atomic: bool = False) -> None:
         self.caller = caller
         self.saved: dict[str, str] = {}
-        self.saved_waits: SavedWaits = {}
+        self.lease_key = (0, 0)
         self.last_progress: str | None = None
         self.is_job = is_job
         self.is_atomic = is_atomic
@@ -186,12 +185,22 @@ class InlineAttempt(Attempt):
     async def _store_step_async(self, name: str, text: str | None) -> str | None:
         return self._store_step(name, text)
 
-    def _load_waits(self) -> SavedWaits:
-        return self.saved_waits
+    def _forget_steps(self, names: list[str]) -> None:
+        for name in names:
+            self.saved.pop(name, None)
 
-    async def _load_waits_async(self) -> SavedWaits:
-        await asyncio.sleep(0)  # the handler's other tasks run meanwhile, as in a runner
-        return self.saved_waits
+    @property
+    def _is_first_run(self) -> bool:
+        return self.saved_history is None
+
+    def _load_history(self) -> str:
+        return self.saved_history or ""  # a test's claim brings all of it
+
+    async def _load_history_async(self) -> str:
+        return self._load_history()
+
+    def _lease_key(self) -> tuple[int, int]:
+        return self.lease_key
 
     def _store_progress(self, text: str) -> None:
         self.last_progress = text

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from inspect import isawaitable
-from typing import Any
+from typing import Any, Final
 from uuid import UUID
 
 from jobrunner.client.default import DefaultConnection, awaited
@@ -13,12 +13,12 @@ from jobrunner.errors import PermanentError
 from jobrunner.execution.coroutines import run_blocking, running_loop
 from jobrunner.execution.inline import Caller, InlineAttempt
 from jobrunner.execution.outcome import to_json
-from jobrunner.execution.waits import Wait
+from jobrunner.execution.waits import Item, Saved, Wait, is_sleep
 from jobrunner.job import Handler
 from jobrunner.payload.encoding import dump
 
 Resolve = Callable[[Callable[[], Any]], Awaitable[Any]]  # calls a function, and waits for its answer if need be
-Saved = dict[str, Any]  # an outcome, as mdm.wait_for_jobs returns it
+PENDING: Final[Saved] = {"status": "pending"}
 
 
 class CannotWait(RuntimeError):
@@ -47,6 +47,9 @@ class DirectAttempt(InlineAttempt):
         self._run_child = run_child
         self._cause: Exception | None = None
 
+    def _lease_key(self) -> tuple[int, int]:
+        raise CannotWait("a direct call cannot continue in a new job: enqueue the job, and use run_due in a test")
+
     def _serve_wait(self, wait: Wait) -> Any:
         try:
             self._run(wait, _blocking).send(None)  # with `_blocking`, the coroutine never yields
@@ -62,17 +65,39 @@ class DirectAttempt(InlineAttempt):
         await resolve(self.commit)  # the children may need what has been written so far
         self.writes = None
         self._cause = None
-        outcomes = [await self._outcome(wait, item, resolve) for item in wait.items]
+        outcomes = await (self._first if wait.until == "first" else self._in_order)(wait, resolve)
         try:
             return wait.result(outcomes)
         except PermanentError as error:
             raise error from self._cause
 
-    async def _outcome(self, wait: Wait, item: Mapping[str, Any], resolve: Resolve) -> Saved:
-        if "sleep" in item:
+    async def _in_order(self, wait: Wait, resolve: Resolve) -> list[Saved]:
+        outcomes: list[Saved] = [PENDING] * len(wait.items)
+        for place, item in enumerate(wait.items):
+            outcomes[place] = await self._outcome(wait, item, resolve)
+            if wait.until == "failure" and outcomes[place]["status"] not in ("done", "timeout"):
+                return [PENDING if each["status"] == "timeout" else each for each in outcomes]
+        return outcomes
+
+    async def _first(self, wait: Wait, resolve: Resolve) -> list[Saved]:
+        """A signal that has been sent comes first, then the first job, and then the time."""
+        items = wait.items
+        sent = [place for place, item in enumerate(items) if "signal" in item and await self._signal(item, resolve)]
+        jobs = [place for place, item in enumerate(items) if "job_kind" in item]
+        places = sent or jobs or [place for place, item in enumerate(items) if is_sleep(item)]
+        if not places:
+            return await self._in_order(wait, resolve)
+        outcome = await self._outcome(wait, items[places[0]], resolve)
+        return [outcome if place == places[0] else PENDING for place in range(len(items))]
+
+    async def _signal(self, item: Item, resolve: Resolve) -> Any:
+        return await resolve(lambda: self.caller._get_signal(item["signal"], is_own="own" in item))
+
+    async def _outcome(self, wait: Wait, item: Item, resolve: Resolve) -> Saved:
+        if is_sleep(item):
             return {"status": "done"}
         if "signal" in item:
-            sent = await resolve(lambda: self.caller._get_signal(item["signal"]))
+            sent = await self._signal(item, resolve)
             if not sent and wait.timeout is None:
                 raise CannotWait(
                     f"the signal {item['signal']!r} has not been sent, and a direct call cannot wait: "

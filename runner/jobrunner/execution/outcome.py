@@ -6,7 +6,7 @@ import inspect
 import json
 import logging
 import os
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any, Final, TypeVar
@@ -50,7 +50,7 @@ class Outcome:
     traceback: str | None = None
     result: str | None = None  # what the handler returned, as JSON
     error: BaseException | None = None  # what it raised, for log handlers such as Sentry's
-    waits: str | None = None  # the calls of mdm.wait_for_jobs that suspend the job, as JSON
+    waits: Sequence[str] | None = None  # for mdm.open_waits, the members of each JSON object but the job and lease
     committed_writes: str | None = None  # the new value of that step, if writes commit with the wait
 
     def in_attempt(self, attempts: int, max_attempts: int) -> Outcome:

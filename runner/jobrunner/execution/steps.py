@@ -2,79 +2,112 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from time import monotonic
+from typing import Any, Final, NoReturn
 
 from jobrunner.client.default import awaited
-from jobrunner.errors import PermanentError
+from jobrunner.errors import Cancelled, LeaseLost, PermanentError
+from jobrunner.execution.atomic_blocks import AtomicBlocks
+from jobrunner.execution.history import Contradiction, History, StepCall
 from jobrunner.execution.outcome import DroppedResult, to_json
+from jobrunner.execution.saved_errors import CannotRebuild, cancelled_after, rebuild_error
+from jobrunner.execution.task_state import inside_step, is_in_step
+from jobrunner.execution.waits import check_name
 from jobrunner.job import COMMITTED_WRITES
 from jobrunner.logs import event
 
 RESERVED_NAMES: Final = ("progress", "result", "traceback")
-# mdm.save_step has the next two rules as well, but could apply them only after the step's function has run.
+# mdm.save_step has this rule as well, but could apply it only after the step's function has run.
 RESERVED_PREFIX: Final = "attempt "
-NAME_BYTES: Final = 200
-
-UNAWAITED: Final = "a step was never awaited, so it did not run: write `await ctx.step(...)` in an async handler"
+CANCEL_MARGIN_SECONDS: Final = 5.0
 
 # Saves a step's JSON text under its name. Given None instead of a text, it returns the saved one, if there is any.
 Store = Callable[[str, str | None], str | None]
 AsyncStore = Callable[[str, str | None], Awaitable[str | None]]
 
-_in_step: Final = ContextVar("in_step", default=False)
-is_in_step: Final = _in_step.get  # whether the caller is a step's function
-
 
 class Steps:
-    """Runs the steps of one attempt."""
+    """Runs the steps of one attempt. `stop` ends the attempt with an error, whatever the handler does next."""
 
-    def __init__(self, logger: logging.LoggerAdapter[logging.Logger]) -> None:
-        self.unawaited = 0
+    def __init__(
+        self,
+        history: History,
+        blocks: AtomicBlocks | None,
+        stop: Callable[[Exception], NoReturn],
+        logger: logging.LoggerAdapter[logging.Logger],
+    ) -> None:
         self.running: list[str] = []  # the steps that have started, and are not saved yet
+        self.blocks = blocks
+        self._history = history
+        self._stop = stop
         self._logger = logger
         self._uses: Counter[str] = Counter()
 
-    def run(self, name: str, function: Callable[[], object], store: Store) -> Any:
-        """Return the saved value of a step. If there is none, call the function and save its value first."""
-        _check_step_name(name)
-        with self._running(name):
-            text = store(name, None)
+    def begin(self, name: object) -> StepCall:
+        """Number a call. One inside another step gets no number, because a later run does not make it."""
+        text = _check_step_name(name)
+        return StepCall(text, 0) if is_in_step() else self._history.next_call(text)
+
+    def run(self, call: StepCall, function: Callable[[], object], store: Store) -> Any:
+        """Repeat what an earlier run saw of a call. If there is nothing, call the function and save its value.
+
+        The store is asked first even so, because that checks the lease before the function acts.
+        """
+        if error := self._history.error_of(call):
+            self._raise_again(call, error)
+        with self._running(call):
+            text = self._history.steps.get(call.name) or store(call.name, None)
             if text is None:
-                with _inside_step():
-                    text = _encode(name, function())
-                store(name, text)
-        return self._use(name, text)
+                with inside_step(), self.blocks.watching(call.name) if self.blocks else nullcontext():
+                    text = _encode(call.name, function())
+                store(call.name, text)
+        return self._use(call.name, text)
 
-    def run_async(self, name: str, function: Callable[[], object], store: AsyncStore) -> Coroutine[Any, Any, Any]:
-        """Return a coroutine that does the same as `run`. The step counts as unawaited until it starts."""
+    async def run_async(self, call: StepCall, function: Callable[[], object], store: AsyncStore) -> Any:
+        """Do the same as `run`. A step that the handler has cancelled before waits to be cancelled again."""
+        if error := self._history.error_of(call):
+            if (seconds := cancelled_after(error)) is not None:
+                await asyncio.sleep(2 * seconds + CANCEL_MARGIN_SECONDS)
+            self._raise_again(call, error)
+        with self._running(call):
+            text = self._history.steps.get(call.name) or await store(call.name, None)
+            if text is None:
+                with inside_step():
+                    text = _encode(call.name, await awaited(function()))
+                await store(call.name, text)
+        return self._use(call.name, text)
 
-        async def run() -> Any:
-            self.unawaited -= 1
-            with self._running(name):
-                text = await store(name, None)
-                if text is None:
-                    with _inside_step():
-                        text = _encode(name, await awaited(function()))
-                    await store(name, text)
-            return self._use(name, text)
+    def _raise_again(self, call: StepCall, saved: str) -> NoReturn:
+        def stop(reason: str) -> NoReturn:
+            text = f"step {call.name!r} failed in an earlier run, and its error cannot be raised again: {reason}"
+            self._stop(Contradiction(f"{text}. Repair the handler, and replay the job"))
 
-        _check_step_name(name)
-        self.unawaited += 1
-        return run()
+        if cancelled_after(saved) is not None:
+            stop("the handler cancelled the step, as a timeout does, and does not now")
+        try:
+            error = rebuild_error(saved, stop)
+        except CannotRebuild as reason:
+            stop(f"{reason}; a deployment may have renamed or moved it")
+        raise error
 
     @contextmanager
-    def _running(self, name: str) -> Iterator[None]:
-        self.running.append(name)
+    def _running(self, call: StepCall) -> Iterator[None]:
+        started_at = monotonic()
+        self.running.append(call.name)
         try:
             yield
+        except (Exception, asyncio.CancelledError) as error:
+            if call.number and not isinstance(error, Cancelled | LeaseLost):
+                self._history.note_failure(call, error, monotonic() - started_at)
+            raise
         finally:
-            self.running.remove(name)
+            self.running.remove(call.name)
 
     def _use(self, name: str, text: str) -> Any:
         self._uses[name] += 1
@@ -102,21 +135,12 @@ def final_steps(
     return {name: text for name, text in steps.items() if text is not None}
 
 
-@contextmanager
-def _inside_step() -> Iterator[None]:
-    token = _in_step.set(True)
-    try:
-        yield
-    finally:
-        _in_step.reset(token)
-
-
 def _encode(name: str, value: object) -> str:
     return to_json(value, f"the value of step {name!r}")
 
 
-def _check_step_name(name: object) -> None:
-    """Raise PermanentError for a name under which no value can be saved."""
+def _check_step_name(name: object) -> str:
+    """Return the name as text. Raises PermanentError for one under which no value can be saved."""
     text = name if isinstance(name, str) else str(name)  # the driver also sends a number or a UUID as text
     if text in RESERVED_NAMES:
         raise PermanentError(f"a step cannot be called {text!r}: that is where the runner keeps the {text}")
@@ -125,15 +149,4 @@ def _check_step_name(name: object) -> None:
             f"a step cannot be called {text[:50]!r}: names that begin with {RESERVED_PREFIX!r} are reserved for the"
             " errors of failed attempts"
         )
-    check_name(text, "step")
-
-
-def check_name(name: object, what: str) -> str:
-    """Return the name of a step or wait as text. Raises PermanentError if the database could not store it."""
-    text = name if isinstance(name, str) else str(name)
-    if any(character == "\0" or "\ud800" <= character <= "\udfff" for character in text):
-        raise PermanentError(f"the {what} name {text[:50]!r} has a NUL character or a lone surrogate: remove it")
-    size = len(text.encode())
-    if not 1 <= size <= NAME_BYTES:
-        raise PermanentError(f"the {what} name {text[:50]!r} has {size} bytes: use 1 to {NAME_BYTES}")
-    return text
+    return check_name(text, "step")

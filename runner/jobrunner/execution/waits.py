@@ -1,121 +1,114 @@
-"""Waits: what a handler asks for with `ctx.wait` and `ctx.sleep`, and what it gets back. sql/waits has the rules."""
+"""One call of `ctx.wait` or `ctx.sleep`: what the handler asks for, and what it gets back. sql/waits has the rules."""
 
 from __future__ import annotations
 
-import asyncio
-import json
 from collections.abc import Iterable, Mapping
-from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 from jobrunner.context import Signal
 from jobrunner.errors import BAD_ARGUMENT, NOT_ALLOWED, UNKNOWN_KIND, PermanentError, WaitFailed, WaitOutcome
-from jobrunner.execution.steps import check_name
-from jobrunner.payload.encoding import dump
+from jobrunner.payload.decoding import Decoder, Mismatch
 from jobrunner.settings import interval_text
 
-UNAWAITED: Final = "a wait was never awaited: write `await ctx.wait(...)` or `await ctx.sleep(...)` in an async handler"
-SAME_PATH: Final = "let writes and waits depend only on the payload, steps and earlier waits, or write after the wait"
-# The SQLSTATEs with which mdm.wait_for_jobs refuses its arguments; 22 is a value that the server cannot read.
+# The SQLSTATEs with which mdm.open_waits refuses its arguments; 22 is a value that the server cannot read.
 REFUSALS: Final = (UNKNOWN_KIND, BAD_ARGUMENT, NOT_ALLOWED, "22")
+# The database has this rule as well, but could apply it only after a step's function has run.
+NAME_BYTES: Final = 200
+UNTIL: Final = ("all", "first", "failure")
 
-# A token of a `Writes`, and how many of its statements this task or thread has recorded, or inherited at its start.
-RECORDED: Final[ContextVar[tuple[object, int]]] = ContextVar("recorded", default=(None, 0))
-
-# By name, the outcomes of the waits that earlier runs have begun, as JSON. None is a wait that a replay repeats.
-SavedWaits = Mapping[str, str | None]
+Item = Mapping[str, Any]  # an element for mdm.open_waits
+Saved = dict[str, Any]  # its outcome, as the database returns it
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Wait:
-    """One call of `ctx.wait` or `ctx.sleep`. Its items are the elements for mdm.wait_for_jobs."""
+    """What a handler waits for. `returns` is the type of its results, if the handler has named one."""
 
     name: str
-    items: list[Mapping[str, Any]]
+    items: list[Item]
     timeout: str | None = None
     is_list: bool = False
+    until: str = "all"
+    returns: Any = None
 
     @classmethod
-    def of(cls, name: str, awaited: object, timeout: object) -> Wait:
+    def of(cls, name: str, awaited: Any, timeout: object, until: str, returns: Any) -> Wait:
         """Raises TypeError or ValueError for an invalid argument."""
-        is_list = isinstance(awaited, Iterable) and not isinstance(awaited, Mapping | str)
-        items = [_item(each) for each in (awaited if is_list else [awaited])]  # type: ignore[attr-defined]
-        return cls(check_name(name, "wait"), items, interval_text("timeout", timeout), is_list)
+        if until not in UNTIL:
+            raise ValueError(f'until must be "all", "first" or "failure", got {until!r}')
+        is_list = not isinstance(awaited, dict | Mapping | str) and isinstance(awaited, Iterable)
+        items = [_item(each, until) for each in (awaited if is_list else [awaited])]
+        if until == "first" and not (is_list and items):
+            raise ValueError('until="first" needs a list with at least one job, signal or time')
+        return cls(check_name(name, "wait"), items, interval_text("timeout", timeout), is_list, until, returns)
 
     @classmethod
     def sleep(cls, name: str, duration: object) -> Wait:
         if duration is None:
             raise TypeError('sleep() needs a name and a duration: ctx.sleep("embargo", "1h")')
-        return cls(check_name(name, "wait"), [{"sleep": interval_text("duration", duration)}])
+        return cls(check_name(name, "wait"), [_sleep(duration)])
 
-    def result(self, saved: list[dict[str, Any]]) -> Any:
-        """Return what the call returns. Raises WaitFailed unless every outcome is done."""
+    def result(self, saved: list[Saved]) -> Any:
+        """Return what the call returns. Raises WaitFailed unless every outcome that counts is done."""
+        if self.until == "first":
+            counted = [place for place, each in enumerate(saved) if each["status"] != "pending"]
+            if len(counted) == 1 and saved[counted[0]]["status"] == "done":
+                [place] = counted
+                return place, None if is_sleep(self.items[place]) else self._typed(saved[place].get("result"))
+        elif all(each["status"] == "done" for each in saved):
+            results = [self._typed(each.get("result")) for each in saved]
+            return results if self.is_list else results[0]
         outcomes = [WaitOutcome(*map(each.get, WaitOutcome._fields)) for each in saved]  # type: ignore[arg-type]
-        if any(each.status != "done" for each in outcomes):
-            raise WaitFailed(self.name, outcomes)
-        if self.is_list:
-            return [each.result for each in outcomes]
-        if len(outcomes) != 1:
-            raise PermanentError(f"wait {self.name!r} was for a list in an earlier run: give the new wait another name")
-        return outcomes[0].result
+        raise WaitFailed(self.name, outcomes)
+
+    def _typed(self, result: Any) -> Any:
+        if self.returns is None:
+            return result
+        decoder = Decoder()
+        try:
+            result = decoder.load(self.returns, result, "the result")
+        except Mismatch as mismatch:
+            decoder.mismatches.append(str(mismatch))
+        if decoder.mismatches:
+            raise PermanentError(f"wait {self.name!r}: {decoder.mismatches[0]}: correct `returns`, and replay the job")
+        return result
 
 
-def _item(awaited: object) -> Mapping[str, Any]:
-    if isinstance(awaited, Signal):
-        return {"signal": awaited.key}
-    if isinstance(awaited, Mapping) and "job_kind" in awaited:
+def is_sleep(item: Item) -> bool:
+    return "sleep" in item or "sleep_until" in item
+
+
+def _item(awaited: object, until: str) -> Item:
+    if isinstance(awaited, dict | Mapping) and "job_kind" in awaited:
         return awaited
+    if isinstance(awaited, Signal):
+        return {"signal": awaited.key, "own": True} if awaited.own else {"signal": awaited.key}
+    if isinstance(awaited, datetime | timedelta):
+        if until != "first":
+            raise TypeError('wait() takes a time only with until="first": use `timeout`, or ctx.sleep()')
+        return _sleep(awaited)
     raise TypeError(
         f"wait() takes a job from `new`, a Signal or a list of those, got {type(awaited).__name__}: "
         'write ctx.wait("load", load.new(name))'
     )
 
 
-@dataclass(slots=True)
-class Waits:
-    """The waits of one run.
+def _sleep(duration: object) -> Item:
+    if not isinstance(duration, datetime):
+        return {"sleep": interval_text("duration", duration)}
+    if duration.utcoffset() is None:
+        raise ValueError(f"the time {duration} has no time zone: add one, such as tzinfo=UTC")
+    return {"sleep_until": duration.isoformat()}
 
-    Attributes:
-        committed: How many recorded statements have committed with each wait of the earlier runs, if any.
-        saved: None until they have been read.
-        new: Those that this run begins. All but the last are empty, and so have returned at once. They are saved all
-            the same, so that a later run cannot find something to wait for there.
-    """
 
-    committed: dict[str, int]
-    saved: SavedWaits | None = None
-    new: list[Wait] = field(default_factory=list)
-    unawaited: int = 0
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)  # concurrent waits go in the same order in every run
-    _names: set[str] = field(default_factory=set)
-
-    def use(self, name: str) -> None:
-        """A repeated name would return the first outcome at once, and a loop around it would never end."""
-        if name in self._names:
-            raise PermanentError(f'wait {name!r} is used twice: give each wait its own name, such as f"{name}-{{n}}"')
-        self._names.add(name)
-
-    def outcomes(self, wait: Wait) -> list[dict[str, Any]] | None:
-        """Return the outcomes of a wait. None means that the run has to end here."""
-        text = (self.saved or {}).get(wait.name)
-        if text is not None:
-            return list(json.loads(text))
-        self.new.append(wait)
-        return None if wait.items else []
-
-    def refuse_more(self, name: str, statements: int) -> None:
-        """The statements before a wait that has committed some are dropped, so none of them may be new."""
-        if statements > (committed := self.committed[name]):
-            raise PermanentError(
-                f"{statements} statements were recorded before wait {name!r}, and at first {committed}: {SAME_PATH}"
-            )
-
-    def refuse_skipped(self) -> None:
-        """Statements that are still recorded could be those that a skipped wait has committed."""
-        if skipped := self.committed.keys() - self._names:
-            raise PermanentError(f"this run has skipped wait {min(skipped)!r}, which has committed writes: {SAME_PATH}")
-
-    def encode_new(self) -> str:
-        """Return the JSON array of the calls that suspend the job."""
-        return dump([{"name": each.name, "jobs": each.items, "timeout": each.timeout} for each in self.new])
+def check_name(name: object, what: str) -> str:
+    """Return the name of a step or wait as text. Raises PermanentError if the database could not store it."""
+    text = name if isinstance(name, str) else str(name)
+    if "\0" in text or not (text.isascii() or all(not "\ud800" <= character <= "\udfff" for character in text)):
+        raise PermanentError(f"the {what} name {text[:50]!r} has a NUL character or a lone surrogate: remove it")
+    size = len(text.encode())
+    if not 1 <= size <= NAME_BYTES:
+        raise PermanentError(f"the {what} name {text[:50]!r} has {size} bytes: use 1 to {NAME_BYTES}")
+    return text

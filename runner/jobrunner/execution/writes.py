@@ -11,8 +11,7 @@ import psycopg
 
 from jobrunner.db.libpq import CACHED_CHARACTERS, Statement, capture
 from jobrunner.errors import PermanentError
-from jobrunner.execution.steps import is_in_step
-from jobrunner.execution.waits import RECORDED
+from jobrunner.execution.task_state import RECORDED, is_in_step
 
 MAX_STATEMENTS: Final = 1000  # of one job
 MAX_BYTES: Final = 8 * 2**20  # of their texts and parameters
@@ -55,18 +54,21 @@ class Writes:
         token, recorded = RECORDED.get()
         RECORDED.set((self._token, recorded + 1 if token is self._token else 1))
 
+    def are_own(self) -> bool:
+        """Whether there are statements, and the calling task or thread has recorded or inherited them all."""
+        return RECORDED.get() == (self._token, len(self.statements))
+
     def count_own(self) -> int:
         """Count the statements for a wait. Raises PermanentError if another task or thread has recorded any.
 
-        A later run knows them only by their number, and another task may have got further by then, or less far.
+        A later run knows them by their places, and another task may have got further by then, or less far.
         """
-        statements = len(self.statements)
-        if statements and RECORDED.get() != (self._token, statements):
+        if self.statements and not self.are_own():
             raise PermanentError(
                 "wait() after a write() in another task or thread, which a later run could repeat: "
                 "return the values from there, and write them in the task that waits"
             )
-        return statements
+        return len(self.statements)
 
 
 def prepare(sql: Any, params: Any) -> tuple[Statement, bool]:

@@ -11,14 +11,14 @@ from typing import Any, Final, get_type_hints
 
 from jobrunner.client.testing_queries import FAIL, FINISH, RELEASE, SAVE_STEPS, WAIT
 from jobrunner.client.transaction import query
+from jobrunner.execution.atomic_blocks import open_blocks
 from jobrunner.execution.bulk import Bisection, BulkCall
 from jobrunner.execution.coroutines import running_loop
 from jobrunner.execution.fake_context import FakeContext
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, run_handler, write_failed
 from jobrunner.execution.steps import final_steps
-from jobrunner.execution.waits import SavedWaits
-from jobrunner.job import COMMITTED_WRITES, Context, Handler, Job
+from jobrunner.job import Context, Handler, Job
 from jobrunner.payload.decoding import load
 from jobrunner.payload.encoding import dump
 
@@ -28,17 +28,17 @@ _COMMITTING: Final = (Verdict.DONE, Verdict.WAITING)
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Claimed:
-    """A running job, with the JSON texts of the steps and waits that its earlier runs have saved."""
+    """A running job, with the JSON texts of its steps and of its history."""
 
     job: Job
     steps: dict[str, str]
-    waits: SavedWaits
+    history: str
 
     @classmethod
     def from_json(cls, text: str) -> Claimed:
         row = json.loads(text)
         job = Job(**{name: load(hint, row[name]) for name, hint in get_type_hints(Job).items()})
-        return cls(job, row["steps"] or {}, row["waits"] or {})
+        return cls(job, row["steps"] or {}, row["history"])
 
 
 class ClaimedCall:
@@ -58,8 +58,9 @@ class ClaimedCall:
         self._raise_errors = raise_errors
         self._attempt = InlineAttempt(FakeContext(transaction), is_atomic=not raise_errors)
         self._attempt.saved.update(jobs[0].steps)
-        self._attempt.saved_waits = jobs[0].waits
-        self._attempt.committed_writes = jobs[0].steps.get(COMMITTED_WRITES)
+        self._attempt.saved_history = jobs[0].history
+        self._attempt.lease_key = (self.job.id, self.job.lease_no)
+        self._attempt.outer_blocks = open_blocks()
         self._attempt.job_count = len(jobs)
         self._attempt.is_bulk = bisection is not None
         self._bulk = BulkCall((each.job for each in jobs), self._attempt)
@@ -125,6 +126,7 @@ class ClaimedCall:
         attempt = self._attempt
         steps = {name: text for name, text in attempt.saved.items() if name not in self._jobs[0].steps}
         steps |= final_steps(attempt.last_progress, outcome.result, outcome.traceback, outcome.committed_writes)
+        lease = f'"job_id":{claimed.job.id},"lease_no":{claimed.job.lease_no}'
         ending = {
             "id": claimed.job.id,
             "lease_no": claimed.job.lease_no,
@@ -132,7 +134,7 @@ class ClaimedCall:
             "message": outcome.text,
             "retryable": outcome.retryable,
             "seconds": outcome.after_seconds,
-            "waits": outcome.waits,
+            "waits": "[" + ",".join(f"{{{lease},{text}}}" for text in outcome.waits or ()) + "]",
         }
         if steps:
             yield query(self._transaction, SAVE_STEPS, dump(ending), list)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any, Final, LiteralString
 from uuid import UUID
 
@@ -14,7 +15,7 @@ from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries import dashboard, limits, operator, webhooks
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
-from jobrunner.formatting import signal_value
+from jobrunner.formatting import CASCADING, signal_value
 from jobrunner.web.formats import plural
 from jobrunner.web.logins import Login
 from jobrunner.web.search import PAGE_SIZE, SEARCH_KEYS, filter_of
@@ -50,6 +51,7 @@ class Result:
 
     changed: int
     notes: list[str]
+    children: int = 0  # of workflows, which are cancelled or replayed with them
 
 
 ACTIONS: Final = {
@@ -58,8 +60,11 @@ ACTIONS: Final = {
     "stop": Action("Stop", "stop_job", "A stopped job is cancelled. It runs again only if you replay it."),
     "run": Action("Run", "run_job_now", "A delayed or sleeping job becomes due now. Pauses and limits still apply."),
     "retry": Action("Retry", "retry_jobs", "Jobs that are waiting for a retry run now. Other jobs keep their time."),
-    "signal": Action(
-        "Send", "send_signal", "Every job of this tenant that waits for it gets the value, which cannot be changed."
+    "signal": Action("Send", "send_signal", "Every job of this tenant that waits for it gets the value."),
+    "correct-signal": Action(
+        "Correct",
+        "put_signal",
+        "A job that has the old value gets the new one at its next retry or replay, unless it has acted on it.",
     ),
     "recover": Action(
         "Recover", "recover_runner", "Other runners take over its jobs. If it is still alive, they may run twice."
@@ -90,6 +95,7 @@ ON_SCHEDULES: Final = {
     "resume-schedule": "Schedule {name} was resumed.",
     "run-schedule": "Schedule {name} enqueued job {result}.",
 }
+SIGNAL_STATUSES: Final = {"signal": "waiting", "correct-signal": "done"}  # what the signal has in the job's workflow
 LIMIT_FIELDS: Final = {"limit": limits.TENANT_LIMITS, "limit-kind": limits.KIND_LIMITS}
 
 
@@ -101,14 +107,17 @@ def allowed(login: Login) -> set[str]:
 def perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     """Perform an action and describe its result."""
     if verb in ON_JOBS:
-        result = change_jobs(login, ON_JOBS[verb], fields, keep=True)
-        return " ".join([f"{plural(result.changed, 'job')} {ON_JOBS[verb].outcome}.", *result.notes])
+        result = change_jobs(login, verb, fields, keep=True)
+        said = [f"{plural(result.changed, 'job')} {ON_JOBS[verb].outcome}.", *result.notes]
+        if result.children:
+            said.insert(1, f"Children {'replayed' if verb == 'replay' else 'cancelled'}: {result.children:,}.")
+        return " ".join(said)
     if verb in ON_SCHEDULES:
         tenant_id = UUID(fields["tenant_id"]) if fields.get("tenant_id") else None
         returned = login.act(dashboard.change_schedule(ACTIONS[verb].function, fields["schedule"], tenant_id))
         return ON_SCHEDULES[verb].format(name=fields["schedule"], result=returned)
-    if verb == "signal":
-        return _send_signal(login, fields)
+    if verb in SIGNAL_STATUSES:
+        return _send_signal(login, verb, fields)
     if verb == "recover":
         runners = runners_to_recover(login, fields)
         jobs = sum(len(login.act(recover_runner(runner.runner_id, crashed=True))) for runner in runners)
@@ -132,13 +141,15 @@ def runners_to_recover(login: Login, fields: Mapping[str, str]) -> list[Any]:
     return [operator.vanished_runner(login.ask(operator.job_runners()), fields["runner"])]
 
 
-def job_awaiting_signal(login: Login, fields: Mapping[str, str]) -> Any:
-    """Return the job that the fields name. Raises UsageError unless it waits for their signal."""
+def job_of_signal(login: Login, verb: str, fields: Mapping[str, str]) -> Any:
+    """Return the job that the fields name. Raises UsageError unless it waits for their signal, or has received it."""
     job_id, key = int(fields["job_id"]), fields["signal"]
     signals = [row for row in login.ask(dashboard.job_workflow(job_id)) if row.type == "signal"]
     jobs = login.ask(dashboard.show_job(job_id))
-    if jobs and (job_id, key, "waiting") in [(row.parent_id, row.name, row.status) for row in signals]:
+    if jobs and (job_id, key, SIGNAL_STATUSES[verb]) in [(row.parent_id, row.name, row.status) for row in signals]:
         return jobs[0]
+    if verb != "signal":
+        raise UsageError(f"Job {job_id} has not received the signal {key}.")
     raise UsageError(f"Job {job_id} is not waiting for the signal {key}. It may have been sent, or the wait has ended.")
 
 
@@ -154,47 +165,65 @@ def current_limits(login: Login, verb: str, fields: Mapping[str, str]) -> dict[s
     return {name: "" if value is None else str(value) for name, value in zip(LIMIT_FIELDS[verb], values, strict=True)}
 
 
-def change_jobs(login: Login, calls: JobCalls, fields: Mapping[str, str], *, keep: bool) -> Result:
+def change_jobs(login: Login, verb: str, fields: Mapping[str, str], *, keep: bool) -> Result:
     """Apply an action to the selected or matching jobs. Without `keep`, it is rolled back as a preview."""
+    calls = ON_JOBS[verb]
     options = {"reason": fields.get("reason") or None, "actor_principal_id": None}
     if fields.get("job_id"):
         job_ids = sorted(set(map(int, fields["job_id"].split(","))))
-        return _change_each(login, [calls.one(job_id, **options) for job_id in job_ids], keep=keep)
+        return _change_each(login, verb, {job_id: calls.one(job_id, **options) for job_id in job_ids}, keep=keep)
     # Bulk functions cannot search, and ignoring the search would change jobs that the user never saw.
     if calls.many is None or any(fields.get(key) for key in ("selection", *SEARCH_KEYS)):
         raise UsageError("No jobs are selected. Go back and select at least one.")
-    rows = login.act(calls.many(filter_of(fields), limit=FILTER_LIMIT, dry_run=False, **options), keep=keep)
+    many = partial(calls.many, filter_of(fields), limit=FILTER_LIMIT, **options)
+    planned = login.act(many(dry_run=True), keep=False) if verb in CASCADING else []
+    children = _count_children(login, verb, [job_id for job_id, outcome in planned if outcome != "superseded"])
+    rows = login.act(many(dry_run=False), keep=keep)
     superseded = sum(outcome == "superseded" for _, outcome in rows)
     notes = []
     if superseded:
         notes.append(f"Skipped: {plural(superseded, 'job')} superseded by a newer job with the same key.")
     if len(rows) == FILTER_LIMIT:
         notes.append(f"An action changes at most {FILTER_LIMIT:,} jobs. Repeat it for the rest.")
-    return Result(len(rows) - superseded, notes)
+    return Result(len(rows) - superseded, notes, children)
 
 
-def _change_each(login: Login, calls: list[Call[str]], *, keep: bool) -> Result:
+def _change_each(login: Login, verb: str, calls: Mapping[int, Call[str]], *, keep: bool) -> Result:
     """Use one transaction per job, so that a job that has finished meanwhile does not block the others."""
     if len(calls) > SELECTION_LIMIT:
         raise UsageError(f"You can select at most {SELECTION_LIMIT} jobs, or use a filter.")
-    notes = []
-    for call in calls:
+    notes: list[str] = []
+    changed: list[int] = []
+    children = 0
+    for job_id, call in calls.items():
+        own_children = _count_children(login, verb, [job_id]) if keep else 0
         try:
             outcome = login.act(call, keep=keep)
         except psycopg.Error as error:
             if len(calls) == 1 or error.sqlstate not in SKIPPED:
                 raise
             notes.append(f"Skipped: {first_line(error)}.")
+            continue
+        if outcome == "already_due":
+            notes.append(f"Skipped: job {job_id} is already due.")
         else:
-            if outcome == "already_due":
-                notes.append(f"Skipped: job {call.params['job_id']} is already due.")
-    return Result(len(calls) - len(notes), notes)
+            changed.append(job_id)
+            children += own_children
+    return Result(len(changed), notes, children if keep else _count_children(login, verb, changed))
 
 
-def _send_signal(login: Login, fields: Mapping[str, str]) -> str:
+def _count_children(login: Login, verb: str, job_ids: Sequence[int]) -> int:
+    if verb not in CASCADING or not job_ids:
+        return 0
+    return login.act(operator.count_affected_children(verb, job_ids), keep=False)  # which may take longer than `ask`
+
+
+def _send_signal(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     key, value = fields["signal"], signal_value(fields.get("value", ""))
-    tenant_id = job_awaiting_signal(login, fields).tenant_id
-    is_first = login.act(operator.send_signal(key=key, json_text=value, tenant_id=tenant_id, actor_principal_id=None))
+    options = {"tenant_id": job_of_signal(login, verb, fields).tenant_id, "replace": verb == "correct-signal"}
+    is_first = login.act(operator.send_signal(key=key, json_text=value, actor_principal_id=None, **options))
+    if options["replace"]:
+        return f"Signal {key} was corrected. If the job is dead, replay it."
     return f"Signal {key} was sent." if is_first else f"Signal {key} had been sent already, and keeps its first value."
 
 

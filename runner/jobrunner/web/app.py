@@ -30,6 +30,11 @@ from jobrunner.web.render import local_path, render
 COOKIE: Final = "desk"
 STILL: Final = "still"  # the cookie that switches automatic refreshing off
 FORM_BYTES: Final = 65_536
+ACTION_BYTES: Final = 4 * FORM_BYTES  # a signal may have 64 KiB, and a form takes up to three bytes for each
+REJECTIONS: Final = {
+    404: "There is no such page.",
+    413: "The form is too large. Go back and shorten it: the value of a signal may have 64 KiB.",
+}
 EXPIRE_SECONDS: Final = 30.0
 REFUSED_SECONDS: Final = 1.0  # the delay after a wrong password
 # Part of a SQLSTATE -> the status of the answer
@@ -79,7 +84,7 @@ class Dashboard:
 
     async def act(self, request: Request) -> Response:
         """Perform a form's action, and redirect to a page that shows its result."""
-        fields = await _form(request)
+        fields = await _form(request, ACTION_BYTES)
         login = self._login(request)
         if login is None:
             return self._ask_who(request, "You were logged out. Nothing was changed.")
@@ -186,7 +191,7 @@ class Dashboard:
         status = error.status_code if isinstance(error, HTTPException) else 500
         if status == 404 and request.url.path.endswith("/"):
             return self._redirect(_here(request, request.url.path.rstrip("/")), 307)
-        text = "There is no such page." if status == 404 else f"The request was rejected (HTTP {status})."
+        text = REJECTIONS.get(status, f"The request was rejected (HTTP {status}).")
         return render("trouble.html", status, number=status, text=text, root=self._root)
 
     def _render(self, request: Request, login: Login, template: str, code: int, **values: Any) -> Response:
@@ -220,12 +225,12 @@ class Dashboard:
 Desk = Dashboard  # the name in earlier releases
 
 
-async def _form(request: Request) -> dict[str, str]:
+async def _form(request: Request, most_bytes: int = FORM_BYTES) -> dict[str, str]:
     """Read the fields of a form, up to a limit."""
     body = b""
     async for chunk in request.stream():
         body += chunk
-        if len(body) > FORM_BYTES:
+        if len(body) > most_bytes:
             raise HTTPException(413)
     return _fields(body.decode("utf-8", "replace"))
 

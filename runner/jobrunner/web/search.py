@@ -19,7 +19,8 @@ FURTHER_SECONDS: Final = 1.5
 AUTOMATIC_ROUNDS: Final = 8  # how often the browser continues a search that has found nothing
 TIME_KEYS: Final = ("completed_after", "completed_before")
 FILTER_KEYS: Final = ("job_kind", "status", "tenant", "tenant_id", "last_error", "similar_error", *TIME_KEYS)
-SEARCH_KEYS: Final = ("q", "batch", "delayed", "retrying")  # these select jobs for a list, but not for a bulk action
+GROUP_KEYS: Final = ("batch", "parent", "wait")
+SEARCH_KEYS: Final = ("q", *GROUP_KEYS, "delayed", "retrying")  # these select jobs for a list, not for a bulk action
 SCOPES: Final = {
     "": "Keys and arguments",
     "idempotency_key": "Idempotency key",
@@ -46,7 +47,7 @@ def filter_of(fields: Mapping[str, str]) -> dict[str, Any]:
 
 def find(login: Login, fields: Mapping[str, str]) -> Page:
     """Read one page. The first responds quickly; a continued search takes more time."""
-    filter = filter_of(fields) | ({"batch": fields["batch"]} if fields.get("batch") else {})
+    filter = filter_of(fields) | {key: fields[key] for key in GROUP_KEYS if fields.get(key)}
     filter |= {key: True for key in ("delayed", "retrying") if fields.get(key)}
     query = fields.get("q", "").strip()
     scope = fields.get("in", "")

@@ -12,7 +12,7 @@ from psycopg.errors import DatabaseError, QueryCanceled
 
 from jobrunner.db.queries import dashboard, operator, webhooks
 from jobrunner.errors import JobrunnerError
-from jobrunner.web import actions, search
+from jobrunner.web import actions, search, workflows
 from jobrunner.web.alerts import alerts, unfolded
 from jobrunner.web.charts import charts
 from jobrunner.web.logins import Login
@@ -86,7 +86,7 @@ def jobs(login: Login, fields: Fields) -> Page:
         "rounds": min(int(fields.get("rounds", search.AUTOMATIC_ROUNDS)), search.AUTOMATIC_ROUNDS),
         "form": {key: fields[key] for key in filter} | terms,
         "bulk": {} if terms.keys() & search.SEARCH_KEYS else bulk,
-        "retry_filter": {} if terms.keys() & {"q", "batch"} else bulk,  # every job in its backoff is delayed
+        "retry_filter": {} if terms.keys() & {"q", *search.GROUP_KEYS} else bulk,  # every job in its backoff is delayed
         "same_id": login.ask(dashboard.show_job(int(job_id[2]))) if job_id else [],
         "all_kinds": [kind.job_kind for kind in login.ask_seldom(dashboard.job_kinds())],
         "scopes": search.SCOPES,
@@ -104,13 +104,15 @@ def job(login: Login, fields: Fields) -> Page:
     full_audit = fields.get("audit") == "full"
     timeline = login.ask(dashboard.job_timeline(job_id, full_audit=full_audit))
     shown = {event.detail for event in timeline} | {f"stopped: {event.detail}" for event in timeline}
+    workflow = workflows.troubled_first(login.ask(dashboard.job_workflow(job_id)))
     return "job.html", {
         "job": job,
         "reasons": _reasons(login, job),
         "timeline": timeline,
         "other_error": None if job.last_error in shown else job.last_error,
         "batches": login.ask(dashboard.job_batch(job_id)),
-        "workflow": login.ask(dashboard.job_workflow(job_id)),
+        "workflow": workflow,
+        "summaries": workflows.summaries(login, workflow),
         "json_characters": dashboard.JSON_CHARACTERS,
         "refreshable": not full_audit,
     }
@@ -198,15 +200,14 @@ def act(login: Login, fields: Fields) -> Page:
         raise Missing(f"There is no action called {verb}.")
     target = {key: fields[key] for key in TARGET_KEYS if fields.get(key)}
     target |= search.filter_of(fields)
-    calls = actions.ON_JOBS.get(verb)
     return "act.html", {
         "verb": verb,
         "action": actions.ACTIONS[verb],
         "fields": target,
-        "preview": actions.change_jobs(login, calls, fields, keep=False) if calls else None,
+        "preview": actions.change_jobs(login, verb, fields, keep=False) if verb in actions.ON_JOBS else None,
         "limits": actions.current_limits(login, verb, fields) if verb in actions.LIMIT_FIELDS else {},
         "runners": actions.runners_to_recover(login, fields) if verb == "recover" and "all" in target else [],
-        "waiter": actions.job_awaiting_signal(login, fields) if verb == "signal" else None,
+        "waiter": actions.job_of_signal(login, verb, fields) if verb in actions.SIGNAL_STATUSES else None,
         "pauses": actions.PAUSES,
         "not_allowed": actions.NOT_ALLOWED,
         "back": local_path(fields.get("back")),

@@ -1,5 +1,17 @@
 -- Private functions of earlier releases that nothing calls any more.
 drop function if exists
+  mdm._check_new_wait(bigint, int, text),
+  mdm._check_wait_items(mdm.aa_job, text, jsonb, interval),
+  mdm._close_if_over(mdm.aa_job_wait),
+  mdm._close_wait(mdm.aa_job_wait, jsonb),
+  mdm._drop_deadline(mdm.aa_job_wait),
+  mdm._enqueue_children(bigint, int, uuid, jsonb, int[], uuid),
+  mdm._is_repeatable(mdm.aa_job_wait),
+  mdm._outcome_of_job(bigint),
+  mdm._unfinished_item(mdm.aa_job_wait),
+  mdm._wait_items(bigint, int),
+  mdm._wait_outcomes(mdm.aa_job_wait, jsonb),
+  mdm._watch_if_shared(bigint),
   mdm._batches(),
   mdm._release_locked(bigint[], interval[], text),
   mdm._callback_time(),

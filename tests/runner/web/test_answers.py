@@ -110,13 +110,13 @@ def test_search_finds_an_order(dashboard: str, conn: Connection, monkeypatch: py
     assert listed(browser, href(browser, "/jobs?q=4711", "Keep searching")) == [wanted]
 
 
-def test_only_a_batch_callback_is_listed_as_on_hold(dashboard: str, conn: Connection) -> None:
+def test_only_a_batch_callback_is_listed_as_waiting(dashboard: str, conn: Connection) -> None:
     browser = Browser(dashboard).log_in(ADMIN)
     job_id = enqueue(conn, available_at="9999-12-30 00:00+00")
     assert listed(browser, "/jobs") == [job_id]
-    assert "on hold" not in browser.text("/jobs")
+    assert "after its batch" not in browser.text("/jobs")
     enqueue_batch(conn, 1)
-    assert browser.text("/jobs").count("on hold") == 1
+    assert browser.text("/jobs").count("after its batch") == 1
 
 
 def test_job_page_shows_its_error_once_with_steps_and_batch(dashboard: str, conn: Connection) -> None:
@@ -127,7 +127,7 @@ def test_job_page_shows_its_error_once_with_steps_and_batch(dashboard: str, conn
     browser = Browser(dashboard).log_in(ADMIN)
     path = f"/jobs/{job_id}"
     assert browser.text(path).count("no route") == 1
-    assert job_id in listed(browser, href(browser, "/jobs", "Delayed"))
+    assert job_id in listed(browser, href(browser, "/jobs", "Delayed or waiting"))
     assert "1 job made due" in confirm(browser, href(browser, path, "Run now"))
     assert "is already due" in browser.text(f"/act/run?job_id={job_id}")
     fail(conn, claim_one(conn), "no route", retryable=False)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from decimal import Decimal
 
 import pytest
 
 from browser import ADMIN, MONITOR, Browser
 from factories.dashboard import bind
-from factories.jobs import call, claim_one, make_tenant, rows, value
+from factories.jobs import call, claim, claim_one, fail, finish, make_tenant, rows, value
 from factories.waits import CHILD, resume, start_parent, wait
 from incli import run
 
@@ -29,9 +30,67 @@ def test_job_page_shows_the_tree_and_links_children_with_their_parent(dashboard,
     browser = Browser(dashboard).log_in(MONITOR)
     text = browser.text(f"/jobs/{parent['id']}")
     assert f"Workflow parent #{parent['id']} waiting" in text
-    assert "Wait load waiting 11 pending, 1 running (2 not shown)" in text
+    assert "Wait load waiting 11 pending , 1 running (2 not shown)" in text
     assert f'href="/jobs/{child["id"]}"' in browser.get(f"/jobs/{parent['id']}").text
     assert f'<dt>Parent<dd><a href="/jobs/{parent["id"]}">' in browser.get(f"/jobs/{child['id']}").text
+
+
+def test_large_wait_shows_dead_children_first_and_links_its_counts(dashboard, conn):
+    parent = start_parent(conn)
+    wait(conn, parent, *({**CHILD, "payload": {"part": part}} for part in range(14)), name="load")
+    *others, dead = claim(conn, limit=13)
+    for child in others:
+        finish(conn, child)
+    fail(conn, dead, "no route", retryable=False)
+    browser, path = Browser(dashboard).log_in(MONITOR), f"/jobs/{parent['id']}"
+    text = browser.text(path)
+    assert re.search(rf'reindex #{dead["id"]} dead {{"part": 12}} .* no route reindex #\d+ pending', text)
+    assert ("Released" in text, text.count("pending")) == (False, 2)
+    children = f"/jobs?parent={parent['id']}&wait=load"
+    for link, count in ((children, 14), (f"{children}&status=dlq", 1), (f"{children}&status=done", 12)):
+        assert f'"{link}"'.replace("&", "&amp;") in browser.get(path).text
+        assert browser.get(link).text.count('<tr id="job-') == count
+
+
+def test_list_says_what_each_job_waits_for(dashboard, conn):
+    for item in (CHILD, {"signal": "review"}, {"sleep": "1 hour"}):
+        wait(conn, start_parent(conn), item)
+    text = Browser(dashboard).log_in(MONITOR).text("/jobs?job_kind=parent")
+    assert re.findall(r"waiting 0 of \d+ - (sleeps|needs a signal|after its jobs)", text) == [
+        "sleeps",
+        "needs a signal",
+        "after its jobs",
+    ]
+
+
+def test_confirmations_count_the_children(dashboard, guarded, conn):
+    parent = start_parent(conn)
+    wait(conn, parent, CHILD, CHILD)
+    browser, job_id = Browser(dashboard).log_in(ADMIN), parent["id"]
+    assert "Stop 1 job and cancel 2 children?" in browser.text("/act/stop?job_kind=parent")
+    assert "Discard 1 job and cancel 2 children?" in browser.text(f"/act/discard?job_id={job_id}")
+    assert "Stop 2 jobs and cancel 1 child?" in browser.text(f"/act/stop?job_id={job_id},{job_id + 1}")
+    for command in (f"stop {job_id}", "jobs stop --kind parent"):
+        assert "this would stop 1 job and cancel 2 children" in run(guarded.dsn(), *command.split())[2]
+    browser.post("/act/stop", job_id=job_id)
+    assert "1 job stopped. Children cancelled: 2." in browser.text("/jobs")
+    assert "Replay 1 job and 2 children?" in browser.text(f"/act/replay?job_id={job_id}")
+
+
+def test_wrong_signal_is_corrected_with_a_large_value(dashboard, guarded, conn):
+    job_id = awaiting(conn)
+    browser, fields = Browser(dashboard).log_in(ADMIN), {"job_id": job_id, "signal": "review-7"}
+    assert "has not received" in browser.post("/act/correct-signal", value="1", **fields).text
+    browser.post("/act/signal", value='"typo"', **fields)
+    fail(conn, resume(conn, "review")[0], retryable=False)
+    assert "Signal review-7 received Correct" in browser.text(f"/jobs/{job_id}")
+    assert "may have 64 KiB" in browser.post("/act/correct-signal", value="é" * 50_000, **fields).text
+    assert browser.post("/act/correct-signal", value=f'"{"é" * 32_000}"', **fields).status_code == 303
+    call(conn, "replay_job", job_id=job_id)
+    assert resume(conn, "review")[1][0]["result"] == "é" * 32_000
+    for text in ("1", "2"):
+        assert run(guarded.dsn(), "signal", "go", "--job", str(job_id), "--value", text, "--replace")[0] == 0
+    assert call(conn, "get_signal", key=f"job/{job_id}/go")[0]["value"] == 2
 
 
 def test_administrator_sends_the_awaited_signal_for_the_tenant_of_the_job(dashboard, conn):

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from factories import waits
 from factories.jobs import call, claim_one, enqueue, job, make_kind, value
 from runnerkit import drain
 
@@ -59,3 +60,20 @@ def test_failed_write_shows_operators_no_redacted_value(conn, dsn, job_id, way, 
     shown = json.dumps([job(conn, job_id)["last_error"], *conn.execute(stored).fetchone()])
     assert "tok-AAA" not in shown
     assert "not-null constraint" in shown or "invalid input syntax" in shown
+
+
+def test_values_from_steps_children_and_signals_are_redacted_in_errors_and_progress(conn, connect):
+    make_kind(conn, "parent", redact=["token"])
+    waits.wait(conn, waits.start_parent(conn), waits.CHILD, {"signal": "go"})
+    waits.finish_with(conn, claim_one(conn), {"token": "of-child"})
+    waits.send(conn, "go", [{"token": "of-signal"}])
+    parent, _ = waits.resume(conn)
+    lease = {"job_id": parent["id"], "lease_no": parent["lease_no"]}
+    text, hidden = "of-child, of-signal, of-step", "[redacted], [redacted], [redacted]"
+    call(conn, "save_step", **lease, name="login", value={"token": "of-step"})
+    call(conn, "save_step", **lease, name="progress", value={"done": 1, "note": text})
+    monitor = connect(role="mdm_monitor")
+    assert hidden in call(monitor, "explain_job", job_id=parent["id"])[0]["detail"]
+    call(conn, "fail_job", **lease, error=text)
+    [shown] = call(monitor, "show_job", job_id=parent["id"])
+    assert (shown["last_error"], shown["progress"]) == (hidden, {"done": 1, "note": hidden})

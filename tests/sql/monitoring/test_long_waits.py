@@ -243,7 +243,8 @@ def test_every_way_to_wait_is_tried(conn):
     assert set(re.findall('"([^"]+)"', comment)) - NOT_OBSTACLES == set(WAYS.values())
     harmless = """job_kind description priority max_attempts base_delay max_delay jitter stale_ttl handler_timeout
         retention_done retention_dlq retention_failed audit_level tenant_required redact enabled fair step_function
-        cleanup_function limited limits_set_at paused_reason warn_after queue bulk_size expires_after on_death"""
+        cleanup_function limited limits_set_at paused_reason warn_after queue bulk_size expires_after on_death
+        react_to_cancel"""
     tried = (
         "paused_until max_running max_running_per_tenant tenant_max_running max_rate max_rate_per_tenant strict_order"
     )
@@ -320,6 +321,24 @@ def test_workflow_is_a_standstill_for_the_jobs_behind_only_once_its_child_hangs(
     assert [(each["job_id"], each["is_critical"]) for each in incidents(monitor)] == [(head, False)]
     wait(conn)
     assert [(each["job_id"], each["is_critical"]) for each in incidents(monitor)] == [(child["id"], True)]
+
+
+@pytest.mark.parametrize("keys", ["ab", "abcdefg"])
+def test_workflows_that_wait_for_each_others_keys_are_a_deadlock(conn, monitor, keys):
+    make_kind(conn, KIND, strict_order=True)
+    parents = [start(conn, lock_key=key) for key in keys]
+    for parent, key in zip(parents, keys[1:] + keys[0], strict=True):
+        waits.wait(conn, parent, {"job_kind": KIND, "lock_key": key})
+    assert claim(conn, KIND, limit=20) == []
+    wait(conn)
+    [incident] = incidents(monitor)
+    newest = parents[-1]["id"]
+    assert (incident["cause"], incident["job_id"], incident["is_critical"]) == ("deadlock", newest, True)
+    cycle = ", ".join(str(parents[0]["id"] + number) for number in range(2 * len(keys)))
+    assert f"deadlock: the jobs {cycle} wait" in incident["warning"]
+    assert f'"jobrunner stop {newest}"' in incident["warning"]
+    call(conn, "stop_job", job_id=newest)
+    assert claim_one(conn, KIND)["lock_key"] == keys[-1]
 
 
 def test_explain_job_counts_only_a_part_of_a_large_wait(conn, monitor):

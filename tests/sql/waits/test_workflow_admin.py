@@ -13,6 +13,7 @@ from factories.jobs import (
     enqueue,
     fail,
     finish,
+    make_kind,
     make_tenant,
     refused,
     rows,
@@ -104,18 +105,13 @@ def test_replay_repeats_only_what_failed_at_every_level(conn):
     assert statuses(conn) == {"running": 1, "done": 3}
 
 
-@pytest.mark.parametrize("loss", ["purged", "no result", "superseded"])
+@pytest.mark.parametrize("loss", ["purged", "superseded"])
 def test_replay_enqueues_a_child_anew_that_cannot_be_replayed(conn, loss):
     item = {**CHILD, "idempotency_key": "base"} if loss == "superseded" else CHILD
     wait(conn, start_parent(conn), CHILD, item)
     good, bad = claim(conn, limit=2)
     finish_with(conn, good, "kept")
-    if loss == "no result":
-        step = {"name": "jobrunner.dropped_result", "value": Jsonb("too large")}
-        call(conn, "save_step", job_id=bad["id"], lease_no=bad["lease_no"], **step)
-        finish(conn, bad)
-    else:
-        fail(conn, bad, retryable=False)
+    fail(conn, bad, retryable=False)
     parent_id, _ = die_of_wait(conn)
     if loss == "purged":
         purge_children(conn)
@@ -126,6 +122,78 @@ def test_replay_enqueues_a_child_anew_that_cannot_be_replayed(conn, loss):
     [child] = claim(conn, limit=5)
     finish_with(conn, child, "new")
     assert brief(resume(conn)[1]) == ["kept", "new"]
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+def test_replay_never_repeats_a_child_that_is_done_without_a_result(conn, is_purged):
+    wait(conn, start_parent(conn), CHILD, CHILD)
+    paid, bad = claim(conn, limit=2)
+    step = {"name": "jobrunner.dropped_result", "value": Jsonb("not JSON")}
+    call(conn, "save_step", job_id=paid["id"], lease_no=paid["lease_no"], **step)
+    finish(conn, paid)
+    fail(conn, bad, retryable=False)
+    parent_id, _ = die_of_wait(conn)
+    if is_purged:
+        purge_children(conn)
+    call(conn, "replay_job", job_id=parent_id)
+    wait(conn, claim_one(conn, "parent"), CHILD, CHILD)
+    [child] = claim(conn, limit=5)
+    finish_with(conn, child, "new")
+    assert die_of_wait(conn)[1] == ["no_result", "new"]
+    call(conn, "replay_job", job_id=parent_id)
+    assert (brief(wait(conn, claim_one(conn, "parent"), CHILD, CHILD)), claim(conn)) == (["no_result", "new"], [])
+
+
+def test_replay_repeats_the_wait_that_was_opened_last(conn):
+    parent = start_parent(conn)
+    wait(conn, parent, SIGNAL)
+    for action in ("stop_job", "replay_job"):
+        call(conn, action, job_id=parent["id"])
+    wait(conn, claim_one(conn, "parent"), {"sleep": "0"}, name="added by a deployment")
+    wait(conn, resume(conn, "added by a deployment")[0], SIGNAL, timeout="0")
+    call(conn, "replay_job", job_id=die_of_wait(conn)[0])
+    assert wait(conn, claim_one(conn, "parent"), SIGNAL) is None
+
+
+def test_count_of_affected_children_is_what_the_action_changes(conn, connect):
+    admin = connect(role="mdm_admin")
+    root = start_parent(conn)
+    wait(conn, root, CHILD, CHILD, CHILD, {**CHILD, "idempotency_key": "shared"})
+    done, middle, dead = claim(conn, limit=3)
+    finish(conn, done)
+    fail(conn, dead, retryable=False)
+    wait(conn, middle, CHILD, CHILD)
+
+    def count(action, *job_ids):
+        return value(admin, "select mdm.count_affected_children(%s, %s)", action, list(job_ids))
+
+    assert (count("stop", root["id"]), count("discard", root["id"], middle["id"]), count("stop", 0)) == (3, 2, 0)
+    call(admin, "stop_job", job_id=root["id"])
+    assert (statuses(conn)["failed"], count("stop", root["id"]), count("replay", root["id"])) == (1 + 3, 0, 4)
+    call(admin, "replay_job", job_id=root["id"])
+    assert statuses(conn) == {"done": 1, "pending": 1 + 4 + 1}
+    with refused("MJ005", match="unknown action"):
+        count("run", root["id"])
+
+
+@pytest.mark.parametrize("act", ["cancel_job", "discard_job"])
+def test_kind_that_asks_gets_one_reaction_to_a_cancellation(conn, act):
+    make_kind(conn, "undo", on_death="undo", react_to_cancel=True)
+    make_kind(conn, "part", on_death="undo", react_to_cancel=True)
+    make_kind(conn, "released", on_death="undo")
+    make_kind(conn, "parent", on_death="undo", react_to_cancel=True)
+    parent = start_parent(conn, payload={"order": 7})
+    wait(conn, parent, {"job_kind": "part"}, {"job_kind": "released"})
+    call(conn, act, job_id=parent["id"])
+    call(conn, "discard_job", job_id=parent["id"] + 1)
+    reactions = claim(conn, "undo", limit=5)
+    dead = [each["payload"]["dead"] for each in reactions]
+    assert [(each["job_kind"], each["payload"], each["cause"]) for each in dead] == [
+        ("part", {}, "cancelled"),
+        ("parent", {"order": 7}, "cancelled"),
+    ]
+    call(conn, "stop_job", job_id=reactions[0]["id"])
+    assert (claim(conn, "undo"), all(each["error"] for each in dead)) == ([], True)
 
 
 @pytest.mark.parametrize("reaction", ["step", "wait", None])

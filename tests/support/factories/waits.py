@@ -25,6 +25,12 @@ def wait(conn: Connection, parent: dict[str, Any], *items: Any, name: str = "fir
     return value(conn, query, parent["id"], parent["lease_no"], name, Jsonb(list(items)), timeout)
 
 
+def open_wait(conn: Connection, parent: dict[str, Any], *items: Any, name: str = "first", **options: Any) -> None:
+    """Begin a wait with the options that only open_waits has."""
+    request = {"job_id": parent["id"], "lease_no": parent["lease_no"], "name": name, "jobs": items, **options}
+    call(conn, "open_waits", waits=Jsonb([request]))
+
+
 def finish_with(conn: Connection, child: dict[str, Any], result: Any) -> None:
     call(conn, "save_step", job_id=child["id"], lease_no=child["lease_no"], name="result", value=Jsonb(result))
     finish(conn, child)
@@ -55,5 +61,6 @@ def clear_jobs(conn: Connection) -> None:
     """Delete all jobs, waits and signals, between the rounds of a test."""
     conn.execute(
         "delete from mdm.aa_job; delete from mdm.aa_job_step; delete from mdm.aa_job_signal;"
-        " delete from mdm.aa_job_wait; delete from mdm.aa_job_wait_item; delete from mdm.aa_job_wait_event"
+        " delete from mdm.aa_job_wait; delete from mdm.aa_job_wait_item; delete from mdm.aa_job_wait_event;"
+        " delete from mdm.aa_job_continuation"
     )

@@ -357,10 +357,17 @@ def workflows(conn: Connection) -> Iterator[Step]:
     yield "resolve_waits", {PKEY}, resolve
     yield "explain_job, waiting", {PKEY, LOCK_KEY, KEY_ORDER}, lambda by: call(by, "explain_job", job_id=job_id)
     yield "cancel_job, workflow", {PKEY}, lambda by: call(by, "cancel_job", job_id=job_id)
+    yield (
+        "count_affected_children",
+        {PKEY, KEY},
+        lambda by: call(by, "count_affected_children", action="replay", job_ids=[job_id]),
+    )
     yield "replay_job, workflow", {PKEY, KEY}, lambda by: call(by, "replay_job", job_id=job_id)
     again = claim_one(conn, kind)
     yield "wait_for_jobs", {PKEY, WAITING}, lambda by: wait(by, again, *items)
     shared, *keyed, plain = claim(conn, part, limit=4)
+    following = {"child_ids": [shared["id"]], "waiter_id": job_id}
+    yield "_follow_successors", {PKEY}, lambda by: call(by, "_follow_successors", **following)
     yield "finish_job, awaited", {PKEY}, lambda by: finish(by, plain)
     yield "finish_jobs, awaited", {PKEY}, lambda by: call(by, "finish_jobs", **leases([shared]))
     call(conn, "finish_jobs", **leases(keyed))
@@ -372,9 +379,16 @@ def workflows(conn: Connection) -> Iterator[Step]:
     yield "resolve_waits", {PKEY}, resolve
     last = claim_one(conn, kind)
     yield "get_waits", {PKEY}, lambda by: call(by, "get_waits", job_id=job_id, lease_no=last["lease_no"])
+    yield "get_history", {PKEY}, lambda by: call(by, "get_history", job_id=job_id, lease_no=last["lease_no"])
+    correction = Jsonb({"job_id": job_id, "replace": True})
+    yield "put_signal", {PKEY}, lambda by: call(by, "put_signal", key="own", options=correction)
     wait(conn, last, {"sleep": "1 hour"}, name="nap")
     yield "run_job_now, sleep", {PKEY}, lambda by: call(by, "run_job_now", job_id=job_id)
-    finish(conn, claim_one(conn, kind))
+    ending = claim_one(conn, kind)
+    successor = {"job_id": job_id, "lease_no": ending["lease_no"], "job": Jsonb({"job_kind": part, "lock_key": None})}
+    yield "continue_job", {PKEY}, lambda by: call(by, "continue_job", **successor)
+    finish(conn, ending)
+    finish(conn, claim_one(conn, part))
     conn.execute("update mdm.aa_job set completed_at = '2000-01-01' where id = %s", (job_id,))
     yield "purge_jobs, workflow", {DONE, DEAD, PKEY}, lambda by: call(by, "purge_jobs")
 

@@ -74,10 +74,15 @@ def signal(
     actor: Actor = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
+    job: Annotated[int | None, typer.Option(min=1, max=2**63 - 1, help="The job whose own signal this is.")] = None,
+    replace: Annotated[bool, typer.Option("--replace", help="Correct a value that has been sent.")] = False,
 ) -> None:
     """Send a signal to the jobs that wait for it, now or within 30 days. The first value wins."""
     send = partial(send_signal, key=key, json_text=signal_value(value or ""), actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_producer") as session:
-        is_first = session.run(send(tenant_id=None if tenant is None else tenant_ids(session, [tenant])[0]))
+        tenant_id = None if tenant is None else tenant_ids(session, [tenant])[0]
+        is_first = session.run(send(tenant_id=tenant_id, job_id=job, replace=replace))
     said = "was sent" if is_first else "had been sent already, and keeps its first value"
+    if job is not None and not is_first:
+        said = f"was not sent: job {job} has it already, is done or does not exist"
     say(f"signal {cell(key, cut=None)} {said}", {"key": key, "sent": is_first}, as_json=as_json)

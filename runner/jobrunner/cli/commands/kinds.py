@@ -73,5 +73,6 @@ def _traits(session: Session) -> dict[str, tuple[str, str]]:
         settings += ["strict_order"] if kind.strict_order else []
         settings += [f"expires_after={kind.expires_after.total_seconds():.15g}s"] if kind.expires_after else []
         settings += [f"on_death={kind.on_death}"] if kind.on_death else []
+        settings += ["react_to_cancel"] if kind.react_to_cancel else []
         traits[kind.job_kind] = (kind.queue or "-", ",".join(settings) or "-")
     return traits

@@ -87,7 +87,8 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
         list,
         """job_id, job_kind, tenant_id, tenant_name, status, case when isfinite(at) then at end as at,
            date_part('epoch', duration) as duration_seconds, attempts, max_attempts, idempotency_key, lock_key,
-           arguments, last_error, key""",
+           arguments, last_error, key,
+           (select w.waits_for from mdm.job_wait(job_id) w where at >= '9999-12-30 00:00+00') as waits_for""",
         filter=Jsonb(filter),
         limit=limit,
         before=None if before is None else Jsonb(before),
@@ -195,7 +196,7 @@ def job_kinds() -> Call[list[Any]]:
              coalesce(paused_until > clock_timestamp(), false) as paused, paused_reason, priority, max_attempts, delays,
              stale_ttl, handler_timeout, retention_done, retention_dlq, retention_failed, audit_level, tenant_required,
              redact, fair, max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order,
-             warn_after, queue, bulk_size, expires_after, on_death
+             warn_after, queue, bulk_size, expires_after, on_death, react_to_cancel
            from mdm.v_job_kind
            order by job_kind""",
         list,

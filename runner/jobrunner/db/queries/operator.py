@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
@@ -11,6 +11,7 @@ from psycopg.types.json import Jsonb
 
 from jobrunner.db.call import Call, Rows, function_call, nothing, outcomes, value
 from jobrunner.errors import JobrunnerError
+from jobrunner.payload.encoding import dump
 
 # The columns of mdm.show_job that the command line and the dashboard read alike.
 JOB_COLUMNS: Final = """job_id, job_kind, tenant_id, tenant_name, status, attempts, max_attempts, priority, created_at,
@@ -89,11 +90,17 @@ def stop_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | None
     return function_call("stop_job", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
 
 
-def send_signal(*, key: str, json_text: str, tenant_id: UUID | None, actor_principal_id: UUID | None) -> Call[bool]:
+def send_signal(*, key: str, json_text: str, actor_principal_id: UUID | None, **options: Any) -> Call[bool]:
     """Send a signal; returns false if it had been sent before. MJ005 bad key or value, MJ007 another's tenant."""
-    return function_call(
-        "send_signal", value, key=key, value=json_text, tenant_id=tenant_id, actor_principal_id=actor_principal_id
-    )
+    arguments = {"key": key, "value": json_text, "actor_principal_id": actor_principal_id}
+    if not (options.get("job_id") or options.get("replace")):  # a login may have been granted only this one
+        return function_call("send_signal", value, tenant_id=options.get("tenant_id"), **arguments)
+    return function_call("put_signal", value, options=dump(options), **arguments)
+
+
+def count_affected_children(action: str, job_ids: Sequence[int]) -> Call[int]:
+    """Count the other jobs that stopping or discarding these would cancel, or that replaying them would replay."""
+    return function_call("count_affected_children", value, action=action, job_ids=list(job_ids))
 
 
 def replay_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[int, str]]]:

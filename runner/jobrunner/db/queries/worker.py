@@ -12,7 +12,7 @@ from uuid import UUID
 from psycopg.pq import Format
 
 from jobrunner.db.call import Call, function_call, ids, nothing, value
-from jobrunner.job import COMMITTED_WRITES, ClaimedRow
+from jobrunner.job import ClaimedRow
 
 # Longer delays are cut before they are sent; the database limits them to the kind's max_delay.
 MAX_DELAY_SECONDS: Final = 3650 * 86400.0
@@ -20,20 +20,20 @@ MAX_DELAY_SECONDS: Final = 3650 * 86400.0
 # A claim brings small payloads only: a hundred large ones are too much for the memory of a process, and one that cannot
 # be read would fail the whole claim. The stored size is known without reading the value, but may be the compressed one:
 # 144 kB of numbers such as 1e100000 are stored in 2 kB, and are a gigabyte of text. What fits may still be large.
-# A job that has waited has been released, so no other pays for reading a step.
-CLAIMED: Final = f"""j.id, j.lease_no, j.job_kind, j.tenant_id::text, j.priority, date_part('epoch', j.available_at),
+# A job that has waited has been released, so no other pays for reading its history.
+CLAIMED: Final = """j.id, j.lease_no, j.job_kind, j.tenant_id::text, j.priority, date_part('epoch', j.available_at),
     (select p.text
     from (
       select case
           when pg_column_size(j.payload) > 8192 then null
-          when pg_column_compression(j.payload) is null or pg_column_size(j.payload || '{{}}') <= 8192
+          when pg_column_compression(j.payload) is null or pg_column_size(j.payload || '{}') <= 8192
             then j.payload::text
         end as text offset 0) p
     where octet_length(p.text) <= 65536), j.context::text,
     j.attempts, j.max_attempts, j.idempotency_key, j.key_no, j.claimed_by,
     date_part('epoch', j.claimed_at), date_part('epoch', j.created_at),
     j.releases, j.recoveries, j.run_alone, j.last_error, coalesce(j.lock_key, j.limited_by) is not null,
-    case when j.releases > 0 then mdm.get_step(j.id, j.lease_no, '{COMMITTED_WRITES}')::text end"""
+    case when j.releases > 0 then mdm.get_history(j.id, j.lease_no, '{"brief": true}')::text end"""
 # Applies to this statement's transaction only. With a synchronous standby, a failover must not forget the claim.
 WITHOUT_WAIT: Final = """set_config('synchronous_commit', case
     when current_setting('synchronous_standby_names') = '' then 'off'
@@ -143,20 +143,25 @@ def finish_job(job_id: int, lease_no: int) -> Call[None]:
     return function_call("finish_job", nothing, job_id=job_id, lease_no=lease_no)
 
 
-def get_step(job_id: int, lease_no: int, *, name: str) -> Call[str | None]:
-    """Read the value of a step as JSON text; MJ001 when the lease is lost."""
-    return function_call("get_step", value, "get_step::text", job_id=job_id, lease_no=lease_no, name=name)
-
-
 def save_step(job_id: int, lease_no: int, *, name: str, value: str) -> Call[str | None]:
     """Store the value of a step, which is JSON text; MJ001 when the lease is lost."""
     arguments = {"job_id": job_id, "lease_no": lease_no, "name": name, "value": value}
     return function_call("save_step", lambda rows: rows[0][0], "save_step::text", **arguments)
 
 
-def get_waits(job_id: int, lease_no: int) -> Call[dict[str, str | None]]:
-    """Read the outcomes of a job's waits as JSON texts, by name; MJ001 when the lease is lost."""
-    return function_call("get_waits", dict, "name, outcomes::text", job_id=job_id, lease_no=lease_no)
+def save_step_text(job_id: int, lease_no: int, *, name: str, text: str | None) -> Call[str | None]:
+    """Store the JSON text of a step exactly or, without a text, read it; MJ001 when the lease is lost."""
+    return function_call("save_step_text", value, job_id=job_id, lease_no=lease_no, name=name, text=text)
+
+
+def forget_steps(job_id: int, lease_no: int, *, names: list[str]) -> Call[None]:
+    """Delete steps; MJ001 when the lease is lost."""
+    return function_call("forget_steps", nothing, job_id=job_id, lease_no=lease_no, names=names)
+
+
+def get_history(job_id: int, lease_no: int) -> Call[str]:
+    """Read the steps and waits of a job's earlier runs, as JSON; MJ001 when the lease is lost."""
+    return function_call("get_history", value, "get_history::text", job_id=job_id, lease_no=lease_no)
 
 
 def save_steps(job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str) -> Call[None]:
@@ -188,23 +193,23 @@ def finish_jobs_atomically(job_ids: Sequence[int], lease_nos: Sequence[int], *, 
 
 
 def finish_or_wait(
-    job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str | None, waits: Sequence[str | None]
+    job_ids: Sequence[int], lease_nos: Sequence[int], *, steps: str | None, waits: Sequence[Sequence[str] | None]
 ) -> Call[None]:
-    """Suspend each job that has a JSON array of waits, and finish the others; MJ001 when any lease is lost."""
+    """Suspend each job that has waits, as in `Outcome`, and finish the others; MJ001 when any lease is lost."""
     jobs = list(zip(job_ids, lease_nos, waits, strict=True))
-    waiting = (f'{{"id":{job_id},"lease_no":{lease_no},"waits":{text}}}' for job_id, lease_no, text in jobs if text)
+    waiting = (
+        f'{{"job_id":{job_id},"lease_no":{lease_no},{text}}}' for job_id, lease_no, own in jobs for text in own or ()
+    )
     return Call(
-        f"""select mdm.finish_jobs_atomically(%(done_ids)s, %(done_lease_nos)s), (
-              select count(mdm.wait_for_jobs(j.id, j.lease_no, w.name, w.jobs, w.timeout))
-              from jsonb_to_recordset(%(waiting)s) as j (id bigint, lease_no bigint, waits jsonb)
-              cross join lateral jsonb_to_recordset(j.waits) as w (name text, jobs jsonb, timeout interval)
-              where saved.jobs >= 0)
+        f"""select case when %(has_done)s then mdm.finish_jobs_atomically(%(done_ids)s, %(done_lease_nos)s) end,
+              mdm.open_waits(%(waiting)s)
             from {SAVED}""",
         nothing,
         {
             "job_ids": _array(job_ids),
             "lease_nos": _array(lease_nos),
             "steps": steps,
+            "has_done": not all(waits),
             "done_ids": _array([job_id for job_id, _, text in jobs if not text]),
             "done_lease_nos": _array([lease_no for _, lease_no, text in jobs if not text]),
             "waiting": f"[{','.join(waiting)}]",

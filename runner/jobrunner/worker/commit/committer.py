@@ -68,7 +68,7 @@ class Committer(Service):
     def submit(self, job: Uncommitted) -> None:
         """Take over a job whose handler has returned, or waits."""
         waits = job.outcome.waits
-        if waits is not None and len(waits) > MAX_SHARED_WAIT:
+        if waits is not None and sum(map(len, waits)) > MAX_SHARED_WAIT:
             self._alone.submit(job)
         else:
             self._inbox.put(job)
@@ -222,7 +222,7 @@ def _groups(jobs: Group) -> Iterator[Group]:
             wait_characters = 0
         group.append(job)
         size_bytes += job.writes.size_bytes
-        wait_characters += len(job.outcome.waits or "")
+        wait_characters += sum(map(len, job.outcome.waits or ()))
     yield group
 
 

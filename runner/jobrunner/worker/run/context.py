@@ -6,6 +6,7 @@ import json
 import logging
 from collections.abc import Callable
 from functools import partial
+from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
 import psycopg
@@ -15,7 +16,7 @@ from jobrunner.client.queries import FINISH, SAVE_AND_FINISH
 from jobrunner.db.backoff import Backoff
 from jobrunner.db.call import Call, first_line, lease_lost
 from jobrunner.db.connect_failures import is_login_refused
-from jobrunner.db.queries.worker import check_lease, get_payload, get_step, get_waits, save_step
+from jobrunner.db.queries.worker import check_lease, forget_steps, get_history, get_payload, save_step_text
 from jobrunner.db.session import Session
 from jobrunner.errors import LEASE_LOST, Cancelled, PermanentError
 from jobrunner.execution.attempt import Attempt, EarlyFinish, Transaction
@@ -23,7 +24,6 @@ from jobrunner.execution.completion import Completion
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released, write_failed
 from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import final_steps
-from jobrunner.execution.waits import SavedWaits
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import job_event, job_logger
 from jobrunner.middleware import original_error
@@ -46,6 +46,7 @@ STATES: Final = {
 class JobContext(Attempt):
     """Serves one run of one job, on its worker's session."""
 
+    outer_blocks = MappingProxyType({})
     _login_error: str | None = None
     _chunk_failure: CommitFailure | None = None  # of the last chunk
     _refusals: Refusals | None = None
@@ -55,7 +56,7 @@ class JobContext(Attempt):
         self._session = session
         self._runtime = runtime
         self._ttl_seconds = ttl_seconds
-        self.committed_writes = lease.row.committed_writes
+        self.saved_history = lease.row.history
 
     @property
     def cancelled(self) -> bool:
@@ -222,20 +223,27 @@ class JobContext(Attempt):
     # -- storage
 
     def _store_step(self, name: str, text: str | None) -> str | None:
-        return self._query(self._step_call(name, text))
+        return self._query(save_step_text(*self._lease.key, name=name, text=text))
 
     async def _store_step_async(self, name: str, text: str | None) -> str | None:
-        return await self._runtime.shared_sessions.run(partial(self._query, self._step_call(name, text)))
+        return await self._query_async(save_step_text(*self._lease.key, name=name, text=text))
 
-    def _step_call(self, name: str, text: str | None) -> Call[str | None]:
-        key = self._lease.key
-        return get_step(*key, name=name) if text is None else save_step(*key, name=name, value=text)
+    def _forget_steps(self, names: list[str]) -> None:
+        self._query(forget_steps(*self._lease.key, names=names))
 
-    def _load_waits(self) -> SavedWaits:
-        return self._query(get_waits(*self._lease.key))
+    @property
+    def _is_first_run(self) -> bool:
+        row = self._lease.row
+        return row.attempts == 1 and not (row.releases or row.recoveries or row.last_error)
 
-    async def _load_waits_async(self) -> SavedWaits:
-        return await self._runtime.shared_sessions.run(partial(self._query, get_waits(*self._lease.key)))
+    def _load_history(self) -> str:
+        return self._query(get_history(*self._lease.key))
+
+    async def _load_history_async(self) -> str:
+        return await self._query_async(get_history(*self._lease.key))
+
+    def _lease_key(self) -> tuple[int, int]:
+        return self._lease.key
 
     def _store_progress(self, text: str) -> None:
         for job in self._lease.jobs:
@@ -250,6 +258,9 @@ class JobContext(Attempt):
                 return self._session.run(call)
 
         return self._retry(run)
+
+    async def _query_async(self, call: Call[T]) -> T:
+        return await self._runtime.shared_sessions.run(partial(self._query, call))
 
     def _retry(self, call: Callable[[], T]) -> T:
         """Wait out an outage. Only for calls that are safe to repeat."""

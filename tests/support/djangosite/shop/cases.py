@@ -4,6 +4,7 @@
 
 import json
 from datetime import datetime, timedelta
+from unittest.mock import patch
 
 from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
@@ -34,9 +35,41 @@ def items():
     return list(Order.objects.order_by("id").values_list("item", flat=True))
 
 
-class InOneTransaction(TestCase):
+class Workflows:
+    def test_wait_that_would_roll_back_the_rows_of_a_step_is_refused(self):
+        is_repaired = []
+
+        def workflow(ctx):
+            with transaction.atomic():
+                ctx.step("committed", lambda: Order.objects.create(item="tea").item)
+            with transaction.atomic():
+                ctx.step("read", Order.objects.count)
+                ctx.sleep("harmless", 0)
+            with transaction.atomic():
+                ctx.step("order", lambda: Order.objects.create(item="milk").item)
+                if not is_repaired:
+                    ctx.sleep("embargo", 0)
+            ctx.sleep("embargo", 0)
+
+        self.enterContext(patch.dict(jobs._kinds))
+        connection.cursor().execute("select mdm.set_job_kind('workflow')")
+        self.addCleanup(lambda: connection.cursor().execute("delete from mdm.aa_job_kind where job_kind = 'workflow'"))
+        self.addCleanup(clear, connection)
+        job_id = jobs.handler(workflow).enqueue()
+        self.run_jobs()
+        assert "wait 'embargo' would roll back the rows that step 'order'" in jobs.status(job_id).last_error
+        is_repaired.append(True)
+        connection.cursor().execute("select mdm.replay_job(%s)", [job_id])
+        self.run_jobs()
+        assert (jobs.status(job_id).status, items()) == ("done", ["tea", "milk"])
+
+
+class InOneTransaction(Workflows, TestCase):
     def setUp(self):
         clear(connection)
+
+    def run_jobs(self):
+        run_due(connection, jobs, raise_errors=False)
 
     def test_enqueue_joins_the_open_transaction(self):
         with transaction.atomic():
@@ -134,7 +167,7 @@ class InOneTransaction(TestCase):
             Backend("other", {"OPTIONS": {"retries": 3}})
 
 
-class WithARunner(TransactionTestCase):
+class WithARunner(Workflows, TransactionTestCase):
     def setUp(self):
         clear(connection)
         self.signals = []
@@ -142,6 +175,9 @@ class WithARunner(TransactionTestCase):
             signal = getattr(api.signals, name)
             signal.connect(self.receive, sender=Backend)
             self.addCleanup(signal.disconnect, self.receive, sender=Backend)
+
+    def run_jobs(self):
+        drain()
 
     def receive(self, task_result, **details):
         self.signals.append(task_result.status)

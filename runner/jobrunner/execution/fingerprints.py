@@ -1,0 +1,127 @@
+"""What is saved of waits and writes, so that a later run can tell whether it asks for the same.
+
+Later releases read these forms, so they must not change.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, Final
+
+from jobrunner.execution.waits import Item, Saved, Wait, is_sleep
+from jobrunner.payload.encoding import SCALARS, dump
+
+if TYPE_CHECKING:  # it imports psycopg, which an application with another driver may lack
+    from jobrunner.db.libpq import Statement
+
+SAMPLES: Final = 8  # of an argument's values in a list
+SORTS: Final = {
+    "signal": "a signal",
+    "sleep": "a sleep",
+    "list all": "a list",
+    "list first": "the first of a list",
+    "list failure": "a list until its first failure",
+}
+# Its literals could be secrets, so a statement is known by its command and the first name after that.
+LABEL: Final = re.compile(
+    r"\b(?:insert\s+into|delete\s+from|merge\s+into|update|select)\b(?:\s+[a-z_][\w.]{0,60})?", re.I | re.A
+)
+
+Fingerprint = dict[str, Any]
+
+
+def digest_of(statement: Statement) -> str:
+    return _digest(repr((statement.sql, tuple(statement.params))))
+
+
+def label_of(statement: Statement) -> str:
+    found = LABEL.match(statement.sql.lstrip())
+    return " ".join(found[0].split()) if found else "a statement"
+
+
+def fingerprint_of(wait: Wait) -> Fingerprint:
+    """The name of a wait identifies a single job, as it does a step. Only its arguments identify a job in a list."""
+    if not wait.is_list:
+        return {"sort": _sort(wait.items[0])}
+    arguments = {
+        name: [_digest(repr(values)), *map(_digest, list(values.values())[:SAMPLES])]
+        for name, values in _arguments(wait).items()
+    }
+    return {"sort": _sort_of(wait), "items": _digest(repr([*map(_sort, wait.items)])), "arguments": arguments}
+
+
+def find_change(wait: Wait, size: int, saved: Fingerprint | None, outcomes: list[Saved] | None) -> str | None:
+    """Say how a wait differs from the one that was saved under its name. Version 0.4.0 saved no fingerprint."""
+    if saved is not None and saved["sort"] != _sort_of(wait):
+        return f"was for {_describe(saved['sort'])}, and is now for {_describe(_sort_of(wait))}"
+    if size != len(wait.items):
+        return f"was for {size} items, and is now for {len(wait.items)}"
+    if saved is None:
+        is_same = wait.until == "all" and all(map(_fits, wait.items, outcomes or ()))
+        return None if is_same else "was for something of another sort"
+    if not wait.is_list:
+        return None
+    now = fingerprint_of(wait)
+    if now["items"] != saved["items"]:
+        return "has other kinds of jobs in its list, or has them in another order"
+    name = _changed_argument(wait, saved["arguments"], now["arguments"])
+    return name and f"has another list, or has it in another order: {name} has other values"
+
+
+def _changed_argument(wait: Wait, saved: dict[str, list[str]], now: dict[str, list[str]]) -> str | None:
+    """Arguments may come and go.
+
+    One whose values are all new, such as the time, may also change, as long as another one tells the jobs apart.
+    """
+    shared = sorted(saved.keys() & now.keys())
+    changed = [name for name in shared if saved[name] != now[name]]
+    if not changed:
+        return None
+    values = {name: [*each.values()] for name, each in _arguments(wait).items()}
+    identified = {
+        name.partition(" ")[0] for name in shared if name not in changed and len({*values[name]}) == len(values[name])
+    }
+    for name in changed:
+        kind, _, argument = name.partition(" ")
+        if kind not in identified or not {*saved[name][1:]}.isdisjoint(map(_digest, values[name])):
+            return f"the argument {argument} of {kind}" if kind else "the signal"
+    return None
+
+
+def _arguments(wait: Wait) -> dict[str, dict[int, str]]:
+    """Return the values of each kind's arguments by their places in the list."""
+    columns: dict[str, dict[int, str]] = {}
+    for place, item in enumerate(wait.items):
+        if "signal" in item:
+            columns.setdefault(" signal", {})[place] = item["signal"]
+        elif isinstance(payload := item.get("payload"), dict):
+            for name, value in payload.items():
+                columns.setdefault(f"{item['job_kind']} {name}", {})[place] = _canonical(value)
+    return columns
+
+
+def _canonical(value: object) -> str:
+    plain = value if type(value) in SCALARS else json.loads(dump(value))
+    return repr(plain) if type(plain) in SCALARS else json.dumps(plain, sort_keys=True)
+
+
+def _sort_of(wait: Wait) -> str:
+    return f"list {wait.until}" if wait.is_list else _sort(wait.items[0])
+
+
+def _sort(item: Item) -> str:
+    return f"job {item['job_kind']}" if "job_kind" in item else "sleep" if is_sleep(item) else "signal"
+
+
+def _describe(sort: str) -> str:
+    return SORTS.get(sort) or f"a job of kind {sort.removeprefix('job ')}"
+
+
+def _fits(item: Item, outcome: Saved) -> bool:
+    return ("job_kind" in item, "signal" in item) == ("job_id" in outcome, "signal" in outcome)
+
+
+def _digest(text: str) -> str:
+    return blake2b(text.encode(errors="surrogatepass"), digest_size=6).hexdigest()

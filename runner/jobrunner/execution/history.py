@@ -1,0 +1,266 @@
+"""The rule of workflows: whatever a run saw before a wait, every later run sees too.
+
+A handler starts again after each wait. `History` gives it what the earlier runs saw, and raises `Contradiction` if it
+asks for anything else. What a run adds to the history commits with its wait:
+
+- The value of a step is known by its name. It is the exception, and is saved at once.
+- An error that the handler has caught from a step is known by that name and the number of the call.
+- A wait is known by its name, and checked against its fingerprint.
+- A write is known by the wait that follows it, and its place before that.
+
+Errors, fingerprints and the digests of writes are in the wait's note. The number of writes is in `COMMITTED_WRITES`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from jobrunner.errors import PermanentError
+from jobrunner.execution.fingerprints import digest_of, find_change, fingerprint_of, label_of
+from jobrunner.execution.outcome import Suspended
+from jobrunner.execution.saved_errors import CannotRebuild, save_error
+from jobrunner.execution.waits import Saved, Wait
+from jobrunner.job import COMMITTED_WRITES
+from jobrunner.payload.encoding import dump
+
+if TYPE_CHECKING:  # they import psycopg, which an application with another driver may lack
+    from jobrunner.db.libpq import Statement
+    from jobrunner.execution.writes import Writes
+
+REMEDY: Final = (
+    "If a deployment has {edit}, undo that and replay the job. "
+    "Otherwise let writes and waits depend only on the payload, steps and earlier waits"
+)
+
+
+class Contradiction(PermanentError):
+    """This run of a workflow differs from an earlier one. The handler cannot go on, even if it catches this."""
+
+    def __init__(self, text: str, edit: str | None = None) -> None:
+        super().__init__(text if edit is None else f"{text}. {REMEDY.format(edit=edit)}")
+
+
+class SavedWait(NamedTuple):
+    """A wait of an earlier run. One that a replay repeats has no outcomes, and one of version 0.4.0 has no note."""
+
+    number: int
+    size: int
+    outcomes: str | None
+    note: dict[str, Any]
+
+
+class StepCall(NamedTuple):
+    """One call of `ctx.step`. A loop that tries a step again makes several with the same name."""
+
+    name: str
+    number: int
+
+
+class History:
+    """What the earlier runs of a job have saved, and how far this run has followed them.
+
+    Attributes:
+        steps: The JSON texts of saved steps. A very long history lacks some.
+        is_loaded: False until the waits are known.
+    """
+
+    def __init__(self, text: str | None, *, is_first_run: bool) -> None:
+        self.steps: dict[str, str] = {}
+        self.is_loaded = is_first_run
+        self._waits: dict[str, SavedWait] = {}
+        self._errors: dict[StepCall, str] = {}
+        self._committed: dict[str, int] = {}  # the number of statements, by wait
+        self._calls: Counter[str] = Counter()
+        self._failures: list[tuple[StepCall, BaseException, float]] = []
+        self._handled = 0  # how many of those the handler has gone on after
+        self._passed: set[str] = set()
+        self._new_waits: list[Wait] = []
+        self._new_errors: list[tuple[BaseException, list[Any]]] = []
+        self._new_writes: list[list[str]] = []
+        self._replaced: dict[str, str] = {}  # by digest, the wait of each committed statement that another has replaced
+        if text is not None:
+            self.load(text)
+
+    def load(self, text: str) -> None:
+        """Take what mdm.get_history has returned, unless another thread was first."""
+        if self.is_loaded:
+            return
+        saved = json.loads(text)
+        self.steps = saved["steps"] or {}
+        self._committed = json.loads(self.steps.get(COMMITTED_WRITES, "{}"))
+        for number, (name, size, outcomes, note) in enumerate(saved["waits"] or ()):
+            self._waits[name] = SavedWait(number, size, outcomes, note if isinstance(note, dict) else {})
+            for step, call, error in self._waits[name].note.get("errors", ()):
+                self._errors[StepCall(step, call)] = error
+        self.is_loaded = saved["waits"] is not None
+
+    # -- steps
+
+    def next_call(self, name: str) -> StepCall:
+        self.go_on()
+        self._calls[name] += 1
+        return StepCall(name, self._calls[name])
+
+    def error_of(self, call: StepCall) -> str | None:
+        """Return the saved error of a call. It outranks the value, which a later call may have saved."""
+        return self._errors.get(call)
+
+    def note_failure(self, call: StepCall, error: BaseException, seconds: float) -> None:
+        self._failures.append((call, error, seconds))
+
+    def go_on(self) -> None:
+        """The handler has begun another step or wait, so it has handled the errors until now."""
+        self._handled = len(self._failures)
+
+    def commit_errors(self) -> None:
+        """Have the handled errors commit with this run's wait."""
+        self._new_errors = [(failure[1], _saved(*failure)) for failure in self._failures[: self._handled]]
+
+    def forget_unhandled(self, escaped: BaseException) -> bool:
+        """Another task's wait must not save an error that has ended the handler. Returns whether there was one."""
+        if isinstance(escaped.__context__, Suspended):  # a `finally` around the wait has raised it
+            return False
+        escaping = {*map(id, _leaves(escaped))}
+        before = len(self._new_errors)
+        self._new_errors = [each for each in self._new_errors if id(each[0]) not in escaping]
+        return len(self._new_errors) < before
+
+    # -- waits
+
+    def use_name(self, name: str) -> None:
+        """A repeated name would return the first outcome at once, and a loop around it would never end."""
+        if name in self._passed:
+            raise PermanentError(f'wait {name!r} is used twice: give each wait its own name, such as f"{name}-{{n}}"')
+        self._passed.add(name)
+
+    def outcomes(self, wait: Wait) -> list[Saved] | None:
+        """Return the outcomes of a wait. None means that the run has to end here."""
+        saved = self._waits.get(wait.name)
+        outcomes: list[Saved] | None = None
+        if saved is not None:
+            outcomes = None if saved.outcomes is None else json.loads(saved.outcomes)
+            if change := find_change(wait, saved.size, saved.note.get("wait"), outcomes):
+                raise Contradiction(f"wait {wait.name!r} {change}", "changed that wait")
+        if outcomes is None:
+            self._new_waits.append(wait)
+        return outcomes if wait.items else []
+
+    def encode_waits(self) -> list[str]:
+        """Describe the waits that this run has begun. All but the last were empty, and so have returned at once."""
+        notes: list[dict[str, Any]] = [{"wait": fingerprint_of(each)} for each in self._new_waits]
+        if repeated := self._waits.get(self._new_waits[-1].name):
+            notes[-1] |= repeated.note
+        if self._new_errors:
+            notes[-1]["errors"] = [*notes[-1].get("errors", ()), *(saved for _, saved in self._new_errors)]
+        if self._new_writes:
+            notes[-1]["writes"] = self._new_writes
+        return [*map(_request, self._new_waits, notes)]
+
+    # -- writes
+
+    def has_committed(self, wait: Wait, writes: Writes | None) -> bool:
+        """Compare the recorded statements with those that came before a wait. Returns whether to drop them."""
+        saved = self._waits.get(wait.name)
+        if saved is None or saved.size == 0:
+            return False
+        if wait.name not in self._committed:
+            # Another task may have got further than in the first run. And waits may have changed places.
+            if writes is not None and writes.are_own() and not self._follows_writes(saved):
+                raise Contradiction(
+                    f"a write ({label_of(writes.statements[0])}) comes before wait {wait.name!r}, "
+                    "which at first had none",
+                    "added that write or moved it up",
+                )
+            return False
+        statements = writes.statements if writes is not None and writes.count_own() else []
+        committed = saved.note.get("writes", ())
+        if len(statements) != self._committed[wait.name]:
+            raise self._other_count(wait.name, statements, committed)
+        for (digest, _), statement in zip(committed, statements, strict=False):
+            if digest != digest_of(statement):  # reworded, unless the old statement turns up elsewhere
+                self._replaced[digest] = wait.name
+        for place, statement in enumerate(statements if self._replaced else ()):
+            self.check_write(place, statement, wait.name)
+        return True
+
+    def commit_writes(self, writes: Writes | None) -> str | None:
+        """Return the new value of COMMITTED_WRITES, or None if no statements are to commit with this run's wait."""
+        if writes is None or not writes.count_own() or self._belong_to_later_wait(writes.statements):
+            return None
+        self.refuse_skipped()
+        self._new_writes = [[digest_of(each), label_of(each)] for each in writes.statements]
+        return json.dumps({**self._committed, self._new_waits[-1].name: len(self._new_writes)})
+
+    def check_write(self, place: int, statement: Statement, wait_name: str | None = None) -> None:
+        """Refuse a statement that has been committed in another place, where a different one stands now."""
+        if not self._replaced or (digest := digest_of(statement)) not in self._replaced:
+            return
+        names = self._unpassed() if wait_name is None else [wait_name]
+        if not any(self._digests(name)[place : place + 1] == [digest] for name in names):
+            raise Contradiction(
+                f"a write ({label_of(statement)}) has committed with wait {self._replaced[digest]!r}, "
+                "and is now in another place",
+                "swapped it with another",
+            )
+
+    def refuse_skipped(self) -> None:
+        """Call it before statements commit. They could be those that a skipped wait has committed."""
+        if skipped := self._unpassed():
+            raise Contradiction(
+                f"this run has skipped wait {skipped[0]!r}, which has committed writes",
+                "removed or renamed that wait, or added a write and a wait before it",
+            )
+
+    def _unpassed(self) -> list[str]:
+        """Return the waits with writes that this run has not reached."""
+        return sorted(self._committed.keys() - self._passed)
+
+    def _digests(self, name: str) -> list[str]:
+        return [digest for digest, _ in self._waits[name].note.get("writes", ())] if name in self._waits else []
+
+    def _follows_writes(self, saved: SavedWait) -> bool:
+        """Whether recorded statements may belong to a wait that at first came before this one."""
+        return any(not saved.note or self._waits[name].number < saved.number for name in self._unpassed())
+
+    def _belong_to_later_wait(self, statements: Sequence[Statement]) -> bool:
+        """Recognize a new wait that has been put between statements and the wait with which they have committed."""
+        unpassed = self._unpassed()
+        digests = [*map(digest_of, statements)] if unpassed else []
+        return any(self._digests(name)[: len(digests)] == digests for name in unpassed)
+
+    def _other_count(self, name: str, statements: Sequence[Statement], committed: Sequence[list[str]]) -> Contradiction:
+        before, now = self._committed[name], [[digest_of(each), label_of(each)] for each in statements]
+        text = f"{len(now)} statements were recorded before wait {name!r}, and at first {before}"
+        is_added = len(now) > before
+        longer, shorter = (now, committed) if is_added else (committed, now)
+        odd = [each for each in longer if each not in shorter]
+        if odd and committed:
+            text += f": a write ({odd[0][1]}) is {'new' if is_added else 'missing'}"
+        return Contradiction(text, "added a write or moved one up" if is_added else "removed a write or moved one down")
+
+
+def _saved(call: StepCall, error: BaseException, seconds: float) -> list[Any]:
+    try:
+        return [*call, save_error(error, seconds)]
+    except CannotRebuild as reason:
+        raise Contradiction(
+            f"the handler went on after step {call.name!r} had raised {type(error).__name__}, which a later run "
+            f"could not raise again: {reason}. Catch it inside the step, and return a value or raise another error"
+        ) from error
+
+
+def _request(wait: Wait, note: dict[str, Any]) -> str:
+    """Return the members of an object for mdm.open_waits, but for its job and lease."""
+    request = {"name": wait.name, "jobs": wait.items, "timeout": wait.timeout, "until": wait.until, "note": note}
+    return dump(request)[1:-1]
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    yield error
+    for member in error.exceptions if isinstance(error, BaseExceptionGroup) else ():
+        yield from _leaves(member)
+    if error.__cause__ is not None:  # as under `retry_on`
+        yield error.__cause__

@@ -1,0 +1,25 @@
+-- jsonb sorts the keys of an object and rewrites numbers, so a later run would not see what the first one saw.
+create or replace function mdm.save_step_text(p_job_id bigint, p_lease_no bigint, p_name text, p_text text default null)
+returns text
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  c_value constant jsonb := p_text::jsonb;
+begin
+  if p_text is null then
+    perform mdm.check_lease(p_job_id, p_lease_no);
+    return (
+      select mdm._step_text(s.value, s.value_text)
+      from mdm.aa_job_step s
+      where s.job_id = p_job_id and s.name = p_name);
+  end if;
+  perform mdm._store_step(p_job_id, p_lease_no, p_name, c_value, nullif(p_text, c_value::text));
+  return p_text;
+end
+$$;
+
+comment on function mdm.save_step_text(bigint, bigint, text, text) is
+  'Saves a step as save_step does, but keeps its JSON text as it is, with the order of its keys and the form of its '
+  'numbers. With p_text NULL it returns the saved text, or NULL if there is none. Errors: as for save_step.';

@@ -1,0 +1,38 @@
+-- Cheap enough for each job of a list, unlike explain_job and job_workflow.
+create or replace function mdm.job_wait(p_job_id bigint)
+returns table (name text, waits_for text, deadline timestamptz)
+language plpgsql
+stable
+parallel safe
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_read_items constant int := 100;
+begin
+  return query
+    select w.name,
+      case
+        when w.wait_no = 0 then 'batch'
+        when exists (
+          select
+          from mdm._item_states(w.job_id, w.wait_no) i
+          where i.place <= c_read_items and i.signal is not null and i.status = 'pending') then 'signal'
+        when w.size = 1 and mdm._is_sleep(w) then 'sleep'
+        else 'jobs'
+      end,
+      w.deadline
+    from mdm.aa_job_wait w
+    where w.job_id = p_job_id
+      and w.state = 'open'
+      and exists (select from mdm.aa_job j where j.id = p_job_id);
+end
+$$;
+
+comment on function mdm.job_wait(bigint) is
+  'Returns the open wait of a job, or no row. waits_for is batch, sleep, signal (one of its first 100 items is an '
+  'unsent signal) or jobs.';

@@ -1,0 +1,82 @@
+-- Changing what a workflow has been told, by a replay or a corrected signal.
+
+-- The one rule for that: a later step or wait shows that the handler has acted on the outcomes, so they stand. A wait
+-- that a replay has repeated is later than those with higher numbers.
+create or replace function mdm._unused_wait(p_job_id bigint)
+returns mdm.aa_job_wait
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_wait mdm.aa_job_wait;
+begin
+  select w.*
+  into v_wait
+  from mdm.aa_job_wait w
+  where w.job_id = p_job_id
+  order by w.opened_at desc, w.wait_no desc
+  limit 1;
+  return case when not mdm._has_step_since(p_job_id, v_wait.closed_at) then v_wait end;
+end
+$$;
+
+comment on function mdm._unused_wait(bigint) is
+  'Returns the last wait of a job, or NULL if it has none or has saved a step since that ended. Private.';
+
+create or replace function mdm._correct_signals(p_wait mdm.aa_job_wait)
+returns void
+language plpgsql
+as $$
+begin
+  update mdm.aa_job_wait w
+  set outcomes = (
+    select jsonb_agg(
+      case
+        when o.outcome ->> 'status' = 'done' and i.signal is not null
+          then o.outcome || jsonb_build_object(
+            'result', coalesce(i.outcome -> 'result', i.signal_value, o.outcome -> 'result'))
+        else o.outcome
+      end order by o.place)
+    from jsonb_array_elements(w.outcomes) with ordinality o (outcome, place)
+    left join lateral (
+      select s.* from mdm._item_states(w.job_id, w.wait_no) s where s.place = o.place::int offset 0) i on true)
+  where w.job_id = p_wait.job_id
+    and w.wait_no = p_wait.wait_no
+    and w.outcomes @? '$[*].signal';
+end
+$$;
+
+comment on function mdm._correct_signals(mdm.aa_job_wait) is
+  'Gives the closed wait of a locked job the current values of the signals that it has received. Private.';
+
+-- A job that is running or locked keeps the old value, until a replay or another correction.
+create or replace function mdm._pass_on_correction(p_key text, p_tenant_id uuid, p_value jsonb)
+returns void
+language plpgsql
+as $$
+declare
+  v_job_ids bigint[];
+begin
+  -- The copies that a purge of the signal has made.
+  update mdm.aa_job_wait_item i
+  set outcome = jsonb_set(i.outcome, '{result}', p_value)
+  where i.signal = p_key and i.tenant_id is not distinct from p_tenant_id and i.outcome is not null;
+
+  v_job_ids := array(
+    select i.job_id
+    from mdm.aa_job_wait_item i
+    where i.signal = p_key
+      and i.tenant_id is not distinct from p_tenant_id
+      and (select w.state = 'closed' from mdm.aa_job_wait w where w.job_id = i.job_id and w.wait_no = i.wait_no)
+      and (
+        select true
+        from mdm.aa_job j
+        where j.id = i.job_id and j.status::text = 'pending'
+        for no key update skip locked));
+  perform mdm._correct_signals(mdm._unused_wait(g.id)) from unnest(v_job_ids) g (id);
+end
+$$;
+
+comment on function mdm._pass_on_correction(text, uuid, jsonb) is
+  'Gives the new value of a signal to the pending jobs that have received the old one, and not acted on it. Private.';

@@ -1,0 +1,67 @@
+-- Lets an endless workflow shed its history. Writes aa_job, aa_job_continuation and aa_job_wait_item.
+create or replace function mdm.continue_job(
+  p_job_id bigint,
+  p_lease_no bigint,
+  p_job jsonb,
+  p_actor_principal_id uuid default null)
+returns bigint
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_job mdm.aa_job := mdm._lock_leased(p_job_id, p_lease_no);
+  v_next jsonb;
+  v_newest record;
+  v_next_id bigint;
+  v_outcome text;
+begin
+  -- This waits for a wait that is joining the job, whose item has to move too.
+  perform from mdm.aa_job j where j.id = p_job_id for update;
+  if jsonb_typeof(p_job) is distinct from 'object'
+    or (p_job ->> 'tenant_id')::uuid <> mdm._tenant_or_nil(v_job.tenant_id)
+  then
+    perform mdm._raise('MJ005', format('the successor of job %s is not a job of the same tenant', p_job_id), null,
+      'Pass a job as in mdm.enqueue_jobs, without tenant_id.');
+  end if;
+  v_next := jsonb_strip_nulls(jsonb_build_object('job_kind', v_job.job_kind, 'tenant_id', v_job.tenant_id,
+    'idempotency_key', v_job.idempotency_key, 'lock_key', v_job.lock_key, 'priority', v_job.priority))
+    || (p_job - 'tenant_id');
+
+  if v_next ->> 'idempotency_key' = v_job.idempotency_key then  -- an earlier job of the workflow may have it
+    v_next := v_next || '{"on_conflict": "update"}';
+  end if;
+  if (v_next ->> 'job_kind', v_next ->> 'idempotency_key') = (v_job.job_kind, v_job.idempotency_key) then
+    -- An update has already given the key a newer job, with newer arguments.
+    v_newest := mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key);
+    v_next_id := nullif(v_newest.o_id, p_job_id);
+  end if;
+  if v_next_id is null then
+    select e.job_id, e.outcome
+    into v_next_id, v_outcome
+    from mdm.enqueue_jobs(jsonb_build_array(v_next), p_actor_principal_id) e;
+  end if;
+  -- A job that existed may be waiting for signals under its own ID.
+  if v_outcome = 'inserted' then
+    insert into mdm.aa_job_continuation (job_id, first_id) values (v_next_id, mdm._first_job(p_job_id));
+  end if;
+
+  update mdm.aa_job_wait_item i set child_id = v_next_id where i.child_id = p_job_id;
+  if found then
+    perform mdm._note_ends(array[v_next_id]);
+    perform mdm._watch_shared(array[v_next_id]);
+  end if;
+  return v_next_id;
+end
+$$;
+
+comment on function mdm.continue_job(bigint, bigint, jsonb, uuid) is
+  'Enqueues the successor of a running job, and returns its ID. Call it in the transaction that finishes the job. '
+  'p_job is a job as in enqueue_jobs. It gets the tenant and, unless it names others, the kind, idempotency key, lock '
+  'key and priority. Parents, batches, cancel_job and the signals that are addressed to the job follow it. If the key '
+  'already has a newer job, nothing is enqueued, and only parents and batches follow that one. Errors: MJ001 the '
+  'lease is lost; MJ003 unknown or disabled kind; MJ005 invalid job.';

@@ -1,0 +1,88 @@
+-- The sender neither locks nor reads the jobs that wait. The event names the signal, and resolve_waits finds them after
+-- the commit; a wait that commits later has an event of its own. Only a correction looks for those that have ended.
+create or replace function mdm.put_signal(
+  p_key text,
+  p_value jsonb default null,
+  p_options jsonb default null,
+  p_actor_principal_id uuid default null)
+returns boolean
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $$
+declare
+  c_max_bytes constant int := 64 * 1024;
+  c_value constant jsonb := coalesce(p_value, 'null');
+  v_options record;
+  v_key text := p_key;
+  v_tenant_id uuid;
+  v_expires_at timestamptz;
+  v_id bigint;
+begin
+  if jsonb_typeof(p_options) <> 'object' or p_options - '{job_id,tenant_id,keep,replace}'::text[] <> '{}' then
+    perform mdm._raise('MJ005', 'p_options is not an object, or has an unknown key', null,
+      'The options are job_id, tenant_id, keep and replace.');
+  end if;
+  select o.*
+  into v_options
+  from jsonb_to_record(coalesce(p_options, '{}')) o (job_id bigint, tenant_id uuid, keep interval, replace boolean);
+  v_tenant_id := v_options.tenant_id;
+  if v_options.job_id is not null then
+    v_key := mdm._own_signal_key(v_options.job_id, p_key);
+    select j.tenant_id
+    into v_tenant_id
+    from mdm.aa_job j
+    where j.id = (select mdm._latest_job(v_options.job_id))
+      and (j.status <> 'done' and (v_options.tenant_id is null or j.tenant_id = v_options.tenant_id)) is true;
+    if not found then
+      return false;
+    end if;
+  end if;
+
+  perform mdm._check_signal_key(v_key);
+  if pg_column_size(p_value) > 16 * c_max_bytes or octet_length(p_value::text) > c_max_bytes then
+    perform mdm._raise('MJ005', format('the value of signal %L is larger than 64 KiB', v_key), null,
+      'Store it elsewhere and send a reference.');
+  elsif mdm._tenant_or_nil(v_tenant_id) <> all (mdm.bound_tenants()) then
+    perform mdm._raise('MJ007',
+      format('%s may not send signals for %s', session_user, coalesce('tenant ' || v_tenant_id, 'the platform')), null,
+      'Pass one of its tenants as p_tenant_id, or use another login.');
+  elsif v_tenant_id is not null and not exists (select from mdm.aa_tenant t where t.id = v_tenant_id) then
+    perform mdm._raise('MJ005', format('unknown tenant %s', v_tenant_id), null, 'Pass the tenant of the waiting job.');
+  end if;
+  v_expires_at := mdm._time_after(coalesce(v_options.keep, '30 days'), 'p_keep');
+
+  if v_options.replace then
+    -- It keeps its time, so a correction is not too late for a wait that the first value was in time for.
+    insert into mdm.aa_job_signal (key, tenant_id, value, expires_at)
+    values (v_key, v_tenant_id, c_value, v_expires_at)
+    on conflict (key, tenant_id) do update
+    set (value, expires_at) = (excluded.value, excluded.expires_at)
+    returning id into v_id;
+    perform mdm._pass_on_correction(v_key, v_tenant_id, c_value);
+  else
+    insert into mdm.aa_job_signal (key, tenant_id, value, expires_at)
+    values (v_key, v_tenant_id, c_value, v_expires_at)
+    on conflict do nothing
+    returning id into v_id;
+    if not found then
+      return false;
+    end if;
+  end if;
+  insert into mdm.aa_job_wait_event (tenant_id, signal) values (v_tenant_id, v_key);
+  perform mdm._notify_schedules();
+  perform mdm.write_audit('job_enqueued', p_actor_principal_id, v_tenant_id, 'signal', v_id::text,
+    jsonb_build_object('signal', v_key, 'updated', nullif(v_options.replace, false)));
+  return true;
+end
+$$;
+
+comment on function mdm.put_signal(text, jsonb, jsonb, uuid) is
+  'Sends a signal as send_signal does, with the options tenant_id, keep, job_id and replace. job_id addresses it to '
+  'one workflow, and supplies the tenant; the key becomes job/<id>/<p_key>, and the call returns false if that job is '
+  'done, does not exist or has another tenant. replace: true corrects the value. A workflow that has received the old '
+  'one gets the new one at its next retry or replay, unless it has saved a step or begun a wait since. Errors: as for '
+  'send_signal.';

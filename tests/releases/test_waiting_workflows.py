@@ -1,0 +1,48 @@
+"""Workflows that version 0.4.0 left waiting continue, also while its runners still take turns with new ones."""
+
+import pytest
+
+from factories.jobs import call, job, make_kind, value, violations
+from factories.waits import send
+from releases.versions import CHECKOUT
+from runnerkit import jobrunner
+
+pytestmark = pytest.mark.any_version
+
+FIRST_WITH_WORKFLOWS = "e3536eee"
+DRAIN = ("--handlers", "releases.workflows", "--kinds", "plain,concurrent,part", "--drain")
+
+
+def test_workflows_of_the_release_continue(own_server, released, connect):
+    release, dsn = released(FIRST_WITH_WORKFLOWS), own_server.dsn()
+    release.install_schema(own_server, dsn, "psql")
+    conn = connect(dsn=dsn)
+    conn.execute("create table note (id serial, job_id bigint, text text)")
+    for kind in ("plain", "concurrent", "part"):
+        make_kind(conn, kind)
+    plain, concurrent, cancelled, edited = (
+        value(conn, "select mdm.enqueue_job(%s, %s::jsonb)", *each)
+        for each in [("plain", "{}"), ("concurrent", "{}"), ("concurrent", "{}"), ("plain", '{"edited": true}')]
+    )
+    release.run(dsn, *DRAIN)
+    assert value(conn, "select count(*) from mdm.aa_job_wait where state = 'open' and name = 'review 0'") == 4
+    call(conn, "stop_job", job_id=cancelled)
+
+    CHECKOUT.install_schema(own_server, dsn, "migrate")
+    call(conn, "replay_job", job_id=cancelled)
+    send(conn, "review 0", 0)
+    with jobrunner(dsn, *DRAIN, DEPLOYED="1") as runner:
+        assert runner.end() == 0, runner.log
+    assert "wait 'parts' was for 2 items, and is now for 3" in job(conn, edited)["last_error"]
+    call(conn, "replay_job", job_id=edited)
+    for number, version in ((1, release), (2, CHECKOUT)):
+        send(conn, f"review {number}", number)
+        version.run(dsn, *DRAIN)
+
+    def effects(job_id):
+        notes = value(conn, "select array_agg(text order by id) from note where job_id = %s", job_id)
+        return call(conn, "get_job", job_id=job_id)[0]["result"], notes
+
+    assert effects(plain) == effects(edited) == (["EUROPE", "US", 0, 1, 2], ["begun", "handled", "ended"])
+    assert effects(concurrent) == effects(cancelled) == ([0, 1, 2], ["asked 0", "asked 1", "asked 2"])
+    assert (value(conn, "select count(*) from note where text ~ '^part'"), violations(conn)) == (4, {})

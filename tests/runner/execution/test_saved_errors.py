@@ -1,0 +1,120 @@
+"""An exception is saved as JSON and built again, or else says clearly why not."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from http import HTTPStatus
+from urllib.error import URLError
+from uuid import uuid4
+
+import httpx
+import psycopg
+import pydantic
+import pytest
+
+from jobrunner import RetryLater, WaitFailed, WaitOutcome
+from jobrunner.execution.saved_errors import CannotRebuild, rebuild_error, save_error
+
+
+class Stopped(BaseException):
+    pass
+
+
+def stop(reason):
+    raise Stopped(reason)
+
+
+def again(error):
+    return rebuild_error(save_error(error, 0), stop)
+
+
+class Declined(Exception):
+    built = 0
+
+    def __init__(self, *, code, **details):
+        super().__init__(f"declined: {code}")
+        Declined.built += 1
+        self.code, self.details = code, details
+
+
+@dataclass(slots=True)
+class Slotted(Exception):
+    amount: Decimal
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        KeyError(("a", 1e22, -0.0)),
+        FileNotFoundError(2, "gone", "a.csv"),
+        TimeoutError(),
+        ImportError("no", name="module"),
+        UnicodeDecodeError("utf-8", b"\xff", 0, 1, "bad"),
+        json.JSONDecodeError("bad", "{", 1),
+        subprocess.CalledProcessError(3, ["ls"], output=b"\0"),
+        URLError(ConnectionRefusedError(111, "refused")),
+        ExceptionGroup("both", [ValueError("\0\ud800"), OSError(1, "no")]),
+        psycopg.errors.UniqueViolation("twice"),
+        RetryLater(60, "later"),
+        Slotted(Decimal("1.10")),
+        Declined(code=HTTPStatus.PAYMENT_REQUIRED, at=datetime.now(UTC), id=uuid4(), after=timedelta(1), tags={1}),
+    ],
+    ids=lambda error: type(error).__name__,
+)
+def test_error_comes_back_as_it_was_without_its_constructor(error):
+    built = Declined.built
+    error.__cause__ = ValueError("cause")
+    copy = again(error)
+
+    def facts(each):
+        names = ("args", "errno", "filename", "name", "amount", "exceptions", "__cause__", "__dict__")
+        return type(each), str(each), repr([getattr(each, name, None) for name in names])
+
+    assert (facts(copy), Declined.built) == (facts(error), built)
+
+
+def test_part_that_cannot_be_saved_stops_the_run_only_if_it_is_used():
+    response = httpx.Response(402, request=httpx.Request("POST", "https://pay.example"))
+    with pytest.raises(httpx.HTTPStatusError) as raised:
+        response.raise_for_status()
+    copy = again(raised.value)
+    assert (type(copy), str(copy)) == (httpx.HTTPStatusError, str(raised.value))
+    for use in (lambda: copy.response.status_code, lambda: bool(copy.response), lambda: copy.response == 1):
+        with pytest.raises(Stopped, match="of type Response"):
+            use()
+
+
+def test_message_stays_if_it_needs_such_a_part():
+    for error in (ValueError(object()), WaitFailed("load", [WaitOutcome("dlq", job_id=7)])):
+        copy = again(again(error))
+        assert (isinstance(copy, type(error)), str(copy)) == (True, str(error))
+
+
+def test_class_that_a_handler_defines_is_that_of_the_current_run():
+    def run(saved):
+        class Local(Exception):
+            pass
+
+        return (Local, save_error(Local(), 0) if saved is None else rebuild_error(saved, stop))
+
+    old, saved = run(None)
+    new, copy = run(saved)
+    assert type(copy) is new is not old
+
+
+@pytest.mark.parametrize("name", [["builtins", "Gone"], ["no_such_module", "Error"], ["os", "system"]])
+def test_class_that_is_gone_or_no_exception_is_refused(name):
+    saved = json.loads(save_error(ValueError("true"), 0)) | {"class": name}
+    with pytest.raises(CannotRebuild, match="was not found"):
+        rebuild_error(json.dumps(saved), stop)
+
+
+def test_error_with_state_of_its_own_is_refused_when_it_is_saved():
+    with pytest.raises(pydantic.ValidationError) as raised:
+        pydantic.TypeAdapter(int).validate_python("x")
+    with pytest.raises(CannotRebuild, match="ValidationError cannot be built"):
+        save_error(raised.value, 0)
