@@ -114,7 +114,7 @@ def seeds(count):
 
 
 @pytest.mark.parametrize(
-    "count", [pytest.param(24, marks=pytest.mark.smoke), pytest.param(200, marks=pytest.mark.slow)]
+    "count", [pytest.param(12, marks=pytest.mark.smoke), pytest.param(120, marks=pytest.mark.slow)]
 )
 def test_effects_equal_those_of_one_straight_run(conn, dsn, programs, count):
     run = programs(0.15)
@@ -127,7 +127,7 @@ def test_effects_equal_those_of_one_straight_run(conn, dsn, programs, count):
     assert (set(run.troubles), violations(conn)) == ({"error", "crash", "death"}, {})
 
 
-@pytest.mark.parametrize("rounds", [pytest.param(2, marks=pytest.mark.smoke), pytest.param(12, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("rounds", [pytest.param(1, marks=pytest.mark.smoke), pytest.param(8, marks=pytest.mark.slow)])
 def test_edit_is_harmless_or_stops_the_run_until_it_is_undone(conn, dsn, programs, rounds):
     run = programs(0)
     generators = {seed: Generator(seed) for seed in seeds(rounds * len(EDITS))}

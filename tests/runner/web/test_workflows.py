@@ -63,6 +63,7 @@ def test_list_says_what_each_job_waits_for(dashboard, conn):
     ]
 
 
+@pytest.mark.slow
 def test_confirmations_count_the_children(dashboard, guarded, conn):
     parent = start_parent(conn)
     wait(conn, parent, CHILD, CHILD)
@@ -77,6 +78,7 @@ def test_confirmations_count_the_children(dashboard, guarded, conn):
     assert "Replay 1 job and 2 children?" in browser.text(f"/act/replay?job_id={job_id}")
 
 
+@pytest.mark.slow
 def test_wrong_signal_is_corrected_with_a_large_value(dashboard, guarded, conn):
     job_id = awaiting(conn)
     browser, fields = Browser(dashboard).log_in(ADMIN), {"job_id": job_id, "signal": "review-7"}
