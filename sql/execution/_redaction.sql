@@ -32,6 +32,8 @@ returns text
 language plpgsql
 stable
 parallel safe
+-- The planner expects a thousand rows of each nested function, and would spend seconds on JIT.
+set jit = off
 as $$
 declare
   -- A shorter value is replaced only as a whole word.

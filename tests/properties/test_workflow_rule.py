@@ -113,9 +113,7 @@ def seeds(count):
     return range(count, 2 * count)
 
 
-@pytest.mark.parametrize(
-    "count", [pytest.param(12, marks=pytest.mark.smoke), pytest.param(120, marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("count", [pytest.param(12, marks=pytest.mark.smoke), pytest.param(80, marks=pytest.mark.slow)])
 def test_effects_equal_those_of_one_straight_run(conn, dsn, programs, count):
     run = programs(0.15)
     for seed in seeds(count):

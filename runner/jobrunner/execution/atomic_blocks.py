@@ -36,12 +36,13 @@ class AtomicBlocks:
         statements: dict[Any, set[bool]] = {
             each: set() for each in _connections() if _depth(each) > self._outer.get(id(each), 0)
         }
+        untouched = [each for each in statements if not _has_written(each)]
         with ExitStack() as wrappers:
             for connection, are_reads in statements.items():
                 wrappers.enter_context(connection.execute_wrapper(partial(_classify, are_reads)))
             yield
         for connection, are_reads in statements.items():
-            if False in are_reads or (are_reads and _has_written(connection)):
+            if False in are_reads or (are_reads and connection in untouched and _has_written(connection)):
                 self._steps.append((name, self._mark_block(connection)))
 
     def uncommitted_steps(self) -> list[str]:
@@ -76,7 +77,7 @@ def _classify(are_reads: set[bool], execute: Callable[..., Any], sql: Any, *argu
 
 
 def _has_written(connection: Any) -> bool:
-    """A SELECT can write too, as one that enqueues a job does."""
+    """A SELECT can write too, as one that enqueues a job does. Only the first write of a transaction shows."""
     if connection.vendor != "postgresql" or connection.needs_rollback:
         return False
     with connection.cursor() as cursor:
