@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import select
 import threading
 from collections import namedtuple
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -23,8 +24,8 @@ import psycopg
 from psycopg import abc, dbapi20, errors, generators, waiting
 from psycopg._queries import PostgresQuery, QueryPart, _query2pg_nocache
 from psycopg.adapt import AdaptersMap, Dumper, PyFormat, Transformer
-from psycopg.pq import ExecStatus, PGnotify
-from psycopg.pq.abc import PGconn, PGresult
+from psycopg.pq import ExecStatus, PGnotify, PollingStatus
+from psycopg.pq.abc import PGcancelConn, PGconn, PGresult
 
 from jobrunner.db.call import Call
 
@@ -377,7 +378,7 @@ class CancelRequest:
                 self._legacy.cancel()
             elif self._request is not None:
                 self._request.start()
-                waiting.wait_conn(generators.cancel(self._request), interval=0.1, timeout=timeout_seconds)
+                _await_cancel(self._request, monotonic() + timeout_seconds)
                 self._request.reset()
 
     def cancel_twice(self) -> None:
@@ -385,3 +386,13 @@ class CancelRequest:
         self.cancel()
         sleep(1.0)
         self.cancel()
+
+
+def _await_cancel(request: PGcancelConn, deadline: float) -> None:
+    """Drive a request to its end. psycopg can do that too, but where it takes a timeout differs between patches."""
+    waits_for: dict[int, int] = {PollingStatus.READING: select.POLLIN, PollingStatus.WRITING: select.POLLOUT}
+    while events := waits_for.get(request.poll()):
+        poll = select.poll()
+        poll.register(request.socket, events)
+        if not poll.poll(max(0.0, deadline - monotonic()) * 1000):
+            return
