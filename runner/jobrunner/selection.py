@@ -19,12 +19,25 @@ def choose(
 
     Raises UsageError for a name, pattern or queue without a handler, and when nothing is left.
     """
-    wanted = _matching(handlers, kinds) + _in_queues(handlers, queues)
+    queues = set(queues)
+    undeclared = _for_undeclared(handlers, queues)
+    handlers = {**handlers, **undeclared}
+    wanted = _matching(handlers, kinds) + _in_queues(handlers, queues) + list(undeclared)
     excluded = set(_matching(handlers, except_kinds))
     chosen = {kind: handlers[kind] for kind in wanted or handlers if kind not in excluded}
     if excluded and not chosen:
         raise UsageError("--except-kinds excludes every selected kind: exclude fewer")
     return chosen
+
+
+def _for_undeclared(handlers: Mapping[str, Handler], queues: set[str]) -> dict[str, Handler]:
+    """Ask the handlers that have `serve_queues` to serve the queues that no handler is in."""
+    missing = sorted(queues - {getattr(handler, "kind_queue", DEFAULT_QUEUE) for handler in handlers.values()})
+    found: dict[str, Handler] = {}
+    for handler in handlers.values() if missing else ():
+        if serve := getattr(handler, "serve_queues", None):
+            found |= serve(handler, missing)
+    return found
 
 
 def _matching(handlers: Mapping[str, Handler], patterns: Iterable[str]) -> list[str]:

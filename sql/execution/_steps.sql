@@ -9,6 +9,9 @@ declare
   c_name_bytes constant int := 200;
   c_value_bytes constant int := 4194304;
 begin
+  if p_name = 'jobrunner.sender' then
+    perform mdm._raise('MJ005', 'the step jobrunner.sender is reserved', null, 'Use another name.');
+  end if;
   if coalesce(octet_length(p_name), 0) not between 1 and c_name_bytes
     or mdm._is_attempt_step(p_name)
     or octet_length(p_value::text) > c_value_bytes

@@ -77,6 +77,20 @@ $$;
 comment on function mdm._payload_has_field(jsonb, text[], text, text[]) is
   'Tests whether the payload has an unredacted scalar at p_path whose text equals p_value. Private.';
 
+create or replace function mdm._task_has_argument(p_payload jsonb, p_path text[], p_value text, p_redact text[])
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_payload ? 'task'
+    and (mdm._payload_has_field(p_payload, array['args'] || p_path, p_value, p_redact)
+      or mdm._payload_has_field(p_payload, array['kwargs'] || p_path, p_value, p_redact));
+$$;
+
+comment on function mdm._task_has_argument(jsonb, text[], text, text[]) is
+  'As _payload_has_field, for the arguments in the payload of a Celery task. Private.';
+
 -- Redacts before it compares, so a search cannot be used to confirm a guess.
 create or replace function mdm._payload_has_value(p_payload jsonb, p_values jsonb, p_redact text[])
 returns boolean
@@ -286,7 +300,8 @@ begin
           and (not p_filter ? 'payload' or not exists (
             select
             from jsonb_each_text(p_filter -> 'payload') f
-            where not mdm._payload_has_field(j.payload, string_to_array(f.key, '.'), f.value, k.redact)))
+            where not mdm._payload_has_field(j.payload, string_to_array(f.key, '.'), f.value, k.redact)
+              and not mdm._task_has_argument(j.payload, string_to_array(f.key, '.'), f.value, k.redact)))
           and (v_text is null
             or strpos(j.idempotency_key, v_text) > 0
             or strpos(j.lock_key, v_text) > 0

@@ -67,8 +67,16 @@ grant execute on function
   mdm.add_value_part(text, text, bytea, int, interval, uuid),
   mdm.get_values(text[]),
   mdm.get_value_parts(text),
-  mdm.delete_values(text[])
+  mdm.delete_values(text[]),
+  mdm.find_values(text[], jsonb),
+  mdm.drop_values(text[], jsonb)
 to mdm_producer, mdm_worker, mdm_admin;
+
+-- Celery
+grant execute on function mdm.enqueue_celery_task(jsonb), mdm.locate_celery_tasks(text[])
+to mdm_producer, mdm_worker, mdm_admin;
+grant execute on function mdm.get_celery_revocations(text[], uuid) to mdm_worker;
+grant execute on function mdm.inspect_celery(text, jsonb) to mdm_worker, mdm_monitor, mdm_admin;
 
 -- Workers
 grant execute on function

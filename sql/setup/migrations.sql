@@ -31,3 +31,4 @@
 \ir ../migrations/0029_wait_history.sql
 \ir ../migrations/0030_step_text.sql
 \ir ../migrations/0031_react_to_cancel.sql
+\ir ../migrations/0032_value_tenants.sql

@@ -140,6 +140,8 @@
 \ir ../values/get_values.sql
 \ir ../values/get_value_parts.sql
 \ir ../values/delete_values.sql
+\ir ../values/find_values.sql
+\ir ../values/drop_values.sql
 
 -- [schedules]
 \ir ../schedules/_timing.sql
@@ -257,6 +259,13 @@
 \ir ../maintenance/job_schema_version.sql
 \ir revision.sql
 \ir ../maintenance/job_schema_revision.sql
+
+-- [celery]
+\ir ../celery/_tasks.sql
+\ir ../celery/enqueue_celery_task.sql
+\ir ../celery/get_celery_revocations.sql
+\ir ../celery/locate_celery_tasks.sql
+\ir ../celery/inspect_celery.sql
 
 -- [old functions]
 \ir compat/overloads.sql

@@ -1,4 +1,4 @@
--- Shared values: who may see them, and their expiry.
+-- Shared values: their names and tenants, and their expiry.
 
 create or replace function mdm._may_see_value(p_value mdm.aa_job_value, p_bound_tenants uuid[])
 returns boolean
@@ -13,6 +13,72 @@ $$;
 comment on function mdm._may_see_value(mdm.aa_job_value, uuid[]) is
   'Returns whether a value has not expired, and belongs to one of these tenants. NULL stands for all. Private.';
 
+create or replace function mdm._named_values(p_names text[], p_bound_tenants uuid[])
+returns setof mdm.aa_job_value
+language sql
+stable
+parallel safe
+as $$
+  select v.*
+  from mdm.aa_job_value v
+  where coalesce(v.given_name, v.name) = any (p_names)
+    and mdm._may_see_value(v, p_bound_tenants);
+$$;
+
+comment on function mdm._named_values(text[], uuid[]) is
+  'Returns the unexpired values with these names, of these tenants. NULL stands for all. Private.';
+
+-- Callers go on with the keys, so a value that another tenant adds meanwhile is neither read nor deleted.
+create or replace function mdm._unambiguous_values(p_names text[])
+returns text[]
+language plpgsql
+as $$
+declare
+  v_bound uuid[] := mdm.bound_tenants();
+  v_keys text[];
+  v_ambiguous text;
+begin
+  select array_agg(n.key), min(n.name) filter (where n.tenants > 1)
+  into v_keys, v_ambiguous
+  from (
+    select coalesce(v.given_name, v.name), min(v.name), count(*)
+    from mdm._named_values(p_names, v_bound) v
+    group by 1) n (name, key, tenants);
+  if v_ambiguous is not null then
+    perform mdm._raise('MJ005', format('several tenants have a value named %L', left(v_ambiguous, 100)), null,
+      'Name the tenant: with p_tenant_id, or in the options of mdm.find_values or mdm.drop_values.');
+  end if;
+  return v_keys;
+end
+$$;
+
+comment on function mdm._unambiguous_values(text[]) is
+  'Returns the keys of the named values that the login sees. Raises MJ005 if it sees several with one name. Private.';
+
+create or replace function mdm._tenants_of_options(p_options jsonb, p_known text[])
+returns uuid[]
+language plpgsql
+as $$
+declare
+  v_bound uuid[] := mdm.bound_tenants();
+  v_tenant_id uuid;
+begin
+  if jsonb_typeof(p_options) <> 'object' or p_options - p_known <> '{}' then
+    perform mdm._raise('MJ005', format('invalid options %s', left(p_options::text, 100)), null,
+      format('Pass an object with some of these keys: %s.', array_to_string(p_known, ', ')));
+  end if;
+  if not coalesce(p_options ? 'tenant_id', false) then
+    return v_bound;
+  end if;
+  v_tenant_id := mdm._tenant_or_nil((p_options ->> 'tenant_id')::uuid);
+  return case when v_tenant_id <> all (v_bound) then '{}' else array[v_tenant_id] end;
+end
+$$;
+
+comment on function mdm._tenants_of_options(jsonb, text[]) is
+  'Returns the tenants that the login sees and the option tenant_id selects. NULL stands for all. Raises MJ005 for an '
+  'option outside p_known. Private.';
+
 -- Prepares a write. An expired value is deleted first, or the new one would inherit its parts.
 create or replace function mdm._clear_expired_value(p_name text, p_tenant_id uuid)
 returns uuid
@@ -22,24 +88,30 @@ declare
   c_name_bytes constant int := 1000;
   v_bound uuid[] := mdm.bound_tenants();
   v_tenant_id uuid := coalesce(p_tenant_id, v_bound[1]);
+  v_keys text[];
 begin
   if coalesce(octet_length(p_name), 0) not between 1 and c_name_bytes then
     perform mdm._raise('MJ005', format('the name of a value has %s bytes', coalesce(octet_length(p_name), 0)), null,
       'Use a name of 1 to 1,000 bytes.');
   end if;
-  delete from mdm.aa_job_value v where v.name = p_name and v.expires_at <= statement_timestamp();
-  if v_bound is not null and (v_tenant_id <> all (v_bound) or exists (
-    select from mdm.aa_job_value v where v.name = p_name and not mdm._may_see_value(v, v_bound)))
-  then
-    perform mdm._raise('MJ007', format('the value %L belongs to another tenant', left(p_name, 100)), null,
+  if v_tenant_id <> all (v_bound) then
+    perform mdm._raise('MJ007', format('this login is not bound to tenant %s', v_tenant_id), null,
       'Use a login that is bound to that tenant, or to none.');
   end if;
+  if p_tenant_id is null and cardinality(v_bound) > 1 then
+    v_keys := mdm._unambiguous_values(array[p_name]);
+    v_tenant_id := coalesce((select v.tenant_id from mdm.aa_job_value v where v.name = v_keys[1]), v_tenant_id);
+  end if;
+  delete from mdm.aa_job_value v
+  where coalesce(v.given_name, v.name) = p_name
+    and v.tenant_id is not distinct from v_tenant_id
+    and v.expires_at <= statement_timestamp();
   return v_tenant_id;
 end
 $$;
 
 comment on function mdm._clear_expired_value(text, uuid) is
-  'Deletes the value of this name if it has expired, and returns the tenant for a new one. Raises MJ005 or MJ007 if '
+  'Returns the tenant for a write, and deletes its value of this name if that has expired. Raises MJ005 or MJ007 if '
   'the login may not write it. Private.';
 
 create or replace function mdm._purge_values(p_limit int)

@@ -16,24 +16,25 @@ set jit = off
 as $$
 declare
   v_tenant_id uuid;
+  v_key text;
   v_parts int;
 begin
   v_tenant_id := mdm._clear_expired_value(p_name, p_tenant_id);
-  insert into mdm.aa_job_value as v (name, tenant_id, expires_at)
+  insert into mdm.aa_job_value as v (given_name, tenant_id, expires_at)
   values (p_name, v_tenant_id, clock_timestamp() + p_keep)
-  on conflict (name) do update
+  on conflict (coalesce(given_name, name), tenant_id) do update
   set expires_at = excluded.expires_at
-  returning v.parts into v_parts;
+  returning v.name, v.parts into v_key, v_parts;
 
   update mdm.aa_job_value_part p
   set (place, value) = (p_place, p_value)
-  where p.name = p_name
+  where p.name = v_key
     and p.part = p_part;
   if found then
     return v_parts;
   end if;
-  insert into mdm.aa_job_value_part (name, part, place, value) values (p_name, p_part, p_place, p_value);
-  update mdm.aa_job_value v set parts = v_parts + 1 where v.name = p_name;
+  insert into mdm.aa_job_value_part (name, part, place, value) values (v_key, p_part, p_place, p_value);
+  update mdm.aa_job_value v set parts = v_parts + 1 where v.name = v_key;
   return v_parts + 1;
 end
 $$;

@@ -9,16 +9,15 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  v_bound uuid[] := mdm.bound_tenants();
+  v_keys text[] := mdm._unambiguous_values(p_names);
   v_deleted int;
 begin
-  delete from mdm.aa_job_value v
-  where v.name = any (p_names)
-    and mdm._may_see_value(v, v_bound);
+  delete from mdm.aa_job_value v where v.name = any (v_keys);
   get diagnostics v_deleted = row_count;
   return v_deleted;
 end
 $$;
 
 comment on function mdm.delete_values(text[]) is
-  'Deletes the named values with their parts, also final ones, and returns how many existed.';
+  'Deletes the named values with their parts, also final ones, and returns how many existed. Raises MJ005, and '
+  'deletes nothing, if the login sees a name in several tenants: use drop_values then.';

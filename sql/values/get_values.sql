@@ -9,15 +9,15 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  v_bound uuid[] := mdm.bound_tenants();
+  v_keys text[] := mdm._unambiguous_values(p_names);
 begin
   return query
-    select v.name, v.tenant_id, v.value, v.parts
+    select coalesce(v.given_name, v.name), v.tenant_id, v.value, v.parts
     from mdm.aa_job_value v
-    where v.name = any (p_names)
-      and mdm._may_see_value(v, v_bound);
+    where v.name = any (v_keys);
 end
 $$;
 
 comment on function mdm.get_values(text[]) is
-  'Returns those of the named values that exist and have not expired, each with the number of its parts.';
+  'Returns those of the named values that exist and have not expired, each with the number of its parts. Raises '
+  'MJ005 if the login sees a name in several tenants: use find_values then.';

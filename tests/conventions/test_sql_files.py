@@ -43,6 +43,7 @@ LAYERS = (
     "admin",
     "monitoring",
     "maintenance",
+    "celery",
 )
 # Around each part of the cleanup and each schedule, in the fallback of a sweep or a heartbeat that takes less at a
 # time, around a SQL handler, and around the reaction to a death.

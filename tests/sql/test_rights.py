@@ -47,7 +47,8 @@ UPKEEP = {
 }
 WITHOUT_A_RUNNER = {"run_sql_jobs", "run_sql_job_step", "sql_job_kinds"}
 PRODUCING = {
-    *("put_value", "get_values", "delete_values", "add_value_part", "get_value_parts"),
+    *("put_value", "get_values", "delete_values", "add_value_part", "get_value_parts", "find_values", "drop_values"),
+    *("enqueue_celery_task", "locate_celery_tasks"),
     *("send_signal", "put_signal", "get_signal"),
     "job_schema_revision",
     "enqueue_batch",
@@ -61,6 +62,7 @@ PRODUCING = {
     "send_email",
 }
 WATCHING = {
+    "inspect_celery",
     "job_schema_revision",
     "check_job_invariants",
     "count_jobs",
@@ -111,6 +113,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | SETTINGS
     | {"check_lease", "lease_state", "finish_job", "finish_jobs", "release_job", "release_jobs", "extend_jobs"}
     | {"get_payload", "release_claims", "save_step", "save_steps", "get_step", "fail_jobs", "finish_jobs_atomically"}
+    | {"get_celery_revocations", "inspect_celery"}
     | {"end_job_writes", "wait_for_jobs", "get_waits", "release_unstarted_jobs", "release_lost_claims"}
     | {"open_waits", "get_history", "continue_job", "save_step_text", "forget_steps"}
     | {

@@ -39,10 +39,14 @@ class Shop:
     def deploy(self) -> None:
         register(self.dsn, self.jobs)
 
+    def start_runner(self) -> None:
+        """Do what a runner does before its first task."""
+        self.jobs._process.start_embedded(self.login_dsn, 1)
+
     def work(self, *queues: str, wait: bool = False, **options: Any) -> None:
         """Run what is due or, with `wait`, all."""
         handlers = choose(dict(self.jobs), (), queues)
-        drain(self.login_dsn, handlers, mode=Mode.DRAIN_ALL if wait else Mode.DRAIN, **options)
+        drain(self.login_dsn, handlers, **{"mode": Mode.DRAIN_ALL if wait else Mode.DRAIN, **options})
 
 
 @contextmanager
@@ -51,7 +55,7 @@ def shop_of(dsn: str, **options: Any) -> Iterator[Shop]:
     try:
         yield shop
     finally:
-        shop.jobs._database.close()
+        shop.jobs._connections.close()
         shop.app.close()
 
 

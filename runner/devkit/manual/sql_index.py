@@ -24,7 +24,9 @@ ENGINE: Final = {
     "Wait for jobs and signals": (
         "wait_for_jobs open_waits get_waits get_history continue_job send_signal put_signal get_signal"
     ),
-    "Share values between jobs": "put_value get_values delete_values add_value_part get_value_parts",
+    "Share values between jobs": (
+        "put_value get_values delete_values add_value_part get_value_parts find_values drop_values"
+    ),
     "Configure kinds and limits": (
         "set_job_kind pause_kind resume_kind set_tenant_limit set_default_rate_limits declare_job_kind "
         "register_job_kind"
@@ -55,6 +57,7 @@ ENGINE: Final = {
         "release_claims release_lost_claims recover_runner recover_crash report_connections describe_handler "
         "sync_holds get_django_task"
     ),
+    "Used by Celery applications": "enqueue_celery_task get_celery_revocations locate_celery_tasks inspect_celery",
     "Used by views and triggers": (
         "find_jobs find_entries find_holders first_job_at force_row_security isolate_tenants lower_floors"
     ),

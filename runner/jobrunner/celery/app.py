@@ -7,15 +7,19 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from jobrunner.app import PROJECT_JOBS, Jobs
-from jobrunner.celery import beat, internals, process
-from jobrunner.celery.backend import Backend
+from jobrunner.celery import beat, inspection, internals, leftovers
+from jobrunner.celery.backend import ATTACHED, Backend
+from jobrunner.celery.chords import Chords
+from jobrunner.celery.connections import Connections
 from jobrunner.celery.control import Control
 from jobrunner.celery.db import Database
+from jobrunner.celery.process import Process
 from jobrunner.celery.publishing import Publisher
-from jobrunner.celery.routing import Routing
+from jobrunner.celery.routing import OTHER_QUEUES, Routing, serve_queues
 from jobrunner.celery.running import Executor
 from jobrunner.deploy.api import dsn_of
 from jobrunner.errors import UsageError
@@ -57,28 +61,48 @@ def attach(app: Any, *, connection: Callable[[], Any] | None = None, dsn: Any = 
     jobs = CeleryJobs(app, connection, dsn, beat)
     vars(app)[JOBS_ATTRIBUTE] = jobs
     PROJECT_JOBS[id(jobs)] = jobs
+    ATTACHED[str(app.main)] = app
+    leftovers.watch_for_other_applications()
     return jobs
+
+
+class CeleryKind(Kind[..., Any]):
+    """Middleware sees a task's result, but the job keeps none: it would outlive `forget()`, under a guessable ID."""
+
+    def handler(self) -> Handler:
+        with_middleware = super().handler()
+
+        def run(job: Job, ctx: Context) -> None:
+            with_middleware(job, ctx)
+
+        return self._marked(run)
 
 
 class CeleryJobs(Jobs):
     """A `Jobs` that gets its Celery kinds when it is first read, because the tasks are defined after `attach`."""
 
-    def __init__(self, app: Any, connection: Callable[[], Any] | None, dsn: Any, beat: bool | None) -> None:
+    def __init__(self, app: Any, connection: Callable[[], Any] | None, dsn: Any, beat_is_ours: bool | None) -> None:
         super().__init__(connection=connection)
         self._app = app
-        self._beat = beat
-        self._database = Database(dsn, connection)
+        self._beat = beat_is_ours
+        self._connections = Connections(dsn, connection)
+        database = Database(self._connections)
+        chords = Chords(app, database)
         self._routing = Routing(app)
-        self._publisher = Publisher(app, self._database, self._routing, self._kind_named)
-        self._executor = Executor(app, self._database, self._publisher)
+        publisher = Publisher(app, database, self._routing, chords, self._loaded_kinds)
+        self._executor = Executor(app, database, publisher, chords)
+        self._process = Process(app, self._connections, sends_beat=partial(beat.is_ours, app, beat_is_ours))
         self._celery_kinds: set[str] = set()
         self._loaded_tasks: int | None = None
-        internals.replace_broker(app, self._publisher.publish, Control(app, self._database))
-        internals.replace_backend(app, partial(Backend, app, self._database), self._publisher.refuse_endless_wait)
-        internals.on_beat_start(app, self._refuse_second_scheduler)
+        queue_length = partial(inspection.queue_length, database)
+        internals.replace_broker(app, publisher.publish, Control(app, database), queue_length)
+        check_backend = partial(leftovers.check_result_backend, app)
+        make_backend = partial(Backend, app, database, chords)
+        internals.replace_backend(app, make_backend, check_backend, publisher.refuse_endless_wait)
+        internals.on_beat_start(app, self._prepare_beat)
 
     def __getitem__(self, kind: str) -> Handler:
-        return self._kind_named(kind).handler()
+        return self._loaded_kinds()[kind].handler()
 
     def __iter__(self) -> Iterator[str]:
         self._load()
@@ -94,25 +118,28 @@ class CeleryJobs(Jobs):
         dsn: Any = None,
         *,
         concurrency: int = 1,
-        grace: float | str | timedelta = 30.0,
+        grace: float | str | timedelta = inf,
         kinds: Iterable[str] = (),
         queues: Iterable[str] = (),
     ) -> AsyncIterator[None]:
-        """As `Jobs.running`, but with one job at a time by default."""
-        where = self._database.dsn() if dsn is None else dsn_of(dsn)
+        """As `Jobs.running`, but by default with one job at a time, and with all the time that it needs to finish."""
+        where = self._connections.dsn() if dsn is None else dsn_of(dsn)
         runner = super().running(where, concurrency=concurrency, grace=grace, kinds=kinds, queues=queues)
-        self._database.use(where)
-        await asyncio.to_thread(process.announce_start, self._app, concurrency)
+        process = self._process
+        await asyncio.to_thread(process.start_embedded, where, concurrency)
         try:
             async with runner:
-                yield
+                try:
+                    yield
+                finally:
+                    await asyncio.to_thread(process.stopping, "SIGTERM")
         finally:
-            await asyncio.to_thread(process.announce_end, self._app)
-            self._database.close()
+            await asyncio.to_thread(process.stopped)
+            self._connections.close()
 
-    def _kind_named(self, name: str) -> Kind[..., Any]:
+    def _loaded_kinds(self) -> Mapping[str, Kind[..., Any]]:
         self._load()
-        return self._kinds[name]
+        return self._kinds
 
     def _load(self) -> None:
         """Import the tasks, and register the kinds of those that are new. Raises UsageError."""
@@ -125,37 +152,50 @@ class CeleryJobs(Jobs):
                 raise UsageError(f"the Celery tasks cannot be imported: {found.text}: see {found.where}") from error
         if self._loaded_tasks == len(app.tasks):
             return
-        process.refuse_unsupported(app)
         entries = beat.entries(app) if beat.is_ours(app, self._beat) else []
-        for name, settings in self._routing.kinds(entry.options.get("queue") for entry in entries):
-            self._add(name, self._executor.run, settings)
+        for name, prefix, settings in self._routing.kinds(entry.options.get("queue") for entry in entries):
+            kind = self._add(name, self._executor.run, settings)
+            if settings["queue"] == OTHER_QUEUES:
+                vars(kind)["serve_queues"] = partial(serve_queues, name, prefix)
         for entry in entries:
-            queue = self._routing.queue_of_call(entry.task, entry.options)
-            settings = {"queue": queue, "description": f"Sends {entry.task}"}
-            self._add(entry.kind, partial(beat.send, app, self._database, entry), settings, entry.schedule)
+            send = partial(beat.send, app, self._connections, entry)
+            self._add(entry.kind, send, self._settings_of(entry), entry.schedule)
         self._loaded_tasks = len(app.tasks)
 
-    def _add(self, name: str, call: Handler, settings: Mapping[str, Any], schedule: Schedule = None) -> None:
+    def _settings_of(self, entry: beat.Entry) -> dict[str, Any]:
+        """The job that sends a periodic task must not wait behind less urgent tasks."""
+        queue = self._routing.queue_of_call(entry.task, entry.options)
+        given = entry.options.get("priority", getattr(self._app.tasks.get(entry.task), "priority", None))
+        priority = self._routing.priority_of(given, queue)
+        settings = {"queue": queue, "description": f"Sends {entry.task}"}
+        return settings if priority is None else {**settings, "priority": priority}
+
+    def _add(self, name: str, call: Handler, settings: Mapping[str, Any], schedule: Schedule = None) -> CeleryKind:
         def celery_task(job: Job, ctx: Context) -> Any:
             return call(job, ctx)
 
         if name in self._kinds.keys() - self._celery_kinds:
             raise UsageError(f"{name} is both a Celery task and a native handler: give the handler another name")
-        vars(celery_task)["owns_process"] = self._prepare_process
+        vars(celery_task).update(
+            owns_process=self._prepare_process, lifecycle=self._process, clash_remedy=leftovers.SECOND_APPLICATION
+        )
         try:
-            self._kinds[name] = self._make_kind(name, celery_task, settings, schedule)
+            kind = CeleryKind(name, celery_task, schedule=schedule, **self._kind_options(name, settings))
         except (TypeError, ValueError) as error:
             raise UsageError(f"job_settings of {name}: {error}") from None
+        self._kinds[name] = kind
         self._celery_kinds.add(name)
+        return kind
 
     def _prepare_process(self, config: RunnerConfig) -> None:
-        self._database.use(config.target)
+        self._executor.is_alone = config.concurrency == 1
         self._executor.may_exit = config.supervised and config.concurrency == 1
-        process.take_over(self._app, config, sends_beat=beat.is_ours(self._app, self._beat))
+        self._process.take_over(config)
 
-    def _refuse_second_scheduler(self) -> None:
+    def _prepare_beat(self) -> None:
         if beat.is_ours(self._app, self._beat) and self._app.conf.beat_schedule:
             raise SystemExit(
                 "the runners send beat_schedule themselves, so `celery beat` would send each task twice:"
                 " leave it out, or write attach(app, beat=False)"
             )
+        self._connections.thread.may_join = False  # nobody commits the session of a scheduler

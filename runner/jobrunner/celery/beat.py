@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import groupby
@@ -12,7 +13,7 @@ from typing import Any, Final
 from celery import schedules
 from celery.beat import BeatLazyFunc
 
-from jobrunner.celery.db import Database
+from jobrunner.celery.connections import Connections
 from jobrunner.celery.routing import kind_name
 from jobrunner.errors import UsageError
 from jobrunner.job import Context, Job
@@ -45,31 +46,37 @@ def is_ours(app: Any, chosen: bool | None) -> bool:
 
 
 def entries(app: Any) -> list[Entry]:
-    """Return the application's periodic tasks. Raises UsageError for a schedule that the queue cannot follow."""
+    """Return the application's periodic tasks, without those that `check` refuses."""
+    found = []
+    for name, entry in _given(app).items():
+        with suppress(UsageError):
+            when = _schedule_of(app, name, entry["schedule"])
+            arguments = (entry.get("args") or (), entry.get("kwargs") or {}, entry.get("options") or {})
+            found.append(Entry(kind_name(f"beat:{name}"), when, entry["task"], *arguments))
+    return found
+
+
+def check(app: Any) -> None:
+    """Raise UsageError for a schedule that the queue cannot follow."""
+    for name, entry in _given(app).items():
+        _schedule_of(app, name, entry["schedule"])
+
+
+def _given(app: Any) -> dict[str, Any]:
     given = dict(app.conf.beat_schedule or {})
     if app.conf.result_expires and not app.backend.supports_autoexpire:
         given.setdefault(CLEANUP, {"task": CLEANUP, "schedule": schedules.crontab("0", "4")})
-    return [
-        Entry(
-            kind_name(f"beat:{name}"),
-            _schedule_of(app, name, entry["schedule"]),
-            entry["task"],
-            entry.get("args") or (),
-            entry.get("kwargs") or {},
-            entry.get("options") or {},
-        )
-        for name, entry in given.items()
-    ]
+    return given
 
 
-def send(app: Any, database: Database, entry: Entry, job: Job, ctx: Context) -> None:
+def send(app: Any, connections: Connections, entry: Entry, job: Job, ctx: Context) -> None:
     """Send an entry's task in the transaction that completes this job, and so exactly once."""
     args = [_evaluated(each) for each in entry.args]
     kwargs = {name: _evaluated(each) for name, each in entry.kwargs.items()}
     options = {**entry.options, "headers": {**entry.options.get("headers", {}), "celery_beat_task": True}}
     if isinstance(options.get("expires"), int | float):  # this job may have waited behind others
         options["expires"] = job.available_at + timedelta(seconds=options["expires"])
-    with database.pinned(ctx.connection()):
+    with connections.pinned(ctx.connection()):
         app.signature(entry.task).apply_async(args, kwargs, **options)
 
 

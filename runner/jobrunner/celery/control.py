@@ -1,9 +1,9 @@
-"""Remote control: revocations are stored for the runners to find, and most other commands are refused."""
+"""Remote control: revocations are stored for the runners to find, questions are answered, and the rest is refused."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, NoReturn
@@ -12,14 +12,12 @@ from celery import states
 from celery.app import control
 from kombu.utils.functional import maybe_list
 
-from jobrunner.celery import internals
+from jobrunner.celery import inspection, internals
+from jobrunner.celery.current import Run, current_run, inherited_tenant
 from jobrunner.celery.db import Database
-from jobrunner.celery.messages import Message
-from jobrunner.job import Job
+from jobrunner.celery.messages import task_ids
 
 KEPT: Final = timedelta(days=400)  # a task may be due far in the future
-# As in Celery, a revocation also catches a task that is sent soon afterwards, such as the next of a chain.
-ALSO_FOR_NEW_TASKS: Final = timedelta(hours=3)
 INSTEAD: Final = {
     "purge": "jobrunner jobs stop",
     "rate_limit": "mdm.set_job_kind with max_rate",
@@ -32,8 +30,8 @@ INSTEAD: Final = {
 class Revocation(NamedTuple):
     """A request not to run a task."""
 
-    terminate: bool
-    signal: str | None
+    signal: int | None  # with which to terminate it, if it is running
+    at: datetime
 
 
 class Control(control.Control):
@@ -48,48 +46,94 @@ class Control(control.Control):
         """Refuse `celery worker`, which asks for this before anything else of the broker."""
         internals.refuse_broker()
 
-    def broadcast(self, command: str, arguments: Any = None, *args: Any, reply: bool = False, **options: Any) -> Any:
-        if command == "ping":
-            count = self._database.count_runners(None)
-            return [{f"jobrunner@{number}": {"ok": "pong"}} for number in range(1, count + 1)]
-        if command == "revoke":
-            answer = self._revoke_ids([str(each) for each in maybe_list(arguments["task_id"])], arguments)
+    def broadcast(
+        self,
+        command: str,
+        arguments: Any = None,
+        destination: Any = None,
+        connection: Any = None,
+        reply: bool = False,
+        timeout: float | None = None,
+        limit: int | None = None,
+        callback: Callable[[Any], None] | None = None,
+        **options: Any,
+    ) -> Any:
+        arguments = {**(arguments or {}), **options}
+        if command in inspection.QUESTIONS:
+            replies = inspection.answer(self.app, self._database, command, arguments, destination)[: limit or None]
+        elif command == "revoke":
+            revoked = [str(each) for each in maybe_list(arguments["task_id"]) or ()]
+            with self._database.connections.many_writes():
+                replies = [{"jobrunner": {"ok": self._revoke_ids(revoked, arguments)}}]
         elif command == "revoke_by_stamped_headers":
-            self._store(_stamp_names(arguments["headers"]), arguments)
-            ending = "" if arguments.get("terminate") else ", but not terminated"
-            answer = f"headers {arguments['headers']} flagged as revoked{ending}"
+            replies = [{"jobrunner": {"ok": self._revoke_stamps(arguments)}}]
         else:
             _refuse(command)
-        return [{"jobrunner": {"ok": answer}}] if reply else None
+        if not reply:
+            return None
+        if callback:
+            for each in replies:
+                callback(each)
+        return replies
 
     def purge(self, connection: Any = None) -> NoReturn:
         _refuse("purge")
 
     discard_all = purge
 
-    def _revoke_ids(self, task_ids: list[str], arguments: Mapping[str, Any]) -> str:
-        self._store(map(_name, task_ids), arguments)
-        for task_id in task_ids:  # a delayed task would look pending until it is due
-            if self.app.backend.get_state(task_id) in (states.PENDING, states.RETRY):
-                self.app.backend.mark_as_revoked(task_id, "revoked")
-        return f"tasks {', '.join(task_ids)} flagged as revoked"
+    def _revoke_ids(self, revoked: list[str], arguments: Mapping[str, Any]) -> str:
+        content = _content(arguments)
+        run = current_run()
+        # Celery revokes the body of a failed chord. It was never sent, and a replay must still be able to send it.
+        unsent = set(task_ids(run.followers)) if run and run.follows_message else set()
+        revoked = [each for each in revoked if each not in unsent]
+        found, of_login = self._database.locate(revoked) if revoked else ([], None)
+        for task_id in revoked:
+            places = [each for each in found if each.id == task_id]
+            for tenant_id in _tenants({each.tenant_id for each in places} or of_login):
+                self._database.put(_name(task_id), content, KEPT.total_seconds(), tenant_id)
+            goes_on = any(each.is_running for each in places) and not arguments.get("terminate")
+            if not goes_on:
+                self._mark_as_revoked(task_id)
+        return f"tasks {', '.join(revoked)} flagged as revoked"
 
-    def _store(self, names: Iterable[str], arguments: Mapping[str, Any]) -> None:
-        terminate = bool(arguments.get("terminate"))
-        content = json.dumps([datetime.now(UTC).isoformat(), terminate, arguments.get("signal")]).encode()
-        for name in names:
-            self._database.put(name, content, KEPT.total_seconds())
+    def _mark_as_revoked(self, task_id: str) -> None:
+        """A delayed task would look pending until it is due."""
+        if self.app.backend.get_state(task_id) in (states.PENDING, states.RETRY):
+            self.app.backend.mark_as_revoked(task_id, "revoked")
+
+    def _revoke_stamps(self, arguments: Mapping[str, Any]) -> str:
+        headers = arguments["headers"]
+        stamps = headers if isinstance(headers, Mapping) else dict(each.split("=", 1) for each in headers)
+        content = _content(arguments)
+        for tenant_id in _tenants(self._database.locate([])[1]):
+            for name in _stamp_names(stamps):
+                self._database.put(name, content, KEPT.total_seconds(), tenant_id)
+        return f"headers {stamps} flagged as revoked{'' if arguments.get('terminate') else ', but not terminated'}"
 
 
-def find_revocation(database: Database, job: Job, message: Message) -> Revocation | None:
-    """Return the strongest revocation of a task, by its ID or its stamps. One tenant cannot revoke another's."""
+def find_revocation(database: Database, run: Run) -> Revocation | None:
+    """Return the latest of a task's strongest revocations, by its ID or its stamps."""
+    names = [_name(run.message.id), *_stamp_names(run.message.headers.get("stamps") or {})]
     found = []
-    for value in database.get([_name(message.id), *_stamp_names(message.headers.get("stamps") or {})]).values():
-        at, terminate, signal = json.loads(value.content or b"")
-        is_in_time = job.created_at < datetime.fromisoformat(at) + ALSO_FOR_NEW_TASKS
-        if is_in_time and value.tenant_id in (None, str(job.tenant_id)):
-            found.append(Revocation(terminate, signal))
-    return max(found, key=lambda each: each.terminate, default=None)
+    for content in database.revocations(names, run.tenant_id):
+        text, terminate, signal = json.loads(content)
+        at = datetime.fromisoformat(text)
+        # As in Celery, a revocation also catches a task that is sent soon afterwards, such as the next of a chain.
+        if run.job.created_at < at + timedelta(seconds=internals.REVOKE_SECONDS):
+            found.append(Revocation(internals.signal_number(signal) if terminate else None, at))
+    return max(found, key=lambda each: (each.signal is not None, each.at), default=None)
+
+
+def _content(arguments: Mapping[str, Any]) -> bytes:
+    number = internals.signal_number(arguments.get("signal"))
+    return json.dumps([datetime.now(UTC).isoformat(), bool(arguments.get("terminate")), number]).encode()
+
+
+def _tenants(known: Any) -> list[str | None]:
+    """A task revokes only those of its own tenant. A revocation without a tenant applies to all."""
+    own = inherited_tenant()
+    return [own] if own else list(known or [None])
 
 
 def _name(task_id: str) -> str:

@@ -1,43 +1,34 @@
-"""The statements of the Celery integration, and the choice of the connection that runs them."""
+"""The statements of the Celery integration."""
 
 from __future__ import annotations
 
 import json
-import os
-import select
-import threading
-import weakref
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import partial
-from importlib import import_module
 from typing import Any, Final, LiteralString, NamedTuple, TypeVar
 
 import psycopg
 
+from jobrunner.celery.connections import Connections, django_transaction, is_outage
 from jobrunner.celery.current import current_run
-from jobrunner.client.default import DefaultConnection
-from jobrunner.client.transaction import ENQUEUE, query
-from jobrunner.db.backoff import Backoff, OutageTracker
-from jobrunner.db.connect import Target, connect, detect
-from jobrunner.deploy.api import dsn_of
-from jobrunner.errors import LEASE_LOST, LeaseLost, UsageError
-from jobrunner.execution.coroutines import running_loop
+from jobrunner.client.transaction import execute, query
+from jobrunner.errors import LEASE_LOST, LeaseLost
 from jobrunner.job import Job
 
 T = TypeVar("T")
 
-MAX_IDLE_CONNECTIONS: Final = 4
-
-ARGUMENTS: Final = """
-    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (
+DOCUMENT: Final = "cast(cast({} as text) as jsonb)"
+ARGUMENTS: Final = f"""
+    from jsonb_to_record({DOCUMENT}) as a (
       name text, names text[], part text, place int, value text, seconds float, is_final boolean, tenant_id uuid,
-      job_id bigint, lease_no bigint, record jsonb, is_durable boolean, xid text)"""
-ENQUEUE_IN_TRANSACTION: Final = (
-    f"select json_build_array(e.id, pg_current_xact_id()::text)::text from ({ENQUEUE}) e (id)"
-)
+      job_id bigint, lease_no bigint, record jsonb, is_durable boolean, xid text, options jsonb)"""
+READ_COMMITTED: Final = "set transaction isolation level read committed"  # a pooler drops our default
+LOCK: Final = f"select pg_advisory_xact_lock(hashtextextended(a.name, 0)) is null {ARGUMENTS}"
+
+ENQUEUE: Final = f"""
+    select json_build_array(mdm.enqueue_celery_task({DOCUMENT}) -> 'job_id', pg_current_xact_id()::text)::text"""
 FATE_OF_ENQUEUE: Final = f"""
     select case
       when pg_xact_status(a.xid::xid8) = 'in progress' then 'open'
@@ -46,7 +37,9 @@ FATE_OF_ENQUEUE: Final = f"""
     end {ARGUMENTS}"""
 HAS_FIXED_SNAPSHOT: Final = f"select current_setting('transaction_isolation') <> 'read committed' {ARGUMENTS}"
 IS_CANCELLED: Final = f"select exists (select from mdm.get_job(a.job_id) j where j.status = 'failed') {ARGUMENTS}"
-COUNT_RUNNERS: Final = f"select mdm.count_runners(a.name) {ARGUMENTS}"
+LOCATE: Final = f"select mdm.locate_celery_tasks(a.names)::text {ARGUMENTS}"
+INSPECT: Final = f"select mdm.inspect_celery(a.name, a.options)::text {ARGUMENTS}"
+GET_REVOCATIONS: Final = f"select mdm.get_celery_revocations(a.names, a.tenant_id) ->> 'value' {ARGUMENTS}"
 
 KEEP: Final = "make_interval(secs => a.seconds)"
 PUT_VALUE: Final = (
@@ -55,258 +48,182 @@ PUT_VALUE: Final = (
 ADD_PART: Final = (
     f"select mdm.add_value_part(a.name, a.part, decode(a.value, 'base64'), a.place, {KEEP}, a.tenant_id) {ARGUMENTS}"
 )
-GET_VALUES: Final = f"""
-    select json_build_array(v.name, encode(v.value, 'base64'), v.parts, v.tenant_id)::text {ARGUMENTS}
-    cross join lateral mdm.get_values(a.names) v"""
-GET_PARTS: Final = f"""
-    select encode(p.value, 'base64') {ARGUMENTS}
-    cross join lateral mdm.get_value_parts(a.name) with ordinality p (part, value, place)
-    order by p.place"""
-DELETE_VALUES: Final = f"select mdm.delete_values(a.names) {ARGUMENTS}"
+FIND_VALUES: Final = f"select mdm.find_values(a.names, a.options)::text {ARGUMENTS}"
+DROP_VALUES: Final = f"select mdm.drop_values(a.names, a.options) {ARGUMENTS}"
 
-# A replay deletes the step of this name.
-GET_RECORD: Final = f"select mdm.get_step(a.job_id, a.lease_no, 'jobrunner.run')::text {ARGUMENTS}"
+GET_STEP: Final = f"select mdm.get_step(a.job_id, a.lease_no, a.name)::text {ARGUMENTS}"
 SAVE_RECORD: Final = f"""
-    select mdm.save_step(a.job_id, a.lease_no, 'jobrunner.run', a.record) is null,
+    select mdm.save_step(a.job_id, a.lease_no, a.name, a.record) is null,
       case when not a.is_durable then set_config('synchronous_commit', 'off', true) end {ARGUMENTS}"""
+RECORD_STEP: Final = "jobrunner.run"  # a replay deletes it
+SENDER_STEP: Final = "jobrunner.sender"
 
-_pinned: Final[ContextVar[Any]] = ContextVar("pinned_connection", default=None)
+_is_polling: Final = ContextVar("celery_is_polling", default=False)
+
+
+class Part(NamedTuple):
+    """A part of a shared value."""
+
+    place: int | None
+    content: bytes
 
 
 class Value(NamedTuple):
-    """A shared value."""
+    """A shared value of one tenant."""
 
-    content: bytes | None
-    parts: int
+    name: str
     tenant_id: str | None
+    content: bytes | None
+    part_count: int
+    parts: list[Part]  # only if they were asked for
+    is_old: bool  # stored before the schema of 0.5.0
+
+
+class Location(NamedTuple):
+    """Where an unfinished task was found."""
+
+    id: str
+    tenant_id: str | None
+    is_running: bool
 
 
 class Database:
-    """An application's way to the queue. It is safe to use from any thread, and after a fork."""
+    """An application's statements. All are safe to repeat."""
 
-    def __init__(self, dsn: Any, connection: Callable[[], Any] | None) -> None:
-        self._dsn = dsn
-        self._connection = connection
-        self._pool: _Pool | None = None
-        self._outages = OutageTracker()
-
-    # -- connections
-
-    def dsn(self) -> str:
-        """Return where our own connections go. Raises UsageError if nothing says so."""
-        if self._dsn is None and DefaultConnection.of_framework:
-            of_django: str = import_module("jobrunner.django.config").dsn()
-            return of_django
-        try:
-            return dsn_of(self._dsn)
-        except UsageError as error:
-            if self._dsn is not None or os.environ.get("JOBRUNNER_DSN"):
-                raise
-            raise UsageError("Celery has no database: set JOBRUNNER_DSN, or write attach(app, dsn=...)") from error
-
-    def use(self, database: Target | str) -> None:
-        """Connect to the database of this process's runner from now on."""
-        self.close()
-        self._pool = _Pool(database)
-
-    def close(self) -> None:
-        """Close our idle connections."""
-        if self._pool is not None:
-            self._pool.close()
-
-    def callers_transaction(self) -> Any:
-        """Return the connection or session that a new task joins, or None if it is to commit by itself."""
-        run = current_run()
-        if (shared := self._shared()) is not None:
-            return shared
-        if run is not None and not run.is_in_body:
-            return None  # Celery itself is sending, and nobody would commit the application's session
-        return self._connection() if self._connection else _django_connection()
-
-    @contextmanager
-    def pinned(self, connection: Any) -> Iterator[None]:
-        """Run all statements of a with block on this connection."""
-        token = _pinned.set(connection)
-        try:
-            yield
-        finally:
-            _pinned.reset(token)
+    def __init__(self, connections: Connections) -> None:
+        self.connections = connections
 
     def atomically(self, work: Callable[[], T]) -> T:
         """Call a function whose statements share one transaction. It may be called again after an outage."""
-        if self._shared() is not None:
-            return work()
+        return self.connections.atomically(work, lambda connection: execute(connection, READ_COMMITTED))
 
-        def in_transaction() -> T:
-            with self._own_pool().borrow() as connection, connection.transaction(), self.pinned(connection):
-                connection.execute("set transaction isolation level read committed")  # a pooler drops our default
-                return work()
+    def lock(self, name: str) -> None:
+        """Take turns with others until the transaction ends."""
+        self._write(LOCK, name=name)
 
-        return self._patiently(in_transaction)
-
-    def savepoint(self) -> AbstractContextManager[Any]:
-        """Keep a failed statement of a with block from aborting the transaction of `atomically`."""
-        return nullcontext() if _pinned.get() is None else _pinned.get().transaction()
-
-    def on_own_connection(self, call: Callable[[Any], T]) -> T:
-        """Call a function that must not be repeated. Only connecting is."""
-        pool = self._own_pool()
-        with pool.borrow(self._patiently(pool.take)) as connection:
-            return call(connection)
-
-    def _ask(self, sql: LiteralString, **arguments: Any) -> list[Any]:
-        """Run a statement that is safe to repeat. A task's own transaction never holds it back."""
-        document = json.dumps(arguments)
-        connection = self._shared() or (None if current_run() else _django_connection())
-        if connection is not None:
-            rows: list[Any] = query(connection, sql, document, list)
-            return rows
-
-        def ask() -> Any:
-            with self._own_pool().borrow() as own:
-                return query(own, sql, document, list)
-
+    @contextmanager
+    def polling(self) -> Iterator[None]:
+        """Let reads find nothing during an outage. The caller of this with block will ask again."""
+        token = _is_polling.set(True)
         try:
-            return list(self._patiently(ask))
-        except psycopg.Error as error:
-            if error.sqlstate == LEASE_LOST:
-                raise LeaseLost(error.diag.message_primary or "", error.diag.message_detail or "") from None
-            raise
-
-    def _shared(self) -> Any:
-        run = current_run()
-        return _pinned.get() or (run.test_transaction if run else None)
-
-    def _own_pool(self) -> _Pool:
-        if self._pool is None:
-            self._pool = _Pool(self.dsn())
-        return self._pool
-
-    def _patiently(self, call: Callable[[], T]) -> T:
-        """Wait out an outage in a running task. Anywhere else, somebody is waiting for an answer."""
-        run = current_run()
-        if run is None:
-            return call()
-        return Backoff(self._outages).retry_transient(call, _NEVER, lambda: run.ctx.cancelled)
+            yield
+        finally:
+            _is_polling.reset(token)
 
     # -- values
 
-    def put(self, name: str, content: bytes, seconds: float | None, *, is_final: bool = False) -> None:
+    def put(
+        self, name: str, content: bytes, seconds: float | None, tenant_id: str | None, *, is_final: bool = False
+    ) -> None:
         """Store a value for this long, unless the name has a final one."""
-        self._ask(PUT_VALUE, name=name, value=_text(content), seconds=seconds, is_final=is_final, tenant_id=_tenant())
+        self._write(PUT_VALUE, **new_value(name, content, seconds, is_final=is_final), tenant_id=tenant_id)
 
-    def add_part(self, name: str, part: str, content: bytes, seconds: float | None, place: int | None = None) -> int:
-        """Add or replace a part of a value, and return how many it has."""
-        arguments = {"name": name, "part": part, "value": _text(content), "place": place, "seconds": seconds}
-        return int(self._ask(ADD_PART, **arguments, tenant_id=_tenant())[0])
+    def add_part(self, name: str, key: str, part: Part, seconds: float | None, tenant_id: str | None) -> None:
+        """Add or replace a part of a value."""
+        self._write(ADD_PART, **new_value(name, part.content, seconds), part=key, place=part.place, tenant_id=tenant_id)
 
-    def get(self, names: Sequence[str]) -> dict[str, Value]:
-        """Return the values that exist."""
-        rows = map(json.loads, self._ask(GET_VALUES, names=list(names)))
-        return {name: Value(None if text is None else b64decode(text), *rest) for name, text, *rest in rows}
+    def find(self, names: Sequence[str], *, with_parts: bool = False) -> list[Value]:
+        """Return the values of all tenants that the login, and the sender of a task that is being followed, may see."""
+        rows = self._read(FIND_VALUES, names=list(names), options={"with_parts": with_parts})
+        values = [_value_of(json.loads(row)) for row in rows]
+        run = current_run()
+        if run is None or not run.follows_message:
+            return values
+        return [each for each in values if _is_chord_of_old_sender(each) or run.may_use(each.tenant_id)]
 
-    def get_parts(self, name: str) -> list[bytes]:
-        """Return the parts of a value in order."""
-        return [b64decode(text) for text in self._ask(GET_PARTS, name=name)]
+    def delete(self, names: Sequence[str], tenant_id: str | None) -> None:
+        """Delete a tenant's values with their parts."""
+        self._write(DROP_VALUES, names=list(names), options={"tenant_id": tenant_id})
 
-    def delete(self, names: Sequence[str]) -> None:
-        """Delete values with their parts."""
-        self._ask(DELETE_VALUES, names=list(names))
+    def revocations(self, names: Sequence[str], tenant_id: str | None) -> list[bytes]:
+        """Return the content of those revocations that apply to a task of this tenant."""
+        return [b64decode(text) for text in self._read(GET_REVOCATIONS, names=list(names), tenant_id=tenant_id)]
 
     # -- jobs
 
     def get_record(self, job: Job) -> dict[str, Any]:
         """Return what `save_record` stored last, unless the job has been replayed since. Raises LeaseLost."""
-        [text] = self._ask(GET_RECORD, job_id=job.id, lease_no=job.lease_no)
-        return dict(json.loads(text or "{}"))
+        return self._step(job, RECORD_STEP)
 
     def save_record(self, job: Job, record: Mapping[str, Any], *, is_durable: bool) -> None:
         """Store a record that survives this process, and with `is_durable` the server's crash. Raises LeaseLost."""
-        is_durable = is_durable or self._shared() is not None  # the setting would last for the test's transaction
-        self._ask(SAVE_RECORD, job_id=job.id, lease_no=job.lease_no, record=record, is_durable=is_durable)
+        is_durable = is_durable or self.connections.shared() is not None  # the setting lasts for the transaction
+        lease = {"job_id": job.id, "lease_no": job.lease_no}
+        self._write(SAVE_RECORD, **lease, name=RECORD_STEP, record=record, is_durable=is_durable)
+
+    def sender_tenants(self, job: Job) -> list[str] | None:
+        """Return the tenants that a job's sender may use, or None for all. See mdm._note_celery_sender."""
+        own = [str(job.tenant_id)] if job.tenant_id else None
+        try:
+            tenants: list[str] | None = self._step(job, SENDER_STEP).get("tenants", own)
+        except LeaseLost:  # a cancelled task still tells its chord
+            return own
+        return tenants
 
     def is_cancelled(self, job: Job) -> bool:
         """Return whether an operator has cancelled a job."""
-        return bool(self._ask(IS_CANCELLED, job_id=job.id)[0])
+        return bool(self._read(IS_CANCELLED, job_id=job.id)[0])
 
-    def fate_of_enqueue(self, job_id: int, xid: str) -> str:
+    def fate_of_enqueue(self, job_id: int, xid: str) -> str | None:
         """Return whether the transaction that enqueued a job is `open` or `committed`, or the job is `gone`."""
-        return str(self._ask(FATE_OF_ENQUEUE, job_id=job_id, xid=xid)[0])
+        return next(iter(self._read(FATE_OF_ENQUEUE, job_id=job_id, xid=xid)), None)
 
     def has_fixed_snapshot(self) -> bool:
         """Return whether values are read in a transaction that sees nothing new."""
-        connection = None if current_run() else _django_connection()
-        return connection is not None and connection.in_atomic_block and bool(self._ask(HAS_FIXED_SNAPSHOT)[0])
+        return current_run() is None and django_transaction() is not None and any(self._read(HAS_FIXED_SNAPSHOT))
 
-    def count_runners(self, kind: str | None) -> int:
-        """Count the live runners of a kind, or all."""
-        return int(self._ask(COUNT_RUNNERS, name=kind)[0])
+    def locate(self, task_ids: Sequence[str]) -> tuple[list[Location], list[str] | None]:
+        """Return those of the tasks that a bounded search finds, and the tenants that the login is bound to."""
+        found = json.loads(self._read(LOCATE, names=list(task_ids))[0])
+        tasks = [Location(*(each[name] for name in Location._fields)) for each in found["tasks"]]
+        return tasks, found["login_tenants"]
 
+    def inspect(self, question: str, **options: Any) -> list[dict[str, Any]]:
+        """Return the answer of mdm.inspect_celery."""
+        return [json.loads(row) for row in self._read(INSPECT, name=question, options=options)]
 
-_NEVER: Final = threading.Event()
+    def _step(self, job: Job, name: str) -> dict[str, Any]:
+        [text] = self._write(GET_STEP, job_id=job.id, lease_no=job.lease_no, name=name)  # it locks the job
+        return dict(json.loads(text or "{}"))
 
-
-class _Pool:
-    """Autocommit connections. A thread that finds none idle opens another."""
-
-    def __init__(self, database: Target | str) -> None:
-        self._database = database
-        self._idle: dict[int, list[psycopg.Connection[Any]]] = {}  # by process: a child must leave its parent's alone
-        self.close = partial(_close_all, self._idle)
-        weakref.finalize(self, self.close)
-
-    def take(self) -> psycopg.Connection[Any]:
-        idle = self._idle.setdefault(os.getpid(), [])
-        while (connection := _pop(idle)) is not None:
-            if not _has_input(connection):
-                return connection
-            connection.close()  # the server has hung up
-        if isinstance(self._database, str):
-            self._database = detect(Target(self._database))
-        return connect(self._database, "celery")
-
-    @contextmanager
-    def borrow(self, taken: psycopg.Connection[Any] | None = None) -> Iterator[psycopg.Connection[Any]]:
-        connection = taken or self.take()
-        idle = self._idle[os.getpid()]
+    def _read(self, sql: LiteralString, **arguments: Any) -> list[Any]:
         try:
-            yield connection
-        except BaseException:
-            connection.close()  # a time limit may have struck in the middle of a statement
+            return self._ask(self.connections.for_reading, sql, arguments)
+        except Exception as error:
+            if _is_polling.get() and is_outage(error) and django_transaction() is None:
+                return []
             raise
-        if len(idle) < MAX_IDLE_CONNECTIONS:
-            idle.append(connection)
-        else:
-            connection.close()
+
+    def _write(self, sql: LiteralString, **arguments: Any) -> list[Any]:
+        return self._ask(self.connections.for_writing, sql, arguments)
+
+    def _ask(self, lend: Callable[[], Any], sql: LiteralString, arguments: Mapping[str, Any]) -> list[Any]:
+        document = json.dumps(arguments)
+
+        def ask() -> Any:
+            with lend() as connection:
+                return query(connection, sql, document, list)
+
+        try:
+            return list(self.connections.patiently(ask))
+        except psycopg.Error as error:
+            if error.sqlstate == LEASE_LOST:
+                raise LeaseLost(error.diag.message_primary or "", error.diag.message_detail or "") from None
+            raise
 
 
-def _pop(idle: list[psycopg.Connection[Any]]) -> psycopg.Connection[Any] | None:
-    try:
-        return idle.pop()
-    except IndexError:  # a test for emptiness would race with other threads
-        return None
+def new_value(name: str, content: bytes, seconds: float | None, *, is_final: bool = False) -> dict[str, Any]:
+    """Describe a value for a statement."""
+    return {"name": name, "value": b64encode(content).decode(), "seconds": seconds, "is_final": is_final}
 
 
-def _close_all(idle: Mapping[int, list[psycopg.Connection[Any]]]) -> None:
-    while (connection := _pop(idle.get(os.getpid(), []))) is not None:
-        connection.close()
+def _is_chord_of_old_sender(value: Value) -> bool:
+    """A sender of version 0.4.0 stores a chord's size and shape without a tenant, and members once added to that."""
+    is_chord = value.name.startswith(("chord-unlock-", "celery-taskset-meta-"))
+    return is_chord and value.tenant_id is None and (value.is_old or not value.part_count)
 
 
-def _has_input(connection: psycopg.Connection[Any]) -> bool:
-    poll = select.poll()
-    poll.register(connection.fileno(), select.POLLIN)
-    return bool(poll.poll(0))
-
-
-def _django_connection() -> Any:
-    """Return Django's connection, unless the caller is a coroutine, in which Django refuses to use it."""
-    return DefaultConnection.of_framework() if DefaultConnection.of_framework and running_loop() is None else None
-
-
-def _tenant() -> str | None:
-    run = current_run()
-    return str(run.job.tenant_id) if run and run.job.tenant_id else None
-
-
-def _text(content: bytes) -> str:
-    return b64encode(content).decode()
+def _value_of(row: Mapping[str, Any]) -> Value:
+    content = None if row["value"] is None else b64decode(row["value"])
+    parts = [Part(each["place"], b64decode(each["value"])) for each in row["part_values"] or ()]
+    return Value(row["name"], row["tenant_id"], content, row["parts"], parts, row["is_old"])

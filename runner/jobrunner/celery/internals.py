@@ -1,26 +1,23 @@
-"""Everything that relies on undocumented parts of Celery and Kombu. Check this file before allowing a new version."""
+"""With delivery.py, all that relies on undocumented parts of Celery and Kombu. Check both for a new version."""
 
 from __future__ import annotations
 
 import functools
-import logging
-import os
 import re
+import signal
+import weakref
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
-from time import monotonic
+from contextlib import nullcontext
 from typing import Any, Final, NoReturn
 
 import celery
 import kombu
-from billiard.einfo import ExceptionInfo
-from celery import _state, signals, states
-from celery.app import trace
-from celery.exceptions import Reject, Retry, TimeLimitExceeded, WorkerLostError
+from amqp.protocol import queue_declare_ok_t
+from celery import _state, bootsteps, signals, states
 from celery.platforms import signals as signal_names
 from celery.utils.functional import _regen
 from celery.utils.nodenames import default_nodename
+from celery.utils.saferepr import saferepr
 from celery.worker import state as worker_state
 from kombu import compression, serialization
 from kombu.common import Broadcast
@@ -33,8 +30,10 @@ from jobrunner.errors import PermanentError, UsageError
 
 OLDEST: Final = (5, 4)  # these two are also in pyproject.toml
 NEWEST: Final = (5, 7)
-# Arguments of Producer.publish that only concern a broker. All others are properties of the message.
-BROKER_OPTIONS: Final = frozenset({"retry", "retry_policy", "declare", "timeout", "confirm_timeout"})
+# Arguments of Producer.publish that only concern the sending. All others are properties of the message.
+SENDING_OPTIONS: Final = frozenset({"retry", "retry_policy", "declare", "timeout", "confirm_timeout"})
+REVOKE_SECONDS: Final[float] = worker_state.REVOKE_EXPIRES
+DEFAULT_REPR_CHARACTERS: Final = 1024
 
 
 def require_supported(app: Any) -> None:
@@ -62,8 +61,28 @@ def forbid_waiting_in_tasks() -> None:
     _state._set_task_join_will_block(True)
 
 
-def is_eager(task: Any) -> bool:
-    return bool(task.request.is_eager)
+def signal_number(name: str | int | None) -> int:
+    """Raises ValueError for a signal that does not exist."""
+    try:
+        return int(signal.Signals(signal_names.signum(name or "SIGTERM")))
+    except (AttributeError, TypeError, ValueError):
+        raise ValueError(f"there is no signal {name!r}: use a name such as SIGTERM") from None
+
+
+def cache_result(result: Any, meta: Mapping[str, Any]) -> None:
+    result._maybe_set_cache(meta)
+
+
+def custom_reprs(app: Any, headers: Mapping[str, Any], body: Any) -> tuple[str | None, str | None]:
+    """Return `argsrepr` and `kwargsrepr`, each only if the application has chosen it to hide something."""
+    levels = app.conf.get("task_repr_maxlevels", 3)
+
+    def custom(header: str, arguments: Any) -> str | None:
+        given = headers.get(header)
+        is_default = given == saferepr(arguments, DEFAULT_REPR_CHARACTERS, maxlevels=levels)
+        return None if is_default else str(given or "")
+
+    return custom("argsrepr", body[0]), custom("kwargsrepr", body[1])
 
 
 def is_lazy(results: Any) -> bool:
@@ -90,7 +109,16 @@ def refuse_broker(*args: Any, **kwargs: Any) -> NoReturn:
 
 
 class _Channel(virtual.Channel):
-    basic_publish = basic_consume = basic_get = queue_declare = queue_purge = refuse_broker
+    basic_publish = basic_consume = basic_get = queue_purge = refuse_broker
+
+    def queue_declare(self, queue: str = "", *args: Any, **kwargs: Any) -> Any:
+        return queue_declare_ok_t(queue, self._size(queue), 0)
+
+    def queue_bind(self, *args: Any, **kwargs: Any) -> None:
+        """Routes come from the configuration alone."""
+
+    def _size(self, queue: str) -> int:
+        return int(self.connection.queue_length(queue))
 
 
 class _Transport(virtual.Transport):
@@ -113,11 +141,12 @@ class _Producer(kombu.Producer):
         self._publish_task(body, headers or {}, exchange, routing_key, **rest)
 
 
-def replace_broker(app: Any, publish: Callable[..., None], control: Any) -> None:
+def replace_broker(app: Any, publish: Callable[..., None], control: Any, queue_length: Callable[[str], int]) -> None:
     """Send the application's tasks to `publish`, whatever its configuration and environment say about a broker."""
+    transport = type("Transport", (_Transport,), {"queue_length": staticmethod(queue_length)})
 
     def connect(*args: Any, **kwargs: Any) -> Any:
-        return kombu.Connection(transport=_Transport)
+        return kombu.Connection(transport=transport)
 
     producer = _Producer(connect(), publish)
     app._connection = connect
@@ -126,14 +155,24 @@ def replace_broker(app: Any, publish: Callable[..., None], control: Any) -> None
     app.control = control
 
 
-def replace_backend(app: Any, make_ours: Callable[[], Any], check_wait: Callable[..., None]) -> None:
+def own_backend(app: Any) -> Any:
+    """Return the result backend that the application has chosen, unless that needs the broker or stores nothing."""
+    named = app.backend_cls or app.conf.result_backend
+    return None if isinstance(named, str) and named.partition(":")[0] in ("rpc", "disabled") else named or None
+
+
+def replace_backend(
+    app: Any, make_ours: Callable[..., Any], check_theirs: Callable[[str], None], check_wait: Callable[..., None]
+) -> None:
     """Use our backend unless the application has one, and call `check_wait` before each wait for results."""
     make_theirs = app._get_backend
 
     def make() -> Any:
         named = app.backend_cls or app.conf.result_backend
-        is_ours = not named or (isinstance(named, str) and named.partition(":")[0] in ("rpc", "disabled"))
-        backend = make_ours() if is_ours else make_theirs()
+        is_ours = own_backend(app) is None
+        if isinstance(named, str) and not is_ours:
+            check_theirs(named)
+        backend = make_ours(is_wanted=str(named).startswith("rpc")) if is_ours else make_theirs()
         check = functools.partial(
             check_wait, is_ready=lambda task_id: backend.get_state(task_id) in states.READY_STATES, is_ours=is_ours
         )
@@ -169,7 +208,7 @@ def on_beat_start(app: Any, call: Callable[[], None]) -> None:
 
 def serialize(body: Any, headers: dict[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a `Message` that Kombu's producer would compute."""
-    properties = {name: value for name, value in options.items() if name not in BROKER_OPTIONS}
+    properties = {name: value for name, value in options.items() if name not in SENDING_OPTIONS}
     content_type, encoding, data = serialization.dumps(body, properties.pop("serializer", None))
     if method := properties.pop("compression", None):
         data, headers["compression"] = compression.compress(data, method)
@@ -182,6 +221,30 @@ def serialize(body: Any, headers: dict[str, Any], options: Mapping[str, Any]) ->
         "content_type": content_type,
         "content_encoding": encoding,
     }
+
+
+def received(app: Any, message: Message, *, is_redelivered: bool = False) -> Any:
+    """Decode a message as Kombu's consumer does. Raises PermanentError for content that is refused or unreadable."""
+    found = kombu.Message(
+        message.body,
+        content_type=message.content_type,
+        content_encoding=message.content_encoding,
+        headers=message.headers,
+        properties=message.properties,
+        delivery_info={**message.delivery_info, "redelivered": is_redelivered},
+        accept=serialization.prepare_accept_content(app.conf.accept_content),
+    )
+    try:
+        _, _, _ = found.decode()
+    except Exception as error:
+        remedy = "check accept_content and the task's serializer, then replay"
+        raise PermanentError(f"the message cannot be read: {type(error).__name__}: {error}: {remedy}") from error
+    return found
+
+
+def decode(app: Any, message: Message) -> Any:
+    """Return a message's arguments, keyword arguments and followers. Raises PermanentError."""
+    return received(app, message).payload
 
 
 # -- routes
@@ -247,158 +310,25 @@ class Worker:
         self.app = app
         self.hostname = hostname()
         self.concurrency = concurrency
+        self.controller = self  # the sender of worker_ready is the consumer
 
 
-@dataclass(frozen=True, slots=True)
-class Ending:
-    """What Celery has made of a delivery. It has stored the state, sent the signals and called the callbacks."""
-
-    result: Any = None
-    summary: str = ""  # of the result
-    error: BaseException | None = None
-    is_retry: bool = False
-    is_requeued: bool = False
+def has_only_constructor(step: Any) -> bool:
+    """Return whether a bootstep does nothing that needs Celery's worker, like that of django-structlog."""
+    step = symbol_by_name(step)
+    methods = ("create", "include", "include_if", "start", "stop", "close", "terminate", "shutdown")
+    defines_any = any(getattr(step, name, None) is not getattr(bootsteps.Step, name, None) for name in methods)
+    return not defines_any and not step.requires
 
 
-class Delivery:
-    """Takes a message through the task's `Request`, as Celery's consumer and pool do."""
-
-    def __init__(self, app: Any, message: Message, *, is_redelivered: bool) -> None:
-        self._app = app
-        self._task = task = app.tasks[message.task]
-        self._is_requeued = False
-        self._request = symbol_by_name(task.Request)(
-            _received(app, message, is_redelivered),
-            app=app,
-            task=task,
-            hostname=hostname(),
-            on_reject=self._rejected,
-            utc=app.uses_utc_timezone(),
-        )
-        hard, soft = self._request.time_limits
-        self.time_limit: float | None = hard or task.time_limit or app.conf.task_time_limit
-        self.soft_time_limit: float | None = soft or task.soft_time_limit or app.conf.task_soft_time_limit
-        self.acks_late = bool(task.acks_late)
-
-    def receive(self) -> Ending | None:
-        """Announce the task. Returns its ending if it has expired."""
-        request = self._request
-        if _RECEIVED_LOGGER.isEnabledFor(logging.INFO):
-            about = {"id": request.id, "name": request.name, "args": request.argsrepr, "kwargs": request.kwargsrepr}
-            about["eta"] = request.eta
-            _RECEIVED_LOGGER.info(trace.LOG_RECEIVED, about, extra={"data": about})
-        if request.expires and request.revoked():
-            worker_state.revoked.discard(request.id)  # or this process alone would refuse the ID from now on
-            return Ending("expired")
-        if signals.task_received.receivers:
-            signals.task_received.send(sender=Worker(self._app), request=request)
-        return None
-
-    def execute(
-        self,
-        around_body: Callable[[Any], AbstractContextManager[None]],
-        around_replace: Callable[[], AbstractContextManager[None]],
-    ) -> Ending:
-        """Run the task. The two functions surround its own function and its `on_replace`, from now on."""
-        request = self._request
-        request.on_accepted(os.getpid(), monotonic())
-        context = {**request.request_dict, "is_eager": False, **(request._payload[2] or {})}
-        tracer = _tracer(self._app, self._task, around_body, around_replace)
-        try:
-            returned, info, seconds, summary = tracer(request.id, request.args, request.kwargs, context)
-        except Reject as rejection:  # from a hook such as on_success
-            returned, info = ExceptionInfo(), trace.TraceInfo(states.REJECTED, rejection)
-        except (SystemExit, KeyboardInterrupt, MemoryError) as error:  # each would have ended a prefork child
-            return self.lose(f"the task raised {type(error).__name__}")
-        if info is None:
-            request.on_success((False, summary, seconds))
-            is_ignored = context.get("ignore_result") or self._task.ignore_result
-            return Ending() if is_ignored else Ending(returned, summary or "")
-        request.on_failure(returned, return_ok=True)
-        if info.state == states.IGNORED:
-            return Ending()
-        if isinstance(info.retval, Retry):
-            return Ending(error=info.retval.exc, is_retry=True)
-        return Ending(error=info.retval, is_requeued=self._is_requeued)
-
-    def revoke(self, *, terminated: bool = False, signal: str | None = None) -> Ending:
-        reason = "terminated" if terminated else "revoked"
-        number = signal_names.signum(signal or "SIGTERM") if terminated else None
-        self._request._announce_revoked(reason, terminated, number, False)
-        return Ending(reason)
-
-    def note_soft_time_limit(self) -> None:
-        self._request.on_timeout(True, self.soft_time_limit)
-
-    def time_out(self) -> Ending:
-        error = TimeLimitExceeded(self.time_limit)
-        self._request.on_timeout(False, self.time_limit)
-        return Ending(error=error, is_requeued=self._is_requeued)
-
-    def lose(self, cause: str = "its process ended while the task ran") -> Ending:
-        """Fail the task as if its prefork child had died. `retry_on_worker_lost` may send a retry instead."""
-        request = self._request
-        request.acknowledge()
-        if getattr(request, "_success_was_stored", lambda: False)():
-            self.abandon()
-            return Ending()
-        try:
-            raise WorkerLostError(f"Worker exited prematurely: {cause}.")
-        except WorkerLostError as error:
-            task = self._task
-            if self.acks_late and task.reject_on_worker_lost and not getattr(task, "retry_on_worker_lost", False):
-                # `on_failure` would take it for requeued, and report nothing.
-                task.backend.mark_as_failure(request.id, error, None, request._context, request.store_errors)
-            request.on_failure(ExceptionInfo())
-            return Ending(error=error, is_retry=True)
-
-    def abandon(self) -> None:
-        worker_state.task_ready(self._request)
-
-    def _rejected(self, logger: Any, errors: Any, requeue: bool) -> None:
-        self._is_requeued = requeue
+def start_steps(worker: Worker) -> list[Any]:
+    """Create the bootsteps. Keep the result: signals refer to their receivers weakly."""
+    steps = (*worker.app.steps["worker"], *worker.app.steps["consumer"])
+    return [symbol_by_name(step)(worker) for step in steps]
 
 
-_RECEIVED_LOGGER: Final = logging.getLogger("celery.worker.strategy")
-
-
-def _received(app: Any, message: Message, is_redelivered: bool) -> Any:
-    """Decode a message as Kombu's consumer does. Raises PermanentError for content that is refused or unreadable."""
-    received = kombu.Message(
-        message.body,
-        content_type=message.content_type,
-        content_encoding=message.content_encoding,
-        headers=message.headers,
-        properties=message.properties,
-        delivery_info={**message.delivery_info, "redelivered": is_redelivered},
-        accept=serialization.prepare_accept_content(app.conf.accept_content),
-    )
-    try:
-        received.decode()
-    except Exception as error:
-        remedy = "check accept_content and the task's serializer, then replay"
-        raise PermanentError(f"the message cannot be read: {type(error).__name__}: {error}: {remedy}") from error
-    return received
-
-
-def _tracer(
-    app: Any,
-    task: Any,
-    around_body: Callable[[Any], AbstractContextManager[None]],
-    around_replace: Callable[[], AbstractContextManager[None]],
-) -> Any:
-    if "_jobrunner_tracer" not in vars(task):
-        trace._install_stack_protection()  # or a custom __call__ would hide the request from its task
-        task.run = _within(lambda: around_body(task), task.run)
-        task.on_replace = _within(around_replace, task.on_replace)
-        task._jobrunner_tracer = trace.build_tracer(task.name, task, app.loader, hostname(), app=app)
-    return task._jobrunner_tracer
-
-
-def _within(enter: Callable[[], AbstractContextManager[None]], function: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(function)
-    def call(*args: Any, **kwargs: Any) -> Any:
-        with enter():
-            return function(*args, **kwargs)
-
-    return call
+def receivers(of_signal: Any) -> list[Any]:
+    """Return the application's receivers of a signal."""
+    found = (each() if isinstance(each, weakref.ref) else each for _, each in of_signal.receivers)
+    own = ("jobrunner.", "celery.")
+    return [each for each in found if each is not None and not str(getattr(each, "__module__", "")).startswith(own)]

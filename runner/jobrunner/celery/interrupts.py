@@ -11,17 +11,21 @@ import faulthandler
 import logging
 import signal
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from enum import Enum
 from math import inf
 from time import monotonic, sleep
-from typing import Final
+from typing import Final, TypeVar
 
 from celery.exceptions import SoftTimeLimitExceeded
 
 from jobrunner.logs import event
 
+T = TypeVar("T")
+
 SIGNAL: Final = signal.SIGUSR1  # as in Celery
+RUNNERS_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 TICK_SECONDS: Final = 0.05
 POLL_SECONDS: Final = 1.0
 EXIT_AFTER_SECONDS: Final = 3.0  # for a task that was told to stop, if its process can be replaced
@@ -40,7 +44,7 @@ class Reason(Enum):
 
 
 class Watch:
-    """Watches one task, in whose thread it is created. It interrupts only between `open` and `close`."""
+    """Watches one task, in whose thread it is created. It interrupts only during `call`."""
 
     def __init__(
         self,
@@ -49,32 +53,70 @@ class Watch:
         hard_seconds: float | None,
         may_exit: bool,
         is_cancelled: Callable[[], bool],
-        is_terminated: Callable[[], bool],
-        on_overrun: Callable[[], None],
+        find_signal: Callable[[], int | None],
+        note_state: Callable[[bool], None],
     ) -> None:
         self.reason: Reason | None = None
+        self.signal: int | None = None  # of its revocation. Without a reason, the task may handle it.
         self.was_warned = False  # of its soft limit
         self._started_at = monotonic()
         self._soft_at = self._started_at + (soft_seconds or inf)
         self._hard_at = self._started_at + (hard_seconds or inf)
         self._may_exit = may_exit
         self._is_cancelled = is_cancelled
-        self._is_terminated = is_terminated
-        self._on_overrun = on_overrun
+        self._find_signal = find_signal
+        self._note_state = note_state
         self._thread_id = threading.get_ident()
         self._uses_signal = _handles_signal and threading.current_thread() is threading.main_thread()
+        self._handlers = {each: signal.getsignal(each) for each in RUNNERS_SIGNALS} if self._uses_signal else {}
+        self._exits_at = self._hard_at
         self._pending: type[BaseException] | None = None
         self._is_open = False
         self._will_exit = False
         self._lock = threading.Lock()
 
-    def open(self) -> None:
+    @property
+    def is_told_to_stop(self) -> bool:
+        return self.reason is not None or self.signal is not None
+
+    def call(self, function: Callable[[], T]) -> T:
+        """Call a function, and interrupt it if need be. Raises Stop."""
+        try:
+            try:
+                self._open()
+                return function()
+            finally:
+                self._close()
+        except SoftTimeLimitExceeded:  # it came just before or after the part of the function that handles it
+            self.reason = self.reason or (Reason.TIME_LIMIT if self.signal is None else Reason.TERMINATED)
+            raise Stop from None
+        finally:
+            self._close()
+            for number, handler in self._handlers.items():  # in Celery, a task's handler never hides the worker's
+                if handler is not None and signal.getsignal(number) is not handler:
+                    signal.signal(number, handler)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Hold back interruptions during a with block."""
+        self._close()
+        try:
+            yield
+        finally:
+            self._open()
+
+    def look_once_more(self) -> None:
+        """Find a revocation that came after the last poll. A very short task does not pay for that."""
+        if not self.is_told_to_stop and monotonic() - self._started_at > TICK_SECONDS:
+            self.signal = self._find_signal()
+
+    def _open(self) -> None:
         self._is_open = True
-        self._exit_at(self._hard_at)
+        self._exit_at(self._exits_at)
         _CLOCK.add(self)
         _POLLER.add(self)
 
-    def close(self) -> None:
+    def _close(self) -> None:
         """Stop watching. An interruption may cut this call short, so it is safe to repeat."""
         self._is_open = False
         with self._lock:
@@ -100,12 +142,31 @@ class Watch:
 
     def check_database(self) -> None:
         """Do what may have to wait, and so must not delay the clock."""
-        if self.reason is Reason.TIME_LIMIT:
-            with self._lock:
-                if self._is_open:
-                    self._on_overrun()
-        elif self.reason is None and monotonic() - self._started_at > POLL_SECONDS / 2 and self._is_terminated():
-            self._stop(Reason.TERMINATED)
+        has_overrun = self.reason is Reason.TIME_LIMIT
+        if not has_overrun and monotonic() - self._started_at < POLL_SECONDS / 2:
+            return
+        with self._lock:
+            if self._is_open:
+                self._note_state(has_overrun)
+        if self.reason is None:
+            number = self._find_signal()
+            if number is not None and number != self.signal:
+                self._terminate(number)
+
+    def _terminate(self, number: int) -> None:
+        """Deliver a signal that the task can handle. Any other would have ended a prefork child."""
+        handler = signal.getsignal(number) if self._uses_signal else None
+        with self._lock:
+            if not self._is_open:
+                return
+            self.signal = number
+            if number == SIGNAL:
+                self._interrupt(SoftTimeLimitExceeded)
+                return
+            if callable(handler) and not str(getattr(handler, "__module__", "")).startswith("jobrunner."):
+                signal.pthread_kill(self._thread_id, number)
+                return
+        self._stop(Reason.TERMINATED)
 
     def raise_pending(self) -> None:
         if self._uses_signal and self._is_open and self._pending:
@@ -119,7 +180,8 @@ class Watch:
             if self._is_open and self.reason is None:
                 self.reason = reason
                 if reason is Reason.TERMINATED:
-                    self._exit_at(monotonic())
+                    self._exits_at = monotonic()
+                    self._exit_at(self._exits_at)
                 self._interrupt(Stop)
 
     def _interrupt(self, error: type[BaseException]) -> None:

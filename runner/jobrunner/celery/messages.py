@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -10,9 +10,8 @@ from typing import Any, Final
 from kombu.utils import json
 
 from jobrunner.errors import PermanentError
-from jobrunner.execution.outcome import clean
 
-MESSAGE_KEY: Final = "message"  # views hide it, so that `argsrepr` and `kwargsrepr` decide what operators see
+MESSAGE_KEY: Final = "message"  # views hide it; operators see the rest of the payload
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +46,8 @@ class Message:
         eta = datetime.fromisoformat(self.headers["eta"])
         return eta if eta.tzinfo else eta.replace(tzinfo=UTC)
 
-    def is_retry_of(self, other: Message) -> bool:
-        return (self.task, self.id, self.retries) == (other.task, other.id, other.retries + 1)
+    def is_retried_by(self, headers: Mapping[str, Any]) -> bool:
+        return (headers["task"], str(headers["id"]), headers.get("retries")) == (self.task, self.id, self.retries + 1)
 
     def seconds_until_due(self) -> float:
         return max(0.0, (self.eta - datetime.now(UTC)).total_seconds()) if self.eta else 0.0
@@ -57,12 +56,13 @@ class Message:
         """Return it as one text. As jsonb it would lose the order of keys, NUL characters and the form of numbers."""
         return str(json.dumps({name: getattr(self, name) for name in self.__slots__}))
 
-    def payload(self) -> dict[str, Any]:
-        """Return the payload of its job. All but the message itself is for people."""
-        shown = {"task": "task", "id": "id", "args": "argsrepr", "kwargs": "kwargsrepr"}
-        return {key: clean(self.headers.get(header) or "") for key, header in shown.items()} | {
-            MESSAGE_KEY: self.dump()
-        }
+
+@dataclass(frozen=True, slots=True)
+class Outgoing:
+    """A message that is ready to be enqueued."""
+
+    message: Message
+    job: dict[str, Any]  # the argument of mdm.enqueue_celery_task
 
 
 def load(stored: Mapping[str, Any]) -> Message:
@@ -72,3 +72,24 @@ def load(stored: Mapping[str, Any]) -> Message:
         return Message(**{name: fields[name] for name in Message.__slots__})
     except (KeyError, TypeError, ValueError):
         raise PermanentError("the payload is not a Celery message: send jobs of this kind with .delay()") from None
+
+
+def is_built_in(task_name: str) -> bool:
+    return task_name.startswith("celery.")
+
+
+def signature_options(value: Any, *, with_chords: bool = True) -> Iterator[Mapping[str, Any]]:
+    """Yield the options of all signatures in a message's followers: its chain, its chord and its callbacks."""
+    if isinstance(value, Mapping):
+        if "task" in value and isinstance(value.get("options"), Mapping):
+            yield value["options"]
+        value = [each for key, each in value.items() if with_chords or key != "chord"]
+    if isinstance(value, list | tuple):
+        for each in value:
+            yield from signature_options(each, with_chords=with_chords)
+
+
+def task_ids(value: Any, *, with_chords: bool = True) -> Iterator[str]:
+    """Yield the IDs of those signatures."""
+    found = (options.get("task_id") for options in signature_options(value, with_chords=with_chords))
+    return (each for each in found if isinstance(each, str))

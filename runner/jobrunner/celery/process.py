@@ -1,73 +1,118 @@
-"""What a Celery worker does when it starts and ends, and the settings that a runner cannot honour."""
+"""What a Celery worker does when it starts and ends.
+
+Celery's main process sends its signals once, and its children inherit what the receivers have set up. Our children
+are not forked, so every process sends the signals that initialize. The rest come from the process that the user
+started: the supervisor, or a runner without one.
+"""
 
 from __future__ import annotations
 
 import atexit
 import logging
 import os
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Any
 
 from celery import signals
 
-from jobrunner.celery import internals, interrupts
-from jobrunner.errors import UsageError
-from jobrunner.logs import event, logger
+from jobrunner.celery import internals, interrupts, support
+from jobrunner.celery.connections import Connections
+from jobrunner.db.connect import Target
+from jobrunner.logs import event, fields_in_messages, logger
 from jobrunner.worker.config import RunnerConfig
 
-# These tune Celery's own worker. A task behaves the same without them, so they only get a warning.
-IGNORED_SETTINGS: Final = {
-    "worker_concurrency": "use --processes",
-    "worker_max_tasks_per_child": "use --max-jobs",
-    "worker_max_memory_per_child": "use --max-jobs",
-    "worker_send_task_events": "use the dashboard",
-    "task_send_sent_event": "use the dashboard",
-}
 
+class Process:
+    """This process as a Celery worker. It is the `Lifecycle` of the application's handlers."""
 
-def refuse_unsupported(app: Any) -> None:
-    """Raise UsageError for anything in the application whose loss would change what its tasks do."""
-    if app.conf.task_protocol != 2:
-        raise UsageError("task_protocol 1 is not supported: remove that setting")
-    for step in (*app.steps["worker"], *app.steps["consumer"]):
-        name = getattr(step, "__name__", step)
-        raise UsageError(f"the bootstep {name} needs Celery's worker: move its work to a signal such as worker_ready")
-    for name in internals.broadcast_queues(app):
-        raise UsageError(f"the Broadcast queue {name} is not supported, because a job runs once: use a plain Queue")
-    for name, task in app.tasks.items():
-        if not internals.has_default_strategy(task):
-            raise UsageError(f"task {name} has its own Strategy, which needs Celery's worker: use @jobs.bulk instead")
+    def __init__(self, app: Any, connections: Connections, *, sends_beat: Callable[[], bool]) -> None:
+        self._app = app
+        self._connections = connections
+        self._sends_beat = sends_beat
+        self._worker: internals.Worker
+        self._steps: list[Any] = []
+        self._runs_tasks = False
+        self._is_stopping = False
 
+    def take_over(self, config: RunnerConfig) -> None:
+        """Prepare a process of the `jobrunner` command for tasks. Call it in the main thread. Raises UsageError."""
+        self.lead(config.target, config.concurrency)
+        internals.forbid_waiting_in_tasks()
+        interrupts.handle_signal()
+        self._warn_of_ignored()
+        can_kill = config.supervised and config.concurrency == 1
+        if not can_kill and any(task.time_limit for task in self._app.tasks.values()):
+            remedy = "to kill a task that does not stop at its time_limit, use --processes without --concurrency"
+            event(logging.WARNING, "celery_time_limit_cannot_kill", remedy=remedy)
+        self._start_child()
+        atexit.register(self._end_child)
 
-def take_over(app: Any, config: RunnerConfig, *, sends_beat: bool) -> None:
-    """Make the process of the `jobrunner` command a Celery worker. Call it in the main thread."""
-    app.set_current()
-    app.set_default()
-    internals.forbid_waiting_in_tasks()
-    interrupts.handle_signal()
-    _set_up_logging(app)
-    _warn_of_ignored(app, config, sends_beat=sends_beat)
-    announce_start(app, config.concurrency)
-    atexit.register(announce_end, app)
+    def start_embedded(self, dsn: str, concurrency: int) -> None:
+        """Be worker and child at once, in a process that belongs to the application. Raises UsageError."""
+        self._initialize(dsn, concurrency)
+        with fields_in_messages():
+            self._warn_of_ignored()
+        self._start_child()
+        self.ready()
 
+    # -- the lifecycle
 
-def announce_start(app: Any, concurrency: int) -> None:
-    """Send the signals of a starting worker, and those of its child process: a runner is both."""
-    worker = internals.Worker(app, concurrency)
-    app.loader.init_worker()
-    signals.celeryd_init.send(sender=worker.hostname, instance=worker, conf=app.conf, options={})
-    signals.worker_init.send(sender=worker)
-    signals.celeryd_after_setup.send(sender=worker.hostname, instance=worker, conf=app.conf)
-    app.loader.init_worker_process()
-    signals.worker_process_init.send(sender=None)
-    signals.worker_ready.send(sender=worker)
+    @property
+    def is_observed(self) -> bool:
+        observed = (signals.worker_ready, signals.worker_shutting_down, signals.worker_shutdown)
+        return any(map(internals.receivers, observed))
 
+    def lead(self, database: Target | str, concurrency: int) -> None:
+        self._app.set_current()
+        self._app.set_default()
+        _set_up_logging(self._app)
+        self._initialize(database, concurrency)
 
-def announce_end(app: Any) -> None:
-    """Send the signals of a worker that has stopped."""
-    worker = internals.Worker(app)
-    signals.worker_shutting_down.send(sender=worker.hostname, sig="SIGTERM", how="Warm", exitcode=0)
-    signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)
-    signals.worker_shutdown.send(sender=worker)
+    def ready(self) -> None:
+        self._send(signals.worker_ready, sender=self._worker)
+
+    def stopping(self, signal_name: str) -> None:
+        if not self._is_stopping:
+            self._is_stopping = True
+            exitcode = int(signal_name == "SIGINT")
+            about = {"sig": signal_name, "how": "Warm", "exitcode": exitcode}
+            self._send(signals.worker_shutting_down, sender=self._worker.hostname, **about)
+
+    def stopped(self) -> None:
+        self.stopping("SIGTERM")  # a drain ends without a signal
+        self._end_child()
+        self._send(signals.worker_shutdown, sender=self._worker)
+
+    def _initialize(self, database: Target | str, concurrency: int) -> None:
+        app = self._app
+        support.refuse_unsupported(app, sends_beat=self._sends_beat())
+        self._connections.use(database)
+        self._is_stopping = False
+        worker = self._worker = internals.Worker(app, concurrency)
+        app.loader.init_worker()
+        self._send(signals.celeryd_init, sender=worker.hostname, instance=worker, conf=app.conf, options={})
+        self._send(signals.worker_init, sender=worker)
+        self._steps = internals.start_steps(worker)
+        self._send(signals.celeryd_after_setup, sender=worker.hostname, instance=worker, conf=app.conf)
+
+    def _start_child(self) -> None:
+        self._runs_tasks = True
+        self._app.loader.init_worker_process()
+        self._send(signals.worker_process_init, sender=None)
+
+    def _end_child(self) -> None:
+        if self._runs_tasks:
+            self._runs_tasks = False
+            self._send(signals.worker_process_shutdown, sender=None, pid=os.getpid(), exitcode=0)
+
+    def _send(self, signal: Any, **arguments: Any) -> None:
+        with self._connections.joining_nothing():  # nobody commits the session of a receiver
+            signal.send(**arguments)
+
+    def _warn_of_ignored(self) -> None:
+        self._app.backend  # noqa: B018 - warns if that is the old broker
+        for name, remedy in support.ignored(self._app, sends_beat=self._sends_beat()):
+            event(logging.WARNING, "celery_setting_ignored", setting=name, remedy=remedy)
 
 
 def _set_up_logging(app: Any) -> None:
@@ -84,18 +129,3 @@ def _set_up_logging(app: Any) -> None:
         logging.getLogger("celery").addHandler(logging.lastResort)
         # Only the lines about a task's outcome have `data`, and the runner logs that itself.
         logging.getLogger("celery.app.trace").addFilter(lambda record: not hasattr(record, "data"))
-
-
-def _warn_of_ignored(app: Any, config: RunnerConfig, *, sends_beat: bool) -> None:
-    ignored = {name: remedy for name, remedy in IGNORED_SETTINGS.items() if app.conf.get(name)}
-    if app.conf.worker_pool != "prefork":
-        ignored["worker_pool"] = "use --concurrency for threads"
-    if signals.heartbeat_sent.receivers:
-        ignored["heartbeat_sent"] = "use /healthz of --metrics-port"
-    if app.conf.beat_schedule and not sends_beat:
-        ignored["beat_schedule"] = "keep `celery beat` running, or write attach(app, beat=True)"
-    for name, remedy in ignored.items():
-        event(logging.WARNING, "celery_setting_ignored", setting=name, remedy=remedy)
-    if not (config.supervised and config.concurrency == 1) and any(task.time_limit for task in app.tasks.values()):
-        remedy = "to kill a task that does not stop at its time_limit, use --processes without --concurrency"
-        event(logging.WARNING, "celery_time_limit_cannot_kill", remedy=remedy)

@@ -5,29 +5,39 @@ from __future__ import annotations
 import json
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
+from functools import partial
 from inspect import isawaitable, iscoroutine
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
-import psycopg
-from kombu.exceptions import OperationalError
+from kombu.exceptions import EncodeError, OperationalError
+from kombu.utils.functional import retry_over_time
 
-from jobrunner.celery import internals
-from jobrunner.celery.current import current_run
-from jobrunner.celery.db import ENQUEUE_IN_TRANSACTION, Database
-from jobrunner.celery.messages import Message
+from jobrunner.celery import internals, leftovers
+from jobrunner.celery.arguments import shown_args, shown_kwargs
+from jobrunner.celery.chords import Chords
+from jobrunner.celery.connections import is_outage
+from jobrunner.celery.current import Phase, Run, current_run, inherited_tenant
+from jobrunner.celery.db import ENQUEUE, Database
+from jobrunner.celery.messages import MESSAGE_KEY, Message, Outgoing, is_built_in, signature_options, task_ids
 from jobrunner.celery.routing import Routing, attribute
 from jobrunner.client.server_error import server_error
-from jobrunner.client.transaction import ENQUEUE
-from jobrunner.db.backoff import is_transient
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND, UsageError
+from jobrunner.execution.outcome import clean
 from jobrunner.kind import OBSERVERS, Kind, send_jobs, with_trace
 from jobrunner.payload.encoding import dump
 from jobrunner.settings import Options, columns
 
 # An idempotency key is missing because a task that it swallowed would leave its result pending forever.
-JOB_OPTIONS: Final = ("lock_key", "tenant_id", "context")
+JOB_OPTIONS: Final = ("lock_key", "tenant_id", "context", "transactional")
+POLICY_OPTIONS: Final = ("max_retries", "interval_start", "interval_step", "interval_max")
 REMEMBERED_TASKS: Final = 10_000
+
+
+class NotSent(EncodeError):
+    """A follower cannot be enqueued. Every version of Celery answers this base class by failing the task."""
 
 
 class Enqueue(NamedTuple):
@@ -41,21 +51,34 @@ class Enqueue(NamedTuple):
 class Publisher:
     """Takes the place of the broker for one application."""
 
-    def __init__(self, app: Any, database: Database, routing: Routing, kind_named: Callable[[str], Kind[..., Any]]):
+    def __init__(
+        self,
+        app: Any,
+        database: Database,
+        routing: Routing,
+        chords: Chords,
+        kinds: Callable[[], Mapping[str, Kind[..., Any]]],
+    ) -> None:
         self._app = app
         self._database = database
+        self._connections = database.connections
         self._routing = routing
-        self._kind_named = kind_named
+        self._chords = chords
+        self._kinds = kinds
         self._joined: OrderedDict[str, Enqueue] = OrderedDict()  # by the IDs of the tasks that depend on each
         self._lock = threading.Lock()
 
     def publish(self, body: Any, headers: dict[str, Any], exchange: Any, routing_key: str, **options: Any) -> None:
-        """Enqueue a task. The retry of the running one is left to its executor, which can keep it in the same job."""
+        """Enqueue a task, or leave it to the running one: as its retry, or to commit with its outcome."""
         if "task" not in headers:
             raise UsageError("task_protocol 1 is not supported: remove that setting")
-        args, kwargs, embedded = body
+        leftovers.note_sent(headers["id"])
+        values = self._chords.take_values(headers, body[2])
+        run = current_run()
+        is_retry = run is not None and run.message.is_retried_by(headers)
         queue = self._routing.queue_of(exchange, routing_key)
-        job_options = self._job_options(headers["task"], args, kwargs, options.pop("job_options", None))
+        job_options = self._job_options(headers["task"], body, options.pop("job_options", None), is_retry=is_retry)
+        may_join = job_options.pop("transactional", True)
         if (priority := self._routing.priority_of(options.get("priority"), queue)) is not None:
             job_options["priority"] = priority
         message = Message(
@@ -64,34 +87,24 @@ class Publisher:
             options=job_options,
             **internals.serialize(body, headers, options),
         )
-        run = current_run()
-        if run and message.is_retry_of(run.message):
-            run.retry = message
-            message.options.update(_chosen(run.message.options) | message.options)
+        outgoing = Outgoing(message, {**self._job_of(message, body), "values": values})
+        if run and is_retry:
+            run.retry = outgoing
+        elif run and run.phase is Phase.COLLECTING:
+            run.outbox.append(partial(self.enqueue, outgoing))
+        elif may_join and not _adds_to_chord(run, message) and self._connections.shared() is None:
+            self._enqueue_with_caller(outgoing, body[2], options)
         else:
-            self.enqueue(message, followers=_task_ids(embedded))
+            self.enqueue(outgoing, options)
 
-    def enqueue(self, message: Message, followers: Iterable[str] = ()) -> None:
-        """Store a message as a job, in the caller's transaction if there is one."""
-        kind = self._routing.kind_of(message.task, message.queue)
-        job = {"job_kind": kind, "payload": message.payload(), **columns(message.options, Options)}
-        if message.eta:
-            job["available_at"] = message.eta.isoformat()
-        if OBSERVERS:
-            OBSERVERS[-1].described(self._kind_named(kind))
-        document = dump(with_trace(job))
-        transaction = self._database.callers_transaction()
+    def enqueue(self, outgoing: Outgoing, options: Mapping[str, Any] | None = None) -> None:
+        """Store a job outside the caller's transaction. Only connecting is repeated, so it is stored at most once."""
         try:
-            if transaction is None:
-                self._enqueue_alone(document)
-            else:
-                self._enqueue_in(transaction, document, [message.id, *followers])
+            with self._connect(options or {}) as connection:
+                self._send(connection, outgoing)
         except Exception as error:
-            if server_error(error).sqlstate in (NO_SCHEMA, UNKNOWN_KIND):
-                error.add_note(
-                    f"Task {message.task} in queue {message.queue} needs the kind {kind}. Run `migrate` with the"
-                    " application's handlers. If only this call names the queue, first add it to task_queues."
-                )
+            if is_outage(error) and self._connections.shared() is None:
+                raise OperationalError(str(error)) from error  # applications catch this when their broker is down
             raise
 
     def refuse_endless_wait(self, task_ids: Iterable[str], is_ready: Callable[[str], bool], *, is_ours: bool) -> None:
@@ -99,7 +112,8 @@ class Publisher:
         task_ids = list(task_ids)
         one_by_xid = {each.xid: (each, task_id) for task_id in task_ids if (each := self._joined.get(task_id))}
         for enqueue, task_id in one_by_xid.values():
-            fate = self._database.fate_of_enqueue(enqueue.job_id, enqueue.xid)
+            with self._database.polling():
+                fate = self._database.fate_of_enqueue(enqueue.job_id, enqueue.xid)
             if fate == "open" and enqueue.thread is threading.current_thread() and not is_ready(task_id):
                 raise RuntimeError(f"task {task_id} cannot start until your transaction commits: commit before .get()")
             if fate == "gone" and not is_ready(task_id):
@@ -107,49 +121,124 @@ class Publisher:
         if is_ours and self._database.has_fixed_snapshot() and not all(map(is_ready, task_ids)):
             raise RuntimeError("this transaction's isolation level hides new results: call .get() outside it")
 
-    def _enqueue_alone(self, document: str) -> None:
-        try:
-            self._database.on_own_connection(lambda connection: send_jobs(connection, ENQUEUE, document, list))
-        except psycopg.Error as error:
-            if is_transient(error):  # applications catch this one when their broker is down
-                raise OperationalError(str(error)) from error
-            raise
+    # -- the job
 
-    def _enqueue_in(self, transaction: Any, document: str, task_ids: Iterable[str]) -> None:
-        answer = send_jobs(transaction, ENQUEUE_IN_TRANSACTION, document, lambda rows: json.loads(rows[0]))
+    def _job_options(self, task_name: str, body: Any, of_call: Any, *, is_retry: bool) -> dict[str, Any]:
+        """Merge what a task inherits, its `job_options` and those of the call."""
+        run = current_run()
+        inherited = {"tenant_id": inherited_tenant()}
+        of_task = attribute(self._app.tasks.get(task_name), "job_options")
+        layers = [inherited, of_task(*body[0], **body[1]) if callable(of_task) else of_task, of_call]
+        if run and is_retry:
+            first = {name: value for name, value in run.message.options.items() if name in JOB_OPTIONS}
+            layers = [first, layers[1], inherited, of_call]
+        options: dict[str, Any] = {}
+        for given in layers:
+            if not isinstance(given, Mapping | None) or set(given or ()) - set(JOB_OPTIONS):
+                raise TypeError(f"job_options of {task_name} must be a dict with some of {', '.join(JOB_OPTIONS)}")
+            options |= given or {}
+        tenant_id = _tenant(options.pop("tenant_id"))
+        if run and run.follows_message and not run.may_use(tenant_id):
+            raise NotSent(
+                f"{task_name} would run {f'for tenant {tenant_id}' if tenant_id else 'without a tenant'}, which the"
+                " sender of this canvas may not ask for: give it one of the sender's tenants in job_options"
+            )
+        plain: dict[str, Any] = json.loads(dump(options)) if options else {}
+        return {**plain, "tenant_id": tenant_id} if tenant_id else plain
+
+    def _job_of(self, message: Message, body: Any) -> dict[str, Any]:
+        """Return the argument of mdm.enqueue_celery_task."""
+        job = {
+            "kinds": self._routing.candidates(message.task, message.queue),
+            "payload": self._payload_of(message, body),
+            **columns(message.options, Options),
+        }
+        if message.eta and message.seconds_until_due():
+            job["available_at"] = message.eta.isoformat()
+        if any(body[2].values()) or is_built_in(message.task):
+            named = [each.get("job_options") for each in signature_options(body[2])]
+            tenants = {
+                _tenant(each["tenant_id"]) for each in named if isinstance(each, Mapping) and "tenant_id" in each
+            }
+            run = current_run()
+            # A task's own call may pass on the followers that it was sent with.
+            is_limited = run is not None and (run.follows_message or any(run.followers.values()))
+            job["followers"] = {"tenants": list(tenants), "within": run.read_sender() if run and is_limited else None}
+        return with_trace(job)
+
+    def _payload_of(self, message: Message, body: Any) -> dict[str, Any]:
+        """All but the message itself is for people."""
+        payload: dict[str, Any] = {"task": clean(message.task), "id": clean(message.id), "queue": clean(message.queue)}
+        if not is_built_in(message.task):  # whose arguments are those of other tasks, with other things to redact
+            args, kwargs = internals.custom_reprs(self._app, message.headers, body)
+            payload["args"] = shown_args(self._app.tasks.get(message.task), body[0]) if args is None else clean(args)
+            payload["kwargs"] = shown_kwargs(body[1]) if kwargs is None else clean(kwargs)
+        return {**payload, MESSAGE_KEY: message.dump()}
+
+    # -- its transaction
+
+    def _enqueue_with_caller(self, outgoing: Outgoing, followers: Any, options: Mapping[str, Any]) -> None:
+        transaction = self._connections.callers_transaction()
+        if transaction is None:
+            self.enqueue(outgoing, options)
+            return
+        answer = self._send(transaction, outgoing)
         if isawaitable(answer):
             if iscoroutine(answer):
                 answer.close()
             raise TypeError(".delay() cannot await an asynchronous connection: let `connection` return None for it")
         enqueue = Enqueue(answer[0], answer[1], threading.current_thread())
         with self._lock:
-            self._joined.update(dict.fromkeys(task_ids, enqueue))
+            self._joined.update(dict.fromkeys([outgoing.message.id, *task_ids(followers)], enqueue))
             while len(self._joined) > REMEMBERED_TASKS:
                 self._joined.popitem(last=False)
 
-    def _job_options(self, task_name: str, args: Any, kwargs: Any, of_call: Any) -> dict[str, Any]:
-        """Merge the running job's tenant, the task's `job_options` and those of the call."""
-        run = current_run()
-        options: dict[str, Any] = {"tenant_id": str(run.job.tenant_id)} if run and run.job.tenant_id else {}
-        of_task = attribute(self._app.tasks.get(task_name), "job_options")
-        for given in (of_task(*args, **kwargs) if callable(of_task) else of_task, of_call):
-            if not isinstance(given, Mapping | None) or set(given or ()) - set(JOB_OPTIONS):
-                raise TypeError(f"job_options of {task_name} must be a dict with some of {', '.join(JOB_OPTIONS)}")
-            options |= given or {}
-        plain: dict[str, Any] = json.loads(dump(options)) if options else {}
-        return plain
+    def _connect(self, options: Mapping[str, Any]) -> AbstractContextManager[Any]:
+        """Follow Celery's `retry` and `retry_policy`. A running task waits for as long as the outage lasts."""
+
+        def connect() -> AbstractContextManager[Any]:
+            try:
+                return self._connections.for_writing()
+            except Exception as error:
+                if is_outage(error):
+                    raise OperationalError(str(error)) from error
+                raise
+
+        if current_run() or not options.get("retry"):
+            return self._connections.patiently(self._connections.for_writing)
+        policy = {name: value for name, value in options["retry_policy"].items() if name in POLICY_OPTIONS}
+        lent: AbstractContextManager[Any] = retry_over_time(connect, (OperationalError,), errback=_pause, **policy)
+        return lent
+
+    def _send(self, transaction: Any, outgoing: Outgoing) -> Any:
+        names = [each["kind"] for each in outgoing.job["kinds"]]
+        if OBSERVERS:
+            for name in self._kinds().keys() & names:
+                OBSERVERS[-1].described(self._kinds()[name])
+        try:
+            return send_jobs(transaction, ENQUEUE, dump(outgoing.job), lambda rows: json.loads(rows[0]))
+        except Exception as error:
+            if server_error(error).sqlstate in (NO_SCHEMA, UNKNOWN_KIND):
+                message = outgoing.message
+                error.add_note(
+                    f"Task {message.task} in queue {message.queue} needs the kind {names[0]}. Run `migrate` with the"
+                    " application's handlers."
+                )
+            raise
 
 
-def _chosen(options: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: options[name] for name in JOB_OPTIONS if name in options}
+def _adds_to_chord(run: Run | None, message: Message) -> bool:
+    """Recognize `self.add_to_chord`. It has counted the member, so a rollback must not remove it."""
+    group = message.headers.get("group")
+    return run is not None and bool(group) and group == run.message.headers.get("group")
 
 
-def _task_ids(value: Any) -> Iterator[str]:
-    """Yield the IDs in the signatures that a message carries: the rest of its chain, its chord and its callbacks."""
-    if isinstance(value, Mapping):
-        if isinstance(value.get("task_id"), str):
-            yield value["task_id"]
-        value = list(value.values())
-    if isinstance(value, list | tuple):
-        for each in value:
-            yield from _task_ids(each)
+def _pause(error: Exception, intervals: Any, retries: int) -> float:
+    return float(next(intervals))
+
+
+def _tenant(given: Any) -> str | None:
+    try:
+        return None if given is None else str(UUID(str(given)))
+    except ValueError:
+        raise ValueError(f"tenant_id of job_options must be a UUID, got {given!r}") from None

@@ -2,14 +2,17 @@
 
 A queue belongs to a kind here, and every kind costs each claim a little, so there is none for each pair of task and
 queue. A task has a kind of its own in the queue that its route names. A call that chooses another queue goes to the
-kind `celery:QUEUE`, which all tasks share. Only a task with limits gets `TASK:QUEUE` instead, to keep them.
+kind `celery:QUEUE`, which all tasks share. Only a task with limits gets `TASK:QUEUE` instead, to keep them. All queues
+that are not registered share the kinds of one, OTHER_QUEUES.
 """
 
 from __future__ import annotations
 
+import functools
 import inspect
+import logging
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from hashlib import sha256
 from typing import Any, Final
 
@@ -17,10 +20,15 @@ from celery.utils.time import rate
 
 from jobrunner.app import QUEUE_NAME
 from jobrunner.celery import internals
-from jobrunner.celery.messages import MESSAGE_KEY
-from jobrunner.errors import UsageError
+from jobrunner.celery.messages import MESSAGE_KEY, is_built_in
+from jobrunner.errors import Snooze, UsageError
+from jobrunner.job import Context, Handler, Job
+from jobrunner.logs import event
 
 KIND_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.:-]{0,199}")
+OTHER_QUEUES: Final = "celery.other"
+PASS_ON_SECONDS: Final = 0.2  # a task that a runner of another queue has claimed waits this much longer each time
+MAX_PASS_ON_SECONDS: Final = 5.0
 DEFAULT_PRIORITY: Final = 100
 # Celery counts a task's retries itself, and a crash needs another attempt to call the error callbacks.
 MAX_ATTEMPTS: Final = 100
@@ -51,34 +59,41 @@ def attribute(task: Any, name: str) -> Any:
 
 
 class Routing:
-    """Decides the same in a producer and in a runner, from the application's configuration alone."""
+    """Names the kinds that a runner registers, and those among which the database chooses for a call."""
 
     def __init__(self, app: Any) -> None:
         self._app = app
         self._homes: dict[str, str] = {}
 
-    def kind_of(self, task_name: str, queue: str) -> str:
-        """Return the kind for a call of a task."""
+    def candidates(self, task_name: str, queue: str) -> list[dict[str, str]]:
+        """Return the kinds that could take a call, the best first, as mdm._choose_celery_kind reads them."""
+        shared = [{"kind": kind_name(f"celery:{each}")} for each in (queue, OTHER_QUEUES)]
+        if is_built_in(task_name):
+            return shared
         task = self._app.tasks.get(task_name)
-        if _is_built_in(task_name):
-            return kind_name(f"celery:{queue}")
-        if queue == self._home_of(task_name):
-            return kind_name(task_name)
-        return kind_name(f"{task_name}:{queue}" if task is not None and self._settings_of(task) else f"celery:{queue}")
+        own = kind_name(task_name)
+        is_at_home = queue == self._home_of(task_name)
+        home = {"kind": own} if is_at_home else {"kind": own, "queue": queue}
+        limited = [{"kind": kind_name(f"{task_name}:{each}"), "declared_like": own} for each in (queue, OTHER_QUEUES)]
+        has_limits = task is not None and bool(self._settings_of(task))  # they must not be lost for want of `migrate`
+        return [home, *limited, *([] if has_limits else shared)]
 
-    def kinds(self, more_queues: Iterable[Any]) -> Iterator[tuple[str, dict[str, Any]]]:
-        """Yield every kind that `kind_of` returns for a known queue, with its settings. Raises UsageError."""
-        tasks = {name: task for name, task in sorted(self._app.tasks.items()) if not _is_built_in(name)}
+    def kinds(self, more_queues: Iterable[Any]) -> Iterator[tuple[str, str, dict[str, Any]]]:
+        """Yield the kinds to register, each with the prefix of its relatives and its settings. Raises UsageError."""
+        tasks = {name: task for name, task in sorted(self._app.tasks.items()) if not is_built_in(name)}
         named = [*internals.configured_queues(self._app), *map(self._home_of, tasks), *filter(None, more_queues)]
         queues = sorted({getattr(queue, "name", queue) for queue in named})
+        if self._app.conf.task_create_missing_queues:
+            queues.append(OTHER_QUEUES)
         for queue in queues:
             if not QUEUE_NAME.fullmatch(queue):
                 raise UsageError(f"the queue {queue!r} has a space or comma, which --queues cannot express: rename it")
-            yield kind_name(f"celery:{queue}"), _in_queue(queue, {"description": f"Other Celery tasks in {queue}"})
+            yield kind_name(f"celery:{queue}"), "celery", _in_queue(queue, _description(queue))
         for name, task in tasks.items():
             settings = self._settings_of(task)
-            for queue in queues if settings else [self._home_of(name)]:
-                yield self.kind_of(name, queue), _in_queue(queue, settings)
+            home = self._home_of(name)
+            for queue in queues if settings else [home]:
+                yield kind_name(name if queue == home else f"{name}:{queue}"), name, _in_queue(queue, settings)
 
     def queue_of(self, exchange: Any, routing_key: str | None) -> str:
         """Return the one queue that a broker would deliver to. Raises UsageError if there is none, or several."""
@@ -98,10 +113,11 @@ class Routing:
         queue = options.get("queue") or self._home_of(task_name)
         return str(getattr(queue, "name", queue))
 
-    def priority_of(self, priority: int | None, queue: str) -> int | None:
+    def priority_of(self, given: int | str | None, queue: str) -> int | None:
         """Return a job's priority. 0 is the most urgent as on Redis, unless the queue has RabbitMQ's priorities."""
-        if priority is None:
+        if given is None:
             return None
+        priority = int(given)
         return DEFAULT_PRIORITY + (-priority if internals.has_amqp_priorities(self._app, queue) else priority)
 
     def _home_of(self, task_name: str) -> str:
@@ -125,6 +141,39 @@ class Routing:
         return ({"max_rate": _rate(task.rate_limit)} if per_second else {}) | dict(settings)
 
 
+def serve_queues(kind: str, prefix: str, handler: Handler, queues: Collection[str]) -> dict[str, Handler]:
+    """Return the handlers with which a kind of OTHER_QUEUES serves some queues that the application does not declare.
+
+    Each queue gets a kind of its own if the runner may register one. Until then, its tasks wait among the others.
+    """
+
+    @functools.wraps(handler)
+    def filtered(job: Job, ctx: Context) -> object:
+        if job.payload.get("queue") not in queues:
+            seconds = min(PASS_ON_SECONDS * (job.releases + 1), MAX_PASS_ON_SECONDS)
+            raise Snooze(seconds, "this runner serves other queues")
+        return handler(job, ctx)
+
+    found: dict[str, Handler] = {kind: filtered}
+    for queue in queues:
+        own = functools.wraps(handler)(functools.partial(handler))
+        vars(own).update(kind_queue=queue, is_optional=True)
+        if prefix == "celery":
+            vars(own)["kind_settings"] = {**vars(handler)["kind_settings"], **_description(queue)}
+            event(
+                logging.WARNING,
+                "celery_queue_undeclared",
+                queue=queue,
+                remedy="check the name, or add it to task_queues",
+            )
+        found[kind_name(f"{prefix}:{queue}")] = own
+    return found
+
+
+def _description(queue: str) -> dict[str, str]:
+    return {"description": f"Other Celery tasks in {'unregistered queues' if queue == OTHER_QUEUES else queue}"}
+
+
 def _in_queue(queue: str, settings: Mapping[str, Any]) -> dict[str, Any]:
     return {
         **settings,
@@ -137,7 +186,3 @@ def _in_queue(queue: str, settings: Mapping[str, Any]) -> dict[str, Any]:
 def _rate(limit: str | float) -> str:
     count, _, unit = str(limit).partition("/")
     return f"{float(count):f}".rstrip("0").rstrip(".") + f"/{unit or 's'}"
-
-
-def _is_built_in(task_name: str) -> bool:
-    return task_name.startswith("celery.")

@@ -1,30 +1,31 @@
-"""Runs the job of a Celery task, and gives the job the task's outcome.
-
-The queue repeats a job after a crash, and reports outcomes a moment late. Celery by default does neither. So each run
-keeps a record with its job: that it has started, and then how it ended. A job that comes back reads the record first.
-"""
+"""Runs the job of a Celery task, and gives the job the task's outcome."""
 
 from __future__ import annotations
 
 import functools
-import json
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
-from dataclasses import asdict, dataclass, replace
-from enum import StrEnum
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import asdict
 from typing import Any, Final
 
-from jobrunner.celery import internals, messages
-from jobrunner.celery.control import Revocation, find_revocation
-from jobrunner.celery.current import RUN, Run, current_run
+from celery import states
+
+from jobrunner.celery import messages
+from jobrunner.celery.backend import forget_failures
+from jobrunner.celery.chords import Chords
+from jobrunner.celery.connections import is_outage
+from jobrunner.celery.control import find_revocation
+from jobrunner.celery.current import Phase, Run, running
 from jobrunner.celery.db import Database
-from jobrunner.celery.internals import Delivery, Ending
+from jobrunner.celery.delivery import Delivery, Ending, fail_unknown, observed_by
 from jobrunner.celery.interrupts import Reason, Stop, Watch
+from jobrunner.celery.journal import Journal, State
+from jobrunner.celery.messages import Outgoing, is_built_in, task_ids
 from jobrunner.celery.publishing import Publisher
-from jobrunner.errors import PayloadError, PermanentError, RetryLater, Snooze
+from jobrunner.celery.routing import attribute
+from jobrunner.errors import LeaseLost, PermanentError, RetryLater, Snooze
 from jobrunner.execution.inline import InlineAttempt
-from jobrunner.execution.outcome import VALUE_BYTES, clean
+from jobrunner.execution.outcome import clean
 from jobrunner.job import Context, Job
 from jobrunner.middleware import as_permanent
 
@@ -33,73 +34,59 @@ MAX_CRASHES: Final = 3  # of a task with acks_late, after the first
 SPARE_ATTEMPTS: Final = 10
 MAX_RETRY_SECONDS: Final = 24 * 3600  # the default max_delay
 MAX_RETRY_BYTES: Final = 2**20
-
-_watch: Final[ContextVar[Watch]] = ContextVar("celery_watch")
-
-
-class State(StrEnum):
-    """How far a job's latest run has come."""
-
-    WAITING = "waiting"
-    STARTED = "started"
-    OVERRAN = "overran"  # its hard time limit, and did not stop
-    DONE = "done"
-    FAILED = "failed"
-
-
-@dataclass(frozen=True, slots=True)
-class Record:
-    """What a job remembers of its latest run."""
-
-    state: str = State.WAITING
-    attempts: int = 0  # these two are the job's, at the time
-    recoveries: int = 0
-    crashes: int = 0
-    is_redelivered: bool = False
-    error: str = ""
-    message: str | None = None  # that of the latest retry, which replaces the payload's
+CALLING_TASKS: Final = ("celery.map", "celery.starmap")  # the other built-in tasks only send
 
 
 class Executor:
     """The handler of all task kinds of an application."""
 
-    def __init__(self, app: Any, database: Database, publisher: Publisher) -> None:
+    def __init__(self, app: Any, database: Database, publisher: Publisher, chords: Chords) -> None:
+        self.is_alone = False  # whether a task has the process to itself
         self.may_exit = False  # whether a task that does not stop may take the process with it
         self.app = app
         self.database = database
         self.publisher = publisher
+        self.chords = chords
 
     def run(self, job: Job, ctx: Context) -> Any:
+        """Returns the task's result, for middleware."""
         ctx.raise_if_cancelled()
-        run = Run(job, ctx, messages.load(job.payload))
+        run = Run(job, ctx, messages.load(job.payload), functools.cache(lambda: self.database.sender_tenants(job)))
         if isinstance(ctx, InlineAttempt):
             run.test_transaction = ctx.caller._get_transaction()
         else:
             self.app.set_current()
-        if run.message.task not in self.app.tasks:
-            raise PayloadError(f"the task {run.message.task} is not registered in this runner: import its module")
-        token = RUN.set(run)
-        try:
-            return _Attempt(self, run).perform()
-        finally:
-            RUN.reset(token)
+        with running(run, is_alone=self.is_alone):
+            if run.message.task not in self.app.tasks:
+                fail_unknown(self.app, run.message)
+                raise PermanentError(f"this runner has no task {run.message.task}: import its module, then replay")
+            attempt = _Attempt(self, run)
+            with observed_by(attempt):
+                return attempt.perform()
 
 
 class _Attempt:
-    """One attempt of a job."""
+    """One attempt of a job. Celery calls its methods from `around_call` on, as `delivery.Observer` describes."""
 
     def __init__(self, executor: Executor, run: Run) -> None:
         self._executor = executor
         self._database = executor.database
         self._run = run
-        self._job = job = run.job
-        self._ran_before = bool(job.attempts > 1 or job.releases or job.recoveries)
-        self._record = Record(**self._database.get_record(job)) if self._ran_before else Record()
-        if self._record.message is not None:
-            run.message = messages.load(asdict(self._record))
+        self._job = run.job
+        self._task = executor.app.tasks[run.message.task]
+        self._journal = Journal(executor.database, run)
+        if self._journal.record.message is not None:
+            run.message = messages.load(asdict(self._journal.record))
+        self._delivery: Delivery
+        self._watch: Watch | None = None  # while Celery's tracer runs
+        self._is_in_call = False
+        self._is_settling = False
+        self._settled: Ending | None = None  # the outcome that has been committed
+        self._retry: Outgoing | None = None  # the retry that has been committed
+        self._is_revoked = False
 
     def perform(self) -> Any:
-        record = self._record
+        record = self._journal.record
         if record.state == State.DONE:
             return None
         if record.state == State.FAILED:
@@ -108,157 +95,230 @@ class _Attempt:
         if record.message and record.recoveries != self._job.recoveries and seconds > 1:
             raise Snooze(seconds, "a crash came before its retry was scheduled")
         is_redelivered = record.is_redelivered or record.state == State.STARTED or self._job.recoveries > 0
-        delivery = Delivery(self._executor.app, self._run.message, is_redelivered=is_redelivered)
-        return self._conclude(self._deliver(delivery))
+        self._delivery = Delivery(self._executor.app, self._run.message, is_redelivered=is_redelivered)
+        self._run.followers = self._delivery.followers
+        return self._conclude(self._deliver())
 
-    def _deliver(self, delivery: Delivery) -> Ending:
-        record = self._record
+    def _deliver(self) -> Ending:
+        delivery = self._delivery
+        record = self._journal.record
         job = self._job
-        if self._find_revocation():
-            return delivery.revoke()
+        if self._journal.is_blank and job.last_error:  # a replay
+            with suppress(NotImplementedError):
+                chain = task_ids(self._run.followers.get("chain"), with_chords=False)
+                forget_failures(self._task.backend, iter([self._run.message.id, *chain]))
+        if revocation := find_revocation(self._database, self._run):
+            return delivery.revoke(revocation.signal if record.state != State.WAITING else None)
         if record.state == State.OVERRAN:
             return delivery.time_out()
+        crashes = record.crashes
         if record.state == State.STARTED:
             # A shutdown changes neither number, and is not the task's fault.
-            crashes = record.crashes + ((record.attempts, record.recoveries) != (job.attempts, job.recoveries))
+            crashes += (record.attempts, record.recoveries) != (job.attempts, job.recoveries)
             if not delivery.acks_late or crashes >= MAX_CRASHES:
+                self._run.phase = Phase.COLLECTING
                 return delivery.lose()
-            self._record = replace(record, crashes=crashes)
         if ending := delivery.receive():
             return ending
-        if self._ran_before or not delivery.acks_late:
-            self._save(State.STARTED, is_durable=True)
-        return self._execute(delivery)
+        if self._journal.ran_before or not delivery.acks_late:
+            self._journal.save(State.STARTED, is_durable=True, crashes=crashes)
+        return self._execute()
 
-    def _execute(self, delivery: Delivery) -> Ending:
-        watch = Watch(
+    def _execute(self) -> Ending:
+        delivery = self._delivery
+        watch = self._watch = Watch(
             soft_seconds=delivery.soft_time_limit,
             hard_seconds=delivery.time_limit,
             may_exit=self._executor.may_exit,
             is_cancelled=lambda: self._run.ctx.cancelled,
-            is_terminated=functools.partial(self._in_other_thread, self._is_terminated),
-            on_overrun=functools.partial(self._in_other_thread, lambda: self._save(State.OVERRAN)),
+            find_signal=self._find_signal,
+            note_state=self._note_state,
         )
-        token = _watch.set(watch)
+        ending = None
         try:
-            ending = delivery.execute(_around_body, _outside_body)
+            ending = watch.call(delivery.trace)
         except Stop:
-            ending = None
+            self._is_settling = False
+        except (SystemExit, KeyboardInterrupt, MemoryError) as error:  # each would have ended a prefork child
+            if self._settled is None:
+                ending = functools.partial(delivery.lose, f"the task raised {type(error).__name__}")
         finally:
-            watch.close()
-            self._run.is_in_body = False
-            _watch.reset(token)
+            self._watch = None
         if watch.was_warned:
             delivery.note_soft_time_limit()
-        return ending or self._after_stop(delivery, watch.reason)
+        if self._settled is None and (ending is None or watch.is_told_to_stop):
+            return self._after_stop(watch)
+        if ending is None:  # in a hook, when the outcome and its followers were stored already
+            delivery.abandon()
+        return ending() if ending else self._settled or Ending()
 
-    def _after_stop(self, delivery: Delivery, reason: Reason | None) -> Ending:
+    def _after_stop(self, watch: Watch) -> Ending:
+        delivery = self._delivery
         self._run.retry = None
-        if reason is Reason.TIME_LIMIT:
+        self._run.outbox.clear()
+        if watch.reason is Reason.TIME_LIMIT:
             return delivery.time_out()
-        if reason is Reason.TERMINATED:
-            revocation = self._find_revocation()
-            return delivery.revoke(terminated=True, signal=revocation.signal if revocation else None)
+        if watch.signal is not None and watch.reason is not Reason.CANCELLED:
+            return delivery.revoke(watch.signal)
         if self._database.is_cancelled(self._job):
-            delivery.revoke(terminated=True)
+            self._journal.has_lease = False
+            delivery.cancel()
         delivery.abandon()  # the job's next attempt decides
         self._run.ctx.raise_if_cancelled()
-        raise AssertionError("a task was stopped without a reason")
+        raise LeaseLost("the task's outcome could not be stored", "")
 
     def _conclude(self, ending: Ending) -> Any:
-        """Record the task's outcome, then return or raise it as the job's."""
-        retry = self._run.retry
-        if retry is not None and ending.is_retry and self._fits_this_job(retry):
-            self._save(State.WAITING, message=retry.dump(), crashes=0, is_redelivered=False, is_durable=True)
-            text = f"{type(ending.error).__name__}: {ending.error}" if ending.error else "the task asked for a retry"
-            raise RetryLater(retry.seconds_until_due(), text) from ending.error
-        if ending.is_requeued:
-            self._save(State.WAITING, is_redelivered=True)
+        """Commit what Celery has not reported to its backend, then return or raise the outcome as the job's."""
+        if ending.is_requeued and self._retry is None:
+            self._journal.commit(State.WAITING, may_fail=False, is_redelivered=True, error="")
             raise Snooze(0, "the task was rejected with requeue")
-        error = None if ending.error is None or (retry and ending.is_retry) else as_permanent(ending.error)
+        self._commit(ending, may_fail=self._run.retry is not None)
+        if self._retry and self._journal.record.state == State.WAITING:
+            text = f"{type(ending.error).__name__}: {ending.error}" if ending.error else "the task asked for a retry"
+            raise RetryLater(self._retry.message.seconds_until_due(), text) from ending.error
+        if ending.error and self._journal.record.state == State.FAILED:
+            raise as_permanent(ending.error)
+        return ending.result
 
-        def finish() -> None:
-            if retry is not None:
-                self._executor.publisher.enqueue(retry)
-            self._save(State.FAILED if error else State.DONE, error=clean(error or ""), message=None)
+    # -- Celery's calls
 
-        if retry is None:
-            finish()
+    @contextmanager
+    def around_call(self, task: Any) -> Iterator[None]:
+        if self._is_in_call or not self._is_traced(task):
+            yield
+            return
+        self._is_in_call = True
+        try:
+            yield
+        except Exception:
+            self._raise_if_stopped(has_failed=True)
+            raise
         else:
-            self._database.atomically(finish)
-        if error:
-            raise error
-        return "retried as a new job" if ending.is_retry and retry else _shown(ending)
+            self._raise_if_stopped(has_failed=False)
+        finally:
+            self._is_in_call = False
+            self._run.phase = Phase.COLLECTING
 
-    def _fits_this_job(self, retry: messages.Message) -> bool:
+    @contextmanager
+    def around_body(self, task: Any) -> Iterator[None]:
+        phase = self._run.phase
+        if self._is_traced(task) and task.name not in CALLING_TASKS:
+            phase = Phase.COLLECTING if is_built_in(task.name) else Phase.BODY
+        with self._run.during(phase):
+            yield
+
+    @contextmanager
+    def around_replace(self) -> Iterator[None]:
+        """`self.replace()` ends with an exception, which would roll back the task's transaction."""
+        if self._run.phase is not Phase.BODY:
+            yield
+            return
+        with self._run.during(Phase.COLLECTING):
+            try:
+                yield
+            finally:
+                if self._run.outbox:
+                    self._settle(Ending(), lambda: None, has_failed=False)
+
+    def around_chord(self, group_id: str) -> Any:
+        return self._executor.chords.acting_for(group_id)
+
+    def report(self, task_id: str, state: str, error: Any, store: Callable[[], Any]) -> Any:
+        if task_id != self._run.message.id or self._is_settling or self._is_in_call:
+            return store()
+        self._run.phase = Phase.COLLECTING
+        has_error = state in (states.FAILURE, states.RETRY) and isinstance(error, BaseException)
+        ending = Ending(error=error if has_error else None, is_retry=state == states.RETRY)
+        stored = self._settle(ending, store, has_failed=state == states.FAILURE)
+        self._run.phase = Phase.ENDED
+        return stored
+
+    # -- the outcome
+
+    def _settle(self, ending: Ending, store: Callable[[], Any], *, has_failed: bool) -> Any:
+        """Let Celery store an outcome, and commit it with all that it sends. No interruption separates the two."""
+        watch = self._watch
+        self._is_settling = True
+        try:
+            stored = None
+            if has_failed:  # error callbacks can run here, so the limits still apply
+                self._raise_if_stopped(has_failed=True)
+                if watch and watch.signal is not None and not self._is_revoked:
+                    self._is_revoked = True
+                    self._delivery.revoke(watch.signal)
+                stored = store()
+            with watch.paused() if watch else nullcontext():
+                if not has_failed:
+                    if watch and self._settled is None:
+                        watch.look_once_more()
+                    self._raise_if_stopped(has_failed=False)
+                    stored = store()
+                self._commit_or_stop(ending, may_fail=watch is not None and not has_failed)
+            return stored
+        finally:
+            self._is_settling = False
+
+    def _commit_or_stop(self, ending: Ending, *, may_fail: bool) -> None:
+        try:
+            self._commit(ending, may_fail=may_fail)
+        except Exception as error:
+            if self._watch and (isinstance(error, LeaseLost) or is_outage(error)):  # Celery would report a failure
+                raise Stop from error
+            raise
+
+    def _commit(self, ending: Ending, *, may_fail: bool) -> None:
+        run = self._run
+        new_retry, run.retry = run.retry, None
+        retry = new_retry or self._retry
+        stays = self._retry is not None and self._journal.record.state == State.WAITING
+        if retry and (stays or (new_retry and ending.is_retry and self._fits_this_job(retry))):
+            changes = {"message": retry.message.dump(), "crashes": 0, "is_redelivered": False}
+            self._journal.commit(State.WAITING, may_fail=may_fail, **changes)
+        else:
+            if new_retry:
+                run.outbox.append(functools.partial(self._executor.publisher.enqueue, new_retry))
+            is_expected = self._is_revoked or isinstance(ending.error, tuple(self._task.throws))
+            is_dead = ending.error is not None and not is_expected and not (retry and ending.is_retry)
+            error = clean(f"{type(ending.error).__name__}: {ending.error}") if is_dead else ""
+            self._journal.commit(State.FAILED if is_dead else State.DONE, may_fail=may_fail, error=error, message=None)
+        self._retry = retry
+        self._settled = ending
+
+    def _fits_this_job(self, retry: Outgoing) -> bool:
         current = self._run.message
+        redacts = (attribute(self._task, "job_settings") or {}).get("redact")  # only what the job's payload has
         return (
-            (retry.queue, retry.options) == (current.queue, current.options)
+            (retry.message.queue, retry.message.options) == (current.queue, current.options)
             and self._job.attempts + SPARE_ATTEMPTS < self._job.max_attempts
-            and retry.seconds_until_due() <= MAX_RETRY_SECONDS
-            and len(retry.dump()) <= MAX_RETRY_BYTES
+            and retry.message.seconds_until_due() <= MAX_RETRY_SECONDS
+            and len(retry.message.dump()) <= MAX_RETRY_BYTES
+            and not (redacts and retry.message.body != current.body)
         )
 
-    def _save(self, state: State, *, is_durable: bool = False, **changes: Any) -> None:
-        job = self._job
-        self._record = replace(self._record, state=state, attempts=job.attempts, recoveries=job.recoveries, **changes)
-        fields = {name: getattr(self._record, name) for name in Record.__slots__}
-        self._database.save_record(job, fields, is_durable=is_durable)
+    def _is_traced(self, task: Any) -> bool:
+        """Tell the tracer's call of the task from a direct or eager one."""
+        is_ours = task.name == self._run.message.task and not task.request.is_eager
+        return is_ours and self._watch is not None and self._run.phase is Phase.STARTING
 
-    def _find_revocation(self) -> Revocation | None:
-        return find_revocation(self._database, self._job, self._run.message)
+    def _raise_if_stopped(self, *, has_failed: bool) -> None:
+        """A task that was told to stop never succeeds. One that was only sent a signal may fail in its own way."""
+        watch = self._watch
+        if watch is None:
+            return
+        if watch.reason is not None or self._run.ctx.cancelled or (watch.signal is not None and not has_failed):
+            raise Stop
 
-    def _is_terminated(self) -> bool:
-        revocation = self._find_revocation()
-        return revocation is not None and revocation.terminate
+    # -- the watch's calls, from its own thread
 
-    def _in_other_thread(self, call: Callable[[], Any]) -> Any:
+    def _find_signal(self) -> int | None:
         if self._run.test_transaction is not None:  # which belongs to the test's thread
             return None
-        token = RUN.set(self._run)
-        try:
-            return call()
-        finally:
-            RUN.reset(token)
+        with running(self._run):
+            revocation = find_revocation(self._database, self._run)
+        return revocation.signal if revocation else None
 
-
-@contextmanager
-def _around_body(task: Any) -> Iterator[None]:
-    """Surround a task's own function, unless it was called directly or eagerly."""
-    run = current_run()
-    if run is None or run.is_in_body or task.name != run.message.task or internals.is_eager(task):
-        yield
-        return
-    watch = _watch.get()
-    try:
-        run.is_in_body = True
-        watch.open()
-        yield
-    finally:
-        watch.close()
-        run.is_in_body = False
-
-
-@contextmanager
-def _outside_body() -> Iterator[None]:
-    """Surround `self.replace()`. It ends with an exception, which would roll back the task's transaction."""
-    run = current_run()
-    if run is None or not run.is_in_body:
-        yield
-        return
-    run.is_in_body = False
-    try:
-        yield
-    finally:
-        run.is_in_body = True
-
-
-def _shown(ending: Ending) -> Any:
-    """Return the job's result, which is for the dashboard and for middleware: the task's own if it is small JSON."""
-    if ending.result is None:
-        return None
-    try:
-        text = json.dumps(ending.result, allow_nan=False)
-    except (TypeError, ValueError, RecursionError):
-        return clean(ending.summary)
-    return ending.result if len(text) <= VALUE_BYTES and "\\u" not in text else clean(ending.summary)
+    def _note_state(self, has_overrun: bool) -> None:
+        """A task with acks_late has no record so far. It gets one now, so that `inspect` knows that it has started."""
+        if self._run.test_transaction is None and self._settled is None:
+            with running(self._run), self._database.connections.impatiently():
+                self._journal.save(State.OVERRAN if has_overrun else State(self._journal.record.state))

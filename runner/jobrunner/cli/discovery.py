@@ -132,5 +132,9 @@ def _is_handler(handler: Any) -> bool:
 
 
 def handlers_here(handlers: Mapping[str, Handler], registered: Container[str]) -> dict[str, Handler]:
-    """Leave out the built-in kinds that the database lacks: the engine can be installed without them."""
-    return {kind: each for kind, each in handlers.items() if kind in registered or each is not HANDLERS.get(kind)}
+    """Leave out the optional kinds that the database lacks, such as the built-in ones beside the engine alone."""
+    return {
+        kind: each
+        for kind, each in handlers.items()
+        if kind in registered or not (each is HANDLERS.get(kind) or getattr(each, "is_optional", False))
+    }

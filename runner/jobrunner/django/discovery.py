@@ -52,9 +52,10 @@ def discover(on_error: Callable[[DiscoveryError], None] | None = None) -> dict[s
     for kind in [*_kinds_in([jobs, *values, *_integrated(on_error)]), *_task_kinds()]:
         first = found.setdefault(kind.job_kind, kind)
         if first._function is not kind._function:
+            remedy = getattr(first, "clash_remedy", None) if first.__module__ == kind.__module__ else None
             raise UsageError(
                 f"kind {kind.job_kind} has handlers in both {first.__module__} and {kind.__module__}:"
-                " rename one, or use Jobs(prefix=...)"
+                f" {remedy or 'rename one, or use Jobs(prefix=...)'}"
             )
     return {name: kind.handler() for name, kind in found.items()}
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
+from math import inf
 
 import prometheus_client
 
@@ -29,6 +30,8 @@ class Group:
         self.meter = Meter()
         self.crashing_kinds = CrashingKinds()
         self.slots = [Slot(config, self, shutdown) for _ in range(config.processes)]
+        self.may_claim = threading.Event()
+        self._shutdown = shutdown
         self._limits = limits
         self._lock = threading.Lock()
         self._processes = prometheus_client.Gauge(
@@ -49,10 +52,14 @@ class Group:
         """Handle a child's message, and return the reply if it needs one."""
         match message:
             case Started():
+                if message.waits_for_jobs:
+                    self._shutdown.grace_seconds = inf
                 with self._lock:
                     if self.started is None:
                         self.meter = PrometheusMeter(self.registry, message.kinds)
                         self.started = message
+                if message.is_observed:
+                    return self.may_claim.wait()
             case Report():
                 for method, arguments in message.measurements:
                     getattr(self.meter, method)(*arguments)

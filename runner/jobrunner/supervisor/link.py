@@ -106,15 +106,20 @@ class SupervisedRunner(Meter):
         self._workers: Counter[str] = Counter()
         self._report_lock = threading.Lock()
         self._serving = threading.Event()
-        self._stop_requests = 0
+        self._stop_requests: dict[int, object] = {}  # those that were passed on, by number
         self._runner = Runner(config, self, observer=_Observer(link, config), limits=_RemoteLimits(link, config.caps))
 
     def prepare(self) -> int:
         """Check the database, and return the number of due jobs."""
         return sum(kind.due for kind in self._runner.prepare())
 
-    def run(self, due_jobs: int) -> None:
-        self._link.send(Started(self._config.runner_id, self._config.target, self._config.kinds, due_jobs))
+    def run(self, due_jobs: int, *, is_observed: bool = False) -> None:
+        config = self._config
+        started = Started(config.runner_id, config.target, config.kinds, due_jobs, config.waits_for_jobs, is_observed)
+        if is_observed:
+            self._link.ask(started)
+        else:
+            self._link.send(started)
         if self._link.scoreboard.stop_requests:  # the application may have swallowed the signal during its import
             return
         with self._reporting():
@@ -122,9 +127,10 @@ class SupervisedRunner(Meter):
 
     def stop(self) -> None:
         """Handle a signal. The supervisor's count decides, because a service manager may signal both processes."""
-        while self._stop_requests < max(1, self._link.scoreboard.stop_requests):
-            self._stop_requests += 1
-            self._runner.stop()
+        mark = object()
+        for number in range(max(1, self._link.scoreboard.stop_requests)):
+            if self._stop_requests.setdefault(number, mark) is mark:  # atomic, without a lock
+                self._runner.stop()
 
     def claimed(self, rows: Sequence[ClaimedRow]) -> None:
         self._measure_rows("claimed", rows)
@@ -161,6 +167,8 @@ class SupervisedRunner(Meter):
 
         def report() -> None:
             while not finished.wait(REPORT_SECONDS):
+                if self._link.scoreboard.stop_requests:  # a task in the main thread may have taken the signal
+                    self.stop()
                 self._report()
 
         thread = threading.Thread(target=report, name="link", daemon=True)

@@ -19,6 +19,10 @@ class Started:
     target: Target
     kinds: tuple[str, ...]
     due_jobs: int
+    waits_for_jobs: bool = False  # at a shutdown, however long they take
+    is_observed: bool = (
+        False  # its handlers listen to the command's events. It waits for a reply, which follows `ready`.
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,16 +11,16 @@ class Shutdown:
 
     def __init__(self, grace_seconds: float) -> None:
         self.requests = 0
-        self._grace_seconds = grace_seconds
-        self._grace_ends_at = inf
+        self.grace_seconds = grace_seconds  # a child may report that there is no limit
+        self._requested_at: list[float] = []
 
     def request(self) -> None:
         """The first request starts the grace period, and the second ends it."""
-        grace_seconds = 0 if self.requests else self._grace_seconds
-        self._grace_ends_at = min(self._grace_ends_at, monotonic() + grace_seconds)
+        self._requested_at.append(monotonic())
         self.requests += 1
 
     @property
     def overdue_seconds(self) -> float:
         """The time since the grace period ended; negative until then."""
-        return monotonic() - self._grace_ends_at
+        first, second, *_ = [*self._requested_at, inf, inf]
+        return monotonic() - min(first + self.grace_seconds, second)

@@ -18,6 +18,7 @@ from jobrunner.supervisor.config import Config
 from jobrunner.supervisor.group import Group
 from jobrunner.supervisor.limits import SharedLimits
 from jobrunner.supervisor.maintenance import maintain
+from jobrunner.supervisor.messages import Started
 from jobrunner.supervisor.shutdown import Shutdown
 from jobrunner.supervisor.slot import EXIT_SECONDS, UNFINISHED
 from jobrunner.worker.config import Mode
@@ -41,6 +42,11 @@ class Supervisor:
     def totals(self) -> Totals:
         total = sum((slot.outcomes for slot in self._slots), Counter[str]())
         return Totals(total["done"], total["failed"], total["released"], total["dead"], total["lost"])
+
+    @property
+    def observed(self) -> Started | None:
+        """The message of a child whose handlers listen to the command's events. It claims nothing before `run`."""
+        return next((group.started for group in self._groups if group.started and group.started.is_observed), None)
 
     @contextmanager
     def exporting(self, export: Export | None) -> Iterator[None]:
@@ -87,6 +93,8 @@ class Supervisor:
         self._shutdown.request()
 
     def _wait(self, watch: Callable[[Totals], None]) -> None:
+        for group in self._groups:
+            group.may_claim.set()
         while not all(slot.finished for slot in self._slots):
             if self._shutdown.overdue_seconds > ABANDON_SECONDS:
                 raise UnfinishedError(UNFINISHED)

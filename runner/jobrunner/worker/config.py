@@ -35,6 +35,7 @@ class RunnerConfig:
     concurrency: int = 4
     mode: Mode = Mode.SERVE
     grace_seconds: float = 30.0
+    waits_for_jobs: bool = False  # at a shutdown, however long they take
     caps: Mapping[str, Cap] = field(default_factory=dict)  # rate limits by kind, over all tenants
     listen: Target | None = None  # a direct connection for LISTEN; None = poll only
     runner_id: str = field(default_factory=make_id)

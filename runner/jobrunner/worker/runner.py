@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 from queue import Empty, SimpleQueue
 from time import monotonic, sleep
 from typing import Final
@@ -175,9 +176,10 @@ class Runner:
     def _wait_for_jobs(self, watch: Callable[[Totals], None]) -> None:
         """Stop claiming, and give the running jobs the grace period."""
         self._stop_claiming()
+        grace = None if self._config.waits_for_jobs else self._config.grace_seconds
         if self._stop_requests or not self._fetcher.drained:
-            event(logging.INFO, "runner_stopping", runner_id=self._config.runner_id, grace=self._config.grace_seconds)
-        deadline = monotonic() + self._config.grace_seconds
+            event(logging.INFO, "runner_stopping", runner_id=self._config.runner_id, grace=grace)
+        deadline = inf if grace is None else monotonic() + grace
         while self._stop_requests < 2 and monotonic() < deadline:
             expects_jobs = self._fetcher.claiming and not self._fetcher.backoff.failing
             if not expects_jobs and not self._unfinished():

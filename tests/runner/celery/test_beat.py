@@ -5,10 +5,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from celery.beat import Service
 from celery.schedules import crontab, schedule
+from sqlalchemy.orm import Session
 
 from celerykit import all_jobs, fates, shop_of
 from factories.jobs import call, rows, value
 from jobrunner.errors import UsageError
+from orms import engine_of
 
 pytestmark = pytest.mark.any_version
 
@@ -60,8 +62,17 @@ class Moody(schedule):
 @pytest.mark.parametrize("when", [0.5, Moody(60)])
 def test_schedule_that_the_queue_cannot_follow_is_refused(shop, when):
     shop.conf.beat_schedule = {"odd": {"task": "add", "schedule": when}}
+    shop.deploy()
     with pytest.raises(UsageError, match=r"'odd'.*beat=False"):
-        shop.deploy()
+        shop.start_runner()
+
+
+def test_entry_is_sent_with_the_priority_of_its_task(shop, add, conn):
+    entry = {"task": "add", "schedule": 60, "options": {"priority": 9}}
+    shop.conf.update(task_queue_max_priority=9, beat_schedule={"urgent": entry})
+    shop.deploy()
+    call(conn, "run_schedule", name="beat:urgent")
+    assert all_jobs(conn)[0]["priority"] == 91
 
 
 def test_only_one_scheduler_sends_the_entries(dsn, conn):
@@ -74,7 +85,8 @@ def test_only_one_scheduler_sends_the_entries(dsn, conn):
         service.start()
         service.scheduler.apply_entry(service.scheduler.schedule["tick"], service.scheduler.producer)
 
-    with shop_of(dsn, beat=False) as shop:
+    # Nobody commits the session of `celery beat`.
+    with Session(engine_of(dsn)) as session, shop_of(dsn, beat=False, connection=lambda: session) as shop:
         start_beat(shop)
         assert (fates(conn), "beat:tick" in shop.jobs) == ([("tick", "pending")], False)
     with shop_of(dsn) as shop, pytest.raises(SystemExit, match="twice"):

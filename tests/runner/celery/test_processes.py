@@ -1,5 +1,6 @@
 """Celery tasks under the `jobrunner` command: crashes, time limits and shutdown."""
 
+import os
 import sys
 
 import pytest
@@ -7,7 +8,7 @@ from psycopg.conninfo import make_conninfo
 
 from celerykit import all_jobs, fates
 from factories.jobs import call, enqueue
-from runnerkit import TERM, eventually, jobrunner, run
+from runnerkit import PATH, TERM, TESTS, eventually, jobrunner, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
@@ -106,6 +107,16 @@ def test_task_that_outlasts_the_shutdown_does_not_start_again(site, conn, superv
         assert runner.end() == 5
     site.drain()
     assert (site.lines, fates(conn)) == (["nap", "alert WorkerLostError"], [("nap", "dlq")])
+
+
+@pytest.mark.parametrize("supervised", [(), ("--processes", "1")])
+def test_shutdown_waits_for_a_task_beyond_the_default_grace(site, conn, supervised):
+    site.send("outlast_grace.delay()")
+    with site.runner(*supervised, PYTHONPATH=os.pathsep.join([str(TESTS / "hurry"), PATH])) as runner:
+        eventually(lambda: site.lines)
+        runner.signal(TERM)
+        assert runner.end() == 0
+    assert fates(conn) == [("outlast_grace", "done")]
 
 
 def test_runner_exits_although_a_task_keeps_its_main_thread(site, conn):

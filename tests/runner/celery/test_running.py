@@ -1,6 +1,8 @@
 """Running Celery tasks: outcomes, retries, revocations, signals and chords."""
 
 import asyncio
+import pickle
+import socket
 import sys
 import threading
 from inspect import signature
@@ -17,12 +19,14 @@ from celery.exceptions import (
     TimeLimitExceeded,
     WorkerLostError,
 )
+from celery.worker.request import Request
 from kombu import Queue
 from psycopg.conninfo import make_conninfo
+from psycopg.types.json import Jsonb
 
 from celerykit import all_jobs, fates, shop_of
-from factories.jobs import age, call, claim_one, make_due, make_tenant, recover, rows, value
-from installed import bind_to_tenant
+from factories.jobs import age, call, claim_one, make_due, recover, rows, value
+from jobrunner.worker.config import Mode
 from runnerkit import eventually, serving
 from servers.pgbouncer import pgbouncer, through
 
@@ -59,6 +63,8 @@ def test_failed_task_is_a_dead_job_whose_replay_continues_the_chain(shop, fragil
     assert "raise KeyError(item)" in value(conn, "select traceback from mdm.show_job(%s)", dead["id"])
     fragile.broken.clear()
     call(conn, "replay_job", job_id=dead["id"])
+    shop.work(mode=Mode.ONCE)
+    assert shop.app.AsyncResult(result.id).state == "PENDING"  # no longer the failure of its predecessor
     shop.work()
     assert (noted[1:], shop.app.AsyncResult(result.id).state) == ([("bad",)], "SUCCESS")
 
@@ -171,6 +177,119 @@ def test_time_limits_of_tasks_and_calls(shop, noted, conn):
     assert (noted, fates(conn)[:2]) == ([("late",)], [("slow", "done"), ("slow", "dlq")])
 
 
+@pytest.mark.parametrize("where", ["body", "call"])
+def test_task_that_swallows_its_stop_does_not_succeed(shop, noted, conn, where):
+    def swallow(*args):
+        try:
+            spin()
+        except BaseException:
+            return "half"
+
+    base = type("Custom", (Task,), {"__call__": swallow} if where == "call" else {})
+    task = shop.task(name="swallow", base=base, time_limit=0.1)(lambda: swallow())
+    shop.deploy()
+    result = (task.s() | shop.app.signature("note")).delay()
+    shop.work()
+    assert (type(result.parent.result), noted, fates(conn)) == (TimeLimitExceeded, [], [("swallow", "dlq")])
+
+
+def test_task_that_ends_just_after_its_termination_does_not_succeed(shop, noted):
+    @shop.task(name="late", bind=True)
+    def late(self):
+        shop.app.control.terminate(self.request.id)
+        sleep(0.06)
+
+    shop.deploy()
+    result = (late.s() | shop.app.signature("note")).delay()
+    shop.work()
+    assert (result.parent.state, noted) == ("REVOKED", [])
+
+
+@pytest.mark.parametrize(("backend", "state", "status"), [(None, "SUCCESS", "done"), ("rpc://", "FAILURE", "dlq")])
+def test_result_must_be_serializable_only_if_the_application_has_a_backend(shop, conn, backend, state, status):
+    shop.conf.result_backend = backend
+    task = shop.task(name="odd")(lambda: {object()})
+    shop.deploy()
+    result = task.delay()
+    shop.work()
+    assert (result.state, fates(conn)) == (state, [("odd", status)])
+
+
+def test_expected_error_is_no_dead_job(shop, conn):
+    task = shop.task(name="refuse", throws=(ArithmeticError,))(lambda: 1 / 0)
+    shop.deploy()
+    result = task.delay()
+    shop.work()
+    assert (result.state, fates(conn)) == ("FAILURE", [("refuse", "done")])
+
+
+def test_next_task_that_is_refused_fails_its_predecessor_and_sends_no_other(shop, add, noted, conn):
+    shop.deploy()
+    note = shop.app.tasks["note"]
+    call(conn, "set_job_kind", job_kind="add", settings=Jsonb({"enabled": False}))
+    result = (note.s("first").set(link=note.si("callback")).on_error(add.si(1, 1)) | add.si(1, 1)).delay()
+    shop.work()
+    assert (result.parent.state, noted, fates(conn)) == ("FAILURE", [("first",)], [("note", "dlq")])
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("backend", [None, "cache+memory://"])
+@pytest.mark.parametrize("acks_late", [False, True])
+def test_followers_are_sent_once_although_the_runner_dies_before_its_commit(shop, noted, conn, backend, acks_late):
+    shop.conf.result_backend = backend
+    task = shop.task(name="first", acks_late=acks_late)(lambda: 7)
+    shop.deploy()
+    result = (task.s() | shop.app.signature("note")).delay()
+
+    def lose_the_job(**_):
+        signals.after_task_publish.disconnect(lose_the_job)
+        age(conn, all_jobs(conn)[0]["id"])
+        recover(conn)
+        conn.execute("update mdm.aa_job set available_at = now() + '1 hour'")
+
+    signals.after_task_publish.connect(lose_the_job)
+    shop.work()
+    assert fates(conn) == [("first", "pending")]
+    make_due(conn, all_jobs(conn)[0]["id"])
+    shop.work()
+    has_succeeded = acks_late or (backend and hasattr(Request, "_success_was_stored"))
+    assert noted == ([(7,)] if has_succeeded else [])
+    assert not has_succeeded or result.parent.state == "SUCCESS"
+
+
+def test_replayed_chord_runs_a_group_as_its_body(shop, fragile, noted, conn):
+    shop.deploy()
+    note = shop.app.tasks["note"]
+    result = chord([fragile.s("bad"), fragile.s("good")], group(note.s("a"), note.s("b"))).delay()
+    shop.work()
+    fragile.broken.clear()
+    call(conn, "replay_job", job_id=all_jobs(conn)[0]["id"])
+    shop.work()
+    assert (noted, result.get()) == ([(["bad", "good"], "a"), (["bad", "good"], "b")], [None, None])
+
+
+def test_result_can_be_pickled_and_reports_each_state(shop, add):
+    shop.deploy()
+    result = pickle.loads(pickle.dumps(add.delay(1, 2)))
+    shop.app.backend.store_result(result.id, None, "PROGRESS")
+    seen = []
+
+    def on_message(meta):
+        seen.append(meta["status"])
+        if len(seen) == 1:
+            shop.work()
+
+    assert (result.get(on_message=on_message, timeout=60), seen) == (3, ["PROGRESS", "SUCCESS"])
+
+
+def test_exit_in_a_hook_does_not_send_the_followers_again(shop, noted):
+    task = shop.task(name="leave", on_success=lambda *args: sys.exit(3))(lambda: 7)
+    shop.deploy()
+    (task.s() | shop.app.signature("note")).delay()
+    shop.work()
+    assert noted == [(7,)]
+
+
 def test_exit_in_a_task_is_a_lost_worker(shop):
     task = shop.task(name="leave")(lambda: sys.exit(3))
     shop.deploy()
@@ -264,22 +383,12 @@ def test_results_expire_and_can_be_forgotten(shop, add, conn):
     old, forgotten = add.delay(1, 1), add.delay(2, 2)
     shop.work()
     forgotten.forget()
+    assert [call(conn, "get_job", job_id=job["id"])[0]["result"] for job in all_jobs(conn)] == [None, None]
     assert rows(conn, "select expires_at - now() between '1 s' and '60 s' as soon from mdm.aa_job_value") == [
         {"soon": True}
     ]
     conn.execute("update mdm.aa_job_value set expires_at = now()")
     assert (old.state, forgotten.state) == ("PENDING", "PENDING")
-
-
-def test_tenant_follows_the_canvas_and_is_hidden_from_other_tenants(shop, add, dsn, conn, tenant):
-    shop.deploy()
-    result = (add.s(1, 1).set(job_options={"tenant_id": str(tenant)}) | add.s(1)).delay()
-    bind_to_tenant(conn, "test_mdm_producer", make_tenant(conn, "other"))
-    with shop_of(dsn, login="test_mdm_producer") as other:
-        other.app.control.revoke(result.id)
-        shop.work()
-        assert other.app.AsyncResult(result.id).state == "PENDING"
-    assert ([job["tenant_id"] for job in all_jobs(conn)], result.get()) == ([tenant, tenant], 3)
 
 
 def test_embedded_runner_takes_one_task_at_a_time_and_answers_a_ping(shop):
@@ -298,7 +407,7 @@ def test_embedded_runner_takes_one_task_at_a_time_and_answers_a_ping(shop):
             await asyncio.to_thread(group(task.s() for _ in range(4)).delay().get)
             return shop.app.control.inspect().ping()
 
-    assert (asyncio.run(main()), len(threads)) == ({"jobrunner@1": {"ok": "pong"}}, 1)
+    assert (asyncio.run(main()), len(threads)) == ({f"celery@{socket.gethostname()}": {"ok": "pong"}}, 1)
 
 
 def test_canvas_works_through_a_transaction_pooler(pg_server, dsn):

@@ -2,14 +2,15 @@
 
 import asyncio
 import os
+import threading
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
 import psycopg
 import pytest
-from celery import Celery, chord, group
+from celery import Celery, chord, group, signals
+from celery.exceptions import TimeoutError
 from kombu import Exchange, Queue
-from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 from psycopg.conninfo import make_conninfo
 from sqlalchemy.orm import Session
@@ -17,7 +18,9 @@ from sqlalchemy.orm import Session
 from celerykit import all_jobs, fates, shop_of
 from factories.jobs import enqueue, rows, value
 from jobrunner.celery import attach
+from jobrunner.deploy.registration import register
 from jobrunner.errors import UsageError
+from jobrunner.selection import choose
 from jobrunner.testing import eager, run_due
 from orms import engine_of
 
@@ -91,6 +94,49 @@ def test_replacement_survives_the_rollback_of_its_task(joined, session):
     assert result.get() == 8
 
 
+def test_task_or_call_can_commit_at_once_and_a_revocation_always_does(joined, session, conn):
+    at_once = {"transactional": False}
+    locking = joined.task(name="locking", job_options=at_once)(lambda: None)
+    joined.deploy()
+    locking.delay()
+    locking.apply_async(job_options={"transactional": True})
+    revoked = joined.app.tasks["double"].apply_async([1], job_options=at_once)
+    revoked.revoke()
+    session.rollback()
+    assert (fates(conn), revoked.state) == ([("locking", "pending"), ("double", "pending")], "REVOKED")
+
+
+def test_rollback_undoes_all_of_a_chord_and_nothing_of_an_added_member(joined, session, conn):
+    double = joined.app.tasks["double"]
+
+    @joined.task(name="grow", bind=True)
+    def grow(self):
+        self.add_to_chord(double.s(2))
+        session.rollback()
+        return 1
+
+    joined.deploy()
+    chord([grow.s()], double.s()).delay()
+    session.rollback()
+    assert value(conn, "select count(*) from mdm.aa_job_value") == 0
+    result = chord([grow.s()], double.s()).delay()
+    session.commit()
+    joined.work()
+    assert sorted(result.get(timeout=60)) == [1, 1, 4, 4]
+
+
+def test_receiver_of_a_workers_signal_does_not_join_a_session(joined, conn):
+    def warm_up(**_):
+        joined.app.send_task("double", [1])
+
+    signals.worker_ready.connect(warm_up)
+    try:
+        joined.start_runner()
+    finally:
+        signals.worker_ready.disconnect(warm_up)
+    assert fates(conn) == [("double", "pending")]
+
+
 def test_asynchronous_connection_is_refused(dsn):
     async def view():
         async with await psycopg.AsyncConnection.connect(dsn) as connection:
@@ -143,6 +189,34 @@ def test_unreachable_database_raises_the_error_of_a_broker(dsn):
         shop.app.send_task("any")
 
 
+@pytest.mark.new_sessions
+def test_sender_and_get_wait_out_an_outage(shop, add, conn, connect, pg_server):
+    shop.deploy()
+    result = add.delay(1, 2)
+    shop.work()
+    outside = connect(dsn=pg_server.dsn("postgres"))
+
+    def allow(is_allowed):
+        outside.execute(f'alter database "{conn.info.dbname}" allow_connections {is_allowed}')
+
+    def during_outage(call):
+        allow(False)
+        shop.jobs._connections.close()
+        end = threading.Timer(0.2, allow, [True])
+        try:
+            with pytest.raises(OperationalError):
+                add.apply_async([1, 1], retry=False)
+            with pytest.raises(TimeoutError):
+                result.get(timeout=0.01)
+            end.start()
+            return call()
+        finally:
+            end.join() if end.ident else allow(True)
+
+    during_outage(lambda: add.apply_async([1, 1], retry_policy={"max_retries": 100}))
+    assert (during_outage(lambda: result.get(timeout=60)), len(fates(conn))) == (3, 2)
+
+
 def test_arguments_arrive_as_the_serializer_wrote_them(shop, noted):
     shop.deploy()
     sent = ({"b": 1, "a": 1e23}, "nul\0 \udc80", b"\xff", Decimal("1.10"), datetime(2030, 1, 1, tzinfo=UTC))
@@ -157,7 +231,7 @@ def test_operators_see_the_arguments_unless_the_call_hides_them(shop, add, conn)
     add.delay("tea", y="pot")
     add.apply_async(["secret", "word"], argsrepr="(hidden)")
     first, second = (value(conn, "select payload from mdm.show_job(%s)", job["id"]) for job in all_jobs(conn))
-    assert (first["task"], first["args"], first["kwargs"]) == ("add", "('tea',)", "{'y': 'pot'}")
+    assert (first["task"], first["args"], first["kwargs"]) == ("add", {"x": "tea"}, {"y": "pot"})
     assert second["args"] == "(hidden)"
     assert "secret" not in str(second)
 
@@ -210,13 +284,40 @@ def test_kinds_grow_with_the_sum_of_tasks_and_queues(shop):
     shop.conf.task_queues = [Queue("celery"), *(Queue(f"queue{number}") for number in range(9))]
     for number in range(100):
         shop.task(name=f"task{number}")(lambda: None)
-    assert len(shop.jobs) == 110
+    assert len(shop.jobs) == 111
 
 
-def test_undeclared_queue_is_refused_with_the_remedy(shop, add):
+def test_queue_that_only_a_call_names_is_served_by_the_runners_that_name_it(shop, noted, conn):
+    limited = shop.task(name="limited", rate_limit="100/s")(lambda: noted.append("limited"))
     shop.deploy()
-    with pytest.raises(psycopg.Error, match=r"queue nowhere.*task_queues"):
-        add.apply_async([1, 1], queue="nowhere")
+    for queue in ("north", "south"):
+        shop.app.send_task("note", [queue], queue=queue)
+    limited.apply_async(queue="north")
+    assert [kind for kind, _ in fates(conn)] == ["celery:celery.other"] * 2 + ["limited:celery.other"]
+    shop.work("celery")
+    shop.work("north")
+    assert noted == [("north",), "limited"]
+    register(shop.dsn, choose(dict(shop.jobs), (), ["south"]))  # as a runner does whose login may
+    shop.app.send_task("note", ["again"], queue="south")
+    assert fates(conn)[-1] == ("celery:south", "pending")
+    conn.execute("update mdm.aa_job set available_at = created_at where status = 'pending'")
+    shop.work("south")
+    assert noted[2:] == [("south",), ("again",)]
+
+
+def test_registered_kinds_decide_for_a_producer_without_the_task(shop, dsn, conn):
+    shop.conf.task_queues = [Queue("celery"), Queue("mail"), Queue("bulk")]
+    shop.conf.task_routes = {"mail": "mail"}
+    mail = shop.task(name="mail", rate_limit="6/m")(lambda: None)
+    shop.deploy()
+    with shop_of(dsn, login="test_mdm_producer") as web:
+        for queue in ("mail", None, "bulk"):
+            web.app.send_task("mail", queue=queue)
+        mail.rate_limit = None
+        shop.task(name="new")(lambda: None)
+        shop.deploy()  # mail:bulk is still registered, but no longer served
+        web.app.send_task("mail", queue="bulk")
+    assert [kind for kind, _ in fates(conn)] == ["mail", "mail", "mail:bulk", "celery:bulk"]
 
 
 def test_topic_exchange_must_lead_to_one_queue(shop, add, conn):
@@ -267,10 +368,6 @@ def test_any_task_name_gets_a_kind(shop):
 @pytest.mark.parametrize(
     ("spoil", "named"),
     [
-        (lambda shop: shop.conf.update(task_protocol=1), "task_protocol"),
-        (lambda shop: shop.conf.update(task_queues=[Broadcast("everyone")]), "Broadcast queue everyone"),
-        (lambda shop: shop.app.steps["worker"].add("shop:Probe"), "bootstep shop:Probe"),
-        (lambda shop: shop.task(name="t", Strategy="batches:Strategy")(lambda: None), "Strategy"),
         (lambda shop: shop.task(name="t", job_settings={"max_attempts": 2})(lambda: None), "max_retries"),
         (lambda shop: shop.task(name="t", job_settings={"expires_after": 9})(lambda: None), "Celery's expires"),
         (lambda shop: shop.task(name="t", job_settings={"colour": 2})(lambda: None), "colour is unknown"),
@@ -278,20 +375,20 @@ def test_any_task_name_gets_a_kind(shop):
         (lambda shop: shop.conf.update(imports=["absent_tasks"]), "absent_tasks"),
     ],
 )
-def test_what_cannot_be_honoured_is_refused_at_the_start(shop, spoil, named):
+def test_invalid_declaration_is_refused_at_the_deployment(shop, spoil, named):
     spoil(shop)
     with pytest.raises(UsageError, match=named):
         shop.deploy()
 
 
 def test_what_needs_a_broker_is_refused_at_the_call(shop):
-    with pytest.raises(NotImplementedError, match="command active"):
-        shop.app.control.inspect().active()
+    with pytest.raises(NotImplementedError, match="command conf"):
+        shop.app.control.inspect().conf()
     with pytest.raises(NotImplementedError, match="jobrunner jobs stop"):
         shop.app.control.purge()
     with shop.app.producer_or_acquire() as producer, pytest.raises(UsageError, match="no broker"):
         producer.publish({"hello": "world"}, routing_key="greetings")
     with shop.app.connection_for_read() as connection, pytest.raises(UsageError, match="no broker"):
-        connection.SimpleQueue("greetings")
+        connection.SimpleQueue("greetings").get_nowait()
     with pytest.raises(ValueError, match="attached already"):
         attach(shop.app)

@@ -1,9 +1,12 @@
 """Shared values: storing, collecting parts, expiry and tenants."""
 
+from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from itertools import permutations
 
 import pytest
+from psycopg.types.json import Jsonb
 
 from factories.jobs import call, make_tenant, refused, value
 from installed import bind_to_tenant
@@ -59,7 +62,7 @@ def test_expired_value_is_absent_and_maintenance_deletes_it(conn):
     assert (get(conn, "final", "parts"), call(conn, "get_value_parts", name="parts")) == ({}, [])
     assert (put(conn, "final", b"2"), add(conn, "parts", "y", keep=timedelta(hours=1))) == (True, 1)
     call(conn, "cleanup_step")
-    assert value(conn, "select array_agg(name order by name) from mdm.aa_job_value") == ["final", "parts"]
+    assert value(conn, "select array_agg(given_name order by given_name) from mdm.aa_job_value") == ["final", "parts"]
 
 
 @pytest.mark.parametrize("name", ["", "x" * 1001, None])
@@ -77,8 +80,64 @@ def test_bound_login_has_only_the_values_of_its_tenants(conn, producer, tenant):
     assert get(producer, "mine", "theirs", "nobody's") == {"mine": (b"1", 0)}
     assert call(producer, "get_value_parts", name="theirs") == []
     assert call(producer, "delete_values", names=["theirs"]) == [{"delete_values": 0}]
-    for name, options in (("theirs", {}), ("new", {"tenant_id": other})):
-        with refused("MJ007"):
-            put(producer, name, b"", **options)
+    assert call(producer, "drop_values", names=["theirs"], options=Jsonb({"tenant_id": str(other)})) == [
+        {"drop_values": 0}
+    ]
+    with refused("MJ007"):
+        put(producer, "new", b"", tenant_id=other)
+    assert put(producer, "theirs", b"2")
     call(conn, "purge_tenant", tenant_id=tenant, reason="left")
-    assert get(conn, "mine", "theirs").keys() == {"theirs"}
+    assert get(conn, "mine", "theirs") == {"theirs": (None, 1)}
+
+
+def find(conn, name, **options):
+    found = (row["find_values"] for row in call(conn, "find_values", names=[name], options=Jsonb(options)))
+    return {each["tenant_id"]: b64decode(each["value"]) for each in found}
+
+
+def test_each_pairing_of_logins_keeps_one_name_apart(conn, connect, tenant):
+    other = make_tenant(conn, "other")
+    bind_to_tenant(conn, "test_mdm_producer", tenant)
+    bind_to_tenant(conn, "test_mdm_worker", other)
+    logins = {str(tenant): connect(role="mdm_producer"), str(other): connect(role="mdm_worker"), None: conn}
+    for first, second in permutations(logins, 2):
+        name = f"{first} {second}"
+        with logins[first].transaction():  # the second cannot see this row yet
+            assert put(logins[first], name, b"first", is_final=True)
+            assert put(logins[second], name, b"second")
+            assert [add(logins[each], name, str(each)) for each in (first, second)] == [1, 1]
+        assert find(conn, name) == {first: b"first", second: b"second"}
+        for bound, content in ((first, b"first"), (second, b"second")):
+            assert find(conn, name, tenant_id=bound) == {bound: content}
+            assert bound is None or get(logins[bound], name) == {name: (content, 1)}
+        call(conn, "drop_values", names=[name], options=Jsonb({"tenant_id": first}))
+        assert get(conn, name) == {name: (b"second", 1)}
+
+
+def test_ambiguous_name_is_refused_and_nothing_is_deleted(conn, producer, tenant):
+    other = make_tenant(conn, "other")
+    for name, tenant_id in (("both", tenant), ("both", other), ("one", tenant), ("two", other)):
+        put(conn, name, b"old", tenant_id=tenant_id)
+    bind_to_tenant(conn, "test_mdm_producer", tenant)
+    conn.execute("insert into mdm.aa_principal_tenant select principal_id, %s from mdm.aa_principal_tenant", [other])
+    for login in (conn, producer):
+        for function in ("get_values", "delete_values"):
+            with refused("MJ005"):
+                call(login, function, names=["one", "both"])
+        with refused("MJ005"):
+            call(login, "get_value_parts", name="both")
+    with refused("MJ005"):
+        put(producer, "both", b"whose?")
+    with refused("MJ005"):
+        find(producer, "both", tenant="misspelled")
+    assert [put(producer, name, b"new") for name in ("one", "two")] == [True, True]
+    assert (find(conn, "one"), find(conn, "two")) == ({str(tenant): b"new"}, {str(other): b"new"})
+    assert call(producer, "drop_values", names=["both"]) == [{"drop_values": 2}]
+
+
+def test_value_of_version_0_4_is_read_and_written_by_the_same_calls(conn):
+    conn.execute("insert into mdm.aa_job_value (name, value, parts) values ('old', 'head', 1)")
+    conn.execute("insert into mdm.aa_job_value_part values ('old', 'x', 1, 'part')")
+    assert (get(conn, "old"), add(conn, "old", "y"), put(conn, "old", b"new")) == ({"old": (b"head", 1)}, 2, True)
+    assert [row["part"] for row in call(conn, "get_value_parts", name="old")] == ["x", "y"]
+    assert call(conn, "delete_values", names=["old"]) == [{"delete_values": 1}]

@@ -60,6 +60,12 @@ def nap(seconds):
         write("woken")
 
 
+@task(name="outlast_grace")
+def outlast_grace():
+    write("working")
+    threading.Event().wait(45)  # with the clock of tests/support/hurry, a tenth of that
+
+
 @task(name="stubborn", acks_late=True)
 def stubborn():
     write("stubborn")

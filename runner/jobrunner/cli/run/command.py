@@ -96,7 +96,8 @@ def run(
         typer.Option(
             parser=common.seconds,
             metavar="DURATION",
-            help="Time for running jobs to finish at shutdown, and for a timed-out or cancelled handler to stop.",
+            help="Time for running jobs to finish at shutdown, and for a timed-out or cancelled handler to stop. "
+            "Unless you set it, a shutdown waits for prefork-style tasks as long as they take.",
         ),
     ] = 30.0,
     metrics_port: Annotated[
@@ -146,6 +147,7 @@ def run(
         concurrency=1 if once else concurrency,
         mode=mode,
         grace_seconds=grace,
+        has_default_grace=getattr(context.get_parameter_source("grace"), "name", None) == "DEFAULT",
         max_jobs=max_jobs,
         log_format=log_format.value,
         log_level=level,

@@ -1,8 +1,8 @@
 """Serves handlers that were written for a process of their own, like those of a prefork pool.
 
 Such a handler has the attribute `owns_process`: a function that is called with the runner's configuration before the
-first job. By default its runner takes one job at a time. The handler then runs in the main thread, because only there
-can a signal interrupt a blocking call, and the runner's own loop moves to another thread.
+first job. By default its runner lets jobs finish at a shutdown, and takes one at a time. The handler then runs in the
+main thread, because only there can a signal interrupt a blocking call, and the runner's loop moves to another thread.
 """
 
 from __future__ import annotations
@@ -28,9 +28,13 @@ DEFAULT_CONCURRENCY: Final = 4
 LAST_CALL_SECONDS: Final = 1.0  # for a handler to leave the main thread once the runner has ended
 
 
+def is_prefork_style(handlers: Mapping[str, Handler]) -> bool:
+    return bool(_starters(handlers))
+
+
 def default_concurrency(handlers: Mapping[str, Handler]) -> int:
     """Return the concurrency of a runner that was given none."""
-    return 1 if _starters(handlers) else DEFAULT_CONCURRENCY
+    return 1 if is_prefork_style(handlers) else DEFAULT_CONCURRENCY
 
 
 class MainThread:

@@ -11,7 +11,8 @@ from time import monotonic
 from jobrunner.cli.discovery import load_handlers, load_programs
 from jobrunner.cli.run import progress
 from jobrunner.cli.run.caps import warn_of_unused_caps
-from jobrunner.cli.run.main_thread import MainThread, default_concurrency
+from jobrunner.cli.run.lifecycle import Herald, lifecycles
+from jobrunner.cli.run.main_thread import MainThread, default_concurrency, is_prefork_style
 from jobrunner.cli.run.signals import on_stop_signal, reset_in_children
 from jobrunner.cli.run.startup import look_up_kinds
 from jobrunner.cli.tenants import served_tenants
@@ -44,6 +45,7 @@ class RunnerOptions:
     concurrency: int | None
     mode: Mode
     grace_seconds: float
+    has_default_grace: bool
     max_jobs: int | None
     log_format: str
     log_level: int
@@ -69,6 +71,7 @@ def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
         concurrency=options.concurrency or default_concurrency(chosen),
         mode=options.mode,
         grace_seconds=options.grace_seconds,
+        waits_for_jobs=options.has_default_grace and is_prefork_style(chosen),
         caps=options.caps,
         max_jobs=options.max_jobs,
         listen=listen,
@@ -80,14 +83,16 @@ def run_process(config: RunnerConfig, export: Export | None = None) -> int:
     started = monotonic()
     reset_in_children()
     main_thread = MainThread(config)
+    herald = Herald()
     with (
         exporting(export, config.target, config.kinds) as (meter, health),
-        on_stop_signal((runner := Runner(main_thread.config, meter)).stop),
+        on_stop_signal((runner := Runner(main_thread.config, meter)).stop, herald.note_signal),
     ):
         health.alive, health.ready = (lambda: runner.alive), (lambda: runner.ready)
         with on_stop_signal(sys.exit):  # nothing is claimed yet, and another session's lock may delay this
             due = sum(each.due for each in runner.prepare())
-        return main_thread.serve(lambda: run_with_progress(runner, config.mode, due, started))
+        with herald.announcing(lifecycles(config.handlers)):
+            return main_thread.serve(lambda: run_with_progress(runner, config.mode, due, started))
 
 
 def run_with_progress(runner: Runner | Supervisor, mode: Mode, due: int, started_at: float) -> int:

@@ -20,8 +20,8 @@ EXIT_SECONDS: Final = 10.0  # for atexit hooks
 
 
 @contextmanager
-def on_stop_signal(ask: Callable[[], None]) -> Iterator[None]:
-    """Call `ask` for each SIGTERM or SIGINT during a with block. Use it in the main thread."""
+def on_stop_signal(ask: Callable[[], None], note: Callable[[int], None] | None = None) -> Iterator[None]:
+    """Call `ask` for each SIGTERM or SIGINT during a with block, and `note` with it. Use it in the main thread."""
     received: Counter[bool] = Counter()
 
     def handle(number: int, frame: object) -> None:
@@ -29,6 +29,8 @@ def on_stop_signal(ask: Callable[[], None]) -> Iterator[None]:
         forwarded = number == FORWARDED
         received[forwarded] += 1
         if received[forwarded] > received[not forwarded]:
+            if note:
+                note(signal.SIGTERM if forwarded else number)
             ask()
 
     before = {each: signal.signal(each, handle) for each in SIGNALS}

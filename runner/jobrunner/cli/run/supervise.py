@@ -15,7 +15,9 @@ import psycopg
 
 from jobrunner import logs
 from jobrunner.cli import databases
+from jobrunner.cli.discovery import load_handlers
 from jobrunner.cli.failures import command_error
+from jobrunner.cli.run.lifecycle import Herald, Lifecycle, lifecycles
 from jobrunner.cli.run.main_thread import MainThread
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_with_progress
 from jobrunner.cli.run.signals import SIGNALS, exit_process, on_stop_signal, reset_in_children
@@ -53,9 +55,22 @@ def supervise(options: RunnerOptions, dsns: Mapping[str | None, str], processes:
     ]
     command = [*child_command("-c", CHILD), CHILD_OPTION]
     supervisor = Supervisor(Config(command, served, processes, options.mode, options.grace_seconds, options.caps))
-    with on_stop_signal(supervisor.stop), supervisor.exporting(export):
+    herald = Herald()
+    with on_stop_signal(supervisor.stop, herald.note_signal), supervisor.exporting(export):
         due = supervisor.start()
-        return run_with_progress(supervisor, options.mode, due, started_at)
+        with herald.announcing(_lead(supervisor, options, processes)):
+            return run_with_progress(supervisor, options.mode, due, started_at)
+
+
+def _lead(supervisor: Supervisor, options: RunnerOptions, processes: int) -> list[Lifecycle]:
+    """Import the handlers here too, if a child has found that they listen to the events of the whole command."""
+    started = supervisor.observed
+    if started is None:
+        return []
+    found = lifecycles(load_handlers(options.modules))
+    for each in found:
+        each.lead(started.target, processes)
+    return found
 
 
 def run_child() -> NoReturn:
@@ -81,7 +96,8 @@ def _run_assignment(assignment: Assignment, link: Link) -> None:
     due = runner.prepare()
     for number in SIGNALS:  # never restored: a late signal must not interrupt the application's atexit hooks
         signal.signal(number, lambda *_: runner.stop())
-    main_thread.serve(lambda: runner.run(due))
+    is_observed = any(each.is_observed for each in lifecycles(config.handlers))
+    main_thread.serve(lambda: runner.run(due, is_observed=is_observed))
 
 
 def _check(options: RunnerOptions, database_count: int, processes: int) -> None:

@@ -4,11 +4,16 @@ import subprocess
 import sys
 from contextlib import suppress
 
-from celery import chord
+import psycopg
+from celery import Celery, chord
 from django.db import connection, transaction
 from django.test import SimpleTestCase, TestCase
 
+from jobrunner.app import PROJECT_JOBS
+from jobrunner.celery import attach
 from jobrunner.django import handlers
+from jobrunner.django.config import dsn
+from jobrunner.errors import UsageError
 from jobrunner.testing import run_due
 from store.tasks import total
 
@@ -41,3 +46,23 @@ class WithARunner(SimpleTestCase):
         subprocess.run([sys.executable, sys.argv[0], "jobrunner", "--drain", "--processes", "1"], check=True)
         self.assertEqual((kept.get(), from_view.get()), (4, 5))
         self.assertRaisesRegex(RuntimeError, "rolled back", lost.get)
+
+    def test_sender_replaces_a_connection_that_was_cut(self):
+        total.delay([1])
+        with psycopg.connect(dsn(), autocommit=True) as other:
+            other.execute("select pg_terminate_backend(%s, 9000)", [connection.connection.info.backend_pid])
+        self.assertEqual(total.delay([1]).state, "PENDING")
+
+    def test_revocation_survives_a_rollback(self):
+        result = total.delay([1])
+        with suppress(ZeroDivisionError), transaction.atomic():
+            result.revoke(terminate=True)
+            raise ZeroDivisionError
+        self.assertEqual(result.state, "REVOKED")
+
+    def test_second_application_is_refused_with_a_remedy_that_works(self):
+        second = attach(Celery("second", set_as_current=False))
+        try:
+            self.assertRaisesRegex(UsageError, "keep one Celery object", handlers)
+        finally:
+            del PROJECT_JOBS[id(second)]

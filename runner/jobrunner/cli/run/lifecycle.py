@@ -1,0 +1,74 @@
+"""Tells an integration, once for the whole command, that it is ready, that it has been told to stop, and that it has.
+
+A handler that wants this has the attribute `lifecycle`.
+"""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from queue import SimpleQueue
+from typing import Protocol
+
+from jobrunner.db.connect import Target
+from jobrunner.job import Handler
+
+
+class Lifecycle(Protocol):
+    """Its methods are called in the process that the user has started."""
+
+    @property
+    def is_observed(self) -> bool:
+        """Whether anybody listens. Only then does a supervisor import the handlers."""
+
+    def lead(self, database: Target, concurrency: int) -> None:
+        """Prepare a supervisor for the other calls."""
+
+    def ready(self) -> None:
+        """No job has started yet."""
+
+    def stopping(self, signal_name: str) -> None:
+        """A signal has arrived, and jobs may still be running."""
+
+    def stopped(self) -> None: ...
+
+
+def lifecycles(handlers: Mapping[str, Handler]) -> list[Lifecycle]:
+    return list(dict.fromkeys(filter(None, (getattr(each, "lifecycle", None) for each in handlers.values()))))
+
+
+class Herald:
+    """Passes the events of a command on to its lifecycles."""
+
+    def __init__(self) -> None:
+        self._signals: SimpleQueue[int | None] = SimpleQueue()
+
+    def note_signal(self, number: int) -> None:
+        """Safe in a signal handler, which may have interrupted a job."""
+        self._signals.put(number)
+
+    @contextmanager
+    def announcing(self, listeners: list[Lifecycle]) -> Iterator[None]:
+        """Surround the time in which jobs run."""
+        if not listeners:
+            yield
+            return
+
+        def await_signal() -> None:
+            if (number := self._signals.get()) is not None:
+                for each in listeners:
+                    each.stopping(signal.Signals(number).name)
+
+        for each in listeners:
+            each.ready()
+        thread = threading.Thread(target=await_signal, name="herald", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            self._signals.put(None)
+            thread.join()
+            for each in listeners:
+                each.stopped()

@@ -1,0 +1,79 @@
+-- The kinds and jobs of Celery tasks. runner/jobrunner/celery/routing.py names the kinds.
+
+create or replace function mdm._celery_kinds()
+returns setof mdm.aa_job_kind
+language sql
+stable
+parallel safe
+as $$
+  select k.* from mdm.aa_job_kind k where 'message' = any (k.redact);
+$$;
+
+comment on function mdm._celery_kinds() is 'Returns the kinds that can have Celery tasks. Private.';
+
+-- A kind that was declared for a task's limits stays registered after the limits have gone, but nobody serves it.
+create or replace function mdm._choose_celery_kind(p_candidates jsonb)
+returns mdm.aa_job_kind
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_kind mdm.aa_job_kind;
+  v_candidate jsonb;
+begin
+  for i in 0 .. jsonb_array_length(p_candidates) - 1 loop
+    v_candidate := p_candidates -> i;
+    select k.* into v_kind from mdm.aa_job_kind k where k.job_kind = v_candidate ->> 'kind';
+    continue when not found or v_kind.queue <> v_candidate ->> 'queue';
+    if not v_candidate ? 'declared_like' then
+      return v_kind;
+    elsif (select d.settings from mdm.aa_job_declaration d where d.job_kind = v_kind.job_kind)
+      = (select d.settings from mdm.aa_job_declaration d where d.job_kind = v_candidate ->> 'declared_like')
+    then
+      return v_kind;
+    end if;
+  end loop;
+  return null;
+end
+$$;
+
+comment on function mdm._choose_celery_kind(jsonb) is
+  'Returns the first candidate that is registered, in its queue if it names one, and with the declared settings of '
+  'the kind declared_like if it names one. Private.';
+
+-- A runner sends a task's followers with its own login, so it must know what the task's sender could have sent. A
+-- producer can write anything into a payload, but no step. Without one, the job's own tenant is all that is allowed,
+-- and a job without a tenant can only have come from a login that may do everything.
+create or replace function mdm._note_celery_sender(p_job_id bigint, p_tenant_id uuid, p_followers jsonb)
+returns void
+language plpgsql
+as $$
+declare
+  v_tenants uuid[] := mdm.bound_tenants();
+  v_refused uuid;
+begin
+  if jsonb_typeof(p_followers -> 'within') = 'array' then
+    v_tenants := array(
+      select w.id::uuid
+      from jsonb_array_elements_text(p_followers -> 'within') w (id)
+      where coalesce(w.id::uuid = any (v_tenants), true));
+  end if;
+  select mdm._tenant_or_nil(f.id::uuid)
+  into v_refused
+  from jsonb_array_elements_text(p_followers -> 'tenants') f (id)
+  where mdm._tenant_or_nil(f.id::uuid) <> all (v_tenants || mdm._tenant_or_nil(p_tenant_id))
+    and v_tenants is not null;
+  if found then
+    perform mdm._raise('MJ007', format('a later task of the canvas is for tenant %s, which its sender may not use',
+      v_refused), null, 'Send the canvas with a login that is bound to all of its tenants, or to none.');
+  end if;
+  if v_tenants is distinct from (case when p_tenant_id is not null then array[p_tenant_id] end) then
+    insert into mdm.aa_job_step (job_id, name, value)
+    values (p_job_id, 'jobrunner.sender', jsonb_build_object('tenants', v_tenants));
+  end if;
+end
+$$;
+
+comment on function mdm._note_celery_sender(bigint, uuid, jsonb) is
+  'Saves the tenants that the followers of a new job may have. Raises MJ007 if one of them names another. Private.';

@@ -1,0 +1,146 @@
+"""All that Celery offers is honoured, obsolete, warned of or refused. `inspect` is answered from the database."""
+
+import socket
+import threading
+from inspect import Parameter, signature
+
+import pytest
+from celery import Celery, Task, bootsteps, signals
+from celery.app.amqp import AMQP
+from celery.app.defaults import DEFAULTS
+from celery.utils.dispatch import Signal
+from kombu import Producer, Queue
+from kombu.common import Broadcast
+
+from celerykit import shop_of
+from factories.jobs import claim_one
+from jobrunner.celery import leftovers, support
+from jobrunner.errors import UsageError
+from runnerkit import eventually, said, serving
+
+pytestmark = pytest.mark.any_version
+
+
+def test_every_setting_is_classified_once():
+    lists = (support.HONOURED_SETTINGS, support.OBSOLETE_SETTINGS, support.IGNORED_SETTINGS, support.REFUSED_SETTINGS)
+    prefixes = support.HONOURED_PREFIXES | support.OBSOLETE_PREFIXES
+    counts = {name: sum(name in each for each in lists) + (name.split("_")[0] in prefixes) for name in DEFAULTS}
+    assert [name for name, count in counts.items() if count != 1] == []
+
+
+def test_every_call_option_is_classified():
+    with Celery(set_as_current=False, broker="memory://") as app:
+        functions = (Task.apply_async, Celery.send_task, AMQP.as_task_v2, app.amqp.send_task_message, Producer.publish)
+    parameters = [each for function in functions for each in signature(function).parameters.values()]
+    options = {each.name for each in parameters if each.default is not Parameter.empty}
+    # Celery passes these from one of those functions to the next; a caller cannot.
+    inner = {"callbacks", "errbacks", "create_sent_event", "now", "timezone", "content_type", "content_encoding"}
+    assert options - inner - support.HONOURED_OPTIONS - support.OBSOLETE_OPTIONS == set()
+
+
+def test_every_signal_is_classified():
+    names = {name for name, value in vars(signals).items() if isinstance(value, Signal)}
+    assert names - support.HONOURED_SIGNALS - support.OBSOLETE_SIGNALS - support.IGNORED_SIGNALS.keys() == set()
+
+
+def test_runner_warns_of_what_it_ignores_by_name(shop, lines):
+    def receiver(**_):
+        pass
+
+    shop.start_runner()
+    assert said(lines, "celery_setting_ignored") == []
+    shop.conf.update(worker_max_tasks_per_child=5, worker_direct=True, broker_pool_limit=1)
+    signals.beat_init.connect(receiver)
+    try:
+        shop.start_runner()
+    finally:
+        signals.beat_init.disconnect(receiver)
+    assert [
+        vars(each)["fields"]["setting"] for each in lines.records if "celery_setting_ignored" in each.getMessage()
+    ] == [
+        "worker_direct",
+        "worker_max_tasks_per_child",
+        "beat_init",
+    ]
+
+
+class Probe(bootsteps.StartStopStep):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("spoil", "named"),
+    [
+        (lambda shop: shop.conf.update(task_protocol=1), "task_protocol"),
+        (lambda shop: shop.conf.update(task_queues=[Broadcast("everyone")]), "Broadcast queue everyone"),
+        (lambda shop: shop.app.steps["worker"].add(Probe), "bootstep Probe"),
+        (lambda shop: shop.task(name="t", Strategy="batches:Strategy")(lambda: None), "Strategy"),
+    ],
+)
+def test_what_a_runner_cannot_do_is_refused_by_the_runner_alone(shop, spoil, named):
+    spoil(shop)
+    shop.deploy()
+    with pytest.raises(UsageError, match=named):
+        shop.start_runner()
+
+
+def test_bootstep_that_only_connects_signals_is_created(shop):
+    created = []
+
+    class Logging(bootsteps.Step):
+        def __init__(self, parent, **kwargs):
+            super().__init__(parent, **kwargs)
+            created.append(parent.app)
+
+    shop.app.steps["worker"].add(Logging)
+    shop.start_runner()
+    assert created == [shop.app]
+
+
+def test_what_still_points_at_the_old_broker_gets_a_warning(shop, add, lines):
+    leftovers._warn_once.cache_clear()
+    shop.deploy()
+    add.delay(1, 1)
+    shop.conf.broker_url = "redis://127.0.0.1:1/0"
+    leftovers.check_result_backend(shop.app, "redis://127.0.0.1:2/0")
+    assert lines.text == ""
+    leftovers.check_result_backend(shop.app, "redis://:password@localhost:1/1")
+    with Celery("second", set_as_current=False, broker="memory://") as second:
+        second.send_task("forgotten")
+    assert [each.getMessage().split()[0] for each in lines.records if each.name == "jobrunner"] == [
+        "celery_results_on_old_broker",
+        "celery_task_sent_to_broker",
+    ]
+
+
+def test_inspect_ping_and_queue_lengths_come_from_the_database(shop, add, dsn, conn):
+    release = threading.Event()
+    shop.conf.task_queues = [Queue("celery"), Queue("idle")]
+    wait = shop.task(name="wait", job_settings={"redact": ["secret"]})(lambda number, secret: release.wait(60))
+    shop.deploy()
+    here = f"celery@{socket.gethostname()}"
+    inspect = shop.app.control.inspect()
+    running = wait.delay(1, "s3cret")
+    later = add.apply_async([1, 2], countdown=3600)
+    for queue in ("idle", "idle", "undeclared"):
+        add.apply_async([1, 2], queue=queue)
+    with serving(shop.login_dsn, {kind: shop.jobs[kind] for kind in ("wait", "add", "celery:celery")}):
+        try:
+            [active] = eventually(lambda: (inspect.active() or {})[here])
+            assert (active["id"], active["name"], active["args"]) == (running.id, "wait", [1, "s3cret"])
+            with shop_of(dsn, login="test_mdm_monitor") as monitor:
+                assert monitor.app.control.inspect().active()[here][0]["args"] == {"number": 1, "secret": "[redacted]"}
+            assert [each["request"]["id"] for each in inspect.scheduled()[here]] == [later.id]
+            assert [queue["name"] for queue in inspect.active_queues()[here]] == ["celery"]
+            assert (inspect.registered(), inspect.reserved()) == ({here: ["add", "wait"]}, {here: []})
+            assert inspect.stats()[here]["pool"]["max-concurrency"] >= 1
+            assert shop.app.control.ping([here, "celery@no-such-host"]) == [{here: {"ok": "pong"}}]
+            with shop.app.connection_or_acquire() as connection:
+                declare = connection.default_channel.queue_declare
+                lengths = [declare(queue=each, passive=True).message_count for each in ("celery", "idle", "undeclared")]
+            assert lengths == [0, 2, 1]
+            reserved = claim_one(conn, "celery:idle")
+            conn.execute("update mdm.aa_job set claimed_by = %s where id = %s", [f"{here[7:]}/1/x", reserved["id"]])
+            assert [each["args"] for each in inspect.reserved()[here]] == [[1, 2]]
+        finally:
+            release.set()

@@ -1,0 +1,237 @@
+"""Tenants and secrets: a sender gets no more than its login has, and operators see no redacted argument."""
+
+import json
+import threading
+from contextlib import contextmanager
+
+import psycopg
+import pytest
+from celery import chord, group
+from psycopg.types.json import Jsonb
+
+from celerykit import all_jobs, fates, shop_of
+from factories.jobs import call, claim_one, enqueue, make_tenant, refused, rows, value
+from installed import bind_to_tenant
+from jobrunner.errors import UsageError
+
+pytestmark = pytest.mark.any_version
+
+BIND_TO_ANOTHER = """
+    insert into mdm.aa_principal_tenant select id, %s from mdm.aa_principal where role_name = 'test_mdm_producer'"""
+
+
+@pytest.fixture
+def other(conn):
+    return make_tenant(conn, "other")
+
+
+@pytest.fixture
+def echo(shop):
+    return shop.task(name="echo")(lambda value=None: value)
+
+
+def of(tenant, signature):
+    return signature.set(job_options={"tenant_id": tenant and str(tenant)})
+
+
+@contextmanager
+def producer(dsn, conn, *tenants):
+    """An application without tasks, whose login is bound to these tenants, if any."""
+    if tenants:
+        bind_to_tenant(conn, "test_mdm_producer", tenants[0])
+    for each in tenants[1:]:
+        conn.execute(BIND_TO_ANOTHER, [each])
+    with shop_of(dsn, login="test_mdm_producer") as web:
+        yield web.app
+
+
+def test_bound_sender_is_refused_a_follower_of_another_tenant(shop, echo, dsn, conn, tenant, other):
+    shop.deploy()
+    with producer(dsn, conn, tenant) as web:
+        for target in (other, None):
+            with pytest.raises(psycopg.Error, match="its sender may not use"):
+                (of(tenant, web.signature("echo")) | of(target, web.signature("echo"))).delay()
+    assert fates(conn) == []
+
+
+def test_runner_gives_a_handwritten_message_no_other_tenant(shop, echo, conn, connect, tenant, other):
+    shop.task(name="derived", job_options=lambda *args: {"tenant_id": other})(lambda *args: None)
+    shop.task(name="fail")(lambda: 1 / 0)
+    shop.task(name="swap", bind=True)(lambda self: self.replace(echo.s()))
+    again = shop.task(name="again", bind=True)(lambda self: self.request.retries or self.retry(priority=1, countdown=0))
+    shop.deploy()
+    secret = of(other, echo.s("secret")).delay()
+    shop.work()
+    signature = shop.app.signature
+
+    def foreign():
+        return of(other, echo.si("forged"))
+
+    for canvas in (
+        echo.s() | echo.s() | foreign(),
+        echo.s() | of(None, echo.s()),
+        echo.s() | signature("derived"),
+        echo.s().set(link=foreign()),
+        signature("fail").on_error(foreign()),
+        signature("swap") | foreign(),
+        again.s() | foreign(),
+        chord([of(tenant, echo.s())], foreign()),
+        signature("celery.chord_unlock", ["group", echo.s()], {"result": [secret.as_tuple()]}, max_retries=0),
+        signature("celery.chord", [[foreign()], echo.s()]),
+    ):
+        canvas.delay()
+    # The bound login copies these messages, and so avoids every check in Python.
+    messages = rows(conn, "delete from mdm.aa_job where status = 'pending' returning job_kind, payload")
+    bind_to_tenant(conn, "test_mdm_producer", tenant)
+    bound = connect(role="mdm_producer")
+    for message in messages:
+        enqueue(bound, message["job_kind"], message["payload"], tenant_id=tenant)
+    shop.work()
+    assert {job["tenant_id"] for job in all_jobs(conn)[1:]} == {tenant}
+    assert "secret" not in str([job["payload"] for job in all_jobs(conn)[1:]])
+    assert "sender of this canvas" in str([job["last_error"] for job in all_jobs(conn)])
+
+
+def test_worker_cannot_write_the_tenants_of_a_sender(shop, echo, conn):
+    shop.deploy()
+    echo.delay()
+    job = claim_one(conn, "echo")
+    with refused("MJ005"):
+        call(conn, "save_step", job_id=job["id"], lease_no=job["lease_no"], name="jobrunner.sender", value=Jsonb({}))
+
+
+@pytest.mark.parametrize("is_bound", [False, True])
+def test_sender_may_cross_its_own_tenants_and_followers_inherit(shop, echo, dsn, conn, tenant, other, is_bound):
+    shop.deploy()
+    with producer(dsn, conn, *([tenant, other] if is_bound else [])) as web:
+        step = web.signature("echo")
+        result = (of(tenant, step.clone([7])) | step.clone() | of(other, step.clone()) | step.clone()).delay()
+        shop.work()
+        assert result.get(timeout=60) == 7
+    assert [job["tenant_id"] for job in all_jobs(conn)] == [tenant, tenant, other, other]
+
+
+@pytest.mark.parametrize("backend", [None, "cache+memory://"])
+def test_chord_body_has_a_tenant_only_if_all_members_share_it(shop, echo, conn, tenant, other, backend):
+    shop.conf.result_backend = backend
+    body = shop.task(name="body")(lambda results: results)
+    shop.deploy()
+    pairs = [(tenant, tenant), (other, tenant), (None, tenant), (tenant, None)]
+    results = [chord([of(first, echo.s(1)), of(last, echo.s(2))], body.s()).delay() for first, last in pairs]
+    shop.work()
+    assert [result.get(timeout=60) for result in results] == [[1, 2]] * 4
+    assert [job["tenant_id"] for job in all_jobs(conn) if job["job_kind"] == "body"] == [tenant, None, None, None]
+
+
+def test_error_of_a_mixed_chord_is_not_stored_for_its_last_member(shop, echo, dsn, conn, tenant, other):
+    fail = shop.task(name="fail")(lambda: {}["secret"])
+    shop.deploy()
+    result = chord([of(other, fail.s()), of(tenant, echo.s())], echo.s()).delay()
+    shop.work()
+    with producer(dsn, conn, tenant) as web:
+        assert (result.state, web.AsyncResult(result.id).state) == ("FAILURE", "PENDING")
+
+
+@pytest.mark.parametrize("before_upgrade", [False, True])
+def test_chord_that_version_0_4_began_is_completed(shop, echo, conn, tenant, before_upgrade):
+    shop.deploy()
+    result = chord([of(tenant, echo.s(1)), of(tenant, echo.s(2))], echo.s()).delay()
+    conn.execute("delete from mdm.aa_job_step; delete from mdm.aa_job_value where given_name !~ '^chord-unlock'")
+    conn.execute("update mdm.aa_job_value set tenant_id = null")
+    if before_upgrade:
+        conn.execute("update mdm.aa_job_value set (name, given_name) = (given_name, null)")
+    shop.work()
+    assert (result.get(timeout=60), all_jobs(conn)[2]["tenant_id"]) == ([1, 2], tenant)
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("sender", ["unbound", "bound", "bound to two"])
+@pytest.mark.parametrize("runner", ["unbound", "bound"])
+def test_each_pairing_of_logins_revokes_completes_and_purges(
+    shop, echo, noted, dsn, conn, tenant, other, sender, runner
+):
+    shop.task(name="fail")(lambda: 1 / 0)
+    shop.deploy()
+    if runner == "bound":
+        bind_to_tenant(conn, "test_mdm_worker", tenant)
+    with producer(dsn, conn, *{"unbound": [], "bound": [tenant], "bound to two": [other, tenant]}[sender]) as web:
+
+        def task(name, *args):
+            return of(tenant, web.signature(name, args))
+
+        revoked = task("note", "revoked").delay()
+        revoked.revoke()
+        complete = chord(
+            [task("echo", 1), group(task("echo", 2), task("echo", 3))], web.signature("echo"), app=web
+        ).delay()
+        failed = chord([task("echo", 1), task("fail")], web.signature("echo"), app=web).delay()
+        shop.work()
+        assert (revoked.state, sorted(complete.get(timeout=60)), failed.state) == ("REVOKED", [1, 2, 3], "FAILURE")
+        call(conn, "purge_tenant", tenant_id=tenant, reason="left")
+        assert value(conn, "select count(*) from mdm.aa_job_value") == 0
+
+        web.control.revoke("early")  # nothing tells its tenant yet
+        web.control.revoke_by_stamped_headers({"import": "1"})
+        early = task("note", "early").apply_async(task_id="early")
+        task("note", "stamped").set(stamped_headers=["import"], **{"import": "1"}).delay()
+        shop.work()
+        assert (early.state, noted) == ("REVOKED", [])
+
+
+def test_tenants_share_neither_task_ids_nor_stamps(shop, echo, dsn, conn, tenant, other):
+    shop.deploy()
+    with producer(dsn, conn, other) as web:
+        web.control.revoke("report")
+        web.control.revoke_by_stamped_headers({"import": "1"})
+        result = of(tenant, echo.s("mine")).apply_async(task_id="report", stamped_headers=["import"], **{"import": "1"})
+        shop.work()
+        assert (result.get(timeout=60), web.AsyncResult("report").state) == ("mine", "REVOKED")
+        web.backend.store_result("report", "theirs", "SUCCESS")
+        with pytest.raises(UsageError, match="several tenants"):
+            shop.app.AsyncResult("report").get()
+        web.AsyncResult("report").forget()
+    assert shop.app.AsyncResult("report").get() == "mine"
+
+
+def test_thread_of_a_task_that_has_its_process_to_itself_keeps_the_tenant(shop, echo, conn, tenant):
+    @shop.task(name="threaded")
+    def threaded():
+        thread = threading.Thread(target=echo.delay)
+        thread.start()
+        thread.join()
+
+    shop.deploy()
+    shop.jobs._executor.is_alone = True
+    of(tenant, threaded.s()).delay()
+    shop.work()
+    assert [job["tenant_id"] for job in all_jobs(conn)] == [tenant, tenant]
+
+
+def test_redact_and_search_apply_to_arguments(shop, dsn, conn, connect):
+    @shop.task(name="login", job_settings={"redact": ["password"]})
+    def login(order_id, password):
+        raise ValueError(f"refused {password}")
+
+    shop.deploy()
+    login.delay(4711, "s3cret")
+    login.delay(order_id=4712, password="s3cret" * 500)
+    with producer(dsn, conn) as web:  # it cannot know the names of positional arguments
+        web.send_task("login", [4713, "s3cret"])
+        web.send_task("login", [], {"order_id": 4714, "password": {"new": "s3cret"}}, queue="other")
+    shop.work()
+    monitor = connect(role="mdm_monitor")
+    seen = [rows(monitor, "select * from mdm.show_job(%s)", job["id"]) for job in all_jobs(conn)]
+    seen += [rows(monitor, f"select * from mdm.{view}") for view in ("v_job_dlq", "v_job_audit")]
+    assert ("s3cret" not in str(seen), str(seen).count("refused [redacted]") >= 3) == (True, True)
+
+    def found(search):
+        return len(rows(monitor, "select * from mdm.search_jobs(%s) s where s::text ~ 'login'", json.dumps(search)))
+
+    searches = [{"text": "4711"}, {"payload": {"order_id": 4711}}, {"payload": {"order_id": 4712}}]
+    assert [found(each) for each in (*searches, {"text": "s3cret"}, {"payload": {"password": "s3cret"}})] == [
+        1,
+        1,
+        1,
+        0,
+        0,
+    ]

@@ -1,0 +1,160 @@
+"""What the workers import. Tasks note what they do, and receivers note each signal, under the task's ID."""
+
+import os
+import signal
+import sys
+from functools import partial
+from time import sleep
+
+from celery import Task, signals
+from celery.exceptions import SoftTimeLimitExceeded
+
+from celeryparity import site
+from celeryparity.site import app, note, noted
+
+jobs = getattr(site, "jobs", None)
+TASK_SIGNALS = ("received", "prerun", "postrun", "success", "retry", "failure", "revoked", "unknown", "internal_error")
+WORKER_SIGNALS = ("worker_ready", "worker_shutting_down", "worker_shutdown")
+
+
+def note_task_signal(event, sender, task_id=None, request=None, **about):
+    note(task_id or about.get("id") or (request or sender.request).id, event)
+
+
+for each in TASK_SIGNALS:
+    getattr(signals, f"task_{each}").connect(partial(note_task_signal, each), weak=False)
+for each in WORKER_SIGNALS:
+    getattr(signals, each).connect(lambda name=each, **_: note("worker", name), weak=False)
+signals.after_task_publish.connect(lambda headers, **_: note(f"{headers['id']} sent", "by a worker"), weak=False)
+
+
+def task(function=None, **options):
+    if function is None:
+        return partial(task, **options)
+    return app.task(function, name=function.__name__, bind=True, **options)
+
+
+def die():
+    sleep(0.5)  # Celery's pool overlooks the death of a child that it has not yet seen start
+    os._exit(9)
+
+
+def wait_for(subject, event):
+    while event not in noted(subject):
+        sleep(0.05)
+
+
+def let_revocation_be_stored(task):
+    """Celery's main process stores it after it has sent the signal, and could overwrite the task's outcome."""
+    if site.REDIS:
+        wait_for(task.request.id, "revoked")
+
+
+@task
+def echo(self, value=None):
+    return value
+
+
+@task(rate_limit="1/h", queue="mail")
+def limited(self):
+    return "sent"
+
+
+@task(throws=(KeyError,))
+def fail(self, *args):
+    raise KeyError("no")
+
+
+@app.task(name="alert")
+def alert(request, error, traceback):
+    note(request.id, f"error callback: {type(error).__name__}")
+
+
+@task
+def retry_once(self, **options):
+    if not self.request.retries:
+        raise self.retry(countdown=0, **options)
+    return self.request.retries
+
+
+@task
+def replace(self):
+    self.replace(echo.s("replaced"))
+
+
+@task
+def wait(self, subject, event):
+    note(self.request.id, "started")
+    wait_for(subject, event)
+    return "finished"
+
+
+@task
+def tidy(self, is_revoked=False, then_fail=False):
+    try:
+        note(self.request.id, "started")
+        sleep(600)
+    except SoftTimeLimitExceeded:
+        note(self.request.id, "tidied up")
+        if is_revoked:
+            let_revocation_be_stored(self)
+        if then_fail:
+            raise
+    return "tidy"
+
+
+@task
+def swallow(self):
+    try:
+        sleep(600)
+    except:  # noqa: E722
+        sleep(1)  # by then, Celery has killed the process
+        return "half"
+
+
+@task
+def interruptible(self):
+    def interrupt(number, frame):
+        let_revocation_be_stored(self)
+        raise InterruptedError
+
+    signal.signal(signal.SIGINT, interrupt)
+    note(self.request.id, "started")
+    sleep(600)
+
+
+class Locking(Task):
+    def __call__(self, *args, **kwargs):
+        sleep(600)
+
+
+@task(base=Locking)
+def locked(self):
+    return "ran"
+
+
+@task
+def crash(self):
+    die()
+
+
+@task(acks_late=True, reject_on_worker_lost=True)
+def crash_once(self):
+    if noted(self.request.id).count("prerun") == 1:
+        die()
+    return "second time"
+
+
+@task
+def leave(self):
+    sys.exit(3)
+
+
+class Dying(Task):
+    def on_success(self, *args):
+        die()
+
+
+@task(base=Dying)
+def crash_after_success(self):
+    return "stored"
