@@ -62,6 +62,16 @@ def test_setting_of_a_role_applies_exactly_while_it_is_stored(conn, connect):
     assert work_mem() == default
 
 
+def test_login_that_is_refused_gets_no_idle_backend(conn, connect):
+    connect(role="mdm_monitor").close()
+    conn.execute("alter role test_mdm_monitor connection limit 0")
+    try:
+        with pytest.raises(psycopg.OperationalError, match="too many connections"):
+            connect(role="mdm_monitor")
+    finally:
+        conn.execute("alter role test_mdm_monitor connection limit -1")
+
+
 @pytest.mark.new_sessions
 def test_marked_test_reuses_no_backend(connect):
     with connect() as first:

@@ -71,6 +71,7 @@ def test_confirmation_names_the_tenant(conn, dsn):
 
 
 @pytest.mark.slow
+@pytest.mark.new_sessions
 def test_runner_that_cannot_get_connections_says_so(conn, dsn):
     def reported():
         return value(conn, "select count(refused_since) from mdm.aa_job_known_runner")

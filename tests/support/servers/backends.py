@@ -32,8 +32,14 @@ RESET = f"""
     select pg_advisory_unlock_all(), pg_stat_force_next_flush();
     set application_name = '{IDLE_NAME}'
 """.encode()
-# Returns no row if a new session would start with other settings.
-RESUME = b"reset application_name; select where not exists (select from pg_db_role_setting)"
+# Returns no row if a new session would start with other settings, or might be refused.
+RESUME = b"""
+    reset application_name;
+    select from pg_roles r, pg_database d
+    where r.rolname = session_user and r.rolcanlogin and r.rolconnlimit = -1
+      and d.datname = current_database() and d.datallowconn and d.datconnlimit = -1
+      and not exists (select from pg_db_role_setting)
+"""
 HAS_STORED_SETTINGS = b"select from pg_settings where source in ('global', 'database', 'user', 'database user')"
 PYTHON_OPTIONS = {"context", "row_factory", "cursor_factory"}
 
