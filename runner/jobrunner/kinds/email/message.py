@@ -101,7 +101,11 @@ def _message(payload: dict[str, Any], sender: Address, recipient: Address) -> Em
 
 
 def _refuse_added_lines(message: EmailMessage) -> None:
-    """Look at the headers as they are written: the email package decodes encoded words, line breaks too."""
+    """Look at the headers as they are written and as they are read.
+
+    The email package decodes encoded words, line breaks too. Some of its versions then encode those again.
+    """
     for name, value in message.items():
-        if ADDED_LINE.search(message.policy.fold(name, value).removesuffix("\r\n")):
+        written = POLICY.fold(name, value).removesuffix("\r\n")
+        if ADDED_LINE.search(written) or ADDED_LINE.search(POLICY.header_fetch_parse("Subject", written)):
             raise PermanentError(f"{name} contains an encoded line break")
