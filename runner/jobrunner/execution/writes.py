@@ -22,7 +22,7 @@ COMMANDS: Final = re.compile(rb"[\s(]*(insert|update|delete|merge|select|with)\b
 # Every byte outside ASCII is a letter. A string goes on after a line break, and then keeps its escapes.
 COMMENTS_AND_QUOTES: Final = re.compile(
     rb"""--[^\n\r]* | /\* | '[^']*' | "[^"]*"
-    | (?<![\w$\x80-\xff])[eE]'(?:[^'\\]|\\.|''|'(?:[ \t\f]|--[^\n\r]*+)*+[\n\r](?:\s|--[^\n\r]*+)*+')*'
+    | (?<![\w$\x80-\xff])[eE]'(?:[^'\\]|\\.|''|'(?>(?:[ \t\f]|--[^\n\r]*+)*)[\n\r](?>(?:\s|--[^\n\r]*+)*)')*'
     | (?<![\w$\x80-\xff])(\$(?:[A-Za-z_\x80-\xff][\w\x80-\xff]*)?\$).*?\1""",
     re.VERBOSE | re.DOTALL,
 )

@@ -100,7 +100,8 @@ def _split_loosely(text: str, delimiter: str) -> list[str] | None:
     """Also accept spaces after a closing quote, and an unquoted cell that starts with a quoted word."""
     mark = re.escape(delimiter)
     cell = re.compile(
-        rf' *+(?:"(?P<quoted>(?:[^"]++|"")*+)" *|(?P<plain>(?:"[^"\n{mark}]*"[^"\n{mark}]+)++|(?!")[^\n{mark}]*))'
+        r' *+(?:"(?P<quoted>(?>(?:[^"]++|"")*))" *'
+        rf'|(?P<plain>(?>(?:"[^"\n{mark}]*"[^"\n{mark}]+)+)|(?!")[^\n{mark}]*))'
         rf"(?:(?P<more>{mark})|\n?\Z)"
     )
     cells: list[str] = []

@@ -22,7 +22,7 @@ MAX_RESPONSE_BYTES: Final = 128 << 10
 MAX_KEPT_CONNECTIONS: Final = 256
 MAX_RECORDED_BYTES: Final = 16_384
 # The final status line, after any 1xx responses.
-STATUS_LINE: Final = re.compile(rb"\s*+(?:HTTP/1\.\d 1.*?\n\r?\n)*+HTTP/1\.\d ([2-5]\d\d)\s", re.DOTALL)
+STATUS_LINE: Final = re.compile(rb"\s*+(?>(?:HTTP/1\.\d 1.*?\n\r?\n)*)HTTP/1\.\d ([2-5]\d\d)\s", re.DOTALL)
 
 
 @dataclass(slots=True)
