@@ -128,14 +128,42 @@ def test_runner_runs_a_workflow_without_polling(conn, dsn, app, name, count, mon
     assert violations(conn) == {}
 
 
-def test_runner_polls_while_children_run_in_case_their_ends_do_not_notify(conn, dsn, app, monkeypatch):
+@pytest.mark.parametrize("ends", ["during a poll", "before its claim is over"])
+def test_runner_polls_while_children_run_in_case_their_ends_do_not_notify(conn, dsn, app, monkeypatch, ends):
+    """Either way, the fetcher next looks at its jobs when it has none."""
     monkeypatch.setattr(schedule_timer, "MAX_SECONDS", 3600)
     monkeypatch.setattr(schedule_timer, "POLL_SECONDS", 0.05)
     monkeypatch.setattr(fetcher, "LONGEST_POLL_SECONDS", 0.05)
+    started, may_end = threading.Event(), threading.Event()
+    run, start, held = schedule_timer.ScheduleTimer.run, fetcher.Fetcher._start, []
+
+    def let_jobs_end():
+        may_end.set()
+        eventually(lambda: held[0].count == 0)
+
+    def run_slowly(timer, **options):
+        jobs = run(timer, **options)
+        if started.is_set() and not may_end.is_set():
+            let_jobs_end()
+        return jobs
+
+    def start_slowly(self, leases):
+        held[:] = [self._leases]
+        start(self, leases)
+        if leases and ends == "before its claim is over":
+            let_jobs_end()
+
+    monkeypatch.setattr(schedule_timer.ScheduleTimer, "run", run_slowly)
+    monkeypatch.setattr(fetcher.Fetcher, "_start", start_slowly)
+
+    @app.define
+    def child():
+        started.set()
+        may_end.wait(60)
 
     @app.define
     def parent(ctx):
-        return ctx.wait("one", app.double.new(1))
+        return ctx.wait("one", child.new())
 
     with serving(psycopg.conninfo.make_conninfo(dsn, options="-c mdm.notify=off"), dict(app.jobs)):
         parent.enqueue(conn)

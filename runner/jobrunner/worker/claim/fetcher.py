@@ -104,8 +104,6 @@ class Fetcher(Service):
         if self._active and now >= self._schedules.due_at:
             self._run_schedules()
         claimed = self._claim_and_dispatch(now)
-        if self._leases.count:
-            self._schedules.run_soon()
         self._dispatch_gathered()
         if not claimed:
             self._wait(now)
@@ -145,7 +143,10 @@ class Fetcher(Service):
             self._outages.logged_in()
 
     def _run_schedules(self) -> int:
+        had_jobs = self._leases.count > 0  # one may end during the call, too late to be seen by it
         jobs = self._schedules.run(notified=self._listener.hears)
+        if had_jobs:
+            self._schedules.run_soon()
         if jobs:
             self._claim_at = 0.0
         return jobs
@@ -228,6 +229,8 @@ class Fetcher(Service):
         allowed, throttled = self._limits.sort(rows)
         leases = [Lease(row, now) for row in allowed]
         self._leases.add(leases)
+        if rows:
+            self._schedules.run_soon()
         start_by = self._rates.start_by(rows, now)
         for lease in leases if start_by else ():
             lease.start_by = start_by.get(lease.row.job_kind, inf)

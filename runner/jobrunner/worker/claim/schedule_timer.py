@@ -34,7 +34,7 @@ class ScheduleTimer:
         self.due_at = 0.0
 
     def run_soon(self) -> None:
-        """Poll, because a job is running. Its session may have turned notifications off."""
+        """Poll, because a job has started or has run since the last call began. Its end may not notify."""
         if not self._is_refused:
             self.due_at = min(self.due_at, monotonic() + POLL_SECONDS)
 
