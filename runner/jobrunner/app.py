@@ -334,7 +334,7 @@ class Jobs(Mapping[str, Handler]):
         """
         transaction, args = self._shared.connection.split(args)
         if not 1 <= len(args) <= (2 if value is None else 1):
-            raise TypeError('signal() takes a key and a value: jobs.signal(session, "review-7", {"by": "steward"})')
+            raise TypeError('signal() takes a key and a value: jobs.signal(session, "review", "yes", to=job_id)')
         if isinstance(args[0], Signal) and args[0].own != (to is not None):
             raise TypeError("a Signal with own=True is sent with to=job_id, and any other without")
         key = args[0].key if isinstance(args[0], Signal) else Signal(args[0], own=to is not None).key

@@ -169,6 +169,7 @@ class Context(Protocol):
             receipt = ctx.step("charge", lambda: charge(order_id))
         """
 
+    # A job has Any in its type, so mypy gives up if it matches overloads that declare `awaited` differently.
     @overload
     def wait(
         self, name: str, awaited: One, *, timeout: Duration | None = None, until: Until = "all", returns: type[T]
@@ -199,7 +200,17 @@ class Context(Protocol):
     ) -> tuple[int, Any]: ...
     @overload
     def wait(
-        self, name: str, awaited: Awaited, *, timeout: Duration | None = None, until: Until = "all", returns: Any = None
+        self, name: str, awaited: One, *, timeout: Duration | None = None, until: Until = "all", returns: Any = None
+    ) -> Any: ...
+    @overload
+    def wait(
+        self,
+        name: str,
+        awaited: Iterable[One],
+        *,
+        timeout: Duration | None = None,
+        until: Until = "all",
+        returns: Any = None,
     ) -> Any: ...
     def wait(
         self,
@@ -340,7 +351,17 @@ class AsyncContext(Context, Protocol):
     ) -> Coroutine[Any, Any, tuple[int, Any]]: ...
     @overload
     def wait(
-        self, name: str, awaited: Awaited, *, timeout: Duration | None = None, until: Until = "all", returns: Any = None
+        self, name: str, awaited: One, *, timeout: Duration | None = None, until: Until = "all", returns: Any = None
+    ) -> Coroutine[Any, Any, Any]: ...
+    @overload
+    def wait(
+        self,
+        name: str,
+        awaited: Iterable[One],
+        *,
+        timeout: Duration | None = None,
+        until: Until = "all",
+        returns: Any = None,
     ) -> Coroutine[Any, Any, Any]: ...
     def wait(
         self,

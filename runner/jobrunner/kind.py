@@ -1,7 +1,6 @@
 """A job kind: a handler function, and the way to enqueue its jobs."""
 
 # An argument that matches the overload for asynchronous drivers also matches the next one. The first match wins.
-# The overloads name AsyncContext, because a function that takes a Context takes that too.
 # mypy: disable-error-code="overload-overlap"
 
 from __future__ import annotations
@@ -17,7 +16,6 @@ from typing import Any, Concatenate, Final, Generic, LiteralString, ParamSpec, P
 from jobrunner.client.default import DefaultConnection, awaited, is_database_handle, is_django
 from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import ENQUEUE, ENQUEUE_MANY, query
-from jobrunner.context import AsyncContext
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
 from jobrunner.job import DESCRIBED, PAYLOAD_HANDLERS, Context, Handler, Job
 from jobrunner.middleware import Errors, Hook, retry_only, surround
@@ -28,6 +26,7 @@ from jobrunner.settings import Options, columns
 
 P = ParamSpec("P")  # the parameters that the payload fills
 Q = ParamSpec("Q")  # all parameters of the function
+C = TypeVar("C", bound=Context)  # or AsyncContext
 R = TypeVar("R")
 T = TypeVar("T")
 
@@ -112,9 +111,9 @@ class Kind(Generic[Q, R]):
         return self._function(*args, **kwargs)
 
     @overload
-    def run(self: Kind[Concatenate[Job, AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def run(self: Kind[Concatenate[Job, C, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     @overload
-    def run(self: Kind[Concatenate[AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def run(self: Kind[Concatenate[C, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     @overload
     def run(self, /, *args: Any, **kwargs: Any) -> R: ...
     def run(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -207,11 +206,9 @@ class Kind(Generic[Q, R]):
         return self._reactions.get(name) or self._shared.kinds.get(name)
 
     @overload
-    def new(
-        self: Kind[Concatenate[Job, AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> dict[str, Any]: ...
+    def new(self: Kind[Concatenate[Job, C, P], R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
     @overload
-    def new(self: Kind[Concatenate[AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
+    def new(self: Kind[Concatenate[C, P], R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
     @overload
     def new(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
     def new(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> dict[str, Any]:
@@ -241,7 +238,7 @@ class Kind(Generic[Q, R]):
 
     @overload
     def enqueue(
-        self: Kind[Concatenate[Job, AsyncContext, P], R],
+        self: Kind[Concatenate[Job, C, P], R],
         transaction: Asynchronous,
         /,
         *args: P.args,
@@ -249,7 +246,7 @@ class Kind(Generic[Q, R]):
     ) -> Coroutine[Any, Any, int]: ...
     @overload
     def enqueue(
-        self: Kind[Concatenate[AsyncContext, P], R], transaction: Asynchronous, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[C, P], R], transaction: Asynchronous, /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, int]: ...
     @overload
     def enqueue(
@@ -257,18 +254,16 @@ class Kind(Generic[Q, R]):
     ) -> Coroutine[Any, Any, int]: ...
     @overload
     def enqueue(
-        self: Kind[Concatenate[Job, AsyncContext, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[Job, C, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
     ) -> int: ...
     @overload
-    def enqueue(
-        self: Kind[Concatenate[AsyncContext, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
-    ) -> int: ...
+    def enqueue(self: Kind[Concatenate[C, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
     def enqueue(self: Kind[P, R], transaction: object, /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
-    def enqueue(self: Kind[Concatenate[Job, AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    def enqueue(self: Kind[Concatenate[Job, C, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
-    def enqueue(self: Kind[Concatenate[AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    def enqueue(self: Kind[Concatenate[C, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
     def enqueue(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     def enqueue(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -296,20 +291,18 @@ class Kind(Generic[Q, R]):
 
     @overload
     async def aenqueue(
-        self: Kind[Concatenate[Job, AsyncContext, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[Job, C, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
     ) -> int: ...
     @overload
     async def aenqueue(
-        self: Kind[Concatenate[AsyncContext, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
+        self: Kind[Concatenate[C, P], R], transaction: object, /, *args: P.args, **kwargs: P.kwargs
     ) -> int: ...
     @overload
     async def aenqueue(self: Kind[P, R], transaction: object, /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
-    async def aenqueue(
-        self: Kind[Concatenate[Job, AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> int: ...
+    async def aenqueue(self: Kind[Concatenate[Job, C, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
-    async def aenqueue(self: Kind[Concatenate[AsyncContext, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
+    async def aenqueue(self: Kind[Concatenate[C, P], R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     @overload
     async def aenqueue(self: Kind[P, R], /, *args: P.args, **kwargs: P.kwargs) -> int: ...
     async def aenqueue(self: Kind[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -124,6 +124,8 @@ def workflow(ctx: Context) -> None:
     assert_type(ctx.wait("one", Signal("go", own=True), returns=list[int]), list[int])
     assert_type(ctx.wait("all", [ship_order.new(7)], until="failure", returns=Visit), list[Visit])
     assert_type(ctx.wait("any", [Signal("go"), timedelta(1)], until="first", returns=Visit), tuple[int, Visit | None])
+    assert_type(ctx.wait("any", [ship_order.new(7), Signal("go")], until="first"), tuple[int, Any])
+    ctx.wait("mixed", [ship_order.new(7), Signal("go")], timeout="1d")
     ctx.sleep("nap", datetime.now(UTC))
     ctx.wait("all", [Signal("go")], until="last")  # wrong
     print(ctx.wait("one", ship_order.new(7), returns=Visit).colour)  # wrong
