@@ -58,6 +58,7 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
         "bulk_size": None,
         "expires_after": None,
         "on_death": None,
+        "react_to_cancel": False,
     }
 
 
