@@ -7,6 +7,7 @@ import contextlib
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import make_dataclass
+from time import monotonic
 from types import SimpleNamespace
 
 import psycopg
@@ -135,11 +136,11 @@ def test_runner_polls_while_children_run_in_case_their_ends_do_not_notify(conn, 
     monkeypatch.setattr(schedule_timer, "POLL_SECONDS", 0.05)
     monkeypatch.setattr(fetcher, "LONGEST_POLL_SECONDS", 0.05)
     started, may_end = threading.Event(), threading.Event()
-    run, start, held = schedule_timer.ScheduleTimer.run, fetcher.Fetcher._start, []
+    run, start, fetchers = schedule_timer.ScheduleTimer.run, fetcher.Fetcher._start, []
 
     def let_jobs_end():
         may_end.set()
-        eventually(lambda: held[0].count == 0)
+        eventually(lambda: fetchers[0]._leases.count == 0)
 
     def run_slowly(timer, **options):
         jobs = run(timer, **options)
@@ -148,7 +149,7 @@ def test_runner_polls_while_children_run_in_case_their_ends_do_not_notify(conn, 
         return jobs
 
     def start_slowly(self, leases):
-        held[:] = [self._leases]
+        fetchers[:] = [self]
         start(self, leases)
         if leases and ends == "before its claim is over":
             let_jobs_end()
@@ -166,6 +167,7 @@ def test_runner_polls_while_children_run_in_case_their_ends_do_not_notify(conn, 
         return ctx.wait("one", child.new())
 
     with serving(psycopg.conninfo.make_conninfo(dsn, options="-c mdm.notify=off"), dict(app.jobs)):
+        eventually(lambda: fetchers[0]._schedules.due_at > monotonic() + 60)  # the polls of its start are over
         parent.enqueue(conn)
         eventually(lambda: statuses(conn) == {"done": 2})
 
