@@ -33,38 +33,6 @@ $$;
 
 comment on function mdm._is_workflow(bigint) is 'Returns whether a job has ever begun a wait. Private.';
 
-create or replace function mdm._has_step_since(p_job_id bigint, p_time timestamptz)
-returns boolean
-language plpgsql
-stable
-parallel safe
-set enable_seqscan = off
-set jit = off
-as $$
-begin
-  return exists (
-    select
-    from mdm.aa_job_step s
-    where s.job_id = p_job_id
-      and (s.saved_at > p_time and mdm._is_handler_step(s.name)) is true);
-end
-$$;
-
-comment on function mdm._has_step_since(bigint, timestamptz) is
-  'Returns whether the handler of a job has saved a step after a time. Private.';
-
--- Such a job must keep its payload, or new arguments would meet the steps and outcomes of the old ones.
-create or replace function mdm._has_history(p_job_id bigint)
-returns boolean
-language sql
-stable
-parallel safe
-as $$
-  select mdm._is_workflow(p_job_id) or mdm._has_step_since(p_job_id, '-infinity');
-$$;
-
-comment on function mdm._has_history(bigint) is 'Returns whether a job has saved a step or begun a wait. Private.';
-
 -- Every way to end or delete a job calls this. It only inserts, so the members of a fan-out never wait for each other,
 -- and nothing is decided before their ends have committed. Maintenance finds a wait for which it was not called.
 create or replace function mdm._note_ends(p_job_ids bigint[])

@@ -85,6 +85,7 @@ declare
   v_is_callback boolean;
 begin
   select j.status, j.available_at, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no,
+    j.payload <> p_payload as has_new_payload,
     (select e.expires_at from mdm._expiries(array[p_job_id]) e) as expires_at
   into v_job
   from mdm.aa_job j
@@ -92,7 +93,7 @@ begin
   for no key update;
   if not found
     or v_job.status <> 'pending'
-    or mdm._has_history(p_job_id)
+    or mdm._is_workflow(p_job_id)
     -- It ran and was requeued meanwhile, and another producer added a generation. An update here would never run.
     or (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_key_no > v_job.key_no
   then
@@ -116,6 +117,10 @@ begin
     context = coalesce(p_context, j.context),
     lock_key = coalesce(p_lock_key, j.lock_key)
   where j.id = p_job_id;
+  -- The next attempt would skip the steps that were taken for the old arguments.
+  if v_job.has_new_payload then
+    delete from mdm.aa_job_step s where s.job_id = p_job_id and mdm._is_handler_step(s.name) is true;
+  end if;
   if v_job.expires_at is not null and p_available_at is not null then
     perform mdm._restart_expiry(p_job_id);
   end if;
@@ -169,7 +174,8 @@ begin
     if o_job_id is not null and not p_update then
       o_outcome := 'existing';
       return;
-    elsif v_newest.o_status = 'pending' and not mdm._has_history(o_job_id) then
+    -- A workflow would keep the outcomes that it got for its old payload.
+    elsif v_newest.o_status = 'pending' and not mdm._is_workflow(o_job_id) then
       v_updated := mdm._update_pending(o_job_id, p_payload, p_priority, p_available_at, p_max_attempts, p_context,
         p_lock_key, p_actor_principal_id);
       if v_updated then

@@ -92,8 +92,9 @@ $$;
 comment on function mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid, text) is
   'Enqueues a job in the caller''s transaction and returns its id. p_payload is a JSON object of up to 16 MiB. If '
   'p_idempotency_key exists, p_on_conflict ignore returns the newest job with that key; update changes it while it is '
-  'pending, and enqueues a new one otherwise. A lower p_priority runs first. p_priority and p_max_attempts default to '
-  'the kind''s. p_available_at delays the job; a time without an offset uses the session''s time zone. p_context is '
-  'opaque metadata of up to 64 KiB. A tenant''s jobs with the same p_lock_key run one at a time, across all kinds; '
-  'the key is free between a job''s attempts, unless its kind has strict_order. Errors: MJ003 unknown or disabled '
-  'kind; MJ005 invalid argument; MJ007 the login is bound to other tenants.';
+  'pending, and enqueues a new one otherwise or if it is a workflow that has waited. A changed payload deletes the '
+  'job''s steps. A lower p_priority runs first. p_priority and p_max_attempts default to the kind''s. p_available_at '
+  'delays the job; a time without an offset uses the session''s time zone. p_context is opaque metadata of up to 64 '
+  'KiB. A tenant''s jobs with the same p_lock_key run one at a time, across all kinds; the key is free between a '
+  'job''s attempts, unless its kind has strict_order. Errors: MJ003 unknown or disabled kind; MJ005 invalid argument; '
+  'MJ007 the login is bound to other tenants.';

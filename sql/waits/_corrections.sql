@@ -1,7 +1,8 @@
 -- Changing what a workflow has been told, by a replay or a corrected signal.
 
 -- The one rule for that: a later step or wait shows that the handler has acted on the outcomes, so they stand. A wait
--- that a replay has repeated is later than those with higher numbers.
+-- that a replay has repeated is later than those with higher numbers. A batch is counted again whatever its callback
+-- has saved, because that may have failed on the old counts.
 create or replace function mdm._unused_wait(p_job_id bigint)
 returns mdm.aa_job_wait
 language plpgsql
@@ -17,12 +18,20 @@ begin
   where w.job_id = p_job_id
   order by w.opened_at desc, w.wait_no desc
   limit 1;
-  return case when not mdm._has_step_since(p_job_id, v_wait.closed_at) then v_wait end;
+  if v_wait.wait_no > 0 and exists (
+    select
+    from mdm.aa_job_step s
+    where s.job_id = p_job_id
+      and (s.saved_at > v_wait.closed_at and mdm._is_handler_step(s.name)) is true)
+  then
+    return null;
+  end if;
+  return v_wait;
 end
 $$;
 
 comment on function mdm._unused_wait(bigint) is
-  'Returns the last wait of a job, or NULL if it has none or has saved a step since that ended. Private.';
+  'Returns the last wait or batch of a job, or NULL if it has none or has saved a step since that wait ended. Private.';
 
 create or replace function mdm._correct_signals(p_wait mdm.aa_job_wait)
 returns void

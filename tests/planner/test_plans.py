@@ -34,7 +34,7 @@ NOT_RUN: LiteralString = """
 # Those of the kinds, what reads whole tables by its nature, and what is not reached by a life without accidents.
 ELSEWHERE = {
     *("_claimed_job", "_holds_lease", "_index_job", "_lock_import", "_open_payloads", "_scan_job", "claim_deliveries"),
-    *("_open_imports", "mark_email", "reindex_chunk", "request_reindex", "wake_outbox"),
+    *("_open_imports", "mark_email", "reindex_chunk", "wake_outbox"),
     *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind", "retry_jobs"),
     "_recheck_waits",
     # test_pages.py looks at these

@@ -9,40 +9,22 @@ returns bigint
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
-set enable_seqscan = off
-set jit = off
 as $$
 declare
   v_payload jsonb := jsonb_strip_nulls(jsonb_build_object('entity_type', p_entity_type));
   v_type_id uuid := mdm._reindex_type(v_payload);
-  v_key text := 'reindex/' || coalesce(v_type_id::text, 'all');
+  v_job_id bigint;
 begin
-  -- A job that waits to retry starts over, because its progress predates this request. One that is locked keeps its
-  -- progress, and so gets a successor.
-  perform mdm.forget_progress(array(
-    select j.id
-    from mdm.aa_job j
-    where j.id = any (array(
-        (select k.id
-        from mdm.aa_job k
-        where k.tenant_id = p_tenant_id and k.job_kind = 'reindex' and k.idempotency_key = v_key
-        order by k.key_no desc
-        limit 1)
-        union all
-        (select k.id
-        from mdm.aa_job k
-        where p_tenant_id is null and k.tenant_id is null and k.job_kind = 'reindex' and k.idempotency_key = v_key
-        order by k.tenant_id desc, k.key_no desc
-        limit 1)))
-      and j.status::text = 'pending'
-    for no key update skip locked));
-  return mdm.enqueue_job(
+  v_job_id := mdm.enqueue_job(
     p_job_kind => 'reindex',
     p_payload => v_payload,
     p_tenant_id => p_tenant_id,
-    p_idempotency_key => v_key,
+    p_idempotency_key => 'reindex/' || coalesce(v_type_id::text, 'all'),
     p_on_conflict => 'update',
     p_actor_principal_id => p_actor_principal_id);
+  -- A job that waits to retry starts over, because its progress predates this request.
+  perform mdm.forget_progress(array[v_job_id]);
+  return v_job_id;
 end
 $$;
 

@@ -194,36 +194,34 @@ def test_history_has_steps_as_they_were_written_and_is_brief_only_if_small(conn,
         history()
 
 
-def test_update_gives_a_job_with_steps_a_successor(conn):
-    old = enqueue(conn, payload={"price": 1}, idempotency_key="k")
+@pytest.mark.parametrize(("payload", "kept"), [({"price": 2}, None), ({"price": 1}, "pushed"), (None, "pushed")])
+def test_update_drops_the_steps_only_if_the_payload_changes(conn, connect, payload, kept):
+    job_id = enqueue(conn, payload={"price": 1}, idempotency_key="k")
     claimed = claim_one(conn)
-    call(conn, "save_step", **lease(claimed), name="progress", value=Jsonb({"done": 1}))
+    call(conn, "save_step", **lease(claimed), name="push", value=Jsonb("pushed"))
     fail(conn, claimed, retry_after="0")
-    assert enqueue(conn, payload={"price": 2}, idempotency_key="k", on_conflict="update") == old
-    claimed = claim_one(conn)
-    call(conn, "save_step", **lease(claimed), name="push", value=Jsonb(2))
-    fail(conn, claimed, retry_after="0")
-    new = enqueue(conn, payload={"price": 3}, idempotency_key="k", on_conflict="update")
-    assert [(each["id"], each["payload"]) for each in claim(conn, limit=2)] == [(new, {"price": 3})]
-    assert (job(conn, old)["payload"], job(conn, old)["last_error"]) == ({"price": 2}, f"superseded by {new}")
+    update = "select mdm.enqueue_job('reindex', %s, p_idempotency_key => 'k', p_on_conflict => 'update')"
+    assert value(connect(role="mdm_producer"), update, payload and Jsonb(payload)) == job_id
+    retry = claim_one(conn)
+    assert (retry["payload"], retry["attempts"]) == (payload or {"price": 1}, 2)
+    assert call(conn, "get_step", **lease(retry), name="push") == [{"get_step": kept}]
+    assert len(call(conn, "get_job", job_id=job_id)[0]["errors"]) == 1
 
 
-@pytest.mark.parametrize("has_step", [False, True])
-def test_replayed_callback_gets_new_counts_only_without_steps(conn, has_step):
+def test_replayed_callback_gets_new_counts_although_it_has_saved_a_step(conn):
     start_parent(conn)
     callback_id = value(conn, "select mdm.enqueue_batch(%s, %s)", Jsonb([CHILD]), Jsonb({"job_kind": "parent"}))
     member = claim_one(conn)
     fail(conn, member, retryable=False)
     resolve(conn)
     callback = claim_one(conn, "parent")
-    if has_step:
-        call(conn, "save_step", **lease(callback), name="report", value=Jsonb(1))
+    call(conn, "save_step", **lease(callback), name="report", value=Jsonb(1))
     fail(conn, callback, retryable=False)
     call(conn, "replay_job", job_id=member["id"])
     finish(conn, claim_one(conn))
     call(conn, "replay_job", job_id=callback_id)
     resolve(conn)
-    assert claim_one(conn, "parent")["payload"]["batch"]["dlq"] == (1 if has_step else 0)
+    assert claim_one(conn, "parent")["payload"]["batch"]["dlq"] == 0
 
 
 def test_own_signal_reaches_only_its_job_and_has_its_tenant(conn, connect):
