@@ -16,7 +16,6 @@ as $$
 declare
   v_job mdm.aa_job := mdm._lock_leased(p_job_id, p_lease_no);
   v_next jsonb;
-  v_newest record;
   v_next_id bigint;
   v_outcome text;
 begin
@@ -35,16 +34,22 @@ begin
   if v_next ->> 'idempotency_key' = v_job.idempotency_key then  -- an earlier job of the workflow may have it
     v_next := v_next || '{"on_conflict": "update"}';
   end if;
-  if (v_next ->> 'job_kind', v_next ->> 'idempotency_key') = (v_job.job_kind, v_job.idempotency_key) then
-    -- An update has already given the key a newer job, with newer arguments.
-    v_newest := mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key);
-    v_next_id := nullif(v_newest.o_id, p_job_id);
-  end if;
-  if v_next_id is null then
+  begin
     select e.job_id, e.outcome
     into v_next_id, v_outcome
     from mdm.enqueue_jobs(jsonb_build_array(v_next), p_actor_principal_id) e;
-  end if;
+    -- An update may have given the key a newer job, with newer arguments. Only the enqueue can tell, because it waits
+    -- for one that has not committed.
+    if (v_next ->> 'job_kind', v_next ->> 'idempotency_key') = (v_job.job_kind, v_job.idempotency_key)
+      and (v_outcome <> 'inserted' or (select j.key_no from mdm.aa_job j where j.id = v_next_id) > v_job.key_no + 1)
+    then
+      raise exception using errcode = 'MJ000', message = 'the key has a newer job';
+    end if;
+  exception
+    when sqlstate 'MJ000' then
+      v_next_id := (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_id;
+      v_outcome := 'existing';
+  end;
   -- A job that existed may be waiting for signals under its own ID.
   if v_outcome = 'inserted' then
     insert into mdm.aa_job_continuation (job_id, first_id) values (v_next_id, mdm._first_job(p_job_id));

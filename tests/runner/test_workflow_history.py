@@ -18,6 +18,7 @@ from factories.jobs import call as sql_call
 from factories.jobs import job, make_kind, statuses, value
 from jobrunner import Jobs, PermanentError, Signal, WaitFailed
 from jobrunner.testing import FakeContext, call, run_due
+from jobrunner.worker.commit.lone_commits import LoneCommits
 from jobrunner.worker.run.context import JobContext
 from runnerkit import Mode, drain
 
@@ -326,7 +327,10 @@ def test_invalid_signal_key_is_not_retried(conn, app):
         app.jobs.signal(conn, Signal("review", own=True))
 
 
-def test_runner_continues_a_workflow_under_its_key_once_whatever_fails(conn, dsn, app):
+def test_runner_continues_a_workflow_under_its_key_once_whatever_fails(conn, dsn, app, monkeypatch):
+    alone, submit = [], LoneCommits.submit  # in a shared commit, it would lock its job out of order
+    monkeypatch.setattr(LoneCommits, "submit", lambda commits, job: alone.append(job) or submit(commits, job))
+
     def endless(job, ctx, turn: int):
         ctx.wait("work", app.child.new(turn))
         if turn == 2:
@@ -345,3 +349,4 @@ def test_runner_continues_a_workflow_under_its_key_once_whatever_fails(conn, dsn
     drain(dsn, dict(app.jobs), mode=Mode.DRAIN_ALL)
     assert (app.jobs.status(conn, job_id).result, app.calls, statuses(conn)) == ("ended", [0, 1, 2], {"done": 7})
     assert value(conn, "select count(*) from mdm.aa_job where idempotency_key = 'ada'") == 3
+    assert sum(job.writes.locks_job for job in alone) == 2

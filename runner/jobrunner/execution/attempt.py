@@ -185,6 +185,8 @@ class Attempt(ABC):
             raise RuntimeError("continue_with() was called twice: a job has one successor")
         self.write(CONTINUE, [*self._lease_key(), dump(job)])
         self._has_successor = True
+        if self.writes is not None:
+            self.writes.locks_job = True
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         self._store_progress(encode_progress(done, total, note))

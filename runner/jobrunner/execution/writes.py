@@ -36,6 +36,7 @@ class Writes:
         self.statements: list[Statement] = []
         self.size_bytes = 0
         self.notifications: tuple[Hashable, ...] = ()  # the statements that call pg_notify, with their values
+        self.locks_job = False  # a statement locks the job's row, ahead of the completion
         self._jobs = jobs
         self._token = object()
 

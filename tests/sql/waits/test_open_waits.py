@@ -7,6 +7,7 @@ import json
 import pytest
 from psycopg.types.json import Jsonb
 
+from factories.dashboard import bind
 from factories.jobs import (
     call,
     claim,
@@ -14,7 +15,6 @@ from factories.jobs import (
     enqueue,
     fail,
     finish,
-    job,
     make_tenant,
     refused,
     rows,
@@ -290,11 +290,51 @@ def test_workflow_can_continue_in_a_kind_that_it_has_had_before(conn):
     assert claim_one(conn, "parent")["id"] == third_id
 
 
-def test_newer_job_of_the_key_is_the_successor(conn):
-    first = start_parent(conn, idempotency_key="ada")
-    newer = enqueue(conn, "parent", {"plan": "new"}, idempotency_key="ada", on_conflict="update")
-    assert continue_job(conn, first, payload={"plan": "old"}) == newer
-    assert [each["payload"] for each in claim(conn, "parent", limit=2)] == [{"plan": "new"}]
+@pytest.mark.parametrize("newer_is", ["pending", "running", "uncommitted"])
+def test_newer_job_of_the_key_is_the_successor(conn, connect, newer_is):
+    first, producer, worker = start_parent(conn, idempotency_key="ada"), connect(autocommit=False), connect()
+    newer = enqueue(producer, "parent", {"plan": "new"}, idempotency_key="ada", on_conflict="update")
+    if newer_is != "uncommitted":
+        producer.commit()
+    if newer_is == "running":
+        claim_one(conn, "parent")
+    continuing = background(continue_job, worker, first, payload={"plan": "old"})
+    if newer_is == "uncommitted":
+        eventually(lambda: is_blocked(conn, worker.info.backend_pid))
+        producer.commit()
+    assert continuing.result() == newer
+    unfinished = rows(conn, "select id, payload from mdm.aa_job where status <> 'done'")
+    assert unfinished == [{"id": newer, "payload": {"plan": "new"}}]
+
+
+def test_bound_login_reaches_no_workflow_of_another_tenant(conn, connect):
+    own, other = make_tenant(conn), make_tenant(conn)
+    first = start_parent(conn, tenant_id=other)
+    latest_id = continue_job(conn, first)
+    wait(conn, claim_one(conn, "parent"), OWN, CHILD)
+    running = start_parent(conn, tenant_id=other)
+    admin, worker = connect(role="mdm_admin"), connect(role="mdm_worker")
+    for login in (admin, worker):
+        bind(conn, login.info.user, own)
+        conn.execute("update mdm.aa_principal set name = role_name where name = 'bound'")
+    assert not put(admin, "yes", job_id=first["id"], replace=True)
+    put(admin, "yes", f"job/{first['id']}/review", tenant_id=str(own))
+    assert not value(admin, "select mdm.cancel_job(%s)", first["id"])
+    assert value(admin, "select mdm.count_affected_children('stop', %s)", [latest_id]) == 0
+    assert call(admin, "job_wait", job_id=latest_id) == []
+    for search in ({"parent": latest_id}, {"job_ids": [latest_id]}):
+        assert call(admin, "search_jobs", filter=Jsonb(search)) == []
+    for function, arguments in {
+        "get_history": lease(running),
+        "forget_steps": {**lease(running), "names": ["a"]},
+        "save_step_text": {**lease(running), "name": "a", "text": "1"},
+        "continue_job": {**lease(running), "job": Jsonb({})},
+        "open_waits": {"waits": Jsonb([{**lease(running), "name": "a", "jobs": [SIGNAL]}])},
+    }.items():
+        with refused("MJ001"):
+            call(worker, function, **arguments)
+    finish(conn, claim_one(conn))
+    assert resolve(conn) == 0
 
 
 @pytest.mark.parametrize("rival", ["cancel", "join"])

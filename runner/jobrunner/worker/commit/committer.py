@@ -68,7 +68,8 @@ class Committer(Service):
     def submit(self, job: Uncommitted) -> None:
         """Take over a job whose handler has returned, or waits."""
         waits = job.outcome.waits
-        if waits is not None and sum(map(len, waits)) > MAX_SHARED_WAIT:
+        # A shared commit must lock its jobs in the order of their IDs, or it could deadlock with a cancellation.
+        if job.writes.locks_job or (waits is not None and sum(map(len, waits)) > MAX_SHARED_WAIT):
             self._alone.submit(job)
         else:
             self._inbox.put(job)
