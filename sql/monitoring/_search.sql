@@ -117,6 +117,7 @@ as $$
 declare
   c_max_bytes constant int := 16384;
   c_max_characters constant int := 200;
+  v_shown jsonb;
   v_text text;
 begin
   -- The stored size is free to read; the concatenation decompresses. A short number can print as 100,000 digits.
@@ -126,7 +127,14 @@ begin
   then
     return '[large payload]';
   end if;
-  v_text := mdm._redact(p_payload, p_redact, 0)::text;
+  v_shown := mdm._redact(p_payload, p_redact, 0);
+  v_text := case
+    -- In the order of jsonb, the ID of a Celery task would push its arguments out of sight.
+    when 'message' = any (p_redact) and v_shown ?& '{task,args,kwargs,id,queue,message}'
+      then format('{"task": %s, "args": %s, "kwargs": %s, %s', v_shown -> 'task', v_shown -> 'args',
+        v_shown -> 'kwargs', substr((v_shown - '{task,args,kwargs}'::text[])::text, 2))
+    else v_shown::text
+  end;
   return case when length(v_text) > c_max_characters then left(v_text, c_max_characters - 1) || '…' else v_text end;
 end
 $$;

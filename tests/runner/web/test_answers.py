@@ -8,6 +8,7 @@ from html import unescape
 import pytest
 
 from browser import ADMIN, MONITOR, PAGES, Browser
+from celerykit import shop_of
 from factories.dashboard import enqueue_batch
 from factories.jobs import (
     Connection,
@@ -165,3 +166,23 @@ def test_schedule_is_paused_resumed_and_run(dashboard: str, conn: Connection) ->
         confirm(browser, href(browser, "/schedules", label))
         assert value(conn, "select paused from mdm.v_job_schedule") is paused
     assert job(conn, value(conn, "select last_job_id from mdm.v_job_schedule"))["tenant_id"] == tenant_id
+
+
+@pytest.mark.slow
+def test_celery_task_is_listed_by_its_arguments_and_without_its_spare_attempts(dashboard, guarded, conn):
+    with shop_of(guarded.dsn(), login=guarded.superuser) as shop:
+
+        @shop.task(name="ship")
+        def ship(order_id, express=False):
+            raise ValueError("no route")
+
+        shop.deploy()
+        task_id = ship.delay(4711, express=True).id
+        shop.work()
+    native_id = enqueue(conn, max_attempts=100)
+    browser = Browser(dashboard).log_in(MONITOR)
+    text = browser.text("/jobs")
+    assert f'{{"task": "ship", "args": {{"order_id": 4711}}, "kwargs": {{"express": true}}, "id": "{task_id}"' in text
+    assert re.findall(r"\d+ of 100", text) == ["0 of 100"]
+    page = browser.text(f"/jobs/{native_id - 1}")
+    assert ("Attempts 1 Priority" in page, "jobrunner.run" in page) == (True, False)

@@ -22,6 +22,9 @@ READ_ONLY: Final = f"-c default_transaction_read_only=on -c statement_timeout={R
 READ: Final = Call(f"set transaction read only; set local statement_timeout = '{READ_SECONDS}s'", nothing)
 ACT_SECONDS: Final = 60
 ACT: Final = Call(f"set transaction read write; set local statement_timeout = '{ACT_SECONDS}s'", nothing)
+# Celery decides how often a task is retried. Its kinds, which celery/routing.py declares, only have attempts to spare.
+IS_CELERY_TASK: Final = """max_attempts = 100
+    and job_kind in (select k.job_kind from mdm.v_job_kind k where 'message' = any (k.redact)) as is_celery_task"""
 JSON_CHARACTERS: Final = 50_000  # of a payload or result on a job's page
 
 
@@ -85,9 +88,9 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
     return function_call(
         "search_jobs",
         list,
-        """job_id, job_kind, tenant_id, tenant_name, status, case when isfinite(at) then at end as at,
+        f"""job_id, job_kind, tenant_id, tenant_name, status, case when isfinite(at) then at end as at,
            date_part('epoch', duration) as duration_seconds, attempts, max_attempts, idempotency_key, lock_key,
-           arguments, last_error, key,
+           arguments, last_error, key, {IS_CELERY_TASK},
            (select w.waits_for from mdm.job_wait(job_id) w where at >= '9999-12-30 00:00+00') as waits_for""",
         filter=Jsonb(filter),
         limit=limit,
@@ -99,7 +102,7 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
 def show_job(job_id: int) -> Call[list[Any]]:
     """Return a job, or no row. JSON stays text, because PostgreSQL accepts deeper nesting than Python can parse."""
     return Call(
-        f"""select {JOB_COLUMNS}, last_error, traceback,
+        f"""select {JOB_COLUMNS}, last_error, traceback, {IS_CELERY_TASK},
              date_part('epoch', coalesce(completed_at, clock_timestamp()) - claimed_at) as duration_seconds,
              left(payload::text, %(characters)s) as payload, left(result::text, %(characters)s) as result,
              left(context::text, %(characters)s) as context, left(progress ->> 'done', 50) as progress_done,
