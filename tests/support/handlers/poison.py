@@ -57,10 +57,10 @@ def meddles(ctx: Context) -> None:
     """Change all that can be changed in the session, then fail."""
     conn = ctx.connection()
     conn.execute("set search_path = ''")
-    conn.execute("set statement_timeout = '1ms'")
     conn.execute("set role mdm_monitor")
     conn.execute("set session characteristics as transaction read only")
     conn.execute("select pg_advisory_lock(4711)")
+    conn.execute("set statement_timeout = '1ms'")  # last, because it could cancel the others
     raise ValueError("meddled")
 
 
