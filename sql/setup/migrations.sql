@@ -32,3 +32,5 @@
 \ir ../migrations/0030_step_text.sql
 \ir ../migrations/0031_react_to_cancel.sql
 \ir ../migrations/0032_value_tenants.sql
+\ir ../migrations/0033_floor_identity.sql
+\ir ../migrations/0034_note_identity.sql

@@ -140,6 +140,13 @@ RULES: dict[str, LiteralString] = {
         where r.contype = 'f'
           and not exists (
             select from pg_index i where i.indrelid = r.conrelid and i.indkey[0] = r.conkey[1])""",
+    # Else a publication of all tables forbids updates and deletes.
+    "every logged table has a replica identity": """
+        select c.relname::text
+        from pg_class c
+        where c.relnamespace = 'mdm'::regnamespace and c.relkind = 'r' and c.relpersistence = 'p'
+          and c.relreplident <> 'f'
+          and not exists (select from pg_index i where i.indrelid = c.oid and (i.indisprimary or i.indisreplident))""",
     # Some hosts refuse a major upgrade otherwise.
     "no view depends on pg_stat_activity": """
         select r.ev_class::regclass::text

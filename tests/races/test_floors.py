@@ -63,6 +63,18 @@ def test_late_commit_runs_first(conn, connect, tenant, settings, isolation):
     assert ids(claim(conn, KIND, limit=5)) == [backdated, late]
 
 
+def test_survey_works_under_a_publication_of_all_tables(conn, tenant):
+    conn.execute("create publication everything for all tables")
+    try:
+        raise_floors(conn, tenant)
+        backdated = enqueue(conn, KIND, available_at=PAST)
+        survey(conn)
+        assert value(conn, "select count(*) from mdm.aa_job_floor_note") == 0
+        assert ids(claim(conn, KIND)) == [backdated]
+    finally:
+        conn.execute("drop publication everything")
+
+
 def test_open_transaction_does_not_keep_the_floors_down(conn, connect, tenant):
     raise_floors(conn, tenant)
     with connect().transaction() as transaction:
