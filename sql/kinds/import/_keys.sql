@@ -25,6 +25,38 @@ $$;
 
 comment on function mdm._referenced_keys(jsonb) is 'The keys in a reference or in a list of references. Private.';
 
+-- A number format can show 250 as 250.00, and releases have stored such a key in either way.
+create or replace function mdm._is_padded(p_import_id uuid, p_attribute_key text)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select exists (
+    select
+    from mdm.aa_import_state s
+    where s.import_id = p_import_id
+      and s.source -> 'padded' @> case
+        when p_attribute_key is null then s.source -> 'key'
+        else jsonb_path_query_first(s.source, 'strict $.columns[*] ? (@[1] == $key)[0]',
+          jsonb_build_object('key', p_attribute_key), true)
+      end);
+$$;
+
+comment on function mdm._is_padded(uuid, text) is
+  'Whether a number format adds zeros in the file''s key column, or in that of p_attribute_key. Private.';
+
+create or replace function mdm._comparable_key(p_key text, p_is_padded boolean)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case when p_is_padded then regexp_replace(p_key, '^([0-9]+)\.0+$', '\1') else p_key end;
+$$;
+
+comment on function mdm._comparable_key(text, boolean) is 'A key without the zeros that a format may have added. Private.';
+
 -- The one rule for keys: surrounding white space and Unicode form do not matter, nor does case unless the import has
 -- exact keys. Stored keys may already collide under this rule, so the closest spelling wins. One pass over the type's
 -- keys needs no extra index on the platform's table.
@@ -34,7 +66,10 @@ language sql
 stable
 parallel safe
 as $$
-  with given as materialized (
+  with source as materialized (
+    select mdm._is_padded(p_import.id, p_attribute_key) as is_padded
+  ),
+  given as materialized (
     select r.row_no, k.key, mdm._clean_text(k.key) as clean
     from mdm.aa_import_row r
     cross join lateral (
@@ -72,10 +107,14 @@ as $$
         when k.key = btrim(g.key) then 1
         when k.key = g.clean then 2
         when mdm._clean_text(k.key) = g.clean then 3
-        else 4
+        when lower(mdm._clean_text(k.key)) = lower(g.clean) then 4
+        -- Only zeros differ. If both spellings of a row's key are stored, nothing says which one the file means.
+        when p_attribute_key is null and g.clean like '%.%' then 0
+        else 3
       end as distance
     from given g
-    join known k on lower(mdm._clean_text(k.key)) = lower(g.clean)
+    join known k on mdm._comparable_key(lower(mdm._clean_text(k.key)), (select s.is_padded from source s))
+      = mdm._comparable_key(lower(g.clean), (select s.is_padded from source s))
     where g.clean <> ''
   )
   select distinct on (c.row_no, c.given_key) c.row_no, c.given_key, c.key, c.id,
@@ -116,7 +155,17 @@ as $$
     set status = case when k.error is null then r.status else 'rejected' end,
       error = k.error,
       entity_key = case when k.error is null then k.key else r.entity_key end,
-      entity_id = case when k.error is null and k.key <> btrim(k.key) then k.entity_id end
+      entity_id = case when k.error is null and k.key <> btrim(k.key) then k.entity_id end,
+      -- An attribute that repeats a padded key keeps its stored spelling too.
+      attributes = coalesce(r.attributes || (
+        select jsonb_build_object(c.entry ->> 1, k.key)
+        from mdm.aa_import_state s
+        cross join lateral jsonb_path_query(s.source, 'strict $.columns[*] ? (@[0] == $.key)', '{}', true) c (entry)
+        where s.import_id = p_import.id
+          and s.source ? 'padded'
+          and k.error is null
+          and mdm._comparable_key(k.key, true) = mdm._comparable_key(r.entity_key, true)
+          and r.attributes ->> (c.entry ->> 1) = r.entity_key), r.attributes)
     from resolved k
     where r.import_id = p_import.id
       and r.row_no = k.row_no

@@ -100,7 +100,7 @@ def _save_workbook(chance, saved, top, rows):
             ('"P-"00000', str),  # its author's other systems know the plain number
         ]
     )
-    if "P-" in key_format and key_of is str:
+    if key_format not in COSMETIC and key_of is str:
         saved.answers["unformatted"] = ["code"]
     size_format, price_format = chance.choice(COSMETIC), chance.choice([*COSMETIC, "0.0"])
     has_remarks = chance.random() < 0.2

@@ -71,6 +71,9 @@ def import_command(
     trust_formulas: Annotated[
         bool, typer.Option("--trust-formulas", help="Accept a formula's 0 in a workbook that may be uncalculated.")
     ] = False,
+    trust_encoding: Annotated[
+        bool, typer.Option("--trust-encoding", help="Use --encoding even if the file looks like UTF-8.")
+    ] = False,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
@@ -91,6 +94,7 @@ def import_command(
         backslash_escapes=backslash_escapes,
         unformatted=unformatted or (),
         trust_formulas=trust_formulas,
+        trust_encoding=trust_encoding,
     )
     source = sys.stdin.buffer if str(file) == "-" else file
     if rejects:

@@ -11,7 +11,7 @@ from typing import Any
 
 from jobrunner.kinds.bulk_import.db import Attribute
 from jobrunner.kinds.bulk_import.options import ImportFileError, ReadOptions
-from jobrunner.kinds.bulk_import.table import Row
+from jobrunner.kinds.bulk_import.table import Row, Table, numbered
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class ColumnMatcher:
 
     def names_same_columns(self, cells: Sequence[Any], header: Sequence[str]) -> bool:
         """Whether two headers differ only in how they spell their columns."""
-        pairs = zip_longest(map(str, cells), header, fillvalue="")
+        pairs = zip_longest(numbered(cells), header, fillvalue="")
         return all(self.identity(one) == self.identity(other) for one, other in pairs)
 
     def identity(self, name: str) -> str:
@@ -89,18 +89,27 @@ class ColumnMatcher:
             raise self.no_header([header])
         return keys[0]
 
-    def layout(self, header: Sequence[str], also_ignore: Collection[str], *, merge: bool) -> Layout:
+    def layout(self, table: Table, also_ignore: Collection[str], *, merge: bool) -> Layout:
         """Assign the columns. Raises ImportFileError if one is missing or appears twice."""
+        header = table.header
         key = self.key_position(header)
         ignore = (*self._options.ignore, *also_ignore)
         ignored = {position for position, name in enumerate(header) if _is_among(name, ignore, header)}
+        # A name stands for all columns that have it, except those that are renamed by their number.
+        ignored |= {
+            position
+            for position, name in table.repeats.items()
+            if _is_among(name, ignore, header) and fold(header[position]) not in self._renamed
+        }
         # A value beyond the last header may be a shifted cell, so Shape decides on it.
         last_named = max(position for position, name in enumerate(header) if name or position == key)
         attributes: dict[int, Attribute] = {}
         for position, name in enumerate(header):
             attribute = None if position in ignored else self._attribute(name)
             if attribute in attributes.values():
-                raise ImportFileError(f"column {name!r} repeats an earlier column: remove one, or use --ignore")
+                raise ImportFileError(
+                    f"column {name!r} repeats an earlier column: remove one, or pass --ignore {name!r}"
+                )
             if attribute is not None:
                 attributes[position] = attribute
             elif self._options.ignore_unknown and position <= last_named:

@@ -51,13 +51,15 @@ SAMPLED_WORDS: Final = 5000
 SHOWN_WORDS: Final = 5
 
 
-def detect_encoding(file: IO[bytes], given: str | None) -> tuple[str, tuple[str, ...]]:
+def detect_encoding(file: IO[bytes], given: str | None, *, is_trusted: bool) -> tuple[str, tuple[str, ...]]:
     """Return the encoding, and a note if it is a guess.
 
     Raises ImportFileError if it is unclear, or if the file is not text within the limits.
     """
     if given:
         _check_mark(file, given)
+        if not is_trusted:
+            _refuse_utf8(file, given)
     declared = given or _declared(file)
     for encoding in [declared] if declared else ["utf-8", WESTERN]:
         try:
@@ -78,6 +80,30 @@ def _check_mark(file: IO[bytes], given: str) -> None:
             f"the file starts with the byte order mark of {found[0].upper()}, so it is not {given}: "
             "leave out --encoding"
         )
+
+
+def _refuse_utf8(file: IO[bytes], given: str) -> None:
+    """Raise ImportFileError if the file is plainly UTF-8, and the given encoding would read it differently."""
+    if codecs.lookup(given).name.startswith("utf-"):
+        return
+    found: tuple[int, str] | None = None
+    try:
+        for first_line, block in _blocks(file, "utf-8"):
+            if found is None and not block.isascii():
+                lines = enumerate(block.split("\n"), first_line)
+                found = next(((line, text) for line, text in lines if _has_utf8(text.encode())), None)
+    except UnicodeError:
+        return
+    if found:
+        word = next((word for word in re.split(r"[\s,;]", found[1]) if not word.isascii()), found[1])
+        raise ImportFileError(
+            f"the file is UTF-8, as {word[:40]!r} in line {found[0]} shows, so {given} would garble it: "
+            "leave out --encoding, or add --trust-encoding"
+        )
+
+
+def _has_utf8(line: bytes) -> bool:
+    return bool(UTF8_SEQUENCE.search(CAPITALS_AND_PUNCTUATION.sub(b"", line)))
 
 
 def _declared(file: IO[bytes]) -> str | None:
@@ -125,7 +151,7 @@ def _confirm_western(file: IO[bytes]) -> str:
         for line, text in enumerate(block.split("\n"), first_line):
             if text.isascii():
                 continue
-            if UTF8_SEQUENCE.search(CAPITALS_AND_PUNCTUATION.sub(b"", text.encode(WESTERN))):
+            if _has_utf8(text.encode(WESTERN)):
                 raise ImportFileError(f"line {line} is UTF-8, but other parts of the file are not: {REMEDY}")
             garbled = GARBLED.search(text)
             if garbled:

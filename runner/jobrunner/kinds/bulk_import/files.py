@@ -38,7 +38,7 @@ def open_table(source: Source, matcher: ColumnMatcher, options: ReadOptions) -> 
         if start.startswith(GZIP):
             raise ImportFileError("the file is compressed: unpack it first")
         open_format = _open_workbook if start == ZIP else open_text
-        yield restored(stack.enter_context(open_format(file, matcher, options)))
+        yield restored(stack.enter_context(open_format(file, matcher, options))).with_unique_header()
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher, fold, listed
 from jobrunner.kinds.bulk_import.options import ImportFileError
-from jobrunner.kinds.bulk_import.table import Row, Table
+from jobrunner.kinds.bulk_import.table import Row, Table, numbered
 
 # One or two words, unlike the value of a report's filter or the explanation in a legend.
 NAME_LIKE: Final = re.compile(r"[^\W\d]\S*( \S+)?")
@@ -100,7 +100,7 @@ class LaterHeaders:
 
 def folded_names(cells: Iterable[Any]) -> list[str]:
     """Return the cells of a row as column names, without the empty ones at its end."""
-    names = [fold(str(cell)) for cell in cells]
+    names = [fold(name) for name in numbered(cells)]
     while names and not names[-1]:
         names.pop()
     return names

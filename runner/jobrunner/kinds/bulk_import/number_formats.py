@@ -32,20 +32,26 @@ GROUPED: Final = re.compile(r"#\W##0|#,#|(?<![#0])(?<![#0]\W)##?(\W###)+(?!\W?[#
 class ColumnFormat:
     """Turns the numbers of a key or text column into text."""
 
-    def __init__(self, column: str, *, is_applied: bool) -> None:
+    def __init__(self, column: str, *, is_applied: bool, is_key: bool) -> None:
         self._column = column
         self._is_applied = is_applied
-        # 250.00 is a code beside 250.10, but in a column of whole numbers its zeros are only decoration.
-        self._has_fractions = False
+        # 250.00 is a code beside 250.10, but in a text column of whole numbers its zeros are only decoration.
+        # A key always keeps them, because its spelling must not depend on the other rows.
+        self._keeps_zeros = is_key
         self._examples: dict[bool, tuple[int, Formatted]] = {}  # by whether the format only adds those zeros
 
     def observe(self, lines: Sequence[int], cells: Sequence[Any]) -> None:
         """Note which cells their format changes."""
         for line, cell in zip(lines, cells, strict=True):
             if isinstance(cell, Number):
-                self._has_fractions |= "." in cell
+                self._keeps_zeros |= "." in cell
                 if isinstance(cell, Formatted) and cell.shown != cell:
                     self._examples.setdefault(_adds_decimals(cell), (line, cell))
+
+    @property
+    def is_padded(self) -> bool:
+        """Whether a format adds zeros to a whole number, which may then be stored with or without them."""
+        return self._is_applied and True in self._examples
 
     def notes(self) -> list[str]:
         """Give an example, if a format changes any cell."""
@@ -58,7 +64,7 @@ class ColumnFormat:
 
     def text(self, cell: Number) -> str:
         """Return the text to store."""
-        if isinstance(cell, Formatted) and self._is_applied and (self._has_fractions or not _adds_decimals(cell)):
+        if isinstance(cell, Formatted) and self._is_applied and (self._keeps_zeros or not _adds_decimals(cell)):
             return cell.shown
         return str(cell)
 

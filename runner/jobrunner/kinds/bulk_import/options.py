@@ -39,6 +39,7 @@ class ReadOptions:
         backslash_escapes: In CSV, a backslash escapes a quote or another backslash.
         unformatted: Headers of xlsx columns whose numbers are stored without their format, as 1067 instead of D-01067.
         trust_formulas: Take a formula's 0 as its result, even if the workbook may never have been calculated.
+        trust_encoding: Use `encoding` even if the file looks like UTF-8.
     """
 
     encoding: str | None = None
@@ -56,6 +57,7 @@ class ReadOptions:
     backslash_escapes: bool = False
     unformatted: Collection[str] = ()
     trust_formulas: bool = False
+    trust_encoding: bool = False
 
     def __post_init__(self) -> None:
         if isinstance(self.null, str):

@@ -50,7 +50,7 @@ class Reader:
         self.table = table
         self.rows = 0
         self.merge = merge or bool(recorded.get("merge"))
-        self.layout = matcher.layout(table.header, recorded.get("ignore", ()), merge=self.merge)
+        self.layout = matcher.layout(table, recorded.get("ignore", ()), merge=self.merge)
         self._shape = Shape(table, self.layout, options)
         self._headers = LaterHeaders(table, matcher)
         self._formats = self._column_formats(options.unformatted) if table.is_typed else {}
@@ -77,6 +77,7 @@ class Reader:
             formats={header[at]: one.record for at, one in self._spellings.items() if one.record},
             ignore=[header[at] for at in sorted(self.layout.ignored) if header[at]],
             is_typed=self.table.is_typed,
+            padded=[at for at, one in self._formats.items() if one.is_padded],
         )
 
     def staging_rows(self) -> Iterator[tuple[int, str | None, str]]:
@@ -106,7 +107,8 @@ class Reader:
             raise ImportFileError(f"--unformatted must be one of {listed(header)}, got {listed(list(unformatted))}")
         texts = [at for at, one in self.layout.attributes.items() if one.data_type not in NUMERIC_TYPES]
         return {
-            at: ColumnFormat(header[at], is_applied=fold(header[at]) not in plain) for at in (self.layout.key, *texts)
+            at: ColumnFormat(header[at], is_applied=fold(header[at]) not in plain, is_key=at == self.layout.key)
+            for at in (self.layout.key, *texts)
         }
 
     def _survey(self, matcher: ColumnMatcher) -> None:

@@ -51,6 +51,7 @@ class FileLayout:
     formats: dict[str, str] = field(default_factory=dict)  # the decimal mark or date order, by header
     ignore: list[str] = field(default_factory=list)
     is_typed: bool = True
+    padded: list[int] = field(default_factory=list)  # the columns in which the job takes 250.00 and 250 for one key
 
 
 def unreadable_row(problem: str, cells: list[Any]) -> dict[str, Any]:

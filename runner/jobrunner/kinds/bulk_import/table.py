@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 HEADER_SEARCH_ROWS: Final = 100
@@ -66,3 +66,26 @@ class Table:
     is_delimited: bool = False  # whether only its position ties a cell to its column
     notes: tuple[str, ...] = ()
     recorded: Mapping[str, Any] | None = None  # in a rejects file: how its source was imported
+    repeats: Mapping[int, str] = field(default_factory=dict)  # the written name of each column that got a number
+
+    def with_unique_header(self) -> Table:
+        """Number the columns that repeat a name, so that options can tell them apart."""
+        header = numbered(self.header)
+        return replace(
+            self, header=header, repeats={at: one for at, one in enumerate(self.header) if one != header[at]}
+        )
+
+
+def numbered(cells: Iterable[Any]) -> list[str]:
+    """Return the names in a header. The second column with the name "city" becomes "city (2)"."""
+    names = [str(cell) for cell in cells]
+    written = set(names)
+    last_numbers: dict[str, int] = {}
+    for position, name in enumerate(names):
+        if not name or name not in last_numbers:
+            last_numbers[name] = 1
+            continue
+        while names[position] in written:
+            last_numbers[name] += 1
+            names[position] = f"{name} ({last_numbers[name]})"
+    return names

@@ -23,7 +23,7 @@ COMMENTS: Final = ("#", "//", "```")  # they do not reveal the format
 @contextmanager
 def open_text(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions) -> Iterator[Table]:
     """Read a text file as a table. The file stays open."""
-    encoding, notes = detect_encoding(file, options.encoding)
+    encoding, notes = detect_encoding(file, options.encoding, is_trusted=options.trust_encoding)
     stream = io.TextIOWrapper(file, encoding)
 
     def lines() -> Iterator[str]:

@@ -16,7 +16,7 @@ from jobrunner.kinds.bulk_import.formulas import Formulas
 from jobrunner.kinds.bulk_import.header import find_header
 from jobrunner.kinds.bulk_import.merged import MergedRange, merge_notes, share_merged
 from jobrunner.kinds.bulk_import.options import MAX_FILE_BYTES, ImportFileError, ReadOptions
-from jobrunner.kinds.bulk_import.table import HEADER_SEARCH_ROWS, Row, Table
+from jobrunner.kinds.bulk_import.table import HEADER_SEARCH_ROWS, Row, Table, numbered
 from jobrunner.kinds.bulk_import.xlsx import Sheet, Workbook
 
 # Worksheets are streamed, but shared strings and styles are held in memory.
@@ -47,7 +47,7 @@ def open_workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions)
                 pickle.dump(batch, spool)
         header = [str(cell) for cell in cells]
         below_header = sorted(one for one in merged if one.first_line > header_line)
-        key = matcher.key_position(header)
+        key = matcher.key_position(numbered(header))
 
         def rows() -> Iterator[Row]:
             settled = ((line, formulas.settle(row)) for line, row in _unspool(spool))

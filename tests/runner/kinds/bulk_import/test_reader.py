@@ -295,6 +295,43 @@ def test_byte_order_mark_must_agree_with_the_given_encoding(saved_as, right, wro
         read(content, encoding=wrong)
 
 
+@pytest.mark.parametrize("encoding", ["cp1252", "latin-1", "cp1250", "mac-roman"])
+def test_utf8_is_read_in_another_encoding_only_if_the_user_insists(encoding):
+    content = ("code,name\n" + "a,A\n" * 300_000 + "b,Köln\n").encode()
+    with pytest.raises(ImportFileError, match=r"UTF-8, as 'Köln' in line 300002 .* --trust-encoding"):
+        read(content, encoding=encoding)
+    garbled = "Köln".encode().decode(encoding)
+    assert rows_of("code,name\nb,Köln\n", encoding=encoding, trust_encoding=True) == [["b", garbled]]
+
+
+@pytest.mark.parametrize("name", ["Ann", "UMEÅ–Nord", "Ã¶ and ö"])
+def test_given_encoding_holds_unless_the_whole_file_is_plainly_utf8(name):
+    assert rows_of(f"code,name\na,{name}\n".encode("cp1252"), encoding="cp1252") == [["a", name]]
+
+
+@pytest.mark.parametrize(
+    ("options", "row"),
+    [
+        ({"ignore": ["name (2)", "code (2)"]}, ["a", "Acme"]),
+        ({"ignore_unknown": True}, ["a", "Acme"]),
+        ({"rename": {"name (2)": "city"}, "ignore": ["code (2)"]}, ["a", "Acme", "Ann"]),
+        ({"rename": {"name (2)": "name"}, "ignore": ["name", "code (2)"]}, ["a", "Ann"]),
+        ({"ignore": ["name", "code (2)"]}, ["a"]),
+    ],
+)
+def test_later_column_with_the_same_name_gets_a_number(options, row):
+    lines = [["code", "name", "name", "code"], ["a", "Acme", "Ann", "a"]] * 2
+    for content in "\n".join(map(",".join, lines)), xlsx(lines):
+        with pytest.raises(ImportFileError, match=r"column 'name \(2\)', 'code \(2\)'.*--ignore COLUMN"):
+            read(content)
+        assert rows_of(content, **options) == [row, row]
+
+
+def test_number_of_a_column_skips_the_names_that_the_file_has():
+    options = {"rename": {"name (3)": "city"}, "ignore": ["name (2)"]}
+    assert rows_of("code,name,name,name (2)\na,Acme,Rome,x\n", **options) == [["a", "Acme", "Rome"]]
+
+
 def test_file_that_is_partly_utf8_is_refused():
     with pytest.raises(ImportFileError, match="line 2 is UTF-8, but other parts"):
         read(b"code,name\na,\xc5\xa0koda\nb,Z\xfcrich\n")
@@ -343,11 +380,18 @@ def test_formats_shape_keys_and_texts_with_a_note_and_leave_numbers_alone():
     assert others == []
 
 
-@pytest.mark.parametrize(("numbers", "keys"), [([250, 7], ["250", "7"]), ([250, 1.1], ["250.00", "1.10"])])
-def test_decimals_are_padded_only_in_a_column_that_has_some(numbers, keys):
-    rows, _, notes = read(xlsx([["code"], *zip(numbers)], {"A2": "0.00", "A3": "0.00"}))
-    assert [key for [key] in rows.values()] == keys
-    assert len(notes) == ("." in keys[0])
+@pytest.mark.parametrize(("numbers", "texts"), [([250, 7], ["250", "7"]), ([250, 1.1], ["250.00", "1.10"])])
+def test_text_is_padded_only_in_a_column_that_has_decimals(numbers, texts):
+    rows, _, notes = read(xlsx([["code", "name"], *zip("ab", numbers, strict=True)], {"B2": "0.00", "B3": "0.00"}))
+    assert [text for _, text in rows.values()] == texts
+    assert len(notes) == ("." in texts[0])
+
+
+@pytest.mark.parametrize("other", [7, 1.1])
+def test_key_is_padded_whatever_the_other_rows_are(other):
+    rows, _, [note] = read(xlsx([["code"], [250], [other]], {"A2": "0.00", "A3": "0.00"}))
+    assert rows[2] == ["250.00"]
+    assert "--unformatted 'code'" in note
 
 
 def test_keys_that_have_lost_digits_are_rejected():
