@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 
 from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
 from jobrunner.client.default import DefaultConnection
+from jobrunner.client.polling import wait_for_end
 from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL, STATUS
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
@@ -26,7 +27,7 @@ from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule,
 from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
-from jobrunner.settings import Settings, columns, interval_text, schedule, warn_of_idle_settings
+from jobrunner.settings import Settings, columns, interval_text, schedule, seconds_of, warn_of_idle_settings
 from jobrunner.status import JobCounts, JobStatus, read_counts, read_status
 
 HookFunction = TypeVar("HookFunction", bound=Call)
@@ -346,25 +347,35 @@ class Jobs(Mapping[str, Handler]):
         return send_jobs(transaction, PUT_SIGNAL, dump({**signal, "options": options}), lambda rows: rows[0])
 
     @overload
-    def status(self, transaction: Asynchronous, job_id: int) -> Coroutine[Any, Any, JobStatus | None]: ...
+    def status(
+        self, transaction: Asynchronous, job_id: int, *, wait: float | str | timedelta | None = None
+    ) -> Coroutine[Any, Any, JobStatus | None]: ...
     @overload
-    def status(self, transaction: object, job_id: int) -> JobStatus | None: ...
+    def status(
+        self, transaction: object, job_id: int, *, wait: float | str | timedelta | None = None
+    ) -> JobStatus | None: ...
     @overload
-    def status(self, job_id: int, /) -> JobStatus | None: ...
-    def status(self, transaction: Any = None, job_id: Any = None) -> Any:
+    def status(self, job_id: int, /, *, wait: float | str | timedelta | None = None) -> JobStatus | None: ...
+    def status(
+        self, transaction: Any = None, job_id: Any = None, *, wait: float | str | timedelta | None = None
+    ) -> Any:
         """Return a job's `JobStatus`, with progress and result, or None if it does not exist or has been purged.
 
         Args:
             transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
             job_id: What `enqueue` returned.
+            wait: Wait up to this long, such as "30s", for the job to end. `finished` tells whether it has.
 
         Raises:
-            ValueError: `job_id` is not a 64-bit integer.
+            ValueError: `job_id` is not a 64-bit integer, or `wait` is not a duration.
+            RuntimeError: Waiting could only hang: the open transaction has enqueued the job, or keeps its snapshot.
 
         Example:
-            jobs.status(session, job_id).result
+            jobs.status(session, job_id, wait="30s").result
         """
         transaction, job_id = self._shared.connection.pair(transaction, job_id)
+        if seconds := seconds_of("wait", wait):
+            return wait_for_end(transaction, checked_job_id(job_id), seconds)
         return query(transaction, STATUS, checked_job_id(job_id), read_status)
 
     @overload

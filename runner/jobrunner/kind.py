@@ -285,7 +285,7 @@ class Kind(Generic[Q, R]):
         transaction, args = self._shared.connection.split(args)
         job = self.new(*args, **kwargs)
         self._parameters.require(job["payload"])
-        if job.get("expires_after"):  # mdm.enqueue_job has no such parameter
+        if job.get("expires_after") or job.get("max_wait"):  # mdm.enqueue_job has no such parameters
             return send_jobs(transaction, ENQUEUE_MANY, f"[{dump(job)}]", lambda ids: ids[0])
         return send_jobs(transaction, ENQUEUE, dump(job), lambda ids: ids[0])
 

@@ -29,10 +29,11 @@ DURATIONS: Final = frozenset(
         "warn_after",
         "expires_after",
         "expires",
+        "max_wait",
     )
 )
-EXPIRIES: Final = ("expires", "expires_after")
-MAX_EXPIRY_SECONDS: Final = 876_000 * 3600
+POSITIVE_DURATIONS: Final = ("expires", "expires_after", "max_wait")
+MAX_POSITIVE_SECONDS: Final = 876_000 * 3600
 MAX_SECONDS: Final = 10**9  # about 32 years; a larger number is probably a Unix time
 RETRY_SETTINGS: Final = ("retry_on", "base_delay", "jitter")
 
@@ -107,6 +108,7 @@ class Options(TypedDict, total=False):
         on_conflict: What happens if `key` exists. "ignore" (default) returns that job. "update" changes it while it
             is pending, and otherwise enqueues a new one.
         at: Earliest start: a datetime with a time zone, a timedelta, seconds, or text such as "in 2h". Default: now.
+        max_wait: With `on_conflict="update"`, `at` moves the start no further than this after the job's first enqueue.
         expires: Cancel the job if it has not started this long after its due time. Default: the kind's `expires_after`.
         priority: Lower runs first. Default: the kind's.
         max_attempts: Attempts before the job is dead-lettered. Default: the kind's.
@@ -121,6 +123,7 @@ class Options(TypedDict, total=False):
     lock_key: str
     on_conflict: Literal["ignore", "update"]
     at: datetime | timedelta | float | str  # available_at
+    max_wait: float | str | timedelta | None
     expires: float | str | timedelta | None  # expires_after
     priority: int
     max_attempts: int
@@ -156,10 +159,16 @@ def warn_of_idle_settings(kind: str, defaults: Mapping[str, Any], own: Mapping[s
 
 def interval_text(name: str, value: Any) -> str | None:
     """Write seconds or a duration for the database. A time that has already passed counts as 0."""
+    seconds = seconds_of(name, value)
+    return None if seconds is None else _interval(seconds)
+
+
+def seconds_of(name: str, value: Any) -> float | None:
+    """Read seconds or a duration. A time that has already passed counts as 0. Raises ValueError."""
     if value is None:
         return None
     try:
-        return _interval(max(0.0, parse_duration(_from_seconds(value)).total_seconds()))
+        return max(0.0, parse_duration(_from_seconds(value)).total_seconds())
     except ValueError as error:
         raise ValueError(f"{name}={error}") from None
 
@@ -185,7 +194,7 @@ def _convert(name: str, value: Any) -> Any:
     try:
         if name in DURATIONS:
             seconds = parse_duration(_from_seconds(value)).total_seconds()
-            if name in EXPIRIES and not 0 < seconds <= MAX_EXPIRY_SECONDS:
+            if name in POSITIVE_DURATIONS and not 0 < seconds <= MAX_POSITIVE_SECONDS:
                 raise ValueError(f"{value!r} is out of range: use a positive duration of up to 100 years, or None")
             return _interval(seconds)
         return parse_time(_from_seconds(value)) if name == "at" else value

@@ -181,36 +181,6 @@ $$;
 comment on function mdm._keep_deadlines(bigint[]) is
   'Saves the first due time of those of the locked running jobs that can expire, before they are postponed. Private.';
 
-create or replace function mdm._parse_expiries(p_jobs jsonb)
-returns interval[]
-language plpgsql
-as $$
-declare
-  c_longest constant interval := interval '876000 hours';
-  v_seconds jsonb;
-  v_invalid text;
-begin
-  -- Parsing is slow, and a long list has few different values.
-  select jsonb_object_agg(t.text, extract(epoch from d.duration)),
-    min(t.text) filter (where (d.duration > interval '0' and d.duration <= c_longest) is not true)
-  into v_seconds, v_invalid
-  from (select distinct e.job ->> 'expires_after' from jsonb_array_elements(p_jobs) e (job)) t (text)
-  cross join lateral mdm._setting_duration(t.text) d (duration)
-  where t.text is not null;
-  if v_invalid is not null then
-    perform mdm._raise('MJ005', format('expires_after is not a positive duration: %L', left(v_invalid, 100)),
-      'It counts from the job''s due time.', 'Use "30s", "1h30m" or "7 days", up to 100 years.');
-  end if;
-  return array(
-    select make_interval(secs => (v_seconds -> (e.job ->> 'expires_after'))::float8)
-    from jsonb_array_elements(p_jobs) with ordinality e (job, ord)
-    order by e.ord);
-end
-$$;
-
-comment on function mdm._parse_expiries(jsonb) is
-  'Returns the expires_after of each element of enqueue_jobs, or NULL. Raises MJ005 for an invalid one. Private.';
-
 create or replace function mdm._set_expiries(p_job_ids bigint[], p_expiries interval[])
 returns void
 language plpgsql

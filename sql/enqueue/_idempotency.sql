@@ -143,6 +143,23 @@ comment on function mdm._update_pending(bigint, jsonb, int, timestamptz, int, js
   'Updates a job if it is still pending and the newest with its key. Otherwise returns false and leaves nothing '
   'locked, except a job that it has cancelled as expired. Private.';
 
+create or replace function mdm._capped_start(p_job_id bigint, p_available_at timestamptz, p_max_wait interval)
+returns timestamptz
+language sql
+stable
+parallel safe
+set enable_seqscan = off
+set jit = off
+as $$
+  select least(p_available_at, j.created_at + p_max_wait)
+  from mdm.aa_job j
+  where j.id = p_job_id
+    and p_available_at is not null;
+$$;
+
+comment on function mdm._capped_start(bigint, timestamptz, interval) is
+  'Returns the new start of a debounced job, at most p_max_wait after its first enqueue. NULL stays NULL. Private.';
+
 -- Finds the newest job with the key, and returns it, updates it or inserts the next generation. After losing a race
 -- against another producer, a claim or a purge, it tries again with a new snapshot.
 create or replace function mdm._enqueue_keyed(
@@ -159,6 +176,7 @@ create or replace function mdm._enqueue_keyed(
   p_actor_principal_id uuid,
   p_new_id bigint,
   p_new_at timestamptz,
+  p_max_wait interval,
   out o_job_id bigint,
   out o_outcome text)
 returns record
@@ -176,8 +194,12 @@ begin
       return;
     -- A workflow would keep the outcomes that it got for its old payload.
     elsif v_newest.o_status = 'pending' and not mdm._is_workflow(o_job_id) then
-      v_updated := mdm._update_pending(o_job_id, p_payload, p_priority, p_available_at, p_max_attempts, p_context,
-        p_lock_key, p_actor_principal_id);
+      v_updated := mdm._update_pending(o_job_id, p_payload, p_priority,
+        case
+          when p_max_wait is null then p_available_at
+          else mdm._capped_start(o_job_id, p_available_at, p_max_wait)
+        end,
+        p_max_attempts, p_context, p_lock_key, p_actor_principal_id);
       if v_updated then
         o_outcome := 'updated';
         return;
@@ -189,7 +211,8 @@ begin
           idempotency_key, key_no)
         overriding system value
         select coalesce(p_new_id, nextval('mdm.aa_job_id_seq')), p_tenant_id, k.job_kind,
-          coalesce(p_priority, k.priority), coalesce(p_available_at, p_new_at, clock_timestamp()),
+          coalesce(p_priority, k.priority),
+          least(coalesce(p_available_at, p_new_at, clock_timestamp()), clock_timestamp() + p_max_wait),
           coalesce(p_payload, '{}'), p_context, coalesce(p_max_attempts, k.max_attempts), p_lock_key,
           mdm._turn_of(mdm._is_fair(k), p_tenant_id), p_idempotency_key, coalesce(v_newest.o_key_no + 1, 0)
         from mdm.aa_job_kind k
@@ -216,7 +239,7 @@ end
 $$;
 
 comment on function mdm._enqueue_keyed(
-  text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid, bigint, timestamptz) is
+  text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid, bigint, timestamptz, interval) is
   'Enqueues a validated job that has an idempotency key, with the id p_new_id unless that is NULL. The outcome is '
   'inserted, existing or updated. Private.';
 

@@ -146,7 +146,7 @@ begin
   from jsonb_array_elements(p_jobs) with ordinality e (value, ord)
   left join lateral jsonb_object_keys(case when jsonb_typeof(e.value) = 'object' then e.value else '{}' end) k (key)
     on k.key not in ('job_kind', 'payload', 'tenant_id', 'idempotency_key', 'on_conflict', 'priority', 'available_at',
-      'max_attempts', 'context', 'lock_key', 'expires_after')
+      'max_attempts', 'context', 'lock_key', 'expires_after', 'max_wait')
   where jsonb_typeof(e.value) <> 'object'
     or k.key is not null
   order by e.ord
@@ -155,7 +155,7 @@ begin
     perform mdm._raise('MJ005',
       case when v_malformed.key is null then 'a job is not an object' else format('unknown key %L', v_malformed.key) end
         || format(p_where, v_malformed.ord),
-      null, 'The keys are the parameters of mdm.enqueue_job without p_, and expires_after.');
+      null, 'The keys are the parameters of mdm.enqueue_job without p_, expires_after and max_wait.');
   end if;
 
   begin
@@ -204,3 +204,54 @@ $$;
 comment on function mdm._parse_jobs(jsonb, text) is
   'Validates and returns the jobs of enqueue_jobs and their lock keys. Raises MJ003, MJ005 or MJ007 for the first '
   'invalid one; p_where formats its position. Private.';
+
+create or replace function mdm._parse_durations(p_jobs jsonb, p_key text)
+returns interval[]
+language plpgsql
+as $$
+declare
+  c_longest constant interval := interval '876000 hours';
+  v_seconds jsonb;
+  v_invalid text;
+begin
+  -- Parsing is slow, and a long list has few different values.
+  select jsonb_object_agg(t.text, extract(epoch from d.duration)),
+    min(t.text) filter (where (d.duration > interval '0' and d.duration <= c_longest) is not true)
+  into v_seconds, v_invalid
+  from (select distinct e.job ->> p_key from jsonb_array_elements(p_jobs) e (job)) t (text)
+  cross join lateral mdm._setting_duration(t.text) d (duration)
+  where t.text is not null;
+  if v_invalid is not null then
+    perform mdm._raise('MJ005', format('%s is not a positive duration: %L', p_key, left(v_invalid, 100)),
+      null, 'Use "30s", "1h30m" or "7 days", up to 100 years.');
+  end if;
+  return array(
+    select make_interval(secs => (v_seconds -> (e.job ->> p_key))::float8)
+    from jsonb_array_elements(p_jobs) with ordinality e (job, ord)
+    order by e.ord);
+end
+$$;
+
+comment on function mdm._parse_durations(jsonb, text) is
+  'Returns the duration under p_key in each job of enqueue_jobs, or NULL. Raises MJ005 for an invalid one. Private.';
+
+create or replace function mdm._parse_max_waits(p_jobs jsonb)
+returns interval[]
+language plpgsql
+as $$
+begin
+  if exists (
+    select
+    from jsonb_array_elements(p_jobs) e (job)
+    where e.job ->> 'max_wait' is not null
+      and (e.job ->> 'idempotency_key' is null or e.job ->> 'on_conflict' is distinct from 'update'))
+  then
+    perform mdm._raise('MJ005', 'max_wait needs an idempotency key and on_conflict update',
+      'It limits how long updates can postpone a job.', 'Add both, or leave out max_wait.');
+  end if;
+  return mdm._parse_durations(p_jobs, 'max_wait');
+end
+$$;
+
+comment on function mdm._parse_max_waits(jsonb) is
+  'Returns the max_wait of each job of enqueue_jobs, or NULL. Raises MJ005 for an invalid one. Private.';

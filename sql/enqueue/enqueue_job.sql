@@ -79,7 +79,7 @@ begin
     into v_job_id, v_outcome
     from mdm._enqueue_keyed(p_job_kind, p_payload, p_tenant_id, p_idempotency_key,
       coalesce(p_on_conflict = 'update', false), p_priority, p_available_at, p_max_attempts, p_context, p_lock_key,
-      v_kind.actor, null, null) e;
+      v_kind.actor, null, null, null) e;
   end if;
 
   if v_kind.hungry and v_outcome <> 'existing' and coalesce(p_available_at <= v_now, true) then

@@ -15,6 +15,7 @@ declare
   v_jobs mdm._job_request[] := v_parsed.o_jobs;
   v_lock_keys text[] := v_parsed.o_lock_keys;
   v_expiries interval[];
+  v_max_waits interval[];
   v_ids bigint[];
   v_shared_at timestamptz;
   v_job record;
@@ -25,8 +26,11 @@ begin
     v_shared_at := case when v_ids is not null then clock_timestamp() end;
   end if;
   if p_jobs @? '$[*].expires_after.type() ? (@ != "null")' then
-    v_expiries := mdm._parse_expiries(p_jobs);
+    v_expiries := mdm._parse_durations(p_jobs, 'expires_after');
     v_ids := coalesce(v_ids, array(select nextval('mdm.aa_job_id_seq') from generate_series(1, cardinality(v_jobs))));
+  end if;
+  if p_jobs @? '$[*].max_wait.type() ? (@ != "null")' then
+    v_max_waits := mdm._parse_max_waits(p_jobs);
   end if;
 
   return query
@@ -74,7 +78,7 @@ begin
   loop
     v_keyed := mdm._enqueue_keyed(v_job.job_kind, v_job.payload, v_job.tenant_id, v_job.idempotency_key,
       v_job.on_conflict = 'update', v_job.priority, v_job.available_at, v_job.max_attempts, v_job.context,
-      v_job.lock_key, v_actor, v_ids[v_job.ord], v_shared_at);
+      v_job.lock_key, v_actor, v_ids[v_job.ord], v_shared_at, v_max_waits[v_job.ord]);
     ord := v_job.ord;
     job_id := v_keyed.o_job_id;
     outcome := v_keyed.o_outcome;
@@ -96,6 +100,7 @@ comment on function mdm.enqueue_jobs(jsonb, uuid) is
   'Enqueues a JSON array of up to 500,000 jobs in the caller''s transaction, all or none. Each is an object with the '
   'keys job_kind, payload, tenant_id, idempotency_key, on_conflict, priority, available_at, max_attempts, context and '
   'lock_key, as in enqueue_job, and expires_after: a duration such as "10m" that takes the place of the kind''s. '
+  'With on_conflict update, the duration max_wait keeps available_at within that time of the job''s first enqueue. '
   'Returns a row per job: its position ord (from 1), job_id, and the outcome inserted, existing or '
   'updated. Errors: MJ003 unknown or disabled kind; MJ005 invalid argument; MJ007 the login is bound to '
   'other tenants.';

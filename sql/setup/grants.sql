@@ -58,7 +58,8 @@ grant execute on function
   mdm.put_signal(text, jsonb, jsonb, uuid),
   mdm.get_signal(text, uuid),
   mdm.get_django_task(bigint),
-  mdm.get_job(bigint)
+  mdm.get_job(bigint),
+  mdm.is_job_uncommitted(bigint)
 to mdm_producer, mdm_worker, mdm_admin;
 
 -- Shared values

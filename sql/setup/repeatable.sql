@@ -202,6 +202,7 @@
 \ir ../monitoring/is_bound_login.sql
 \ir ../monitoring/get_django_task.sql
 \ir ../monitoring/get_job.sql
+\ir ../monitoring/is_job_uncommitted.sql
 \ir ../monitoring/count_jobs.sql
 \ir ../monitoring/count_runners.sql
 \ir ../monitoring/find_entries.sql

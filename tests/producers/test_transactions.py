@@ -106,7 +106,7 @@ def test_typed_options_and_settings_match_the_sql_functions(conn: Connection) ->
     names = value(conn, "select proargnames from pg_proc where oid = to_regproc('mdm.enqueue_job')")
     options = {COLUMNS.get(name, name) for name in Options.__annotations__}
     # enqueue_job keeps its released signature, so later options exist only as keys of enqueue_jobs.
-    keys = {name.removeprefix("p_") for name in names} | {"expires_after"}
+    keys = {name.removeprefix("p_") for name in names} | {"expires_after", "max_wait"}
     assert options == keys - {"job_kind", "payload", "actor_principal_id"}
     with pytest.raises(psycopg.Error) as unknown:
         conn.execute("""select mdm.enqueue_jobs('[{"job_kind": "reindex", "retries": 3}]')""")

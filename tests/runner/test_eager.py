@@ -17,7 +17,7 @@ from factories.jobs import make_kind, rows, value, violations
 from jobrunner import Jobs, PermanentError, RetryLater, Snooze
 from jobrunner.client.default import awaited
 from jobrunner.deploy.registration import register
-from jobrunner.testing import delays, eager, enqueued, run_due
+from jobrunner.testing import delays, eager, eager_mode, enqueued, run_due
 from orms import ORMS, django_connection, url_of
 
 jobs = Jobs(max_attempts=3, retry_on=())
@@ -163,6 +163,41 @@ def test_each_thread_gets_the_end_of_its_own_job(dsn):
     with eager({"note": handler}), ThreadPoolExecutor(5) as threads:
         found = list(threads.map(client, "abcde"))
     assert found == [["done"] * 7 + [f"{name}7"] + ["done"] * 2 for name in "abcde"]
+
+
+@pytest.mark.parametrize("driver", ["sync", "async"])
+def test_job_runs_when_another_transaction_frees_its_lock_key(conn, connect, dsn, driver, monkeypatch):
+    monkeypatch.setattr(eager_mode, "HOLDER_SECONDS", 90)
+    holder = connect(autocommit=False)
+    locked = note.options(lock_key="one")
+    is_due = eager_mode._Retries.is_due
+
+    def commit_after_two_drains(retries, *arguments):
+        seen.append("drained")
+        if seen.count("drained") == 3:
+            holder.commit()
+        return is_due(retries, *arguments)
+
+    async def view():
+        async with await psycopg.AsyncConnection.connect(dsn) as connection:
+            await locked.enqueue(connection, "second")
+
+    with eager():
+        locked.enqueue(holder, "first")
+        monkeypatch.setattr(eager_mode._Retries, "is_due", commit_after_two_drains)
+        asyncio.run(view()) if driver == "async" else locked.enqueue(conn, "second")
+    assert seen == ["first", "drained", "drained", "drained", "second", "drained"]
+
+
+def test_job_that_another_transaction_keeps_pending_gets_a_warning(conn, connect, monkeypatch):
+    monkeypatch.setattr(eager_mode, "HOLDER_SECONDS", 0.01)
+    make_kind(conn, "note", max_running=1)
+    holder = connect(autocommit=False)
+    with eager():
+        note.enqueue(holder, "first")
+        with pytest.warns(RuntimeWarning, match=rf"\(note\) pending.* backend {holder.info.backend_pid} ") as warned:
+            job_id = note.enqueue(conn, "second")
+    assert (warned[0].filename, jobs.status(conn, job_id).status) == (__file__, "pending")
 
 
 def test_delays_of_different_jobs_do_not_add_up(conn, monkeypatch):

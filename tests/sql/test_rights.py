@@ -57,6 +57,7 @@ PRODUCING = {
     "find_tenant",
     "get_django_task",
     "get_job",
+    "is_job_uncommitted",
     "next_time",
     "request_reindex",
     "send_email",

@@ -15,7 +15,7 @@ ESSENTIALS: Final = {
 
 # Each heading with the names of its functions, the most used first.
 ENGINE: Final = {
-    "Enqueue jobs": "enqueue_job enqueue_jobs enqueue_batch get_job find_tenant",
+    "Enqueue jobs": "enqueue_job enqueue_jobs enqueue_batch get_job is_job_uncommitted find_tenant",
     "Write a worker": "claim_job finish_job fail_job release_job extend_jobs check_lease lease_state announce_runner",
     "Report many jobs at once": (
         "finish_jobs finish_jobs_atomically end_job_writes fail_jobs release_jobs release_unstarted_jobs"

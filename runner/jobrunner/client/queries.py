@@ -5,6 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 STATUS: Final = "select to_jsonb(j)::text from mdm.get_job(cast(cast({} as text) as bigint)) j"
+POLL: Final = """
+    select json_build_object(
+      'job', (select to_jsonb(j)::text from mdm.get_job(a.job_id) j),
+      'is_uncommitted', mdm.is_job_uncommitted(a.job_id),
+      'snapshot_at', case when current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+        then now() end)::text
+    from (select cast(cast({} as text) as bigint)) a (job_id)"""
 DJANGO_TASK: Final = "select mdm.get_django_task(cast(cast({} as text) as bigint))::text"
 COUNTS: Final = """
     select json_build_object(

@@ -40,6 +40,24 @@ SKIP_DELAYS: Final = """
         and p.status = 'pending'
       order by p.available_at, p.id
       offset 0) j"""
+# The due jobs that an enqueue or its transaction has left pending, and a transaction that holds any limit or lock key.
+LEFT_BEHIND: Final = """
+    select json_build_array(j.id, j.job_kind, (
+      select min(l.pid)
+      from pg_catalog.pg_locks l
+      join pg_catalog.pg_database d on d.oid = l.database and d.datname = current_database()
+      where l.relation = cast('mdm.aa_job_lock' as regclass)
+        and l.mode = 'RowShareLock'
+        and l.pid <> pg_backend_pid()))::text
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (kinds text[], job_ids bigint[])
+    join mdm.aa_job j on j.job_kind = any (a.kinds)
+    join mdm.aa_job_kind k on k.job_kind = j.job_kind
+    where j.status = 'pending'
+      and coalesce(j.due_at, j.available_at) <= statement_timestamp()
+      and coalesce(k.paused_until <= statement_timestamp(), true)
+      and (j.id in (select unnest(a.job_ids)) or mdm.is_job_uncommitted(j.id))
+    order by j.id
+    limit 1"""
 ENDED_JOB: Final = """
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (
       id bigint, lease_no bigint, steps jsonb, message text, retryable boolean, seconds float, waits text)"""

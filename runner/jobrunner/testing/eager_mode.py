@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -11,9 +12,13 @@ from inspect import isawaitable
 from time import monotonic, sleep
 from typing import Any, Final
 
+from jobrunner.call_site import CallSite, call_site
+from jobrunner.client.testing_queries import LEFT_BEHIND
+from jobrunner.client.transaction import query
 from jobrunner.job import Context, Handler, Job
 from jobrunner.kind import OBSERVERS, Kind
 from jobrunner.middleware import original_error
+from jobrunner.payload.encoding import dump
 from jobrunner.testing.draining import Drain, in_eager_job
 
 POLL_SECONDS: Final = 0.002
@@ -21,13 +26,17 @@ POLL_SECONDS: Final = 0.002
 # be waiting for this one.
 JOB_SECONDS: Final = 30.0
 OWNER_SECONDS: Final = 2.0
+HOLDER_SECONDS: Final = 2.0
+RETRY_SECONDS: Final = 0.02
 
 
 @dataclass(slots=True, eq=False)
 class _Enqueue:
     """An enqueue in progress. Once it has committed, the drain of any other may claim its jobs."""
 
+    transaction: Any
     drain: Drain
+    site: CallSite = field(default_factory=call_site)
     thread: int = field(default_factory=threading.get_ident)
     job_ids: frozenset[int] | None = None  # None until the database has answered
     is_draining: bool = True
@@ -35,6 +44,34 @@ class _Enqueue:
     def may_run(self, job_ids: frozenset[int]) -> bool:
         drain = self.drain
         return self.is_draining and (drain.is_claiming or not job_ids.isdisjoint(drain.claimed_ids))
+
+
+class _Retries:
+    """Decides whether an enqueue drains again, for a job whose limit or lock key another thread has."""
+
+    def __init__(self, site: CallSite) -> None:
+        self._site = site
+        self._deadline: float | None = None
+        self._was_held = True  # a holder may have committed just after the claim
+
+    def is_due(self, left_behind: list[Any], others: set[_Enqueue]) -> bool:
+        if not left_behind:
+            return False
+        [(job_id, job_kind, pid)] = left_behind
+        is_held = pid is not None or any(each.is_draining for each in others)
+        if not is_held and not self._was_held:  # as in production, such as behind a dead job
+            return False
+        self._was_held = is_held
+        self._deadline = self._deadline or monotonic() + HOLDER_SECONDS
+        if not is_held or monotonic() < self._deadline:
+            return True
+        holder = "a job in another thread" if pid is None else f"the open transaction of backend {pid}"
+        self._site.warn(
+            f"eager mode has left job {job_id} ({job_kind}) pending, because {holder} holds its limit or lock key: "
+            "let that end first, or call run_due afterwards",
+            RuntimeWarning,
+        )
+        return False
 
 
 class _Eager:
@@ -63,26 +100,36 @@ class _Eager:
     def enqueue(self, transaction: Any, send: Callable[[], Any]) -> Any:
         if in_eager_job.get():  # a handler enqueued it, and it runs when that handler's job has ended
             return send()
-        enqueue = _Enqueue(Drain(transaction, self._handlers, raise_errors=False, delayed=self._delayed))
+        enqueue = _Enqueue(transaction, Drain(transaction, self._handlers, raise_errors=False, delayed=self._delayed))
         enqueue.drain.errors = self._errors
         with self._registered(enqueue):
             answer = send()
             if isawaitable(answer):
                 return self._enqueue_async(enqueue, answer)
-            with _draining(enqueue, answer):
-                enqueue.drain.run()
-            for seconds in self._pauses(enqueue, blocks_thread=True):
-                sleep(seconds)
+            retries = _Retries(enqueue.site)
+            while True:
+                with _draining(enqueue, answer):
+                    enqueue.drain.run()
+                for seconds in self._pauses(enqueue, blocks_thread=True):
+                    sleep(seconds)
+                if not retries.is_due(self._left_behind(enqueue), self._others(enqueue)):
+                    break
+                sleep(RETRY_SECONDS)
             self._raise_error(enqueue)
         return answer
 
     async def _enqueue_async(self, enqueue: _Enqueue, sending: Awaitable[Any]) -> Any:
         with self._registered(enqueue):
             answer = await sending
-            with _draining(enqueue, answer):
-                await enqueue.drain.run()
-            for seconds in self._pauses(enqueue, blocks_thread=False):
-                await asyncio.sleep(seconds)
+            retries = _Retries(enqueue.site)
+            while True:
+                with _draining(enqueue, answer):
+                    await enqueue.drain.run()
+                for seconds in self._pauses(enqueue, blocks_thread=False):
+                    await asyncio.sleep(seconds)
+                if not retries.is_due(await self._left_behind(enqueue), self._others(enqueue)):
+                    break
+                await asyncio.sleep(RETRY_SECONDS)
             self._raise_error(enqueue)
         return answer
 
@@ -96,6 +143,10 @@ class _Eager:
 
     def _others(self, enqueue: _Enqueue) -> set[_Enqueue]:
         return self._enqueues.copy() - {enqueue}
+
+    def _left_behind(self, enqueue: _Enqueue) -> Any:
+        wanted = dump({"kinds": list(self._handlers), "job_ids": list(enqueue.job_ids or ())})
+        return query(enqueue.transaction, LEFT_BEHIND, wanted, lambda rows: [json.loads(row) for row in rows])
 
     def _pauses(self, enqueue: _Enqueue, *, blocks_thread: bool) -> Iterator[float]:
         """Yield pauses until no other drain has this enqueue's jobs, and the owners of its errors are known."""
@@ -127,6 +178,7 @@ class _Eager:
 def _draining(enqueue: _Enqueue, answer: Any) -> Iterator[None]:
     job_ids = [] if isinstance(answer, bool) else answer  # a signal enqueues nothing, but may wake a job
     enqueue.job_ids = frozenset(job_ids if isinstance(job_ids, list) else [job_ids])
+    enqueue.is_draining = True
     token = in_eager_job.set(True)
     try:
         yield

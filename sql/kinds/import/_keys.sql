@@ -55,7 +55,8 @@ as $$
   select case when p_is_padded then regexp_replace(p_key, '^([0-9]+)\.0+$', '\1') else p_key end;
 $$;
 
-comment on function mdm._comparable_key(text, boolean) is 'A key without the zeros that a format may have added. Private.';
+comment on function mdm._comparable_key(text, boolean) is
+  'A key without the zeros that a format may have added. Private.';
 
 -- The one rule for keys: surrounding white space and Unicode form do not matter, nor does case unless the import has
 -- exact keys. Stored keys may already collide under this rule, so the closest spelling wins. One pass over the type's

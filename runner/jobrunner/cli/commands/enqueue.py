@@ -36,6 +36,10 @@ def enqueue(
     ] = OnConflict.IGNORE,
     priority: Annotated[int | None, typer.Option(min=-INT_MAX - 1, max=INT_MAX, help="Lower runs first.")] = None,
     at: Annotated[str | None, typer.Option(help="Earliest start: 2h (from now), or ISO 8601 with an offset.")] = None,
+    max_wait: Annotated[
+        str | None,
+        typer.Option(metavar="DURATION", help="With --on-conflict update: the latest start after the first enqueue."),
+    ] = None,
     max_attempts: Annotated[int | None, typer.Option(min=1, max=INT_MAX, help="Maximum number of attempts.")] = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
@@ -56,8 +60,11 @@ def enqueue(
         if tenant is not None:
             [options["tenant_id"]] = tenant_ids(session, [tenant])
         if payloads is None:
-            job_id = session.run(enqueue_job(payload=texts[0], **options))
+            if max_wait is None:
+                job_id = session.run(enqueue_job(payload=texts[0], **options))
+            else:  # mdm.enqueue_job has no such parameter
+                [job_id] = session.run(enqueue_payloads(texts, max_wait=max_wait, **options))
             say(job_id, {"job_id": job_id}, as_json=as_json)
         else:
-            job_ids = session.run(enqueue_payloads(texts, **options))
+            job_ids = session.run(enqueue_payloads(texts, max_wait=max_wait, **options))
             say("\n".join(map(str, job_ids)), {"job_ids": job_ids}, as_json=as_json)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from enum import StrEnum
 from functools import partial
 from typing import Annotated, Any, Final
@@ -10,9 +11,10 @@ from typing import Annotated, Any, Final
 import typer
 
 from jobrunner.cli.actions import All, in_bulk
-from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, open_session, principal
+from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, open_session, principal, seconds
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none, show_details, show_list
+from jobrunner.client.polling import Pauses
 from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, retry_jobs, show_job, stop_jobs
 from jobrunner.errors import JobrunnerError, UsageError
 
@@ -63,15 +65,34 @@ def list_them(
 
 
 @group.command("show")
-def show_it(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
+def show_it(
+    job: JobId,
+    wait: Annotated[
+        float | None,
+        typer.Option(
+            parser=seconds,
+            metavar="DURATION",
+            help="First wait up to this long for its end. Exit with 1 unless it is done.",
+        ),
+    ] = None,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
     """Show one job with its payload, its history, and why it is not running."""
+    pauses = Pauses(wait or 0)
     with open_session(dsn, "mdm_monitor") as session:
         found = session.run(show_job(job_id=job))
+        while found and found[0].status in tuple(Open) and (pause := pauses.next()):
+            time.sleep(pause)
+            found = session.run(show_job(job_id=job))
         if not found:
             raise JobrunnerError(f"no job {job}: it never existed, was discarded, or was purged after its retention")
         reasons = session.run(explain_job(job_id=job))
         history = session.run(job_history(job_id=job))
     show_details(found[0], history, reasons, as_json=as_json)
+    if wait is not None and found[0].status != "done":
+        state = {"dlq": "is dead", "failed": "was cancelled"}.get(found[0].status, f"has not ended within {wait:g} s")
+        raise JobrunnerError(f"job {job} {state}")
 
 
 @group.command("stop")
