@@ -47,7 +47,7 @@ begin
     v_ended := array(select r.id from mdm._retire_superseded(v_keyed, p_actor_principal_id) r (id));
   end if;
 
-  -- A run that a failover interrupted keeps its attempt, and its place among the jobs of its lock key.
+  -- A run that a failover interrupted keeps its attempt, and its position among the jobs of its lock key.
   if v_after_failover then
     for v_job in
       select j.id, width_bucket(j.id, p_job_ids) as place

@@ -182,7 +182,7 @@ comment on function mdm._recover_locked(bigint[], bigint[]) is
   '_crashed_together. Private.';
 
 -- The other suspects of the kind go to the end of their lane. Each would crash a new process before any job behind it
--- could start. Those with a lock key keep their place, and so the key its order.
+-- could start. Those with a lock key keep their position, and so the key its order.
 create or replace function mdm._back_off_if_blamed(p_job_id bigint)
 returns boolean
 language plpgsql

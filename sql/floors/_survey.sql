@@ -259,8 +259,8 @@ declare
 begin
   perform set_config('mdm.survey_at', (date_part('epoch', clock_timestamp()) + c_timer_seconds)::text, false);
   select s.* into v_last from mdm.aa_job_survey s order by s.mark desc limit 1;
-  -- A mark without its survey: that is still running, or has failed, as by a statement timeout. It must not fail every
-  -- claim.
+  -- If the newest mark has no survey, that survey is still running or has failed, as by a statement timeout. Pause, so
+  -- that a failing survey does not fail every claim.
   if c_mark > coalesce(v_last.mark, '-infinity')
     and clock_timestamp() between c_mark - c_retry_pause and c_mark + c_retry_pause
   then

@@ -23,7 +23,7 @@ $$;
 comment on function mdm._park_jobs(bigint[], text) is
   'Parks locked jobs behind their lock key (p_scope key) or tenant limit (p_scope tenant). Private.';
 
--- A woken job gets its original time back, and so its place among the jobs of all kinds.
+-- A woken job gets its original time back, and so its position among the jobs of all kinds.
 create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text)
 returns int
 language plpgsql

@@ -1,7 +1,7 @@
 -- Who runs under the limits of a kind or tenant, and who waits for them. These functions only read. Running jobs are
 -- counted each time, so there is no counter that a crash could leave wrong.
 
--- A job waits from the time it is parked until it is claimed, so it keeps its place after it has been woken. Inlined.
+-- A job waits from the time it is parked until it is claimed, so it keeps its position once it is woken. Inlined.
 create or replace function mdm._waiting_jobs(p_limit text, p_count int)
 returns table (id bigint, priority int, due_at timestamptz)
 language sql

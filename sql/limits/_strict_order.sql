@@ -59,7 +59,7 @@ comment on function mdm._has_unfinished_members(bigint) is
   'Whether a job is the callback of a batch that still has pending or running jobs. Private.';
 
 -- A batch's callback is older than its members, so it would wait for them forever if it blocked their key. A
--- workflow has begun its work, and keeps its place while it waits. Inlined.
+-- workflow has begun its work, and keeps its position while it waits. Inlined.
 create or replace function mdm._may_block(p_job mdm.aa_job)
 returns boolean
 language sql

@@ -76,7 +76,7 @@ language plpgsql
 as $$
 declare
   c_previous constant float8 := nullif(current_setting('mdm.sweep_seconds', true), '')::float8;
-  -- This sweep may have waited for a migration's lock, so the cost that counts can only double from one to the next.
+  -- This sweep may have waited for a migration's lock, so count it as at most twice as slow as the one before.
   c_seconds constant float8 := least(date_part('epoch', p_duration), greatest(2 * c_previous, 0.1));
   c_pause constant interval := make_interval(secs => greatest(least(100 * c_seconds, 0.5), 5 * c_seconds));
   c_until constant timestamptz := clock_timestamp() + least(c_pause, mdm._longest_sweep_pause());

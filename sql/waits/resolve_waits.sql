@@ -49,5 +49,5 @@ $$;
 
 comment on function mdm.resolve_waits() is
   'Makes up to 1,000 jobs due whose waits or batches are over, and returns how many. next_at says when to call again '
-  'within the next minute, or is NULL. Call it also after the notification schedules on channel mdm_jobs. Runners do '
+  'within the next minute, or is NULL. Call it also when channel mdm_jobs has the payload "schedules". Runners do '
   'that, and maintenance calls it too.';

@@ -26,5 +26,12 @@ def test_every_thread_is_listed():
     assert [path for path in files if f"`{path}`" not in TEXT] == []
 
 
+def test_services_have_the_names_of_their_threads():
+    sources = "".join(path.read_text("utf-8") for path in WORKER.rglob("*.py"))
+    names = re.findall(r'super\(\).__init__\("(\w+)", ', sources)
+    assert "fetcher" in names
+    assert [name for name in names if f"| `{name}` |" not in TEXT] == []
+
+
 def test_every_cause_of_a_failed_commit_is_listed():
     assert set(re.findall(r"^\| `([A-Z_]+)` ", TEXT, re.MULTILINE)) == set(Cause.__members__)

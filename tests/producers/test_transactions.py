@@ -110,7 +110,7 @@ def test_typed_options_and_settings_match_the_sql_functions(conn: Connection) ->
     assert options == keys - {"job_kind", "payload", "actor_principal_id"}
     with pytest.raises(psycopg.Error) as unknown:
         conn.execute("""select mdm.enqueue_jobs('[{"job_kind": "reindex", "retries": 3}]')""")
-    assert unknown.value.diag.message_hint.endswith("of mdm.enqueue_job without p_, and expires_after.")
+    assert unknown.value.diag.message_hint.endswith("of mdm.enqueue_job without p_, expires_after and max_wait.")
     with pytest.raises(psycopg.Error) as refused:
         make_kind(conn, "ship_order", retries=3)
     known = re.findall(r"\w+", str(refused.value.diag.message_hint).partition(".")[0].removeprefix("The settings are "))

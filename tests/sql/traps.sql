@@ -1,4 +1,4 @@
--- Traps for functions that look names up in their caller's search path (B62): everyday tables, functions and operators that raise EV001.
+-- Traps for functions that look names up in their caller's search path: everyday tables, functions and operators that raise EV001.
 create schema evil;
 grant usage on schema evil to public;
 create table evil.aa_job (like mdm.aa_job);

@@ -8,7 +8,7 @@ from typing import Final
 
 from devkit.manual.catalog import Function
 from devkit.manual.markup import prose, short_types
-from devkit.manual.sql_index import ENGINE, ESSENTIALS, KINDS, PARAMETERS
+from devkit.manual.sql_index import ENGINE, ESSENTIALS, KINDS, OWN_PARAMETERS, PARAMETERS
 
 SENTENCE_END: Final = re.compile(r"(?<=\.) (?=[A-Za-z\"])")
 PARAMETER: Final = re.compile(r"(p_\w+) (.+?)(?: DEFAULT (.+?))?(?=, (?:IN )?p_|$)")
@@ -44,6 +44,7 @@ def render_engine(functions: Sequence[Function]) -> str:
         "result columns. See also the [functions of the built-in kinds](kind-functions.md), "
         "[error codes](sqlstates.md) and [tables and views](tables.md).\n",
         *_groups(ENGINE, functions),
+        *_by_role(ENGINE, functions),
     ]
     return "\n".join(parts)
 
@@ -55,6 +56,7 @@ def render_kinds(functions: Sequence[Function]) -> str:
         "These exist unless you installed with `--engine`. Each section starts with the functions for applications; "
         "those that take a lease are for the kind's handler. See also the [queue's own functions](functions.md).\n",
         *_groups(KINDS, functions),
+        *_by_role(KINDS, functions),
     ]
     return "\n".join(parts)
 
@@ -76,9 +78,18 @@ def _groups(groups: Mapping[str, str], functions: Sequence[Function]) -> Iterato
                 yield from _function(overload)
 
 
+def _by_role(groups: Mapping[str, str], functions: Sequence[Function]) -> Iterator[str]:
+    listed = [function for function in functions if function.name in _names(groups)]
+    yield "## Functions by role\n"
+    for role in sorted({role for function in listed for role in function.roles if role.startswith("mdm_")}):
+        granted = sorted({function.name for function in listed if role in function.roles})
+        yield f"**`{role}`:** {', '.join(map(_link, granted))}\n"
+
+
 def _function(function: Function) -> Iterator[str]:
     parameters = PARAMETER.findall(function.arguments)
-    meanings = {name: [PARAMETERS.get(name, "")] for name, _, _ in parameters}
+    usual = PARAMETERS | OWN_PARAMETERS.get(function.name, {})
+    meanings = {name: [usual.get(name, "")] for name, _, _ in parameters}
     description: list[str] = []
     errors: list[str] = []
     for sentence in SENTENCE_END.split(function.comment):

@@ -120,3 +120,18 @@ PARAMETERS: Final = {
     "p_then": "The callback job.",
     "p_worker_id": "Identifies the worker's process.",
 }
+# Parameters whose name means something else in other functions.
+OWN_PARAMETERS: Final = {
+    "note_upkeep": {"p_part": "The maintenance task.", "p_jobs": "How many jobs it has handled."},
+    "write_audit": {"p_payload": "The details of the event."},
+    **{
+        name: {"p_key": "The signal's key.", "p_value": "What the waiting jobs get.", "p_keep": "How long to keep it."}
+        for name in ("send_signal", "put_signal", "get_signal")
+    },
+    "put_value": {
+        "p_name": "The value's name within its tenant.",
+        "p_value": "The bytes to store.",
+        "p_keep": "How long to keep it.",
+        "p_is_final": "Whether to refuse later changes.",
+    },
+}

@@ -304,7 +304,7 @@ def test_recovery_runs_every_third_of_the_shortest_ttl(
     wait = threading.Event.wait
 
     def shortened(event: threading.Event, timeout: float | None = None) -> bool:
-        if threading.current_thread().name != "upkeep":
+        if threading.current_thread().name != "maintenance":
             return wait(event, timeout)
         pauses.append(timeout)
         return wait(event, 0.05)

@@ -1,4 +1,4 @@
-"""Lets a process live ten times as fast: its monotonic clock, as Python reads it, and the waits of its threads."""
+"""Makes a process's monotonic clock run ten times as fast, and shortens the waits of its threads to match."""
 
 import threading
 import time

@@ -31,7 +31,7 @@ class Maintenance(Service):
     """Runs maintenance periodically. Several processes may do so at once."""
 
     def __init__(self, config: RunnerConfig, kinds: Kinds, reporter: Reporter, outages: OutageTracker) -> None:
-        super().__init__("upkeep", config, outages)
+        super().__init__("maintenance", config, outages)
         self._kinds = kinds
         self._reporter = reporter
         self._cleaned_at = monotonic()
