@@ -72,7 +72,8 @@ class Wait:
         except Mismatch as mismatch:
             decoder.mismatches.append(str(mismatch))
         if decoder.mismatches:
-            raise PermanentError(f"wait {self.name!r}: {decoder.mismatches[0]}: correct `returns`, and replay the job")
+            remedy = "`returns` or the signal" if any("signal" in each for each in self.items) else "`returns`"
+            raise PermanentError(f"wait {self.name!r}: {decoder.mismatches[0]}: correct {remedy}, and replay the job")
         return result
 
 
