@@ -24,6 +24,7 @@ from kombu.utils.encoding import bytes_to_str, ensure_bytes
 from jobrunner.celery import internals
 from jobrunner.celery.chords import Chords, membership
 from jobrunner.celery.connections import is_outage
+from jobrunner.celery.control import revocation_name
 from jobrunner.celery.current import Phase, current_run, inherited_tenant
 from jobrunner.celery.db import Database, Part, Value
 from jobrunner.celery.messages import task_ids
@@ -77,16 +78,17 @@ class Backend(KeyValueStoreBackend):
             self._database.delete(names, tenant_id)
 
     def _choose(self, values: list[Value]) -> Value:
-        """Pick a task's result among those of several tenants. A revocation may not have known the task's tenant."""
+        """Pick a task's state among those of several tenants. A producer may have stored one without knowing whose."""
         run = current_run()
         own = [each for each in values if run and each.tenant_id == run.tenant_id]
         if len(values) == 1 or own:
             return (own or values)[0]
-        real = [each for each in values if self.decode(each.content).get("status") != states.REVOKED]
-        real = [each for each in real if each.tenant_id or not each.is_old] or real
-        if len(real) > 1:
+        state_of = {each.tenant_id: self.decode(each.content).get("status") for each in values}
+        ended = [each for each in values if state_of[each.tenant_id] in (states.SUCCESS, states.FAILURE)]
+        ended = [each for each in ended if each.tenant_id or not each.is_old] or ended
+        if len(ended) > 1:
             raise UsageError(f"several tenants have {values[0].name}: use unique task IDs, or a login bound to one")
-        return (real or values)[0]
+        return max(ended or values, key=lambda each: (bool(each.tenant_id), state_of[each.tenant_id] == states.REVOKED))
 
     def _store_result(
         self, task_id: str | None, result: Any, state: str, traceback: Any = None, request: Any = None, **_: Any
@@ -128,7 +130,11 @@ class Backend(KeyValueStoreBackend):
         if run and (task_id == run.message.id or run.follows_message):
             tenant_id = run.tenant_of_followers()
             return [tenant_id if run.may_use(tenant_id) else run.tenant_id]
-        known = [each.tenant_id for each in self._database.find([name])]
+        if (sent := self._database.last_sent) and sent.id == task_id:  # in a receiver of after_task_publish
+            return [sent.tenant_id]
+        # A revocation has located its task already.
+        stored = self._database.find([name, revocation_name(task_id)])
+        known = [each.tenant_id for each in stored if each.name == name] or [each.tenant_id for each in stored]
         if known and not (run and run.tenant_id in known):
             return known
         if run and run.tenant_id:

@@ -76,6 +76,8 @@ def send(app: Any, connections: Connections, entry: Entry, job: Job, ctx: Contex
     options = {**entry.options, "headers": {**entry.options.get("headers", {}), "celery_beat_task": True}}
     if isinstance(options.get("expires"), int | float):  # this job may have waited behind others
         options["expires"] = job.available_at + timedelta(seconds=options["expires"])
+    if job.tenant_id:  # a login that is bound to a tenant can enqueue this kind too
+        options["job_options"] = {**options.get("job_options", {}), "tenant_id": job.tenant_id}
     with connections.pinned(ctx.connection()):
         app.signature(entry.task).apply_async(args, kwargs, **options)
 

@@ -91,7 +91,7 @@ class Control(control.Control):
         for task_id in revoked:
             places = [each for each in found if each.id == task_id]
             for tenant_id in _tenants({each.tenant_id for each in places} or of_login):
-                self._database.put(_name(task_id), content, KEPT.total_seconds(), tenant_id)
+                self._database.put(revocation_name(task_id), content, KEPT.total_seconds(), tenant_id)
             goes_on = any(each.is_running for each in places) and not arguments.get("terminate")
             if not goes_on:
                 self._mark_as_revoked(task_id)
@@ -114,7 +114,7 @@ class Control(control.Control):
 
 def find_revocation(database: Database, run: Run) -> Revocation | None:
     """Return the latest of a task's strongest revocations, by its ID or its stamps."""
-    names = [_name(run.message.id), *_stamp_names(run.message.headers.get("stamps") or {})]
+    names = [revocation_name(run.message.id), *_stamp_names(run.message.headers.get("stamps") or {})]
     found = []
     for content in database.revocations(names, run.tenant_id):
         text, terminate, signal = json.loads(content)
@@ -136,7 +136,7 @@ def _tenants(known: Any) -> list[str | None]:
     return [own] if own else list(known or [None])
 
 
-def _name(task_id: str) -> str:
+def revocation_name(task_id: str) -> str:
     return f"celery-revoked-{task_id}"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -92,6 +93,15 @@ class Database:
 
     def __init__(self, connections: Connections) -> None:
         self.connections = connections
+        self._thread = threading.local()
+
+    @property
+    def last_sent(self) -> Location | None:
+        """The task that this thread has sent last. `locate` would take longer, and miss it until it is committed."""
+        return getattr(self._thread, "sent", None)
+
+    def note_sent(self, task_id: str, tenant_id: str | None) -> None:
+        self._thread.sent = Location(task_id, tenant_id, is_running=False)
 
     def atomically(self, work: Callable[[], T]) -> T:
         """Call a function whose statements share one transaction. It may be called again after an outage."""

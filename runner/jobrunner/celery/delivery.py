@@ -28,6 +28,7 @@ REPORTS: Final = {
     "mark_as_retry": states.RETRY,
     "mark_as_revoked": states.REVOKED,
 }
+CALLING_TASKS: Final = ("celery.map", "celery.starmap")  # the other built-in tasks only send
 
 _RECEIVED_LOGGER: Final = logging.getLogger("celery.worker.strategy")
 
@@ -128,6 +129,13 @@ class Delivery:
             return functools.partial(self._fail, returned, info)
         is_ignored = context.get("ignore_result") or self._task.ignore_result
         return functools.partial(self._succeed, None if is_ignored else returned, summary, seconds)
+
+    def called_task(self) -> str:
+        """Return the name of the task whose function does the work, which differs for `map` and `chunks`."""
+        request = self._request
+        if self._task.name not in CALLING_TASKS:
+            return str(self._task.name)
+        return str(self._app.signature(request.args[0] if request.args else request.kwargs["task"]).type.name)
 
     def revoke(self, signal: int | None = None) -> Ending:
         """Report a revocation, with its signal if that has ended the task."""

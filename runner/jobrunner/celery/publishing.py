@@ -88,6 +88,7 @@ class Publisher:
             **internals.serialize(body, headers, options),
         )
         outgoing = Outgoing(message, {**self._job_of(message, body), "values": values})
+        self._database.note_sent(message.id, job_options.get("tenant_id"))
         if run and is_retry:
             run.retry = outgoing
         elif run and run.phase is Phase.COLLECTING:

@@ -34,7 +34,6 @@ MAX_CRASHES: Final = 3  # of a task with acks_late, after the first
 SPARE_ATTEMPTS: Final = 10
 MAX_RETRY_SECONDS: Final = 24 * 3600  # the default max_delay
 MAX_RETRY_BYTES: Final = 2**20
-CALLING_TASKS: Final = ("celery.map", "celery.starmap")  # the other built-in tasks only send
 
 
 class Executor:
@@ -202,8 +201,8 @@ class _Attempt:
     @contextmanager
     def around_body(self, task: Any) -> Iterator[None]:
         phase = self._run.phase
-        if self._is_traced(task) and task.name not in CALLING_TASKS:
-            phase = Phase.COLLECTING if is_built_in(task.name) else Phase.BODY
+        if self._is_traced(task):
+            phase = Phase.COLLECTING if is_built_in(self._delivery.called_task()) else Phase.BODY
         with self._run.during(phase):
             yield
 

@@ -94,6 +94,19 @@ def test_replacement_survives_the_rollback_of_its_task(joined, session):
     assert result.get() == 8
 
 
+def test_call_in_a_chunk_joins_its_transaction(joined, session, conn):
+    @joined.task(name="pass_on")
+    def pass_on(number):
+        joined.app.tasks["double"].delay(number)
+        session.commit() if number else session.rollback()
+
+    joined.deploy()
+    pass_on.chunks([[0], [1]], 2).delay()
+    session.commit()
+    joined.work()
+    assert [job["payload"]["args"] for job in all_jobs(conn)[1:]] == [{"x": 1}]
+
+
 def test_task_or_call_can_commit_at_once_and_a_revocation_always_does(joined, session, conn):
     at_once = {"transactional": False}
     locking = joined.task(name="locking", job_options=at_once)(lambda: None)

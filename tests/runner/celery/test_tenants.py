@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import psycopg
 import pytest
-from celery import chord, group
+from celery import chord, group, signals
 from psycopg.types.json import Jsonb
 
 from celerykit import all_jobs, fates, shop_of
@@ -78,6 +78,7 @@ def test_runner_gives_a_handwritten_message_no_other_tenant(shop, echo, conn, co
         chord([of(tenant, echo.s())], foreign()),
         signature("celery.chord_unlock", ["group", echo.s()], {"result": [secret.as_tuple()]}, max_retries=0),
         signature("celery.chord", [[foreign()], echo.s()]),
+        signature("celery.starmap", [signature("celery.chord"), [[[foreign()], echo.s()]]]),
     ):
         canvas.delay()
     # The bound login copies these messages, and so avoids every check in Python.
@@ -92,12 +93,75 @@ def test_runner_gives_a_handwritten_message_no_other_tenant(shop, echo, conn, co
     assert "sender of this canvas" in str([job["last_error"] for job in all_jobs(conn)])
 
 
-def test_worker_cannot_write_the_tenants_of_a_sender(shop, echo, conn):
+def test_tenants_of_a_sender_can_be_neither_written_nor_dropped_nor_passed_on(shop, echo, conn, tenant, other):
     shop.deploy()
-    echo.delay()
+    (of(tenant, echo.s()) | of(other, echo.s())).delay()
     job = claim_one(conn, "echo")
+    lease = {"job_id": job["id"], "lease_no": job["lease_no"]}
+    name = "jobrunner.sender"
     with refused("MJ005"):
-        call(conn, "save_step", job_id=job["id"], lease_no=job["lease_no"], name="jobrunner.sender", value=Jsonb({}))
+        call(conn, "save_step", **lease, name=name, value=Jsonb({}))
+    with refused("MJ005"):
+        call(conn, "save_step_text", **lease, name=name, text="{}")
+    with refused("MJ005"):
+        steps = [[job["id"]], [job["lease_no"]], [Jsonb({name: {}})]]
+        conn.execute("select mdm.save_steps(%s::bigint[], %s::bigint[], %s::jsonb[])", steps)
+    call(conn, "forget_steps", **lease, names=[name])
+    call(conn, "continue_job", **lease, job=Jsonb({"payload": job["payload"]}))
+    call(conn, "stop_job", job_id=job["id"])
+    call(conn, "replay_job", job_id=job["id"])
+    shop.work()
+    # The successor has the same message, but nobody has vouched for it.
+    assert [(each["tenant_id"], each["status"]) for each in all_jobs(conn)] == [
+        (tenant, "done"),
+        (tenant, "dlq"),
+        (other, "done"),
+    ]
+
+
+def test_periodic_task_that_a_tenant_starts_runs_for_that_tenant(shop, echo, conn, connect, tenant):
+    shop.conf.beat_schedule = {"nightly": {"task": "echo", "schedule": 3600}}
+    shop.deploy()
+    bind_to_tenant(conn, "test_mdm_producer", tenant)
+    enqueue(connect(role="mdm_producer"), "beat:nightly", tenant_id=tenant)
+    shop.work()
+    assert [(job["job_kind"], job["tenant_id"]) for job in all_jobs(conn)] == [
+        ("beat:nightly", tenant),
+        ("echo", tenant),
+    ]
+
+
+@pytest.mark.parametrize("when", ["before", "after"])
+def test_state_that_the_sender_stores_gives_way_to_the_result(shop, echo, conn, tenant, when):
+    def mark_as_sent(headers, **_):
+        shop.app.backend.store_result(headers["id"], None, "SENT")
+
+    shop.deploy()
+    signal = getattr(signals, f"{when}_task_publish")
+    signal.connect(mark_as_sent)
+    try:
+        result, revoked = (of(tenant, echo.s(7)).delay(), of(tenant, echo.s()).set(expires=-1).delay())
+    finally:
+        signal.disconnect(mark_as_sent)
+    assert result.state == "SENT"
+    shop.work()
+    assert (result.get(timeout=60), revoked.state) == (7, "REVOKED")
+    if when == "after":
+        assert rows(conn, "select distinct tenant_id from mdm.aa_job_value") == [{"tenant_id": tenant}]
+
+
+def test_bound_login_inspects_only_its_own_tasks(shop, echo, dsn, conn, tenant, other):
+    shop.deploy()
+    for each in (tenant, other):
+        for countdown in (0, 0, 3600):
+            of(each, echo.s()).apply_async(countdown=countdown, task_id="same")
+    conn.execute("select mdm.claim_job('runner', '{echo}', %s, 1)", [[tenant]])
+    conn.execute("select mdm.claim_job('runner', '{echo}', %s, 1)", [[other]])
+    bind_to_tenant(conn, "test_mdm_worker", tenant)
+    database = shop.jobs._executor.database
+    assert [len(database.inspect(question)) for question in ("claimed", "scheduled")] == [1, 1]
+    assert database.inspect("length", queue="celery") == [{"length": 1}]
+    assert {each.tenant_id for each in database.locate(["same"])[0]} == {str(tenant)}
 
 
 @pytest.mark.parametrize("is_bound", [False, True])
