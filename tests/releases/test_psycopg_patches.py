@@ -9,7 +9,7 @@ from importlib.metadata import version
 import pytest
 
 from releases.versions import UV, execute
-from servers.cluster import ROOT
+from servers.cluster import CLUSTERS, ROOT
 
 pytestmark = pytest.mark.any_version
 
@@ -18,6 +18,19 @@ TESTS = (
     "tests/runner/worker/test_heartbeats.py::test_heartbeat_cancels_a_handler_whose_lease_is_lost",
     "tests/runner/worker/test_writes.py::test_endless_statement_is_stopped",
 )
+# The inner run copies this run's migrated cluster. Making one would cost more than its tests.
+PROGRAM = """
+import os, sys, psycopg, pytest
+
+class SharedClusters:
+    inherited = {{{clusters!r}: os.environ[{clusters!r}]}}
+
+    def pytest_sessionstart(self):
+        os.environ.update(self.inherited)
+
+assert psycopg.__version__.startswith({version!r})
+sys.exit(pytest.main(sys.argv[1:], [SharedClusters()]))
+"""
 
 
 def patches():
@@ -36,11 +49,7 @@ def test_statements_can_be_cancelled(patch, tmp_path):
     execute(UV, "pip", "install", "--python", sys.executable, "--no-deps", "--target", tmp_path, *packages)
     outer = ("PYTEST_", "JOBRUNNER_TEST_COUNTS")
     environ = {name: value for name, value in os.environ.items() if not name.startswith(outer)}
-    program = (
-        "import psycopg, pytest, sys;"
-        f"assert psycopg.__version__.startswith({patch.rstrip('*')!r});"
-        "sys.exit(pytest.main(sys.argv[1:]))"
-    )
+    program = PROGRAM.format(clusters=CLUSTERS, version=patch.rstrip("*"))
     command = [sys.executable, "-c", program, "-q", "-p", "no:cacheprovider", *TESTS]
     done = subprocess.run(
         command, cwd=ROOT, env={**environ, "PYTHONPATH": str(tmp_path)}, capture_output=True, text=True

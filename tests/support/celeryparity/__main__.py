@@ -12,13 +12,12 @@ from time import monotonic, sleep
 from celery import chord
 from psycopg.conninfo import conninfo_to_dict
 
-from celeryparity.scenarios import SCENARIOS, STAGES, UNSENT
+from celeryparity.scenarios import PATIENCE_SECONDS, SCENARIOS, STAGES, UNSENT
 from celeryparity.site import REDIS, app, note, noted
 from chaos.proxy import Gate, Proxy
 
 PROCESSES = "3"
 QUEUES = "celery,mail,named_by_the_worker"
-PATIENCE_SECONDS = 90
 
 
 def eventually(condition, what):
@@ -85,6 +84,8 @@ class Play:
 
     def perform(self):
         self.scenario.run(self)
+
+    def wait_until_over(self):
         for letter, outcome in self.scenario.outcomes.items():
             if outcome != UNSENT:
                 self.wait_until_ready(letter)
@@ -117,10 +118,15 @@ def main():
     try:
         eventually(lambda: noted("worker") or worker.poll() is not None, "the worker")
         assert worker.poll() is None
+        if REDIS:  # Celery subscribes to its commands only after worker_ready, and would miss a revocation
+            eventually(lambda: app.control.ping(limit=1), "the worker's remote control")
         plays = [Play(name, worker, proxy) for name in SCENARIOS]
         with ThreadPoolExecutor(len(plays)) as threads:
             for name in STAGES:
-                list(threads.map(Play.perform, [each for each in plays if each.scenario.stage == name]))
+                staged = [each for each in plays if each.scenario.stage == name]
+                list(threads.map(Play.perform, staged))
+                for each in staged:
+                    each.wait_until_over()
         print(json.dumps({"worker": noted("worker"), **{each.name: each.report() for each in plays}}))
     finally:
         worker.kill()

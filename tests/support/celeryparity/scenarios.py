@@ -19,6 +19,8 @@ SCENARIOS = {}
 # The scenarios of a stage run together. Once Celery has sent a child a signal, it takes its crash for a revocation.
 STAGES = ("first", "signals", "lost retry", "lost chain", "last")
 UNSENT = "PENDING None"
+PATIENCE_SECONDS = 90
+LIMIT_SECONDS = 3  # in which a task gets from its start to its first statement, even on a busy machine
 
 
 def scenario(on_celery=None, is_ordered=True, is_killed=False, stage="first", **outcomes):
@@ -95,22 +97,22 @@ def odd_options(s):
 
 @scenario(a="SUCCESS 'tidy'")
 def soft_limit(s):
-    s.a("tidy", soft_time_limit=1).delay()
+    s.a("tidy", soft_time_limit=LIMIT_SECONDS).delay()
 
 
 @scenario(a="FAILURE TimeLimitExceeded", b="FAILURE TimeLimitExceeded", is_killed=True)
 def hard_limit(s):
-    (s.a("tidy", time_limit=1, link_error=[s.alert]) | s.b("echo")).delay()
+    (s.a("tidy", time_limit=LIMIT_SECONDS, link_error=[s.alert]) | s.b("echo")).delay()
 
 
 @scenario(a="FAILURE TimeLimitExceeded", b="FAILURE TimeLimitExceeded", is_killed=True)
 def hard_limit_that_the_task_catches(s):
-    (s.a("swallow", time_limit=1) | s.b("echo")).delay()
+    (s.a("swallow", time_limit=LIMIT_SECONDS) | s.b("echo")).delay()
 
 
 @scenario(a="FAILURE TimeLimitExceeded", is_killed=True)
 def hard_limit_in_custom_call(s):
-    s.a("locked", time_limit=1).delay()
+    s.a("locked", time_limit=LIMIT_SECONDS).delay()
 
 
 # -- revocations
@@ -129,7 +131,7 @@ def revoked_before_it_is_sent(s):
 def revoked_while_it_runs(s):
     s.a("wait", s.id("go"), "on").delay()
     s.wait_for("a", "started")
-    s.control.revoke(s.id("a"), reply=True, limit=1)
+    s.control.revoke(s.id("a"), reply=True, limit=1, timeout=PATIENCE_SECONDS)
     assert s.state("a") == "PENDING"
     s.note("go", "on")
 

@@ -22,5 +22,5 @@ def note(subject, event):
 
 def noted(subject):
     with open(os.environ["PARITY_LOG"]) as log:
-        entries = [json.loads(line) for line in log if line.endswith("\n")]
-    return [event for about, event in entries if about == subject]
+        start = f"[{json.dumps(subject)},"
+        return [json.loads(line)[1] for line in log if line.startswith(start) and line.endswith("\n")]

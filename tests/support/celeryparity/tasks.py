@@ -8,6 +8,7 @@ from time import sleep
 
 from celery import Task, signals
 from celery.exceptions import SoftTimeLimitExceeded
+from celery.worker.request import Request
 
 from celeryparity import site
 from celeryparity.site import app, note, noted
@@ -28,14 +29,21 @@ for each in WORKER_SIGNALS:
 signals.after_task_publish.connect(lambda headers, **_: note(f"{headers['id']} sent", "by a worker"), weak=False)
 
 
+class Accepting(Request):
+    def on_accepted(self, pid, time_accepted):
+        super().on_accepted(pid, time_accepted)
+        note(f"{self.id} accepted", pid)
+
+
 def task(function=None, **options):
     if function is None:
         return partial(task, **options)
-    return app.task(function, name=function.__name__, bind=True, **options)
+    return app.task(function, name=function.__name__, bind=True, Request=Accepting, **options)
 
 
-def die():
-    sleep(0.5)  # Celery's pool overlooks the death of a child that it has not yet seen start
+def die(task):
+    """Celery's pool overlooks the death of a child that it has not yet seen start."""
+    wait_for(f"{task.request.id} accepted", os.getpid())
     os._exit(9)
 
 
@@ -108,7 +116,8 @@ def swallow(self):
     try:
         sleep(600)
     except:  # noqa: E722
-        sleep(1)  # by then, Celery has killed the process
+        if site.REDIS:
+            sleep(600)  # Celery's SIGKILL follows its SIGTERM
         return "half"
 
 
@@ -135,13 +144,13 @@ def locked(self):
 
 @task
 def crash(self):
-    die()
+    die(self)
 
 
 @task(acks_late=True, reject_on_worker_lost=True)
 def crash_once(self):
     if noted(self.request.id).count("prerun") == 1:
-        die()
+        die(self)
     return "second time"
 
 
@@ -152,7 +161,7 @@ def leave(self):
 
 class Dying(Task):
     def on_success(self, *args):
-        die()
+        die(self)
 
 
 @task(base=Dying)
