@@ -19,11 +19,16 @@ begin
   case p_question
     when 'runners' then
       return query
-        select jsonb_build_object('runner_id', r.runner_id, 'slots', r.running + coalesce(r.free, 0), 'kinds', (
-          select coalesce(jsonb_object_agg(k.job_kind, k.queue), '{}')
-          from mdm._celery_kinds() k
-          where k.job_kind = any (r.kinds)))
+        select jsonb_build_object(
+          'runner_id', r.runner_id,
+          'slots', r.running + coalesce(r.free, 0),
+          'uptime_seconds', extract(epoch from clock_timestamp() - coalesce(n.started_at, r.seen_at)),
+          'kinds', (
+            select coalesce(jsonb_object_agg(k.job_kind, k.queue), '{}')
+            from mdm._celery_kinds() k
+            where k.job_kind = any (r.kinds)))
         from mdm.job_runners() r
+        left join mdm.aa_job_known_runner n on n.runner_id = r.runner_id
         where r.seen_at is not null;
     when 'claimed', 'scheduled' then
       return query

@@ -53,7 +53,8 @@ def _reply(app: Any, question: str, arguments: Row, name: str, runners: list[Any
     if question == "stats":
         pids = [pid for runner in runners if (pid := _pid(runner))]
         pool = {"max-concurrency": sum(runner["slots"] for runner in runners), "processes": pids}
-        return {"pid": min(pids, default=None), "pool": pool, "total": {}}
+        uptime = int(max(runner["uptime_seconds"] for runner in runners))
+        return {"pid": min(pids, default=None), "pool": pool, "total": {}, "uptime": uptime}
     if question == "active_queues":
         return [_queue(app, queue).as_dict(recurse=True) for queue in sorted(set(filter(None, kinds.values())))]
     if question == "registered":

@@ -133,7 +133,9 @@ def test_inspect_ping_and_queue_lengths_come_from_the_database(shop, add, dsn, c
             assert [each["request"]["id"] for each in inspect.scheduled()[here]] == [later.id]
             assert [queue["name"] for queue in inspect.active_queues()[here]] == ["celery"]
             assert (inspect.registered(), inspect.reserved()) == ({here: ["add", "wait"]}, {here: []})
-            assert inspect.stats()[here]["pool"]["max-concurrency"] >= 1
+            conn.execute("update mdm.aa_job_known_runner set started_at = now() - interval '1 day'")
+            stats = inspect.stats()[here]
+            assert (stats["pool"]["max-concurrency"] >= 1, stats["uptime"] // 86400) == (True, 1)
             assert shop.app.control.ping([here, "celery@no-such-host"]) == [{here: {"ok": "pong"}}]
             with shop.app.connection_or_acquire() as connection:
                 declare = connection.default_channel.queue_declare
