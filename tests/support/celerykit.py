@@ -55,7 +55,6 @@ def shop_of(dsn: str, **options: Any) -> Iterator[Shop]:
     try:
         yield shop
     finally:
-        shop.jobs._connections.close()
         shop.app.close()
 
 

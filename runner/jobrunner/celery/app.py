@@ -99,6 +99,7 @@ class CeleryJobs(Jobs):
         check_backend = partial(leftovers.check_result_backend, app)
         make_backend = partial(Backend, app, database, chords)
         internals.replace_backend(app, make_backend, check_backend, publisher.refuse_endless_wait)
+        internals.on_close(app, self._connections.close)
         internals.on_beat_start(app, self._prepare_beat)
 
     def __getitem__(self, kind: str) -> Handler:

@@ -6,7 +6,6 @@ import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import date, time, timedelta
 from decimal import Decimal
-from functools import lru_cache
 from itertools import count
 from math import isfinite
 from typing import Any, Final
@@ -34,9 +33,12 @@ def shown_kwargs(kwargs: Mapping[str, Any]) -> dict[str, Any]:
     return {_text(name): _shown(value, count(), 0) for name, value in kwargs.items()}
 
 
-@lru_cache(maxsize=1024)
 def _signature(task: Any) -> inspect.Signature:
-    return inspect.signature(task.run)
+    """Kept with the task, because a cache would keep its application and that one's connections alive."""
+    if not hasattr(task, "_jobrunner_signature"):
+        task._jobrunner_signature = inspect.signature(task.run)
+    signature: inspect.Signature = task._jobrunner_signature
+    return signature
 
 
 def _shown(value: Any, seen: Iterator[int], depth: int) -> Any:

@@ -195,6 +195,17 @@ def replace_backend(
     vars(app._local).pop("backend", None)
 
 
+def on_close(app: Any, call: Callable[[], None]) -> None:
+    """Call a function when the application is closed, as at the end of its with block."""
+    close = app.close
+
+    def close_both() -> None:
+        call()
+        close()
+
+    app.close = close_both
+
+
 def on_beat_start(app: Any, call: Callable[[], None]) -> None:
     """Call a function when `celery beat` starts for this application."""
 

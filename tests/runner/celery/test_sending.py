@@ -1,6 +1,7 @@
 """Sending Celery tasks: transactions, payloads, queues and priorities."""
 
 import asyncio
+import gc
 import os
 import threading
 from datetime import UTC, datetime, timedelta
@@ -195,6 +196,21 @@ def test_own_connection_is_replaced_after_the_server_has_closed_it(shop, add, co
     conn.execute("select pg_terminate_backend(pid, 9000) from pg_stat_activity where application_name like '% celery'")
     add.delay(1, 1)
     assert len(fates(conn)) == 2
+
+
+@pytest.mark.parametrize("ending", ["closed", "forgotten"])
+def test_application_that_is_no_longer_used_keeps_no_connection(shop, add, dsn, ending):
+    shop.deploy()
+    app = Celery("brief", set_as_current=False)
+    attach(app, dsn=dsn)
+    app.task(add.run, name="add", shared=False, lazy=False).delay(1, 2)
+    [connection] = app._jobrunner_jobs._connections._pool._idle[os.getpid()]
+    if ending == "closed":
+        app.close()
+    else:
+        del app
+        gc.collect()
+    assert connection.closed
 
 
 def test_unreachable_database_raises_the_error_of_a_broker(dsn):
