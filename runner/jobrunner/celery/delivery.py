@@ -158,7 +158,7 @@ class Delivery:
         """Fail the task as if its prefork child had died. `retry_on_worker_lost` may send a retry instead."""
         request = self._request
         request.acknowledge()
-        if stored := getattr(request, "_success_was_stored", lambda: None)():
+        if stored := self._stored_success():
             self.abandon()
             self._resume(stored.get("result"))
             return Ending()
@@ -186,6 +186,13 @@ class Delivery:
         if isinstance(info.retval, Retry):
             return Ending(error=info.retval.exc, is_retry=True)
         return Ending(error=info.retval, is_requeued=self._is_requeued)
+
+    def _stored_success(self) -> Mapping[str, Any] | None:
+        """Return the result of a task that succeeded before its process died. Celery looks only from 5.7 on."""
+        if self._request.request_dict.get("ignore_result") or self._task.ignore_result:
+            return None
+        meta = self._task.backend.get_task_meta(self._request.id, cache=False)
+        return meta if meta["status"] == states.SUCCESS else None
 
     def _resume(self, result: Any) -> None:
         """Send the followers of a task whose process died between the backend's write and our commit."""

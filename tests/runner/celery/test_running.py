@@ -19,7 +19,6 @@ from celery.exceptions import (
     TimeLimitExceeded,
     WorkerLostError,
 )
-from celery.worker.request import Request
 from kombu import Queue
 from psycopg.conninfo import make_conninfo
 from psycopg.types.json import Jsonb
@@ -252,7 +251,7 @@ def test_followers_are_sent_once_although_the_runner_dies_before_its_commit(shop
     assert fates(conn) == [("first", "pending")]
     make_due(conn, all_jobs(conn)[0]["id"])
     shop.work()
-    has_succeeded = acks_late or (backend and hasattr(Request, "_success_was_stored"))
+    has_succeeded = acks_late or backend
     assert noted == ([(7,)] if has_succeeded else [])
     assert not has_succeeded or result.parent.state == "SUCCESS"
 
