@@ -22,7 +22,7 @@ from kombu.exceptions import EncodeError
 from kombu.utils.encoding import bytes_to_str, ensure_bytes
 
 from jobrunner.celery import internals
-from jobrunner.celery.chords import Chords, membership
+from jobrunner.celery.chords import Chords, memberships
 from jobrunner.celery.connections import is_outage
 from jobrunner.celery.control import revocation_name
 from jobrunner.celery.current import Phase, current_run, inherited_tenant
@@ -68,7 +68,9 @@ class Backend(KeyValueStoreBackend):
         return [self._choose(found[name]).content if name in found else None for name in names]
 
     def set(self, key: bytes, value: str | bytes) -> None:
-        self._database.put(bytes_to_str(key), ensure_bytes(value), self.expires or None, inherited_tenant())
+        name = bytes_to_str(key)
+        if not self._chords.has_just_put(name):  # `save()` of a header that `apply_chord` has saved
+            self._database.put(name, ensure_bytes(value), self.expires or None, inherited_tenant())
 
     def delete(self, key: bytes) -> None:
         self._delete([bytes_to_str(key)])
@@ -257,7 +259,7 @@ class Backend(KeyValueStoreBackend):
                     database.put(failed, b"", self._chords.seconds, run.tenant_id if run else None)
                     self._fail_chord(group_id, body, error)
                 return
-        self._delete([chord, added, failed, membership(group_id)])
+        self._delete([chord, added, failed, *memberships(group_id)])
 
     def _members(self, chord: str) -> list[tuple[str, str, Any]]:
         """Return the ID, state and result of each. A failure that another task noted for a member counts least."""

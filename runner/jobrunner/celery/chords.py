@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping
+from collections import deque
+from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import cache
@@ -13,6 +14,7 @@ from jobrunner.celery.current import current_run
 from jobrunner.celery.db import Database, new_value
 
 MIN_SECONDS: Final = timedelta(days=7).total_seconds()  # after its latest member, time for a replay
+RECENT_VALUES: Final = 1000
 
 
 class Chords:
@@ -32,13 +34,21 @@ class Chords:
     def put_with_next_member(self, name: str, content: bytes) -> None:
         """Celery describes a chord just before it sends a member."""
         vars(self._thread).setdefault("values", []).append(new_value(name, content, self.seconds))
+        vars(self._thread).setdefault("recent", deque(maxlen=RECENT_VALUES)).append(name)
 
-    def take_values(self, headers: Mapping[str, Any], followers: Mapping[str, Any]) -> list[dict[str, Any]]:
-        """Return the values to store with a message."""
+    def has_just_put(self, name: str) -> bool:
+        """Return whether this thread's transaction may have locked a value, so that writing it again would hang."""
+        return name in vars(self._thread).get("recent", ())
+
+    def take_values(self) -> list[dict[str, Any]]:
+        """Return the values that were waiting for this thread's next message."""
         values: list[dict[str, Any]] = vars(self._thread).pop("values", [])
-        if followers.get("chord") and headers.get("group"):
-            values.append(new_value(membership(headers["group"]), b"", self.seconds, is_final=True))
         return values
+
+    def values_of_member(self, group_id: str, *, may_join: bool) -> list[dict[str, Any]]:
+        """Return the value that records a member's tenant."""
+        joined, at_once = memberships(group_id)
+        return [new_value(joined if may_join else at_once, b"", self.seconds, is_final=True)]
 
     @contextmanager
     def acting_for(self, group_id: str) -> Iterator[None]:
@@ -49,7 +59,7 @@ class Chords:
             return
 
         def tenant() -> str | None:
-            tenants = {each.tenant_id for each in self._database.find([membership(group_id)])}
+            tenants = {each.tenant_id for each in self._database.find(memberships(group_id))}
             return run.tenant_id if tenants <= {run.tenant_id} else None
 
         before = run.chord_tenant
@@ -60,6 +70,9 @@ class Chords:
             run.chord_tenant = before
 
 
-def membership(group_id: str) -> str:
-    """Return the name of the value that each tenant with a member has."""
-    return f"celery-chord-tenant-{group_id}"
+def memberships(group_id: str) -> tuple[str, str]:
+    """Return the names of the values that each tenant with a member has.
+
+    A member that is committed at once uses the second, or it would wait for the transaction of its own sender.
+    """
+    return f"celery-chord-tenant-{group_id}", f"celery-chord-tenant-at-once-{group_id}"

@@ -73,12 +73,14 @@ class Publisher:
         if "task" not in headers:
             raise UsageError("task_protocol 1 is not supported: remove that setting")
         leftovers.note_sent(headers["id"])
-        values = self._chords.take_values(headers, body[2])
+        values = self._chords.take_values()
         run = current_run()
         is_retry = run is not None and run.message.is_retried_by(headers)
         queue = self._routing.queue_of(exchange, routing_key)
         job_options = self._job_options(headers["task"], body, options.pop("job_options", None), is_retry=is_retry)
         may_join = job_options.pop("transactional", True)
+        if body[2].get("chord") and headers.get("group"):
+            values += self._chords.values_of_member(headers["group"], may_join=may_join)
         if (priority := self._routing.priority_of(options.get("priority"), queue)) is not None:
             job_options["priority"] = priority
         message = Message(

@@ -139,6 +139,20 @@ def test_rollback_undoes_all_of_a_chord_and_nothing_of_an_added_member(joined, s
     assert sorted(result.get(timeout=60)) == [1, 1, 4, 4]
 
 
+def test_sender_of_a_chord_never_waits_for_its_own_transaction(dsn, session):
+    impatient = make_conninfo(dsn, user="test_mdm_worker", options="-c lock_timeout=20s")
+    with shop_of(dsn, own_dsn=impatient, connection=lambda: session) as shop:
+        echo = shop.task(name="echo")(lambda value: value)
+        shop.deploy()
+        at_once = echo.s(2).set(job_options={"transactional": False})
+        result = chord([echo.s(1), at_once, echo.s(3) | group(echo.s(), echo.s())], echo.s()).delay()
+        result.parent.save()
+        session.commit()
+        shop.work()
+        assert result.get(timeout=60) == [1, 2, [3, 3]]
+        assert shop.app.GroupResult.restore(result.parent.id).get(timeout=60) == [1, 2, [3, 3]]
+
+
 def test_receiver_of_a_workers_signal_does_not_join_a_session(joined, conn):
     def warm_up(**_):
         joined.app.send_task("double", [1])
