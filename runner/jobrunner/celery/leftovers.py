@@ -35,13 +35,12 @@ def check_result_backend(app: Any, url: str) -> None:
     """Warn if results are kept on the server of the broker, which is about to be switched off."""
     brokers = app.conf.broker_write_url or ()
     if _server(url) and _server(url) in map(_server, brokers.split(";") if isinstance(brokers, str) else brokers):
-        remedy = "remove result_backend and CELERY_RESULT_BACKEND; to keep that server for results, remove broker_url"
-        _warn_once("celery_results_on_old_broker", remedy)
+        _warn_of_results()
 
 
 def _check_sent(sender: str, headers: Any = None, **_: Any) -> None:
     if (headers or {}).get("id") not in _sent():
-        _warn_once("celery_task_sent_to_broker", SECOND_APPLICATION, task=sender)
+        _warn_of_task(sender)
 
 
 def _sent() -> deque[str]:
@@ -59,6 +58,15 @@ def _server(url: str) -> str | None:
 
 
 @cache
-def _warn_once(name: str, remedy: str, **fields: str) -> None:
+def _warn_of_results() -> None:
+    """Warn once."""
+    remedy = "remove result_backend and CELERY_RESULT_BACKEND; to keep that server for results, remove broker_url"
     with fields_in_messages():
-        event(logging.WARNING, name, **fields, remedy=remedy)
+        event(logging.WARNING, "celery_results_on_old_broker", remedy=remedy)
+
+
+@cache
+def _warn_of_task(task_name: str) -> None:
+    """Warn once for each task."""
+    with fields_in_messages():
+        event(logging.WARNING, "celery_task_sent_to_broker", task=task_name, remedy=SECOND_APPLICATION)

@@ -98,7 +98,8 @@ def test_bootstep_that_only_connects_signals_is_created(shop):
 
 
 def test_what_still_points_at_the_old_broker_gets_a_warning(shop, add, lines):
-    leftovers._warn_once.cache_clear()
+    leftovers._warn_of_results.cache_clear()
+    leftovers._warn_of_task.cache_clear()
     shop.deploy()
     add.delay(1, 1)
     shop.conf.broker_url = "redis://127.0.0.1:1/0"
