@@ -22,4 +22,5 @@ $$;
 
 comment on function mdm.save_step_text(bigint, bigint, text, text) is
   'Saves a step as save_step does, but keeps its JSON text as it is, with the order of its keys and the form of its '
-  'numbers. With p_text NULL it returns the saved text, or NULL if there is none. Errors: as for save_step.';
+  'numbers. With p_text NULL it returns the saved text, or NULL if there is none. Errors: MJ001 the lease is lost; '
+  'MJ005 an invalid name, or a value over 4 MiB.';

@@ -47,5 +47,6 @@ comment on function mdm.open_waits(jsonb, uuid) is
   'with job_id, lease_no, name, jobs and optionally timeout, until and note. until is all, first (the first item to '
   'end decides) or failure (all, or the first that ends badly); the items that were not waited for get the status '
   'pending. With first, one item may be a sleep. get_history returns the note. A job may have empty waits before the '
-  'one that suspends it. Errors: as for wait_for_jobs; MJ005 also if a wait has ended, or one with first or failure '
-  'has more than 1,000 elements.';
+  'one that suspends it. Errors: MJ001 a lease is lost; MJ003 unknown or disabled kind; MJ005 as for wait_for_jobs, '
+  'or a wait has ended, or one with first or failure has more than 1,000 elements; MJ007 the login is bound to other '
+  'tenants.';

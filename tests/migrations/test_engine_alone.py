@@ -62,6 +62,7 @@ def test_engine_alone_has_no_table_and_no_kind_of_the_platform(engine: psycopg.C
             "aa_audit_log",
             "aa_job",
             "aa_job_bucket",
+            "aa_job_continuation",
             "aa_job_declaration",
             "aa_job_expiry",
             "aa_job_floor",
