@@ -71,6 +71,11 @@ begin
     update mdm.aa_tenant t
     set metadata = v_metadata || jsonb_build_object('rate_limit', v_rate)
     where t.id = p_tenant_id;
+    if v_rate ? p_job_kind and v_kind_rps is null then
+      raise notice 'only Python runners enforce this rate, each by itself, because % has no max_rate_per_tenant',
+        p_job_kind
+      using hint = 'Give the kind a max_rate_per_tenant, and the rate holds for all workers together.';
+    end if;
   end if;
   perform mdm.write_audit('job_kind_changed', p_actor_principal_id, p_tenant_id, 'job_kind', p_job_kind, (
     select jsonb_object_agg(s.key, case when s.value = 'null' then '"null"' else s.value end)
@@ -83,5 +88,6 @@ comment on function mdm.set_tenant_limit(uuid, text, jsonb, uuid) is
   'Limits one tenant''s jobs of a kind. max_running caps concurrent jobs across all runners and overrides the kind''s '
   'max_running_per_tenant; 0 holds all of them. rps and burst set a rate limit in aa_tenant.metadata.rate_limit. rps '
   'defaults to the kind''s max_rate_per_tenant or else 10, and burst to 20. Omitted settings stay, and null removes a '
-  'limit. Audited as job_kind_changed. Errors: MJ003 unknown kind; MJ005 invalid setting or unknown tenant; MJ007 the '
+  'limit. Unless the kind has a max_rate_per_tenant, only Python runners enforce the rate, and a notice says so. '
+  'Audited as job_kind_changed. Errors: MJ003 unknown kind; MJ005 invalid setting or unknown tenant; MJ007 the '
   'login is bound to tenants.';

@@ -108,12 +108,14 @@ grant execute on function
   mdm.extend_jobs(bigint[], bigint[]),
   mdm.sync_holds(text, bigint[], bigint[]),
   mdm.announce_runner(text, text[], uuid[], boolean, int, int),
+  mdm.heartbeat_step(text, text, text[], bigint[], bigint[], jsonb),
   mdm.report_connections(text, boolean),
   mdm.job_kind_settings(text[]),
   mdm.rate_limits(text[]),
   mdm.check_tenants(uuid[])
 to mdm_worker;
 grant execute on procedure mdm.end_job_writes() to mdm_worker;
+grant execute on procedure mdm.heartbeat(text, text[], bigint[], bigint[], jsonb, jsonb) to mdm_worker;
 
 -- Administrators
 grant execute on function

@@ -251,6 +251,9 @@
 \ir ../maintenance/purge_jobs.sql
 \ir ../maintenance/cleanup_step.sql
 \ir ../maintenance/cleanup_jobs.sql
+\ir ../maintenance/_heartbeat.sql
+\ir ../maintenance/heartbeat_step.sql
+\ir ../maintenance/heartbeat.sql
 \ir ../maintenance/_cleanup_job_step.sql
 \ir ../maintenance/run_sql_job_step.sql
 \ir ../maintenance/sql_job_kinds.sql

@@ -48,6 +48,7 @@ LAYERS = (
 # Around each part of the cleanup and each schedule, in the fallback of a sweep or a heartbeat that takes less at a
 # time, around a SQL handler, and around the reaction to a death.
 WHEN_OTHERS = {
+    *("maintenance/heartbeat_step.sql", "maintenance/_heartbeat.sql"),
     "enqueue/_deaths.sql",
     "execution/extend_jobs.sql",
     "schedules/run_schedules.sql",

@@ -1,9 +1,8 @@
-"""The pages' JavaScript runs as it stands there."""
+"""The producer in JavaScript runs as it stands in the guide. tests/e2e/test_workers.py runs the worker."""
 
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -12,8 +11,9 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from docpages import blocks
-from factories.jobs import Connection, enqueue, make_kind, rows
-from servers.cluster import ROOT, missing
+from factories.jobs import Connection, make_kind, rows
+from servers.cluster import ROOT
+from workers import install_node_postgres
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
@@ -29,11 +29,7 @@ def script(page: str) -> str:
 @pytest.fixture(scope="module")
 def modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with node-postgres."""
-    if not shutil.which("npm"):
-        missing("node", "there is no npm")
-    place = tmp_path_factory.mktemp("node")
-    subprocess.run(["npm", "install", "--silent", "--no-audit", "--no-fund", "--prefix", place, "pg@8"], check=True)
-    return place / "node_modules"
+    return install_node_postgres(tmp_path_factory.mktemp("node"))
 
 
 @pytest.fixture
@@ -50,21 +46,6 @@ def node(modules: Path, dsn: str) -> Node:
         return done.stdout
 
     return run
-
-
-def test_worker_does_its_jobs_and_fails_what_it_cannot_do(conn: Connection, node: Node) -> None:
-    conn.execute("create table public.greeting (words text not null check (words <> 'Hello null'))")
-    try:
-        conn.execute("grant insert on public.greeting to test_mdm_worker")
-        make_kind(conn, "greet")
-        for name in ("Ada", None, "Bob"):
-            enqueue(conn, "greet", {"name": name})
-        assert node("mdm_worker", script("write-jobs/custom-workers.md")) == ""
-        assert conn.execute("select words from public.greeting").fetchall() == [("Hello Ada",), ("Hello Bob",)]
-    finally:
-        conn.execute("drop table public.greeting")
-    found = [(row["status"], row["attempts"], row["last_error"] is None) for row in rows(conn, "table mdm.aa_job")]
-    assert sorted(found) == [("done", 1, True), ("done", 1, True), ("pending", 1, False)]
 
 
 def test_producer_gets_the_id(conn: Connection, node: Node) -> None:

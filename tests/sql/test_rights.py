@@ -123,6 +123,8 @@ MAY_EXECUTE: dict[str, set[str]] = {
         "count_runners",
         "oldest_due",
         "announce_runner",
+        "heartbeat",
+        "heartbeat_step",
         "report_connections",
         "sync_holds",
         "check_tenants",
@@ -416,6 +418,7 @@ def test_functions_never_use_objects_from_the_callers_search_path(trapped: Calla
     assert call(worker, "close_batches") == [{"close_batches": 0}]
     call(worker, "compact_outbox")
     worker.execute("call mdm.cleanup_jobs()")
+    worker.execute("call mdm.heartbeat('w', '{reindex}', '{1}', '{1}')")
     worker.execute("call mdm.run_sql_jobs('{cleanup_jobs}')")
     assert violations(conn) == {}
 

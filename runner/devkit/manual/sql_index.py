@@ -11,12 +11,16 @@ ESSENTIALS: Final = {
     "claim_job": "Take a job, in a worker of your own",
     "finish_job": "Mark it done",
     "fail_job": "Retry or dead-letter it",
+    "heartbeat": "Keep that worker and its jobs alive",
 }
 
 # Each heading with the names of its functions, the most used first.
 ENGINE: Final = {
     "Enqueue jobs": "enqueue_job enqueue_jobs enqueue_batch get_job is_job_uncommitted find_tenant",
-    "Write a worker": "claim_job finish_job fail_job release_job extend_jobs check_lease lease_state announce_runner",
+    "Write a worker": (
+        "claim_job finish_job fail_job heartbeat release_job extend_jobs check_lease lease_state announce_runner "
+        "heartbeat_step"
+    ),
     "Report many jobs at once": (
         "finish_jobs finish_jobs_atomically end_job_writes fail_jobs release_jobs release_unstarted_jobs"
     ),

@@ -108,6 +108,12 @@ def ends(conn: Connection) -> Iterator[Step]:
     yield "fail_job, dead", {PKEY}, lambda by: fail(by, three, retryable=False)
     yield "release_job", {PKEY}, lambda by: release(by, four, retry_after=timedelta(hours=1))
     yield "extend_jobs", {PKEY}, lambda by: call(by, "extend_jobs", **leases([five]))
+    beat = {"worker_id": "w1", **leases([five])}
+    conn.execute("insert into mdm.aa_job_hold values (0, %s, %s, null, 'held', 'w1')", (five["id"], KIND))
+    yield "_end_stopped_holds", {PKEY}, lambda by: call(by, "_end_stopped_holds", worker_id="w1", lease_nos=[])
+    yield "_keep_leases", {PKEY}, lambda by: call(by, "_keep_leases", **beat)
+    late = {"worker_id": "w1", "job_id": one["id"], "lease_no": one["lease_no"], "error": "late"}
+    yield "_time_out", {PKEY}, lambda by: call(by, "_time_out", **late)
     yield "finish_jobs", {PKEY}, lambda by: call(by, "finish_jobs", **leases([five]))
     failing = leases(batch_of(conn))
     yield "save_steps", {PKEY}, lambda by: call(by, "save_steps", **failing, steps=[Jsonb({"s": 1})] * 3)
@@ -137,7 +143,10 @@ def others(conn: Connection) -> Iterator[Step]:
     yield "enqueue_job, update", {KEY, PKEY}, lambda by: enqueue(by, KIND, **update)
     many = Jsonb([{"job_kind": KIND, **update}])
     yield "enqueue_jobs, update", {KEY, PKEY}, lambda by: call(by, "enqueue_jobs", jobs=many)
+    bounded = Jsonb([{"job_kind": KIND, "available_at": "now", "max_wait": "1h", **update}])
+    yield "enqueue_jobs, max_wait", {KEY, PKEY}, lambda by: call(by, "enqueue_jobs", jobs=bounded)
     job_id = enqueue(conn, KIND, idempotency_key="k")
+    yield "is_job_uncommitted", {PKEY}, lambda by: call(by, "is_job_uncommitted", job_id=job_id)
     yield "explain_job", {CLAIM, PKEY}, lambda by: call(by, "explain_job", job_id=job_id)
     yield "get_job", {PKEY}, lambda by: call(by, "get_job", job_id=job_id)
     yield "stop_job", {PKEY}, lambda by: call(by, "stop_job", job_id=job_id)

@@ -50,6 +50,16 @@ def limit(
             session.run(limits.set_kind_limits(kind, changes, principal(actor)))
         [shared] = session.run(limits.kind_limits(kind))
         own = [each for each in session.run(limits.tenant_limits(kind)) if not chosen or each.tenant_id in chosen]
+    if (
+        chosen
+        and changes.keys() - {"max_running"}
+        and not shared.max_rate_per_tenant
+        and any(one.rps is not None for one in own)
+    ):
+        note = (
+            "only Python runners enforce this rate, each by itself: set --max-rate-per-tenant for all workers together"
+        )
+        typer.echo(f"note: {note}", err=True)
     rows = [
         ("kind", None, shared.max_running, shared.max_rate, None),
         ("each tenant", None, shared.max_running_per_tenant, shared.max_rate_per_tenant, None),

@@ -1,0 +1,49 @@
+"""Each setting of a kind is enforced in SQL, or the guide lists it as a duty of workers."""
+
+import pytest
+
+from factories.jobs import value
+from servers.cluster import ROOT
+
+pytestmark = pytest.mark.any_version
+
+# A function -> the settings that it enforces
+ENFORCED = {
+    "enqueue_job": "priority max_attempts enabled tenant_required audit_level",
+    "claim_job": "paused_until",
+    "_fail_locked": "base_delay max_delay jitter redact",
+    "_keep_leases": "handler_timeout",
+    "recover_stale_jobs": "stale_ttl",
+    "purge_jobs": "retention_done retention_dlq retention_failed",
+    "cleanup_step": "cleanup_function",
+    "run_sql_job_step": "step_function",
+    "_expiries": "expires_after",
+    "_react_to_cancel": "react_to_cancel",
+    "_record_deaths": "on_death",
+    "_free_kind_slots": "max_running",
+    "_tenant_max_running": "max_running_per_tenant tenant_max_running",
+    "_has_rate": "max_rate max_rate_per_tenant",
+    "_is_fair": "fair",
+    "_strict_kinds": "strict_order",
+    "_overdue_jobs": "warn_after",
+}
+NOT_RULES = {"job_kind", "description", "paused_reason", "limits_set_at", "limited"}
+COLUMNS = """
+    select array_agg(attname::text)
+    from pg_attribute
+    where attrelid = 'mdm.aa_job_kind'::regclass and attnum > 0 and not attisdropped
+"""
+
+
+def test_each_setting_is_enforced_in_sql_or_listed_as_a_duty(conn):
+    guide = (ROOT / "docs" / "write-jobs" / "custom-workers.md").read_text(encoding="utf-8")
+    table = guide.partition("| Duty |")[2].partition("\n\n")[0]
+    duties = " ".join(row.split("|")[1] for row in table.splitlines()[2:])
+    others = set(value(conn, COLUMNS)) - NOT_RULES - set(" ".join(ENFORCED.values()).split())
+    assert [name for name in others if f"`{name}`" not in duties] == []
+
+
+def test_each_function_reads_the_settings_that_it_enforces(conn):
+    reads = "select prosrc ~ ('\\.' || %s || '\\M') from pg_proc where oid = to_regproc('mdm.' || %s)"
+    pairs = [(setting, function) for function, settings in ENFORCED.items() for setting in settings.split()]
+    assert [pair for pair in pairs if not value(conn, reads, *pair)] == []

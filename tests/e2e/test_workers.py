@@ -1,0 +1,190 @@
+"""One set of scenarios gives the same results with the guide's two workers and the runner, alone and side by side."""
+
+from contextlib import ExitStack, closing
+from signal import SIGKILL, SIGTERM
+
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from factories.dashboard import bind
+from factories.jobs import age, call, enqueue, make_kind, make_tenant, rows, status, value, violations
+from installed import hand_to_plain_owner
+from jobrunner import schema
+from runnerkit import eventually
+from servers.pgbouncer import pgbouncer, through
+from workers import install_node_postgres, save_examples, start_worker, use_test_handlers
+
+pytestmark = pytest.mark.any_version
+
+WORKERS = ("python", "node", "runner")
+QUICK_RETRIES = {"base_delay": "0.05 seconds", "max_delay": "0.05 seconds", "stale_ttl": "15 seconds"}
+
+
+@pytest.fixture(scope="module")
+def modules(tmp_path_factory):
+    return install_node_postgres(tmp_path_factory.mktemp("node"))
+
+
+class Site:
+    """A database with the kinds of the scenarios, and the processes that serve it."""
+
+    def __init__(self, conn, dsn, folder, modules, stack):
+        self.conn, self.dsn, self.folder, self._modules, self._stack = conn, dsn, folder, modules, stack
+        self.tenant = make_tenant(conn, "served")
+        self.processes = {}
+        conn.execute("create table public.effect (job_id bigint, text text); grant insert on public.effect to public")
+        for kind in ("echo", "flaky", "stubborn", "workflow", "gated"):
+            make_kind(conn, kind, **QUICK_RETRIES)
+        make_kind(conn, "late", max_attempts=1, handler_timeout="1 second", on_death="echo", **QUICK_RETRIES)
+        save_examples(folder)
+
+    def start(self, *names):
+        for name in names:
+            self.processes[name] = self._stack.enter_context(
+                closing(start_worker(name, self.dsn, self.folder, self._modules))
+            )
+            self._stack.callback(lambda process=self.processes[name]: print(process.log))
+
+    def enqueue(self, kind, payload=None, **options):
+        return enqueue(self.conn, kind, payload, tenant_id=self.tenant, **options)
+
+    def column(self, job_id, name):
+        return value(self.conn, f"select {name} from mdm.aa_job where id = %s", job_id)
+
+    def end_of(self, job_id):
+        """Wait for the end of a job, and return its status, result and writes."""
+        eventually(lambda: self.column(job_id, "completed_at"))
+        [found] = call(self.conn, "get_job", job_id=job_id)
+        writes = rows(self.conn, "select text from public.effect where job_id = %s order by text desc", job_id)
+        return found["status"], found["result"], [row["text"] for row in writes]
+
+    def worker_of(self, job_id):
+        """Wait until a job is running, and return the name of its worker."""
+        pid = int(eventually(lambda: self.column(job_id, "claimed_by")).split("/")[1])
+        return next(name for name, process in self.processes.items() if process.pid == pid)
+
+
+@pytest.fixture
+def site(request, connect, pg_server, tmp_path, modules):
+    setup = getattr(request, "param", "direct")
+    with ExitStack() as stack:
+        if setup == "no roles":
+            dsn = hand_to_plain_owner(request.getfixturevalue("empty_dsn"))
+            schema.migrate(dsn, no_roles=True)
+            conn = connect(dsn=dsn)
+        else:
+            conn, dsn = connect(), make_conninfo(request.getfixturevalue("dsn"), user="test_mdm_worker")
+        if setup == "pooler":
+            dsn = through(dsn, stack.enter_context(pgbouncer(pg_server.server, servers=6)))
+        found = Site(conn, dsn, tmp_path, modules, stack)
+        if setup == "bound":
+            bind(conn, "test_mdm_worker", found.tenant)
+        yield found
+
+
+# Each scenario is a generator, which starts its jobs and then yields, so that all of them run at once.
+
+
+def retries(site):
+    job_id = site.enqueue("flaky")
+    yield
+    assert site.end_of(job_id) == ("done", None, ["attempt 3"])
+
+
+def timeout(site):
+    job_id = site.enqueue("late")
+    yield
+    assert site.end_of(job_id) == ("dlq", None, [])
+    assert site.column(job_id, "last_error") == "HandlerTimeout: ran longer than 1 s"
+    assert value(site.conn, "select payload #>> '{dead,cause}' from mdm.aa_job where payload ? 'dead'") == "timeout"
+
+
+def cancellation_with_a_lock_key(site):
+    cancelled = site.enqueue("stubborn", {"linger": 4.5}, lock_key="k")  # longer than a new claim's hold is safe
+    following = site.enqueue("stubborn", lock_key="k")
+    eventually((site.folder / "busy").exists)
+    call(site.conn, "cancel_job", job_id=cancelled)
+    yield
+    assert site.end_of(following) == ("done", {"overlaps": False}, [])
+    assert site.end_of(cancelled) == ("failed", None, [])
+
+
+def schedule(site):
+    call(site.conn, "set_schedule", name="s", cron="1s", job_kind="echo", payload={"n": 1}, tenant_id=site.tenant)
+    yield
+    done = """select count(*) from mdm.aa_job where payload = '{"n": 1}' and status = 'done'"""
+    eventually(lambda: value(site.conn, done) >= 2)
+    site.conn.execute("delete from mdm.aa_job_schedule")
+
+
+def expiry(site):
+    make_kind(site.conn, "echo", expires_after="1 hour")
+    job_id = site.enqueue("echo", available_at="2020-01-01Z")
+    yield
+    assert site.end_of(job_id) == ("failed", None, [])
+
+
+def workflow_that_writes_before_a_wait(site):
+    job_ids = [site.enqueue("workflow") for _ in range(3)]
+    yield
+    assert list(map(site.end_of, job_ids)) == [("done", {"n": 7}, ["before", "after"])] * 3
+
+
+def crash(site):
+    job_id = site.enqueue("gated", {"gate": "crashed"})
+    name = site.worker_of(job_id)
+    site.processes[name].signal(SIGKILL)
+    site.processes[name].end()
+    (site.folder / "crashed").touch()
+    age(site.conn, job_id)
+    site.conn.execute("delete from mdm.aa_job_upkeep")
+    site.start(name)
+    assert site.end_of(job_id)[::2] == ("done", ["attempt 2"])
+
+
+def shutdown(site):
+    registered = "select array_agg(split_part(runner_id, '/', 2)::int) from mdm.aa_job_runner where kinds <> '{}'"
+    pids = {process.pid for process in site.processes.values()}
+    eventually(lambda: pids <= set(value(site.conn, registered) or ()))
+    job_id = site.enqueue("gated", {"gate": "signalled"})
+    site.worker_of(job_id)
+    for process in site.processes.values():
+        process.signal(SIGTERM)
+    (site.folder / "signalled").touch()
+    assert [process.end() for process in site.processes.values()] == [0] * len(pids)
+    assert site.end_of(job_id) == ("done", None, ["attempt 1"])
+    assert pids.isdisjoint(value(site.conn, registered) or ())
+
+
+@pytest.mark.parametrize("site", ["direct", "pooler", "bound", "no roles"], indirect=True)
+@pytest.mark.parametrize("names", [*zip(WORKERS), WORKERS], ids="+".join)
+def test_scenarios(request, site, names):
+    use_test_handlers(site.folder)
+    foreign = enqueue(site.conn, "echo", tenant_id=make_tenant(site.conn, "other"))
+    site.start(*names)
+    scenarios = (cancellation_with_a_lock_key, retries, timeout, schedule, expiry, workflow_that_writes_before_a_wait)
+    started = [scenario(site) for scenario in scenarios]
+    for scenario in started:
+        next(scenario)
+    for scenario in started:
+        next(scenario, None)
+    is_bound = request.node.callspec.params["site"] == "bound"
+    unfinished = "select coalesce(array_agg(id), '{}') from mdm.aa_job where completed_at is null"
+    eventually(lambda: value(site.conn, unfinished) == [foreign] * is_bound)
+    crash(site)
+    shutdown(site)
+    assert violations(site.conn) == {}
+
+
+@pytest.mark.parametrize("name", ["python", "node"])
+def test_example_of_the_guide_outlives_lost_connections(site, name):
+    conn = site.conn
+    conn.execute("create table public.greeting (words text); grant insert on public.greeting to public")
+    make_kind(conn, "greet")
+    site.start(name)
+    sessions = "from pg_stat_activity where usename = 'test_mdm_worker' and application_name = ''"
+    eventually(lambda: value(conn, f"select count(*) {sessions}") >= 4)
+    conn.execute(f"select pg_terminate_backend(pid, 10000) {sessions}")
+    job_id = site.enqueue("greet", {"name": "Ada"})
+    eventually(lambda: status(conn, job_id) == "done")
+    assert conn.execute("table public.greeting").fetchall() == [("Hello Ada",), ("Goodbye Ada",)]

@@ -1,0 +1,43 @@
+// The handlers of the scenarios, for the guide's Node.js worker.
+const { once } = require("node:events");
+const fs = require("node:fs");
+const { setTimeout: sleep } = require("node:timers/promises");
+
+const FOLDER = process.env.WORKER_FOLDER;
+const BUSY = `${FOLDER}/busy`;
+const write = async (job, db, text) => void (await db.query("insert into public.effect values ($1, $2)", [job.id, text]));
+const stop = (signal) => signal.aborted || once(signal, "abort");
+
+exports.echo = (job) => job.payload;
+
+exports.flaky = async (job, { db }) => {
+  await write(job, db, `attempt ${job.attempts}`);
+  if (job.attempts < 3) throw new Error("not yet");
+};
+
+exports.late = async (job, { db, signal }) => {
+  await write(job, db, "late");
+  await stop(signal);
+};
+
+exports.stubborn = async (job, { db, signal }) => {
+  if (!job.payload.linger) return { overlaps: fs.existsSync(BUSY) };
+  fs.writeFileSync(BUSY, "");
+  await write(job, db, "cancelled");
+  await stop(signal);
+  await sleep(1000 * job.payload.linger);
+  fs.unlinkSync(BUSY);
+};
+
+exports.workflow = async (job, { db, step, wait }) => {
+  await step("before", () => write(job, db, "before"));
+  const [child] = await wait("child", [{ job_kind: "echo", payload: { n: 7 } }]);
+  await wait("pause", [{ sleep: "0.1 seconds" }]);
+  await write(job, db, "after");
+  return child.result;
+};
+
+exports.gated = async (job, { db }) => {
+  await write(job, db, `attempt ${job.attempts}`);
+  while (!fs.existsSync(`${FOLDER}/${job.payload.gate}`)) await sleep(50);
+};
