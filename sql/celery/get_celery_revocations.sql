@@ -10,11 +10,14 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  v_tenants uuid[] := mdm._tenants_of_options(jsonb_build_object('tenant_id', p_tenant_id), array['tenant_id']);
+  v_tenants uuid[] := array[mdm._tenant_or_nil(null)];
 begin
+  if coalesce(p_tenant_id = any (mdm.bound_tenants()), p_tenant_id is not null) then
+    v_tenants := v_tenants || p_tenant_id;
+  end if;
   return query
     select jsonb_build_object('value', encode(v.value, 'base64'))
-    from mdm._named_values(p_names, v_tenants || mdm._tenant_or_nil(null)) v
+    from mdm._named_values(p_names, v_tenants) v
     where starts_with(coalesce(v.given_name, v.name), 'celery-revoked-');
 end
 $$;

@@ -5,6 +5,7 @@ import os
 import sys
 from contextlib import ExitStack
 
+import celery
 import pytest
 from psycopg.conninfo import make_conninfo
 
@@ -45,6 +46,7 @@ def comparable(report, scenario, *, is_celery=False):
 
 
 def test_tasks_do_what_they_do_on_celery(dsn, conn, tmp_path, subtests):
+    assert celery.VERSION[:2] >= (5, 7), "older workers mishandle crashes: install the extra dev again"
     assert run(dsn, "kinds", "--register", "--handlers", "celeryparity.tasks")[0] == 0
     conn.execute("update mdm.aa_job_kind set base_delay = '1 second'")  # a task that has crashed backs off
     theirs, ours = play(dsn, tmp_path)

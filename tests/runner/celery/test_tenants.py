@@ -162,6 +162,8 @@ def test_bound_login_inspects_only_its_own_tasks(shop, echo, dsn, conn, tenant, 
     assert [len(database.inspect(question)) for question in ("claimed", "scheduled")] == [1, 1]
     assert database.inspect("length", queue="celery") == [{"length": 1}]
     assert {each.tenant_id for each in database.locate(["same"])[0]} == {str(tenant)}
+    call(conn, "put_value", name="celery-revoked-same", value=b"theirs", tenant_id=other)
+    assert database.revocations(["celery-revoked-same"], str(other)) == []
 
 
 @pytest.mark.parametrize("is_bound", [False, True])
