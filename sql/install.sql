@@ -1,5 +1,5 @@
 -- Installs or upgrades mdm jobs: psql -f sql/install.sql. For the engine alone, use engine.sql.
--- `jobrunner migrate` runs the same files in the same order.
+-- `jobrunner migrate` and setup/plain.sql run the same files in the same order.
 \set ON_ERROR_STOP on
 set client_min_messages = warning;
 set default_transaction_isolation = 'read committed';
@@ -45,6 +45,8 @@ begin;
 \if :with_kinds
   \ir kinds/setup/repeatable.sql
 \endif
+-- psql cannot compute the checksums of these files. Without any, `jobrunner migrate --check` goes by the revision.
+delete from mdm.aa_schema_object;
 commit;
 
 \ir setup/cleanup.sql

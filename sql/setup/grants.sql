@@ -15,7 +15,7 @@ begin
       from pg_catalog.pg_proc p
       where p.pronamespace = 'mdm'::regnamespace
         and p.proowner = mdm._owner()
-        and (pg_temp.uses_roles() or p.xmin = pg_current_xact_id()::xid or p.proname = '_no_roles')
+        and (pg_temp.uses_roles() or p.xmin = pg_temp.loading_xid() or p.proname = '_no_roles')
       union all
       select case c.relkind when 'S' then 'sequence ' else 'table ' end || c.oid::regclass, r.acl
       from pg_catalog.pg_class c

@@ -1,4 +1,4 @@
--- Allows one installer per database, whether psql or Python. The lock belongs to the session, so a killed installer
+-- Allows one installer per database, of whatever form. The lock belongs to the session, so a killed installer
 -- releases it. The wait is limited (mdm.installer_wait), because any login can take an advisory lock.
 do $$
 declare

@@ -17,6 +17,11 @@ begin
     -- Look again, now that no binding can be in flight.
     v_force := v_force or exists (select from mdm.aa_principal_tenant);
     execute format('alter table %s %s force row level security', v_table, case when not v_force then 'no' end);
+    -- A file cannot commit under plain.sql, which offers to commit and run it again instead.
+    if current_setting('mdm.repeat_step', true) = 'off' then
+      set local mdm.repeat_step = on;
+      return;
+    end if;
     commit;
   end loop;
 end

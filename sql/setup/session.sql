@@ -42,6 +42,9 @@ language plpgsql
 as $$
 declare
   c_role constant name := current_user;
+  -- Under plain.sql, the application may have created its own tables earlier in the same transaction.
+  c_installer_age constant int := (
+    select age(p.xmin) from pg_catalog.pg_proc p where p.oid = 'pg_temp.act_as'::regproc);
   v_owner name;
   v_table regclass;
 begin
@@ -51,7 +54,7 @@ begin
   where t.oid = p_object
     and case
       when pg_temp.uses_roles() then pg_get_userbyid(t.typowner) in ('mdm_platform', 'mdm_entity_owner')
-      else age(t.xmin) <= 0 or obj_description(t.typrelid, 'pg_class') like '%stand-in%'
+      else age(t.xmin) <= least(0, c_installer_age) or obj_description(t.typrelid, 'pg_class') like '%stand-in%'
     end;
   if found then
     call pg_temp.act_as(v_owner);
@@ -76,8 +79,17 @@ as $$
     or exists (select from pg_catalog.pg_shdepend s where s.dbid = d.oid and s.refobjid = to_regrole('mdm_owner'));
 $$;
 
+-- The xmin of the functions that are being loaded. In a subtransaction it differs from pg_current_xact_id().
+create or replace function pg_temp.loading_xid()
+returns xid
+language sql
+stable
+as $$
+  select p.xmin from pg_catalog.pg_proc p where p.oid = to_regprocedure('mdm._owner()');
+$$;
+
 grant execute on routine pg_temp.uses_roles, pg_temp.if_roles_are_used, pg_temp.role_for, pg_temp.act_as,
-  pg_temp.if_stand_in
+  pg_temp.if_stand_in, pg_temp.loading_xid
 to public;
 
 -- Checks the columns of tables that a platform may own, then grants a role what it needs on them.

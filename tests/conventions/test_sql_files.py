@@ -11,6 +11,7 @@ import pytest
 from filerules import for_each_file
 from jobrunner import schema
 from jobrunner.schema.files import PHASES
+from jobrunner.schema.plain import START_FILES
 from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
@@ -19,6 +20,7 @@ SQL = ROOT / "sql"
 LISTS = tuple(f"{layer}setup/{phase}.sql" for phase in PHASES for layer in ("", "kinds/"))
 BEFORE_THE_LISTS = ("setup/lock.sql", "setup/check_database.sql", "setup/session.sql")
 BY_PSQL = ("install.sql", "engine.sql")
+PLAIN = "setup/plain.sql"
 FILES = sorted(str(path.relative_to(SQL)) for path in SQL.rglob("*.sql"))
 # Files that more than one phase or layer runs.
 REPEATED = {
@@ -46,9 +48,10 @@ LAYERS = (
     "celery",
 )
 # Around each part of the cleanup and each schedule, in the fallback of a sweep or a heartbeat that takes less at a
-# time, around a SQL handler, and around the reaction to a death.
+# time, around a SQL handler, around the reaction to a death, and to name the file in which an installation failed.
 WHEN_OTHERS = {
     *("maintenance/heartbeat_step.sql", "maintenance/_heartbeat.sql"),
+    PLAIN,
     "enqueue/_deaths.sql",
     "execution/extend_jobs.sql",
     "schedules/run_schedules.sql",
@@ -72,13 +75,21 @@ def code_of(path: str) -> str:
 def test_every_file_is_in_exactly_one_list() -> None:
     listed = [path for name in LISTS for path in schema.listed_files(name)]
     assert [path for path, times in Counter(listed).items() if times > 1 and path not in REPEATED] == []
-    assert set(listed) | {*BEFORE_THE_LISTS, *LISTS, *BY_PSQL} == set(FILES)
+    assert set(listed) | {*BEFORE_THE_LISTS, *LISTS, *BY_PSQL, PLAIN} == set(FILES)
 
 
 def test_install_is_all_lists() -> None:
     for_checksums = ("setup/migrations.sql", "kinds/setup/migrations.sql")
     included = re.findall(r"^ *\\ir (\S+)$", text_of("install.sql"), re.MULTILINE)
     assert included == [*BEFORE_THE_LISTS, *for_checksums, *LISTS]
+    assert START_FILES == BEFORE_THE_LISTS
+
+
+@for_each_file([path for path in FILES if path not in (*LISTS, *BY_PSQL, PLAIN)])
+def test_file_can_be_quoted_in_plain_sql(path: str) -> None:
+    """Alembic's offline mode replaces tabs, and Flyway takes ${ for a placeholder."""
+    assert re.findall(r"\$file\$|\$install\$|\t|\$\{", text_of(path)) == []
+    assert text_of(path).endswith("\n")
 
 
 @pytest.mark.parametrize("layer", ["", "kinds/"])
@@ -93,7 +104,10 @@ def test_migrations_are_numbered_in_order_and_each_has_a_yoyo_step(layer: str) -
 
 @for_each_file([path for path in FILES if "migrations/" not in path])
 def test_tables_are_defined_in_migrations_only(path: str) -> None:
-    assert not re.search(r"\b(create (unlogged |unique )?(table|index|type)|add (column|constraint))\b", code_of(path))
+    code = code_of(path)
+    if path == PLAIN:  # it creates this type ahead of its migration; test_plain_sql.py compares the results
+        code = code.replace("create type mdm.audit_action ", "")
+    assert not re.search(r"\b(create (unlogged |unique )?(table|index|type)|add (column|constraint))\b", code)
 
 
 @pytest.mark.parametrize("name", ["setup/repeatable.sql", "kinds/setup/repeatable.sql"])

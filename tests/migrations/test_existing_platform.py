@@ -63,6 +63,14 @@ def test_migrate_uses_the_tables_of_a_platform(acme: Connection) -> None:
     assert schema.migrate(dsn(acme)).migrations == ()
 
 
+def test_plain_sql_extends_the_enum_of_a_platform_in_one_transaction(acme: Connection) -> None:
+    with acme.transaction():
+        acme.execute(schema.plain_sql().encode())
+    job_id = enqueue(acme)
+    assert value(acme, "select action from mdm.v_job_audit where object_id = %s", str(job_id)) == "job_enqueued"
+    assert schema.check(dsn(acme)).current
+
+
 COLUMNS = r"mdm\.aa_audit_log\.session_role, mdm\.aa_principal\.role_name"
 UNFIT: dict[str, tuple[LiteralString, str]] = {
     "columns": (

@@ -55,12 +55,23 @@ def test_migrate_equals_install_with_psql(pg_server: PgServer, empty_dsn: str) -
         assert "CREATE TABLE mdm.aa_job " in expected
         assert "email_send" in expected
         assert dump(pg_server.server, empty_dsn) == expected
+        code, out, _ = run(by_psql, "migrate", "--check")
+        assert (code, "installed by psql" in out) == (0, True)
+        assert "psql installed the schema" in run(by_psql, "doctor", "--json")[1]
         # psql again, then our own migrator over what psql installed
         install(pg_server.server, by_psql)
         assert dump(pg_server.server, by_psql) == expected
         schema.migrate(by_psql)
         assert schema.check(by_psql).current
         assert dump(pg_server.server, by_psql) == expected
+
+
+def test_check_reports_an_older_revision_that_psql_installed(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute("delete from mdm.aa_schema_object")
+    conn.execute("create or replace function mdm.job_schema_revision() returns int return 3")
+    code, _, error = run(fresh_dsn, "migrate", "--check")
+    assert (code, "run `jobrunner migrate`" in error) == (3, True)
 
 
 def test_migrate_again_changes_nothing(pg_server: PgServer, empty_dsn: str) -> None:

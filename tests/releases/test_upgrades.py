@@ -1,4 +1,4 @@
-"""Upgrades from each release, with psql and with `jobrunner migrate`."""
+"""Upgrades from each release, with psql, with `jobrunner migrate` and with its plain SQL."""
 
 import os
 import signal
@@ -24,7 +24,7 @@ LOAD = "from mdm.aa_job where job_kind in ('write', 'plain')"
 
 @pytest.fixture
 def server(server_of, release, how):
-    return server_of(release, how)
+    return server_of(release, "migrate" if how == "sql" else how)  # releases before 0.5.0 print no SQL
 
 
 @pytest.fixture
@@ -40,6 +40,7 @@ def wait_for_more_jobs(conn):
     eventually(lambda: value(conn, done) > before + 30)
 
 
+@pytest.mark.parametrize("how", ["migrate", "psql", "sql"])
 @pytest.mark.parametrize("repetition", range(TRIES))
 def test_upgrade_under_load_keeps_every_row_and_costs_no_attempt(
     server, release, how, old, pg_server, fresh_dsn, repetition
@@ -66,9 +67,15 @@ def test_upgrade_under_load_keeps_every_row_and_costs_no_attempt(
     assert lost_rows(before, all_rows(old)) == []
     assert violations(old) == {}
     assert dump(server, dsn, seed=False) == dump(pg_server.server, fresh_dsn, seed=False)
-    assert schema.check(dsn).migrations == ()
+    assert schema.check(dsn).current
     assert chunk(old, reindex)["rows_rebuilt"] == 30
     assert stale(old) == 0
+
+
+def test_plain_sql_refuses_to_upgrade_in_a_transaction(server_of, release, connect):
+    conn = connect(dsn=server_of(release).dsn())
+    with pytest.raises(psycopg.errors.ActiveSqlTransaction, match="turn off the transaction"), conn.transaction():
+        conn.execute(schema.plain_sql().encode())
 
 
 def test_changed_and_deleted_rows_are_reported(fresh_dsn, connect):
@@ -142,6 +149,7 @@ def test_released_commands_work_on_the_new_schema_and_do_not_downgrade_it(server
     server = server_of(release, "migrate")
     dsn = server.dsn()
     CHECKOUT.install_schema(server, dsn, "psql")
+    assert schema.check(dsn).current  # although the release had recorded the checksums of its own files
     for command in ("enqueue reindex", "status", "explain 1", "jobs show 1", "--kinds reindex --drain", "doctor"):
         release.run(dsn, *command.split())
     with release.start(dsn, "migrate") as command:

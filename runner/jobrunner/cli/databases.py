@@ -60,7 +60,8 @@ def for_each_database(command: Callable[..., None]) -> Callable[..., None]:
 
     @wraps(command)
     def run(*, database: list[str] | None, dsn: str | None, **options: Any) -> None:
-        databases = read_databases(database, dsn)
+        # `migrate --sql` prints one file for all databases.
+        databases = {} if options.get("sql") else read_databases(database, dsn)
         if not databases:
             command(dsn=dsn, **options)
             return

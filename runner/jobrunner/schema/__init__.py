@@ -10,6 +10,7 @@ from jobrunner.schema.install import check as check
 from jobrunner.schema.install import migrate as migrate
 from jobrunner.schema.install import require_schema as require_schema
 from jobrunner.schema.install import upgrade_advice as upgrade_advice
+from jobrunner.schema.plain import plain_sql as plain_sql
 from jobrunner.schema.removal import Removal as Removal
 from jobrunner.schema.removal import uninstall as uninstall
 

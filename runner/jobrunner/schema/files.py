@@ -38,10 +38,15 @@ def listed_files(list_name: str) -> list[str]:
     return paths
 
 
-def phase_files(phase: str, *, engine_only: bool = False) -> list[str]:
-    """Return the files of an installation phase: the engine's, then those of the built-in kinds."""
+def phase_lists(phase: str, *, engine_only: bool = False) -> list[str]:
+    """Return the lists of an installation phase: the engine's, then that of the built-in kinds."""
     folders = ["setup"] if engine_only else ["setup", "kinds/setup"]
-    return [path for folder in folders for path in listed_files(f"{folder}/{phase}.sql")]
+    return [f"{folder}/{phase}.sql" for folder in folders]
+
+
+def phase_files(phase: str, *, engine_only: bool = False) -> list[str]:
+    """Return the files of an installation phase, in order."""
+    return [path for name in phase_lists(phase, engine_only=engine_only) for path in listed_files(name)]
 
 
 def migration_files(*, engine_only: bool = False) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 The preflight checks the database and creates the roles. Each pending migration then runs in its own transaction.
 One transaction reloads the repeatable files: functions, views and grants. The cleanup drops what they replaced.
-Every check that can refuse an installation is in sql/setup, so that both installers apply the same rules.
+Every check that can refuse an installation is in sql/setup, so that all installers apply the same rules.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ class MigrationReport:
     files: int  # number of repeatable files
     missing: tuple[str, ...] = ()  # functions, views and triggers that the database lacks, such as "view v_job_dlq"
     lost: tuple[str, ...] = ()  # tables and indexes that it lacks, and that migrate cannot restore
+    compared: bool = True  # False if psql loaded this revision: it records no checksums, so `changed` is empty
 
     @property
     def current(self) -> bool:
@@ -106,7 +107,9 @@ def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) 
         pending = _pending(conn, engine_only)
         missing = () if pending else missing_objects(conn, engine_only=engine_only)
         lost = () if pending else lost_relations(conn, engine_only=engine_only)
-        report = MigrationReport(pending, _changed(conn, hashes), len(hashes), missing, lost)
+        compared = bool(pending) or not _psql_loaded_this_revision(conn)
+        changed = _changed(conn, hashes) if compared else ()
+        report = MigrationReport(pending, changed, len(hashes), missing, lost, compared)
         if not is_installed:
             prepare(conn)
             run_files(conn, phase_files("preflight", engine_only=engine_only))
@@ -150,6 +153,12 @@ def _pending(conn: Connection, engine_only: bool) -> tuple[str, ...]:
     """Return the ids of the migrations to apply."""
     applied = bookkeeping.applied_migrations(conn)
     return tuple(name for name in migration_files(engine_only=engine_only) if name not in applied)
+
+
+def _psql_loaded_this_revision(conn: Connection) -> bool:
+    """Return whether the functions have this package's revision, but no checksums."""
+    revision = schema_revision()
+    return not bookkeeping.loaded_files(conn) and bookkeeping.job_schema_revision(conn, assumed=revision) == revision
 
 
 def _load_repeatable(conn: Connection, engine_only: bool) -> tuple[tuple[str, ...], int]:

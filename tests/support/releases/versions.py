@@ -5,6 +5,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+import psycopg
+
 from installed import try_install
 from runnerkit import TESTS, jobrunner
 from servers.cluster import ROOT, missing
@@ -40,6 +42,9 @@ class Version:
     def install_schema(self, server, dsn, how):
         if how == "migrate":
             self.run(dsn, "migrate")
+        elif how == "sql":
+            with psycopg.connect(dsn, autocommit=True) as conn:
+                conn.execute(self.run(dsn, "migrate", "--sql").encode())
         else:
             code, errors = try_install(server, dsn, self.source / "sql" / "install.sql")
             assert code == 0, errors

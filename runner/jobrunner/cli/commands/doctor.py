@@ -145,12 +145,12 @@ def schema_files(session: Session, dsn: str) -> Finding:
         return Finding("migrations", SKIPPED, f"not checked: {found}", remedy)
     if report.lost:
         return Finding("migrations", FAIL, f"lost: {', '.join(report.lost)}", LOST_REMEDY)
+    if report.current and not report.compared:
+        return Finding("migrations", OK, "none pending; functions not compared, because psql installed the schema")
     if report.current:
         return Finding("migrations", OK, f"none pending, {report.files} files match this package")
     if report.missing:
         return Finding("migrations", WARN, f"missing: {', '.join(report.missing)}", "run `jobrunner migrate`")
-    if not report.migrations and len(report.changed) == report.files:
-        return Finding("migrations", OK, "none pending; functions not compared, because psql installed the schema")
     found = f"{len(report.migrations)} pending, {len(report.changed)} files differ from this package"
     return Finding("migrations", WARN, found, schema.upgrade_advice(session.connection()))
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import io
 import os
+import sys
 import textwrap
 from collections import Counter
 from typing import Annotated
@@ -42,10 +44,23 @@ def migrate(
             allow_from_autoenv=False,  # JOBRUNNER_HANDLERS is meant for runners, and must not change what is installed
         ),
     ] = None,
+    sql: Annotated[
+        bool,
+        typer.Option(
+            "--sql", help="Do not connect, and print plain SQL for your own migration tool.", allow_from_autoenv=False
+        ),
+    ] = False,
 ) -> None:
     """Install or upgrade schema mdm. Needs a direct connection or a session pooler."""
-    where = resolve_dsn(dsn, os.environ)
     modules = names(handlers, "--handlers")
+    if sql:
+        if modules:
+            raise UsageError("--sql registers no kinds: use --engine, and run `jobrunner kinds --register` afterwards")
+        if check or as_json:
+            raise UsageError("--sql only prints SQL: leave out --check and --json")
+        _print_utf8(schema.plain_sql(engine_only=engine, no_roles=no_roles))
+        return
+    where = resolve_dsn(dsn, os.environ)
     if check and modules:
         raise UsageError("--check does not compare handlers: leave out --handlers")
     declared = _declared_in(modules) if modules else {}  # first, so that a broken module changes nothing
@@ -72,6 +87,14 @@ def migrate(
         show_json(_as_json(report) | ({"kinds": dict(registered)} if modules else {}))
     elif registered:
         show(Registered._fields, registered, as_json=False)
+
+
+def _print_utf8(text: str) -> None:
+    """Print the same bytes under every locale, because the database records their checksums."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8", newline="\n")
+    sys.stdout.write(text)
+    sys.stdout.flush()
 
 
 def _declared_in(modules: list[str]) -> dict[str, Handler]:
@@ -116,7 +139,8 @@ def _changes(report: schema.MigrationReport) -> str:
 
 
 def _up_to_date(report: schema.MigrationReport) -> str:
-    return f"schema mdm is up to date (version {schema.SCHEMA_VERSION}, {report.files} files)"
+    files = f"{report.files} files" if report.compared else "installed by psql, so its functions were not compared"
+    return f"schema mdm is up to date (version {schema.SCHEMA_VERSION}, {files})"
 
 
 def uninstall(

@@ -1,0 +1,132 @@
+-- Installs or upgrades mdm jobs. `jobrunner migrate --sql` and bin/migrate-sql fill in the options and the files, and
+-- print this one statement. Do not edit the result: print it again from a later release, as a new migration.
+--
+-- A first installation is one transaction, or joins the caller's. An upgrade commits wherever `jobrunner migrate` does,
+-- because one that kept its locks would deadlock with running jobs. So run an upgrade outside a transaction, and
+-- without other statements in the same query.
+do $install$
+declare
+  -- The options, and the files as {list, path, text} in the order in which they run.
+  -- [generated]
+  c_key constant bigint := x'6d646d6a6f6273'::bigint;  -- see lock.sql
+  c_role constant name := current_user;
+  c_lock_timeout constant text := current_setting('lock_timeout');
+  c_messages constant text := current_setting('client_min_messages');
+  v_in_steps boolean := false;
+  v_refusal text;
+  v_step record;
+  v_path text;
+  v_detail text;
+  v_hint text;
+begin
+  -- Many tools show only an error's message, so the messages here include the remedy.
+  reset role;
+  if current_user <> c_role then
+    raise exception 'mdm jobs cannot be installed after SET ROLE: log in as %, or connect with options=-crole=%',
+      c_role, c_role
+      using errcode = 'object_not_in_prerequisite_state', hint = 'The installer changes roles, and then resets them.';
+  end if;
+
+  for v_step in
+    with file as (
+      select n, c_files[n][1] as list, substring(c_files[n][1] from '([a-z]+)([.]sql)?$') as phase,
+        c_files[n][2] as path, replace(c_files[n][3], chr(13), '') as body
+      from generate_subscripts(c_files, 1) n),
+    -- The preflight needs the checksums of the migrations, so they first run once without effect.
+    run as (
+      select f.n, f.list, f.phase, f.path, f.body from file f
+      union all
+      select f.n, f.list, 'checksums', f.path, f.body from file f where f.phase = 'migrations')
+    select r.phase, array_agg(r.list order by r.n) as lists, array_agg(r.path order by r.n) as paths,
+      array_agg(r.body order by r.n) as bodies
+    from run r
+    group by r.phase, case when r.phase in ('migrations', 'cleanup') then r.n end
+    order by r.phase <> 'start', r.phase <> 'checksums', min(r.n)
+  loop
+    loop
+      if v_in_steps then
+        -- The session holds the installer's lock only across the commit, so that a step that fails releases it.
+        perform pg_advisory_lock(c_key);
+        commit;
+        set transaction isolation level read committed;
+        perform pg_advisory_xact_lock(c_key), pg_advisory_unlock(c_key);
+      end if;
+
+      -- Without a commit, the local settings of one step would last into the next.
+      set local client_min_messages = warning;
+      set local lock_timeout = '1min';
+      set local mdm.preflight = off;
+      set local mdm.repeat_step = off;
+      perform set_config('mdm.engine_only', c_engine_only::text, true),
+        set_config('mdm.no_roles', case when c_no_roles then 'on' else 'off' end, true),
+        set_config('mdm.list_migrations', case when v_step.phase = 'checksums' then 'on' else 'off' end, true);
+
+      -- The subtransaction also gives each step its own transaction ID, by which it recognizes what it has written.
+      begin
+        for i in 1..cardinality(v_step.paths) loop
+          continue when v_step.lists[i] like 'kinds/%' and current_setting('mdm.with_kinds', true) = 'false';
+          v_path := v_step.paths[i];
+          execute v_step.bodies[i];
+          if v_path = 'setup/lock.sql' then
+            perform pg_advisory_xact_lock(c_key), pg_advisory_unlock(c_key);
+          end if;
+        end loop;
+
+        if v_step.phase = 'preflight' and to_regtype('mdm.audit_action') is null then
+          -- A value that a migration adds cannot be used until the commit, and the caller may go on to set a schedule.
+          create type mdm.audit_action as enum ('job_enqueued', 'job_done', 'job_dlq', 'job_replay', 'job_discard',
+            'job_stop', 'job_kind_changed', 'job_schedule_changed');
+          execute format('alter type mdm.audit_action owner to %I', pg_temp.role_for('mdm_platform'));
+        elsif v_step.phase = 'repeatable' then
+          -- `jobrunner migrate --check` compares these checksums with its own files.
+          with loaded as (
+            select distinct f.path, encode(sha256(convert_to(f.body, 'UTF8')), 'hex') as sha256
+            from unnest(v_step.lists, v_step.paths, v_step.bodies) f (list, path, body)
+            where f.list not like 'kinds/%' or current_setting('mdm.with_kinds')::boolean),
+          removed as (
+            delete from mdm.aa_schema_object o where o.path not in (select l.path from loaded l))
+          insert into mdm.aa_schema_object as o (path, sha256)
+          select l.path, l.sha256 from loaded l
+          on conflict (path) do update
+          set sha256 = excluded.sha256, loaded_at = clock_timestamp()
+          where o.sha256 <> excluded.sha256;
+        end if;
+      exception
+        when others then
+          get stacked diagnostics v_detail = pg_exception_detail, v_hint = pg_exception_hint;
+          raise exception 'sql/%: %', v_path, concat_ws('. ', sqlerrm, nullif(v_detail, ''), nullif(v_hint, ''))
+            using errcode = sqlstate, hint = 'It is safe to run this statement again.';
+      end;
+      exit when current_setting('mdm.repeat_step') = 'off';
+    end loop;
+
+    if v_step.phase = 'start' then
+      perform set_config('mdm.migrations', '{}', false);
+      v_in_steps := to_regprocedure('mdm.job_schema_version()') is not null;
+    end if;
+    if v_step.phase = 'start' and v_in_steps then
+      -- No function tells whether a commit is possible, and its error cannot be caught: it always fails in a block with
+      -- a handler. But there it fails with another message than under EXECUTE, unless the caller has a transaction too.
+      begin
+        execute 'do $$ begin commit; end $$';
+      exception
+        when invalid_transaction_termination then v_refusal := sqlerrm;
+      end;
+      begin
+        commit;
+      exception
+        when invalid_transaction_termination then
+          if sqlerrm = v_refusal then
+            raise exception 'mdm jobs is already installed, and an upgrade cannot run in a transaction: turn off the '
+              'transaction of this migration, and put no other statement in it'
+              using errcode = 'active_sql_transaction',
+                hint = 'Use transaction:false in dbmate, executeInTransaction=false in Flyway, '
+                  'disable_ddl_transaction! in Rails, or autocommit_block() in Alembic.';
+          end if;
+      end;
+    end if;
+  end loop;
+
+  perform set_config('lock_timeout', c_lock_timeout, true), set_config('client_min_messages', c_messages, true);
+end
+$install$;
