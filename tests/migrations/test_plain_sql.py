@@ -137,6 +137,18 @@ def test_without_roles_it_equals_migrate_and_spares_what_its_transaction_made_be
     assert_accepted(owner_dsn)
 
 
+def test_owner_creates_the_roles_in_the_same_transaction_through_another_login(own_server, connect):
+    hand_to_plain_owner(own_server.dsn(), "shop", "createrole")
+    connect(dsn=own_server.dsn()).execute("create role deploy login noinherit in role shop")
+    dsn = make_conninfo(own_server.dsn(), user="deploy", options="-crole=shop")
+    conn = connect(dsn=dsn)
+    with conn.transaction():
+        conn.execute(printed("--engine").encode())
+        conn.execute("create role producer login in role mdm_producer")
+    assert enqueue(connect(dsn=own_server.dsn(), user="producer"), "cleanup_jobs") == 1
+    assert schema.check(dsn).current
+
+
 def test_wrong_form_changes_nothing_and_says_what_to_do(fresh_dsn, connect):
     conn, sql = connect(dsn=fresh_dsn), printed().encode()
     conn.execute("drop view mdm.v_job_stale")
