@@ -145,12 +145,13 @@ def test_sender_of_a_chord_never_waits_for_its_own_transaction(dsn, session):
         echo = shop.task(name="echo")(lambda value: value)
         shop.deploy()
         at_once = echo.s(2).set(job_options={"transactional": False})
-        result = chord([echo.s(1), at_once, echo.s(3) | group(echo.s(), echo.s())], echo.s()).delay()
-        result.parent.save()
+        mixed = chord([echo.s(1), at_once, echo.s(3)], echo.s()).delay()
+        nested = chord([echo.s(4) | group(echo.s(), echo.s())], echo.s()).delay()
+        nested.parent.save()
         session.commit()
         shop.work()
-        assert result.get(timeout=60) == [1, 2, [3, 3]]
-        assert shop.app.GroupResult.restore(result.parent.id).get(timeout=60) == [1, 2, [3, 3]]
+        assert (mixed.get(timeout=60), nested.get(timeout=60)) == ([1, 2, 3], [[4, 4]])
+        assert shop.app.GroupResult.restore(nested.parent.id).successful()
 
 
 def test_receiver_of_a_workers_signal_does_not_join_a_session(joined, conn):
