@@ -36,7 +36,7 @@ comment on procedure mdm.heartbeat(text, text[], bigint[], bigint[], jsonb, json
   'registers the worker, extends its leases, fails the attempts that have run longer than handler_timeout since their '
   'claim, fires schedules, resolves waits, and runs the maintenance that is due. It returns one column, answer, such '
   'as {"stop": {"7712": "stopped"}, "due": 2}: the lease numbers whose handlers must stop, with the reason, and how '
-  'many jobs have become due. p_kinds lists the kinds that the worker claims; an empty list signs it off. p_job_ids '
-  'names every job whose handler is still running, even after it was told to stop: until then it keeps its lock key '
-  'and limits. p_options may have tenant_ids as in claim_job, free for the number of idle slots, and notify to ask '
-  'for notifications on channel mdm_jobs. Errors: MJ005 invalid argument.';
+  'many jobs have become due. p_kinds is empty to sign the worker off. p_job_ids must have every job whose handler '
+  'is still running, even after it was told to stop, so that it keeps its lock key and limits. p_options may have '
+  '"tenant_ids" as in claim_job, "free" for the number of idle slots, and "notify" to ask for '
+  'notifications on channel mdm_jobs. Errors: MJ005 invalid argument.';

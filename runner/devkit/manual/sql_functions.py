@@ -11,7 +11,7 @@ from devkit.manual.markup import prose, short_types
 from devkit.manual.sql_index import ENGINE, ESSENTIALS, KINDS, OWN_PARAMETERS, PARAMETERS
 
 SENTENCE_END: Final = re.compile(r"(?<=\.) (?=[A-Za-z\"])")
-PARAMETER: Final = re.compile(r"(p_\w+) (.+?)(?: DEFAULT (.+?))?(?=, (?:IN )?p_|, INOUT |$)")
+PARAMETER: Final = re.compile(r"(p_\w+|(?<=INOUT )\w+) (.+?)(?: DEFAULT (.+?))?(?=, (?:IN )?p_|, INOUT |$)")
 # A sentence that opens with parameters describes them, and moves to their entries.
 SUBJECT: Final = re.compile(r"(?:A lower )?p_\w+(?: and p_\w+)?")
 IDENTIFIER: Final = re.compile(r"(?<![\w.\"])(?:mdm\.)?[a-z]+(?:_[a-z]+)+\b(?![.\"]\w|\")")

@@ -126,6 +126,7 @@ PARAMETERS: Final = {
 }
 # Parameters whose name means something else in other functions.
 OWN_PARAMETERS: Final = {
+    "heartbeat": {"answer": "The result. Leave it out, or pass NULL."},
     "note_upkeep": {"p_part": "The maintenance task.", "p_jobs": "How many jobs it has handled."},
     "write_audit": {"p_payload": "The details of the event."},
     **{
