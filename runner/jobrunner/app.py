@@ -17,7 +17,6 @@ from weakref import WeakValueDictionary
 
 from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
 from jobrunner.client.default import DefaultConnection
-from jobrunner.client.polling import wait_for_end
 from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL, STATUS
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
@@ -375,6 +374,8 @@ class Jobs(Mapping[str, Handler]):
         """
         transaction, job_id = self._shared.connection.pair(transaction, job_id)
         if seconds := seconds_of("wait", wait):
+            from jobrunner.client.polling import wait_for_end
+
             return wait_for_end(transaction, checked_job_id(job_id), seconds)
         return query(transaction, STATUS, checked_job_id(job_id), read_status)
 
