@@ -58,10 +58,12 @@ class Site:
         writes = rows(self.conn, "select text from public.effect where job_id = %s order by text desc", job_id)
         return found["status"], found["result"], [row["text"] for row in writes]
 
-    def worker_of(self, job_id):
-        """Wait until a job is running, and return the name of its worker."""
-        pid = int(eventually(lambda: self.column(job_id, "claimed_by")).split("/")[1])
-        return next(name for name, process in self.processes.items() if process.pid == pid)
+    def run_until(self, gate):
+        """Start a handler that waits for the file `gate`. Return its job, and the name of its worker."""
+        job_id = self.enqueue("gated", {"gate": gate})
+        eventually((self.folder / f"before {gate}").exists)
+        pid = int(self.column(job_id, "claimed_by").split("/")[1])
+        return job_id, next(name for name, process in self.processes.items() if process.pid == pid)
 
 
 @pytest.fixture
@@ -131,8 +133,7 @@ def workflow_that_writes_before_a_wait(site):
 
 
 def crash(site):
-    job_id = site.enqueue("gated", {"gate": "crashed"})
-    name = site.worker_of(job_id)
+    job_id, name = site.run_until("crashed")
     site.processes[name].signal(SIGKILL)
     site.processes[name].end()
     (site.folder / "crashed").touch()
@@ -146,8 +147,7 @@ def shutdown(site):
     registered = "select array_agg(split_part(runner_id, '/', 2)::int) from mdm.aa_job_runner where kinds <> '{}'"
     pids = {process.pid for process in site.processes.values()}
     eventually(lambda: pids <= set(value(site.conn, registered) or ()))
-    job_id = site.enqueue("gated", {"gate": "signalled"})
-    site.worker_of(job_id)
+    job_id, _ = site.run_until("signalled")
     for process in site.processes.values():
         process.signal(SIGTERM)
     (site.folder / "signalled").touch()

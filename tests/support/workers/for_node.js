@@ -39,5 +39,6 @@ exports.workflow = async (job, { db, step, wait }) => {
 
 exports.gated = async (job, { db }) => {
   await write(job, db, `attempt ${job.attempts}`);
+  fs.writeFileSync(`${FOLDER}/before ${job.payload.gate}`, "");
   while (!fs.existsSync(`${FOLDER}/${job.payload.gate}`)) await sleep(50);
 };

@@ -47,6 +47,7 @@ def workflow(job, attempt):
 
 def gated(job, attempt):
     write(job, attempt, f"attempt {job.attempts}")
+    BUSY.with_name(f"before {job.payload['gate']}").touch()
     while not BUSY.with_name(job.payload["gate"]).exists():
         time.sleep(0.05)
 

@@ -63,5 +63,6 @@ def workflow(job, ctx):
 @jobs.handler
 def gated(job, ctx, gate: str):
     ctx.write(INSERT, [job.id, f"attempt {job.attempts}"])
+    BUSY.with_name(f"before {gate}").touch()
     while not BUSY.with_name(gate).exists():
         time.sleep(0.05)
