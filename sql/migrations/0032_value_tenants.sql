@@ -1,4 +1,4 @@
--- Each tenant has its own names for shared values. Runners get a start time, for Celery's inspect.
+-- Each tenant has its own names for shared values.
 call pg_temp.migrate('0032_value_tenants', $migration$
 call pg_temp.lock_table('mdm.aa_job_value');
 -- The primary key stays, because the parts refer to it and calls in flight name it in ON CONFLICT. New rows get a
@@ -13,9 +13,4 @@ create unique index ux_aa_job_value_name on mdm.aa_job_value (coalesce(given_nam
 comment on column mdm.aa_job_value.name is 'Identifies the row: a random key, or the name of a value from 0.4.0.';
 comment on column mdm.aa_job_value.given_name is 'The name of the value within its tenant; NULL = as in name.';
 comment on index mdm.ux_aa_job_value_name is 'Finds values by name, and allows one for each name and tenant.';
-
-call pg_temp.lock_table('mdm.aa_job_known_runner');
-alter table mdm.aa_job_known_runner add column started_at timestamptz not null default now();
-
-comment on column mdm.aa_job_known_runner.started_at is 'When it registered.';
 $migration$);

@@ -34,3 +34,4 @@
 \ir ../migrations/0032_value_tenants.sql
 \ir ../migrations/0033_floor_identity.sql
 \ir ../migrations/0034_note_identity.sql
+\ir ../migrations/0035_runner_start.sql
