@@ -107,5 +107,6 @@ def _refuse_added_lines(message: EmailMessage) -> None:
     """
     for name, value in message.items():
         written = POLICY.fold(name, value).removesuffix("\r\n")
-        if ADDED_LINE.search(written) or ADDED_LINE.search(POLICY.header_fetch_parse("Subject", written)):
+        read = POLICY.header_fetch_parse("Subject", written) if "=?" in written else ""  # parsing is slow
+        if ADDED_LINE.search(written) or ADDED_LINE.search(read):
             raise PermanentError(f"{name} contains an encoded line break")
