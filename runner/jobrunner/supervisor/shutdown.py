@@ -10,14 +10,16 @@ class Shutdown:
     """Written by the signal handler, which must not take locks, and polled by the slots."""
 
     def __init__(self, grace_seconds: float) -> None:
-        self.requests = 0
         self.grace_seconds = grace_seconds  # a child may report that there is no limit
         self._requested_at: list[float] = []
 
     def request(self) -> None:
         """The first request starts the grace period, and the second ends it."""
         self._requested_at.append(monotonic())
-        self.requests += 1
+
+    @property
+    def requests(self) -> int:
+        return len(self._requested_at)
 
     @property
     def overdue_seconds(self) -> float:

@@ -12,7 +12,7 @@ from inspect import isawaitable
 from time import monotonic, sleep
 from typing import Any, Final
 
-from jobrunner.call_site import CallSite, call_site
+from jobrunner.call_site import call_site
 from jobrunner.client.testing_queries import LEFT_BEHIND
 from jobrunner.client.transaction import query
 from jobrunner.job import Context, Handler, Job
@@ -36,7 +36,7 @@ class _Enqueue:
 
     transaction: Any
     drain: Drain
-    site: CallSite = field(default_factory=call_site)
+    retries: _Retries
     thread: int = field(default_factory=threading.get_ident)
     job_ids: frozenset[int] | None = None  # None until the database has answered
     is_draining: bool = True
@@ -49,8 +49,8 @@ class _Enqueue:
 class _Retries:
     """Decides whether an enqueue drains again, for a job whose limit or lock key another thread has."""
 
-    def __init__(self, site: CallSite) -> None:
-        self._site = site
+    def __init__(self) -> None:
+        self._site = call_site()
         self._deadline: float | None = None
         self._was_held = True  # a holder may have committed just after the claim
 
@@ -100,19 +100,19 @@ class _Eager:
     def enqueue(self, transaction: Any, send: Callable[[], Any]) -> Any:
         if in_eager_job.get():  # a handler enqueued it, and it runs when that handler's job has ended
             return send()
-        enqueue = _Enqueue(transaction, Drain(transaction, self._handlers, raise_errors=False, delayed=self._delayed))
+        drain = Drain(transaction, self._handlers, raise_errors=False, delayed=self._delayed)
+        enqueue = _Enqueue(transaction, drain, _Retries())
         enqueue.drain.errors = self._errors
         with self._registered(enqueue):
             answer = send()
             if isawaitable(answer):
                 return self._enqueue_async(enqueue, answer)
-            retries = _Retries(enqueue.site)
             while True:
                 with _draining(enqueue, answer):
                     enqueue.drain.run()
                 for seconds in self._pauses(enqueue, blocks_thread=True):
                     sleep(seconds)
-                if not retries.is_due(self._left_behind(enqueue), self._others(enqueue)):
+                if not enqueue.retries.is_due(self._left_behind(enqueue), self._others(enqueue)):
                     break
                 sleep(RETRY_SECONDS)
             self._raise_error(enqueue)
@@ -121,13 +121,12 @@ class _Eager:
     async def _enqueue_async(self, enqueue: _Enqueue, sending: Awaitable[Any]) -> Any:
         with self._registered(enqueue):
             answer = await sending
-            retries = _Retries(enqueue.site)
             while True:
                 with _draining(enqueue, answer):
                     await enqueue.drain.run()
                 for seconds in self._pauses(enqueue, blocks_thread=False):
                     await asyncio.sleep(seconds)
-                if not retries.is_due(await self._left_behind(enqueue), self._others(enqueue)):
+                if not enqueue.retries.is_due(await self._left_behind(enqueue), self._others(enqueue)):
                     break
                 await asyncio.sleep(RETRY_SECONDS)
             self._raise_error(enqueue)
