@@ -178,9 +178,9 @@ $$;
 comment on function mdm._keep_leases(text, bigint[], bigint[]) is
   'Extends the leases that need it, and times out late attempts. Returns the reason for each that must stop. Private.';
 
--- Workers share their turns through aa_job_upkeep. A bound login records nothing there, and neither does a task that
+-- Workers share their timers through aa_job_upkeep. A bound login records nothing there, and neither does a task that
 -- fails, so each session also has a timer in mdm.heartbeat_<task> (seconds since 1970). 0 means that more is left.
-create or replace function mdm._take_maintenance_turn(p_task text, p_every interval)
+create or replace function mdm._restart_timer_if_due(p_task text, p_every interval)
 returns boolean
 language plpgsql
 as $$
@@ -199,7 +199,7 @@ begin
 end
 $$;
 
-comment on function mdm._take_maintenance_turn(text, interval) is
+comment on function mdm._restart_timer_if_due(text, interval) is
   'Returns whether this session should run a task now, and if so restarts its timer. Private.';
 
 create or replace function mdm._run_timers()
@@ -208,12 +208,12 @@ language plpgsql
 as $$
 declare
   c_limit constant int := 500;
-  c_is_turn constant boolean := mdm._take_maintenance_turn('recover', interval '5 seconds');
+  c_is_due constant boolean := mdm._restart_timer_if_due('recover', interval '5 seconds');
   v_due int;
   v_recovered int := 0;
   v_has_more boolean;
 begin
-  if c_is_turn then
+  if c_is_due then
     select count(*) into v_recovered from mdm.recover_stale_jobs(c_limit);
     select e.has_more into v_has_more from mdm.expire_jobs(c_limit) e;
     if v_has_more or v_recovered = c_limit then
@@ -238,10 +238,10 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  c_is_turn constant boolean := mdm._take_maintenance_turn('purge', interval '1 minute');
+  c_is_due constant boolean := mdm._restart_timer_if_due('purge', interval '1 minute');
   v_has_more boolean;
 begin
-  if not c_is_turn then
+  if not c_is_due then
     return false;
   end if;
   perform from mdm.aa_job j where j.id = any (p_job_ids) for key share skip locked;

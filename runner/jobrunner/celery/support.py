@@ -125,7 +125,7 @@ def refuse_unsupported(app: Any, *, sends_beat: bool) -> None:
 
 
 def ignored(app: Any, *, sends_beat: bool) -> Iterator[tuple[str, str]]:
-    """Yield each setting and signal that the application uses in vain, with the remedy."""
+    """Yield each setting and signal that the application uses and a runner ignores, with the remedy."""
     for name, remedy in IGNORED_SETTINGS.items():
         if name in DEFAULTS and app.conf.get(name) != DEFAULTS[name] and (sends_beat or not name.startswith("beat_")):
             yield name, remedy

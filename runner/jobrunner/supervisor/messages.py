@@ -20,9 +20,8 @@ class Started:
     kinds: tuple[str, ...]
     due_jobs: int
     waits_for_jobs: bool = False  # at a shutdown, however long they take
-    is_observed: bool = (
-        False  # its handlers listen to the command's events. It waits for a reply, which follows `ready`.
-    )
+    # Its handlers listen to the command's events. It waits for a reply, which follows `ready`.
+    is_observed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

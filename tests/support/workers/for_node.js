@@ -25,7 +25,7 @@ exports.stubborn = async (job, { db, signal }) => {
   fs.writeFileSync(BUSY, "");
   await write(job, db, "cancelled");
   await stop(signal);
-  await sleep(1000 * job.payload.linger);
+  await sleep(1000 * job.payload.linger); // the next job of the key must not start meanwhile
   fs.unlinkSync(BUSY);
 };
 

@@ -32,7 +32,7 @@ def stubborn(job, attempt):
     BUSY.touch()
     write(job, attempt, "cancelled")
     attempt.stop.wait()
-    time.sleep(job.payload["linger"])
+    time.sleep(job.payload["linger"])  # the next job of the key must not start meanwhile
     BUSY.unlink()
     return None
 
@@ -49,7 +49,7 @@ def gated(job, attempt):
     write(job, attempt, f"attempt {job.attempts}")
     BUSY.with_name(f"before {job.payload['gate']}").touch()
     while not BUSY.with_name(job.payload["gate"]).exists():
-        time.sleep(0.05)
+        time.sleep(0.05)  # polls for the test
 
 
 HANDLERS = {each.__name__: each for each in (echo, flaky, late, stubborn, workflow, gated)}

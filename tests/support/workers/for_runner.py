@@ -14,7 +14,7 @@ jobs = Jobs()
 
 def wait_for_stop(ctx):
     while not ctx.cancelled:
-        time.sleep(0.05)
+        time.sleep(0.05)  # a context has no event to wait for
 
 
 @jobs.handler
@@ -42,7 +42,7 @@ def stubborn(job, ctx, linger: float = 0):
     BUSY.touch()
     ctx.write(INSERT, [job.id, "cancelled"])
     wait_for_stop(ctx)
-    time.sleep(linger)
+    time.sleep(linger)  # the next job of the key must not start meanwhile
     BUSY.unlink()
     return None
 
@@ -65,4 +65,4 @@ def gated(job, ctx, gate: str):
     ctx.write(INSERT, [job.id, f"attempt {job.attempts}"])
     BUSY.with_name(f"before {gate}").touch()
     while not BUSY.with_name(gate).exists():
-        time.sleep(0.05)
+        time.sleep(0.05)  # polls for the test
