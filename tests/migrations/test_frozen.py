@@ -23,7 +23,8 @@ def test_both_installers_refuse_an_edited_migration(pg_server, fresh_dsn, tmp_pa
     copy = shutil.copytree(ROOT / "sql", tmp_path / "sql")
     path = copy / "migrations" / "0007_hooks.sql"
     original, change = path.read_text(), "alter table mdm.aa_job_kind add column note text;"
-    monkeypatch.setattr(files, "data_dir", lambda name: copy)
+    real = files.data_dir
+    monkeypatch.setattr(files, "data_dir", lambda name: copy if name == "sql" else real(name))
 
     path.write_text(original + change)
     with pytest.raises(SchemaError, match="in a new migration"):
