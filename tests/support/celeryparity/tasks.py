@@ -82,6 +82,8 @@ def alert(request, error, traceback):
 def retry_once(self, **options):
     if not self.request.retries:
         raise self.retry(countdown=0, **options)
+    if site.REDIS:  # Celery stores RETRY after it has sent the task again, and could overwrite this run's outcome
+        wait_for(self.request.id, "retry")
     return self.request.retries
 
 
