@@ -17,7 +17,7 @@ class Scenario:
 
 SCENARIOS = {}
 # The scenarios of a stage run together. Once Celery has sent a child a signal, it takes its crash for a revocation.
-STAGES = ("first", "signals", "lost retry", "lost chain", "last")
+STAGES = ("first", "rate", "signals", "lost retry", "lost chain", "last")
 UNSENT = "PENDING None"
 PATIENCE_SECONDS = 90
 LIMIT_SECONDS = 3  # in which a task gets from its start to its first statement, even on a busy machine
@@ -66,7 +66,8 @@ def replacement(s):
 # -- what the producer does not know
 
 
-@scenario(a="SUCCESS 'sent'", b=UNSENT, c=UNSENT, is_ordered=False)
+# Alone: a job that a runner returns from behind a long task needs a new token, which here takes an hour.
+@scenario(a="SUCCESS 'sent'", b=UNSENT, c=UNSENT, is_ordered=False, stage="rate")
 def rate_limit_of_the_worker(s):
     s.a("limited", queue="mail").delay()
     s.wait_until_ready("a")
