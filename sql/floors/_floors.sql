@@ -117,32 +117,44 @@ $$;
 comment on function mdm._widen_floors(text, mdm._floor[], mdm._horizon) is
   'Adds the horizon and the notes of a line to its stored floors. Private.';
 
-create or replace function mdm._floors_of(p_line text, p_horizon mdm._horizon)
-returns mdm._floor[]
-language plpgsql
+-- Inlined, so that a statement about many lines makes no call for each.
+create or replace function mdm._floors_in_force(p_line text, p_horizon mdm._horizon)
+returns table (floors mdm._floor[])
+language sql
 stable
 parallel safe
 as $$
-declare
-  v_floors mdm._floor[];
-  v_is_outdated boolean;
-begin
-  if not p_horizon.has_floors then
-    return null;
-  end if;
-  select f.floors, f.horizon > p_horizon.at or (
+  select case
+    when f.horizon > p_horizon.at or (
       select true
       from mdm.aa_job_floor_note n
       where n.line = p_line
         and n.mark >= p_horizon.at
       order by n.line, n.mark desc
       limit 1)
-  into v_floors, v_is_outdated
+    then mdm._widen_floors(p_line, f.floors, p_horizon)
+    else f.floors
+  end
   from mdm.aa_job_floor f
   where f.line = p_line
   order by f.line, f.horizon desc
   limit 1;
-  return case when v_is_outdated then mdm._widen_floors(p_line, v_floors, p_horizon) else v_floors end;
+$$;
+
+comment on function mdm._floors_in_force(text, mdm._horizon) is
+  'Like _floors_of, with no row for a line that has none. The caller checks that the horizon has floors. Private.';
+
+create or replace function mdm._floors_of(p_line text, p_horizon mdm._horizon)
+returns mdm._floor[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  if not p_horizon.has_floors then
+    return null;
+  end if;
+  return (select f.floors from mdm._floors_in_force(p_line, p_horizon) f);
 end
 $$;
 
