@@ -252,13 +252,14 @@ returns void
 language plpgsql
 as $$
 declare
-  c_timer_seconds constant float8 := 0.1;
   c_retry_pause constant interval := interval '10 seconds';
   c_mark constant timestamptz := mdm._current_mark();
   v_last mdm.aa_job_survey;
 begin
-  perform set_config('mdm.survey_at', (date_part('epoch', clock_timestamp()) + c_timer_seconds)::text, false);
   select s.* into v_last from mdm.aa_job_survey s order by s.mark desc limit 1;
+  -- The check probes every kind. Without an old snapshot, most claims of a slow queue can do without it.
+  perform set_config('mdm.survey_at',
+    (date_part('epoch', clock_timestamp()) + case when v_last.held_since is null then 0.5 else 0.1 end)::text, false);
   -- If the newest mark has no survey, that survey is still running or has failed, as by a statement timeout. Pause, so
   -- that a failing survey does not fail every claim.
   if c_mark > coalesce(v_last.mark, '-infinity')
