@@ -1,4 +1,4 @@
-"""Counts and logs the outcomes of jobs, once the database has stored them."""
+"""Counts and logs the outcomes of jobs, once the database has stored them, and notes which jobs will be back."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from jobrunner.job import ClaimedRow
 from jobrunner.logs import event, job_event, job_fields, logger
 from jobrunner.metrics.meter import Meter
 from jobrunner.worker.leases import Lease
+from jobrunner.worker.retry_timer import RetryTimer
 
 NAMED_JOBS: Final = 20  # how many IDs the log lists of the jobs that are left to recovery
 GATHER_SECONDS: Final = 0.02  # jobs that their workers commit within this time are reported together
@@ -44,6 +45,7 @@ class Reporter(Totals):
     """Adds each outcome in this process to the totals, the metrics and the log. Safe to use from any thread."""
 
     meter: Meter = field(default_factory=Meter)
+    retries: RetryTimer = field(default_factory=RetryTimer)
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _committed: list[ClaimedRow] = field(default_factory=list)
     _flush_at: float = 0.0
@@ -84,6 +86,7 @@ class Reporter(Totals):
             if outcome.waits is not None:
                 with self._lock:
                     self.released += 1
+                self.retries.expect(None, monotonic())  # a wait that is over already sends no notification
                 self.meter.ended([row.job_kind], "waiting")
                 job_event(logging.INFO, "job_waiting", row, wait=outcome.text)
 
@@ -92,12 +95,16 @@ class Reporter(Totals):
         total = FAILURE_TOTALS[status]
         with self._lock:
             setattr(self, total, getattr(self, total) + 1)
+        # A job that has ended may have left a reaction to its death, or a successor.
+        self.retries.expect(retry_in_seconds if status == "pending" else None, monotonic())
         report_failure(self.meter, job_fields(row), status, retry_in_seconds, **_error_fields(outcome))
 
-    def note_unstarted(self, rows: Sequence[ClaimedRow], reason: str) -> None:
-        """Report released jobs whose handlers never started."""
+    def note_unstarted(self, rows: Sequence[ClaimedRow], reason: str, delays: Iterable[float | None]) -> None:
+        """Report released jobs whose handlers never started. `delays` are in seconds."""
         with self._lock:
             self.released += len(rows)
+        for seconds in set(delays):
+            self.retries.expect(seconds, monotonic())
         event(logging.INFO, "jobs_released", count=len(rows), reason=reason, worker_id=rows[0].claimed_by)
         for row in rows if logger.isEnabledFor(logging.DEBUG) else ():
             job_event(logging.DEBUG, "job_released", row, reason=reason)
@@ -106,6 +113,7 @@ class Reporter(Totals):
         """Report a job that was released after its handler had started."""
         with self._lock:
             self.released += 1
+        self.retries.expect(seconds, monotonic())
         self.meter.ended([row.job_kind], "released")
         job_event(logging.INFO, "job_released", row, reason=reason, retry_after_seconds=seconds)
 

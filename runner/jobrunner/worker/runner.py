@@ -76,7 +76,9 @@ class Runner:
         self._workers: Workers = Workers(config, leases, executor, event_loop, self._committer)
         self._watchdog = Watchdog(config, kinds, leases, self._workers, self._completer, event_loop)
         self._heartbeat = Heartbeat(config, kinds, leases, self._workers, limits, self.reporter, outages)
-        self._fetcher = Fetcher(config, leases, self._workers, self._completer, self._heartbeat, limits, meter, outages)
+        self._fetcher = Fetcher(
+            config, leases, self._workers, self._completer, self._heartbeat, limits, self.reporter, outages
+        )
         self._maintenance = Maintenance(config, kinds, self.reporter, outages)
         self._services = (self._heartbeat, self._completer, self._committer, self._fetcher, self._maintenance)
         self._stop_queue: SimpleQueue[None] = SimpleQueue()  # unlike an Event, safe in a signal handler

@@ -26,7 +26,7 @@ NO_KINDS: Final = ("(stopped)",)  # an empty list would unregister the runner
 
 
 class Announcer:
-    """Runs in the heartbeat's thread. Other threads may use `claimed`, `has_holds` and `hold_stuck_jobs`."""
+    """Runs in the heartbeat's thread. Other threads may use `claimed`, `hold_stuck_jobs` and the properties."""
 
     def __init__(self, config: RunnerConfig, leases: Leases, workers: Workers, outages: OutageTracker) -> None:
         self._config = config
@@ -45,6 +45,11 @@ class Announcer:
     @property
     def has_holds(self) -> bool:
         return bool(self._holds)
+
+    @property
+    def may_miss_jobs(self) -> bool:
+        """Whether producers have been told not to notify this runner, or may be told so at this moment."""
+        return not self._announced_notify or monotonic() - self._full_since >= FULL_SECONDS
 
     def claimed(self, *, full: bool) -> bool:
         """Note how a claim came back. Returns whether notifications have to be switched on again."""

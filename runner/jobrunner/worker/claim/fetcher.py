@@ -18,7 +18,6 @@ from jobrunner.db.queries.producer import count_open, count_waiting
 from jobrunner.db.queries.worker import Claimed, claim_job, release_lost_claims
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import event
-from jobrunner.metrics.meter import Meter
 from jobrunner.worker.background.heartbeat import Heartbeat
 from jobrunner.worker.claim.fleet_rates import FleetRates, start_seconds
 from jobrunner.worker.claim.gatherer import Gatherer, Key
@@ -30,13 +29,14 @@ from jobrunner.worker.commit.completer import Completer
 from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.local_rates import RateLimits
+from jobrunner.worker.reporter import Reporter
 from jobrunner.worker.run.workers import Workers
 from jobrunner.worker.service import Service
 
 UNSTARTED_SECONDS: Final = 1.0  # a job that waits this long for a worker is released: another runner may be free
 MIN_EXPIRY_SECONDS: Final = 0.1  # in a backlog, every claimed job is about to expire, and none would ever start
 COMPLETER_POLL_SECONDS: Final = 0.01  # while the next claim has to wait for the completer
-FIRST_POLL_SECONDS: Final = 0.05  # after a claim that found jobs; doubles after each empty one
+FIRST_POLL_SECONDS: Final = 0.05  # while jobs may come unannounced; doubles after each further claim
 LONGEST_POLL_SECONDS: Final = 1.0
 DRAIN_RECHECKS: Final = 100  # a second's worth; after that, a wait that stays locked no longer holds up --drain
 THROTTLED_POLL_SECONDS: Final = 0.1  # no notification announces that a rate-limited job is due
@@ -53,7 +53,7 @@ class Fetcher(Service):
         completer: Completer,
         heartbeat: Heartbeat,
         limits: RateLimits,
-        meter: Meter,
+        reporter: Reporter,
         outages: OutageTracker,
     ) -> None:
         super().__init__("fetcher", config, outages)
@@ -64,7 +64,10 @@ class Fetcher(Service):
         self._completer = completer
         self._heartbeat = heartbeat
         self._limits = limits
-        self._meter = meter
+        self._kinds = config.kinds
+        self._meter = reporter.meter
+        self._retries = reporter.retries
+        self._retries.on_earlier = self.wake
         self._outages = outages
         self._listener = Listener(config, self.session, outages)
         self.sessions += self._listener.sessions
@@ -171,6 +174,8 @@ class Fetcher(Service):
         full = len(rows) >= size
         has_limits = bool(start_seconds(rows)) or self._limits.apply_to(rows) or any(row.limited for row in rows)
         self._prefetch.plan_top_up(full=full, has_limits=has_limits, now=ended)
+        self._retries.claimed(now)
+        self._plan_polls(found=bool(rows), has_limits=has_limits, now=ended)
         self._plan_next_claim(rows, full=full, throttled=throttled)
         if full and not throttled:
             self._refill_calls(rows)
@@ -200,7 +205,7 @@ class Fetcher(Service):
     def _claim(self, size: int, *, may_be_last: bool = False, only: Key | None = None) -> Claimed:
         claim = claim_job(
             worker_id=self._config.runner_id,
-            kinds=[only[0]] if only else self._leases.observer.kinds_to_claim(self._config.kinds),
+            kinds=[only[0]] if only else self._leases.observer.kinds_to_claim(self._kinds),
             tenant_ids=[UUID(only[1])] if only and only[1] else self._config.tenant_ids,
             limit=size,
             keeps_polling=self._config.mode is Mode.SERVE,
@@ -268,6 +273,17 @@ class Fetcher(Service):
             self._release_at = monotonic() + UNSTARTED_SECONDS
             self._workers.dispatch(leases)
 
+    def _plan_polls(self, *, found: bool, has_limits: bool, now: float) -> None:
+        """Poll often for a while, unless a notification or the retry timer will announce the next job."""
+        was_poll = self._claim_at > 0  # rather than a claim for jobs that were known to be due
+        relies_on_polls = self._config.mode is not Mode.SERVE or not self._listener.hears or self._isolation.active
+        # The end of a job can miss one that is being parked for it, and a claim skips a limit that another has locked.
+        may_be_blocked = has_limits if found else self._prefetch.expects_limits(now)
+        # Where a poll finds a job, as among delayed ones, more may follow.
+        expects_jobs = found if was_poll else relies_on_polls or may_be_blocked
+        if expects_jobs or self._heartbeat.announcer.may_miss_jobs:
+            self._poll_seconds = FIRST_POLL_SECONDS
+
     def _plan_next_claim(self, rows: Claimed, *, full: bool, throttled: bool) -> None:
         """Claim again at once if more jobs may be due; otherwise wait for a notification or the next poll."""
         self._heartbeat.claimed(full=full)
@@ -276,11 +292,12 @@ class Fetcher(Service):
         has_room = self._leases.count < self._config.concurrency
         cut_short = self._isolation.active or (has_room and any(row.limited for row in rows))
         # A kind that ran out of tokens may have left places in the batch that another could fill.
-        cut_short = cut_short or (bool(start_seconds(rows)) and len(self._config.kinds) > 1)
+        cut_short = cut_short or (bool(start_seconds(rows)) and len(self._kinds) > 1)
         may_be_more = found and (full or throttled or cut_short or not self._listener.hears)
-        self._claim_at = 0.0 if may_be_more else monotonic() + min(self._poll_seconds, self._rates.claim_in_seconds)
+        poll_at = monotonic() + min(self._poll_seconds, self._rates.claim_in_seconds)
+        self._claim_at = 0.0 if may_be_more else min(poll_at, self._retries.due_at)
         longest = THROTTLED_POLL_SECONDS if self._limits.awaited else LONGEST_POLL_SECONDS
-        self._poll_seconds = FIRST_POLL_SECONDS if found else min(self._poll_seconds * 2, longest)
+        self._poll_seconds = self._poll_seconds if may_be_more else min(self._poll_seconds * 2, longest)
 
     def _is_queue_drained(self) -> bool:
         """Return whether an empty claim was the last one of --drain or --drain-all."""
@@ -303,10 +320,10 @@ class Fetcher(Service):
         """Sleep until a worker needs a job, a notification arrives or a timer is due."""
         config = self._config
         heard = self._listener.wait(self._wait_seconds(now))
-        may_be_due = config.runner_id in heard or not heard.isdisjoint(config.handlers)
+        may_be_due = config.runner_id in heard or any(payload in config.handlers for payload in heard)
         if may_be_due or (config.mode is Mode.DRAIN and not self._leases.count and not self._rates.awaited):
             self._claim_at = 0.0
-            self._poll_seconds = FIRST_POLL_SECONDS
+        self._claim_at = min(self._claim_at, self._retries.due_at)
         if not heard.isdisjoint((config.runner_id, "schedules")):
             self._schedules.reset()
         # The bare ID is the listener's own test after connecting: it may have missed jobs or cancellations before.

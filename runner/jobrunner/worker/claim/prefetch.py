@@ -85,7 +85,11 @@ class Prefetch:
         """Top up the next claim only in a backlog without limits: a waiting job would tie up its key, slot or token."""
         if has_limits:
             self._limits_seen_at = now
-        self._may_top_up = full and now - self._limits_seen_at > LIMITS_SEEN_SECONDS
+        self._may_top_up = full and not self.expects_limits(now)
+
+    def expects_limits(self, now: float) -> bool:
+        """Return whether a recent claim had a job with a lock key, concurrency limit or rate."""
+        return now - self._limits_seen_at <= LIMITS_SEEN_SECONDS
 
     def claimed(self, *, allowed: int, throttled: int, limited: bool) -> None:
         """Size the next claim by this one. `limited`: all its jobs have a lock key or a concurrency limit."""

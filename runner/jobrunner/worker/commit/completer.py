@@ -209,9 +209,9 @@ class Completer(Service):
             delays = [batch[lease].after_seconds for lease in leases]
             self.session.run(release_jobs(*keys(leases), retry_after_seconds=delays, unstarted=not was_called))
         for reason in {outcome.text for outcome in batch.values()}:
-            self._reporter.note_unstarted(
-                [lease.row for lease, outcome in batch.items() if outcome.text == reason], reason
-            )
+            leases = [lease for lease, outcome in batch.items() if outcome.text == reason]
+            delays = [batch[lease].after_seconds for lease in leases]
+            self._reporter.note_unstarted([lease.row for lease in leases], reason, delays)
 
     def _release_started(self, batch: Batch) -> None:
         [(lease, outcome)] = batch.items()
