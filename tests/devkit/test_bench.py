@@ -41,7 +41,7 @@ def test_bench_measures_and_reports(tmp_path: Path) -> None:
     if not (devserver.find_bin() / "pgbench").exists():
         missing("pgbench", f"{devserver.find_bin()} comes without it")
     chart = tmp_path / "drain.svg"
-    scenarios = ("enqueue", "drain", "late-commits", "mixed")
+    scenarios = ("enqueue", "drain", "trickle", "late-commits", "mixed")
     done = bench("--quick", "--json", "--peers", f"--chart={chart}", "--minutes", "0.05", *scenarios)
     assert done.returncode == 0, done.stderr
     for peer in ("pg-boss", "graphile-worker", "pgqueuer", "procrastinate", "celery", "dramatiq"):
@@ -57,6 +57,10 @@ def test_bench_measures_and_reports(tmp_path: Path) -> None:
     values = {figure["measure"]: figure["value"] for figure in figures}
     for measure in ("audit full", "audit full: CPU of the machine", "audit full: memory of the process"):
         assert values[f"5,000 no-op jobs, {measure}"] > 0
+    for load in ("one kind", "100 kinds", "100 kinds with delayed jobs"):
+        assert values[f"{load}: the server's CPU per job"] > 0
+        assert values[f"{load}: the worker's CPU per job"] > 0
+    assert values["2 short retries, due to start, p50"] > 0
     assert values["100/s for 3 s: left 5 s after the end"] == 0
     assert values["all features, 100/s for 3 s: left 5 s after the end"] == 0
     assert f"{values['5,000 no-op jobs, audit full']:,.0f}" in ElementTree.parse(chart).getroot().itertext()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from time import clock_gettime
 from typing import Any, Final
 
 import psycopg
@@ -25,6 +26,15 @@ def process_seconds(pid: int) -> float:
     except OSError:
         return 0.0
     return (int(fields[11]) + int(fields[12])) / TICKS
+
+
+def precise_seconds(pid: int) -> float:
+    """Like `process_seconds`, but in nanoseconds rather than ticks of 10 ms."""
+    clock = ~pid << 3 | 2  # the ID that clock_getcpuclockid gives a process's CPU clock on Linux
+    try:
+        return clock_gettime(clock)
+    except OSError:
+        return 0.0
 
 
 def resident_mb(pid: int) -> float:

@@ -25,6 +25,7 @@ from streams import late_commits, steady
 from supervised import databases, processes
 from sweeps import sweep
 from throttled import throttled
+from trickles import trickle
 from webhooks import webhooks
 from workflows import workflows
 from workloads import waiting, workloads
@@ -39,6 +40,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "network": network,
     "distant": distant,
     "pickup": pickup,
+    "trickle": trickle,
     "workflows": workflows,
     "slow-job": slow_job,
     "steady": steady,

@@ -31,6 +31,7 @@ class Work:
     children_run: str = "queued"  # DBOS also has "in-process" and "steps"
 
 
+TRICKLE_KINDS: Final = tuple(f"app.tasks.kind_{number}" for number in range(100))
 PLAIN: Final = Work(concurrency=16)
 # Each limit below admits at least as many jobs as there are workers, so the ideal ratio is 1.
 WAIT: Final = replace(PLAIN, name="wait", about="sleep for 20 ms", handler="wait", jobs=3_200, baseline="wait")
