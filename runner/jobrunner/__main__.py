@@ -13,6 +13,9 @@ def main() -> NoReturn:
     gc.disable()
     try:
         from jobrunner.cli.main import main as run
+        from jobrunner.cli.main import preload
+
+        preload(sys.argv[1:])
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("jobrunner"):
             raise

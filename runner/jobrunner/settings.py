@@ -11,6 +11,7 @@ from uuid import UUID
 from jobrunner.call_site import call_site
 from jobrunner.durations import parse_duration, parse_time
 
+MAX_CONCURRENCY: Final = 10_000  # of a runner
 COLUMNS: Final = {
     "key": "idempotency_key",
     "at": "available_at",

@@ -1,28 +1,18 @@
-"""What the commands share: options, their parsers, and the database session."""
+"""What the commands share: options and their parsers. `jobrunner --help` imports this, so it needs no driver."""
 
 from __future__ import annotations
 
-import logging
-import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Annotated, Final
 from uuid import UUID
 
-import psycopg
 import typer
-from psycopg.types.json import set_json_loads
 
-from jobrunner import __version__, logs, schema
-from jobrunner.db.call import explain
-from jobrunner.db.connect import Target, detect
-from jobrunner.db.display_json import load_for_display
-from jobrunner.db.dsn import resolve_dsn
-from jobrunner.db.session import Session
+from jobrunner import __version__
 from jobrunner.durations import parse_duration
-from jobrunner.errors import JobrunnerError, UsageError
+from jobrunner.errors import UsageError
 
 ID_MAX: Final = 2**63 - 1
+DATABASE_VARIABLE: Final = "JOBRUNNER_DATABASE"
 
 Modules = Annotated[
     list[str] | None,
@@ -34,6 +24,14 @@ Modules = Annotated[
 Dsn = Annotated[
     str | None,
     typer.Option(help="Connection string. Default: JOBRUNNER_DSN, then the PG* variables.", allow_from_autoenv=False),
+]
+Databases = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME=DSN",
+        help=f"Use this database instead of --dsn. Repeat for several; in {DATABASE_VARIABLE}, write one per line.",
+        allow_from_autoenv=False,  # which would split a DSN at its spaces
+    ),
 ]
 Pooler = Annotated[bool, typer.Option("--pooler", help="Treat --dsn as a transaction pooler.")]
 FailOnDead = Annotated[
@@ -84,19 +82,3 @@ def show_version(wanted: bool) -> None:
     if wanted:
         typer.echo(f"jobrunner {__version__}")
         raise typer.Exit
-
-
-@contextmanager
-def open_session(dsn: str | None, role: str) -> Iterator[Session]:
-    """Open a session for one command, and check the schema. A login that lacks `role` is told to ask for it."""
-    logs.setup("text", logging.WARNING)
-    session = Session(detect(Target(resolve_dsn(dsn, os.environ))), "command")
-    try:
-        schema.require_schema(session.connection())
-        set_json_loads(load_for_display, session.connection())
-        yield session
-    except psycopg.errors.InsufficientPrivilege as error:
-        remedy = f"ask an administrator to grant {role} to this login"
-        raise JobrunnerError(explain(error, {"42501": remedy})) from error
-    finally:
-        session.close()

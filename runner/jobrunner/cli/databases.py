@@ -11,27 +11,17 @@ import sys
 from collections.abc import Callable
 from contextlib import redirect_stdout
 from functools import partial, wraps
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
 import psycopg
-import typer
 
+from jobrunner.cli.common import DATABASE_VARIABLE, Databases
 from jobrunner.cli.failures import command_error
 from jobrunner.cli.output import show_json
 from jobrunner.db.dsn import checked_dsn
 from jobrunner.errors import JobrunnerError, UsageError
 
-VARIABLE: Final = "JOBRUNNER_DATABASE"
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
-
-Databases = Annotated[
-    list[str] | None,
-    typer.Option(
-        metavar="NAME=DSN",
-        help=f"Use this database instead of --dsn. Repeat for several; in {VARIABLE}, write one per line.",
-        allow_from_autoenv=False,  # which would split a DSN at its spaces
-    ),
-]
 
 
 def read_databases(options: list[str] | None, dsn: str | None) -> dict[str, str]:
@@ -40,9 +30,9 @@ def read_databases(options: list[str] | None, dsn: str | None) -> dict[str, str]
         if options:
             raise UsageError("--dsn and --database cannot be combined: give every database as --database NAME=DSN")
         return {}
-    source = "--database" if options else VARIABLE
+    source = "--database" if options else DATABASE_VARIABLE
     databases: dict[str, str] = {}
-    for option in options or filter(str.strip, os.environ.get(VARIABLE, "").splitlines()):
+    for option in options or filter(str.strip, os.environ.get(DATABASE_VARIABLE, "").splitlines()):
         name, equals, value = option.strip().partition("=")
         if not equals or not NAME.fullmatch(name):
             raise UsageError(

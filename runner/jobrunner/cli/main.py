@@ -6,36 +6,16 @@ import os
 import sys
 import threading
 from functools import cache
+from importlib import import_module
 from typing import Any, Final, NoReturn, cast
 
-import psycopg
 import typer
 
 from jobrunner import logs
 from jobrunner.cli import environment
-from jobrunner.cli.commands import (
-    admin,
-    dlq,
-    doctor,
-    enqueue,
-    exporter,
-    import_file,
-    imports,
-    jobs,
-    kinds,
-    limit,
-    recover,
-    schema,
-    search,
-    status,
-    top,
-    web,
-    webhooks,
-)
-from jobrunner.cli.databases import for_each_database
-from jobrunner.cli.failures import command_error
 from jobrunner.cli.run.command import run
 from jobrunner.cli.run.signals import exit_process
+from jobrunner.cli.subcommands import SUBCOMMANDS, LazyGroup, load_subcommand
 from jobrunner.cli.translate import translated
 from jobrunner.errors import InterruptedCommand, JobrunnerError, UsageError
 from jobrunner.launcher import reworded
@@ -47,24 +27,23 @@ EPILOG: Final = (
 )
 
 app = typer.Typer(
-    pretty_exceptions_enable=False, rich_markup_mode=None, context_settings={"auto_envvar_prefix": environment.PREFIX}
+    cls=LazyGroup,
+    pretty_exceptions_enable=False,
+    rich_markup_mode=None,
+    context_settings={"auto_envvar_prefix": environment.PREFIX},
 )
 app.callback(invoke_without_command=True, epilog=EPILOG)(run)
-for command in (
-    *(for_each_database(schema.migrate), enqueue.enqueue, for_each_database(status.status), kinds.kinds),
-    *(admin.pause, admin.resume, limit.limit, admin.explain, admin.stop, admin.signal, recover.recover),
-    *(for_each_database(doctor.doctor), top.top, web.web, exporter.exporter, schema.uninstall),
-):
-    app.command()(command)
-jobs.group.command()(search.search)
-app.command("import")(import_file.import_command)
-app.add_typer(imports.group, name="imports")
-app.add_typer(jobs.group, name="jobs")
-app.add_typer(dlq.group, name="dlq")
-app.add_typer(webhooks.group, name="webhooks")
 
 # The base class of the parser's errors. It is in the package click or in typer, depending on typer's version.
 _ParseError: Final = cast(type[Any], typer.BadParameter.__mro__[2])
+
+
+def preload(arguments: list[str]) -> None:
+    """Import now what a command line would import when it runs."""
+    if arguments and arguments[0] in SUBCOMMANDS:
+        load_subcommand(arguments[0])
+    elif "--help" not in arguments and "--version" not in arguments:
+        import_module("jobrunner.cli.run.start")
 
 
 def main() -> NoReturn:
@@ -91,7 +70,13 @@ def execute(arguments: list[str]) -> int:
         return _complain(f"{problem}: set the terminal's or script's encoding to UTF-8", UsageError.exit_code)
     except typer.Abort:
         code = InterruptedCommand.exit_code
-    except psycopg.Error as error:
+    except Exception as error:
+        import psycopg  # not at the top, because --help needs no driver
+
+        from jobrunner.cli.failures import command_error
+
+        if not isinstance(error, psycopg.Error):
+            raise
         found = command_error(error)
         return _complain(str(found), found.exit_code)
     return _complain("interrupted", code) if code == InterruptedCommand.exit_code else code

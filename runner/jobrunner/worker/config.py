@@ -5,15 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Final
 from uuid import UUID
 
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import make_id
 from jobrunner.job import Handler
 from jobrunner.worker.local_rates import Cap
-
-MAX_CONCURRENCY: Final = 10_000
 
 
 class Mode(Enum):

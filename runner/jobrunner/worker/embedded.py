@@ -15,7 +15,8 @@ from jobrunner.db.connect import Target, detect
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import Handler
 from jobrunner.logs import event
-from jobrunner.worker.config import MAX_CONCURRENCY, RunnerConfig
+from jobrunner.settings import MAX_CONCURRENCY
+from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.runner import Runner
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ import incli
 from factories.jobs import Connection, claim_one, enqueue, finish, job, make_kind, make_tenant, status, statuses, value
 from handlers.basic import TABLE
 from jobrunner import __version__, logs
-from jobrunner.cli import common
+from jobrunner.cli import session
 from jobrunner.cli.main import execute
 from jobrunner.schema import SCHEMA_VERSION
 from runnerkit import eventually, jobrunner, options, run
@@ -503,6 +503,6 @@ def test_cli_interrupted_command_says_so(conn: Connection, dsn: str, monkeypatch
     def ctrl_c(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(common.schema, "require_schema", ctrl_c)
+    monkeypatch.setattr(session.schema, "require_schema", ctrl_c)
     assert incli.run(dsn, "enqueue", "reindex") == (130, "", "jobrunner: interrupted\n")
     assert value(conn, "select count(*) from mdm.aa_job") == 0

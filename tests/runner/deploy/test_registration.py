@@ -10,7 +10,8 @@ from psycopg.conninfo import make_conninfo
 
 from factories.jobs import Connection, enqueue, make_kind, make_tenant, rows, statuses, value
 from jobrunner import Jobs, schema
-from jobrunner.cli.run.startup import RELOADING, look_up_kinds
+from jobrunner.cli.run.signals import RELOADING
+from jobrunner.cli.run.startup import look_up_kinds
 from jobrunner.db.connect import Target
 from jobrunner.deploy.registration import register
 from runnerkit import eventually, jobrunner, run, said

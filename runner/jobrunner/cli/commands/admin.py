@@ -9,9 +9,10 @@ from typing import Annotated
 import typer
 
 from jobrunner.cli.actions import one_by_one
-from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, JobIds, Reason, Yes, open_session, principal
+from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, JobIds, Reason, Yes, principal
 from jobrunner.cli.job_output import show_reasons
 from jobrunner.cli.output import cell, say
+from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
 from jobrunner.db.queries.operator import explain_job, pause_kind, resume_kind, send_signal, stop_job
 from jobrunner.errors import UsageError

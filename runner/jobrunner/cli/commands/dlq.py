@@ -9,9 +9,10 @@ from typing import Annotated, Any, Final
 import typer
 
 from jobrunner.cli.actions import All, Outcomes, in_bulk, one_by_one
-from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, JobId, Reason, Yes, open_session, principal
+from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, JobId, Reason, Yes, principal
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none, show_details, show_list
+from jobrunner.cli.session import open_session
 from jobrunner.db.call import Call
 from jobrunner.db.queries.operator import (
     dead_jobs,

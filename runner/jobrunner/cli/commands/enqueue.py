@@ -7,9 +7,10 @@ from typing import Annotated, Final
 
 import typer
 
-from jobrunner.cli.common import AsJson, Dsn, open_session
+from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.output import say
 from jobrunner.cli.payloads import read_payload, read_payloads
+from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
 from jobrunner.db.queries.producer import enqueue_job, enqueue_payloads
 from jobrunner.errors import UsageError

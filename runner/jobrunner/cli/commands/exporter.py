@@ -9,7 +9,8 @@ from typing import Annotated
 
 import typer
 
-from jobrunner.cli.common import Dsn, open_session
+from jobrunner.cli.common import Dsn
+from jobrunner.cli.session import open_session
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import resolve_dsn
 from jobrunner.db.queries.metrics import job_metrics

@@ -12,8 +12,9 @@ from uuid import UUID
 import psycopg
 import typer
 
-from jobrunner.cli.common import AsJson, Dsn, open_session
+from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.output import cell, say, show, show_json, show_one
+from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, UsageError

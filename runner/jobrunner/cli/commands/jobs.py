@@ -11,9 +11,10 @@ from typing import Annotated, Any, Final
 import typer
 
 from jobrunner.cli.actions import All, in_bulk
-from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, open_session, principal, seconds
+from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, principal, seconds
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none, show_details, show_list
+from jobrunner.cli.session import open_session
 from jobrunner.client.polling import Pauses
 from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, retry_jobs, show_job, stop_jobs
 from jobrunner.errors import JobrunnerError, UsageError

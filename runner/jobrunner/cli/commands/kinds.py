@@ -8,9 +8,10 @@ from typing import Annotated
 import typer
 from psycopg.errors import InsufficientPrivilege
 
-from jobrunner.cli.common import AsJson, Dsn, Modules, names, open_session
+from jobrunner.cli.common import AsJson, Dsn, Modules, names
 from jobrunner.cli.discovery import handlers_here, load_handlers
 from jobrunner.cli.output import show
+from jobrunner.cli.session import open_session
 from jobrunner.db.queries.dashboard import job_kinds
 from jobrunner.db.queries.limits import KIND_LIMITS
 from jobrunner.db.queries.process import job_kind_settings

@@ -6,8 +6,9 @@ from typing import Annotated, Final
 
 import typer
 
-from jobrunner.cli.common import Actor, AsJson, Dsn, open_session, principal
+from jobrunner.cli.common import Actor, AsJson, Dsn, principal
 from jobrunner.cli.output import show
+from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
 from jobrunner.db.queries import limits
 from jobrunner.errors import UsageError

@@ -7,9 +7,10 @@ from typing import Annotated
 import typer
 
 from jobrunner.cli.actions import confirmed, jobs_text
-from jobrunner.cli.common import AsJson, Dsn, Yes, open_session
+from jobrunner.cli.common import AsJson, Dsn, Yes
 from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import show
+from jobrunner.cli.session import open_session
 from jobrunner.db.queries.operator import job_runners, vanished_runner, vanished_runners
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError

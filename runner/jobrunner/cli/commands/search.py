@@ -7,10 +7,11 @@ from typing import Annotated, Final
 
 import typer
 
-from jobrunner.cli.commands.jobs import Status, page_key
-from jobrunner.cli.common import AsJson, Dsn, open_session
+from jobrunner.cli.commands.jobs import Status, group, page_key
+from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.filters import Kind, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none, show_list
+from jobrunner.cli.session import open_session
 from jobrunner.db.queries.dashboard import search_jobs
 from jobrunner.errors import UsageError
 
@@ -26,6 +27,7 @@ COLUMNS: Final = {
 }
 
 
+@group.command()
 def search(
     text: Annotated[
         str | None, typer.Argument(help="Part of an idempotency key or lock key, or a whole payload value.")

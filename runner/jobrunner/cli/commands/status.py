@@ -9,8 +9,9 @@ from typing import Annotated, Final
 import psycopg
 import typer
 
-from jobrunner.cli.common import AsJson, Dsn, open_session
+from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.output import show, show_json
+from jobrunner.cli.session import open_session
 from jobrunner.db.queries.operator import job_health
 from jobrunner.db.queries.producer import job_counts
 

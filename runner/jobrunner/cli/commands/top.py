@@ -10,8 +10,9 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
-from jobrunner.cli.common import AsJson, Dsn, open_session, seconds
+from jobrunner.cli.common import AsJson, Dsn, seconds
 from jobrunner.cli.output import show, show_json, table
+from jobrunner.cli.session import open_session
 from jobrunner.db.queries.operator import job_overview, job_runners, list_jobs
 from jobrunner.db.session import Session
 from jobrunner.formatting import process, span

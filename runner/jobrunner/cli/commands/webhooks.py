@@ -11,9 +11,10 @@ import typer
 from psycopg.errors import UndefinedFunction, UndefinedTable
 
 from jobrunner.cli.actions import confirmed
-from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, Reason, Yes, open_session, principal
+from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, Reason, Yes, principal
 from jobrunner.cli.job_output import say_none, show_list
 from jobrunner.cli.output import say
+from jobrunner.cli.session import open_session
 from jobrunner.db.queries import webhooks
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError

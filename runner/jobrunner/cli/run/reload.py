@@ -14,8 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from jobrunner.cli.run.signals import FORWARDED, SIGNALS, on_stop_signal
-from jobrunner.cli.run.startup import RELOADING
+from jobrunner.cli.run.signals import FORWARDED, RELOADING, SIGNALS, on_stop_signal
 from jobrunner.launcher import child_command
 
 TICK_SECONDS: Final = 0.3

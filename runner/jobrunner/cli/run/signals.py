@@ -12,8 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, NoReturn
 
-from jobrunner.cli.run.startup import RELOADING
-
+RELOADING: Final = "MDM_JOBS_RELOADING"  # set by --reload for its runner
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 FORWARDED: Final = signal.SIGUSR2  # how --reload passes one of them on to its child
 EXIT_SECONDS: Final = 10.0  # for atexit hooks

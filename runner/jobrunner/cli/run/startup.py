@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Collection, Mapping
-from typing import Final
 
 from jobrunner.cli.discovery import handlers_here
+from jobrunner.cli.run.signals import RELOADING
 from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import job_kind_settings
@@ -15,9 +15,6 @@ from jobrunner.db.session import Session
 from jobrunner.deploy.registration import register_at_start
 from jobrunner.job import Handler
 from jobrunner.schema import require_schema
-
-# Set by --reload for its runner. A developer who undoes an edit wants the earlier declaration back.
-RELOADING: Final = "MDM_JOBS_RELOADING"
 
 
 def look_up_kinds(
@@ -31,6 +28,7 @@ def look_up_kinds(
 
     def look() -> dict[str, Handler]:
         require_schema(session.connection())
+        # Under --reload, a developer who undoes an edit wants the earlier declaration back.
         register_at_start(session, handlers, known=known, mode="deploy" if RELOADING in os.environ else "start")
         here = {each.job_kind for each in session.run(job_kind_settings(kinds=list(handlers)))}
         return dict(handlers) if named else handlers_here(handlers, here)

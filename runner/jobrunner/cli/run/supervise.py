@@ -14,7 +14,7 @@ from typing import Final, NoReturn
 import psycopg
 
 from jobrunner import logs
-from jobrunner.cli import databases
+from jobrunner.cli.common import DATABASE_VARIABLE
 from jobrunner.cli.discovery import load_handlers
 from jobrunner.cli.failures import command_error
 from jobrunner.cli.run.lifecycle import Herald, Lifecycle, lifecycles
@@ -112,6 +112,6 @@ def _environ(name: str | None, dsn: str) -> dict[str, str]:
     """Let handlers that open their own connections find the database that their jobs come from."""
     environ = dict(os.environ)
     if name is not None:
-        environ.pop(databases.VARIABLE, None)
+        environ.pop(DATABASE_VARIABLE, None)
         environ |= {"JOBRUNNER_DSN": dsn, "JOBRUNNER_DATABASE_NAME": name}
     return environ
