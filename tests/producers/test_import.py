@@ -42,4 +42,4 @@ def test_command_without_its_packages_says_how_to_install_them() -> None:
     command = [sys.executable, "-I", "-S", "-c", f"{BARE}from jobrunner.__main__ import main; main()"]
     done = subprocess.run(command, capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr == "jobrunner: psycopg is not installed: install mdm-jobs again without --no-deps\n"
+    assert done.stderr == "jobrunner: typer is not installed: install mdm-jobs again without --no-deps\n"
