@@ -328,7 +328,10 @@ begin
         where f.horizon > c_old.at
         union
         select n.line, f.tenant_id, f.lock_key, f.job_kind, null
-        from (select distinct o.line from mdm.aa_job_floor_note o where o.mark >= c_old.at and o.mark < p_new.at) n
+        from (
+          -- Without the offset, the planner could read the whole index of lines for its order.
+          select distinct a.line
+          from (select o.line from mdm.aa_job_floor_note o where o.mark >= c_old.at and o.mark < p_new.at offset 0) a) n
         cross join lateral (
           select l.tenant_id, l.lock_key, l.job_kind
           from mdm.aa_job_floor l
