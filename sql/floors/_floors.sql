@@ -17,6 +17,8 @@ returns mdm._horizon
 language plpgsql
 stable
 parallel safe
+set enable_sort = off
+set jit = off
 as $$
 declare
   v_survey mdm.aa_job_survey;
@@ -97,6 +99,8 @@ returns mdm._floor[]
 language plpgsql
 stable
 parallel safe
+set enable_seqscan = off
+set jit = off
 as $$
 begin
   return array(
@@ -117,7 +121,9 @@ $$;
 comment on function mdm._widen_floors(text, mdm._floor[], mdm._horizon) is
   'Adds the horizon and the notes of a line to its stored floors. Private.';
 
--- Inlined, so that a statement about many lines makes no call for each.
+-- Inlined, so that a statement about many lines makes no call for each. Its caller turns sorts off, because a sort would
+-- read every row that an old snapshot keeps. With an equality on the line, the planner could take the order from the
+-- index of horizons instead, and pass the rows of all other lines.
 create or replace function mdm._floors_in_force(p_line text, p_horizon mdm._horizon)
 returns table (floors mdm._floor[])
 language sql
@@ -136,7 +142,7 @@ as $$
     else f.floors
   end
   from mdm.aa_job_floor f
-  where f.line = p_line
+  where f.line between p_line and p_line
   order by f.line, f.horizon desc
   limit 1;
 $$;
@@ -149,6 +155,9 @@ returns mdm._floor[]
 language plpgsql
 stable
 parallel safe
+set enable_sort = off
+set plan_cache_mode = force_generic_plan
+set jit = off
 as $$
 begin
   if not p_horizon.has_floors then
