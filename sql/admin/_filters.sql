@@ -113,6 +113,9 @@ declare
     when p_job_kind is null then array(select k.job_kind from mdm.aa_job_kind k)
     else array[p_job_kind]
   end;
+  c_most_sorted constant int := 10000;
+  -- A dashboard repeats the first page, which would pass all the entries that an old snapshot keeps.
+  v_uses_floors boolean := p_before is null and p_tenant_id is null and (mdm._current_horizon()).is_held;
   v_backwards boolean := coalesce(p_status not in ('pending', 'running'), true);
   -- The cursor is held in variables, because under row-level security COALESCE cannot be an index condition.
   v_priority int := coalesce((p_before ->> 0)::int, -2147483648);
@@ -122,6 +125,27 @@ declare
 begin
   if p_status is null then
     return query select j.id from mdm.aa_job j where j.id < v_id order by j.id desc limit p_rows;
+  elsif p_status = 'running' and v_uses_floors then
+    return query
+      select j.id
+      from unnest(v_kinds) k (job_kind)
+      cross join lateral mdm._claimed_jobs(k.job_kind) j
+      order by j.claimed_at, j.id
+      limit p_rows;
+  elsif p_status = 'pending' and v_uses_floors and not exists (
+    select from unnest(v_kinds) k (job_kind) cross join lateral mdm._parked_jobs(k.job_kind) offset c_most_sorted)
+  then
+    return query
+      select w.id
+      from unnest(v_kinds) k (job_kind)
+      cross join lateral (
+        (select u.id, u.priority, u.available_at
+        from mdm._unparked_jobs(k.job_kind, mdm._times_since('-infinity')) u
+        limit p_rows)
+        union all
+        select p.id, p.priority, p.available_at from mdm._parked_jobs(k.job_kind) p) w
+      order by w.priority, w.available_at, w.id
+      limit p_rows;
   elsif p_status = 'pending' and p_tenant_id is not null then
     return query
       select w.id

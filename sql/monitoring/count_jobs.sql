@@ -32,7 +32,13 @@ begin
     when 'done' then
       v_count := (
         select count(*)
-        from (select from mdm.aa_job j where j.status = 'done' and j.job_kind = p_job_kind limit p_limit) n);
+        from (
+          select
+          from mdm.aa_job j
+          where j.status = 'done' and j.job_kind = p_job_kind
+          -- An old snapshot keeps the entries of purged jobs at the other end.
+          order by j.completed_at desc
+          limit p_limit) n);
     when 'failed' then
       v_count := (
         select count(*)

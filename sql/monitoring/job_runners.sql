@@ -15,6 +15,9 @@ stable
 parallel safe
 security definer
 set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
+set max_parallel_workers_per_gather = 0
 as $$
 declare
   v_now timestamptz := clock_timestamp();
@@ -36,9 +39,8 @@ begin
         or a.tenant_ids && v_bound) r
     full join (
       select c.claimed_by, count(*) as jobs, min(c.claimed_at) as since
-      from mdm.aa_job c
-      where c.id = any (array(select f.id from mdm.find_jobs('running') f (id)))
-        and c.status = 'running'
+      from mdm.aa_job_kind k
+      cross join lateral mdm._claimed_jobs(k.job_kind) c
       group by c.claimed_by) j on j.claimed_by = r.runner_id
     order by r.runner_id is null desc, j.since, 1;
 end

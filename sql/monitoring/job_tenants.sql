@@ -24,6 +24,8 @@ declare
   v_counted bigint := 1000 / v_share;
   -- Used as index bounds. Row-level security alone would read the other tenants' jobs and then discard them.
   v_bound uuid[] := mdm.bound_tenants();
+  -- The index of tenants has no floors. Jobs without a tenant then count towards v_counted too.
+  v_uses_floors boolean := v_bound is null and (mdm._current_horizon()).is_held;
 begin
   return query
     with pending as materialized (
@@ -35,6 +37,19 @@ begin
         where j.status = 'pending' and j.tenant_id between b.first and b.last
         order by j.tenant_id
         limit v_counted) p
+      where not v_uses_floors
+      group by p.tenant_id, p.job_kind
+      union all
+      select p.tenant_id, p.job_kind, count(*)
+      from (
+        select j.tenant_id, k.job_kind
+        from mdm.aa_job_kind k
+        cross join lateral (
+          select u.tenant_id from mdm._unparked_jobs(k.job_kind, mdm._times_since('-infinity')) u
+          union all
+          select w.tenant_id from mdm._parked_jobs(k.job_kind) w) j
+        limit v_counted) p
+      where v_uses_floors
       group by p.tenant_id, p.job_kind)
     select c.tenant_id, (select t.name from mdm.aa_tenant t where t.id = c.tenant_id), c.job_kind,
       sum(c.pending)::bigint, sum(c.running)::bigint, sum(c.dlq)::bigint
@@ -51,8 +66,7 @@ begin
       select j.tenant_id, k.job_kind, 0, (j.status = 'running')::int, (j.status = 'dlq')::int
       from mdm.aa_job_kind k
       cross join lateral (
-        (select j.tenant_id, j.status from mdm.aa_job j where j.status = 'running' and j.job_kind = k.job_kind
-          limit c_max_jobs)
+        (select j.tenant_id, j.status from mdm._claimed_jobs(k.job_kind) j limit c_max_jobs)
         union all
         (
           select j.tenant_id, j.status
