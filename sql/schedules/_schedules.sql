@@ -99,3 +99,29 @@ $$;
 comment on function mdm._enqueue_scheduled(mdm.aa_job_schedule, timestamptz, uuid) is
   'Enqueues the job for p_at (NULL for a manual run) and returns its id, or NULL if runs may not overlap and the '
   'previous job is still open. Private.';
+
+-- An old snapshot keeps an index entry for every past run. So while one is held, a session reads them only once a
+-- minute, and keeps in the setting mdm.schedule_scan where the live ones began. A schedule is stored with a future time,
+-- so that delays only one whose transaction commits over a minute after its first run was due.
+create or replace function mdm._schedules_since(p_now timestamptz)
+returns timestamptz
+language plpgsql
+as $$
+declare
+  c_pause constant interval := interval '1 minute';
+  c_noted constant jsonb := nullif(current_setting('mdm.schedule_scan', true), '')::jsonb;
+  v_since timestamptz;
+begin
+  if (c_noted ->> 'at')::timestamptz between p_now - c_pause and p_now then
+    return (c_noted ->> 'since')::timestamptz;
+  elsif not (mdm._current_horizon()).is_held then
+    return timestamptz '-infinity';
+  end if;
+  v_since := least((select min(s.due_at) from mdm.aa_job_schedule s), p_now - c_pause);
+  perform set_config('mdm.schedule_scan', jsonb_build_object('at', p_now, 'since', v_since)::text, false);
+  return v_since;
+end
+$$;
+
+comment on function mdm._schedules_since(timestamptz) is
+  'Returns the time from which run_schedules reads the due schedules. Private.';

@@ -5,11 +5,13 @@ language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 #variable_conflict use_column
 declare
   v_now timestamptz := clock_timestamp();
+  v_since timestamptz := mdm._schedules_since(v_now);
   v_schedule mdm.aa_job_schedule;
   v_at timestamptz;
   v_next timestamptz;
@@ -19,7 +21,7 @@ begin
   for v_schedule in
     select s.*
     from mdm.aa_job_schedule s
-    where s.due_at <= v_now
+    where s.due_at between v_since and v_now
     order by s.due_at
     for no key update skip locked
   loop
@@ -42,6 +44,10 @@ begin
         last_at = case when v_job_id is null then s.last_at else v_at end,
         last_job_id = coalesce(v_job_id, s.last_job_id)
       where s.id = v_schedule.id;
+      if v_next < v_since then  -- a schedule that is catching up
+        v_since := v_next;
+        perform set_config('mdm.schedule_scan', '', false);
+      end if;
       jobs := jobs + num_nonnulls(v_job_id);
     exception
       -- for example a disabled kind: retry later, without holding up other schedules
@@ -51,7 +57,7 @@ begin
         where s.id = v_schedule.id;
     end;
   end loop;
-  next_at := (select nullif(min(s.due_at), 'infinity') from mdm.aa_job_schedule s);
+  next_at := (select nullif(min(s.due_at), 'infinity') from mdm.aa_job_schedule s where s.due_at >= v_since);
   return next;
 end
 $$;

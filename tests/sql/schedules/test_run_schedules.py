@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from factories.floors import take_survey
 from factories.jobs import Connection, call, claim_one, make_kind, make_tenant, rows, statuses, value
 from sessions import results
 
@@ -155,4 +156,29 @@ def test_a_bound_worker_runs_the_schedules_of_its_tenant(conn: Connection, conne
     schedule(conn, "platform", cron="0 0 1 1 *")
     assert run(connect(role="mdm_worker")) == 1
     assert value(conn, "select tenant_id from mdm.aa_job") == tenant
+    assert run(conn) == 1
+
+
+def report_old_snapshot(conn: Connection) -> None:
+    take_survey(conn)
+    conn.execute("update mdm.aa_job_survey set held_since = taken_at")
+
+
+def test_schedule_catches_up_under_an_old_snapshot(conn: Connection) -> None:
+    """While it waits for its previous job, it is due later than its next run time."""
+    report_old_snapshot(conn)
+    at = schedule(conn, missed="all", late=timedelta(minutes=20))
+    conn.execute("update mdm.aa_job_schedule set due_at = now()")
+    assert [run(conn) for _ in range(20)] == 20 * [1]
+    assert slots(conn) == [at + timedelta(minutes=n) for n in range(20)]
+
+
+def test_schedule_that_commits_long_after_its_time_runs_within_a_minute_under_an_old_snapshot(conn: Connection) -> None:
+    report_old_snapshot(conn)
+    assert run(conn) == 0
+    schedule(conn, late=timedelta(minutes=20))
+    conn.execute(
+        "select set_config('mdm.schedule_scan', jsonb_set(current_setting('mdm.schedule_scan')::jsonb, '{at}',"
+        " to_jsonb(now() - interval '1 minute'))::text, false)"
+    )
     assert run(conn) == 1
