@@ -7,12 +7,17 @@ returns setof mdm.aa_job_runner
 language plpgsql
 stable
 parallel safe
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
 as $$
+declare
+  c_now constant timestamptz := clock_timestamp();  -- only a variable can bound an index scan
 begin
   if pg_is_in_recovery() then
     return;
   end if;
-  return query select r.* from mdm.aa_job_runner r where r.expires_at > clock_timestamp();
+  return query select r.* from mdm.aa_job_runner r where r.expires_at > c_now;
 end
 $$;
 
@@ -40,12 +45,14 @@ create or replace function mdm._notify_runners(p_job_kind text)
 returns void
 language plpgsql
 as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
 begin
   if exists (
     select
     from mdm.aa_job_runner r
     where r.hungry
-      and r.expires_at > clock_timestamp()
+      and r.expires_at > c_now
       and p_job_kind = any (r.kinds))
   then
     perform mdm._notify(p_job_kind);

@@ -50,6 +50,7 @@ language plpgsql
 as $$
 declare
   c_renewal constant interval := interval '20 seconds';
+  c_now constant timestamptz := clock_timestamp();
   v_given record;
 begin
   select o.tenant_ids, o.free, coalesce(o.notify, false) as notify
@@ -57,9 +58,9 @@ begin
   from jsonb_to_record(coalesce(p_options, '{}')) o (tenant_ids uuid[], free int, notify boolean);
   if not exists (
     select
-    from mdm.aa_job_runner r
+    from mdm._live_runners() r
     where r.runner_id = p_worker_id
-      and r.seen_at between clock_timestamp() - c_renewal and clock_timestamp()
+      and r.seen_at between c_now - c_renewal and c_now
       and (r.kinds, r.hungry, r.free) is not distinct from (p_kinds, v_given.notify, v_given.free)
       -- A bound login is registered with its own tenants.
       and (r.tenant_ids is not distinct from v_given.tenant_ids or mdm.bound_tenants() is not null))

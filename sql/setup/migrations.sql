@@ -35,3 +35,5 @@
 \ir ../migrations/0033_floor_identity.sql
 \ir ../migrations/0034_note_identity.sql
 \ir ../migrations/0035_runner_start.sql
+\ir ../migrations/0036_event_writers.sql
+\ir ../migrations/0037_live_runners.sql

@@ -1,50 +1,56 @@
 -- Finding and taking the events of aa_job_wait_event.
 
--- While an old snapshot is held, a scan from the start reads every event that has been taken since. After such a slow
--- scan the session reads only recent events for a while, which delays only those of long transactions. It keeps that in
--- the setting mdm.wait_scan; losing it, as behind a pooler, costs one more slow scan.
-create or replace function mdm._plan_event_scan(
-  p_tenant_ids uuid[],
-  out o_since timestamptz,
-  out o_whole_at timestamptz)
-returns record
+-- While an old snapshot is held, a scan from the start would read every event that has been taken since. So a session
+-- keeps in the setting mdm.wait_scan a time before which it saw no event, and which transactions it could not see yet.
+-- Only those can have added an earlier one, so the scan misses nothing. Losing the setting costs one scan from the start.
+--
+-- The function is stable, so that it reads the events in the snapshot that it notes.
+create or replace function mdm._find_first_event(p_noted jsonb, p_tenant_ids uuid[], p_until timestamptz)
+returns jsonb
 language plpgsql
+stable
 as $$
 declare
-  c_slow constant interval := interval '5 milliseconds';
-  c_pause_factor constant int := 20;
-  c_longest_pause constant interval := interval '10 seconds';  -- the scan may only have waited for a lock
-  c_commit_time constant interval := interval '1 second';
-  c_began constant timestamptz := clock_timestamp();
-  c_noted constant jsonb := nullif(current_setting('mdm.wait_scan', true), '')::jsonb;
+  c_snapshot constant pg_snapshot := pg_current_snapshot();
+  c_own_xid constant xid8 := pg_current_xact_id_if_assigned();
+  v_since timestamptz := timestamptz '-infinity';
   v_first timestamptz;
-  v_took interval;
-  v_pause_until timestamptz;
 begin
-  o_since := '-infinity';
-  if c_began < (c_noted ->> 'whole_at')::timestamptz then
-    o_since := (c_noted ->> 'since')::timestamptz;
-    o_whole_at := (c_noted ->> 'whole_at')::timestamptz;
+  if p_noted -> 'tenant_ids' = coalesce(to_jsonb(p_tenant_ids), 'null') then
+    select least(min(n.due_at), (p_noted ->> 'since')::timestamptz)
+    into v_since
+    from (
+      select e.due_at, e.tenant_id
+      from mdm.aa_job_wait_event e
+      where e.xid >= pg_snapshot_xmax((p_noted ->> 'snapshot')::pg_snapshot)
+        and e.xid < pg_snapshot_xmax(c_snapshot)
+      union all
+      select e.due_at, e.tenant_id
+      from mdm.aa_job_wait_event e
+      -- A snapshot does not list its own transaction as open.
+      where e.xid = any (array[c_own_xid, (p_noted ->> 'own_xid')::xid8] || array(
+        select o.xid
+        from pg_snapshot_xip((p_noted ->> 'snapshot')::pg_snapshot) o (xid)
+        where pg_visible_in_snapshot(o.xid, c_snapshot)))
+      -- Without the offset, the planner could look for the minimum in the primary key.
+      offset 0) n
+    where p_tenant_ids is null or n.tenant_id = any (p_tenant_ids);
   end if;
   select e.due_at
   into v_first
   from mdm.aa_job_wait_event e
-  where e.due_at between o_since and c_began
+  where e.due_at between v_since and p_until
     and (p_tenant_ids is null or e.tenant_id = any (p_tenant_ids))
   order by e.due_at
   limit 1;
-  o_since := least(v_first, c_began - c_commit_time);
-  v_took := clock_timestamp() - c_began;
-  v_pause_until := coalesce(o_whole_at,
-    case when v_took > c_slow then clock_timestamp() + least(c_pause_factor * v_took, c_longest_pause) end);
-  if v_pause_until is not null then
-    perform set_config('mdm.wait_scan', jsonb_build_object('since', o_since, 'whole_at', v_pause_until)::text, false);
-  end if;
+  return jsonb_build_object('since', least(v_first, p_until), 'has_events', v_first is not null,
+    'snapshot', c_snapshot, 'own_xid', c_own_xid, 'tenant_ids', p_tenant_ids);
 end
 $$;
 
-comment on function mdm._plan_event_scan(uuid[]) is
-  'Returns the time from which to read events and, if that may skip some, when to read all again. Private.';
+comment on function mdm._find_first_event(jsonb, uuid[], timestamptz) is
+  'Returns the next value of mdm.wait_scan. No event of these tenants is due before its "since", and "has_events" says '
+  'whether one is due by p_until. Private.';
 
 -- An event for a signal or a child is replaced by one for each job that waits for it, because there may be more of
 -- those than one call should check.

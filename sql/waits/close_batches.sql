@@ -12,14 +12,15 @@ declare
   v_jobs int;
   v_count int := 0;
 begin
-  -- Nothing would make up for an event that this call left out.
-  perform set_config('mdm.wait_scan', '', false);
   loop
     v_jobs := (mdm.resolve_waits()).jobs;
     exit when v_jobs = 0;
     v_count := v_count + v_jobs;
   end loop;
-  return case when v_count > 0 or exists (select from mdm.aa_job_wait w where w.state = 'open') then v_count end;
+  -- From the newest, because an old snapshot keeps the index entries of the waits that have closed.
+  return case
+    when v_count > 0 or (select max(w.job_id) from mdm.aa_job_wait w where w.state = 'open') is not null then v_count
+  end;
 end
 $$;
 

@@ -17,13 +17,16 @@ declare
   c_look_ahead constant interval := interval '1 minute';
   c_now constant timestamptz := clock_timestamp();
   c_tenant_ids constant uuid[] := mdm.bound_tenants();
-  v_scan record := mdm._plan_event_scan(c_tenant_ids);
+  c_scan constant jsonb := mdm._find_first_event(
+    nullif(current_setting('mdm.wait_scan', true), '')::jsonb, c_tenant_ids, c_now);
+  c_since constant timestamptz := (c_scan ->> 'since')::timestamptz;
   v_taken record;
   v_due bigint[] := array[]::bigint[];
   v_kinds text[];
 begin
-  while v_due = '{}' loop
-    v_taken := mdm._take_events(v_scan.o_since, c_now, c_tenant_ids);
+  perform set_config('mdm.wait_scan', c_scan::text, false);
+  while (c_scan -> 'has_events')::boolean and v_due = '{}' loop
+    v_taken := mdm._take_events(c_since, c_now, c_tenant_ids);
     exit when v_taken.o_events = 0;
     continue when v_taken.o_waiter_ids is null;
     v_due := mdm._close_waits(mdm._try_lock_waiters(v_taken.o_waiter_ids));
@@ -37,13 +40,13 @@ begin
     perform mdm._notify_runners(k.job_kind) from unnest(v_kinds) k (job_kind);
   end if;
 
-  next_at := least(v_scan.o_whole_at, (
+  next_at := (
     select e.due_at
     from mdm.aa_job_wait_event e
-    where e.due_at between v_scan.o_since and c_now + c_look_ahead
+    where e.due_at between c_since and c_now + c_look_ahead
       and (c_tenant_ids is null or e.tenant_id = any (c_tenant_ids))
     order by e.due_at
-    limit 1));
+    limit 1);
 end
 $$;
 

@@ -1,18 +1,15 @@
 """While a snapshot keeps every row version, workflows do not get more expensive, and no wake-up is lost."""
 
 from itertools import cycle
-from time import sleep
 
 import pytest
 from psycopg.types.json import Jsonb
 
 from factories.floors import old_snapshot, survey
-from factories.jobs import call, claim_one, finish, make_kind, make_tenant, value
+from factories.jobs import call, claim_one, finish, make_kind, make_tenant
 from factories.waits import CHILD, send, start_parent, wait
 from installed import bind_to_tenant
 from planner.plans import NEITHER_SWEEP_NOR_SURVEY, buffers
-from runnerkit import eventually
-from sessions import background, result, wait_until_blocked
 
 RESOLVE = "select * from mdm.resolve_waits()"
 RUN_250_WORKFLOWS = """
@@ -43,7 +40,7 @@ def held(make_database):
 
 
 def leave_taken_events(conn, due_in="-1 minute"):
-    """Leave as many as 100,000 workflows would, which no machine reads in the time of a quick scan."""
+    """Leave as many as 100,000 workflows would."""
     conn.execute(
         "insert into mdm.aa_job_wait_event (due_at, waiter_id)"
         " select now() + %s::interval, 0 from generate_series(1, 300000)",
@@ -79,15 +76,14 @@ def test_cost_of_a_workflow_stays_flat(held):
         conn.execute(RUN_250_WORKFLOWS)
     leave_taken_events(conn)
     last = costs(conn)
-    assert {name for name, pages in last.items() if pages > 2 * first[name]} <= {"resolve"}, (first, last)
-    # Now and then, a call reads all events.
-    eventually(lambda: costs(conn)["resolve"] <= 2 * first["resolve"])
+    assert {name for name, pages in last.items() if pages > 2 * first[name]} == set(), (first, last)
 
 
 def test_idle_call_does_not_read_the_timeouts_of_finished_waits(held):
     conn = held()
     first = min(buffers(conn, RESOLVE) for _ in range(2))
     leave_taken_events(conn, due_in="1 day")
+    conn.execute(RESOLVE)  # a session reads each event once
     assert buffers(conn, RESOLVE) <= first + 30
 
 
@@ -99,7 +95,8 @@ def test_event_of_an_unserved_tenant_does_not_slow_a_bound_runner(held):
     runner.execute("set session authorization test_mdm_worker")
     first = min(buffers(runner, RESOLVE) for _ in range(2))
     leave_taken_events(conn)
-    eventually(lambda: buffers(runner, RESOLVE) <= first + 30)
+    runner.execute(RESOLVE)
+    assert buffers(runner, RESOLVE) <= first + 30
 
 
 def test_idle_runner_is_not_asked_to_repeat_a_slow_scan(held):
@@ -107,20 +104,18 @@ def test_idle_runner_is_not_asked_to_repeat_a_slow_scan(held):
     assert call(held(), "resolve_waits") == [{"jobs": 0, "next_at": None}]
 
 
-def test_scan_that_waited_for_a_lock_does_not_skip_events_for_long(held):
-    conn, runner = held(), held()
-    with conn.transaction():
-        conn.execute("lock table mdm.aa_job_wait_event")
-        resolving = background(call, runner, "resolve_waits")
-        wait_until_blocked(conn, runner, resolving)
-        sleep(1)
-    result(resolving)
-    whole_at = "(current_setting('mdm.wait_scan')::jsonb ->> 'whole_at')::timestamptz"
-    assert value(runner, f"select {whole_at} <= now() + '10 seconds'")
+def test_open_transaction_with_many_events_does_not_slow_the_scan(held):
+    conn, sender = held(), held()
+    first = min(buffers(conn, RESOLVE) for _ in range(2))
+    with sender.transaction():
+        leave_taken_events(sender)
+        conn.execute("select pg_current_xact_id()")  # a later transaction ends
+        conn.execute(RESOLVE)
+        assert buffers(conn, RESOLVE) <= first + 30
 
 
 @pytest.mark.parametrize("settings", ["kept", "lost", "shared"])
-def test_signal_of_a_long_transaction_arrives_by_next_at(held, settings):
+def test_signal_of_a_long_transaction_arrives_with_the_next_call(held, settings):
     """Behind a pooler, each call may get another server session, or one that was reset."""
     conn, sender = held(), held()
     sessions = [held() for _ in range(3 if settings == "shared" else 1)]
@@ -135,15 +130,7 @@ def test_signal_of_a_long_transaction_arrives_by_next_at(held, settings):
     wait(conn, start_parent(conn), {"signal": "review"})
     with sender.transaction():
         send(sender, "review")
-        sleep(1)  # a shortened scan still reads the last second
         leave_taken_events(conn)
         for _ in sessions:
             assert resolve_waits()["jobs"] == 0
-    for _ in sessions:
-        if (answer := resolve_waits())["jobs"]:
-            break
-        assert answer["next_at"] is not None
-        value(conn, "select pg_sleep_until(%s::timestamptz + interval '1 millisecond')", answer["next_at"])
-    else:
-        answer = resolve_waits()
-    assert answer["jobs"] == 1
+    assert resolve_waits()["jobs"] == 1

@@ -10,6 +10,7 @@ drop function if exists
   mdm._is_repeatable(mdm.aa_job_wait),
   mdm._outcome_of_job(bigint),
   mdm._parse_expiries(jsonb),
+  mdm._plan_event_scan(uuid[]),
   mdm._unfinished_item(mdm.aa_job_wait),
   mdm._wait_items(bigint, int),
   mdm._wait_outcomes(mdm.aa_job_wait, jsonb),

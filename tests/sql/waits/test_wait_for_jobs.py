@@ -24,6 +24,7 @@ from factories.jobs import (
     violations,
 )
 from factories.waits import CHILD, brief, finish_with, resolve, resume, send, start_parent, wait
+from installed import bind_to_tenant
 from runnerkit import eventually
 from sessions import results
 
@@ -489,16 +490,55 @@ def test_invalid_signal_is_refused(conn, arguments, match):
         send(conn, **arguments)
 
 
-def test_session_that_skips_old_events_says_when_it_will_read_them(conn, connect):
-    """It does so after a slow scan, while an old snapshot is held."""
+BACKDATED_EVENT = "insert into mdm.aa_job_wait_event (due_at, signal) values ('2020-01-01', 'review')"
+
+
+def wait_for_a_lost_signal(conn):
     wait(conn, start_parent(conn), SIGNAL)
-    resolve(conn)
     send(conn, "review")
-    conn.execute("update mdm.aa_job_wait_event set due_at = now() - interval '1 minute'")
-    runner = connect()
-    pause = "select set_config('mdm.wait_scan', json_build_object('since', now(), 'whole_at', now() + %s)::text, false)"
-    value(runner, pause.replace("%s", "interval '1 hour'"))
-    [answer] = call(runner, "resolve_waits")
-    assert (answer["jobs"], answer["next_at"] is not None) == (0, True)
-    value(runner, pause.replace("%s", "interval '0'"))
-    assert call(runner, "resolve_waits")[0]["jobs"] == 1
+    conn.execute("delete from mdm.aa_job_wait_event")
+
+
+@pytest.mark.parametrize("overtaken", [False, True], ids=["newest transaction", "overtaken"])
+def test_session_finds_an_event_that_commits_behind_its_position(conn, connect, overtaken):
+    wait_for_a_lost_signal(conn)
+    runner, sender = connect(), connect(autocommit=False)
+    with sender.transaction(), sender.transaction():  # with a savepoint
+        sender.execute(BACKDATED_EVENT)
+        if overtaken:
+            conn.execute("select pg_current_xact_id()")
+        assert [resolve(runner), resolve(runner)] == [0, 0]
+    assert resolve(runner) == 1
+
+
+@pytest.mark.parametrize("commits", [False, True], ids=["same transaction", "next transaction"])
+def test_session_finds_its_own_event_behind_its_position(conn, connect, commits):
+    wait_for_a_lost_signal(conn)
+    runner = connect(autocommit=False)
+    runner.execute("select pg_current_xact_id()")
+    conn.execute("select pg_current_xact_id()")
+    assert resolve(runner) == 0
+    runner.execute(BACKDATED_EVENT)
+    if commits:
+        runner.commit()
+    assert resolve(runner) == 1
+
+
+def test_session_finds_an_event_that_another_took_and_rolled_back(conn, connect):
+    wait_for_a_lost_signal(conn)
+    conn.execute(BACKDATED_EVENT)
+    runner, other = connect(), connect(autocommit=False)
+    assert [resolve(other), resolve(runner), resolve(runner)] == [1, 0, 0]
+    other.rollback()
+    assert resolve(runner) == 1
+
+
+def test_session_finds_the_old_events_of_a_tenant_that_its_login_gains(conn, connect):
+    tenant_id = make_tenant(conn)
+    wait(conn, start_parent(conn, tenant_id=tenant_id), SIGNAL)
+    send(conn, "review", tenant_id=tenant_id)
+    bind_to_tenant(conn, "test_mdm_worker", make_tenant(conn))
+    runner = connect(role="mdm_worker")
+    assert resolve(runner) == 0
+    conn.execute("delete from mdm.aa_principal_tenant")
+    assert resolve(runner) == 1
