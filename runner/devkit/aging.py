@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Any, Final, LiteralString
 from uuid import UUID
 
@@ -32,7 +33,7 @@ LIFE: Final[LiteralString] = """
       end if;
       update mdm.aa_job set status = 'running', claimed_by = 'w', claimed_at = clock_timestamp(), lease_no = 1
       where id = any (v_ids);
-      update mdm.aa_job set status = 'done', completed_at = clock_timestamp() where id = any (v_ids);
+      update mdm.aa_job set status = 'done', completed_at = clock_timestamp() - {ago} where id = any (v_ids);
     end $$
 """
 
@@ -61,11 +62,11 @@ class Traffic:
         conn.execute("select mdm.set_job_kind(%s, %s)", (self.kind, Jsonb(self.settings)))
         conn.execute("insert into mdm.aa_tenant (id) select unnest(%s::uuid[]) on conflict do nothing", (TENANTS,))
 
-    def age(self, conn: psycopg.Connection[Any], jobs: int) -> None:
-        """Take jobs from pending to done. Those with a lock key or tenant limit are parked once on the way."""
+    def age(self, conn: psycopg.Connection[Any], jobs: int, ago: timedelta = timedelta(0)) -> None:
+        """Take jobs from pending to done, `ago`. Those with a lock key or tenant limit are parked once on the way."""
         waits = bool(self.lock_keys) or "max_running_per_tenant" in self.settings
         tenant, key = (sql.SQL(text) for text in (self.tenant("n"), self.lock_key("n")))
-        conn.execute(sql.SQL(LIFE).format(kind=self.kind, jobs=jobs, waits=waits, tenant=tenant, key=key))
+        conn.execute(sql.SQL(LIFE).format(kind=self.kind, jobs=jobs, waits=waits, tenant=tenant, key=key, ago=ago))
 
 
 # No limit is below what one runner with 16 workers can do.
