@@ -121,9 +121,9 @@ $$;
 comment on function mdm._widen_floors(text, mdm._floor[], mdm._horizon) is
   'Adds the horizon and the notes of a line to its stored floors. Private.';
 
--- Inlined, so that a statement about many lines makes no call for each. Its caller turns sorts off, because a sort would
--- read every row that an old snapshot keeps. With an equality on the line, the planner could take the order from the
--- index of horizons instead, and pass the rows of all other lines.
+-- Inlined, so that a statement about many lines makes no call for each. Its caller turns sorts off, because a sort
+-- would read every row that an old snapshot keeps. With an equality on the line, the planner could take the order from
+-- the index of horizons instead, and pass the rows of all other lines.
 create or replace function mdm._floors_in_force(p_line text, p_horizon mdm._horizon)
 returns table (floors mdm._floor[])
 language sql
