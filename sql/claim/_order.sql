@@ -8,7 +8,7 @@
 -- job of any kind passes an older one with strict_order, until that is done, cancelled or discarded.
 --
 -- _lock_next_jobs takes the next due jobs in this order, as far as their kinds have room. _choose_jobs has those parked
--- that must wait for a lock key or tenant, and asks again. claim_job has left out the paused kinds before. Nothing else
+-- that must wait for a lock key or tenant, and asks again. A paused kind has no lanes. Nothing else
 -- picks, sorts or cuts a batch. A parked job is woken with its original time, so it keeps its position.
 --
 -- Locks jobs and limits, and writes aa_job to park, retire and expire jobs, and aa_job_bucket to take tokens.

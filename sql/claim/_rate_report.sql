@@ -23,7 +23,11 @@ begin
     v_job_at := (
       select v_now
       from unnest(p_lanes) l
-      where case when l.job_kind = v_kind.job_kind then mdm._first_due_lane(l, v_now) is not null end
+      where case
+        when l.job_kind <> v_kind.job_kind then false
+        when l.is_floored then exists (select from mdm._jobs_of_lane(l.job_kind, l.tenant_id, l.priority, l.times))
+        else mdm._first_due_lane(l, v_now) is not null
+      end
       limit 1);
     if v_kind.max_rate_per_tenant is not null then
       v_job_at := coalesce(v_job_at, mdm._next_timer(v_kind.job_kind, p_tenant_ids));

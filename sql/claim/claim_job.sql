@@ -26,7 +26,6 @@ declare
   v_limit int;
   v_may_claim boolean;
   v_tenant_ids uuid[];
-  v_kinds mdm.aa_job_kind[];
   v_rated_kinds mdm.aa_job_kind[];
   v_timed_kinds text[];
   v_now timestamptz;
@@ -61,11 +60,11 @@ begin
   end if;
 
   v_now := clock_timestamp();
-  select coalesce(array_agg(k), '{}'), array_agg(k) filter (where mdm._has_rate(k)),
-    array_agg(k.job_kind) filter (where k.max_rate_per_tenant is not null)
-  into v_kinds, v_rated_kinds, v_timed_kinds
+  select array_agg(k), array_agg(k.job_kind) filter (where k.max_rate_per_tenant is not null)
+  into v_rated_kinds, v_timed_kinds
   from mdm.aa_job_kind k
-  where k.job_kind = any (p_kinds)
+  where mdm._has_rate(k)
+    and (k.job_kind = any (p_kinds)) is true  -- no index condition, which would be a probe for each kind
     and (k.paused_until is null or k.paused_until <= v_now);
 
   for i in 1 .. c_most_tries loop
@@ -74,7 +73,7 @@ begin
       perform mdm._wake_by_timers(v_timed_kinds, p_tenant_ids);
     end if;
     v_now := clock_timestamp();
-    v_lanes := mdm._due_lanes(v_kinds, v_tenant_ids, v_now);
+    v_lanes := mdm._due_lanes(p_kinds, v_tenant_ids, v_now);
 
     -- 4. Lock the next jobs and their limits. Park the jobs that must wait.
     if cardinality(v_lanes) > 0 then

@@ -37,3 +37,4 @@
 \ir ../migrations/0035_runner_start.sql
 \ir ../migrations/0036_event_writers.sql
 \ir ../migrations/0037_live_runners.sql
+\ir ../migrations/0038_rated_kinds.sql

@@ -1,5 +1,10 @@
 -- Private functions of earlier releases that nothing calls any more.
 drop function if exists
+  mdm._due_lanes(mdm.aa_job_kind[], uuid[], timestamptz),
+  mdm._first_due_priority(text, uuid, bigint, bigint, timestamptz),
+  mdm._first_due_of_turn(mdm._claim_lane, uuid, boolean),
+  mdm._turns_after(mdm._claim_lane, uuid, int, boolean),
+  mdm._turns_between(mdm._claim_lane, uuid, uuid, int, int),
   mdm._check_new_wait(bigint, int, text),
   mdm._check_wait_items(mdm.aa_job, text, jsonb, interval),
   mdm._close_if_over(mdm.aa_job_wait),
