@@ -25,13 +25,18 @@ $$;
 
 comment on function mdm._last_turn() is 'The turn of the jobs without a tenant. Private.';
 
--- One probe leads from each tenant to the next, however many jobs it has.
-create or replace function mdm._turns_between(
+-- One probe leads from each tenant to the next, however many jobs it has. A probe must not enter a tenant that has a
+-- floor, so it stops before the next of those, which gets a probe from its floor on. So does p_until.
+--
+-- Without p_most_idle, a probe runs along the index to the next due job instead. That is far cheaper for each tenant
+-- without one, but reads the entries of all its delayed and parked jobs.
+create or replace function mdm._turns_up_to(
   p_lane mdm._claim_lane,
   p_after uuid,
-  p_before uuid,
+  p_until uuid,
   p_wanted int,
   p_most_idle int,
+  p_horizon mdm._horizon,
   out o_turns uuid[],
   out o_sinces timestamptz[],
   out o_first_ids bigint[],
@@ -43,7 +48,9 @@ stable
 parallel safe
 as $$
 declare
+  c_since constant timestamptz := lower(p_lane.times);
   c_before constant timestamptz := upper(p_lane.times);
+  c_latest constant timestamptz := case when p_most_idle is null then c_before else 'infinity' end;
 begin
   with recursive visit as (
     select p_after as turn, null::timestamptz as at, null::bigint as id, 0 as due, 0 as idle
@@ -51,18 +58,43 @@ begin
     select n.turn_of, n.available_at, n.id, v.due + (n.available_at < c_before)::int,
       v.idle + (n.available_at >= c_before)::int
     from visit v
+    left join lateral (
+      select o.turn_of, o.line
+      from mdm.aa_job_floor o
+      where p_horizon.is_held
+        and o.job_kind = p_lane.job_kind
+        and o.turn_of > v.turn
+        and o.turn_of <= p_until
+      order by o.turn_of
+      limit 1) f on true
     cross join lateral (
-      select j.turn_of, j.available_at, j.id
+      (select j.turn_of, j.available_at, j.id
       from mdm._all_jobs j
       where j.status = 'pending'
         and j.job_kind = p_lane.job_kind
         and j.priority = p_lane.priority
         and j.turn_of > v.turn
-        and j.turn_of < p_before
+        and j.turn_of < coalesce(f.turn_of, p_until)
+        and j.available_at between c_since and c_latest
       order by j.turn_of, j.available_at, j.id
+      limit 1)
+      union all
+      (select j.turn_of, j.available_at, j.id
+      from mdm._all_jobs j
+      where j.status = 'pending'
+        and j.job_kind = p_lane.job_kind
+        and j.priority = p_lane.priority
+        and j.turn_of <= coalesce(f.turn_of, p_until)
+        and (j.turn_of, j.available_at) >= (coalesce(f.turn_of, p_until), greatest(c_since,
+          case when f.line is not null then mdm._floor_since(mdm._floors_of(f.line, p_horizon), p_lane.priority) end))
+      order by j.turn_of, j.available_at, j.id
+      limit 1)
+      union all
+      select coalesce(f.turn_of, p_until), 'infinity', null
       limit 1) n
-    where v.due < p_wanted
-      and v.idle < p_most_idle)
+    where v.turn < p_until
+      and v.due < p_wanted
+      and (v.idle >= p_most_idle) is not true)
   select array_agg(v.turn) filter (where v.at < c_before), array_agg(v.at) filter (where v.at < c_before),
     array_agg(v.id) filter (where v.at < c_before), max(v.idle), (array_agg(v.turn))[count(*)]
   into o_turns, o_sinces, o_first_ids, o_idle, o_last_visited
@@ -70,47 +102,64 @@ begin
 end
 $$;
 
-comment on function mdm._turns_between(mdm._claim_lane, uuid, uuid, int, int) is
-  'Up to p_wanted tenants with a due job between two others, and the times and IDs of those jobs. It gives up '
-  'after p_most_idle tenants that have none. Private.';
+comment on function mdm._turns_up_to(mdm._claim_lane, uuid, uuid, int, int, mdm._horizon) is
+  'Up to p_wanted tenants with a due job, after one and up to another, and the times and IDs of those jobs. It gives '
+  'up after p_most_idle tenants that have none. Private.';
 
-create or replace function mdm._first_due_of_turn(p_lane mdm._claim_lane, p_turn uuid, p_is_held boolean)
-returns timestamptz
+-- A round goes up to the last turn, and then from the first to where it began.
+create or replace function mdm._turns_of_round(
+  p_lane mdm._claim_lane,
+  p_after uuid,
+  p_wanted int,
+  p_has_early_jobs boolean,
+  p_most_idle int,
+  out o_turns uuid[],
+  out o_sinces timestamptz[],
+  out o_first_ids bigint[],
+  out o_last_visited uuid,
+  out o_saw_all boolean)
+returns record
 language plpgsql
 stable
 parallel safe
 as $$
 declare
-  c_since constant timestamptz := greatest(lower(p_lane.times),
-    case when p_is_held then mdm._tenant_since(nullif(p_turn, mdm._last_turn()), p_lane.job_kind, p_lane.priority) end);
-  c_before constant timestamptz := upper(p_lane.times);
+  c_horizon constant mdm._horizon := mdm._current_horizon();
+  v_idle_left int := p_most_idle;
+  v_found record;
 begin
-  if p_turn < mdm._last_turn() then
-    return (
-      select j.available_at
-      from mdm._jobs_of_lane(p_lane.job_kind, p_turn, p_lane.priority, mdm._times_between(c_since, c_before)) j
-      limit 1);
-  end if;
-  return (
-    select j.available_at
-    from mdm._all_jobs j
-    where j.status = 'pending'
-      and j.job_kind = p_lane.job_kind
-      and j.priority = p_lane.priority
-      and j.turn_of is not null
-      and (j.turn_of, j.available_at) >= (p_turn, c_since)
-      and j.available_at < c_before
-    order by j.turn_of, j.available_at, j.id
-    limit 1);
+  o_turns := array[]::uuid[];
+  o_last_visited := p_after;
+  o_saw_all := false;
+  while not o_saw_all and cardinality(o_turns) < p_wanted and (v_idle_left <= 0) is not true loop
+    if o_last_visited = mdm._last_turn() then
+      o_last_visited := mdm._first_turn();
+      if p_has_early_jobs then
+        o_turns := o_turns || o_last_visited;
+        o_sinces := o_sinces || lower(p_lane.times);
+        o_first_ids := o_first_ids || null::bigint;
+      end if;
+    else
+      v_found := mdm._turns_up_to(p_lane, o_last_visited,
+        case when o_last_visited < p_after then p_after else mdm._last_turn() end,
+        p_wanted - cardinality(o_turns), v_idle_left, c_horizon);
+      o_turns := o_turns || v_found.o_turns;
+      o_sinces := o_sinces || v_found.o_sinces;
+      o_first_ids := o_first_ids || v_found.o_first_ids;
+      o_last_visited := v_found.o_last_visited;
+      v_idle_left := v_idle_left - v_found.o_idle;
+    end if;
+    o_saw_all := o_last_visited = p_after;
+  end loop;
 end
 $$;
 
-comment on function mdm._first_due_of_turn(mdm._claim_lane, uuid, boolean) is
-  'The time of a tenant''s first due job in a lane; NULL = none. Private.';
+comment on function mdm._turns_of_round(mdm._claim_lane, uuid, int, boolean, int) is
+  'Like _next_turns, but it gives up after p_most_idle tenants without a due job, unless that is NULL. Private.';
 
--- The probes must not enter a tenant that has a floor, so they stop before each of those. They also stop before the
--- last turn, and before the turn at which the round ends.
-create or replace function mdm._turns_after(
+-- The answer is the same on each way. Going from tenant to tenant is the cheapest while most of them have a due job.
+-- If not, it reads the due jobs instead, unless those are many too.
+create or replace function mdm._next_turns(
   p_lane mdm._claim_lane,
   p_after uuid,
   p_wanted int,
@@ -126,54 +175,42 @@ stable
 parallel safe
 as $$
 declare
-  c_is_held constant boolean := (mdm._current_horizon()).is_held;
-  v_idle_left int := 50;  -- tenants without a due job; the next claim goes on from there
-  v_stop uuid;
-  v_found record;
-  v_since timestamptz;
+  c_most_idle constant int := 50;
+  c_most_jobs constant int := 4000;
+  v_found record := mdm._turns_of_round(p_lane, p_after, p_wanted, p_has_early_jobs, c_most_idle);
+  v_jobs bigint;
 begin
-  o_turns := array[]::uuid[];
-  o_last_visited := p_after;
-  o_saw_all := false;
-  while not o_saw_all and cardinality(o_turns) < p_wanted and v_idle_left > 0 loop
-    if o_last_visited = mdm._last_turn() then
-      v_stop := mdm._first_turn();
-      v_since := case when p_has_early_jobs then lower(p_lane.times) end;
-    else
-      v_stop := case when o_last_visited < p_after then p_after else mdm._last_turn() end;
-      if c_is_held then
-        v_stop := least(v_stop, (
-          select f.turn_of
-          from mdm.aa_job_floor f
-          where f.job_kind = p_lane.job_kind
-            and f.turn_of > o_last_visited
-          order by f.turn_of
-          limit 1));
-      end if;
-      v_found := mdm._turns_between(p_lane, o_last_visited, v_stop, p_wanted - cardinality(o_turns), v_idle_left);
-      o_turns := o_turns || v_found.o_turns;
-      o_sinces := o_sinces || v_found.o_sinces;
-      o_first_ids := o_first_ids || v_found.o_first_ids;
-      o_last_visited := v_found.o_last_visited;
-      v_idle_left := v_idle_left - v_found.o_idle;
-      exit when cardinality(o_turns) = p_wanted or v_idle_left = 0;
-      v_since := mdm._first_due_of_turn(p_lane, v_stop, c_is_held);
+  if not v_found.o_saw_all and cardinality(v_found.o_turns) < p_wanted then
+    select coalesce(array_agg(t.turn) filter (where t.has_turn), '{}'), array_agg(t.since) filter (where t.has_turn),
+      coalesce(sum(t.jobs), 0)
+    into o_turns, o_sinces, v_jobs
+    from (
+      select d.turn, d.turn <> mdm._first_turn() or p_has_early_jobs as has_turn, min(d.available_at) as since,
+        count(*) as jobs
+      from (
+        select coalesce(j.turn_of, mdm._first_turn()) as turn, j.available_at
+        from mdm._jobs_of_lane(p_lane.job_kind, null, p_lane.priority, p_lane.times) j
+        limit c_most_jobs) d
+      group by d.turn
+      order by d.turn <= p_after, d.turn) t;
+    if v_jobs < c_most_jobs then
+      o_saw_all := cardinality(o_turns) < p_wanted;
+      o_last_visited := coalesce(o_turns[p_wanted], p_after);
+      o_turns := o_turns[:p_wanted];
+      o_sinces := o_sinces[:p_wanted];
+      return;
     end if;
-
-    if v_since is null then
-      v_idle_left := v_idle_left - 1;
-    else
-      o_turns := o_turns || v_stop;
-      o_sinces := o_sinces || v_since;
-      o_first_ids := o_first_ids || null::bigint;
-    end if;
-    o_last_visited := v_stop;
-    o_saw_all := v_stop = p_after;
-  end loop;
+    v_found := mdm._turns_of_round(p_lane, p_after, p_wanted, p_has_early_jobs, p_most_idle => null);
+  end if;
+  o_turns := v_found.o_turns;
+  o_sinces := v_found.o_sinces;
+  o_first_ids := v_found.o_first_ids;
+  o_last_visited := v_found.o_last_visited;
+  o_saw_all := v_found.o_saw_all;
 end
 $$;
 
-comment on function mdm._turns_after(mdm._claim_lane, uuid, int, boolean) is
+comment on function mdm._next_turns(mdm._claim_lane, uuid, int, boolean) is
   'Up to p_wanted of the next tenants with a due job in a lane; the times of those jobs, and their IDs if known; '
   'where the search ended; and whether it went all the way round. Private.';
 
@@ -199,7 +236,7 @@ end
 $$;
 
 comment on function mdm._turns_of_lanes(mdm._claim_lane[], uuid) is
-  'Like _turns_after, for a claim that has a lane for each of its tenants. Private.';
+  'Like _next_turns, for a claim that has a lane for each of its tenants. Private.';
 
 -- Whole rounds first, and then a part of one. A tenant that has run out of jobs drops out. Unless these are all the
 -- tenants with due jobs, each gets only one.
@@ -333,7 +370,7 @@ begin
   o_exhausted := false;
   for i in 1 .. case when c_lane.tenant_id is null and v_head.all_fit then 0 else c_most_searches end loop
     if c_lane.tenant_id is null then
-      v_found := mdm._turns_after(c_lane, v_last, p_limit - cardinality(o_ids), v_head.has_early_jobs);
+      v_found := mdm._next_turns(c_lane, v_last, p_limit - cardinality(o_ids), v_head.has_early_jobs);
     else
       v_found := mdm._turns_of_lanes(p_lanes, v_last);
     end if;
@@ -342,7 +379,7 @@ begin
     o_ids := o_ids || v_taken.o_ids;
     v_last := coalesce(case when v_found.o_saw_all then v_taken.o_last_turn else v_found.o_last_visited end, v_last);
     o_exhausted := v_found.o_saw_all and cardinality(o_ids) < p_limit;
-    exit when cardinality(o_ids) = p_limit or o_exhausted or v_found.o_turns = '{}';
+    exit when cardinality(o_ids) = p_limit or o_exhausted;
   end loop;
   io_last_turns := coalesce(io_last_turns, '{}') || jsonb_build_object(c_setting, v_last);
 
@@ -354,7 +391,7 @@ begin
   end if;
 
   select bool_or(j.run_alone) is true, count(j.idempotency_key) > 0, count(j.lock_key) > 0,
-    c_lane.has_expiry or bool_or((select true from mdm.aa_job_expiry e where e.job_id = j.id))
+    c_lane.has_expiry or (select true from mdm.aa_job_expiry e where e.job_id between min(j.id) and max(j.id) limit 1)
   into o_has_isolated, o_has_idempotency_key, o_has_lock_key, o_may_expire
   from mdm._all_jobs j
   where j.id = any (o_ids);

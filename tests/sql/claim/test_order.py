@@ -1,11 +1,13 @@
 """Claims return what an ideal queue would, whatever the mix of kinds, keys, limits, tenants and floors."""
 
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from math import inf
 from random import Random
 from uuid import UUID
 
 import pytest
+from psycopg.types.json import Jsonb
 
 from factories.floors import old_snapshot, survey
 from factories.jobs import call, claim, enqueue, fail, finish, job, make_kind, release, value
@@ -16,14 +18,17 @@ TENANTS = [UUID(int=number << 120) for number in (3, 60, 130, 200)]
 EVERYBODY = [*TENANTS, None]
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 STEPS = 90
+# More than a claim visits one by one in all its searches, between any two of TENANTS.
+CROWD = [UUID(int=(number << 118) + 1) for number in range(1024)]
 
 
 class Scenario:
     """Does the same to the database and to the ideal queue."""
 
-    def __init__(self, conn, worker, served, seed):
+    def __init__(self, conn, worker, served, seed, *, is_fair=False):
         self.conn, self.worker, self.served = conn, worker, served
         self.random = Random(seed)
+        self.is_fair = is_fair
         self.bursts = {}
         self.ideal = IdealQueue({name: self.draw_kind(name) for name in ("a", "b", "c", "d")})
         self.claimed = {}
@@ -33,7 +38,7 @@ class Scenario:
     def draw_kind(self, name):
         choose = self.random.choice
         settings = {
-            "fair": choose([False, False, True]),
+            "fair": choose([False, False, True]) or self.is_fair,
             "strict_order": choose([False, False, True]),
             "max_running": choose([None, None, None, 1, 3]),
             "max_running_per_tenant": choose([None, None, None, 1, 2]),
@@ -182,9 +187,17 @@ class Scenario:
         assert self.started
 
 
-def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False):
-    for tenant in TENANTS:
-        conn.execute("insert into mdm.aa_tenant (id) values (%s)", [tenant])
+def add_crowd(conn, kind, crowd):
+    """Give a kind many tenants without a due job: with a delayed one, or with only a floor."""
+    jobs = [{"job_kind": kind, "tenant_id": str(t), "priority": 100, "available_at": "2100-01-01Z"} for t in CROWD]
+    call(conn, "enqueue_jobs", jobs=Jsonb(jobs))
+    if crowd == "gone":
+        survey(conn, every_line=True)
+        conn.execute("delete from mdm.aa_job where tenant_id = any (%s)", [CROWD])
+
+
+def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False, crowd=None):
+    conn.execute("insert into mdm.aa_tenant (id) select unnest(%s)", [TENANTS + (CROWD if crowd else [])])
     served = TENANTS[:3] if is_bound else EVERYBODY
     if is_bound:
         conn.execute(
@@ -192,13 +205,13 @@ def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False):
                insert into mdm.aa_principal_tenant select p.id, unnest(%s) from p""",
             [served],
         )
-    scenario = Scenario(conn, connect(role="mdm_worker"), served, seed)
+    scenario = Scenario(conn, connect(role="mdm_worker"), served, seed, is_fair=bool(crowd))
     expiries = [scenario.expire] * (4 if has_expiry else 0)
-    if not has_floors:
-        scenario.play(*expiries)
-        return
-    with old_snapshot(connect()):
-        scenario.play(*[lambda: survey(conn, every_line=True)] * 4, *expiries)
+    surveys = [lambda: survey(conn, every_line=True)] * (4 if has_floors else 0)
+    with old_snapshot(connect()) if has_floors else nullcontext():
+        for kind in scenario.ideal.kinds if crowd else ():
+            add_crowd(conn, kind, crowd)
+        scenario.play(*surveys, *expiries)
 
 
 @pytest.mark.sampled(3)
@@ -218,3 +231,10 @@ def test_expired_jobs_do_not_disturb_the_order(conn, connect, seed):
 @pytest.mark.parametrize("seed", range(60))
 def test_claims_follow_the_ideal_queue_in_many_more_scenarios(conn, connect, seed):
     play(conn, connect, seed, is_bound=seed % 3 == 0, has_floors=seed % 2 == 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(("crowd", "has_floors"), [("delayed", False), ("delayed", True), ("gone", True)])
+def test_idle_tenants_do_not_disturb_the_order(conn, connect, seed, crowd, has_floors):
+    play(conn, connect, f"{crowd} {seed}", is_bound=False, has_floors=has_floors, crowd=crowd)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import nullcontext
 from uuid import UUID
 
 import pytest
 from psycopg.types.json import Jsonb
 
+from factories.floors import floors, old_snapshot, survey
 from factories.jobs import KIND, Connection, claim, claim_one, enqueue, ids, make_kind, make_tenant, rows, statuses
 
 OTHER = "index_sync"
@@ -103,3 +105,23 @@ def test_kind_is_not_fair_unless_told(conn: Connection) -> None:
     large, small = make_tenant(conn), make_tenant(conn)
     fill(conn, {large: 100, small: 10})
     assert {row["tenant_id"] for row in claim(conn, limit=50)} == {large}
+
+
+@pytest.mark.parametrize("flood", [300, 4100], ids=["few due jobs", "many due jobs"])
+@pytest.mark.parametrize("idle", ["delayed", "floors"])
+def test_idle_tenants_give_no_turn_to_a_flood(conn, connect, idle, flood):
+    make_kind(conn, KIND, fair=True)
+    tenants = sorted(make_tenants(conn, 300))
+    large, small = tenants[10], tenants[160]
+    with old_snapshot(connect()) if idle == "floors" else nullcontext():
+        later = [{"job_kind": KIND, "tenant_id": str(tenant), "available_at": "2100-01-01Z"} for tenant in tenants]
+        conn.execute("select count(*) from mdm.enqueue_jobs(%s)", (Jsonb(later),))
+        if idle == "floors":
+            survey(conn, every_line=True)
+            assert len(floors(conn)) > len(tenants)
+            conn.execute("delete from mdm.aa_job")
+        fill(conn, {large: flood, small: 12, None: 12})
+        served = [claim_one(conn)["tenant_id"] for _ in range(6)]
+        first = served.index(large)
+        assert served == ([large, small, None] * 3)[(3 - first) % 3 :][:6]
+        assert Counter(row["tenant_id"] for row in claim(conn, limit=24)) == {large: 8, small: 8, None: 8}
