@@ -250,7 +250,8 @@ comment on function mdm._measure_key(uuid, text, text[], int[], mdm._horizon, md
   'The floors of a lock key: for its running job, the kinds and priorities that had one, and these. Private.';
 
 -- The latest jobs of each kind show what is busy. A tenant or lock key counts if it occurs again, or by lot, so that
--- each gets a new floor about every c_lot jobs, and few of the keys that are used once get any.
+-- each gets a new floor about every c_lot jobs, and few of the keys that are used once get any. Without an old
+-- snapshot, a floor would cost the claims of a slow kind more than its few dead entries do.
 create or replace function mdm._busy_lines(p_since timestamptz, p_is_held boolean)
 returns table (line text, tenant_id uuid, lock_key text, job_kind text, priority int)
 language plpgsql
@@ -260,13 +261,14 @@ as $$
 declare
   c_sample constant int := case when p_is_held then 256 else 32 end;
   c_lot constant int := 16;
+  c_few constant int := 4;
 begin
   return query
     with job as materialized (
-      select n.id, n.tenant_id, n.lock_key, k.job_kind, n.priority
+      select n.id, n.tenant_id, n.lock_key, k.job_kind, n.priority, n.completed_at as ended_at
       from mdm.aa_job_kind k
       cross join lateral (
-        select j.id, j.tenant_id, j.lock_key, j.priority
+        select j.id, j.tenant_id, j.lock_key, j.priority, j.completed_at
         from mdm._all_jobs j
         where j.status = 'done'
           and j.job_kind = k.job_kind
@@ -274,9 +276,9 @@ begin
         order by j.completed_at desc
         limit c_sample) n
       union all
-      select n.id, n.tenant_id, n.lock_key, n.job_kind, n.priority
+      select n.id, n.tenant_id, n.lock_key, n.job_kind, n.priority, a.saved_at
       from (
-        select s.job_id
+        select s.job_id, s.saved_at
         from mdm.aa_job_step s
         where mdm._is_attempt_step(s.name)
           and s.saved_at >= p_since
@@ -297,7 +299,10 @@ begin
       select mdm._key_limit(j.tenant_id, j.lock_key), j.tenant_id, j.lock_key, false
       where p_is_held and j.lock_key is not null) l (line, tenant_id, lock_key, always)
     group by l.line, l.tenant_id, l.lock_key, j.job_kind, j.priority
-    having bool_or(l.always or hashint8(j.id) % c_lot = 0) or count(*) > 1;
+    having case
+      when p_is_held then bool_or(l.always or hashint8(j.id) % c_lot = 0) or count(*) > 1
+      else count(*) > c_few and max(j.ended_at) - min(j.ended_at) < count(*) * interval '0.25 seconds'
+    end;
 end
 $$;
 

@@ -7,7 +7,7 @@ from typing import Any, LiteralString
 
 import pytest
 
-from factories.floors import survey
+from factories.floors import floors, survey
 from factories.jobs import age, call, claim, claim_one, enqueue, fail, finish, make_kind, value
 from factories.waits import start_parent, wait
 from planner.life import KIND, TENANTS, TWIN
@@ -359,3 +359,19 @@ def test_open_waits_cost_finish_job_and_resolve_waits_nothing(make_database: Cal
     analyze(conn)
     for beside in (cached, costs_of_a_wait(connect())):
         assert {name: (alone[name], pages) for name, pages in beside.items() if pages > alone[name] + 30} == {}
+
+
+def test_without_an_old_snapshot_only_busy_kinds_get_floors(make_database: Callable[[], Open]) -> None:
+    conn = make_database()()
+    conn.execute("alter table mdm.aa_job set (autovacuum_enabled = off)")
+    fill(conn, "foreign", 21_000)
+    conn.execute("delete from mdm.aa_job")
+    for kind, pause in ((KIND, "10 ms"), (TWIN, "10 s")):
+        conn.execute(
+            """insert into mdm.aa_job (job_kind, priority, max_attempts, status, completed_at)
+               select %s, 1, 1, 'done', now() - g * %s::interval from generate_series(1, 100) g""",
+            [kind, pause],
+        )
+    conn.execute("select pg_stat_force_next_flush()")
+    survey(conn)
+    assert floors(conn) == {f"kind {KIND}"}
