@@ -18,6 +18,11 @@ SQL = Path(__file__).resolve().parents[2] / "sql"
 RUNNERS = ["first", "second", "third"]
 CLAIM = f"select * from mdm.claim_job('first', array{KINDS}, null, 16, '{{}}')"
 LEASES = "select array_agg(id), array_agg(lease_no) from mdm.aa_job where claimed_by = 'first'"
+RECORD_MINUTE = """
+    insert into mdm.aa_job_minute (minute, job_kind, done, dead)
+    values (date_trunc('minute', clock_timestamp()), 'plain', 0, 0)
+    on conflict do nothing
+"""
 WRITTEN_TABLES = r"""
     select distinct c.relname
     from pg_proc p
@@ -32,14 +37,14 @@ GROWING = {
     "schedule that fires": 1_800,
     "dashboard: schedules": 15,
     "expiry": 250,
+    "cleanup": 6_000,
 }
 # Whether these calls have work to do would otherwise depend on how long the test takes.
 BEFORE = {
     "heartbeat": f"select mdm.announce_runner('second', array{KINDS})",
     "heartbeat's timers": "set local mdm.heartbeat_recover = 0",
-    "dashboard: statistics": """
-        insert into mdm.aa_job_minute (minute, job_kind, done, dead) values (date_trunc('minute', now()), 'plain', 0, 0)
-        on conflict do nothing""",
+    "dashboard: statistics": RECORD_MINUTE,
+    "cleanup": RECORD_MINUTE,
     "schedule that fires": "update mdm.aa_job_schedule set due_at = now(), next_at = now()",
 }
 
@@ -112,7 +117,6 @@ def pages(conn, role, name, call):
 
 def costs(conn, long_job):
     conn.execute("select mdm.cleanup_step()")
-    conn.execute("update mdm.aa_job_upkeep set next_at = null where part = 'invariants'")
     survey(conn)
     conn.execute("reset mdm.schedule_scan")
     conn.execute(maintenance.run_schedules().sql)
@@ -130,6 +134,8 @@ def costs(conn, long_job):
         found = {name: pages(conn, role, name, call) for role in calls for name, call in calls[role].items()}
         conn.execute("update mdm.aa_job_survey set recheck_at = 'infinity'")
         found["survey"] = buffers(conn, "select mdm._survey()")
+        conn.execute("update mdm.aa_job_upkeep set next_at = null where part = 'invariants'")
+        found["invariants"] = buffers(conn, "select mdm.watch_invariants()")
     return found
 
 
@@ -145,6 +151,9 @@ def test_repeated_calls_cost_at_most_three_times_as_much_after_an_hour(make_data
         conn.execute("select mdm.sync_holds(%s, '{}') from mdm.announce_runner(%s, %s)", (runner, runner, KINDS))
     enqueue(conn, "plain", tenant_id=TENANTS[0], lock_key="long")
     long_job = claim_one(conn, "plain", worker_id="third")
+    # The check of invariants is measured apart, because its cost would hide the rest of a cleanup.
+    conn.execute("select mdm.watch_invariants()")
+    conn.execute("update mdm.aa_job_upkeep set next_at = 'infinity' where part = 'invariants'")
     now = value(conn, "select now()")
     with old_snapshot(connect()):
         for traffic in TRAFFIC.values():
