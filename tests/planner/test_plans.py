@@ -38,7 +38,7 @@ ELSEWHERE = {
     *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind", "retry_jobs"),
     *("_recheck_waits", "_clean_up_if_due"),
     # test_pages.py looks at these
-    *("_page_job_ids", "group_dead_jobs", "job_overview", "job_runners"),
+    *("_page_job_ids", "group_dead_jobs", "job_overview"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
     *("_measure_minutes", "_record_statistics", "job_stats", "_scan_jobs", "_seconds_at_rate"),
     *("job_tenants", "show_job", "stop_jobs", "job_workflow", "_workflow_rows", "_lineage", "job_wait"),
