@@ -72,6 +72,17 @@ groups:
           summary: '{{ $value }} dead jobs of kind {{ $labels.kind }} wait for their on_death job.'
           runbook: 'Register or enable the kind that on_death names, or correct the setting.'
 
+      - alert: HousekeepingFails
+        expr: >-
+          max by (database) (mdm_jobs_warning_housekeeping_failed) > 0
+          or max by (database) (mdm_jobs_warning_hidden_jobs) > 0
+          or max by (database) (mdm_jobs_warning_disabled_triggers) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Housekeeping fails, or jobs can be hidden from claims.'
+          runbook: 'jobrunner status names the error and its remedy.'
+
       - alert: WebhookEndpointFailing
         expr: >-
           max by (database, kind, tenant) (mdm_jobs_warning_failing_endpoint) > 0

@@ -336,7 +336,9 @@ begin
         from (
           -- Without the offset, the planner could read the whole index of lines for its order.
           select distinct a.line
-          from (select o.line from mdm.aa_job_floor_note o where o.mark >= c_old.at and o.mark < p_new.at offset 0) a) n
+          from (select o.line from mdm.aa_job_floor_note o where o.mark >= c_old.at and o.mark < p_new.at offset 0) a
+          where p_new.is_held
+            or mdm._limit_scope(a.line) = 'kind') n
         cross join lateral (
           select l.tenant_id, l.lock_key, l.job_kind
           from mdm.aa_job_floor l

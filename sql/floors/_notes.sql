@@ -29,7 +29,8 @@ $$;
 comment on function mdm._current_mark() is
   'The time that the last survey announced, whether or not it has committed; NULL before the first. Private.';
 
--- The jobs that one completion wakes are usually close, so the transaction remembers its last note for a kind.
+-- The jobs that one completion wakes are usually close, so the transaction remembers its last note for a kind
+-- and for a tenant.
 create or replace function mdm._note_job(p_job mdm.aa_job, p_is_new_to_key boolean)
 returns void
 language plpgsql
@@ -42,6 +43,7 @@ declare
   c_times constant tstzrange := range_merge(mdm._range_around(least(c_at, c_mark)), mdm._range_around(least(
     coalesce(p_job.claimed_at, nullif(p_job.available_at, mdm._parked()), c_at), c_mark)));
   c_summary constant text := concat_ws(' ', p_job.job_kind, c_priority, c_times, c_mark);
+  c_tenant_summary constant text := concat_ws(' ', c_summary, p_job.tenant_id);
   v_lines text[];
 begin
   if c_mark is null then
@@ -51,8 +53,9 @@ begin
     v_lines := array[mdm._kind_limit(p_job.job_kind)];
     perform set_config('mdm.last_note', c_summary, true);
   end if;
-  if p_job.status = 'pending' then
+  if p_job.status = 'pending' and c_tenant_summary is distinct from current_setting('mdm.last_tenant_note', true) then
     v_lines := v_lines || mdm._tenant_limit(p_job.tenant_id, p_job.job_kind);
+    perform set_config('mdm.last_tenant_note', c_tenant_summary, true);
   end if;
   if p_is_new_to_key and p_job.lock_key is not null then
     v_lines := v_lines || mdm._key_limit(p_job.tenant_id, p_job.lock_key);

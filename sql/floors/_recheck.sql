@@ -1,5 +1,6 @@
--- The safety net: a search below the floors, for a job that was written while the triggers were disabled. It has to
--- read every dead entry, so under an old snapshot each survey does only a small part. Writes aa_job_floor_note.
+-- The safety net: a search below the floors, for a job that was written without the triggers. It has to read every dead
+-- entry, so under an old snapshot each survey does only a small part. One hidden job can stand for a whole load, so it
+-- ends all floors. Writes aa_job_floor.
 
 create or replace function mdm._is_below_floor(p_job mdm.aa_job, p_horizon mdm._horizon)
 returns boolean
@@ -31,8 +32,9 @@ $$;
 comment on function mdm._is_below_floor(mdm.aa_job, mdm._horizon) is
   'Whether a floor hides a pending or running job. Private.';
 
--- A hidden job is among the first of its period, because floors leave out only what was empty.
-create or replace function mdm._jobs_below_floors(p_since timestamptz, p_before timestamptz)
+-- Any job in a gap of its kind's floor is hidden. Outside the gaps, only the floor of a tenant or lock key can hide
+-- one, and it is then among the first of its period, because floors leave out only what was empty.
+create or replace function mdm._jobs_below_floors(p_times tstzmultirange, p_gaps_only boolean)
 returns setof mdm.aa_job
 language plpgsql
 stable
@@ -47,42 +49,53 @@ begin
     from mdm.aa_job_kind k
     cross join lateral unnest(mdm._floors_of(mdm._kind_limit(k.job_kind), c_horizon)) f
     cross join lateral (
+      values (case when f.priority is null then 'running' else 'ready' end, f.times), ('parked', f.parked_times))
+      s (state, times)
+    cross join lateral (
+      select g.since, g.before, true from mdm._ranges(p_times - s.times) g
+      union all
+      select g.since, g.before, false from mdm._ranges(p_times * s.times) g where not p_gaps_only)
+      r (since, before, is_gap)
+    cross join lateral (
       (select j.job
       from mdm._all_jobs_whole j
-      where j.status = 'pending'
+      where s.state = 'ready'
+        and j.status = 'pending'
         and j.job_kind = k.job_kind
         and j.priority = f.priority
-        and j.available_at >= p_since
-        and j.available_at < p_before
+        and j.available_at >= r.since
+        and j.available_at < r.before
       order by j.available_at
       limit c_first_jobs)
       union all
       (select j.job
       from mdm._all_jobs_whole j
-      where j.available_at = mdm._parked()
+      where s.state = 'parked'
+        and j.available_at = mdm._parked()
         and j.completed_at is null
         and j.job_kind = k.job_kind
         and j.priority = f.priority
-        and j.due_at >= p_since
-        and j.due_at < p_before
+        and j.due_at >= r.since
+        and j.due_at < r.before
       order by j.due_at
       limit c_first_jobs)
       union all
       (select j.job
       from mdm._all_jobs_whole j
-      where f.priority is null
+      where s.state = 'running'
         and j.status = 'running'
         and j.job_kind = k.job_kind
-        and j.claimed_at >= p_since
-        and j.claimed_at < p_before
+        and j.claimed_at >= r.since
+        and j.claimed_at < r.before
       order by j.claimed_at
       limit c_first_jobs)) n
-    where mdm._is_below_floor(n.job, c_horizon);
+    where r.is_gap
+      or mdm._is_below_floor(n.job, c_horizon);
 end
 $$;
 
-comment on function mdm._jobs_below_floors(timestamptz, timestamptz) is
-  'The first pending and running jobs of a period that a floor hides. Private.';
+comment on function mdm._jobs_below_floors(tstzmultirange, boolean) is
+  'The first unfinished jobs within p_times that a floor hides; with p_gaps_only, that of their kind. Private.';
 
 -- It goes back in time. Dead entries are dense only from around p_held_since on, so the steps before that grow.
 create or replace function mdm._recheck_floors(p_before timestamptz, p_held_since timestamptz)
@@ -106,7 +119,10 @@ begin
         then v_before - greatest(c_shortest_step, (p_held_since - v_before) / 20, (v_before - clock_timestamp()) / 2)
       else '-infinity'
     end;
-    perform mdm._note_job(j, p_is_new_to_key => true) from mdm._jobs_below_floors(v_since, v_before) j;
+    if exists (select from mdm._jobs_below_floors(mdm._times_between(v_since, v_before), p_gaps_only => false)) then
+      delete from mdm.aa_job_floor;
+      return null;
+    end if;
     v_before := v_since;
     exit when v_before = '-infinity' or clock_timestamp() > c_deadline;
   end loop;
@@ -115,4 +131,5 @@ end
 $$;
 
 comment on function mdm._recheck_floors(timestamptz, timestamptz) is
-  'Writes notes for hidden jobs before a time. Returns how far back it has come, or NULL when it is done. Private.';
+  'Deletes the floors if they hide a job before a time. Returns how far back it has come, or NULL when it is done. '
+  'Private.';

@@ -4,7 +4,7 @@
 -- It first announces a "mark", the current time, in a sequence, which every transaction sees at once. From then on, a
 -- job that is written with an earlier time gets a note. The transactions that have written jobs before are listed. So
 -- the next survey knows every way in which a job can be before the mark, and makes it the horizon. The mark never goes
--- back, so none of this depends on the clock being right.
+-- back while a floor is in force, so none of this depends on the clock being right.
 --
 -- Rejected: a floor in each runner hides jobs that it has not seen. Waiting for open transactions would stop the floors
 -- for as long as an import takes. A note for every job would slow down every enqueue.
@@ -22,7 +22,52 @@ $$;
 
 comment on function mdm._try_lock_survey() is 'Returns false while another transaction has taken a survey. Private.';
 
--- An idle or slow queue needs no survey, apart from the recheck.
+-- Disabling or enabling a trigger writes a new version of its row, so this shows even a load that has ended. It also
+-- differs in a database that the floors were copied to.
+create or replace function mdm._trigger_version()
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_triggers constant int := 4;
+begin
+  return (
+    select string_agg(t.oid || ':' || t.xmin::text, ' ' order by t.tgname)
+    from pg_catalog.pg_trigger t
+    where t.tgrelid = 'mdm.aa_job'::regclass
+      and t.tgfoid = 'mdm.lower_floors'::regproc
+      and t.tgenabled in ('A', 'O')
+    having count(*) = c_triggers);
+end
+$$;
+
+comment on function mdm._trigger_version() is
+  'A text that changes whenever a trigger of the floors does; NULL while one is disabled. Private.';
+
+-- Logical replication copies the survey, but not the sequence that has its mark.
+create or replace function mdm._may_lack_notes(p_last mdm.aa_job_survey)
+returns boolean
+language sql
+as $$
+  select (mdm._current_mark() >= p_last.mark and p_last.triggers = mdm._trigger_version()) is not true;
+$$;
+
+comment on function mdm._may_lack_notes(mdm.aa_job_survey) is
+  'Whether a job can have been written since a survey without the note that it needs. Private.';
+
+-- Until the clock has caught up with such a mark, every job would get notes.
+create or replace function mdm._is_mark_ahead()
+returns boolean
+language sql
+as $$
+  select (mdm._current_mark() > clock_timestamp() + interval '1 minute') is true;
+$$;
+
+comment on function mdm._is_mark_ahead() is 'Whether the mark was announced while the clock was far ahead. Private.';
+
+-- An idle or slow queue needs no survey, apart from the recheck and notes that are left to delete.
 create or replace function mdm._is_survey_due(p_last mdm.aa_job_survey, p_kinds text[])
 returns boolean
 language plpgsql
@@ -36,7 +81,9 @@ declare
 begin
   if c_now >= p_last.taken_at and c_now < p_last.next_at then
     return false;
-  elsif c_now < p_last.taken_at or (p_last.has_floors and c_now >= p_last.recheck_at) then
+  elsif c_now < p_last.taken_at or (p_last.has_floors and c_now >= p_last.recheck_at)
+    or p_last.notes_since is not null
+  then
     return true;
   end if;
   return exists (
@@ -113,7 +160,8 @@ comment on function mdm._is_snapshot_held(xid8) is
   'Whether vacuum is held back by something that is older than this transaction. Private.';
 
 -- One statement, because it may delete only the notes that it has read. A line that has been idle for long loses its
--- floors, which costs a few slow scans if it becomes busy again.
+-- floors, which costs a few slow scans if it becomes busy again. A bulk enqueue can leave a note for each job. Those
+-- before the horizon no longer count, so the next surveys share the work of deleting them.
 create or replace function mdm._replace_floors(p_last mdm.aa_job_survey, p_new mdm._horizon)
 returns void
 language plpgsql
@@ -122,6 +170,7 @@ declare
   c_kept constant interval := case when p_new.is_held then interval '6 hours' else interval '10 minutes' end;
   c_expired_since constant timestamptz := case when p_new.is_held then p_last.horizon - c_kept else '-infinity' end;
   c_many_dead_rows constant int := 20000;
+  c_most_notes constant int := 5000;
   c_busy_since constant timestamptz := case
     -- A few dead entries cost a claim less than floors do, as long as nobody can see them.
     when not p_new.is_held and pg_stat_get_dead_tuples('mdm.aa_job'::regclass) < c_many_dead_rows then 'infinity'
@@ -133,9 +182,14 @@ begin
   with measured as materialized (
     select m.* from mdm._measure_floors(c_busy_since, p_new) m),
   taken_over as (
-    delete from mdm.aa_job_floor_note n
-    where n.mark >= (select (mdm._current_horizon()).at)
-      and n.mark < p_new.at),
+    delete from mdm.aa_job_floor_note d
+    where d.ctid = any (array(
+      select n.ctid
+      from mdm.aa_job_floor_note n
+      where n.mark >= (select least(p_last.notes_since, (mdm._current_horizon()).at))
+        and n.mark < p_new.at
+      order by n.mark
+      limit c_most_notes))),
   replaced as (
     delete from mdm.aa_job_floor d
     where d.ctid = any (array(
@@ -156,6 +210,24 @@ $$;
 comment on function mdm._replace_floors(mdm.aa_job_survey, mdm._horizon) is
   'Stores the floors of a new survey, and deletes the notes and floors that they replace. Private.';
 
+-- Every transaction sees the mark go back at once, so the end of the floors has to commit first. That takes two calls,
+-- the second in a transaction that cannot have deleted the survey itself.
+create or replace function mdm._take_mark_back(p_has_written boolean)
+returns void
+language plpgsql
+as $$
+begin
+  delete from mdm.aa_job_survey;
+  if not (found or p_has_written) then
+    perform setval('mdm.aa_job_mark', (extract(epoch from clock_timestamp()) * 1000)::bigint);
+    delete from mdm.aa_job_floor_note n where n.mark > (select mdm._current_mark());
+  end if;
+end
+$$;
+
+comment on function mdm._take_mark_back(boolean) is
+  'Ends the floors, or if they have ended, sets the mark to the current time. Needs the survey''s lock. Private.';
+
 create or replace function mdm._survey()
 returns void
 language plpgsql
@@ -164,6 +236,7 @@ set enable_sort = off
 set enable_bitmapscan = off
 set plan_cache_mode = force_generic_plan
 set jit = off
+set lock_timeout = '100ms'
 as $$
 declare
   c_held_pause constant interval := interval '0.2 seconds';
@@ -171,6 +244,7 @@ declare
   c_longest_pause constant interval := interval '10 seconds';
   c_longest_catch_up constant interval := interval '10 minutes';
   c_recheck_pause constant interval := interval '1 minute';
+  c_has_written constant boolean := pg_current_xact_id_if_assigned() is not null;
   v_is_locked boolean;
   v_last mdm.aa_job_survey;
   v_new mdm.aa_job_survey;
@@ -184,8 +258,21 @@ begin
   v_is_locked := mdm._try_lock_survey();
   if not v_is_locked then
     return;
+  elsif mdm._is_mark_ahead() then
+    perform mdm._take_mark_back(c_has_written);
+    return;
   end if;
+  perform nextval('mdm.aa_job_survey_tries');
   select s.* into v_last from mdm.aa_job_survey s order by s.mark desc limit 1;
+
+  -- Floors that may hide a job are dropped, as if this were the first survey.
+  v_new.triggers := mdm._trigger_version();
+  if mdm._may_lack_notes(v_last) then
+    delete from mdm.aa_job_survey s where s.mark = v_last.mark;
+    v_last.mark := null;
+    v_last.mark_id := null;
+    v_last.writers := null;
+  end if;
 
   -- 1. Announce the mark, and only then look for the transactions that have written jobs without knowing it.
   v_new.taken_at := clock_timestamp();
@@ -214,8 +301,12 @@ begin
   else
     perform mdm._replace_floors(v_last,
       (v_new.horizon, v_new.horizon_id, true, v_new.held_since is not null)::mdm._horizon);
+    v_new.notes_since := (
+      select min(n.mark)
+      from mdm.aa_job_floor_note n
+      where n.mark >= (select least(v_last.notes_since, (mdm._current_horizon()).at))
+        and n.mark < v_new.horizon);
   end if;
-  v_new.has_floors := (select true from mdm.aa_job_floor f order by f.horizon desc limit 1) is true;
 
   -- 4. Look below them.
   v_new.recheck_at := least(v_last.recheck_at, v_new.taken_at + c_recheck_pause);
@@ -225,11 +316,14 @@ begin
       v_new.recheck_at := v_new.taken_at + c_recheck_pause;
     end if;
   end if;
+  v_new.has_floors := (select true from mdm.aa_job_floor f order by f.horizon desc limit 1) is true;
 
   v_new.next_at := v_new.taken_at + least(c_longest_pause, greatest(10 * (clock_timestamp() - v_new.taken_at),
     case when v_new.held_since is null then c_usual_pause else c_held_pause end));
   delete from mdm.aa_job_survey s where s.mark = v_last.mark;
   insert into mdm.aa_job_survey select (v_new).*;
+  perform mdm._clear_housekeeping_error('survey');
+  perform setval('mdm.aa_job_survey_tries', 0);
 end
 $$;
 
@@ -260,16 +354,27 @@ begin
   -- The check probes every kind. Without an old snapshot, most claims of a slow queue can do without it.
   perform set_config('mdm.survey_at',
     (date_part('epoch', clock_timestamp()) + case when v_last.held_since is null then 0.5 else 0.1 end)::text, false);
-  -- If the newest mark has no survey, that survey is still running or has failed, as by a statement timeout. Pause, so
-  -- that a failing survey does not fail every claim.
+  -- If the newest mark has no survey, that survey is still running or has failed. The pause also keeps one that
+  -- runs into a statement timeout from cancelling every claim.
   if c_mark > coalesce(v_last.mark, '-infinity')
     and clock_timestamp() between c_mark - c_retry_pause and c_mark + c_retry_pause
   then
     return;
-  elsif mdm._is_survey_due(v_last, p_kinds) then
-    perform mdm._survey();
+  elsif not (mdm._is_mark_ahead() or (v_last.has_floors is true and mdm._may_lack_notes(v_last))
+    or mdm._is_survey_due(v_last, p_kinds))
+  then
+    return;
   end if;
+  begin
+    perform mdm._survey();
+  exception
+    -- This lets a cancel or statement timeout through: once caught, it would no longer limit the caller's statement.
+    when others then
+      perform mdm._record_housekeeping_error('survey', sqlstate, sqlerrm);
+      perform set_config('mdm.survey_at', date_part('epoch', clock_timestamp() + c_retry_pause)::text, false);
+  end;
 end
 $$;
 
-comment on function mdm._survey_if_due(text[]) is 'Takes a survey if enough has happened since the last. Private.';
+comment on function mdm._survey_if_due(text[]) is
+  'Takes a survey if enough has happened since the last. If that fails, it records the error. Private.';

@@ -85,10 +85,15 @@ begin
   perform set_config('mdm.sweep_seconds', c_seconds::text, false);
   perform mdm._set_sweep_timer(c_until, c_is_slow);
   if c_is_slow and p_saw_all_tenants then
-    -- An update of one row would wait for another sweep's transaction.
-    delete from mdm.aa_job_sweep d
-    where d.paused_until = any (array(select s.paused_until from mdm.aa_job_sweep s for update skip locked));
-    insert into mdm.aa_job_sweep (paused_until) values (c_until) on conflict do nothing;
+    begin
+      -- An update of one row would wait for another sweep's transaction.
+      delete from mdm.aa_job_sweep d
+      where d.paused_until = any (array(select s.paused_until from mdm.aa_job_sweep s for update skip locked));
+      insert into mdm.aa_job_sweep (paused_until) values (c_until) on conflict do nothing;
+    exception
+      when others then
+        perform mdm._record_housekeeping_error('sweep', sqlstate, sqlerrm);
+    end;
   end if;
 end
 $$;
@@ -125,6 +130,47 @@ $$;
 comment on function mdm._try_lock_sweep(boolean) is
   'Returns false during the shared pause after a slow sweep, and while another session does the next one. Private.';
 
+-- The part of a sweep that writes. Only this needs a subtransaction, so a queue without parked jobs pays for none. It
+-- lets a cancel or statement timeout through: once caught, that would no longer limit the caller's statement.
+create or replace function mdm._wake_swept_jobs(
+  p_worker_id text,
+  p_kinds text[],
+  p_tenant_ids uuid[],
+  p_key_jobs bigint[],
+  p_tenant_jobs bigint[])
+returns int
+language plpgsql
+as $$
+declare
+  v_key_jobs bigint[] := p_key_jobs;
+  v_tenant_jobs bigint[] := p_tenant_jobs;
+  v_changes int;
+begin
+  v_changes := coalesce(cardinality(mdm._drop_holds(p_worker_id, '{}')), 0);
+  if v_changes > 0 then
+    select l.o_key_jobs, l.o_tenant_jobs into v_key_jobs, v_tenant_jobs from mdm._limits_to_check() l;
+  end if;
+  if v_key_jobs is not null then
+    v_changes := v_changes + mdm._wake_keys(v_key_jobs, p_kinds, p_tenant_ids);
+  end if;
+  if v_tenant_jobs is not null then
+    v_changes := v_changes + mdm._wake_tenants(v_tenant_jobs);
+  end if;
+  if v_changes > 0 then
+    perform mdm._clear_housekeeping_error('sweep');
+  end if;
+  return v_changes;
+exception
+  when others then
+    perform mdm._record_housekeeping_error('sweep', sqlstate, sqlerrm);
+    return null;
+end
+$$;
+
+comment on function mdm._wake_swept_jobs(text, text[], uuid[], bigint[], bigint[]) is
+  'Drops holds, and wakes the jobs of the limits that _limits_to_check has found. Returns how many of both, or NULL '
+  'after recording an error. Private.';
+
 create or replace function mdm._sweep(p_worker_id text, p_kinds text[], p_tenant_ids uuid[])
 returns int
 language plpgsql
@@ -135,12 +181,12 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
+  c_retry_pause constant interval := interval '5 seconds';
   c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
   v_now timestamptz := clock_timestamp();
   v_may_sweep boolean;
-  v_dropped_holds bigint[];
   v_limits record;
-  v_changes int;
+  v_changes int := 0;
 begin
   if not mdm._is_read_committed() then
     return 0;
@@ -150,14 +196,13 @@ begin
     return 0;
   end if;
 
-  v_dropped_holds := mdm._drop_holds(p_worker_id, '{}');
-  v_changes := coalesce(cardinality(v_dropped_holds), 0);
   v_limits := mdm._limits_to_check();
-  if v_limits.o_key_jobs is not null then
-    v_changes := v_changes + mdm._wake_keys(v_limits.o_key_jobs, p_kinds, p_tenant_ids);
+  if v_limits.o_key_jobs is not null or v_limits.o_tenant_jobs is not null or exists (select from mdm.aa_job_hold) then
+    v_changes := mdm._wake_swept_jobs(p_worker_id, p_kinds, p_tenant_ids, v_limits.o_key_jobs, v_limits.o_tenant_jobs);
   end if;
-  if v_limits.o_tenant_jobs is not null then
-    v_changes := v_changes + mdm._wake_tenants(v_limits.o_tenant_jobs);
+  if v_changes is null then
+    perform mdm._set_sweep_timer(clock_timestamp() + c_retry_pause, p_is_slow => true);
+    return 0;
   end if;
 
   perform mdm._pause_sweeps(clock_timestamp() - v_now, v_limits.o_visited, c_sees_all_tenants);

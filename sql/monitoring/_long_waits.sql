@@ -81,8 +81,9 @@ as $$
 declare
   c_most_steps constant int := 40;
   c_order constant text[] := array['lock key blocked', 'waits for its batch', 'waits for jobs',
-    'waits for a signal', 'sleeping', 'not due', 'kind paused', 'no connections', 'lock key taken', 'limit reached',
-    'no live runner', 'rate limited', 'workers busy', 'row locked', 'behind others'];
+    'waits for a signal', 'sleeping', 'not due', 'kind paused', 'read only', 'table locked', 'no connections',
+    'lock key taken', 'limit reached', 'no live runner', 'rate limited', 'workers busy', 'row locked',
+    'behind others'];
   v_job mdm.aa_job := p_job;
   v_walked bigint[] := array[]::bigint[];
   v_cycle bigint[];
@@ -243,6 +244,7 @@ language plpgsql
 as $$
 declare
   c_moved_since constant timestamptz := clock_timestamp() - p_kind.warn_after;
+  c_end_it constant text := 'End that transaction, if need be with pg_terminate_backend or "rollback prepared".';
   v_root record := mdm._root_obstacle(p_job, c_moved_since);
   v_waiter mdm.aa_job := (select j from mdm.aa_job j where j.id = v_root.o_waiter_id);
   v_tenant text := ' of tenant ' || mdm._tenant_name(v_waiter.tenant_id);
@@ -298,7 +300,13 @@ begin
       o_is_moving := mdm._was_at_limit(p_job, p_kind);  -- a claim locks the next job for a moment
       o_job_id := v_waiter.id;
       o_problem := v_root.o_detail;
-      o_remedy := 'End that transaction, if need be with pg_terminate_backend.';
+      o_remedy := c_end_it;
+    when o_cause = 'table locked' then
+      o_problem := v_root.o_detail;
+      o_remedy := c_end_it;
+    when o_cause = 'read only' then
+      o_problem := v_root.o_detail;
+      o_remedy := 'Check its disk space, turn default_transaction_read_only off, and restart the runners.';
     when o_cause = 'workers busy' and v_root.o_moved_at > clock_timestamp() - least(p_kind.warn_after, '5 minutes') then
       o_is_moving := p_job.due_at is not null;
       o_problem := 'all workers are busy' || coalesce(', the longest with job ' || v_root.o_blocker_id, '');

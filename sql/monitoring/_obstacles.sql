@@ -294,6 +294,17 @@ comment on function mdm._runner_obstacles(mdm.aa_job) is
   'Why no runner can claim a pending job: none serves its kind or tenant, they lack connections, or all workers are '
   'busy. Private.';
 
+create or replace function mdm._transaction_of(p_pid int)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select coalesce('the open transaction of pid ' || p_pid::text, 'a prepared transaction in pg_prepared_xacts');
+$$;
+
+comment on function mdm._transaction_of(int) is 'Names the holder of a lock. A prepared one has no pid. Private.';
+
 -- Claims skip locked rows. They also lock them for a moment, which a job that has just become due would show.
 create or replace function mdm._lock_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text)
@@ -301,18 +312,69 @@ language plpgsql
 as $$
 begin
   return query
-    select 'row locked', format('the open transaction of pid %s has locked job %s', h.pid, j.id)
+    select 'row locked', format('%s has locked job %s', mdm._transaction_of(h.pid), j.id)
     from mdm.aa_job j
     cross join lateral mdm.find_holders(j.xmax) h (pid)
     where j.id = p_job.id
       and j.xmax::text <> '0'
-      and h.pid <> pg_backend_pid()
+      and h.pid is distinct from pg_backend_pid()
       and coalesce(p_job.due_at, p_job.available_at) < clock_timestamp() - interval '10 seconds'
     limit 1;
 end
 $$;
 
 comment on function mdm._lock_obstacles(mdm.aa_job) is 'The session that has locked a due job. Private.';
+
+-- A monitor's own login is often read-only, so only a setting of the database or the server counts.
+create or replace function mdm._is_database_read_only()
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return not pg_is_in_recovery() and coalesce(
+    (select split_part(c.setting, '=', 2)::boolean
+    from pg_catalog.pg_db_role_setting s
+    cross join lateral unnest(s.setconfig) c (setting)
+    where s.setrole = 0
+      and s.setdatabase = (select d.oid from pg_catalog.pg_database d where d.datname = current_database())
+      and starts_with(c.setting, 'default_transaction_read_only=')),
+    current_setting('default_transaction_read_only')::boolean and (
+      select s.source not in ('user', 'database user', 'client', 'session')
+      from pg_catalog.pg_settings s
+      where s.name = 'default_transaction_read_only'));
+end
+$$;
+
+comment on function mdm._is_database_read_only() is 'Whether new sessions on this primary may not write. Private.';
+
+-- These stop every claim. A request for a table lock does so while it still waits.
+create or replace function mdm._database_obstacles(p_job mdm.aa_job)
+returns table (reason text, detail text)
+language plpgsql
+as $$
+begin
+  if coalesce(p_job.due_at, p_job.available_at) > clock_timestamp() then
+    return;
+  end if;
+  return query
+    select 'read only', 'the database is read-only' where mdm._is_database_read_only()
+    union all
+    (select 'table locked', format('%s %s the table mdm.aa_job', mdm._transaction_of(l.pid),
+      case when l.granted then 'has locked' else 'waits to lock' end)
+    from pg_catalog.pg_locks l
+    where l.database = (select d.oid from pg_catalog.pg_database d where d.datname = current_database())
+      and l.relation = 'mdm.aa_job'::regclass
+      and l.mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+      and l.pid is distinct from pg_backend_pid()
+    order by l.granted desc
+    limit 1);
+end
+$$;
+
+comment on function mdm._database_obstacles(mdm.aa_job) is
+  'The table lock or read-only setting that keeps claims from taking a due job. Private.';
 
 create or replace function mdm._obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint, moved_at timestamptz)
@@ -344,6 +406,7 @@ begin
   end if;
   return query select o.reason, o.detail, c_none, o.blocker_id, o.moved_at from mdm._runner_obstacles(p_job) o;
   return query select o.reason, o.detail, c_none, null::bigint, c_none from mdm._lock_obstacles(p_job) o;
+  return query select o.reason, o.detail, c_none, null::bigint, c_none from mdm._database_obstacles(p_job) o;
 end
 $$;
 

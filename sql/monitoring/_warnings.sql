@@ -498,3 +498,85 @@ $$;
 
 comment on function mdm._check_refused_reactions() is
   'Reports each kind with dead jobs whose on_death job could not be enqueued. Private.';
+
+-- A task that still fails is tried again within seconds. One that has had nothing to do since needs no attention.
+create or replace function mdm._check_housekeeping()
+returns setof mdm._incident
+language plpgsql
+as $$
+declare
+  c_since constant timestamptz := clock_timestamp() - interval '5 minutes';
+  c_most_tries constant int := 3;
+begin
+  return query
+    with failure as materialized (
+      -- An error can concern any tenant.
+      select distinct on (e.task) e.task,
+        case when mdm.bound_tenants() is null then e.error else 'see the server''s log' end as error
+      from mdm.aa_job_housekeeping_error e
+      where e.task in ('survey', 'sweep')
+        and e.failed_at > c_since
+      order by e.task, e.failed_at desc)
+    select null::text, 'housekeeping_failed', null::uuid, 1::bigint, format('%s: %s', f.task, f.error),
+      format('Housekeeping fails, so %s. Fix the cause of this error; claims try again within seconds.',
+        case f.task when 'sweep' then 'jobs can stay parked' else 'claims can slow down' end),
+      format('The %s fails: %s', f.task, f.error), null::timestamptz, null::bigint, 'housekeeping', f.task = 'sweep'
+    from (
+      select r.task, r.error from failure r
+      union all
+      select 'survey', 'cancelled repeatedly, probably by the workers'' statement_timeout'
+      where not exists (select from failure r where r.task = 'survey')
+        -- A standby sees a sequence ahead of its value.
+        and not pg_is_in_recovery()
+        and pg_sequence_last_value('mdm.aa_job_survey_tries') >= c_most_tries
+        and mdm._current_mark() > c_since) f;
+end
+$$;
+
+comment on function mdm._check_housekeeping() is
+  'Reports a survey or sweep that has failed and not worked since. Private.';
+
+-- The other checks read through the floors, like claims, so this one reads what they leave out. Under an old snapshot
+-- that is every dead entry. It is then left to the surveys, unless the triggers have changed since the last.
+create or replace function mdm._check_floors()
+returns setof mdm._incident
+language plpgsql
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_bound constant uuid[] := mdm.bound_tenants();
+  v_last mdm.aa_job_survey;
+begin
+  return query
+    select null::text, 'disabled_triggers', null::uuid, count(*), string_agg(t.tgname, ', ' order by t.tgname),
+      'Triggers of mdm.aa_job do not always fire, which can delay jobs. After a load, run "jobrunner migrate".',
+      'Triggers of mdm.aa_job do not always fire', null::timestamptz, null::bigint, 'disabled triggers', false
+    from pg_catalog.pg_trigger t
+    where t.tgrelid = 'mdm.aa_job'::regclass
+      and t.tgfoid = 'mdm.lower_floors'::regproc
+      and t.tgenabled <> 'A'
+    having count(*) > 0;
+
+  select s.* into v_last from mdm.aa_job_survey s order by s.mark desc limit 1;
+  if v_last.has_floors and (v_last.held_since is null or mdm._may_lack_notes(v_last)) then
+    return query
+      select j.job_kind, 'hidden_jobs', null::uuid, count(*),
+        format('at least %s, such as job %s', count(*), min(j.id)),
+        'Jobs were written without the table''s triggers, and claims do not see them yet. Start a runner, or run '
+          '"delete from mdm.aa_job_survey" as the installer.',
+        format('Claims do not see some %s jobs', j.job_kind), min(coalesce(j.due_at, j.available_at)), min(j.id),
+        'hidden jobs', true
+      from mdm._jobs_below_floors(mdm._times_since('-infinity'), p_gaps_only => true) j
+      where c_bound is null
+        or j.tenant_id = any (c_bound)
+      group by j.job_kind;
+  end if;
+end
+$$;
+
+comment on function mdm._check_floors() is
+  'Reports the jobs that a floor hides, and triggers that do not always prevent that. Private.';

@@ -27,4 +27,5 @@ end
 $$;
 
 comment on function mdm.find_holders(xid) is
-  'Returns the process IDs of the backends that lock a row, given its xmax. Used by v_job_stale.';
+  'Returns the process IDs of the backends that lock a row, given its xmax, and NULL for a prepared transaction. '
+  'Used by v_job_stale.';

@@ -51,6 +51,10 @@ begin
       union all
       select c.* from mdm._check_refused_reactions() c
       union all
+      select c.* from mdm._check_housekeeping() c
+      union all
+      select c.* from mdm._check_floors() c
+      union all
       select k.job_kind, w.name, w.tenant_id, w.amount, w.value, w.warning,
         format('%s%s: %s', upper(left(w.name, 1)), replace(substr(w.name, 2), '_', ' '), w.value), null, null, null,
         false

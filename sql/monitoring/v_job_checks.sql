@@ -108,7 +108,9 @@ item (place, subject, item, value, warning) as (
   where t.relid = 'mdm.aa_job'::regclass)
 select c.subject, c.item, c.value, c.warning, c.summary, c.since, c.tenant_id, c.job_id, c.cause, c.is_critical
 from (
-  select 0 as place, coalesce(w.job_kind, '(runners)') as subject,
+  select 0 as place,
+    coalesce(w.job_kind,
+      case when w.name in ('housekeeping_failed', 'disabled_triggers') then '(upkeep)' else '(runners)' end) as subject,
     case w.name when 'long_wait' then 'oldest due' else replace(w.name, '_', ' ') end as item,
     w.value, w.warning, w.summary, w.since, w.tenant_id, w.job_id, w.cause, w.is_critical
   from incident w

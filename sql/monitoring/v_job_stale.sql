@@ -5,12 +5,12 @@
 create or replace view mdm.v_job_stale with (security_barrier = true) as
 select r.id, r.job_kind, r.tenant_id, r.claimed_by, r.silent_for, r.stale_ttl,
   h.pid as held_by_pid,
-  (a.session).state as held_state,
+  case when h.is_prepared then 'prepared transaction' else (a.session).state end as held_state,
   date_trunc('second', clock_timestamp() - (a.session).xact_start) as held_for,
   r.tenant_name
 from mdm.v_job_running r
 join mdm.aa_job j on j.id = r.id
-left join lateral mdm.find_holders(j.xmax) h (pid) on true
+left join lateral (select f.pid, f.pid is null as is_prepared from mdm.find_holders(j.xmax) f (pid)) h on true
 -- Without the limit, the planner expects 100 sessions for each holder, and the estimated cost triggers JIT.
 left join lateral (select pg_catalog.pg_stat_get_activity(h.pid) as session where h.pid is not null limit 1) a on true
 where r.silent_for > r.stale_ttl
@@ -26,7 +26,8 @@ comment on column mdm.v_job_stale.claimed_by is 'The unresponsive worker.';
 comment on column mdm.v_job_stale.silent_for is 'Time since the last heartbeat.';
 comment on column mdm.v_job_stale.stale_ttl is 'Longest time without a heartbeat that the kind allows.';
 comment on column mdm.v_job_stale.held_by_pid is
-  'Backend that locks the job''s row. If NULL, the next recovery will pick the job up.';
-comment on column mdm.v_job_stale.held_state is 'State of that backend, such as "idle in transaction".';
+  'Backend that locks the job''s row. If this and held_state are NULL, the next recovery will pick the job up.';
+comment on column mdm.v_job_stale.held_state is
+  'State of that backend, such as "idle in transaction", or "prepared transaction", which has no backend.';
 comment on column mdm.v_job_stale.held_for is 'How long its transaction has been open.';
 comment on column mdm.v_job_stale.tenant_name is 'Name of the tenant.';

@@ -1,5 +1,6 @@
 -- Runs after the new functions are committed. Each file commits by itself, so no lock is held for long.
 \ir tenant_trigger.sql
+\ir floor_triggers.sql
 \ir compat/yoyo_tables.sql
 \ir compat/restrict_indexer.sql
 \ir compat/await_old_calls.sql

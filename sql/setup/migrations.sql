@@ -38,3 +38,6 @@
 \ir ../migrations/0036_event_writers.sql
 \ir ../migrations/0037_live_runners.sql
 \ir ../migrations/0038_rated_kinds.sql
+\ir ../migrations/0039_housekeeping.sql
+\ir ../migrations/0040_floor_privacy.sql
+\ir ../migrations/0041_note_privacy.sql

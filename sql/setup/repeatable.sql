@@ -30,6 +30,7 @@
 \ir ../base/_wait_events.sql
 \ir ../base/_try_lock_maintenance.sql
 \ir ../base/note_upkeep.sql
+\ir ../base/_housekeeping.sql
 \ir act_as/platform.sql
 \ir ../base/_all_jobs.sql
 \ir act_as/owner.sql

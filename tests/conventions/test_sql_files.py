@@ -48,8 +48,10 @@ LAYERS = (
     "celery",
 )
 # Around each part of the cleanup and each schedule, in the fallback of a sweep or a heartbeat that takes less at a
-# time, around a SQL handler, around the reaction to a death, and to name the file in which an installation failed.
+# time, around a SQL handler, around the reaction to a death, around a claim's housekeeping, and to name the file in
+# which an installation failed.
 WHEN_OTHERS = {
+    *("base/_housekeeping.sql", "floors/_survey.sql", "limits/_sweep.sql"),
     *("maintenance/heartbeat_step.sql", "maintenance/_heartbeat.sql"),
     PLAIN,
     "enqueue/_deaths.sql",

@@ -69,6 +69,7 @@ def test_engine_alone_has_no_table_and_no_kind_of_the_platform(engine: psycopg.C
             "aa_job_floor_note",
             "aa_job_hold",
             "aa_job_hold_runner",
+            "aa_job_housekeeping_error",
             "aa_job_kind",
             "aa_job_known_runner",
             "aa_job_lock",

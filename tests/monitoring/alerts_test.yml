@@ -360,3 +360,19 @@ tests:
             exp_annotations:
               summary: 'A schedule of kind poll is not enqueueing jobs.'
               runbook: 'jobrunner status names the schedule, and the job or error that stops it.'
+
+  - name: housekeeping that keeps failing
+    interval: 1m
+    input_series:
+      - series: 'mdm_jobs_warning_housekeeping_failed{kind="", tenant="", instance="a"}'
+        values: '1x12'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: HousekeepingFails
+      - eval_time: 11m
+        alertname: HousekeepingFails
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: 'Housekeeping fails, or jobs can be hidden from claims.'
+              runbook: 'jobrunner status names the error and its remedy.'

@@ -2,6 +2,8 @@
 
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+from functools import partial
 from random import Random
 from threading import Event
 
@@ -9,8 +11,11 @@ import pytest
 
 from chaos.failover import kill_all, pair
 from devkit import devserver
+from factories.dashboard import bind
 from factories.floors import floors, hidden_jobs, old_snapshot, survey, take_survey
 from factories.jobs import (
+    age,
+    call,
     claim,
     claim_one,
     enqueue,
@@ -20,6 +25,8 @@ from factories.jobs import (
     make_tenant,
     refused,
     release,
+    rows,
+    status,
     value,
     violations,
 )
@@ -28,6 +35,7 @@ from servers.cluster import missing, running_server
 
 KIND = "floored"
 PAST = "2020-01-01Z"
+LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 
 
 def raise_floors(conn, tenant, **settings):
@@ -163,53 +171,222 @@ def test_survey_that_is_rolled_back_hides_nothing(conn, connect, tenant):
     assert claim_one(conn, KIND)["id"] == job_id
 
 
-def test_survey_that_fails_does_not_fail_the_next_claim(fresh_dsn, connect):
-    conn = connect(dsn=fresh_dsn)
+def warnings(conn):
+    return {row["item"]: row for row in rows(conn, "select * from mdm.v_job_checks where cause is not null")}
+
+
+def end_pause(conn):
+    """Let the next claim of a new session take a survey."""
+    conn.execute("select setval('mdm.aa_job_mark', (extract(epoch from mark) * 1000)::bigint) from mdm.aa_job_survey")
+    conn.execute("update mdm.aa_job_survey set next_at = taken_at, recheck_at = taken_at")
+
+
+@pytest.fixture
+def own(fresh_dsn, connect):
+    """Connect to a database that the test may alter, under an old snapshot."""
     with old_snapshot(connect(dsn=fresh_dsn)):
-        raise_floors(conn, make_tenant(conn))
-        job_id = enqueue(conn, KIND)
-        conn.execute("update mdm.aa_job_survey set next_at = taken_at, recheck_at = taken_at")
-        conn.execute("alter table mdm.aa_job_survey add check (false) not valid")
-        worker = connect(role="mdm_worker", dsn=fresh_dsn)
-        with refused("23514"):
+        yield partial(connect, dsn=fresh_dsn)
+
+
+def test_survey_that_fails_is_a_warning_until_it_works_again(own):
+    conn, worker, monitor = own(), own(role="mdm_worker"), own(role="mdm_monitor")
+    tenant = make_tenant(conn)
+    raise_floors(conn, tenant)
+    job_ids = [enqueue(conn, KIND) for _ in range(4)]
+    end_pause(conn)
+    conn.execute("alter table mdm.aa_job_survey add constraint broken check (false) not valid")
+    assert ids(claim(worker, KIND) + claim(worker, KIND)) == job_ids[:2]
+    assert value(conn, "select last_value from mdm.aa_job_survey_tries") == 1
+    [warning] = warnings(monitor).values()
+    assert (warning["subject"], warning["item"], warning["is_critical"]) == ("(upkeep)", "housekeeping failed", False)
+    assert 'violates check constraint "broken" (23514)' in warning["value"]
+    bind(conn, "test_mdm_monitor", tenant)
+    assert "broken" not in str(warnings(monitor)["housekeeping failed"])
+
+    conn.execute("alter table mdm.aa_job_survey drop constraint broken")
+    end_pause(conn)
+    worker.execute("reset mdm.survey_at")
+    with own().transaction() as reindex:  # which also keeps the error from being recorded
+        reindex.connection.execute("lock table mdm.aa_job_floor, mdm.aa_job_housekeeping_error in share mode")
+        assert claim_one(worker, KIND)["id"] == job_ids[2]
+    end_pause(conn)
+    worker.execute("reset mdm.survey_at")
+    assert claim_one(worker, KIND)["id"] == job_ids[3]
+    assert warnings(monitor) == {}
+
+
+def test_survey_that_is_cancelled_spares_the_next_claim_and_becomes_a_warning(own):
+    conn, worker = own(), own(role="mdm_worker")
+    raise_floors(conn, make_tenant(conn))
+    job_id = enqueue(conn, KIND)
+    conn.execute(
+        """create function cancel() returns trigger language plpgsql
+           as 'begin raise query_canceled; end';
+           create trigger cancel before insert on mdm.aa_job_survey execute function cancel()"""
+    )
+    for _ in range(3):
+        assert warnings(conn) == {}
+        end_pause(conn)
+        with refused("57014"):
             claim(worker, KIND)
-        assert claim_one(worker, KIND)["id"] == job_id
+    assert claim_one(worker, KIND)["id"] == job_id
+    assert "statement_timeout" in warnings(conn)["housekeeping failed"]["value"]
+    conn.execute("drop trigger cancel on mdm.aa_job_survey")
+    take_survey(conn)
+    assert warnings(conn) == {}
 
 
-def test_clock_that_steps_back_hides_nothing(fresh_dsn, connect):
-    """The surveys were taken when the clock was an hour ahead."""
-    conn = connect(dsn=fresh_dsn)
-    with old_snapshot(connect(dsn=fresh_dsn)):
-        tenant = make_tenant(conn)
-        conn.execute("select setval('mdm.aa_job_mark', (extract(epoch from now() + '1 hour') * 1000)::bigint)")
-        raise_floors(conn, tenant, max_running=1)
-        assert value(conn, "select min(lower(times)) > now() + '59 minutes' from mdm.aa_job_floor, unnest(floors)")
-        conn.execute("update mdm.aa_job_survey set taken_at = mark, next_at = mark, recheck_at = mark")
-        first, second = (enqueue(conn, KIND, tenant_id=tenant) for _ in range(2))
-        conn.execute("reset mdm.survey_at")
-        running = claim_one(conn, KIND, limit=2)
-        assert running["id"] == first
-        assert value(conn, "select taken_at <= now() from mdm.aa_job_survey")
-        survey(conn)
-        assert claim(conn, KIND) == []
-        finish(conn, running)
-        assert claim_one(conn, KIND)["id"] == second
+def test_sweep_that_fails_is_a_warning_until_it_works_again(own):
+    conn, worker = own(), own(role="mdm_worker")
+    make_kind(conn, KIND)
+    holder, behind = (enqueue(conn, KIND, lock_key="k") for _ in range(2))
+    claim_one(conn, KIND, limit=2)
+    conn.execute("delete from mdm.aa_job where id = %s", (holder,))
+    conn.execute(f"alter table mdm.aa_job add constraint broken check (id <> {behind}) not valid")
+    plain = enqueue(conn, KIND)
+    assert ids(claim(worker, KIND)) == [plain]
+    warning = warnings(conn)["housekeeping failed"]
+    assert (warning["value"].split(":")[0], warning["is_critical"]) == ("sweep", True)
+    conn.execute("alter table mdm.aa_job drop constraint broken")
+    assert value(worker, "select current_setting('mdm.sweep_is_slow')") == "true"
+    worker.execute("reset mdm.sweep_at")
+    assert ids(claim(worker, KIND)) == [behind]
+    assert warnings(conn) == {}
+
+
+def set_clock_back(conn):
+    """Leave the floors as surveys do that are taken while the clock is an hour ahead."""
+    conn.execute(
+        """update mdm.aa_job_survey
+           set mark = mark + '1 hour', horizon = horizon + '1 hour', taken_at = taken_at + '1 hour',
+             next_at = next_at + '1 hour', recheck_at = recheck_at + '1 hour';
+           update mdm.aa_job_floor
+           set horizon = horizon + '1 hour', floors = array(
+             select (f.job_kind, f.priority, t, t, f.first_id)::mdm._floor
+             from unnest(floors) f, mdm._times_since(horizon + '1 hour') t);
+           select setval('mdm.aa_job_mark', (extract(epoch from mark) * 1000)::bigint) from mdm.aa_job_survey"""
+    )
+
+
+def test_clock_that_steps_back_hides_nothing_and_leaves_no_lasting_cost(own):
+    conn, other = own(), own()
+    tenant = make_tenant(conn)
+    raise_floors(conn, tenant, max_running=1)
+    set_clock_back(conn)
+    assert value(conn, "select min(lower(times)) > now() + '59 minutes' from mdm.aa_job_floor, unnest(floors)")
+    first, second = (enqueue(conn, KIND, tenant_id=tenant) for _ in range(2))
+    with other.transaction(force_rollback=True):  # the mark must not go back while others still see the floors
+        survey(other)
+        third = enqueue(conn, KIND, tenant_id=tenant, priority=100)
+        assert hidden_jobs(conn) == []
+    conn.execute("reset mdm.survey_at")
+    running = claim_one(conn, KIND, limit=2)
+    assert running["id"] == first
+    conn.execute("reset mdm.survey_at")
+    assert claim(conn, KIND) == []
+    enqueue(conn, KIND, tenant_id=tenant)
+    assert value(conn, "select count(*) from mdm.aa_job_floor_note") == 0
+    survey(conn)
+    assert value(conn, "select mark < now() + '1 second' and has_floors from mdm.aa_job_survey")
+    assert claim(conn, KIND) == []
+    finish(conn, running)
+    assert claim_one(conn, KIND)["id"] == second
+    assert (status(conn, third), hidden_jobs(conn)) == ("pending", [])
+
+
+def load(conn, **options):
+    """Enqueue more overdue jobs than a search reads, each with a range of its own."""
+    each = "select mdm.enqueue_job(%s, '{}', p_tenant_id => %s, p_lock_key => %s, p_available_at => %s + n * %s)"
+    parameters = (KIND, options.get("tenant_id"), options.get("lock_key"), LONG_AGO, timedelta(minutes=1))
+    return [job_id for (job_id,) in conn.execute(f"{each} from generate_series(1, 150) n", parameters)]
+
+
+def test_load_with_the_triggers_disabled_is_reported_and_runs_at_once(own):
+    conn, monitor = own(), own(role="mdm_monitor")
+    raise_floors(conn, make_tenant(conn))
+    with conn.transaction():
+        conn.execute("alter table mdm.aa_job disable trigger all")
+        job_ids = load(conn)
+        conn.execute("alter table mdm.aa_job enable trigger all")
+    assert sorted(hidden_jobs(conn)) == job_ids
+    found = warnings(monitor)
+    assert (found["hidden jobs"]["job_id"], found["hidden jobs"]["is_critical"]) == (job_ids[0], True)
+    assert "jobrunner migrate" in found["disabled triggers"]["warning"]
+    assert ids(claim(own(role="mdm_worker"), KIND, limit=200)) == job_ids
+    assert list(warnings(monitor)) == ["disabled triggers"]
+
+
+def test_no_floor_is_raised_while_a_trigger_is_disabled(own):
+    conn = own()
+    raise_floors(conn, make_tenant(conn))
+    conn.execute("alter table mdm.aa_job disable trigger floor_inserted")
+    survey(conn)
+    survey(conn)
+    assert floors(conn) == set()
+    assert warnings(conn)["disabled triggers"]["value"] == "floor_inserted"
 
 
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("key", [None, "k"])
-def test_claims_find_a_job_that_was_written_with_the_triggers_disabled(fresh_dsn, connect, key):
-    conn = connect(dsn=fresh_dsn)
-    with old_snapshot(connect(dsn=fresh_dsn)):
-        tenant = make_tenant(conn)
-        raise_floors(conn, tenant)
-        conn.execute("alter table mdm.aa_job disable trigger user")
-        job_id = enqueue(conn, KIND, tenant_id=tenant, lock_key=key, available_at=PAST)
-        conn.execute("alter table mdm.aa_job enable trigger user")
-        worker = connect(role="mdm_worker", dsn=fresh_dsn)
-        assert (claim(worker, KIND), hidden_jobs(conn)) == ([], [job_id])
-        conn.execute("update mdm.aa_job_survey set recheck_at = recheck_at - interval '1 minute'")
-        assert ids(eventually(lambda: claim(worker, KIND))) == [job_id]
+def test_one_search_finds_a_load_that_bypassed_the_triggers(own, key):
+    conn, worker, monitor = own(), own(role="mdm_worker"), own(role="mdm_monitor")
+    tenant = make_tenant(conn)
+    conn.execute("alter table mdm.aa_job enable trigger user")
+    raise_floors(conn, tenant)
+    with conn.transaction():
+        conn.execute("set local session_replication_role = replica")
+        job_ids = load(conn, tenant_id=tenant, lock_key=key)
+    assert (claim(worker, KIND), sorted(hidden_jobs(conn))) == ([], job_ids)
+    assert list(warnings(monitor)) == ["disabled triggers"]
+    with conn.transaction(force_rollback=True):
+        conn.execute("update mdm.aa_job_survey set held_since = null")
+        assert "hidden jobs" in warnings(conn)
+        conn.execute("insert into mdm.aa_principal (name, role_name) values ('me', session_user)")
+        conn.execute(
+            "insert into mdm.aa_principal_tenant select id, %s from mdm.aa_principal where name = 'me'",
+            (make_tenant(conn),),
+        )
+        assert "hidden jobs" not in warnings(conn)
+    conn.execute("update mdm.aa_job_survey set recheck_at = recheck_at - interval '1 minute'")
+    assert ids(eventually(lambda: claim(worker, KIND))) == job_ids[:1]
+    assert hidden_jobs(conn) == []
+
+
+def test_bulk_enqueue_leaves_one_note_for_its_tenant(conn, tenant):
+    raise_floors(conn, tenant)
+    each = "select mdm.enqueue_job(%s, '{}', p_tenant_id => %s, p_available_at => %s) from generate_series(1, 50)"
+    conn.execute(each, (KIND, tenant, LONG_AGO))
+    assert value(conn, "select count(*) from mdm.aa_job_floor_note") == 2
+    survey(conn)
+    assert hidden_jobs(conn) == []
+
+
+def test_surveys_share_the_work_of_deleting_many_notes(conn, tenant):
+    raise_floors(conn, tenant)
+    job_id = enqueue(conn, KIND, tenant_id=tenant, lock_key="k", available_at=PAST)
+    conn.execute(
+        """insert into mdm.aa_job_floor_note
+           select 'key  ' || n, mark, job_kind, priority, times, job_id
+           from (select * from mdm.aa_job_floor_note limit 1) o, generate_series(1, 10997) n"""
+    )
+    left = []
+    for _ in range(4):
+        take_survey(conn)
+        left.append(value(conn, "select count(*) from mdm.aa_job_floor_note"))
+        assert hidden_jobs(conn) == []
+    assert left == [11000, 6000, 1000, 0]
+    assert value(conn, "select notes_since from mdm.aa_job_survey") is None
+    assert claim_one(conn, KIND)["id"] == job_id
+
+
+def test_purge_of_a_tenant_erases_its_floors_and_notes(conn, tenant):
+    raise_floors(conn, tenant)
+    enqueue(conn, KIND, tenant_id=tenant, lock_key="k", available_at=PAST)
+    other = enqueue(conn, KIND, lock_key="k", available_at=PAST)
+    call(conn, "purge_tenant", tenant_id=tenant, reason="left")
+    lines = "select line from mdm.aa_job_floor union select line from mdm.aa_job_floor_note"
+    assert {row["line"] for row in rows(conn, lines)} == {f"kind {KIND}", f"tenant  {KIND}", "key  k"}
+    assert claim_one(conn, KIND)["id"] == other
 
 
 def test_floors_of_keys_and_tenants_end_with_the_old_snapshot(fresh_dsn, connect):
@@ -237,6 +414,13 @@ def test_prepared_transaction_is_seen_when_it_commits(connect):
         assert claim(conn, KIND) == []
         conn.execute("commit prepared 'late'")
         assert claim_one(conn, KIND)["id"] == job_id
+
+        overdue = enqueue(conn, KIND, available_at=PAST)
+        age(conn, job_id)
+        call(conn, "announce_runner", runner_id="w1", kinds=[KIND], free=1)
+        connect(dsn=server.dsn()).execute("begin; select from mdm.aa_job for update; prepare transaction 'lock'")
+        assert f"a prepared transaction in pg_prepared_xacts has locked job {overdue}" in str(warnings(conn))
+        assert value(conn, "select held_state from mdm.v_job_stale") == "prepared transaction"
 
 
 @pytest.mark.slow
@@ -306,9 +490,9 @@ def test_no_snapshot_ever_has_a_job_below_its_floor(conn, connect, tenant):
 
     def work(session, random):
         with session.transaction():
-            rows = claim(session, KIND, "strict", worker_id=str(id(session)), limit=4)
+            claimed = claim(session, KIND, "strict", worker_id=str(id(session)), limit=4)
             stop.wait(random.choice([0, 0, 0, 0.1]))
-        for row in rows:
+        for row in claimed:
             random.choice([finish, finish, finish, release])(session, row)
 
     def repeat(seed, step):

@@ -11,6 +11,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
+from factories.floors import old_snapshot, survey
 from factories.jobs import (
     Connection,
     age,
@@ -209,6 +210,13 @@ def test_bound_login_that_may_read_all_tables_sees_its_tenants_jobs_only(
         reader = connect(dsn=fresh_dsn, user="test_reader")
         assert rows(reader, "select tenant_id from mdm.aa_job") == [{"tenant_id": world.ours}]
         assert rows(reader, "select tenant_id from mdm._all_jobs") == []
+        with old_snapshot(connect(dsn=fresh_dsn)):
+            enqueue(conn, lock_key="theirs")
+            survey(conn, every_line=True)
+            enqueue(conn, lock_key="theirs", available_at="2020-01-01Z")
+        lines = "select line from mdm.aa_job_floor union all select line from mdm.aa_job_floor_note"
+        assert rows(conn, lines).count({"line": "key  theirs"}) == 2
+        assert rows(reader, lines) == []
     finally:
         conn.execute("drop role test_reader")
 

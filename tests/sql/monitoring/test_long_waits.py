@@ -188,6 +188,14 @@ def locked_rows(conn, tenant):
     return {}, "the open transaction of pid"
 
 
+def locked_table(conn, tenant):
+    return {}, "has locked the table mdm.aa_job"
+
+
+def read_only_database(conn, tenant):
+    return {}, "the database is read-only"
+
+
 WAYS = {
     hung_key_holder: "lock key taken",
     cancelled_key_holder: "lock key taken",
@@ -209,13 +217,15 @@ WAYS = {
     no_runner: "no live runner",
     no_connections: "no connections",
     locked_rows: "row locked",
+    locked_table: "table locked",
+    read_only_database: "read only",
 }
-WITHOUT_A_CLAIM = (hung_workers, no_runner, no_connections, locked_rows)
+WITHOUT_A_CLAIM = (hung_workers, no_runner, no_connections, locked_rows, locked_table, read_only_database)
 
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(2 * len(WAYS)))
-def test_job_that_is_blocked_in_any_way_gets_a_warning_that_names_the_blocker(conn, connect, monitor, seed):
+def test_job_that_is_blocked_in_any_way_gets_a_warning_that_names_the_blocker(conn, connect, monitor, seed, request):
     chance = random.Random(seed)
     way, tenant = list(WAYS)[seed % len(WAYS)], make_tenant(conn, "acme")
     make_kind(conn, KIND, fair=chance.random() < 0.5)
@@ -229,12 +239,24 @@ def test_job_that_is_blocked_in_any_way_gets_a_warning_that_names_the_blocker(co
     wait(conn, 2)
     if way is locked_rows:
         connect(autocommit=False).execute("select from mdm.aa_job for update")
+    if way is locked_table:
+        connect(autocommit=False).execute("lock table mdm.aa_job in share mode")
+    if way is read_only_database:
+        alter = f"alter database {conn.info.dbname}"
+        request.addfinalizer(lambda: conn.execute(f"{alter} reset default_transaction_read_only"))
+        conn.execute(f"{alter} set default_transaction_read_only = on")
     if way is not hung_workers and chance.random() < 0.5:
         bind(conn, "test_mdm_monitor", tenant)
     health = rows(monitor, "select * from mdm.v_job_health where warning is not null")
     assert expected in " ".join(f"{row['value']} {row['warning']}" for row in health)
     assert "unknown" not in [each["cause"] for each in incidents(monitor)]
     assert value(monitor, "select sum(value) from mdm.job_metrics() where metric ~ '_warning_'") > 0
+
+
+def test_read_only_monitor_does_not_blame_the_database(conn, monitor):
+    job_id = enqueue(conn, KIND)
+    monitor.execute("set default_transaction_read_only = on")
+    assert [row["reason"] for row in call(monitor, "explain_job", job_id=job_id)] == ["next in line"]
 
 
 def test_every_way_to_wait_is_tried(conn):

@@ -116,7 +116,7 @@ HISTORY = {
 NOT_BY_THE_CLOCK = {
     "a deployment or an operator": {"aa_job_declaration", "aa_job_kind", "aa_job_retention", "aa_tenant"},
     "a runner that starts or ends": {"aa_job_known_runner"},
-    "a fault": {"aa_job_refused_reaction", "aa_job_violation"},
+    "a fault": {"aa_job_housekeeping_error", "aa_job_refused_reaction", "aa_job_violation"},
     "a retention that is off by default": {"aa_audit_log"},
     "a value, through whose key alone it is read": {"aa_job_value_part"},
 }

@@ -317,6 +317,8 @@ def under_floors(conn: Connection) -> Iterator[Step]:
     yield "finish_jobs, floors", {PKEY, RUNNING, WAITING, *line}, lambda by: call(by, "finish_jobs", **leases(held))
     sweep = {"worker_id": "w", "kinds": [TWIN], "tenant_ids": None}
     yield "_sweep, floors", {CLAIM, PARKED, *line}, lambda by: call(by, "_sweep", **sweep)
+    conn.execute("update mdm.aa_job_survey set held_since = null")
+    yield "_check_floors", {CLAIM, RUNNING, PARKED}, lambda by: call(by, "_check_floors")
     conn.execute("delete from mdm.aa_job_survey; delete from mdm.aa_job_floor; delete from mdm.aa_job_floor_note")
     conn.execute("delete from mdm.aa_job where lock_key = 'f'")
     make_kind(conn, TWIN, fair=False, max_running_per_tenant=None)

@@ -1,0 +1,35 @@
+-- A claim goes on when its survey or sweep fails, and leaves the error for v_job_health. Like a claim, these functions
+-- wait for no row. They write aa_job_housekeeping_error.
+
+create or replace function mdm._clear_housekeeping_error(p_task text)
+returns void
+language plpgsql
+as $$
+begin
+  delete from mdm.aa_job_housekeeping_error d
+  where d.task = p_task
+    and d.failed_at = any (array(
+      select e.failed_at from mdm.aa_job_housekeeping_error e where e.task = p_task for update skip locked));
+end
+$$;
+
+comment on function mdm._clear_housekeeping_error(text) is 'Deletes the recorded errors of a task. Private.';
+
+create or replace function mdm._record_housekeeping_error(p_task text, p_sqlstate text, p_message text)
+returns void
+language plpgsql
+set lock_timeout = '100ms'
+as $$
+begin
+  raise warning 'housekeeping: % failed: %', p_task, p_message using errcode = p_sqlstate;
+  perform mdm._clear_housekeeping_error(p_task);
+  insert into mdm.aa_job_housekeeping_error (task, failed_at, error)
+  values (p_task, clock_timestamp(), format('%s (%s)', left(p_message, 300), p_sqlstate));
+exception
+  when others then
+    null;  -- the cause can prevent this write too, and the warning is in the server's log
+end
+$$;
+
+comment on function mdm._record_housekeeping_error(text, text, text) is
+  'Logs the error of a task, and stores it in place of the last one. Private.';
