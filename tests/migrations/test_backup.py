@@ -25,7 +25,9 @@ from servers.cluster import database
 from sessions import background, result
 
 WORKER = "test_mdm_worker"
-UNFORCED = "select count(*) from pg_class where relrowsecurity and not relforcerowsecurity"
+# The tables of the floors have no policy, and are never forced: only their owner reads them.
+UNFORCED = """select count(*) from pg_class
+    where relrowsecurity and not relforcerowsecurity and relname not in ('aa_job_floor', 'aa_job_floor_note')"""
 
 
 def client(server, name, *arguments):
