@@ -108,7 +108,8 @@ RULES: dict[str, LiteralString] = {
             -- Like _running_jobs, this tells a caller only whether the limit of its job is reached.
             '_peak_running',
             -- The lanes of a claim are those of its tenants.
-            '_jobs_of_lane', '_first_job_between', '_lock_oldest', '_turns_up_to', '_take_turns',
+            '_jobs_of_lane', '_first_job_between', '_first_lanes_of_kinds', '_lock_oldest', '_turns_up_to',
+            '_take_turns',
             -- These get jobs, or a tenant, that the caller may see.
             '_lock_round_robin', '_try_lock_kind_slots', '_limits_to_run_under',
             '_key_jobs_by_time', '_key_jobs_by_id', '_next_of_key', '_has_unfinished_members',
