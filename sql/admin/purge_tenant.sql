@@ -20,10 +20,7 @@ begin
       'Use a login that is bound to this tenant, or to none.');
   end if;
 
-  -- A survey that is running could write the floors of the tenant's lock keys again.
-  perform from mdm.aa_job_lock l where l.lock_no = 1024 for update;
-
-  -- Schedules first and the audit last: each statement waits for sessions that would add to the next one.
+  -- Schedules, then jobs, then the audit: each statement waits for sessions that would add to the next one.
   delete from mdm.aa_job_schedule s where s.tenant_id = p_tenant_id;
   get diagnostics schedules = row_count;
 
@@ -41,10 +38,6 @@ begin
   update mdm.aa_job_wait_item i set outcome = null where i.child_id = any (v_ids) and i.outcome is not null;
   delete from mdm.aa_job_value v where v.tenant_id = p_tenant_id;
   delete from mdm.aa_job_signal s where s.tenant_id = p_tenant_id;
-  delete from mdm.aa_job_floor f where f.tenant_id = p_tenant_id;
-  delete from mdm.aa_job_floor_note n
-  where starts_with(n.line, mdm._key_limit(p_tenant_id, ''))
-    or starts_with(n.line, mdm._tenant_limit(p_tenant_id, ''));
 
   audit_rows := 0;
   if has_column_privilege('mdm.aa_audit_log', 'payload', 'update') then
@@ -60,6 +53,14 @@ begin
     perform mdm._raise('MJ007', 'the audit log holds job data of this tenant, and may not be changed', null,
       format('Ask its owner to run: grant update (payload) on mdm.aa_audit_log to %I;', current_user));
   end if;
+
+  -- A survey that is running could write the floors of the tenant's lock keys again. Its lock comes last, because no
+  -- floor rises while it is held.
+  perform from mdm.aa_job_lock l where l.lock_no = 1024 for update;
+  delete from mdm.aa_job_floor f where f.tenant_id = p_tenant_id;
+  delete from mdm.aa_job_floor_note n
+  where starts_with(n.line, mdm._key_limit(p_tenant_id, ''))
+    or starts_with(n.line, mdm._tenant_limit(p_tenant_id, ''));
 
   perform mdm.write_audit('job_discard', p_actor_principal_id, p_tenant_id, 'tenant', p_tenant_id::text,
     jsonb_build_object('reason', p_reason, 'jobs', jobs, 'schedules', schedules, 'audit_rows', audit_rows));

@@ -1,5 +1,5 @@
--- Decides which jobs of a claim may run. Only claims lock the rows of aa_job_lock, and they never wait for one. Writes
--- aa_job, to park jobs.
+-- Decides which jobs of a claim may run. Only claims lock a limit's row of aa_job_lock, and they never wait for one.
+-- Writes aa_job, to park jobs.
 
 -- Keeps two claims from taking the same slot. The locks are rows, because any login could take an advisory lock. Above
 -- READ COMMITTED a claim would count running jobs in an old snapshot, so it gets no lock.
