@@ -101,8 +101,8 @@ comment on function mdm._enqueue_scheduled(mdm.aa_job_schedule, timestamptz, uui
   'previous job is still open. Private.';
 
 -- An old snapshot keeps an index entry for every past run. So while one is held, a session reads them only once a
--- minute, and keeps in the setting mdm.schedule_scan where the live ones began. A schedule is stored with a future
--- time, so that delays only one whose transaction commits over a minute after its first run was due.
+-- minute, and keeps in the setting mdm.schedule_scan where the live ones began. No schedule is stored with a past
+-- due_at, so that delays only one whose transaction commits over a minute after its first run was due.
 create or replace function mdm._schedules_since(p_now timestamptz)
 returns timestamptz
 language plpgsql

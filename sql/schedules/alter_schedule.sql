@@ -41,7 +41,7 @@ begin
   update mdm.aa_job_schedule s
   set (cron, timezone, missed, overlap) = (v_new.cron, v_new.timezone, v_new.missed, v_new.overlap),
     next_at = v_next_at,
-    due_at = case when s.paused then s.due_at else v_next_at end,
+    due_at = case when s.paused then s.due_at else greatest(v_next_at, clock_timestamp()) end,
     problem = null
   where s.id = v_old.id;
   perform mdm._notify_schedules();

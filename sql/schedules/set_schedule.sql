@@ -32,7 +32,7 @@ begin
   v_next_at := least(v_next_at, v_stored_next_at);
   insert into mdm.aa_job_schedule as s (tenant_id, name, job_kind, payload, cron, timezone, missed, next_at, due_at)
   values (p_tenant_id, p_name, p_job_kind, coalesce(p_payload, '{}'), p_cron, p_timezone, p_missed,
-    v_next_at, v_next_at)
+    v_next_at, greatest(v_next_at, clock_timestamp()))
   on conflict (tenant_id, name) do update
   set (job_kind, payload, cron, timezone, missed, next_at, due_at, problem) = (
     excluded.job_kind, excluded.payload, excluded.cron, excluded.timezone, excluded.missed, excluded.next_at,

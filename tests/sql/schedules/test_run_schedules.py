@@ -182,3 +182,20 @@ def test_schedule_that_commits_long_after_its_time_runs_within_a_minute_under_an
         " to_jsonb(now() - interval '1 minute'))::text, false)"
     )
     assert run(conn) == 1
+
+
+@pytest.mark.parametrize(
+    "repair",
+    [
+        """select mdm.alter_schedule(name, '{"missed": "all"}') from mdm.aa_job_schedule""",
+        """select mdm.set_schedule(name, cron, job_kind, '{"repaired": true}') from mdm.aa_job_schedule""",
+    ],
+    ids=["alter_schedule", "set_schedule"],
+)
+def test_repaired_schedule_runs_at_once_under_an_old_snapshot(conn: Connection, repair: str) -> None:
+    report_old_snapshot(conn)
+    schedule(conn, late=timedelta(hours=1))
+    conn.execute("update mdm.aa_job_schedule set due_at = now() + interval '1 minute', problem = 'failed'")
+    assert run(conn) == 0
+    conn.execute(repair.encode())
+    assert run(conn) == 1
