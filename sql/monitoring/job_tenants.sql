@@ -77,7 +77,7 @@ begin
       where j.tenant_id is not null) c
     group by c.tenant_id, c.job_kind
     having exists (select from mdm.aa_tenant t where t.id = c.tenant_id)
-    order by 4 desc, 6 desc, 2, c.job_kind
+    order by 4 desc, 6 desc, 2, c.job_kind, c.tenant_id
     limit p_limit;
 end
 $$;
