@@ -209,18 +209,6 @@ comment on function mdm._floor_since(mdm._floor[], bigint) is
   'The earliest time of a tenant''s jobs at a priority. With a NULL priority, that of a lock key''s running job. '
   'Private.';
 
-create or replace function mdm._tenant_since(p_tenant_id uuid, p_job_kind text, p_priority bigint)
-returns timestamptz
-language sql
-stable
-parallel safe
-as $$
-  select mdm._floor_since(mdm._floors_of_limit(mdm._tenant_limit(p_tenant_id, p_job_kind)), p_priority);
-$$;
-
-comment on function mdm._tenant_since(uuid, text, bigint) is
-  'The earliest time of a tenant''s jobs in a lane. Private.';
-
 -- An index scan can skip the start of a priority, but not of the next one. So it is split at each floor.
 create or replace function mdm._split_at_floors(p_floors mdm._floor[], p_job_kind text)
 returns table (priority bigint, since timestamptz, before_priority bigint)

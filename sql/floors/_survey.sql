@@ -298,6 +298,8 @@ begin
   v_new.horizon_id := coalesce(v_last.mark_id, 0);
   if v_last.mark is null then
     delete from mdm.aa_job_floor;
+    -- While one trigger stays disabled, every survey comes here, and the others keep writing notes.
+    delete from mdm.aa_job_floor_note n where v_new.triggers is null and n.mark < v_new.mark;
   else
     perform mdm._replace_floors(v_last,
       (v_new.horizon, v_new.horizon_id, true, v_new.held_since is not null)::mdm._horizon);

@@ -2,8 +2,8 @@
 
 -- While an old snapshot is held, a scan from the start would read every event that has been taken since. So a session
 -- keeps in the setting mdm.wait_scan a time before which it saw no event, and which transactions it could not see yet.
--- Only those can have added an earlier one, so the scan misses nothing. Losing the setting costs one scan from the
--- start.
+-- Only those can have added an earlier one, apart from a restore, which _recheck_waits makes up for. Losing the
+-- setting costs one scan from the start.
 --
 -- The function is stable, so that it reads the events in the snapshot that it notes.
 create or replace function mdm._find_first_event(p_noted jsonb, p_tenant_ids uuid[], p_until timestamptz)

@@ -320,9 +320,12 @@ def test_no_floor_is_raised_while_a_trigger_is_disabled(own):
     conn = own()
     raise_floors(conn, make_tenant(conn))
     conn.execute("alter table mdm.aa_job disable trigger floor_inserted")
+    conn.execute("update mdm.aa_job set available_at = %s where id = %s", [PAST, enqueue(conn, KIND)])
+    assert rows(conn, "select from mdm.aa_job_floor_note")
     survey(conn)
     survey(conn)
     assert floors(conn) == set()
+    assert rows(conn, "select from mdm.aa_job_floor_note") == []
     assert warnings(conn)["disabled triggers"]["value"] == "floor_inserted"
 
 

@@ -3,6 +3,8 @@ drop function if exists
   mdm._due_lanes(mdm.aa_job_kind[], uuid[], timestamptz),
   mdm._first_due_priority(text, uuid, bigint, bigint, timestamptz),
   mdm._first_due_of_turn(mdm._claim_lane, uuid, boolean),
+  mdm._jobs_below_floors(timestamptz, timestamptz),
+  mdm._tenant_since(uuid, text, bigint),
   mdm._turns_after(mdm._claim_lane, uuid, int, boolean),
   mdm._turns_between(mdm._claim_lane, uuid, uuid, int, int),
   mdm._check_new_wait(bigint, int, text),
