@@ -114,16 +114,20 @@ def program(argv: Sequence[str]) -> Handler:
 async def _run(argv: Sequence[str], stdin: IO[bytes], stdout: Tail, stderr: Tail) -> int:
     """Run a program in its own process group and return its exit code. Cancellation stops the whole group."""
     with _guard(stderr.writer) as guard:
-        process = await asyncio.create_subprocess_exec(
-            *_tied(), *argv, stdin=stdin, stdout=stdout.writer, stderr=stderr.writer, start_new_session=True
+        starting = asyncio.ensure_future(
+            asyncio.create_subprocess_exec(
+                *_tied(), *argv, stdin=stdin, stdout=stdout.writer, stderr=stderr.writer, start_new_session=True
+            )
         )
-        if guard is not None:
-            with suppress(BrokenPipeError):
-                guard.write(b"%d\n" % process.pid)
         try:
+            # If the start were cancelled, asyncio would kill the program and leave its children running.
+            process = await asyncio.shield(starting)
+            if guard is not None:
+                with suppress(BrokenPipeError):
+                    guard.write(b"%d\n" % process.pid)
             return await process.wait()
         except asyncio.CancelledError:
-            await _terminate(process)
+            await _terminate(await starting)
             raise
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 from time import monotonic
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -226,4 +229,21 @@ def test_child_of_a_program_may_clean_up_after_the_grace_period(conn: Connection
         eventually(script.with_suffix(".up").exists)
         command.signal(TERM)
         assert command.end() == 5
+    assert script.with_suffix(".clean").exists()
+
+
+def test_program_that_is_cancelled_while_it_starts_leaves_no_child(tmp_path: Path) -> None:
+    script = tmp_path / "script"
+    script.write_text('trap "touch $0.clean; exit" TERM; touch $0.up; for _ in $(seq 200); do sleep 0.05; done')
+    job = SimpleNamespace(_asdict=dict)
+
+    async def cancel_at_once() -> None:
+        task = asyncio.ensure_future(program(["sh", "-c", f"sh {script}; true"])(job, None))
+        while not script.with_suffix(".up").exists():
+            await asyncio.sleep(0)
+            time.sleep(0.2)  # a busy event loop, so that the program is ahead of it
+        task.cancel()
+        await asyncio.wait([task])
+
+    asyncio.run(cancel_at_once())
     assert script.with_suffix(".clean").exists()
