@@ -15,6 +15,7 @@ as $$
 declare
   c_snapshot constant pg_snapshot := pg_current_snapshot();
   c_own_xid constant xid8 := pg_current_xact_id_if_assigned();
+  c_noted_utc constant timestamp := (p_noted ->> 'since')::timestamptz at time zone 'UTC';
   v_since timestamptz := timestamptz '-infinity';
   v_first timestamptz;
 begin
@@ -26,6 +27,7 @@ begin
       from mdm.aa_job_wait_event e
       where e.xid >= pg_snapshot_xmax((p_noted ->> 'snapshot')::pg_snapshot)
         and e.xid < pg_snapshot_xmax(c_snapshot)
+        and e.due_at at time zone 'UTC' < c_noted_utc
       union all
       select e.due_at, e.tenant_id
       from mdm.aa_job_wait_event e
@@ -34,6 +36,7 @@ begin
         select o.xid
         from pg_snapshot_xip((p_noted ->> 'snapshot')::pg_snapshot) o (xid)
         where pg_visible_in_snapshot(o.xid, c_snapshot)))
+        and e.due_at at time zone 'UTC' < c_noted_utc
       -- Without the offset, the planner could look for the minimum in the primary key.
       offset 0) n
     where p_tenant_ids is null or n.tenant_id = any (p_tenant_ids);
