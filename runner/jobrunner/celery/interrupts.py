@@ -29,6 +29,7 @@ RUNNERS_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 TICK_SECONDS: Final = 0.05
 POLL_SECONDS: Final = 1.0
 EXIT_AFTER_SECONDS: Final = 3.0  # for a task that was told to stop, if its process can be replaced
+REPEAT_SECONDS: Final = 3.0  # otherwise it is told again: the task may have caught the exception, or a destructor
 
 
 class Stop(BaseException):
@@ -70,6 +71,7 @@ class Watch:
         self._uses_signal = _handles_signal and threading.current_thread() is threading.main_thread()
         self._handlers = {each: signal.getsignal(each) for each in RUNNERS_SIGNALS} if self._uses_signal else {}
         self._exits_at = self._hard_at
+        self._repeats_at = inf
         self._pending: type[BaseException] | None = None
         self._is_open = False
         self._will_exit = False
@@ -131,7 +133,11 @@ class Watch:
 
     def check_clock(self) -> None:
         now = monotonic()
-        if self._is_cancelled():
+        if now >= self._repeats_at:
+            with self._lock:
+                self._repeats_at = now + REPEAT_SECONDS
+                self._interrupt(Stop)
+        elif self._is_cancelled():
             self._stop(Reason.CANCELLED)
         elif now >= self._hard_at:
             self._stop(Reason.TIME_LIMIT)
@@ -179,6 +185,7 @@ class Watch:
         with self._lock:
             if self._is_open and self.reason is None:
                 self.reason = reason
+                self._repeats_at = inf if self._may_exit else monotonic() + REPEAT_SECONDS
                 if reason is Reason.TERMINATED:
                     self._exits_at = monotonic()
                     self._exit_at(self._exits_at)

@@ -192,6 +192,24 @@ def test_task_that_swallows_its_stop_does_not_succeed(shop, noted, conn, where):
     assert (type(result.parent.result), noted, fates(conn)) == (TimeLimitExceeded, [], [("swallow", "dlq")])
 
 
+def test_stop_that_is_lost_in_a_destructor_is_repeated(shop, conn, monkeypatch):
+    class Slow:
+        def __del__(self):
+            spin()
+
+    def lose():
+        Slow()
+        spin()
+
+    monkeypatch.setattr("jobrunner.celery.interrupts.REPEAT_SECONDS", 0.2)
+    monkeypatch.setattr("sys.unraisablehook", lambda error: None)
+    task = shop.task(name="lose", time_limit=0.3)(lose)
+    shop.deploy()
+    result = task.delay()
+    shop.work()
+    assert (type(result.result), fates(conn)) == (TimeLimitExceeded, [("lose", "dlq")])
+
+
 def test_task_that_ends_just_after_its_termination_does_not_succeed(shop, noted):
     @shop.task(name="late", bind=True)
     def late(self):
