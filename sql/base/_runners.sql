@@ -1,5 +1,35 @@
 -- Finding the registered runners, and notifying them.
 
+create or replace function mdm._registration_ttl()
+returns interval
+language sql
+immutable
+parallel safe
+as $$
+  select interval '90 seconds';
+$$;
+
+comment on function mdm._registration_ttl() is
+  'Returns how long a runner counts as live after it has reported. Private.';
+
+-- Changing the indexed expires_at makes PostgreSQL check the runner's ID against every version of the row that an old
+-- snapshot keeps. So it is set a minute later than it has to be, and stays for that minute.
+create or replace function mdm._next_expires_at(p_expires_at timestamptz, p_now timestamptz)
+returns timestamptz
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when p_expires_at between p_now + mdm._registration_ttl() and p_now + mdm._registration_ttl() + interval '1 minute'
+      then p_expires_at
+    else p_now + mdm._registration_ttl() + interval '1 minute'
+  end;
+$$;
+
+comment on function mdm._next_expires_at(timestamptz, timestamptz) is
+  'Returns the expires_at of a runner that reports at p_now. Private.';
+
 -- The registry is an unlogged table, so a query that names it fails on a standby. Reading it through this function is
 -- safe there.
 create or replace function mdm._live_runners()
@@ -17,7 +47,11 @@ begin
   if pg_is_in_recovery() then
     return;
   end if;
-  return query select r.* from mdm.aa_job_runner r where r.expires_at > c_now;
+  return query
+    select r.*
+    from mdm.aa_job_runner r
+    where r.expires_at > c_now
+      and r.seen_at > c_now - mdm._registration_ttl();
 end
 $$;
 

@@ -220,6 +220,7 @@ set jit = off
 as $$
 declare
   c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
+  c_since constant timestamptz := mdm._begin_scan('expiry', interval '10 minutes');
   v_kind record;
   v_checked_ids bigint[];
   v_ids bigint[];
@@ -228,7 +229,7 @@ begin
   v_checked_ids := array(
     select e.job_id
     from mdm.aa_job_expiry e
-    where e.check_at <= p_now
+    where e.check_at between c_since and p_now
       and (c_sees_all_tenants or (select true from mdm.aa_job j where j.id = e.job_id))
     order by e.check_at
     limit p_limit
@@ -260,6 +261,9 @@ begin
   perform mdm._plan_expiry_checks(v_checked_ids);
   -- Jobs that another session has locked stay at the front, so they alone are no reason to come back.
   o_has_more := (v_ids = '{}' or o_expired > 0) and greatest(cardinality(v_ids), cardinality(v_checked_ids)) >= p_limit;
+  if cardinality(v_checked_ids) < p_limit then
+    perform mdm._end_scan('expiry', p_now);
+  end if;
 end
 $$;
 

@@ -12,12 +12,17 @@ returns void
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
 as $$
 declare
   c_time_to_exit constant interval := interval '1 second';
   v_now timestamptz := clock_timestamp();
   v_bound uuid[] := mdm.bound_tenants();
   v_tenant_ids uuid[] := p_tenant_ids;
+  v_since timestamptz := mdm._begin_scan('runner', interval '10 minutes');
+  v_row tid;
 begin
   if p_runner_id is null or p_kinds is null then
     perform mdm._raise('MJ005', 'p_runner_id or p_kinds is NULL', null,
@@ -54,35 +59,51 @@ begin
   end if;
 
   -- An expired runner stays while it has running jobs, so that v_job_health can report that it has vanished.
-  if exists (select from mdm.aa_job_runner o where o.expires_at <= v_now) then
+  if exists (select from mdm.aa_job_runner o where o.expires_at between v_since and v_now) then
     delete from mdm.aa_job_runner r
     where r.runner_id in (
       select o.runner_id
       from mdm.aa_job_runner o
-      where o.expires_at <= v_now
+      where o.expires_at between v_since and v_now
         and (o.kinds = '{}' or o.runner_id <> all (array(select mdm._workers_with_jobs())))
       for update skip locked);
   end if;
+  perform mdm._end_scan('runner', v_now);
 
-  if cardinality(p_kinds) > 0 then
-    insert into mdm.aa_job_runner as r (
-      runner_id, kinds, tenant_ids, hungry, free, stuck, busy_since, seen_at, expires_at)
-    values (p_runner_id, p_kinds, v_tenant_ids, coalesce(p_hungry, true), p_free, p_stuck,
-      case when p_free = 0 then v_now end, v_now, v_now + interval '90 seconds')
+  if cardinality(p_kinds) = 0 then
+    return;
+  end if;
+
+  -- IS TRUE keeps the planner off the primary key, which leads past all the old versions of the row.
+  select r.ctid
+  into v_row
+  from mdm.aa_job_runner r
+  where r.expires_at > v_now
+    and (r.runner_id = p_runner_id) is true
+  for no key update;
+  if not found then
+    insert into mdm.aa_job_runner as r (runner_id, kinds, tenant_ids, expires_at)
+    values (p_runner_id, p_kinds, v_tenant_ids, mdm._next_expires_at(null, v_now))
     on conflict (runner_id) do update
-    set kinds = excluded.kinds,
-      tenant_ids = excluded.tenant_ids,
-      hungry = excluded.hungry,
-      free = excluded.free,
-      stuck = excluded.stuck,
-      busy_since = case when excluded.free = 0 then coalesce(r.busy_since, excluded.busy_since) end,
-      seen_at = excluded.seen_at,
-      expires_at = excluded.expires_at
+    set expires_at = excluded.expires_at
     where v_bound is null
-      or r.tenant_ids <@ v_bound;
-    if found then
-      perform mdm._remember_runner(p_runner_id, v_tenant_ids);
-    end if;
+      or r.tenant_ids <@ v_bound
+    returning r.ctid into v_row;
+  end if;
+
+  update mdm.aa_job_runner r
+  set kinds = p_kinds,
+    tenant_ids = v_tenant_ids,
+    hungry = coalesce(p_hungry, true),
+    free = p_free,
+    stuck = p_stuck,
+    busy_since = case when p_free = 0 then coalesce(r.busy_since, v_now) end,
+    seen_at = v_now,
+    expires_at = mdm._next_expires_at(r.expires_at, v_now)
+  where r.ctid = v_row
+    and (v_bound is null or r.tenant_ids <@ v_bound);
+  if found then
+    perform mdm._remember_runner(p_runner_id, v_tenant_ids);
   end if;
 end
 $$;

@@ -12,6 +12,7 @@ declare
   c_tables constant int := 7;  -- the place of the tables that have a retention
   v_limit int := coalesce(p_limit, 500);
   v_locked boolean;
+  v_since timestamptz;
   v_part record;
   v_count int;
   v_more boolean := false;
@@ -21,6 +22,7 @@ begin
   if not v_locked then
     return false;
   end if;
+  v_since := mdm._begin_scan('retention', interval '1 hour');
   for v_part in
     select p.place, p.name, p.cleanup_function
     from (
@@ -48,11 +50,11 @@ begin
           when 'recover' then (select count(*) from mdm.recover_stale_jobs(v_limit))
           when 'expire' then (select v_limit from mdm.expire_jobs(v_limit) e where e.has_more)
           when 'minutes' then mdm._record_statistics()
-          when 'purge' then mdm.purge_jobs(v_limit)
+          when 'purge' then mdm._purge_jobs(v_limit, v_since)
           when 'wake' then mdm._sweep(null, '{}', null)
           when 'buckets' then mdm._drop_full_buckets()
-          when 'values' then mdm._purge_values(c_log_rows_per_job * v_limit)
-          when 'signals' then mdm._purge_signals(c_log_rows_per_job * v_limit)
+          when 'values' then mdm._purge_values(c_log_rows_per_job * v_limit, v_since)
+          when 'signals' then mdm._purge_signals(c_log_rows_per_job * v_limit, v_since)
           when 'waits' then mdm._maintain_waits(c_log_rows_per_job * v_limit)
           -- A schedule that is catching up gets one job per call, so ask for another round.
           when 'schedules'
@@ -65,8 +67,12 @@ begin
     exception
       when others then
         raise warning 'cleanup: % failed: %', v_part.name, sqlerrm using errcode = sqlstate;
+        perform mdm._forget_scan('retention');
     end;
   end loop;
+  if not v_more then
+    perform mdm._end_scan('retention', statement_timestamp());
+  end if;
   return v_more;
 end
 $$;

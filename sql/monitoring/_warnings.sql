@@ -42,7 +42,7 @@ begin
   v_silent := array(
     (select r.runner_id from mdm.aa_job_runner r union select k.runner_id from mdm.aa_job_known_runner k)
     except
-    select r.runner_id from mdm.aa_job_runner r where r.expires_at > v_now);
+    select r.runner_id from mdm._live_runners() r);
   if v_silent = '{}' then
     return;
   end if;

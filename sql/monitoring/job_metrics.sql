@@ -80,7 +80,7 @@ as $$
   select 'mdm_jobs_warning_stopped_schedule', s.tenant_id, s.job_kind, count(*)::double precision
   from mdm.aa_job_schedule s
   where s.problem is not null
-    or s.due_at < clock_timestamp() - interval '5 minutes'
+    or greatest(s.due_at, s.next_at) < clock_timestamp() - interval '5 minutes'
   group by s.tenant_id, s.job_kind
   union all
   select 'mdm_jobs_violations', null, null, coalesce(sum(v.violations), 0)::double precision

@@ -77,7 +77,7 @@ item (place, subject, item, value, warning) as (
     'The schedule is not enqueueing jobs. Check mdm.v_job_schedule, or start a runner.'
   from mdm.aa_job_schedule s
   where s.problem is not null
-    or s.due_at < clock_timestamp() - interval '5 minutes'
+    or greatest(s.due_at, s.next_at) < clock_timestamp() - interval '5 minutes'
   union all
   select 7, '(invariants)', v.name,
     format('%s jobs, %s ago: %s', v.violations, date_trunc('second', clock_timestamp() - v.found_at), v.sample),

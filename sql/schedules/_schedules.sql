@@ -100,28 +100,16 @@ comment on function mdm._enqueue_scheduled(mdm.aa_job_schedule, timestamptz, uui
   'Enqueues the job for p_at (NULL for a manual run) and returns its id, or NULL if runs may not overlap and the '
   'previous job is still open. Private.';
 
--- An old snapshot keeps an index entry for every past run. So while one is held, a session reads them only once a
--- minute, and keeps in the setting mdm.schedule_scan where the live ones began. No schedule is stored with a past
--- due_at, so that delays only one whose transaction commits over a minute after its first run was due.
-create or replace function mdm._schedules_since(p_now timestamptz)
+-- A schedule runs when both next_at and due_at have passed. Only due_at is indexed, and changing it makes PostgreSQL
+-- check both unique keys against every version of the row that an old snapshot keeps. So it moves only once a minute.
+create or replace function mdm._next_due_at(p_due_at timestamptz, p_next_at timestamptz)
 returns timestamptz
-language plpgsql
+language sql
+stable
+parallel safe
 as $$
-declare
-  c_pause constant interval := interval '1 minute';
-  c_noted constant jsonb := nullif(current_setting('mdm.schedule_scan', true), '')::jsonb;
-  v_since timestamptz;
-begin
-  if (c_noted ->> 'at')::timestamptz between p_now - c_pause and p_now then
-    return (c_noted ->> 'since')::timestamptz;
-  elsif not (mdm._current_horizon()).is_held then
-    return timestamptz '-infinity';
-  end if;
-  v_since := least((select min(s.due_at) from mdm.aa_job_schedule s), p_now - c_pause);
-  perform set_config('mdm.schedule_scan', jsonb_build_object('at', p_now, 'since', v_since)::text, false);
-  return v_since;
-end
+  select case when p_next_at < p_due_at + interval '1 minute' then p_due_at else p_next_at end;
 $$;
 
-comment on function mdm._schedules_since(timestamptz) is
-  'Returns the time from which run_schedules reads the due schedules. Private.';
+comment on function mdm._next_due_at(timestamptz, timestamptz) is
+  'Returns the due_at of a schedule that has run, and runs next at p_next_at. Private.';

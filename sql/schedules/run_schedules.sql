@@ -11,7 +11,8 @@ as $$
 #variable_conflict use_column
 declare
   v_now timestamptz := clock_timestamp();
-  v_since timestamptz := mdm._schedules_since(v_now);
+  v_since timestamptz := mdm._begin_scan('schedule', interval '1 minute');
+  v_first_due_at timestamptz;
   v_schedule mdm.aa_job_schedule;
   v_at timestamptz;
   v_next timestamptz;
@@ -22,6 +23,7 @@ begin
     select s.*
     from mdm.aa_job_schedule s
     where s.due_at between v_since and v_now
+      and s.next_at <= v_now
     order by s.due_at
     for no key update skip locked
   loop
@@ -40,14 +42,10 @@ begin
       end if;
       v_next := mdm.next_time(v_schedule.cron, v_schedule.timezone, v_at);
       update mdm.aa_job_schedule s
-      set (next_at, due_at, problem) = (v_next, v_next, null),
+      set (next_at, due_at, problem) = (v_next, mdm._next_due_at(s.due_at, v_next), null),
         last_at = case when v_job_id is null then s.last_at else v_at end,
         last_job_id = coalesce(v_job_id, s.last_job_id)
       where s.id = v_schedule.id;
-      if v_next < v_since then  -- a schedule that is catching up
-        v_since := v_next;
-        perform set_config('mdm.schedule_scan', '', false);
-      end if;
       jobs := jobs + num_nonnulls(v_job_id);
     exception
       -- for example a disabled kind: retry later, without holding up other schedules
@@ -57,7 +55,14 @@ begin
         where s.id = v_schedule.id;
     end;
   end loop;
-  next_at := (select nullif(min(s.due_at), 'infinity') from mdm.aa_job_schedule s where s.due_at >= v_since);
+  select min(s.due_at),
+    least(
+      min(greatest(s.due_at, s.next_at)),
+      (select nullif(min(l.due_at), 'infinity') from mdm.aa_job_schedule l where l.due_at > v_now))
+  into v_first_due_at, next_at
+  from mdm.aa_job_schedule s
+  where s.due_at between v_since and v_now;
+  perform mdm._end_scan('schedule', coalesce(v_first_due_at, v_now));
   return next;
 end
 $$;

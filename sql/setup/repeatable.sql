@@ -37,6 +37,7 @@
 
 -- [floors]
 \ir ../floors/_floors.sql
+\ir ../floors/_scan_starts.sql
 \ir ../floors/_scans.sql
 \ir ../floors/_notes.sql
 \ir ../floors/lower_floors.sql

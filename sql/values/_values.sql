@@ -114,7 +114,7 @@ comment on function mdm._clear_expired_value(text, uuid) is
   'Returns the tenant for a write, and deletes its value of this name if that has expired. Raises MJ005 or MJ007 if '
   'the login may not write it. Private.';
 
-create or replace function mdm._purge_values(p_limit int)
+create or replace function mdm._purge_values(p_limit int, p_since timestamptz default '-infinity')
 returns int
 language plpgsql
 set enable_seqscan = off
@@ -128,7 +128,7 @@ begin
   where v.name = any (array(
     select e.name
     from mdm.aa_job_value e
-    where e.expires_at <= v_now
+    where e.expires_at between p_since and v_now
     order by e.expires_at
     limit p_limit
     for update skip locked));
@@ -137,4 +137,5 @@ begin
 end
 $$;
 
-comment on function mdm._purge_values(int) is 'Deletes up to p_limit expired values, and returns how many. Private.';
+comment on function mdm._purge_values(int, timestamptz) is
+  'Deletes up to p_limit values that have expired since p_since, and returns how many. Private.';

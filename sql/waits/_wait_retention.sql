@@ -58,7 +58,7 @@ $$;
 comment on function mdm._may_still_run(bigint) is
   'Returns false only for a job that is done, and so cannot be replayed. Private.';
 
-create or replace function mdm._purge_signals(p_limit int)
+create or replace function mdm._purge_signals(p_limit int, p_since timestamptz default '-infinity')
 returns int
 language plpgsql
 set enable_seqscan = off
@@ -74,7 +74,7 @@ begin
   for v_signal in
     select s.*
     from mdm.aa_job_signal s
-    where s.expires_at <= statement_timestamp()
+    where s.expires_at between p_since and statement_timestamp()
       and (c_tenant_ids is null or s.tenant_id = any (c_tenant_ids))
     order by s.expires_at
     limit p_limit
@@ -93,5 +93,6 @@ begin
 end
 $$;
 
-comment on function mdm._purge_signals(int) is
-  'Deletes up to p_limit expired signals, after saving them for the jobs that wait for them. Private.';
+comment on function mdm._purge_signals(int, timestamptz) is
+  'Deletes up to p_limit signals that have expired since p_since, after saving them for the jobs that wait for them. '
+  'Private.';

@@ -60,7 +60,7 @@ WHEN_OTHERS = {
     "maintenance/cleanup_step.sql",
     "kinds/outbox/settle_outbox.sql",
     "execution/recover_stale_jobs.sql",
-    "maintenance/purge_jobs.sql",
+    "maintenance/_retention.sql",
     "maintenance/run_sql_jobs.sql",
 }
 

@@ -14,7 +14,7 @@ ENFORCED = {
     "_fail_locked": "base_delay max_delay jitter redact",
     "_keep_leases": "handler_timeout",
     "recover_stale_jobs": "stale_ttl",
-    "purge_jobs": "retention_done retention_dlq retention_failed",
+    "_purge_jobs": "retention_done retention_dlq retention_failed",
     "cleanup_step": "cleanup_function",
     "run_sql_job_step": "step_function",
     "_expiries": "expires_after",

@@ -31,21 +31,17 @@ WRITTEN_TABLES = r"""
     join pg_class c on c.relnamespace = p.pronamespace and c.relname = coalesce(m[1], m[2]) and c.relkind = 'r'
     where p.pronamespace = 'mdm'::regnamespace and p.proname = any (%s)
 """
-# What still grows, with the most pages after an hour. The table in docs/explanation/claiming.md gives the reasons.
-GROWING = {
-    "announce": 1_000,
-    "schedule that fires": 1_800,
-    "dashboard: schedules": 15,
-    "expiry": 250,
-    "cleanup": 6_000,
-}
+# The list reads the whole table, where an hour of a five-second schedule leaves 16 pages of row versions.
+EXTRA_PAGES = {"dashboard: schedules": 16}
 # Whether these calls have work to do would otherwise depend on how long the test takes.
 BEFORE = {
     "heartbeat": f"select mdm.announce_runner('second', array{KINDS})",
     "heartbeat's timers": "set local mdm.heartbeat_recover = 0",
     "dashboard: statistics": RECORD_MINUTE,
     "cleanup": RECORD_MINUTE,
-    "schedule that fires": "update mdm.aa_job_schedule set due_at = now(), next_at = now()",
+    "schedule that fires": "update mdm.aa_job_schedule set cron = '5s', due_at = now(), next_at = now()",
+    "schedule that moves its due time": "update mdm.aa_job_schedule set due_at = now(), next_at = now()",
+    "announce that moves its expiry": "update mdm.aa_job_runner set expires_at = now() + '1 minute'",
 }
 
 
@@ -64,6 +60,8 @@ def runner_calls(ids, lease_nos):
         "extend": worker.extend_jobs(ids, lease_nos),
         "schedules and waits": maintenance.run_schedules(),
         "schedule that fires": maintenance.run_schedules(),
+        "schedule that moves its due time": maintenance.run_schedules(),
+        "announce that moves its expiry": process.announce_runner("first", KINDS, None, **announcement),
         "announce": process.announce_runner("first", KINDS, None, **announcement),
         "sync_holds": sql("select mdm.sync_holds('first', '{}')"),
         "kind settings": process.job_kind_settings(kinds=KINDS),
@@ -118,7 +116,9 @@ def pages(conn, role, name, call):
 def costs(conn, long_job):
     conn.execute("select mdm.cleanup_step()")
     survey(conn)
-    conn.execute("reset mdm.schedule_scan")
+    # The time has passed without these calls, so they catch up as they would have meanwhile.
+    conn.execute("reset mdm.schedule_scan; reset mdm.runner_scan; reset mdm.expiry_scan; reset mdm.retention_scan")
+    conn.execute("select mdm.cleanup_step(), mdm.announce_runner('first', %s)", [KINDS])
     conn.execute(maintenance.run_schedules().sql)
     with conn.transaction(force_rollback=True):
         for traffic in TRAFFIC.values():
@@ -132,6 +132,7 @@ def costs(conn, long_job):
             "producer": PRODUCER_CALLS,
         }
         found = {name: pages(conn, role, name, call) for role in calls for name, call in calls[role].items()}
+        found["a minute's announcements"] = 11 * found["announce"] + found.pop("announce that moves its expiry")
         conn.execute("update mdm.aa_job_survey set recheck_at = 'infinity'")
         found["survey"] = buffers(conn, "select mdm._survey()")
         conn.execute("update mdm.aa_job_upkeep set next_at = null where part = 'invariants'")
@@ -163,8 +164,8 @@ def test_repeated_calls_cost_at_most_three_times_as_much_after_an_hour(make_data
         early = costs(conn, long_job)
         pass_minutes(conn, now, 60, 3, long_job["id"])
         late = costs(conn, long_job)
-    print(*(f"{name:28} {early[name]:7} {late[name]:7}" for name in early), sep="\n")  # shown by pytest -s
-    limits = {name: GROWING.get(name, 3 * early[name]) for name in early}
+    print(*(f"{name:34} {early[name]:7} {late[name]:7}" for name in early), sep="\n")  # shown by pytest -s
+    limits = {name: 3 * early[name] + EXTRA_PAGES.get(name, 0) for name in early}
     assert {name: (early[name], late[name]) for name in early if late[name] > limits[name]} == {}
 
 

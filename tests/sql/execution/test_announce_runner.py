@@ -26,7 +26,21 @@ def test_announced_runner_is_live_for_90_seconds(conn: Connection) -> None:
     [row] = runners(conn)
     assert (row["runner_id"], row["kinds"], row["tenant_ids"]) == ("r1", ["reindex", "email_send"], [tenant_id])
     assert row["hungry"] is False
-    assert row["expires_at"] - row["seen_at"] == timedelta(seconds=90)
+    conn.execute("update mdm.aa_job_runner set seen_at = clock_timestamp() - interval '80 seconds'")
+    assert len(call(conn, "job_runners")) == 1
+    conn.execute("update mdm.aa_job_runner set seen_at = clock_timestamp() - interval '90 seconds'")
+    assert call(conn, "job_runners") == []
+
+
+@pytest.mark.parametrize("seconds_left", [-1, 1, 89, 120, 10_000])
+def test_expiry_is_renewed_only_if_it_is_too_early_or_too_late(conn, seconds_left):
+    announce(conn)
+    conn.execute("update mdm.aa_job_runner set expires_at = now() + %s", [timedelta(seconds=seconds_left)])
+    [before] = runners(conn)
+    announce(conn)
+    [after] = runners(conn)
+    renewed = after["seen_at"] + timedelta(seconds=150)
+    assert after["expires_at"] == (before["expires_at"] if seconds_left == 120 else renewed)
 
 
 def test_announce_runner_treats_null_as_the_default(conn: Connection) -> None:
@@ -42,7 +56,6 @@ def test_later_announcement_replaces_the_earlier(conn: Connection) -> None:
     [after] = runners(conn)
     assert (after["kinds"], after["tenant_ids"], after["hungry"]) == (["index_sync"], [], False)
     assert after["seen_at"] > before["seen_at"]
-    assert after["expires_at"] > before["expires_at"]
 
 
 def test_empty_list_of_kinds_takes_a_runner_off(conn: Connection) -> None:

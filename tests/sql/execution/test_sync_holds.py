@@ -30,7 +30,7 @@ def running(conn: Connection, request: pytest.FixtureRequest) -> Row:
     return claim_one(conn, KIND)
 
 
-@pytest.mark.parametrize("end", ["stopped", "signed off", "expired"])
+@pytest.mark.parametrize("end", ["stopped", "signed off", "silent", "expired"])
 def test_cancelled_job_blocks_the_next_until_its_work_has_stopped(conn: Connection, running: Row, end: str) -> None:
     assert sync(conn) == []
     call(conn, "stop_job", job_id=running["id"])
@@ -45,6 +45,8 @@ def test_cancelled_job_blocks_the_next_until_its_work_has_stopped(conn: Connecti
         call(conn, "announce_runner", runner_id="w1", kinds=[])
         assert value(conn, "select kinds from mdm.aa_job_runner where runner_id = 'w1'") == []
         eventually(lambda: not value(conn, IS_LIVE), seconds=30)
+    elif end == "silent":
+        conn.execute("update mdm.aa_job_runner set seen_at = now() - interval '90 seconds'")
     else:
         conn.execute("update mdm.aa_job_runner set expires_at = now()")
     assert len(claim(conn, KIND, worker_id="w2")) == 1

@@ -37,7 +37,7 @@ def test_cleanup_step_refuses_a_limit_out_of_range(conn: Connection, limit: int)
 PARTS = {
     "recover": "recover_stale_jobs",
     "minutes": "_record_statistics",
-    "purge": "purge_jobs",
+    "purge": "_purge_jobs",
     "bulk_import": "settle_imports",
     "email_send": "settle_emails",
     "index_sync": "settle_index_status",

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from factories.floors import take_survey
+from factories.floors import backdate_whole_scan, report_old_snapshot
 from factories.jobs import Connection, call, claim_one, make_kind, make_tenant, rows, statuses, value
 from sessions import results
 
@@ -159,9 +159,20 @@ def test_a_bound_worker_runs_the_schedules_of_its_tenant(conn: Connection, conne
     assert run(conn) == 1
 
 
-def report_old_snapshot(conn: Connection) -> None:
-    take_survey(conn)
-    conn.execute("update mdm.aa_job_survey set held_since = taken_at")
+def test_schedule_waits_for_its_next_time_although_due_at_has_passed(conn):
+    schedule(conn, cron="0 0 1 1 *")
+    next_at = value(conn, "update mdm.aa_job_schedule set next_at = now() + interval '1 hour' returning next_at")
+    assert call(conn, "run_schedules") == [{"jobs": 0, "next_at": next_at}]
+
+
+def test_frequent_schedule_keeps_its_due_at_and_reports_its_next_time(conn):
+    schedule(conn, cron="5s")
+    due_at = value(conn, "update mdm.aa_job_schedule set due_at = now(), next_at = now() returning due_at")
+    [told] = call(conn, "run_schedules")
+    assert told["jobs"] == 1
+    assert rows(conn, "select due_at, next_at from mdm.aa_job_schedule") == [
+        {"due_at": due_at, "next_at": told["next_at"]}
+    ]
 
 
 def test_schedule_catches_up_under_an_old_snapshot(conn: Connection) -> None:
@@ -177,10 +188,7 @@ def test_schedule_that_commits_long_after_its_time_runs_within_a_minute_under_an
     report_old_snapshot(conn)
     assert run(conn) == 0
     schedule(conn, late=timedelta(minutes=20))
-    conn.execute(
-        "select set_config('mdm.schedule_scan', jsonb_set(current_setting('mdm.schedule_scan')::jsonb, '{at}',"
-        " to_jsonb(now() - interval '1 minute'))::text, false)"
-    )
+    backdate_whole_scan(conn, "schedule", "1 minute")
     assert run(conn) == 1
 
 

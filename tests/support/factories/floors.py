@@ -26,6 +26,21 @@ def old_snapshot(conn):
         yield
 
 
+def report_old_snapshot(conn):
+    """Leave what a survey notes when it finds an old snapshot."""
+    take_survey(conn)
+    conn.execute("update mdm.aa_job_survey set held_since = taken_at")
+
+
+def backdate_whole_scan(conn, scan, by):
+    """Let this session's last scan of a whole index have been so long ago."""
+    conn.execute(
+        "select set_config(s, jsonb_set(current_setting(s)::jsonb, '{at}', to_jsonb(now() - %s::interval))::text,"
+        " false) from concat('mdm.', %s::text, '_scan') s",
+        [by, scan],
+    )
+
+
 def survey(conn, *, every_line=False):
     """Raise the floors to now, which takes two surveys. With `every_line`, also of lines that have not been busy."""
     with conn.transaction():

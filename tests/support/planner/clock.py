@@ -47,6 +47,7 @@ def repeated(statement: str, per_second: float) -> str:
     )
 
 
+REPORT = "update mdm.aa_job_runner set seen_at = {0}, expires_at = mdm._next_expires_at(expires_at, {0})"
 HISTORY = {
     "aa_job": repeated("update mdm.aa_job set heartbeat_at = now() where id = {long_job}", 1 / 30)
     + ";"
@@ -56,10 +57,10 @@ HISTORY = {
         f"n, 'plain', 100, 1, 'done', at - interval '1 year' from {ticks(JOBS_PER_SECOND)}",
         "id < 0",
     ),
-    "aa_job_runner": repeated("update mdm.aa_job_runner set seen_at = t.at, expires_at = t.at + '90 seconds'", 0.2)
-    + "; update mdm.aa_job_runner set seen_at = now(), expires_at = now() + '90 seconds'",
-    "aa_job_schedule": repeated("update mdm.aa_job_schedule set due_at = t.at", 0.2)
-    + "; update mdm.aa_job_schedule set due_at = next_at",
+    "aa_job_runner": repeated(REPORT.format("t.at"), 0.2) + ";" + REPORT.format("now()"),
+    "aa_job_schedule": "update mdm.aa_job_schedule set due_at = '-infinity';"
+    + repeated("update mdm.aa_job_schedule set last_at = t.at, due_at = mdm._next_due_at(due_at, t.at)", 0.2)
+    + "; update mdm.aa_job_schedule set due_at = next_at, last_job_id = {long_job}",
     "aa_job_upkeep": repeated("perform mdm.note_upkeep('recover', 0)", 0.2),
     "aa_job_survey": replaced("aa_job_survey", "mark", 5),
     "aa_job_floor": replaced("aa_job_floor", "horizon", 5, "r.line like 'kind %' or t.n % 100 = 0"),

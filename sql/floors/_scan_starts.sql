@@ -1,0 +1,58 @@
+-- Where a repeated scan of an index of times starts. An old snapshot keeps the entries of all the rows that such a scan
+-- has dealt with. So while one is held, a session reads the whole index only now and then, and in between goes on where
+-- it left off. It keeps that time in the setting mdm.<scan>_scan. A row that turns up behind it waits for the next
+-- whole scan, and a session that has lost the setting only reads more.
+
+create or replace function mdm._forget_scan(p_scan text)
+returns void
+language plpgsql
+as $$
+begin
+  perform set_config('mdm.' || p_scan || '_scan', '', false);
+end
+$$;
+
+comment on function mdm._forget_scan(text) is 'Makes the next scan of this session read the whole index. Private.';
+
+create or replace function mdm._begin_scan(p_scan text, p_whole_every interval)
+returns timestamptz
+language plpgsql
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+  c_setting constant text := 'mdm.' || p_scan || '_scan';
+  c_noted constant jsonb := nullif(current_setting(c_setting, true), '')::jsonb;
+begin
+  if not (mdm._current_horizon()).is_held then
+    if c_noted is not null then
+      perform mdm._forget_scan(p_scan);
+    end if;
+  elsif (c_noted ->> 'at')::timestamptz between c_now - p_whole_every and c_now then
+    return (c_noted ->> 'since')::timestamptz;
+  else
+    perform set_config(c_setting, jsonb_build_object('at', c_now, 'since', '-infinity')::text, false);
+  end if;
+  return timestamptz '-infinity';
+end
+$$;
+
+comment on function mdm._begin_scan(text, interval) is
+  'Returns the time from which a scan has to read; -infinity unless an old snapshot is held. Private.';
+
+create or replace function mdm._end_scan(p_scan text, p_done_until timestamptz)
+returns void
+language plpgsql
+as $$
+declare
+  c_commit_delay constant interval := interval '1 minute';
+  c_setting constant text := 'mdm.' || p_scan || '_scan';
+  c_noted constant jsonb := nullif(current_setting(c_setting, true), '')::jsonb;
+begin
+  if c_noted is not null then
+    perform set_config(c_setting, (c_noted || jsonb_build_object('since', p_done_until - c_commit_delay))::text, false);
+  end if;
+end
+$$;
+
+comment on function mdm._end_scan(text, timestamptz) is
+  'Notes that a scan has left nothing to do before p_done_until. Private.';
