@@ -74,7 +74,8 @@ $$;
 comment on function mdm._notify(text) is
   'Notifies the runners on channel mdm_jobs, unless the setting mdm.notify is off. Private.';
 
--- Tells idle runners that a job of this kind can be claimed.
+-- Tells idle runners that a job of this kind can be claimed. Like an enqueue, it goes by expires_at alone: a spare
+-- notification for a dead runner does no harm.
 create or replace function mdm._notify_runners(p_job_kind text)
 returns void
 language plpgsql

@@ -220,16 +220,17 @@ set jit = off
 as $$
 declare
   c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
-  c_since constant timestamptz := mdm._begin_scan('expiry', interval '10 minutes');
+  v_since timestamptz;
   v_kind record;
   v_checked_ids bigint[];
   v_ids bigint[];
 begin
+  v_since := mdm._begin_scan('expiry', interval '10 minutes');
   -- The lock makes a replay wait, so that its check_at comes after the one that is set below.
   v_checked_ids := array(
     select e.job_id
     from mdm.aa_job_expiry e
-    where e.check_at between c_since and p_now
+    where e.check_at between v_since and p_now
       and (c_sees_all_tenants or (select true from mdm.aa_job j where j.id = e.job_id))
     order by e.check_at
     limit p_limit

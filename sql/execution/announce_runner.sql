@@ -21,7 +21,7 @@ declare
   v_now timestamptz := clock_timestamp();
   v_bound uuid[] := mdm.bound_tenants();
   v_tenant_ids uuid[] := p_tenant_ids;
-  v_since timestamptz := mdm._begin_scan('runner', interval '10 minutes');
+  v_since timestamptz;
   v_row tid;
 begin
   if p_runner_id is null or p_kinds is null then
@@ -59,6 +59,7 @@ begin
   end if;
 
   -- An expired runner stays while it has running jobs, so that v_job_health can report that it has vanished.
+  v_since := mdm._begin_scan('runner', interval '10 minutes');
   if exists (select from mdm.aa_job_runner o where o.expires_at between v_since and v_now) then
     delete from mdm.aa_job_runner r
     where r.runner_id in (
@@ -74,11 +75,13 @@ begin
     return;
   end if;
 
-  -- IS TRUE keeps the planner off the primary key, which leads past all the old versions of the row.
+  -- Lock the row, or create it. The primary key leads past all its old versions, so IS TRUE keeps the planner off it.
+  -- v_row stays NULL if a bound login names the expired registration of others.
   select r.ctid
   into v_row
   from mdm.aa_job_runner r
   where r.expires_at > v_now
+    and hashtext(r.runner_id) = hashtext(p_runner_id)
     and (r.runner_id = p_runner_id) is true
   for no key update;
   if not found then

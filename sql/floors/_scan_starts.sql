@@ -12,7 +12,8 @@ begin
 end
 $$;
 
-comment on function mdm._forget_scan(text) is 'Makes the next scan of this session read the whole index. Private.';
+comment on function mdm._forget_scan(text) is
+  'Makes the next scan of this session read the whole index, even if _end_scan is called before. Private.';
 
 create or replace function mdm._begin_scan(p_scan text, p_whole_every interval)
 returns timestamptz
@@ -27,11 +28,11 @@ begin
     if c_noted is not null then
       perform mdm._forget_scan(p_scan);
     end if;
+    return timestamptz '-infinity';
   elsif (c_noted ->> 'at')::timestamptz between c_now - p_whole_every and c_now then
     return (c_noted ->> 'since')::timestamptz;
-  else
-    perform set_config(c_setting, jsonb_build_object('at', c_now, 'since', '-infinity')::text, false);
   end if;
+  perform set_config(c_setting, jsonb_build_object('at', c_now, 'since', '-infinity')::text, false);
   return timestamptz '-infinity';
 end
 $$;

@@ -77,10 +77,9 @@ as $$
 declare
   c_now constant timestamptz := clock_timestamp();
   -- A survey delays the job of its claim. Without floors it only looks for a reason to have some, which can wait.
-  c_enough constant int := case
-    when not p_last.has_floors and p_last.held_since is null and p_last.taken_at > c_now - interval '1 minute' then 500
-    else 50
-  end;
+  c_can_wait constant boolean := not p_last.has_floors and p_last.held_since is null
+    and p_last.taken_at > c_now - interval '1 minute';
+  c_enough constant int := case when c_can_wait then 500 else 50 end;  -- attempts and notes since the last horizon
   c_since constant timestamptz := coalesce(least(p_last.horizon, p_last.taken_at), c_now - interval '1 minute');
 begin
   if c_now >= p_last.taken_at and c_now < p_last.next_at then

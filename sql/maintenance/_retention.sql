@@ -173,7 +173,7 @@ begin
           when others then
             raise warning 'jobs of kind % cannot be purged: %', v_kind.job_kind, sqlerrm using errcode = sqlstate;
             v_all_deleted := false;
-            perform mdm._forget_scan('retention');
+            perform mdm._forget_scan('retention');  -- or cleanup_step would go on behind these jobs
             v_ids := array(select i.id from unnest(v_ids) i (id) where i.id <> all (v_kind.ids));
         end;
       end loop;

@@ -101,7 +101,7 @@ comment on function mdm._enqueue_scheduled(mdm.aa_job_schedule, timestamptz, uui
   'previous job is still open. Private.';
 
 -- A schedule runs when both next_at and due_at have passed. Only due_at is indexed, and changing it makes PostgreSQL
--- check both unique keys against every version of the row that an old snapshot keeps. So it moves only once a minute.
+-- check both unique keys against every version of the row that an old snapshot keeps. So runs move it once a minute.
 create or replace function mdm._next_due_at(p_due_at timestamptz, p_next_at timestamptz)
 returns timestamptz
 language sql

@@ -11,7 +11,7 @@ as $$
 #variable_conflict use_column
 declare
   v_now timestamptz := clock_timestamp();
-  v_since timestamptz := mdm._begin_scan('schedule', interval '1 minute');
+  v_since timestamptz;
   v_first_due_at timestamptz;
   v_schedule mdm.aa_job_schedule;
   v_at timestamptz;
@@ -19,12 +19,13 @@ declare
   v_job_id bigint;
 begin
   jobs := 0;
+  v_since := mdm._begin_scan('schedule', interval '1 minute');
   for v_schedule in
     select s.*
     from mdm.aa_job_schedule s
     where s.due_at between v_since and v_now
       and s.next_at <= v_now
-    order by s.due_at
+    order by greatest(s.due_at, s.next_at)
     for no key update skip locked
   loop
     -- The calling runner also has jobs to claim. Its next call continues here.
@@ -55,14 +56,15 @@ begin
         where s.id = v_schedule.id;
     end;
   end loop;
-  select min(s.due_at),
-    least(
-      min(greatest(s.due_at, s.next_at)),
-      (select nullif(min(l.due_at), 'infinity') from mdm.aa_job_schedule l where l.due_at > v_now))
+
+  -- Those whose due_at has passed may still wait for their next_at. The next scan has to reach them.
+  select min(s.due_at), min(greatest(s.due_at, s.next_at))
   into v_first_due_at, next_at
   from mdm.aa_job_schedule s
   where s.due_at between v_since and v_now;
   perform mdm._end_scan('schedule', coalesce(v_first_due_at, v_now));
+  next_at := least(next_at,
+    (select nullif(min(s.due_at), 'infinity') from mdm.aa_job_schedule s where s.due_at > v_now));
   return next;
 end
 $$;

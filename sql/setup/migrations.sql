@@ -41,4 +41,4 @@
 \ir ../migrations/0039_housekeeping.sql
 \ir ../migrations/0040_floor_privacy.sql
 \ir ../migrations/0041_note_privacy.sql
-\ir ../migrations/0042_coarse_times.sql
+\ir ../migrations/0042_schedule_updates.sql

@@ -114,6 +114,7 @@ comment on function mdm._clear_expired_value(text, uuid) is
   'Returns the tenant for a write, and deletes its value of this name if that has expired. Raises MJ005 or MJ007 if '
   'the login may not write it. Private.';
 
+-- The default is for a call of an earlier release that is in flight during an upgrade.
 create or replace function mdm._purge_values(p_limit int, p_since timestamptz default '-infinity')
 returns int
 language plpgsql

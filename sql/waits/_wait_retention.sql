@@ -58,6 +58,7 @@ $$;
 comment on function mdm._may_still_run(bigint) is
   'Returns false only for a job that is done, and so cannot be replayed. Private.';
 
+-- The default is for a call of an earlier release that is in flight during an upgrade.
 create or replace function mdm._purge_signals(p_limit int, p_since timestamptz default '-infinity')
 returns int
 language plpgsql

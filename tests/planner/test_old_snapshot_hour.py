@@ -6,7 +6,7 @@ from pathlib import Path
 import psycopg
 
 from devkit.aging import TENANTS, TRAFFIC
-from factories.floors import old_snapshot, survey
+from factories.floors import old_snapshot, report_old_snapshot, survey
 from factories.jobs import claim_one, enqueue, value
 from jobrunner.db.call import Call, nothing
 from jobrunner.db.queries import dashboard, maintenance, metrics, process, producer, worker
@@ -167,6 +167,28 @@ def test_repeated_calls_cost_at_most_three_times_as_much_after_an_hour(make_data
     print(*(f"{name:34} {early[name]:7} {late[name]:7}" for name in early), sep="\n")  # shown by pytest -s
     limits = {name: 3 * early[name] + EXTRA_PAGES.get(name, 0) for name in early}
     assert {name: (early[name], late[name]) for name in early if late[name] > limits[name]} == {}
+
+
+def test_announcements_of_a_large_fleet_cost_at_most_three_times_as_much_after_an_hour(make_database):
+    connect = make_database()
+    conn = connect()
+    now = value(conn, "select now()")
+    runners = 100
+    announce = f"select mdm.announce_runner('host/' || n, array{KINDS}) from generate_series(1, {runners}) n"
+
+    def pages_per_announcement(since, until):
+        conn.execute(announce)
+        conn.execute(HISTORY["aa_job_runner"].format(now=now, since=60 * since, until=60 * until))
+        conn.execute("reset mdm.runner_scan")
+        conn.execute(announce)
+        return sum(buffers(conn, announce) for _ in range(12)) / 12 / runners
+
+    with old_snapshot(connect()):
+        report_old_snapshot(conn)
+        early = pages_per_announcement(3, 0)
+        late = pages_per_announcement(60, 3)
+    assert early <= 2 * runners, "only the search for expired runners reads the rows of others"
+    assert late <= 3 * early
 
 
 def test_every_table_that_changes_is_aged(conn):

@@ -84,7 +84,7 @@ def _keep(
 def _is_live(conn: psycopg.Connection[Any], pid: int) -> bool:
     """Say whether the runner has announced itself: its id is host/pid/uuid (S3.2)."""
     row = conn.execute(
-        "select from mdm.aa_job_runner where split_part(runner_id, '/', 2) = %s and expires_at > clock_timestamp()",
+        "select from mdm._live_runners() where split_part(runner_id, '/', 2) = %s",
         [str(pid)],
     ).fetchone()
     return row is not None

@@ -92,8 +92,6 @@ drop function if exists
   mdm._note_minutes(),
   mdm._next_jobs(mdm.aa_job, text, int, bigint[]),
   mdm._schedules_since(timestamptz),
-  mdm._purge_values(int),
-  mdm._purge_signals(int),
   mdm._priority(int),
   mdm._record_failed_attempt(mdm.aa_job, text),
   mdm._refuse_enqueue(text, text, jsonb, uuid, text, text, int, timestamptz, jsonb, text),

@@ -108,7 +108,7 @@ def test_key_of_a_handler_that_never_stops_is_held_until_the_runner_is_gone(
 
 def wait_for_announcements(conn, count):
     seen = set()
-    eventually(lambda: seen.add(value(conn, "select max(expires_at) from mdm.aa_job_runner")) or len(seen) > count)
+    eventually(lambda: seen.add(value(conn, "select max(seen_at) from mdm.aa_job_runner")) or len(seen) > count)
 
 
 def test_job_cancelled_before_its_claim_is_answered_keeps_its_key(conn, dsn, monkeypatch):

@@ -165,6 +165,19 @@ def test_schedule_waits_for_its_next_time_although_due_at_has_passed(conn):
     assert call(conn, "run_schedules") == [{"jobs": 0, "next_at": next_at}]
 
 
+def test_schedule_that_has_waited_longest_runs_first(conn):
+    """A pass ends after a second, so frequent schedules could otherwise keep the others from running."""
+    schedule(conn, "frequent", cron="1s")
+    schedule(conn, "rare", cron="1s")
+    times = (
+        "update mdm.aa_job_schedule set due_at = now() - %s::interval, next_at = now() - %s::interval where name = %s"
+    )
+    conn.execute(times, ["50s", "1s", "frequent"])
+    conn.execute(times, ["20s", "20s", "rare"])
+    assert run(conn) == 2
+    assert value(conn, "select array_agg(name order by last_job_id) from mdm.aa_job_schedule") == ["rare", "frequent"]
+
+
 def test_frequent_schedule_keeps_its_due_at_and_reports_its_next_time(conn):
     schedule(conn, cron="5s")
     due_at = value(conn, "update mdm.aa_job_schedule set due_at = now(), next_at = now() returning due_at")

@@ -1,4 +1,4 @@
-"""Two indexed times change at most once a minute."""
+"""Most runs of a frequent schedule add no index entries."""
 
 from yoyo import step
 
