@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+from weakref import WeakSet
 
 import psycopg
 
@@ -34,6 +35,8 @@ from jobrunner.schema.session import (
 
 SCHEMA_VERSION: Final = 2  # what this package's mdm.job_schema_version() returns
 LOST_REMEDY: Final = "restore a table from a backup, or create an index again as in sql/migrations"
+# The connections that have run a step. `migrate` uses one for all steps, and the command `yoyo` one for each.
+_prepared: Final[WeakSet[Connection]] = WeakSet()
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +60,10 @@ def apply_migration(step_file: str) -> Callable[[Connection], None]:
     """Return a yoyo step that applies the SQL migration with the same name as `step_file`."""
 
     def apply(conn: Connection) -> None:
-        prepare(conn)
+        if conn not in _prepared:
+            prepare(conn)
         run_files(conn, [migration_files()[Path(step_file).stem]])
+        _prepared.add(conn)
 
     return apply
 

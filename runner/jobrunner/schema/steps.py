@@ -17,14 +17,14 @@ from yoyo.migrations import MigrationList
 from jobrunner.errors import SchemaError
 from jobrunner.schema.files import data_dir
 
-STEP_CONNECTIONS: Final = 2  # yoyo opens one for its own tables, and one for the step
+STEP_CONNECTIONS: Final = 2  # yoyo opens one for its own tables, and one for the steps
 
 
 def apply_steps(dsn: str, ids: Sequence[str]) -> None:
     """Apply these steps in order, each in its own transaction."""
     steps = {item.id: item for item in _package_migrations()}
     _name_the_user()
-    arguments = {"conninfo": dsn, "client_encoding": "utf8", "schema": "mdm"}
+    arguments = {"conninfo": dsn, "client_encoding": "utf8", "prepare_threshold": None, "schema": "mdm"}
     uri = DatabaseURI("postgresql+psycopg", None, None, None, None, None, arguments)
     backend = PostgresqlPsycopgBackend(uri, "_yoyo_migration")
     with backend:
@@ -33,10 +33,14 @@ def apply_steps(dsn: str, ids: Sequence[str]) -> None:
         backend.break_lock()
         marked = backend.get_applied_migration_hashes()
         try:
-            with backend.lock(timeout=1):
+            # yoyo's apply_one would open a connection for each step, which takes longer than most steps.
+            with backend.lock(timeout=1), backend.copy() as session:
                 for name in ids:
+                    steps[name].process_steps(session, "apply")
+                    backend.log_migration(steps[name], "apply")
                     # A step that 0.1.0 applied runs once more, to record its checksum.
-                    backend.apply_one(steps[name], mark=steps[name].hash not in marked)
+                    if steps[name].hash not in marked:
+                        backend.mark_one(steps[name], log=False)
         except LockTimeout as error:
             raise SchemaError("yoyo is migrating this database: wait, and use `jobrunner migrate` only") from error
 
