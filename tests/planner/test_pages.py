@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, LiteralString
 
+import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
@@ -12,6 +13,7 @@ from factories.jobs import claim_one, enqueue
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import fill
 from planner.plans import Connection, Open, buffers
+from servers.cluster import PgServer, database
 
 ROWS = 200_000
 LIST: LiteralString = "select * from mdm.list_jobs(%s, 50, %s)"
@@ -31,9 +33,9 @@ PAGES: list[dict[str, Any]] = [
 ]
 
 
-@pytest.fixture(scope="module", params=["analyzed", "never"])
-def desk(make_module_database: Callable[[], Open], request: pytest.FixtureRequest) -> Connection:
-    """Jobs of all sorts, as a monitor sees them; with true statistics and with none."""
+@pytest.fixture(scope="module")
+def filled(make_module_database: Callable[[], Open]) -> Open:
+    """Connects to a database with jobs of all sorts and no statistics."""
     connect = make_module_database()
     conn = connect()
     fill(conn, "tenants", ROWS)
@@ -41,9 +43,20 @@ def desk(make_module_database: Callable[[], Open], request: pytest.FixtureReques
     for kind in (KIND, TWIN):
         conn.execute(ENDED.format(kind=kind, status="done", rows=ROWS).encode())
     conn.execute(ENDED.format(kind=KIND, status="dlq", rows=5_000).encode())
-    if request.param == "analyzed":
-        conn.execute("vacuum analyze mdm.aa_job")
-    return connect(user="test_mdm_monitor")
+    return connect
+
+
+@pytest.fixture(scope="module", params=["analyzed", "never"])
+def desk(filled: Open, pg_server: PgServer, request: pytest.FixtureRequest) -> Iterator[Connection]:
+    """The jobs as a monitor sees them; with true statistics and with none."""
+    if request.param == "never":
+        yield filled(user="test_mdm_monitor")
+        return
+    with database(pg_server, filled().info.dbname) as copy:
+        with psycopg.connect(copy, autocommit=True) as conn:
+            conn.execute("vacuum analyze mdm.aa_job")
+        with psycopg.connect(copy, autocommit=True, user="test_mdm_monitor") as monitor:
+            yield monitor
 
 
 @pytest.mark.parametrize("job_filter", PAGES, ids=str)
