@@ -97,7 +97,8 @@ class Scenario:
     def intervene(self):
         """Cancel a job, or make it due now."""
         waiting = self.ideal.having("pending") + self.ideal.having("dlq")
-        stuck = [one for one in waiting if one.status == "dlq" or one.due_at > self.now()]
+        now = self.now()
+        stuck = [one for one in waiting if one.status == "dlq" or one.due_at > now]
         if waiting:
             chosen = self.random.choice(stuck or waiting)
             if stuck and self.random.random() < 0.7:
