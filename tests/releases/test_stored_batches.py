@@ -1,6 +1,7 @@
 """Batches had tables of their own until version 0.4.0. An upgrade turns them into waits."""
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from factories.jobs import call, job, make_kind, make_tenant, status, value, violations
 from installed import bind_to_tenant, hand_to_plain_owner, try_install
@@ -12,6 +13,7 @@ from jobrunner.schema.removal import uninstall
 from releases.stored import RUNNER, all_rows, lost_rows, store_batches
 from releases.versions import CHECKOUT, RELEASED
 from runnerkit import eventually
+from servers.cluster import cluster_files, running_server
 from sessions import background, result
 
 pytestmark = pytest.mark.any_version
@@ -66,15 +68,23 @@ def test_open_batch_closes_under_the_runner_of_its_release(server_of, released, 
     assert_runner_closes(conn, release, dsn, callback)
 
 
+@pytest.fixture
+def owned_server(released, no_roles):
+    """Like `server`, with the engine alone, which the login `installer` has installed as the database's owner."""
+
+    def install_as_owner(server):
+        dsn = hand_to_plain_owner(server.dsn(), "installer", "" if no_roles else "createrole")
+        released(LAST_WITH_TABLES).run(dsn, "migrate", "--engine", *["--no-roles"] * no_roles)
+
+    with running_server(cluster_files(f"{LAST_WITH_TABLES}-owned-{no_roles}", install_as_owner)) as server:
+        yield server
+
+
 @pytest.mark.parametrize("bound", [False, True], ids=["unbound", "bound"])
 @pytest.mark.parametrize("no_roles", [False, True], ids=["roles", "no_roles"])
-def test_installer_that_is_no_superuser_moves_the_batches_of_all_tenants(
-    own_server, released, how, no_roles, bound, connect
-):
-    release = released(LAST_WITH_TABLES)
-    dsn = hand_to_plain_owner(own_server.dsn(), "installer", "" if no_roles else "createrole")
-    release.run(dsn, "migrate", "--engine", *["--no-roles"] * no_roles)
-    conn = connect(dsn=own_server.dsn())
+def test_installer_that_is_no_superuser_moves_the_batches_of_all_tenants(owned_server, how, no_roles, bound, connect):
+    dsn = make_conninfo(owned_server.dsn(), user="installer")
+    conn = connect(dsn=owned_server.dsn())
     _, callback = store(conn)
     if bound:
         bind_to_tenant(conn, "installer", make_tenant(conn))
@@ -82,7 +92,7 @@ def test_installer_that_is_no_superuser_moves_the_batches_of_all_tenants(
     if how == "migrate":
         CHECKOUT.run(dsn, "migrate", "--engine")
     else:
-        assert try_install(own_server, dsn, "engine.sql") == (0, "")
+        assert try_install(owned_server, dsn, "engine.sql") == (0, "")
     hides_tenant = no_roles and bound
     if hides_tenant:
         before["aa_job_wait_item"] = [{**item, "tenant_id": None} for item in before["aa_job_wait_item"]]
@@ -92,7 +102,7 @@ def test_installer_that_is_no_superuser_moves_the_batches_of_all_tenants(
 
     conn.execute(f"create role bound_worker login in role {'installer' if no_roles else 'mdm_worker'}")
     bind_to_tenant(conn, "bound_worker", job(conn, callback)["tenant_id"])
-    worker = connect(dsn=own_server.dsn(), user="bound_worker")
+    worker = connect(dsn=owned_server.dsn(), user="bound_worker")
     conn.execute("select mdm.stop_job(child_id) from mdm.aa_job_wait_item where job_id = %s and place = 2", [callback])
     call(worker, "cleanup_step" if hides_tenant else "resolve_waits")
     assert job(conn, callback)["payload"] == {"batch": {"done": 1, "dlq": 1, "failed": 1, "deleted": 0}}
