@@ -29,6 +29,15 @@ SLOW_PATHS = (
     "runner/kinds/index/test_handler.py",
     "runner/web/test_remedies.py",
 )
+# Each has a test that takes minutes. If it started last, the other workers would be idle until it ends.
+FIRST_PATHS = (
+    "e2e/test_bin_run.py",
+    "migrations/test_hosted.py",
+    "releases/test_oldest_libraries.py",
+    "runner/django/test_project.py",
+    "runner/celery/test_parity.py",
+    "e2e/test_chaos.py",
+)
 
 
 @cache
@@ -50,7 +59,7 @@ def is_slow(item, case):
 
 
 def split(items, part):
-    """Return the tests of a part, and the others."""
+    """Return the tests of a part in the order to run them, and the others."""
     cases = defaultdict(count)
     chosen, others = [], []
     for item in items:
@@ -59,4 +68,5 @@ def split(items, part):
         else:
             is_chosen = is_slow(item, next(cases[item.path, item.originalname])) == (part == "slow")
         (chosen if is_chosen else others).append(item)
-    return chosen, others
+    places = {TESTS / path: place for place, path in enumerate(FIRST_PATHS)}
+    return sorted(chosen, key=lambda item: places.get(item.path, len(places))), others
