@@ -11,7 +11,7 @@ import pytest
 
 from factories.jobs import Connection, age, enqueue, job, make_kind, recover, status, value, violations
 from procfs import proc_path
-from runnerkit import TERM, Command, eventually, faults, jobrunner
+from runnerkit import DEFAULT_MALLOC, TERM, Command, eventually, faults, jobrunner
 from watched import sessions
 
 pytestmark = pytest.mark.any_version
@@ -74,10 +74,11 @@ def is_up(db: Connection) -> bool:
 def run_out(db: Connection, dsn: str, concurrency: int) -> list[str]:
     """Run runners until nothing is left, each in the place of one that died; gives their logs."""
     logs: list[str] = []
+    draining = arguments("--drain-all", "--concurrency", str(concurrency))
     while len(logs) < 8:
         with psycopg.connect(dsn) as holder:
             holder.execute("select from mdm.aa_job for update")  # no job may start before the memory is bounded
-            with jobrunner(dsn, *arguments("--drain-all", "--concurrency", str(concurrency))) as command:
+            with jobrunner(dsn, *draining, **DEFAULT_MALLOC) as command:
                 eventually(lambda: is_up(db) or command.process.poll() is not None)
                 if command.process.poll() is None:
                     bound(command)

@@ -34,7 +34,7 @@ from factories.jobs import (
 )
 from handlers.basic import TABLE
 from procfs import proc_path, rss_mib
-from runnerkit import COMMAND, INT, KILL, PATH, TERM, eventually, jobrunner, options, run
+from runnerkit import COMMAND, DEFAULT_MALLOC, INT, KILL, PATH, TERM, eventually, jobrunner, options, run
 from watched import SESSIONS, looked, sessions
 
 pytestmark = pytest.mark.any_version
@@ -298,7 +298,7 @@ def test_idle_runner_asks_at_most_one_and_a_half_queries_a_second(
 def test_memory_and_threads_do_not_grow_with_the_number_of_jobs(db: Connection, fresh_dsn: str) -> None:
     fill = "select mdm.enqueue_job('noop') from generate_series(1, %s)"
     fail = "select mdm.enqueue_job('raises', '{\"error\": \"permanent\"}') from generate_series(1, %s)"
-    with jobrunner(fresh_dsn, *options(["noop", "raises"], "--log-level", "error")) as command:
+    with jobrunner(fresh_dsn, *options(["noop", "raises"], "--log-level", "error"), **DEFAULT_MALLOC) as command:
         db.execute(fill, (2000,))
         db.execute(fail, (200,))
         eventually(lambda: statuses(db) == {"done": 2000, "dlq": 200}, seconds=180)

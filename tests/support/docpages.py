@@ -298,7 +298,7 @@ class Session:
 def environment(url: str, psql_dir: Path) -> dict[str, str]:
     """Return the environment of a page: the database in JOBRUNNER_DSN and PG*, our programs and psql on the path."""
     dsn = {key: str(value) for key, value in conninfo_to_dict(url).items()}
-    keep = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ}
+    keep = {name: os.environ[name] for name in ("HOME", "TMPDIR", "GLIBC_TUNABLES") if name in os.environ}
     return {
         **keep,
         "PATH": f"{Path(sys.executable).parent}:{psql_dir}:/usr/local/bin:/usr/bin:/bin",

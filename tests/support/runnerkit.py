@@ -28,6 +28,8 @@ from jobrunner.worker.runner import Runner
 COMMAND = Path(sys.executable).with_name("jobrunner")
 TESTS = Path(__file__).parent
 PATH = os.pathsep.join([str(TESTS), *filter(None, [os.environ.get("PYTHONPATH")])])
+# The environment of a process whose memory a test measures or limits. bin/test makes malloc take it in large steps.
+DEFAULT_MALLOC = {"GLIBC_TUNABLES": ""}
 
 
 def eventually(condition: Callable[[], Any], seconds: float = 90, every: float = 0.02) -> Any:
