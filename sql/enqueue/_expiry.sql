@@ -104,7 +104,7 @@ comment on function mdm._expire_locked(bigint[], timestamptz) is
   'ids. Private.';
 
 -- Nothing tells aa_job_expiry when a batch closes, or when a job comes back unstarted. A callback that still waits has
--- at least its whole time left.
+-- at least its whole time left. The time is never in the past, where a scan may no longer look.
 create or replace function mdm._expiry_check_at(p_job mdm.aa_job, p_expires_after interval, p_first_due_at timestamptz)
 returns timestamptz
 language sql
@@ -113,6 +113,7 @@ as $$
     when p_job.status = 'running' and mdm._is_first_lease(p_job.lease_no) then clock_timestamp() + interval '1 minute'
     when mdm._may_be_waiting(mdm._deadline(p_job, p_expires_after, p_first_due_at))
       then clock_timestamp() + p_expires_after
+    when mdm._deadline(p_job, p_expires_after, p_first_due_at) < clock_timestamp() then clock_timestamp()
     else mdm._deadline(p_job, p_expires_after, p_first_due_at)
   end;
 $$;
@@ -198,7 +199,10 @@ begin
   order by u.job_id, u.ord desc
   on conflict (job_id) do update
   set expires_after = excluded.expires_after,
-    check_at = coalesce(e.first_due_at + excluded.expires_after, excluded.check_at);
+    check_at = case
+      when e.first_due_at is null then excluded.check_at
+      else greatest(e.first_due_at + excluded.expires_after, clock_timestamp())
+    end;
 end
 $$;
 

@@ -30,6 +30,12 @@ def done_job(conn, ago):
 def expiring_job(conn, ago):
     job_id = enqueue(conn, available_at=value(conn, "select now() - %s::interval - interval '1 hour'", ago))
     conn.execute("select mdm._set_expiries(array[%s::bigint], array[interval '1 hour'])", [job_id])
+    return job_id
+
+
+def late_commit_of_expiring_job(conn, ago):
+    job_id = expiring_job(conn, ago)
+    conn.execute("update mdm.aa_job_expiry set check_at = now() - %s::interval where job_id = %s", [ago, job_id])
 
 
 def insert(statement):
@@ -52,7 +58,7 @@ WORK = {
     "expiry": Work(
         *("expiry", "10 minutes", "select mdm.expire_jobs(1)"),
         "select count(*) from mdm.aa_job where status = 'pending'",
-        expiring_job,
+        late_commit_of_expiring_job,
     ),
     "runners": Work(
         *("runner", "10 minutes", "select mdm.announce_runner('live', '{reindex}')"),
@@ -96,6 +102,23 @@ def test_work_that_turns_up_behind_the_scan_waits_for_a_whole_one(conn, work, ev
     else:
         backdate_whole_scan(conn, work.scan, work.whole_every if event == "pause is over" else "-1 day")
     assert left_after_calls(conn, work) == 0
+
+
+def test_job_that_had_expired_long_before_its_enqueue_is_cancelled_by_the_next_call(conn):
+    report_old_snapshot(conn)
+    call(conn, "expire_jobs")
+    expiring_job(conn, "1 day")
+    assert call(conn, "expire_jobs") == [{"jobs": 1, "has_more": False}]
+
+
+def test_expired_job_that_was_locked_is_cancelled_by_the_next_call(conn, connect):
+    report_old_snapshot(conn)
+    late_commit_of_expiring_job(conn, "1 day")
+    holder = connect()
+    with holder.transaction():
+        holder.execute("select from mdm.aa_job for update")
+        assert call(conn, "expire_jobs") == [{"jobs": 0, "has_more": False}]
+    assert call(conn, "expire_jobs") == [{"jobs": 1, "has_more": False}]
 
 
 def test_purge_jobs_reads_everything(conn):
