@@ -1,5 +1,5 @@
 -- The ways to read unfinished jobs by kind or by lock key. They skip what the floors rule out, and only read. Those in
--- plain SQL are inlined, so a caller's limit ends the scan.
+-- plain SQL are inlined, so a caller's limit ends the scan. A volatile argument or a subquery would prevent that.
 
 -- One index probe per priority. Beyond 1,000 priorities a scan is cheaper, so the last row stands for all the rest.
 create or replace function mdm._pending_lanes(p_job_kind text)

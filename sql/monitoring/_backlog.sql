@@ -43,9 +43,9 @@ set jit = off
 as $$
 declare
   c_most_lanes constant int := 10;
+  c_due constant tstzmultirange := mdm._times_until(clock_timestamp());
   v_since timestamptz := least(mdm.oldest_due(p_job_kind),
-    (select u.available_at from mdm._unparked_jobs(p_job_kind, mdm._times_until(clock_timestamp())) u limit 1),
-    'infinity');
+    (select u.available_at from mdm._unparked_jobs(p_job_kind, c_due) u limit 1), 'infinity');
   v_older timestamptz;
 begin
   for i in 1 .. c_most_lanes loop

@@ -75,6 +75,22 @@ def test_overview_stops_counting_at_its_limit(desk: Connection) -> None:
     assert buffers(desk, "select * from mdm.job_overview(1000)") <= 6_000
 
 
+def test_summaries_do_not_grow_with_the_due_jobs(make_database):
+    connect = make_database()
+    conn, monitor = connect(), connect(user="test_mdm_monitor")
+    due = """insert into mdm.aa_job (job_kind, priority, max_attempts, created_at, available_at)
+             select %s, 100, 5, now() - interval '2 hours', now() - interval '2 hours' from generate_series(1, %s)"""
+    summaries = ("job_overview(1000)", "job_backlog()", "job_forecast()", "job_warnings()", "job_incidents()")
+    costs = []
+    for jobs in (40_000, 80_000):
+        conn.execute(due, (KIND, jobs))
+        for _ in range(2):  # the first loads catalogs
+            cost = {summary: buffers(monitor, f"select * from mdm.{summary}") for summary in summaries}
+        costs.append(cost)
+    few, many = costs
+    assert {name: (few[name], many[name]) for name in summaries if many[name] > 1.2 * few[name] + 100} == {}
+
+
 def test_health_check_cost_does_not_grow_with_the_queue(desk: Connection) -> None:
     """Beside 300,000 pending jobs; the dead ones are counted."""
     buffers(desk, "select * from mdm.v_job_health")
