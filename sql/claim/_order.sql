@@ -276,6 +276,7 @@ declare
   v_most_parked int := 4096;
   v_has_rate boolean := false;
   v_is_limited boolean := false;
+  v_has_turns boolean := false;
   v_lane mdm._claim_lane;
   v_ahead int := 0;
   v_last_ahead int := 4;
@@ -292,6 +293,7 @@ begin
   foreach v_lane in array p_lanes loop
     v_has_rate := v_has_rate or v_lane.has_rate;
     v_is_limited := v_is_limited or v_lane.is_limited;
+    v_has_turns := v_has_turns or (v_lane.is_limited and v_lane.is_fair);
     -- A claim does not see the jobs that arrive while it parks, and other tenants must not wait for one tenant's rate.
     v_most_parked := least(v_most_parked, case when v_lane.has_rate and v_lane.is_fair then 512 end);
   end loop;
@@ -312,6 +314,9 @@ begin
     v_admitted_ids := v_admitted.o_ids;
     v_parked_ids := v_parked_ids || v_admitted.o_parked_ids;
     v_waiting := v_waiting + cardinality(v_next.o_ids) - cardinality(v_admitted_ids);
+    if v_has_turns and v_admitted.o_parked_ids <> '{}' and not v_next.o_are_all and v_waiting < v_most_parked then
+      v_waiting := v_waiting + mdm._park_jobs_behind(v_admitted.o_parked_ids, v_most_parked - v_waiting, p_now);
+    end if;
     v_skipped := mdm._add_names(v_skipped, v_admitted.o_busy_limits);
     if v_ahead > 0 then
       v_ahead := 0;

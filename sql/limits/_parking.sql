@@ -23,6 +23,47 @@ $$;
 comment on function mdm._park_jobs(bigint[], text) is
   'Parks locked jobs behind their lock key (p_scope key) or tenant limit (p_scope tenant). Private.';
 
+-- A turn yields one job, so a fair kind's full tenant would take a place in one round of the claim after another. The
+-- jobs behind a parked one cannot have a slot either. One with a lock key is left to _admit_jobs.
+create or replace function mdm._park_jobs_behind(p_parked_ids bigint[], p_limit int, p_now timestamptz)
+returns int
+language plpgsql
+as $$
+declare
+  v_ids bigint[];
+begin
+  select array_agg(b.id) filter (where b.lock_key is null)
+  into v_ids
+  from (
+    select n.id, n.lock_key
+    from (
+      select distinct on (j.tenant_id, j.job_kind, j.priority) j.tenant_id, j.job_kind, j.priority, j.due_at, j.id
+      from mdm.aa_job j
+      where j.id = any (p_parked_ids)
+        and mdm._limit_scope(j.limited_by) = 'tenant'
+      order by j.tenant_id, j.job_kind, j.priority, j.due_at desc, j.id desc) p
+    cross join lateral (
+      select j.id, j.lock_key
+      from mdm.aa_job j
+      where j.status = 'pending'
+        and j.tenant_id is not null
+        and j.tenant_id = any (array[p.tenant_id])
+        and j.job_kind = p.job_kind
+        and j.priority = p.priority
+        and j.available_at between p.due_at and p_now
+        and (j.available_at > p.due_at or j.id > p.id)
+      order by j.tenant_id, j.available_at, j.id
+      for update skip locked) n
+    limit p_limit) b;
+  perform mdm._park_jobs(v_ids, 'tenant');
+  return coalesce(cardinality(v_ids), 0);
+end
+$$;
+
+comment on function mdm._park_jobs_behind(bigint[], int, timestamptz) is
+  'Parks up to p_limit due jobs behind those that this claim has just parked for a tenant limit, and returns how many. '
+  'Private.';
+
 -- A woken job gets its original time back, and so its position among the jobs of all kinds.
 create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text)
 returns int

@@ -107,6 +107,20 @@ def test_kind_is_not_fair_unless_told(conn: Connection) -> None:
     assert {row["tenant_id"] for row in claim(conn, limit=50)} == {large}
 
 
+@pytest.mark.parametrize("limit", [{"max_running_per_tenant": 1}, {"max_rate_per_tenant": "1/h"}], ids=str)
+def test_full_tenants_do_not_use_up_the_rounds_of_a_claim(conn, limit):
+    """Each has more jobs than a claim has rounds, and the others' turns come only when those are parked."""
+    make_kind(conn, KIND, fair=True, **limit)
+    tenants = sorted(make_tenants(conn, 400))
+    full, free = tenants[:4], tenants[4:]
+    fill(conn, dict.fromkeys(full, 1))
+    [priority] = {row["priority"] for row in claim(conn, limit=4)}
+    fill(conn, dict.fromkeys(full, 100) | dict.fromkeys(free, 1))
+    conn.execute("select set_config('mdm.turn_' || md5(%s), %s, false)", (f"{KIND} {priority}", str(tenants[-1])))
+    assert sorted(row["tenant_id"] for row in claim(conn, limit=4)) == free[:4]
+    assert len(rows(conn, "select id from mdm.aa_job where available_at = 'infinity'")) == 400
+
+
 @pytest.mark.parametrize("flood", [300, 4100], ids=["few due jobs", "many due jobs"])
 @pytest.mark.parametrize("idle", ["delayed", "floors"])
 def test_idle_tenants_give_no_turn_to_a_flood(conn, connect, idle, flood):
