@@ -11,7 +11,7 @@ import griffe
 import psycopg
 import pytest
 
-from devkit.manual import catalog, error_codes, generate, python_api, sql_functions, sql_index
+from devkit.manual import catalog, error_codes, generate, python_api, sql_functions, sql_index, sql_tables
 from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
@@ -22,6 +22,14 @@ Connection = psycopg.Connection[Any]
 def test_reference_is_current(conn: Connection) -> None:
     stale = [path.name for path in generate.outdated(generate.render(conn))]
     assert stale == [], "run bin/docs"
+
+
+@pytest.mark.parametrize("columns", ["{}", "xid, {}", "{}, ((a ->> 'b'::text))"])
+@pytest.mark.parametrize("printed", ["({})", "(({}))"], ids=["15.18", "15.20"])
+def test_index_reads_the_same_on_every_minor_version(columns: str, printed: str) -> None:
+    expression = "due_at AT TIME ZONE 'UTC'::text"
+    definition = f"CREATE INDEX ix ON mdm.t USING btree ({columns.format(printed.format(expression))})"
+    assert sql_tables._index(definition) == f"btree ({columns.format(f'({expression})')})"
 
 
 def test_reference_notices_a_page_that_differs(tmp_path: Path) -> None:

@@ -142,6 +142,8 @@ def _rule(text: str) -> str:
 
 
 def _index(text: str) -> str:
+    # Only some minor versions of PostgreSQL put a second pair of parentheses around this expression.
+    text = re.sub(r"(\(|, )\((\([^()]+ AT TIME ZONE [^()]+\))\)", r"\1\2", text)
     return re.sub(r"^CREATE (UNIQUE )?INDEX \w+ ON (ONLY )?\S+ USING ", lambda m: "unique " if m[1] else "", text)
 
 
