@@ -38,6 +38,7 @@ READ_ONLY: Final = "25006"  # after a failover this server may be a standby, so 
 STALE: Final = (errors.InvalidSqlStatementName, errors.UndefinedFunction, errors.FeatureNotSupported)
 LOCK_TIMEOUT: Final = "select set_config('lock_timeout', %(ms)s, true)"
 IS_READ_ONLY: Final = Call("show transaction_read_only", lambda rows: rows[0][0] == "on")
+READ_ONLY_PARAMETERS: Final = (b"in_hot_standby", b"default_transaction_read_only")  # the server reports each change
 
 
 class CommitLost(psycopg.OperationalError):
@@ -66,6 +67,7 @@ class Session:
         self._client_check = [CLIENT_CHECK]
         self._settings: str | None = None  # behind a pooler: restores those from before the current job
         self._constraint_modes = ""  # restores those of the current shared transaction
+        self._began_read_only: bool | None = None  # the current transaction; None if its beginning did not ask
         self._busy_since: float | None = None
 
     def connection(self) -> psycopg.Connection[Any]:
@@ -181,7 +183,23 @@ class Session:
             self._client_check = []
             return self.begin(idle_seconds, *calls, is_shared=is_shared)
 
+    def begin_writable(self, idle_seconds: float) -> psycopg.Connection[Any]:
+        """Like `begin`, but close a connection that cannot write and raise ReadOnlySqlTransaction.
+
+        BEGIN succeeds on a standby, so the first error would otherwise come from a handler's own statement.
+        """
+        conn = self.begin(idle_seconds)
+        is_read_only = self._began_read_only
+        if is_read_only is None and b"on" in map(conn.pgconn.parameter_status, READ_ONLY_PARAMETERS):
+            with self._own_call(conn):  # a pooler may report the parameters of an earlier server
+                is_read_only = read(send(conn, IS_READ_ONLY), IS_READ_ONLY)
+        if is_read_only:
+            self.close()
+            raise errors.ReadOnlySqlTransaction("cannot begin the job's transaction: the server is read-only")
+        return conn
+
     def _begin(self, conn: psycopg.Connection[Any], calls: Sequence[str | Call[Any]], is_shared: bool) -> None:
+        self._began_read_only = None
         must_note = self.is_pooled and self._settings is None
         if not (must_note or is_shared):
             _script(conn, BEGIN.sql, *calls)
@@ -191,6 +209,7 @@ class Session:
             conn, [BEGIN.sql, *note, *calls, read_state(settings=must_note, constraints=is_shared)]
         )
         settings, self._constraint_modes = ((state.get_value(0, column) or b"").decode() for column in (0, 1))
+        self._began_read_only = state.get_value(0, 2) == b"on"
         if must_note:
             self._settings = settings
 

@@ -34,8 +34,11 @@ CONSTRAINT_MODES: Final = """(
 
 
 def read_state(*, settings: bool, constraints: bool) -> str:
-    """Return a query for the SQL that restores the noted settings, and for the SQL that restores the constraints."""
-    return f"select concat({NOTED_SETTINGS if settings else 'null'}), {CONSTRAINT_MODES if constraints else 'null'}"
+    """Return a query for the SQL that restores the noted settings, the same for constraints, and the read-only mode."""
+    return (
+        f"select concat({NOTED_SETTINGS if settings else 'null'}), {CONSTRAINT_MODES if constraints else 'null'},"
+        " current_setting('transaction_read_only')"
+    )
 
 
 def idle_limit(seconds: float) -> str:

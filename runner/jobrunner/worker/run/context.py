@@ -181,7 +181,7 @@ class JobContext(Attempt):
         return self._runtime.event_loop.is_current
 
     def _begin(self) -> psycopg.Connection[Any]:
-        connection = self._retry(lambda: self._session.begin(self._ttl_seconds))
+        connection = self._retry(lambda: self._session.begin_writable(self._ttl_seconds))
         self._session.on_commit(self._commit_early)
         return connection
 
