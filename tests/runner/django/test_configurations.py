@@ -1,4 +1,4 @@
-"""manage.py in a project with its own entry script, logging, a second database and apps of other packages."""
+"""manage.py in a project with its own entry script, logging, check warnings, a second database and foreign apps."""
 
 import sys
 
@@ -12,6 +12,7 @@ from servers.pgbouncer import pgbouncer, through
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
+WARNING = "staticfiles.W004"
 FILES = {
     # As django-configurations does: an option for every command, and settings that work only after this script.
     "manage.py": """
@@ -37,7 +38,10 @@ DATABASES = {
     "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "default.db"},
     "queue": {"ENGINE": "django.db.backends.postgresql", **%(database)r},
 }
-INSTALLED_APPS = ["jobrunner.django", "shop", "chat"]
+INSTALLED_APPS = ["django.contrib.staticfiles", "jobrunner.django", "shop", "chat"]
+STATIC_URL = "static/"
+STATICFILES_DIRS = ["absent"]  # a system check warns of this, as some check does in most real projects
+SILENCED_SYSTEM_CHECKS = os.environ.get("SILENCED", "").split()
 JOBRUNNER = {"DATABASE": "queue", "EXCLUDE": os.environ.get("EXCLUDE", "chat").split()}
 LOGGING = {
     "version": 1,
@@ -99,7 +103,7 @@ def manage(tmp_path, monkeypatch):
 def test_migrate_is_blocked_only_by_the_projects_own_broken_code(manage, empty_dsn, tmp_path):
     assert "also run `manage.py migrate --database queue`" in manage(empty_dsn, "migrate")[1]
     missing = "jobrunner: this database has no schema mdm: run `manage.py migrate --database queue`\n"
-    assert manage(empty_dsn, "jobrunner", "--drain", "--processes", "1") == (3, missing)
+    assert manage(empty_dsn, "jobrunner", "--drain", "--processes", "1", SILENCED=WARNING) == (3, missing)
     enqueues = "from shop.jobs import fail; fail.enqueue()"
     assert "Run `manage.py migrate --database queue`" in manage(empty_dsn, "shell", "-c", enqueues)[1]
 
@@ -125,6 +129,17 @@ def test_every_process_is_set_up_by_manage_py_and_logs_alike(manage, conn, dsn, 
         assert "KeyError: 'staging'" in log
         assert "runner_started" not in log  # --log-level decides
         assert "django_database_differs" not in log
+
+
+@pytest.mark.parametrize("options", [(), ("--processes", "2"), ("--max-jobs", "1")], ids=" ".join)
+def test_warning_of_a_system_check_is_shown_once_and_stops_no_process(manage, conn, dsn, options):
+    kind = make_kind(conn, "fail", max_attempts=1)
+    enqueue(conn, kind)
+    enqueue(conn, kind)
+    code, output = manage(dsn, "jobrunner", "--drain", "--kinds", "fail", *options)
+    assert code == 0, output
+    assert statuses(conn) == {"dlq": 2}
+    assert output.count(WARNING) == 1
 
 
 def test_runner_warns_of_a_database_that_is_not_djangos(manage, conn, dsn, empty_dsn):

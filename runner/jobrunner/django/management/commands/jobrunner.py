@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, CommandError
+from django.core.management.base import OutputWrapper
 from django.db import connections
 
 from jobrunner import __version__
@@ -51,7 +52,7 @@ class Command(BaseCommand):
         """Run the checks in a supervisor's children too, since they import the URLs, but show warnings only once."""
         stderr: Any = self.stderr
         if CHILD_OPTION in sys.argv:
-            self.stderr: Any = io.StringIO()
+            self.stderr: Any = OutputWrapper(io.StringIO())
         try:
             super().check(*args, **kwargs)
         finally:
