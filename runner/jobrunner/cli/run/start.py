@@ -17,6 +17,7 @@ from jobrunner.cli.databases import read_databases
 from jobrunner.cli.run.caps import read_caps
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_process
 from jobrunner.cli.run.reload import follow_parent, run_reloading
+from jobrunner.cli.run.stdout import line_buffered_stdout
 from jobrunner.cli.run.supervise import supervise
 from jobrunner.db.dsn import checked_dsn, resolve_dsn
 from jobrunner.errors import JobrunnerError, UsageError
@@ -81,10 +82,11 @@ def start(
     )
     export = Export(metrics_host, metrics_port, tenant_label) if metrics_port is not None else None
     dsns: dict[str | None, str] = dict(read_databases(database, dsn).items())
-    if dsns or processes or max_jobs:
-        dead = supervise(options, dsns or {None: resolve_dsn(dsn, os.environ)}, processes or 1, export)
-    else:
-        dead = run_process(make_config(options, resolve_dsn(dsn, os.environ)), export)
+    with line_buffered_stdout():
+        if dsns or processes or max_jobs:
+            dead = supervise(options, dsns or {None: resolve_dsn(dsn, os.environ)}, processes or 1, export)
+        else:
+            dead = run_process(make_config(options, resolve_dsn(dsn, os.environ)), export)
     if dead and fail_on_dead:
         raise JobrunnerError(f"{jobs_text(dead)} died: see `jobrunner dlq list`")
 

@@ -21,6 +21,7 @@ from jobrunner.cli.run.lifecycle import Herald, Lifecycle, lifecycles
 from jobrunner.cli.run.main_thread import MainThread
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_with_progress
 from jobrunner.cli.run.signals import SIGNALS, exit_process, on_stop_signal, reset_in_children
+from jobrunner.cli.run.stdout import line_buffered_stdout
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.launcher import child_command
 from jobrunner.metrics.exporter import Export
@@ -78,7 +79,8 @@ def run_child() -> NoReturn:
     link = Link(*map(int, sys.argv[sys.argv.index(CHILD_OPTION) + 1 :]))
     failure = None
     try:
-        _run_assignment(link.assignment, link)
+        with line_buffered_stdout():
+            _run_assignment(link.assignment, link)
     except (JobrunnerError, psycopg.Error) as error:
         failure = command_error(error)
     link.send(Stopped(failure))
