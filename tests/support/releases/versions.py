@@ -12,7 +12,7 @@ from runnerkit import TESTS, jobrunner
 from servers.cluster import ROOT, missing
 
 # Add the commit of each release.
-RELEASED = ("eaaf3d2", "3e81e3e", "a14d0eb", "50ead8cd", "e3536eee")
+RELEASED = ("eaaf3d2", "3e81e3e", "a14d0eb", "50ead8cd", "e3536eee", "aebfde96")
 # Schema version 1: the next release extended some of its functions, and its runners refuse later schemas.
 FIRST = RELEASED[0]
 UV = Path(sys.executable).with_name("uv")
