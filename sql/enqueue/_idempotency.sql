@@ -63,7 +63,7 @@ comment on function mdm._retire_superseded(bigint[], uuid) is
 -- job is unparked, so that the next claim checks its lock key and limits again.
 --
 -- The lock may have waited for a claim. The job is then running, and keeping the lock would make its worker wait for
--- the producer's commit. Rolling back the subtransaction, with the internal error MJ000, releases it.
+-- the producer's commit. Rolling back the subtransaction, with the internal error MJ999, releases it.
 --
 -- The row is read by id alone: a condition on status would let the planner scan the claim index and its dead entries.
 create or replace function mdm._update_pending(
@@ -97,7 +97,7 @@ begin
     -- It ran and was requeued meanwhile, and another producer added a generation. An update here would never run.
     or (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_key_no > v_job.key_no
   then
-    raise exception using errcode = 'MJ000', message = 'not pending any more, or not the newest';
+    raise exception using errcode = 'MJ999', message = 'not pending any more, or not the newest';
   end if;
   -- The update must not expire with a job that merely has not been cancelled yet.
   if v_job.expires_at <= clock_timestamp() then
@@ -134,7 +134,7 @@ begin
     and k.audit_level = 'full';
   return true;
 exception
-  when sqlstate 'MJ000' then
+  when sqlstate 'MJ999' then
     return false;
 end
 $$;

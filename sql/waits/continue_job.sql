@@ -43,10 +43,10 @@ begin
     if (v_next ->> 'job_kind', v_next ->> 'idempotency_key') = (v_job.job_kind, v_job.idempotency_key)
       and (v_outcome <> 'inserted' or (select j.key_no from mdm.aa_job j where j.id = v_next_id) > v_job.key_no + 1)
     then
-      raise exception using errcode = 'MJ000', message = 'the key has a newer job';
+      raise exception using errcode = 'MJ999', message = 'the key has a newer job';
     end if;
   exception
-    when sqlstate 'MJ000' then
+    when sqlstate 'MJ999' then
       v_next_id := (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_id;
       v_outcome := 'existing';
   end;

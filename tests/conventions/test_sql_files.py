@@ -228,6 +228,12 @@ def test_when_others_stands_only_where_the_design_says() -> None:
     assert {path for path in FILES if re.search(r"when\s+others", code_of(path))} == WHEN_OTHERS
 
 
+@for_each_file([*sorted(SQL.rglob("*.sql")), *sorted((ROOT / "runner").rglob("*.py"))])
+def test_no_exception_handler_names_a_sqlstate_that_ends_in_000(path: Path) -> None:
+    """PL/pgSQL takes such a code for its whole class, so the handler would swallow unrelated errors."""
+    assert re.findall(r"\b(?:when|or)\s+sqlstate\s+'\w\w000'", path.read_text(), re.IGNORECASE) == []
+
+
 @for_each_file(FILES)
 def test_no_select_star_and_no_quoted_identifier(path: str) -> None:
     code = code_of(path)

@@ -108,8 +108,8 @@ def test_meanings_are_those_of_the_constants() -> None:
 
 def test_every_sqlstate_that_the_schema_raises_is_a_constant() -> None:
     raised = {code for path in (ROOT / "sql").rglob("*.sql") for code in re.findall(r"'(MJ\d{3})'", path.read_text())}
-    # MJ000 is private: enqueue's update catches it itself
-    assert raised - {"MJ000"} <= set(error_codes.sqlstates().values())
+    # MJ999 is private: the block that raises it also catches it, to roll back a subtransaction
+    assert raised - {"MJ999"} <= set(error_codes.sqlstates().values())
 
 
 def test_every_kind_and_every_variable_of_the_runner_is_documented(conn: Connection) -> None:

@@ -350,3 +350,20 @@ def test_runner_continues_a_workflow_under_its_key_once_whatever_fails(conn, dsn
     assert (app.jobs.status(conn, job_id).result, app.calls, statuses(conn)) == ("ended", [0, 1, 2], {"done": 7})
     assert value(conn, "select count(*) from mdm.aa_job where idempotency_key = 'ada'") == 3
     assert sum(job.writes.locks_job for job in alone) == 2
+
+
+def test_job_fails_if_its_successor_is_refused_and_continues_after_a_replay(conn, dsn, app):
+    def subscription(ctx):
+        ctx.continue_with(app.child.new(1))
+
+    job_id = app.define(subscription).enqueue(conn)
+    make_kind(conn, "echo", enabled=False)
+    drain(dsn, dict(app.jobs), mode=Mode.DRAIN_ALL)
+    assert statuses(conn) == {"dlq": 1}
+    assert "disabled" in job(conn, job_id)["last_error"]
+
+    make_kind(conn, "echo", enabled=True)
+    sql_call(conn, "replay_job", job_id=job_id)
+    drain(dsn, dict(app.jobs), mode=Mode.DRAIN_ALL)
+    assert statuses(conn) == {"done": 2}
+    assert app.calls == [1]

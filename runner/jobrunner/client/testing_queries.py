@@ -81,8 +81,8 @@ READ_SETTING: Final = "select current_setting(cast({} as text))"
 CHECK_DEFERRED: Final = """
     begin
       set constraints all immediate;
-      raise sqlstate 'MJ000';
-    exception when sqlstate 'MJ000' then
+      raise sqlstate 'MJ999';
+    exception when sqlstate 'MJ999' then
       null;
     end;"""
 # Notes the settings before a job. If the test has left a deferred constraint violated, the job cannot be checked.

@@ -226,6 +226,18 @@ def test_what_a_handler_commits_itself_outlasts_its_failure(run, conn):
     assert value(conn, "select array(select name from mdm.aa_tenant)") == ["kept"]
 
 
+def test_error_of_the_queue_in_a_deferred_trigger_fails_the_job(run, conn):
+    conn.execute("""
+        create table parcel (id int);
+        grant all on parcel to public;
+        create function announce() returns trigger language plpgsql
+          as $$ begin perform mdm.enqueue_job('unregistered'); return null; end $$;
+        create constraint trigger announce after insert on parcel initially deferred
+          for each row execute function announce()""")
+    assert run(lambda job, ctx: ctx.write("insert into parcel values (1)")).status == "pending"
+    assert value(conn, "select count(*) from parcel") == 0
+
+
 def test_job_is_not_blamed_for_a_constraint_that_the_test_has_deferred(conn, job_id):
     with conn.transaction(force_rollback=True):
         conn.execute("create temp table node (id int primary key, parent int references node initially deferred)")

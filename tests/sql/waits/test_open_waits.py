@@ -15,6 +15,7 @@ from factories.jobs import (
     enqueue,
     fail,
     finish,
+    make_kind,
     make_tenant,
     refused,
     rows,
@@ -282,6 +283,35 @@ def test_successor_keeps_key_tenant_address_and_parent(conn, connect):
     assert (brief(resume(conn)[1]), violations(conn)) == ([["stop"]], {})
     call(conn, "purge_jobs")
     assert rows(conn, "select from mdm.aa_job_continuation") == []
+
+
+@pytest.mark.parametrize("key", [None, "ada"])
+@pytest.mark.parametrize(
+    ("successor", "sqlstate"),
+    [
+        ({"job_kind": "unregistered"}, "MJ003"),
+        ({"job_kind": "disabled"}, "MJ003"),
+        ({"idempotency_key": "k" * 300}, "MJ005"),
+        ({"paylod": {}}, "MJ005"),
+    ],
+)
+def test_refused_successor_leaves_the_job_running_and_its_parent_waiting(conn, connect, key, successor, sqlstate):
+    make_kind(conn, "disabled", enabled=False)
+    wait(conn, start_parent(conn), {**CHILD, "idempotency_key": key})
+    child = claim_one(conn)
+    with refused(sqlstate):
+        continue_job(connect(role="mdm_worker"), child, **successor)
+    assert status(conn, child["id"]) == "running"
+    assert resolve(conn) == 0
+    finish_with(conn, child, "the result")
+    assert brief(resume(conn)[1]) == ["the result"]
+
+
+def test_job_with_a_lost_lease_cannot_continue(conn):
+    first = start_parent(conn)
+    call(conn, "stop_job", job_id=first["id"])
+    with refused("MJ001"):
+        call(conn, "continue_job", **lease(first), job=Jsonb({}))
 
 
 def test_workflow_can_continue_in_a_kind_that_it_has_had_before(conn):
