@@ -14,9 +14,11 @@ create or replace function mdm._try_lock_survey()
 returns boolean
 language plpgsql
 as $$
+declare
+  v_locked int[];
 begin
-  perform from mdm.aa_job_lock l where l.lock_no = 1024 for update skip locked;
-  return found;
+  v_locked := mdm._try_lock_rows(array[1024]);
+  return v_locked <> '{}';
 end
 $$;
 

@@ -7,14 +7,11 @@ create or replace function mdm._try_lock_limits(p_lock_nos int[])
 returns int[]
 language plpgsql
 as $$
-declare
-  v_locked int[];
 begin
   if not mdm._is_read_committed() then
     return array[]::int[];
   end if;
-  v_locked := array(select l.lock_no from mdm.aa_job_lock l where l.lock_no = any (p_lock_nos) for update skip locked);
-  return v_locked;
+  return mdm._try_lock_rows(p_lock_nos);
 end
 $$;
 

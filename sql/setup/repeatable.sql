@@ -24,6 +24,7 @@
 \ir ../base/_audit.sql
 \ir ../base/write_audit.sql
 \ir ../base/_advisory_locks.sql
+\ir ../base/_lock_rows.sql
 \ir ../base/lock_holders.sql
 \ir ../base/_runners.sql
 \ir ../base/_lookups.sql
