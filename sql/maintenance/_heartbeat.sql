@@ -141,7 +141,8 @@ as $$
 declare
   c_longest_pause constant interval := interval '30 seconds';
   v_job record;
-  v_stop jsonb := '{}'::jsonb;
+  v_stop_lease_nos text[] := array[]::text[];
+  v_stop_reasons text[] := array[]::text[];
   v_due_ids bigint[] := array[]::bigint[];
   v_due_lease_nos bigint[] := array[]::bigint[];
 begin
@@ -160,9 +161,11 @@ begin
     order by g.id
   loop
     if v_job.is_running is not true then
-      v_stop := v_stop || jsonb_build_object(v_job.lease_no, mdm.lease_state(v_job.id, v_job.lease_no));
+      v_stop_lease_nos := array_append(v_stop_lease_nos, v_job.lease_no::text);
+      v_stop_reasons := array_append(v_stop_reasons, mdm.lease_state(v_job.id, v_job.lease_no));
     elsif v_job.is_late then
-      v_stop := v_stop || jsonb_build_object(v_job.lease_no, v_job.error);
+      v_stop_lease_nos := array_append(v_stop_lease_nos, v_job.lease_no::text);
+      v_stop_reasons := array_append(v_stop_reasons, v_job.error);
       perform mdm._time_out(p_worker_id, v_job.id, v_job.lease_no, v_job.error);
     elsif v_job.is_due then
       v_due_ids := v_due_ids || v_job.id;
@@ -172,7 +175,8 @@ begin
   if v_due_ids <> '{}' then
     perform mdm.extend_jobs(v_due_ids, v_due_lease_nos);
   end if;
-  return v_stop;
+  -- Built once: adding to a jsonb copies it, which would take quadratic time after a mass cancellation.
+  return jsonb_object(v_stop_lease_nos, v_stop_reasons);
 end
 $$;
 
