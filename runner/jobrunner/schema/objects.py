@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from jobrunner.db.queries import bookkeeping
-from jobrunner.schema.files import migration_files, phase_files, text_of
+from jobrunner.schema.files import PHASES, migration_files, phase_files, text_of
 from jobrunner.schema.session import Connection
 
 CREATE: Final = re.compile(
@@ -28,6 +28,12 @@ def created_by(paths: Iterable[str]) -> set[tuple[str, str]]:
         for path in paths
         for kind, name in CREATE.findall(text_of(path))
     }
+
+
+def routine_names() -> list[str]:
+    """Return the names of the package's functions and procedures. The schema may also hold an application's."""
+    paths = [path for phase in PHASES for path in phase_files(phase)]
+    return sorted(name for kind, name in created_by(paths) if kind == "routine")
 
 
 def missing_objects(conn: Connection, *, engine_only: bool) -> tuple[str, ...]:

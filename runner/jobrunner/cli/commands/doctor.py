@@ -24,6 +24,7 @@ from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError
 from jobrunner.launcher import reworded
 from jobrunner.schema.install import LOST_REMEDY
+from jobrunner.schema.objects import routine_names
 
 OK, SKIPPED, WARN, FAIL = "ok", "skipped", "warn", "fail"
 OLDEST_SERVER: Final = 150000
@@ -177,7 +178,7 @@ def roles(session: Session) -> Iterator[Finding]:
 def grants(session: Session) -> Iterator[Finding]:
     """Check that the privileges are those that the package grants, and that nobody can act as its owner."""
     migrate = schema.upgrade_advice(session.connection())
-    wrong = [what for (what,) in session.run(inspect.wrong_grants())]
+    wrong = [what for (what,) in session.run(inspect.wrong_grants(routine_names()))]
     if wrong:
         yield Finding("grants", FAIL, "; ".join(wrong), f"{migrate}, which restores the privileges")
     else:

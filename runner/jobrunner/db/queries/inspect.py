@@ -45,13 +45,14 @@ def roles() -> Call[Rows]:
     )
 
 
-def wrong_grants() -> Call[Rows]:
-    """Return what is wrong with the grants: functions that everybody may call, roles without their functions."""
+def wrong_grants(routines: list[str]) -> Call[Rows]:
+    """Return what is wrong with the grants: `routines` that everybody may call, roles without their functions."""
     return Call(
         """select 'everybody may call ' || p.proname
            from pg_catalog.pg_proc p
            cross join lateral pg_catalog.aclexplode(coalesce(p.proacl, pg_catalog.acldefault('f', p.proowner))) a
            where p.pronamespace = to_regnamespace('mdm')
+             and p.proname = any (%(routines)s)
              and a.grantee = 0
              and p.proname <> 'job_schema_version'
            union all
@@ -76,6 +77,7 @@ def wrong_grants() -> Call[Rows]:
              and not pg_catalog.has_schema_privilege(to_regrole(w.role), to_regnamespace('mdm'), 'usage')
            order by 1""",
         list,
+        {"routines": routines},
     )
 
 

@@ -124,6 +124,17 @@ def test_doctor_finds_wrong_grants(fresh_dsn: str, connect: Callable[..., Connec
     assert (code, found["grants"]["state"], found["grants"]["found"]) == (1, "fail", said)
 
 
+def test_doctor_judges_all_our_functions_and_none_of_the_application(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    ours = conn.execute("select proname from pg_proc where pronamespace = 'mdm'::regnamespace").fetchall()
+    conn.execute("create function mdm.full_name(a text, b text) returns text language sql return a || ' ' || b")
+    assert examined(fresh_dsn)[1]["grants"]["state"] == "ok"
+
+    conn.execute("grant execute on all routines in schema mdm to public")
+    reported = set(examined(fresh_dsn)[1]["grants"]["found"].split("; "))
+    assert reported == {f"everybody may call {name}" for (name,) in ours if name != "job_schema_version"}
+
+
 @pytest.mark.slow
 def test_doctor_finds_who_could_act_as_the_owner(migrated_server: Server) -> None:
     """The privileges that earlier versions gave to the indexer, and a function that can be taken for one of ours."""
