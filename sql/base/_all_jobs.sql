@@ -1,6 +1,8 @@
 -- The jobs without the tenant policy, for statements that run once per job, where the policy would double the cost.
 -- Their callers check mdm.bound_tenants() themselves. The views belong to mdm_platform, which the policy exempts. They
--- are empty for everybody but mdm_owner, because pg_read_all_data can read any view. Without roles the policy applies.
+-- are empty for everybody but the owner of aa_job, because pg_read_all_data can read any view. The filter recognizes
+-- the owner by its implicit grant option, since a dump without owners changes the name. Without roles the policy
+-- applies.
 --
 -- They name their columns, so that an application can add columns to aa_job and drop them again. They are created only
 -- when needed, because replacing them blocks every claim.
@@ -9,7 +11,8 @@ declare
   c_columns constant text[] := '{id, tenant_id, job_kind, status, priority, available_at, payload, context, attempts,
     max_attempts, idempotency_key, key_no, lease_no, claimed_by, claimed_at, heartbeat_at, claimed_together, run_alone,
     releases, recoveries, last_error, created_at, completed_at, lock_key, limited_by, due_at, turn_of}';
-  c_filter constant text := case when pg_temp.uses_roles() then format('where current_user = %L', 'mdm_owner') end;
+  c_filter constant text := case when pg_temp.uses_roles()
+    then $filter$where has_table_privilege('mdm.aa_job'::regclass, 'trigger with grant option')$filter$ end;
 begin
   -- Version 0.1.0 included the application's columns.
   if exists (

@@ -1,6 +1,7 @@
 -- Runs after the new functions are committed. Each file commits by itself, so no lock is held for long.
 \ir tenant_trigger.sql
 \ir floor_triggers.sql
+\ir compat/view_filter.sql
 \ir compat/yoyo_tables.sql
 \ir compat/restrict_indexer.sql
 \ir compat/await_old_calls.sql
