@@ -23,6 +23,7 @@ from jobrunner.context import Signal
 from jobrunner.durations import parse_duration
 from jobrunner.job import Handler
 from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule, Shared, send_jobs
+from jobrunner.lifespan import Lifespan
 from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
@@ -242,6 +243,29 @@ class Jobs(Mapping[str, Handler]):
         """
         self._shared.hooks.append(hook_of(function))
         return function
+
+    def lifespan(self, function: Callable[[], Any], /) -> Lifespan:
+        """Register a hook that opens resources before a process's first job, and closes them after its last.
+
+        It runs in each process that serves a handler of this object. If it fails at the start, no job is claimed.
+        Several hooks open in the order of their registration, and close in reverse.
+
+        Args:
+            function: A generator function without parameters. Jobs run at its `yield`. An async one runs on the event
+                loop of the async handlers.
+
+        Raises:
+            TypeError: The function does not yield, or has parameters.
+
+        Example:
+            @jobs.lifespan
+            async def http_client():
+                global client
+                async with httpx.AsyncClient() as client:
+                    yield
+        """
+        self._shared.lifespans.append(Lifespan(function))
+        return self._shared.lifespans[-1]
 
     @overload
     def enqueue_many(

@@ -18,6 +18,7 @@ from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import ENQUEUE, ENQUEUE_MANY, query
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
 from jobrunner.job import DESCRIBED, PAYLOAD_HANDLERS, Context, Handler, Job
+from jobrunner.lifespan import Lifespan
 from jobrunner.middleware import Errors, Hook, retry_only, surround
 from jobrunner.payload.encoding import dump
 from jobrunner.payload.parameters import Parameters
@@ -50,6 +51,7 @@ class Shared:
 
     connection: DefaultConnection = field(default_factory=DefaultConnection)
     hooks: list[Hook] = field(default_factory=list)
+    lifespans: list[Lifespan] = field(default_factory=list)
     kinds: dict[str, Kind[..., Any]] = field(default_factory=dict)
     register: Callable[..., Kind[..., Any]] | None = None  # `Jobs.handler`
 
@@ -102,6 +104,7 @@ class Kind(Generic[Q, R]):
         self._options: dict[str, Any] = {}
         self._reactions: dict[str, Kind[..., Any]] = {}  # that of `on_death`, which may belong to another `Jobs`
         self._shared = shared or Shared()
+        self.kind_lifespans = self._shared.lifespans  # the same list, so it also gets hooks that are added later
         self._own_hooks = [] if retry_on is None else [retry_only(retry_on)]
         if schedule:
             self._parameters.require({})

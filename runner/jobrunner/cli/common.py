@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Final
 from uuid import UUID
 
@@ -67,6 +68,15 @@ def seconds(value: str | float) -> float:
     if not found >= 0:  # also true for NaN
         raise typer.BadParameter(f"the duration must be zero or more, got {value}")
     return found
+
+
+def size_in_bytes(value: str) -> int:
+    """Parse an option that takes a size. As in Kubernetes, M and MB are powers of 1000, and Mi and MiB of 1024."""
+    found = re.fullmatch(r"([0-9]{1,15}(?:\.[0-9]+)?) ?([KMGT])(I?)B?", value.strip().upper())
+    size = int(float(found[1]) * (1024 if found[3] else 1000) ** ("KMGT".index(found[2]) + 1)) if found else 0
+    if not size:
+        raise typer.BadParameter(f"write a positive size with its unit, such as 500MB or 2GiB, not {value!r}")
+    return size
 
 
 def principal(text: str | None) -> UUID | None:

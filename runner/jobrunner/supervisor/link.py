@@ -121,6 +121,7 @@ class SupervisedRunner(Meter):
         else:
             self._link.send(started)
         if self._link.scoreboard.stop_requests:  # the application may have swallowed the signal during its import
+            self._runner.close()
             return
         with self._reporting():
             self._runner.run(lambda totals: self._serving.set())
@@ -183,7 +184,8 @@ class SupervisedRunner(Meter):
     def _report(self) -> None:
         runner = self._runner
         # A planned replacement is no outage, neither while the old process retires nor while the new one connects.
-        replacing = self._link.scoreboard.starts == self._config.max_jobs or not self._serving.is_set()
+        retiring = self._link.scoreboard.starts == self._config.max_jobs or runner.is_too_large
+        replacing = retiring or not self._serving.is_set()
         with self._report_lock:
             outcomes = Counter({name: getattr(runner.totals, name) for name in OUTCOMES})
             measurements = [self._measurements.popleft() for _ in range(len(self._measurements))]

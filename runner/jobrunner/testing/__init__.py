@@ -21,6 +21,7 @@ from jobrunner.payload.encoding import dump
 from jobrunner.testing.bulk_call import call_in_bulk
 from jobrunner.testing.draining import Drain
 from jobrunner.testing.eager_mode import eager
+from jobrunner.testing.lifespans import call_within
 
 __all__ = ["FakeContext", "call", "clear", "eager", "enqueued", "run_due"]
 
@@ -53,9 +54,11 @@ def call(
     run = handler.handler() if isinstance(handler, Kind) else handler
     if isinstance(payload, list | tuple) and bulk_of(run):
         stand_ins = [_stand_in(each, {"id": number, **job}) for number, each in enumerate(payload, 1)]
-        return call_in_bulk(run, stand_ins, ctx or FakeContext())
+        return call_within(run, lambda: call_in_bulk(run, stand_ins, ctx or FakeContext()))
     stand_in = _stand_in(payload, job)
-    return run_attempt(lambda: run(stand_in, ctx or FakeContext()), tenant_id=stand_in.tenant_id)
+    return call_within(
+        run, lambda: run_attempt(lambda: run(stand_in, ctx or FakeContext()), tenant_id=stand_in.tenant_id)
+    )
 
 
 def _stand_in(payload: object, fields: Mapping[str, Any]) -> Job:

@@ -11,15 +11,17 @@ from typing import Any, Final, LiteralString
 
 from jobrunner.client.default import awaited, is_django
 from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, SKIP_DELAYS
-from jobrunner.client.transaction import query
+from jobrunner.client.transaction import execute, query
 from jobrunner.execution.bulk import Bisection, bulk_of
 from jobrunner.execution.coroutines import run_blocking
 from jobrunner.execution.outcome import Verdict
 from jobrunner.job import Handler, Job
+from jobrunner.lifespan import Lifespan, lifespans_of
 from jobrunner.middleware import original_error
 from jobrunner.payload.encoding import dump
 from jobrunner.testing.claimed import Claimed, ClaimedCall
 from jobrunner.testing.delays import SkippedDelays
+from jobrunner.testing.lifespans import beside_resources, opened, opened_async
 
 in_eager_job: Final = contextvars.ContextVar("in_eager_job", default=False)  # the one variable that a job inherits
 
@@ -45,9 +47,20 @@ class Drain:
 
     def run(self) -> Any:
         """Return the jobs that ran. With an asynchronous driver it returns an awaitable."""
-        claimed = self._claim()
-        if isawaitable(claimed):
-            return self._run_async(claimed)
+        lifespans = lifespans_of(self._handlers.values())
+        # Hooks open before the first claim, so another statement has to show whether the driver is asynchronous.
+        if lifespans and isawaitable(answer := execute(self._transaction, "select")):
+            return self._open_and_run_async(answer, lifespans)
+        with opened(lifespans):
+            claimed = self._claim()
+            return self._run_async(claimed) if isawaitable(claimed) else self._run(claimed)
+
+    async def _open_and_run_async(self, answer: Awaitable[object], lifespans: Sequence[Lifespan]) -> list[Job]:
+        await answer
+        async with opened_async(lifespans):
+            return await self._run_async(self._claim())
+
+    def _run(self, claimed: list[Claimed]) -> list[Job]:
         while claimed := claimed or self._claim_delayed():
             for call in self._calls(claimed + self._claim_rest_of_call(claimed[0].job)):
                 _job_variables().run(call.run, self._handlers[call.job.job_kind], self._wait_for)
@@ -71,6 +84,7 @@ class Drain:
         return self._ran
 
     def _wait_for(self, handler: Coroutine[Any, Any, None]) -> None:
+        handler = beside_resources(lifespans_of(self._handlers.values()), handler)
         if is_django(self._transaction):  # its ORM calls must come back to this thread, which has the transaction
             from asgiref.sync import async_to_sync
 

@@ -37,6 +37,7 @@ class RunnerConfig:
     listen: Target | None = None  # a direct connection for LISTEN; None = poll only
     runner_id: str = field(default_factory=make_id)
     max_jobs: int | None = None  # exit after this many
+    max_memory_bytes: int | None = None  # exit once the process is larger
     supervised: bool = False  # a supervisor kills this process if a cancelled handler does not stop
     embedded: bool = False  # the process belongs to an application
 

@@ -43,10 +43,12 @@ async def running(
         target, dict(handlers), concurrency=concurrency, grace_seconds=grace, listen=listen, embedded=True
     )
     runner = Runner(config, loop=asyncio.get_running_loop())
+    prepared = _in_thread(runner.prepare)
     try:
-        await _in_thread(runner.prepare)
+        await asyncio.shield(prepared)
     except asyncio.CancelledError:
         runner.stop()
+        prepared.add_done_callback(lambda done: done.exception() or _in_thread(runner.close))
         raise
     stopped = _in_thread(partial(_run, runner))
     try:

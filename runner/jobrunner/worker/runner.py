@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import traceback
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
@@ -19,6 +20,7 @@ from jobrunner.db.queries.producer import Open, open_jobs
 from jobrunner.db.shared import SharedSessions
 from jobrunner.errors import JobrunnerError, StuckError, UnfinishedError
 from jobrunner.execution.outcome import released
+from jobrunner.lifespan import lifespans_of, open_on
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.schema import require_schema
@@ -31,6 +33,7 @@ from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.leases import Lease, Leases, Observer
 from jobrunner.worker.local_rates import RateLimits
 from jobrunner.worker.loop.event_loop import EventLoop
+from jobrunner.worker.memory import require_room
 from jobrunner.worker.reporter import Reporter, Totals, note_left
 from jobrunner.worker.run.executor import Executor
 from jobrunner.worker.run.watchdog import Watchdog
@@ -42,11 +45,12 @@ FAST_TICK_SECONDS: Final = 0.02  # when the runner may be about to exit
 FROZEN_SECONDS: Final = 30.0  # without a tick for this long, the runner no longer counts as alive
 CALL_SECONDS: Final = 60.0  # one of the runner's own calls that takes longer is on a dead connection
 HURRY_SECONDS: Final = 1.0  # the same during shutdown, and the time for threads to exit
+CLOSE_SECONDS: Final = 10.0  # for an async lifespan hook to close; a stuck handler may block its loop
 RELEASE_SECONDS: Final = 2.5  # for reporting the jobs that outlasted the grace period
 
 
 class Runner:
-    """A runner. Call `prepare`, then `run`; other threads may use `stop`, `alive`, `ready` and `totals`."""
+    """A runner. Call `prepare`, then `run` or `close`; other threads may use `stop`, `alive`, `ready` and `totals`."""
 
     def __init__(
         self,
@@ -83,11 +87,43 @@ class Runner:
         self._services = (self._heartbeat, self._completer, self._committer, self._fetcher, self._maintenance)
         self._stop_queue: SimpleQueue[None] = SimpleQueue()  # unlike an Event, safe in a signal handler
         self._stop_requests = 0
+        self._lifespan_closers: list[Callable[[float], None]] = []
         self._owns_process = not (config.embedded or config.supervised)  # so it can exit to end a stuck handler
         self._ticked_at = monotonic()
         meter.workers(free=config.concurrency, busy=0, stuck=0)
 
     def prepare(self) -> Sequence[Open]:
+        """Check the database, and open the lifespan hooks. Returns the open jobs by kind."""
+        jobs = self._prepare_database()
+        try:
+            self._open_lifespans()
+            require_room(self._config.max_memory_bytes)
+        except BaseException:
+            self.close()
+            raise
+        return jobs
+
+    def close(self) -> None:
+        """Close the lifespan hooks and the event loop. `run` does this at its end, and a second call does nothing."""
+        while self._lifespan_closers:
+            try:
+                self._lifespan_closers.pop()(CLOSE_SECONDS)
+            except JobrunnerError as error:
+                _log_lifespan_error(error)
+        self._runtime.event_loop.close(wait=not self._leases.lingering)
+
+    def _open_lifespans(self) -> None:
+        self._ticked_at = inf  # a slow hook is no reason to fail the liveness probe
+        try:
+            for each in lifespans_of(self._config.handlers.values()):
+                self._lifespan_closers.append(open_on(each, self._runtime.event_loop.get))
+        except JobrunnerError as error:
+            _log_lifespan_error(error)
+            raise
+        finally:
+            self._ticked_at = monotonic()
+
+    def _prepare_database(self) -> Sequence[Open]:
         """Check the schema, read the settings and recover the jobs of dead runners. Returns the open jobs by kind.
 
         Lock timeouts and statement timeouts are retried.
@@ -136,6 +172,11 @@ class Runner:
     @property
     def totals(self) -> Totals:
         return self.reporter
+
+    @property
+    def is_too_large(self) -> bool:
+        """Whether the runner is about to exit because of --max-memory."""
+        return self._fetcher.is_too_large
 
     @property
     def alive(self) -> bool:
@@ -227,7 +268,7 @@ class Runner:
     def _stop_threads(self) -> None:
         for service in self._services:
             service.stop()
-        self._runtime.event_loop.close(wait=not self._leases.lingering)
+        self.close()
         self._runtime.shared_sessions.close()
         deadline = monotonic() + HURRY_SECONDS
         for service in (self._fetcher, self._committer, self._completer, self._heartbeat):
@@ -264,3 +305,8 @@ class Runner:
                 for other in own:  # they are probably dead too, and would each hang as long
                     other.sever()
             cut.cancel()
+
+
+def _log_lifespan_error(error: JobrunnerError) -> None:
+    trace = "".join(traceback.format_exception(error.__cause__ or error)).rstrip()
+    event(logging.ERROR, "lifespan_failed", exc_info=error.__cause__, error=str(error), traceback=trace)

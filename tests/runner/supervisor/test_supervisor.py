@@ -1,4 +1,4 @@
-"""--processes, --max-jobs and --database, through the real command."""
+"""--processes, --max-jobs, --max-memory and --database, through the real command."""
 
 from __future__ import annotations
 
@@ -269,6 +269,36 @@ def test_each_job_can_have_a_fresh_process_and_metrics_add_up(stage: Stage, conn
     assert metric(text, "mdm_jobs_wait_seconds_count", kind="act") == 4
     assert metric(text, "mdm_jobs_database_up") == 1
     assert len({pid for _, pid, _ in stage.runs()}) == 4
+
+
+@slow
+def test_process_that_is_too_large_finishes_its_jobs_and_is_replaced(stage, conn):
+    running = enqueue(conn, "act", {"wait": "go"})
+    command = stage.start("--max-memory 140MB --metrics-port 0")
+    port = port_of(command)
+    pid = stage.pid_of(running)
+    assert stage.pid_of(enqueue(conn, "act")) == pid
+    assert stage.pid_of(enqueue(conn, "act", {"then": "leak"})) == pid
+    eventually(lambda: command.events("process_too_large"))
+    later = enqueue(conn, "act")
+    stage.open()
+    assert stage.pid_of(later) != pid
+    eventually(lambda: statuses(conn) == {"done": 4})
+    assert value(conn, "select max(attempts) from mdm.aa_job") == 1
+    assert metric(get(port, "/metrics")[1], "mdm_jobs_process_exits_total", reason="retired") == 1
+    assert len(command.events("process_too_large")) == 1
+
+
+@pytest.mark.parametrize(
+    ("size", "message"),
+    [("5MiB", "--max-memory is 5 MiB, but a new process already uses"), ("500", "500MB"), ("0GB", "500MB")],
+)
+def test_unusable_memory_limit_ends_the_command(stage, conn, size, message):
+    job_id = enqueue(conn, "act")
+    command = stage.start(f"--max-memory {size}")
+    assert command.end() == 2
+    assert command.log.count(message) == 1
+    assert state(conn, job_id) == ("pending", 0)
 
 
 @slow

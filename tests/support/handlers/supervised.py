@@ -16,6 +16,7 @@ from jobrunner.supervisor.link import REPORT_SECONDS
 from jobrunner.worker.runner import Runner
 
 MARKS = Path(os.environ["MARKS"])
+LEAKED = []
 
 if (MARKS / "crash on import").exists():
     os._exit(9)
@@ -48,6 +49,8 @@ def act(job: Job, ctx: Context) -> None:
             os.kill(os.getpid(), signal.SIGKILL)
         case "exit":
             os._exit(0)
+        case "leak":
+            LEAKED.append(b"x" * 150_000_000)
         case "fan out":
             ctx.connection().execute("""select mdm.enqueue_job('act', '{"wait": "go"}') from generate_series(1, 2)""")
 

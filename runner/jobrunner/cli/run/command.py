@@ -53,6 +53,14 @@ def run(
     max_jobs: Annotated[
         int | None, typer.Option(min=1, help="Replace a process after this many jobs. Turns on the supervisor.")
     ] = None,
+    max_memory: Annotated[
+        int | None,
+        typer.Option(
+            parser=common.size_in_bytes,
+            metavar="SIZE",
+            help="Replace a process that uses more memory than this, such as 500MB or 2GiB. Turns on the supervisor.",
+        ),
+    ] = None,
     drain: Annotated[bool, typer.Option("--drain", help="Exit when no job is due or running.")] = False,
     drain_all: Annotated[bool, typer.Option("--drain-all", help="Like --drain, but also wait for retries.")] = False,
     once: Annotated[bool, typer.Option("--once", help="Exit after one job, or when no job is due.")] = False,
@@ -126,6 +134,7 @@ def run(
         concurrency=concurrency,
         processes=processes,
         max_jobs=max_jobs,
+        max_memory=max_memory,
         drain=drain,
         drain_all=drain_all,
         once=once,

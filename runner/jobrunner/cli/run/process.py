@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
+from contextlib import closing
 from dataclasses import dataclass
 from time import monotonic
 
@@ -47,6 +48,7 @@ class RunnerOptions:
     grace_seconds: float
     has_default_grace: bool
     max_jobs: int | None
+    max_memory_bytes: int | None
     log_format: str
     log_level: int
 
@@ -74,6 +76,7 @@ def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
         waits_for_jobs=options.has_default_grace and is_prefork_style(chosen),
         caps=options.caps,
         max_jobs=options.max_jobs,
+        max_memory_bytes=options.max_memory_bytes,
         listen=listen,
     )
 
@@ -91,7 +94,7 @@ def run_process(config: RunnerConfig, export: Export | None = None) -> int:
         health.alive, health.ready = (lambda: runner.alive), (lambda: runner.ready)
         with on_stop_signal(sys.exit):  # nothing is claimed yet, and another session's lock may delay this
             due = sum(each.due for each in runner.prepare())
-        with herald.announcing(lifecycles(config.handlers)):
+        with closing(runner), herald.announcing(lifecycles(config.handlers)):
             return main_thread.serve(lambda: run_with_progress(runner, config.mode, due, started))
 
 

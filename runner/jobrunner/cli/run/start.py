@@ -35,6 +35,7 @@ def start(
     concurrency: int | None,
     processes: int | None,
     max_jobs: int | None,
+    max_memory: int | None,
     drain: bool,
     drain_all: bool,
     once: bool,
@@ -77,13 +78,14 @@ def start(
         grace_seconds=grace,
         has_default_grace=getattr(context.get_parameter_source("grace"), "name", None) == "DEFAULT",
         max_jobs=max_jobs,
+        max_memory_bytes=max_memory,
         log_format=log_format.value,
         log_level=level,
     )
     export = Export(metrics_host, metrics_port, tenant_label) if metrics_port is not None else None
     dsns: dict[str | None, str] = dict(read_databases(database, dsn).items())
     with line_buffered_stdout():
-        if dsns or processes or max_jobs:
+        if dsns or processes or max_jobs or max_memory:
             dead = supervise(options, dsns or {None: resolve_dsn(dsn, os.environ)}, processes or 1, export)
         else:
             dead = run_process(make_config(options, resolve_dsn(dsn, os.environ)), export)

@@ -30,6 +30,7 @@ class EventLoop:
         self._threads = JobThreads()
         self._monitor = LoopMonitor()
         self._closing = False
+        self._is_closed = False
 
     @property
     def is_current(self) -> bool:
@@ -97,7 +98,8 @@ class EventLoop:
 
     def close(self, *, wait: bool) -> None:
         """Close the loop unless it is borrowed. With `wait`, give its remaining tasks a moment to clean up."""
-        if self._thread is not None:
+        if self._thread is not None and not self._is_closed:
+            self._is_closed = True
             self.call(self._stop)
             self._thread.join(CLOSE_SECONDS if wait else 0)
         if wait:
