@@ -17,7 +17,8 @@ from weakref import WeakValueDictionary
 
 from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
 from jobrunner.client.default import DefaultConnection
-from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL, STATUS
+from jobrunner.client.polling import job_status
+from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
 from jobrunner.durations import parse_duration
@@ -28,7 +29,7 @@ from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
 from jobrunner.settings import Settings, columns, interval_text, schedule, seconds_of, warn_of_idle_settings
-from jobrunner.status import JobCounts, JobStatus, read_counts, read_status
+from jobrunner.status import JobCounts, JobStatus, read_counts
 
 HookFunction = TypeVar("HookFunction", bound=Call)
 Item = TypeVar("Item")
@@ -371,16 +372,28 @@ class Jobs(Mapping[str, Handler]):
 
     @overload
     def status(
-        self, transaction: Asynchronous, job_id: int, *, wait: float | str | timedelta | None = None
+        self,
+        transaction: Asynchronous,
+        job_id: int,
+        *,
+        wait: float | str | timedelta | None = None,
+        follow: bool = False,
     ) -> Coroutine[Any, Any, JobStatus | None]: ...
     @overload
     def status(
-        self, transaction: object, job_id: int, *, wait: float | str | timedelta | None = None
+        self, transaction: object, job_id: int, *, wait: float | str | timedelta | None = None, follow: bool = False
     ) -> JobStatus | None: ...
     @overload
-    def status(self, job_id: int, /, *, wait: float | str | timedelta | None = None) -> JobStatus | None: ...
     def status(
-        self, transaction: Any = None, job_id: Any = None, *, wait: float | str | timedelta | None = None
+        self, job_id: int, /, *, wait: float | str | timedelta | None = None, follow: bool = False
+    ) -> JobStatus | None: ...
+    def status(
+        self,
+        transaction: Any = None,
+        job_id: Any = None,
+        *,
+        wait: float | str | timedelta | None = None,
+        follow: bool = False,
     ) -> Any:
         """Return a job's `JobStatus`, with progress and result, or None if it does not exist or has been purged.
 
@@ -388,6 +401,8 @@ class Jobs(Mapping[str, Handler]):
             transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
             job_id: What `enqueue` returned.
             wait: Wait up to this long, such as "30s", for the job to end. `finished` tells whether it has.
+            follow: After `ctx.continue_with`, return the latest job of the workflow instead. With `wait`, that gives
+                the final result.
 
         Raises:
             ValueError: `job_id` is not a 64-bit integer, or `wait` is not a duration.
@@ -397,11 +412,7 @@ class Jobs(Mapping[str, Handler]):
             jobs.status(session, job_id, wait="30s").result
         """
         transaction, job_id = self._shared.connection.pair(transaction, job_id)
-        if seconds := seconds_of("wait", wait):
-            from jobrunner.client.polling import wait_for_end
-
-            return wait_for_end(transaction, checked_job_id(job_id), seconds)
-        return query(transaction, STATUS, checked_job_id(job_id), read_status)
+        return job_status(transaction, checked_job_id(job_id), seconds_of("wait", wait) or 0, follow=follow)
 
     @overload
     def cancel(
@@ -412,7 +423,7 @@ class Jobs(Mapping[str, Handler]):
     @overload
     def cancel(self, job_id: int, /, *, reason: str | None = None) -> bool: ...
     def cancel(self, transaction: Any = None, job_id: Any = None, *, reason: str | None = None) -> Any:
-        """Cancel a pending or running job when you commit. Return False if it has finished or does not exist.
+        """Cancel a job when you commit. Return False if it does not exist, or has finished and needs no repair.
 
         The job's status becomes `failed`, and a running handler is told to stop. The login must own the schema,
         have `mdm_admin`, or have been granted `execute` on `mdm.cancel_job`; otherwise your driver raises an error.

@@ -234,7 +234,8 @@ class Context(Protocol):
             until: "failure" also ends the wait as soon as one of a list has ended badly. "first" ends it with the first
                 to end, and returns its index and result; that list may also have one datetime or timedelta. Either
                 takes up to 1,000 items, and the other jobs keep running.
-            returns: The type of each result, which is restored as an argument is. By default it is plain JSON.
+            returns: The type of each result, which is restored as an argument is. By default it is plain JSON. A result
+                that does not fit stops the job for a repair.
 
         Raises:
             WaitFailed: All have ended, and one of them badly; or the timeout has passed.
@@ -260,8 +261,8 @@ class Context(Protocol):
     def continue_with(self, job: Mapping[str, Any]) -> None:
         """Continue this workflow in a new job without a history, which is enqueued when this one is done.
 
-        The new job has the same tenant and, unless you give it others, the same key, lock key and priority. Waiting
-        parents, own signals and `Jobs.cancel` follow it. The call is not awaited.
+        The new job has the same tenant and, unless you give it others, the same key, lock key and priority. The
+        context, waiting parents, a schedule, own signals and cancellation follow it. The call is not awaited.
 
         Args:
             job: A job from `Kind.new`.

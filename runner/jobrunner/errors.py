@@ -26,6 +26,10 @@ ENDINGS: Final = {
     "cycle": "can never end",
     "no_result": "has no result",
 }
+REMEDY: Final = (
+    "If a deployment has {edit}, undo that and replay the job. "
+    "Otherwise let writes and waits depend only on the payload, steps and earlier waits"
+)
 
 
 class JobrunnerError(Exception):
@@ -87,6 +91,16 @@ class PayloadError(PermanentError):
         with pytest.raises(PayloadError, match="order_id is missing"):
             call(ship_order, {})
     """
+
+
+class Contradiction(PermanentError):
+    """A run does not fit what earlier runs have saved, so its job stops for a repair, even if the handler catches this.
+
+    The job is dead, but has not failed: its parents go on waiting for its replay.
+    """
+
+    def __init__(self, text: str, edit: str | None = None) -> None:
+        super().__init__(text if edit is None else f"{text}. {REMEDY.format(edit=edit)}")
 
 
 class WaitOutcome(NamedTuple):

@@ -29,6 +29,7 @@ class JobStatus:
         progress: The last `ctx.progress()`, with the keys `done`, `total` and `note`.
         result: What the handler returned, in JSON's types.
         errors: The last 100 failed attempts, each with the keys `attempt`, `at` and `error`.
+        continued_as: If the job is done because it has called `ctx.continue_with`, the latest job of its workflow.
 
     Example:
         found = jobs.status(session, job_id)
@@ -49,6 +50,7 @@ class JobStatus:
     progress: dict[str, Any] | None
     result: Any
     errors: list[dict[str, Any]]
+    continued_as: int | None = None
 
     @property
     def finished(self) -> bool:
@@ -88,11 +90,11 @@ def read_counts(rows: list[str]) -> JobCounts:
     return JobCounts(**json.loads(rows[0]))
 
 
-def read_status(rows: list[str]) -> JobStatus | None:
+def read_status(text: str | None) -> JobStatus | None:
     """Build the status from a row of mdm.get_job, given as JSON."""
-    if not rows:
+    if text is None:
         return None
-    row = json.loads(rows[0])
+    row = json.loads(text)
     status: JobStatus = load(JobStatus, row | {"errors": row["errors"] or []})
     return status
 
@@ -108,6 +110,8 @@ class DeadJob:
             1 MiB keeps only the arguments of up to 1 KiB.
         error: Its last error.
         cause: How its last attempt ended, "expired" if it never started, or with `react_to_cancel` "cancelled".
+        needs_repair: True if it has only stopped, because it no longer fits what it has saved. A replay will continue
+            it, so do not undo its work.
 
     Example:
         @send_mail.on_death
@@ -120,3 +124,4 @@ class DeadJob:
     payload: dict[str, Any]
     error: str
     cause: Literal["error", "timeout", "crash", "expired", "cancelled"]
+    needs_repair: bool = False

@@ -20,7 +20,10 @@ begin
       'It never existed, was discarded, or was purged after its retention.',
       'Search the audit log for its id in object_id.');
   end if;
-  if v_job.status <> all (p_states) then
+  if v_job.status = 'done' and mdm._latest_job(p_job_id) <> p_job_id then
+    perform mdm._raise('MJ004', format('job %s is done and cannot be %s: it has continued as #%s', p_job_id, p_act,
+      mdm._latest_job(p_job_id)), null, format('Use job %s instead.', mdm._latest_job(p_job_id)));
+  elsif v_job.status <> all (p_states) then
     perform mdm._raise('MJ004', format('job %s is %s and cannot be %s', p_job_id, v_job.status, p_act),
       null, p_hint);
   end if;
@@ -30,6 +33,29 @@ $$;
 
 comment on function mdm._lock_for_admin(bigint, mdm.job_status[], text, text) is
   'Locks and returns a job. Raises MJ002 if it does not exist, and MJ004 unless its status is in p_states. Private.';
+
+-- The job may continue while this waits for its lock.
+create or replace function mdm._lock_latest_job(p_job_id bigint)
+returns bigint
+language plpgsql
+as $$
+declare
+  v_job_id bigint := p_job_id;
+begin
+  loop
+    v_job_id := mdm._latest_job(v_job_id);
+    perform from mdm.aa_job j where j.id = v_job_id for update;
+    if not found then
+      return p_job_id;  -- it is deleted, or hidden from this login
+    end if;
+    exit when mdm._latest_job(v_job_id) = v_job_id;
+  end loop;
+  return v_job_id;
+end
+$$;
+
+comment on function mdm._lock_latest_job(bigint) is
+  'Locks the latest job of a workflow, and returns its ID, or p_job_id if that job is gone. Private.';
 
 -- Locks up to p_limit dead jobs for replay_jobs and discard_jobs, in id order. Locked rows are skipped, so that two
 -- administrators do not wait for each other.
@@ -90,7 +116,7 @@ begin
   perform mdm._restart_expiry(p_job.id);
   delete from mdm.aa_job_refused_reaction r where r.job_id = p_job.id;
   -- A handler that must not run twice keeps this record to tell a recovery from a first run. A replay is a first run.
-  delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.run';
+  delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name in ('jobrunner.run', 'jobrunner.needs_repair');
   perform mdm.write_audit('job_replay', p_actor_principal_id, p_job.tenant_id, 'job', p_job.id::text,
     jsonb_build_object(
       'job_kind', p_job.job_kind, 'status', p_job.status, 'last_error', p_job.last_error, 'reason', p_reason));

@@ -53,6 +53,7 @@ begin
   delete from mdm.aa_job_expiry e where e.job_id = any (p_job_ids);
   delete from mdm.aa_job_refused_reaction r where r.job_id = any (v_undone);
   delete from mdm.aa_job j where j.id = any (p_job_ids);
+  perform mdm._erase_continuations(p_job_ids);
 end
 $$;
 

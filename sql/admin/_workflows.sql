@@ -13,12 +13,12 @@ begin
   with recursive descendant (id, is_unfinished) as (
     select p.id, false from unnest(p_job_ids) p (id)
     union
-    select c.id, c.completed_at is null
+    select c.id, c.completed_at is null or (c.status = 'dlq' and mdm._needs_repair(c.id))
     from descendant d
     cross join lateral (
       select a.child_id from mdm.aa_job_wait_item a where a.job_id = d.id and a.wait_no > 0 offset 0) i
     cross join lateral (
-      select j.id, j.idempotency_key, j.completed_at from mdm.aa_job j where j.id = i.child_id offset 0) c
+      select j.id, j.idempotency_key, j.status, j.completed_at from mdm.aa_job j where j.id = i.child_id offset 0) c
     where c.idempotency_key is null)
   select array_agg(d.id) into v_ids from descendant d where d.is_unfinished;
   return v_ids;
@@ -71,11 +71,12 @@ begin
     select j.*
     from mdm.aa_job j
     where j.id = any (array(select i.child_id from mdm.aa_job_wait_item i where i.job_id = p_job_id and i.wait_no > 0))
-      and (j.idempotency_key is null and (j.completed_at is null or mdm._is_workflow(j.id))) is true
+      and (j.idempotency_key is null and (j.completed_at is null or mdm._is_workflow(j.id)
+        or (j.status = 'dlq' and mdm._needs_repair(j.id)))) is true
     order by j.id
     for update
   loop
-    if v_child.completed_at is null then
+    if v_child.completed_at is null or mdm._needs_repair(v_child.id) then
       perform mdm._stop_locked(v_child, format('its parent, job %s, was cancelled', p_job_id), p_actor_principal_id);
     else
       perform mdm._cancel_children(v_child.id, p_actor_principal_id);
@@ -169,7 +170,9 @@ begin
     select j.*
     from mdm.aa_job j
     where j.id = any (array(
-        select i.child_id from mdm._item_states(p_job_id, v_wait.wait_no) i where i.status in ('dlq', 'failed')))
+        select i.child_id
+        from mdm._item_states(p_job_id, v_wait.wait_no) i
+        where i.status in ('dlq', 'failed') or (i.status = 'pending' and mdm._needs_repair(i.child_id))))
     order by j.id
     for update
   loop
@@ -185,7 +188,8 @@ begin
     and d.place = any (array(
       select i.place
       from mdm._item_states(p_job_id, v_wait.wait_no) i
-      where i.status not in ('pending', 'running', 'done', 'no_result')));
+      where i.status not in ('pending', 'running', 'done', 'no_result')
+        or (i.status = 'pending' and mdm._needs_repair(i.child_id))));
 end
 $$;
 

@@ -1,5 +1,5 @@
--- Cancels a job for an application. Unlike stop_job it leaves dead jobs alone, takes no actor, and does not abort the
--- caller's transaction when the job has just finished. That makes it fit to be granted by itself.
+-- Cancels a job for an application. Unlike stop_job it leaves failed jobs alone, takes no actor, and does not abort
+-- the caller's transaction when the job has just finished. That makes it fit to be granted by itself.
 create or replace function mdm.cancel_job(p_job_id bigint, p_reason text default null)
 returns boolean
 language plpgsql
@@ -9,17 +9,9 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  c_job_id constant bigint := mdm._latest_job(p_job_id);
-  v_status mdm.job_status;
+  c_job_id constant bigint := mdm._lock_latest_job(p_job_id);
 begin
-  select j.status
-  into v_status
-  from mdm.aa_job j
-  where j.id = c_job_id
-  for update;
-  if v_status = 'done' and mdm._latest_job(p_job_id) <> c_job_id then  -- it has just continued
-    return mdm.cancel_job(p_job_id, p_reason);
-  elsif not found or v_status not in ('pending', 'running') then
+  if (select j.completed_at is null or mdm._needs_repair(j.id) from mdm.aa_job j where j.id = c_job_id) is not true then
     return false;
   end if;
   perform mdm.stop_job(c_job_id, p_reason);
@@ -28,7 +20,7 @@ end
 $$;
 
 comment on function mdm.cancel_job(bigint, text) is
-  'Cancels a pending or running job, as stop_job does, and returns true. Returns false if the job has finished, does '
-  'not exist or belongs to a tenant that the login cannot see. If the job has continued in another, that one is '
-  'cancelled. To let an application cancel jobs without being an administrator: grant execute on function '
-  'mdm.cancel_job to its login.';
+  'Cancels a job that is pending, running or stopped for a repair, as stop_job does, and returns true. Returns false '
+  'if the job has finished, does not exist or belongs to a tenant that the login cannot see. If the job has continued '
+  'in another, that one is cancelled. To let an application cancel jobs without being an administrator: grant execute '
+  'on function mdm.cancel_job to its login.';

@@ -12,7 +12,11 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  c_job_ids constant bigint[] := array(select j.id from mdm.aa_job j where j.id = any (p_job_ids));
+  c_job_ids constant bigint[] := array(
+    select j.id
+    from mdm.aa_job j
+    where j.id = any (array(
+      select case p_action when 'stop' then mdm._latest_job(g.id) else g.id end from unnest(p_job_ids) g (id))));
 begin
   if (p_action in ('stop', 'discard', 'replay')) is not true then
     perform mdm._raise('MJ005', format('unknown action %L', p_action), null, 'Use stop, discard or replay.');

@@ -11,7 +11,8 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  v_job mdm.aa_job := mdm._lock_for_admin(p_job_id, array['pending', 'running', 'dlq']::mdm.job_status[],
+  c_job_id constant bigint := mdm._lock_latest_job(p_job_id);
+  v_job mdm.aa_job := mdm._lock_for_admin(c_job_id, array['pending', 'running', 'dlq']::mdm.job_status[],
     'stopped', 'It has already finished.');
 begin
   perform mdm._stop_locked(v_job, p_reason, p_actor_principal_id);
@@ -21,5 +22,6 @@ $$;
 
 comment on function mdm.stop_job(bigint, text, uuid) is
   'Cancels a pending, running or dead job, and returns stopped. Its status becomes failed, and it runs again only if '
-  'replayed. Waits for a finish that is in progress. The runner of a running job is notified on channel mdm_jobs with '
-  'the payload stop <worker_id>. Audited as job_stop. Errors: MJ002 no such job; MJ004 already done or cancelled.';
+  'replayed. If the job has continued in another, that one is cancelled. Waits for a finish that is in progress. The '
+  'runner of a running job is notified on channel mdm_jobs with the payload stop <worker_id>. Audited as job_stop. '
+  'Errors: MJ002 no such job; MJ004 already done or cancelled.';

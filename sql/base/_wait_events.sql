@@ -33,6 +33,27 @@ $$;
 
 comment on function mdm._is_workflow(bigint) is 'Returns whether a job has ever begun a wait. Private.';
 
+-- Such a job has not failed: a replay continues it once its code or input is corrected. So its parents go on waiting,
+-- and cancelling treats it as unfinished. Its worker saves the step together with the failure.
+create or replace function mdm._needs_repair(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  return coalesce((
+    select (select j.status = 'dlq' from mdm.aa_job j where j.id = s.job_id)
+    from mdm.aa_job_step s
+    where s.job_id = p_job_id and s.name = 'jobrunner.needs_repair'), false);
+end
+$$;
+
+comment on function mdm._needs_repair(bigint) is
+  'Returns whether a job is dead only because it has stopped for a repair. Private.';
+
 -- Every way to end or delete a job calls this. It only inserts, so the members of a fan-out never wait for each other,
 -- and nothing is decided before their ends have committed. Maintenance finds a wait for which it was not called.
 create or replace function mdm._note_ends(p_job_ids bigint[])

@@ -61,7 +61,9 @@ begin
         -- _redact may replace a whole payload with a note.
         'payload', case when jsonb_typeof(r.payload) = 'object' then r.payload else '{}' end,
         'error', coalesce(j.last_error, p_cause),
-        'cause', case when p_cause = 'error' and j.last_error ^@ 'HandlerTimeout: ' then 'timeout' else p_cause end)))
+        'cause', case when p_cause = 'error' and j.last_error ^@ 'HandlerTimeout: ' then 'timeout' else p_cause end)
+        -- Only if it is true, because runners before 0.6.0 refuse the key.
+        || case when p_cause = 'error' and mdm._needs_repair(j.id) then jsonb '{"needs_repair": true}' else '{}' end))
     from mdm.aa_job j
     join mdm.aa_job_kind k on k.job_kind = j.job_kind
     cross join lateral mdm._redact(mdm._shortened_payload(j.payload), k.redact, 0) r (payload)
@@ -195,7 +197,8 @@ comment on function mdm._record_deaths(bigint[], text, uuid) is
   'Audits the jobs that this transaction has just dead-lettered or expired, tells their parents and enqueues their '
   'reactions. p_cause is error, crash or expired. Private.';
 
--- p_job is the row before the cancellation. A dead job has had its reaction.
+-- p_job is the row before the cancellation. A dead job has had its reaction, but one that had stopped for a repair was
+-- expected to go on.
 create or replace function mdm._react_to_cancel(p_job mdm.aa_job, p_actor_principal_id uuid)
 returns void
 language plpgsql
@@ -206,7 +209,8 @@ begin
   where k.job_kind = p_job.job_kind
     and k.react_to_cancel
     and k.on_death is not null
-    and p_job.status in ('pending', 'running')
+    and (p_job.status in ('pending', 'running') or (p_job.status = 'dlq' and exists (
+      select from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.needs_repair')))
     and p_job.context -> mdm._reaction_mark() is null;
 end
 $$;

@@ -31,4 +31,6 @@ comment on function mdm.fail_job(bigint, bigint, text, boolean, interval, uuid) 
   'Records a failed run and returns the job''s new status. It is pending again after the kind''s backoff, or after '
   'p_retry_after (at most max_delay). It is dlq if p_retryable is false or its attempts are used up, and done if a '
   'newer job has the same key. A retryable run that began before a failover costs no attempt, up to five times. '
-  'p_error is truncated to 8,192 bytes, and loses the values that the kind redacts. Raises MJ001 if the lease is lost.';
+  'p_error is truncated to 8,192 bytes, and loses the values that the kind redacts. To stop a job for a repair, so '
+  'that its parents go on waiting, save the step jobrunner.needs_repair in the same transaction, and pass p_retryable '
+  'false. Raises MJ001 if the lease is lost.';

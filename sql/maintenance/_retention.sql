@@ -95,11 +95,32 @@ $$;
 comment on function mdm._has_older_generation(uuid, text, text, int) is
   'Returns whether a job with this key, of a generation before p_key_no, is not done. Private.';
 
+-- The workflow has continued under another kind or key, so this job is all that leads from its key to the workflow.
+create or replace function mdm._keeps_workflow_key(p_job mdm.aa_job)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_latest_id constant bigint := mdm._latest_job(p_job.id);
+begin
+  if c_latest_id = p_job.id then
+    return false;
+  end if;
+  return (mdm._newest_of_key(p_job.tenant_id, p_job.job_kind, p_job.idempotency_key)).o_id = p_job.id
+    and (select j.status <> 'done' from mdm.aa_job j where j.id = c_latest_id) is true;
+end
+$$;
+
+comment on function mdm._keeps_workflow_key(mdm.aa_job) is
+  'Returns whether a done job is the newest with its idempotency key, and its workflow is not done. Private.';
+
 -- Deletes finished jobs that are past their kind's retention, oldest first within each kind. A NULL or negative
 -- retention keeps them forever. A dead or stopped job leaves a snapshot in the audit log, as when it is discarded. The
 -- newest job of an idempotency key stays as long as an older one could still run, since it is the only evidence that
 -- the older one is superseded. A dead job that blocks its lock key stays, or the key would go on without anybody's
--- decision.
+-- decision. So does one that needs a repair while a workflow waits for it.
 create or replace function mdm._purge_jobs(p_limit int, p_since timestamptz)
 returns int
 language plpgsql
@@ -131,6 +152,7 @@ begin
         select j.id
         from mdm.aa_job j
         where j.status = 'done'
+          and (j.idempotency_key is null or not mdm._keeps_workflow_key(j))
           and j.job_kind = v_kind.job_kind
           and j.completed_at >= v_kind.completed_since
           and j.completed_at < v_kind.completed_before
@@ -144,6 +166,7 @@ begin
         where j.status in ('dlq', 'failed')
           and j.status = v_kind.status
           and not (v_kind.strict_order and mdm._is_dead_blocker(j))
+          and mdm._parent_awaiting_repair(j.id) is null
           and j.job_kind = v_kind.job_kind
           and j.completed_at >= v_kind.completed_since
           and j.completed_at < v_kind.completed_before

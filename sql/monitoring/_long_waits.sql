@@ -156,6 +156,24 @@ $$;
 comment on function mdm._diagnose_holder(bigint, text) is
   'Says why a job that has started still holds a lock key, slot or worker. Private.';
 
+create or replace function mdm._diagnose_repair(
+  p_job_id bigint,
+  p_parent_id bigint,
+  out o_problem text,
+  out o_remedy text)
+returns record
+language sql
+stable
+parallel safe
+as $$
+  select format('job %s has stopped for a repair, and job %s waits for it', p_job_id, p_parent_id),
+    format('Do what its error says and run "jobrunner dlq replay %1$s", or give it up with "jobrunner stop %1$s".',
+      p_job_id);
+$$;
+
+comment on function mdm._diagnose_repair(bigint, bigint) is
+  'Says that a workflow waits for a job that needs a repair. Private.';
+
 -- A limit also counts the jobs of tenants that the login may not see.
 create or replace function mdm._peak_running(p_job mdm.aa_job, p_scope text, p_since timestamptz)
 returns bigint
@@ -266,6 +284,10 @@ begin
       o_problem := format('job %s is dead and blocks %s', o_job_id, v_key);
       o_remedy := format('Fix the cause and run "jobrunner dlq replay %1$s", or skip it with "jobrunner stop %1$s".',
         o_job_id);
+    when o_cause = 'waits for jobs' and mdm._needs_repair(v_root.o_blocker_id) then
+      o_cause := 'dead job';
+      o_is_moving := false;
+      select r.o_problem, r.o_remedy into o_problem, o_remedy from mdm._diagnose_repair(o_job_id, v_waiter.id) r;
     when o_cause = 'not due' then
       o_cause := case when v_waiter.attempts > 0 then 'retrying job' else 'delayed job' end;
       o_problem := format('job %s must finish first, and is %s', o_job_id, left(v_root.o_detail, 300));
@@ -356,6 +378,36 @@ $$;
 comment on function mdm._diagnose(mdm.aa_job, mdm.aa_job_kind) is
   'Puts the root obstacle of an overdue job into words, with its remedy and the job that is in the way. Private.';
 
+-- A waiting job is never overdue, so these are found from their children, among the latest deaths of each kind.
+create or replace function mdm._overdue_repairs()
+returns table (job_id bigint, parent_id bigint, since timestamptz)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_sampled constant int := 200;
+  c_now constant timestamptz := clock_timestamp();
+begin
+  return query
+    select d.id, p.id, d.completed_at
+    from mdm.aa_job_kind k
+    cross join lateral (
+      select j.id, j.completed_at
+      from mdm.aa_job j
+      where j.status in ('dlq', 'failed') and j.status = 'dlq'
+        and j.job_kind = k.job_kind
+        and j.completed_at <= c_now - k.warn_after
+      order by j.completed_at desc
+      limit c_sampled) d
+    cross join lateral mdm._parent_awaiting_repair(d.id) p (id)
+    where p.id is not null;
+end
+$$;
+
+comment on function mdm._overdue_repairs() is
+  'Returns jobs that have needed a repair for longer than their warn_after, each with a parent. Private.';
+
 create or replace function mdm._check_long_waits()
 returns setof mdm._incident
 language plpgsql
@@ -382,7 +434,12 @@ begin
         and j.status = 'pending'
         and j.job_kind = k.job_kind
         -- A job can be enqueued with a time in the past, which is no time spent at its lock key or limit.
-        and (j.due_at is null or j.created_at <= clock_timestamp() - k.warn_after)),
+        and (j.due_at is null or j.created_at <= clock_timestamp() - k.warn_after)
+      union all
+      select j.job_kind, j.tenant_id, 1, r.since, 'dead job', w.o_problem, w.o_remedy, r.job_id, false
+      from mdm._overdue_repairs() r
+      cross join lateral (select a.job_kind, a.tenant_id from mdm.aa_job a where a.id = r.parent_id offset 0) j
+      cross join lateral mdm._diagnose_repair(r.job_id, r.parent_id) w),
     forecast as materialized (
       -- The forecast looks back 15 minutes, in which a kind with long jobs may finish none.
       select f.job_kind, f.due, f.is_growing, coalesce(f.drain_seconds,

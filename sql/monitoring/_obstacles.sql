@@ -164,7 +164,8 @@ begin
     v_last_place := (select u.place from mdm._next_unfinished(v_wait) u);
     v_at_least := 'at least ';
   end if;
-  select count(i.child_id) as jobs, max(i.child_id) as last_id, count(i.signal) as signals, min(i.signal) as signal
+  select count(i.child_id) as jobs, max(i.child_id) as last_id, count(i.signal) as signals, min(i.signal) as signal,
+    min(i.child_id) filter (where i.ended_at is not null) as stopped_id  -- it needs a repair
   into v_open
   from mdm._item_states(p_job.id, v_wait.wait_no) i
   where i.place between v_last_place - c_counted + 1 and v_last_place
@@ -188,8 +189,11 @@ begin
   end if;
   if v_open.jobs > 0 or v_open.signals = 0 then
     reason := case when v_wait.wait_no = 0 then 'waits for its batch' else 'waits for jobs' end;
-    blocker_id := v_open.last_id;
+    blocker_id := coalesce(v_open.stopped_id, v_open.last_id);
     detail := case
+      when v_open.stopped_id is not null
+        then format('wait %L: job %s has stopped for a repair, and must be replayed, cancelled or discarded',
+          v_wait.name, v_open.stopped_id)
       when v_open.jobs > 0
         then format('%s%s%s of %s jobs are unfinished, including job %s', 'wait ' || quote_literal(v_wait.name) || ': ',
           v_at_least, v_open.jobs, v_wait.size, v_open.last_id)

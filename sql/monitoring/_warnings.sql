@@ -431,28 +431,30 @@ declare
 begin
   return query
     with waiting as materialized (
-      select s.*, j.status, j.attempts, j.last_error, v_now - k.warn_after as warn_before,
-        greatest(s.last_at, j.created_at) as ran_at
+      select s.*, j.id as job_id, j.status, j.attempts, j.last_error, v_now - k.warn_after as warn_before,
+        r.ran_at
       from mdm.aa_job_schedule s
       join mdm.aa_job_kind k on k.job_kind = s.job_kind
-      cross join lateral (select a.* from mdm.aa_job a where a.id = s.last_job_id offset 0) j
+      cross join lateral mdm._latest_job(s.last_job_id) l (id)
+      cross join lateral (select a.* from mdm.aa_job a where a.id = l.id offset 0) j
+      cross join lateral (select greatest(s.last_at, case when j.id = s.last_job_id then j.created_at end)) r (ran_at)
       where not (s.overlap or s.paused)
         and s.problem is null
         and (k.paused_until > v_now) is not true
         and j.completed_at is null
-        and j.created_at < v_now - k.warn_after)
+        and r.ran_at < v_now - k.warn_after)
     select s.job_kind, 'skipping_schedule', s.tenant_id, 1::bigint,
-      format('%s, for job %s since %s', s.name, s.last_job_id, date_trunc('second', f.skipped_at)),
+      format('%s, for job %s since %s', s.name, s.job_id, date_trunc('second', f.skipped_at)),
       format('The schedule skips its runs because job %1$s %2$s. See "jobrunner explain %1$s", or skip it with '
-        '"jobrunner stop %1$s".', s.last_job_id, t.state),
-      format('Schedule %s skips its runs: job %s %s', s.name, s.last_job_id, t.state),
-      f.skipped_at, s.last_job_id, 'schedule', false
+        '"jobrunner stop %1$s".', s.job_id, t.state),
+      format('Schedule %s skips its runs: job %s %s', s.name, s.job_id, t.state),
+      f.skipped_at, s.job_id, 'schedule', false
     from waiting s
     cross join lateral (select mdm.next_time(s.cron, s.timezone, s.ran_at) offset 0) f (skipped_at)
     cross join lateral (
       select case
         when s.status = 'running' then 'is still running'
-        when mdm._is_workflow(s.last_job_id) and mdm._is_waiting(s.last_job_id) then 'is a workflow that still waits'
+        when mdm._is_workflow(s.job_id) and mdm._is_waiting(s.job_id) then 'is a workflow that still waits'
         when s.attempts > 0 then 'is retrying'
         else 'has not started'
       end) t (state)

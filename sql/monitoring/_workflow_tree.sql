@@ -42,7 +42,10 @@ stable
 parallel safe
 as $$
   select i.place, i.child_id, i.signal,
-    coalesce(case when i.child_id is null or i.status = 'deleted' then p_statuses ->> (i.place - 1) end, i.status),
+    coalesce(case
+      when i.child_id is null or i.status = 'deleted' then p_statuses ->> (i.place - 1)
+      when i.status = 'pending' and i.ended_at is not null then 'dlq'  -- it needs a repair
+    end, i.status),
     i.ended_at
   from mdm._item_states(p_job_id, p_wait_no) i;
 $$;

@@ -39,12 +39,16 @@ begin
             where s.job_id = p_job_id and s.name = 'progress')),
           coalesce(v_job.heartbeat_at, v_job.claimed_at) + v_kind.stale_ttl),
         ('done', 'finished',
-          coalesce(v_job.last_error, format('done at %s', date_trunc('second', v_job.completed_at))), null),
+          coalesce(v_job.last_error, format('done at %s%s', date_trunc('second', v_job.completed_at),
+            ', and continued as #' || nullif(mdm._latest_job(p_job_id), p_job_id)::text)), null),
         ('failed', 'stopped',
           coalesce(v_job.last_error, format('stopped at %s', date_trunc('second', v_job.completed_at))), null),
         ('dlq', 'dead',
-          format('failed permanently after %s of %s attempts: %s', v_job.attempts, v_job.max_attempts,
-            v_job.last_error), null)
+          case
+            when mdm._needs_repair(p_job_id) then format('stopped for a repair: %s', v_job.last_error)
+            else format('failed permanently after %s of %s attempts: %s', v_job.attempts, v_job.max_attempts,
+              v_job.last_error)
+          end, null)
       ) s (status, reason, detail, until)
       where s.status = v_job.status;
   end if;

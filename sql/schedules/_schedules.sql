@@ -83,7 +83,7 @@ declare
   v_time text := replace(to_char(p_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'), ':00Z', 'Z');
 begin
   if not p_schedule.overlap
-    and (select j.status from mdm.aa_job j where j.id = p_schedule.last_job_id) in ('pending', 'running')
+    and (select j.completed_at is null from mdm.aa_job j where j.id = (select mdm._latest_job(p_schedule.last_job_id)))
   then
     return null;
   end if;

@@ -13,7 +13,8 @@ declare
   v_job_id bigint := mdm._enqueue_scheduled(v_schedule, null, p_actor_principal_id);
 begin
   if v_job_id is null then
-    perform mdm._raise('MJ004', format('job %s of schedule %L has not finished', v_schedule.last_job_id, p_name),
+    perform mdm._raise('MJ004',
+      format('job %s of schedule %L has not finished', mdm._latest_job(v_schedule.last_job_id), p_name),
       'The schedule does not allow overlapping runs.', 'Wait for that job, or cancel it with mdm.stop_job.');
   end if;
   update mdm.aa_job_schedule s

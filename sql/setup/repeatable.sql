@@ -29,6 +29,7 @@
 \ir ../base/_runners.sql
 \ir ../base/_lookups.sql
 \ir ../base/_wait_events.sql
+\ir ../base/_continuations.sql
 \ir ../base/_try_lock_maintenance.sql
 \ir ../base/note_upkeep.sql
 \ir ../base/_housekeeping.sql
@@ -117,7 +118,6 @@
 -- [waits]
 \ir ../waits/_items.sql
 \ir ../waits/_wait_validation.sql
-\ir ../waits/_continuations.sql
 \ir ../waits/_corrections.sql
 \ir ../waits/_opening.sql
 \ir ../waits/_closing.sql
@@ -205,6 +205,7 @@
 \ir ../monitoring/is_bound_login.sql
 \ir ../monitoring/get_django_task.sql
 \ir ../monitoring/get_job.sql
+\ir ../monitoring/get_successor.sql
 \ir ../monitoring/is_job_uncommitted.sql
 \ir ../monitoring/count_jobs.sql
 \ir ../monitoring/count_runners.sql

@@ -1,7 +1,8 @@
 -- The state of the jobs and signals that a wait is for. Nothing records it: it is read from aa_job and aa_job_signal,
 -- and copied to the item only before they are deleted. These functions only read.
 
--- An unsent signal and a sleep are pending. The offsets keep the planner to the unique indexes. Inlined.
+-- An unsent signal and a sleep are pending, and so is a workflow's child that needs a repair. The offsets keep the
+-- planner to the unique indexes. Inlined.
 create or replace function mdm._item_states(p_job_id bigint, p_wait_no int)
 returns table (
   place int, child_id bigint, signal text, status text, ended_at timestamptz, outcome jsonb, signal_value jsonb)
@@ -12,6 +13,7 @@ as $$
   select i.place, i.child_id, i.signal,
     case
       when i.outcome is not null then i.outcome ->> 'status'
+      when j.status = 'dlq' and p_wait_no > 0 and mdm._needs_repair(i.child_id) then 'pending'
       when i.child_id is not null then coalesce(j.status::text, 'deleted')
       when s.sent_at is not null then 'done'
       else 'pending'
@@ -101,7 +103,8 @@ comment on function mdm._deciding_item(mdm.aa_job_wait, timestamptz) is
   'Returns the item whose end has ended a wait for the first item or the first failure, if there is one. Private.';
 
 -- A worker that cannot store a result saves the reason under the step jobrunner.dropped_result.
--- The result is apart from the rest, so that a caller reads a large one only if it needs it. Inlined.
+-- The result is apart from the rest, so that a caller reads a large one only if it needs it. A job that needs a repair
+-- ends only by being deleted. Inlined.
 create or replace function mdm._ending_of_job(p_job_id bigint)
 returns table (outcome jsonb, result jsonb)
 language sql
@@ -110,7 +113,8 @@ parallel safe
 as $$
   select
     case
-      when j.status <> 'done' then jsonb_build_object('status', j.status, 'error', mdm.cut_bytes(j.last_error, 1000))
+      when j.status <> 'done' then jsonb_build_object('error', mdm.cut_bytes(j.last_error, 1000),
+        'status', case when j.status = 'dlq' and mdm._needs_repair(j.id) then 'deleted' else j.status::text end)
       when mdm._is_superseded(j) then jsonb_build_object('status', 'deleted', 'error', j.last_error)
       when r.value is not null then '{"status": "done"}'
       else coalesce((
@@ -238,3 +242,25 @@ $$;
 
 comment on function mdm._waiting_ancestors(bigint) is
   'Returns the jobs that wait for a job, directly or through others. In a cycle, it is one of them. Private.';
+
+create or replace function mdm._parent_awaiting_repair(p_job_id bigint)
+returns bigint
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  if not mdm._needs_repair(p_job_id) then
+    return null;
+  end if;
+  return (
+    select i.job_id
+    from (select a.job_id, a.wait_no from mdm.aa_job_wait_item a where a.child_id = p_job_id offset 0) i
+    where i.wait_no > 0
+      and (select w.state = 'open' from mdm.aa_job_wait w where w.job_id = i.job_id and w.wait_no = i.wait_no)
+    limit 1);
+end
+$$;
+
+comment on function mdm._parent_awaiting_repair(bigint) is
+  'Returns a workflow that waits for this job, if the job needs a repair. Private.';

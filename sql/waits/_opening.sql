@@ -33,6 +33,34 @@ $$;
 comment on function mdm._lock_waiters(jsonb) is
   'Locks the jobs of open_waits. Raises MJ001 unless each is running under its lease. Private.';
 
+-- A key may belong to a job whose workflow has continued under another kind or key. The lock makes continue_job wait,
+-- so that it moves the new item too.
+create or replace function mdm._join_latest_jobs(p_child_ids bigint[])
+returns void
+language plpgsql
+as $$
+declare
+  v_old_ids bigint[];
+  v_new_ids bigint[] := p_child_ids;
+begin
+  loop
+    select array_agg(c.id), array_agg(l.id)
+    into v_old_ids, v_new_ids
+    from unnest(v_new_ids) c (id)
+    cross join lateral mdm._latest_job(c.id) l (id)
+    where l.id <> c.id;
+    exit when v_old_ids is null;
+    perform from mdm.aa_job j where j.id = any (v_new_ids) order by j.id for key share;
+    update mdm.aa_job_wait_item i
+    set child_id = v_new_ids[array_position(v_old_ids, i.child_id)]
+    where i.child_id = any (v_old_ids);
+  end loop;
+end
+$$;
+
+comment on function mdm._join_latest_jobs(bigint[]) is
+  'Points the items of these locked children at the latest jobs of their workflows. Private.';
+
 -- A job that existed before is shared. It is locked, so that no purge takes its result before the item has committed.
 -- If a purge was first, or the job has just handed its key on to a successor, it is enqueued again.
 create or replace function mdm._enqueue_children(
@@ -70,6 +98,7 @@ begin
     return;
   end if;
 
+  perform mdm._join_latest_jobs(v_shared_ids);
   -- A new child will report its end. A shared one may have ended already, or be about to commit that.
   perform mdm._request_check(w.job_id, w.tenant_id, clock_timestamp())
   from (

@@ -18,7 +18,6 @@ begin
   having count(w.deadline) > 0;
   delete from mdm.aa_job_wait w where w.job_id = any (p_job_ids);
   delete from mdm.aa_job_wait_item i where i.job_id = any (p_job_ids);
-  delete from mdm.aa_job_continuation c where c.job_id = any (p_job_ids);
 
   v_awaited := array(
     select distinct i.child_id
@@ -42,6 +41,38 @@ $$;
 
 comment on function mdm._erase_waits(bigint[]) is
   'Deletes the waits of locked jobs that are about to be deleted, and saves their outcomes for their parents. Private.';
+
+-- The row of a workflow's latest job stays as long as an earlier job does, which would otherwise seem to be the end.
+create or replace function mdm._erase_continuations(p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_first_ids constant bigint[] := array(
+    select c.first_id from mdm.aa_job_continuation c where c.job_id = any (p_job_ids)
+    union
+    select c.first_id from mdm.aa_job_continuation c where c.first_id = any (p_job_ids));
+begin
+  if c_first_ids = '{}' then
+    return;
+  end if;
+  delete from mdm.aa_job_continuation c where c.job_id = any (p_job_ids) and mdm._latest_job(c.job_id) <> c.job_id;
+  delete from mdm.aa_job_continuation c
+  where c.job_id = any (array(
+    select l.id
+    from unnest(c_first_ids) f (id)
+    cross join lateral mdm._latest_job(f.id) l (id)
+    where (select true from mdm.aa_job j where j.id in (f.id, l.id) limit 1) is null
+      and (select true from mdm.aa_job_continuation o where o.first_id = f.id and o.job_id <> l.id limit 1) is null));
+end
+$$;
+
+comment on function mdm._erase_continuations(bigint[]) is
+  'Forgets which workflows these jobs, which have just been deleted, belonged to. Private.';
 
 -- The job may be hidden from this login.
 create or replace function mdm._may_still_run(p_job_id bigint)

@@ -30,6 +30,12 @@ begin
   v_next := jsonb_strip_nulls(jsonb_build_object('job_kind', v_job.job_kind, 'tenant_id', v_job.tenant_id,
     'idempotency_key', v_job.idempotency_key, 'lock_key', v_job.lock_key, 'priority', v_job.priority))
     || (p_job - 'tenant_id');
+  -- A client may have added trace headers, which must not displace the workflow's context.
+  if jsonb_typeof(v_job.context) = 'object' and jsonb_typeof(p_job -> 'context') = 'object' then
+    v_next := v_next || jsonb_build_object('context', v_job.context || (p_job -> 'context'));
+  elsif v_job.context is not null and p_job ->> 'context' is null then
+    v_next := v_next || jsonb_build_object('context', v_job.context);
+  end if;
 
   if v_next ->> 'idempotency_key' = v_job.idempotency_key then  -- an earlier job of the workflow may have it
     v_next := v_next || '{"on_conflict": "update"}';
@@ -67,6 +73,7 @@ $$;
 comment on function mdm.continue_job(bigint, bigint, jsonb, uuid) is
   'Enqueues the successor of a running job, and returns its ID. Call it in the transaction that finishes the job. '
   'p_job is a job as in enqueue_jobs. It gets the tenant and, unless it names others, the kind, idempotency key, lock '
-  'key and priority. Parents, batches, cancel_job and the signals that are addressed to the job follow it. If the key '
-  'already has a newer job, nothing is enqueued, and only parents and batches follow that one. Errors: MJ001 the '
-  'lease is lost; MJ003 unknown or disabled kind; MJ005 invalid job.';
+  'key and priority. Its context is added to the job''s. Parents, batches, schedules, cancellation and the signals '
+  'that are addressed to the job follow it, and get_successor returns it. If the key already has a newer job, nothing '
+  'is enqueued, and only parents and batches follow that one. Errors: MJ001 the lease is lost; MJ003 unknown or '
+  'disabled kind; MJ005 invalid job.';

@@ -294,8 +294,6 @@ def test_options_of_a_wait(app, way):
         ]
         with pytest.raises(WaitFailed, match="1 of 2 ended badly") as failed:
             ctx.wait("failure", [app.child.new("bad"), unsent], until="failure", timeout="1d")
-        with pytest.raises(PermanentError, match="wait 'mistyped': the result is not a valid int"):
-            ctx.wait("mistyped", app.child.new("text"), returns=int)
         return [*map(list, firsts), [each.status for each in failed.value.outcomes]]
 
     result = app.run(parent).result if way == "queue" else call(app.define(parent), {}, FakeContext())

@@ -16,7 +16,7 @@ ESSENTIALS: Final = {
 
 # Each heading with the names of its functions, the most used first.
 ENGINE: Final = {
-    "Enqueue jobs": "enqueue_job enqueue_jobs enqueue_batch get_job is_job_uncommitted find_tenant",
+    "Enqueue jobs": "enqueue_job enqueue_jobs enqueue_batch get_job get_successor is_job_uncommitted find_tenant",
     "Write a worker": (
         "claim_job finish_job fail_job heartbeat release_job extend_jobs check_lease lease_state announce_runner "
         "heartbeat_step"

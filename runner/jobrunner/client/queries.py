@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from typing import Final
 
-STATUS: Final = "select to_jsonb(j)::text from mdm.get_job(cast(cast({} as text) as bigint)) j"
-POLL: Final = """
+# A login may have been granted only mdm.get_job, and PostgreSQL checks even a call that it does not make.
+JOB_STATE: Final = """
     select json_build_object(
       'job', (select to_jsonb(j)::text from mdm.get_job(a.job_id) j),
+      'may_follow', has_function_privilege(to_regprocedure('mdm.get_successor(bigint)'), 'execute')"""
+WHETHER_IT_CAN_END: Final = """,
       'is_uncommitted', mdm.is_job_uncommitted(a.job_id),
       'snapshot_at', case when current_setting('transaction_isolation') in ('repeatable read', 'serializable')
-        then now() end)::text
-    from (select cast(cast({} as text) as bigint)) a (job_id)"""
+        then now() end"""
+OF_JOB: Final = ")::text from (select cast(cast({} as text) as bigint)) a (job_id)"
+OF_LATEST_JOB: Final = """)::text
+    from (select cast(cast({} as text) as bigint)) g (job_id)
+    cross join lateral (select coalesce(mdm.get_successor(g.job_id), g.job_id)) a (job_id)"""
+SUCCESSOR: Final = "select mdm.get_successor(cast(cast({} as text) as bigint))"
 DJANGO_TASK: Final = "select mdm.get_django_task(cast(cast({} as text) as bigint))::text"
 COUNTS: Final = """
     select json_build_object(

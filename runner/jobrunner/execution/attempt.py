@@ -19,9 +19,9 @@ from time import sleep
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from jobrunner.client.queries import CONTINUE
-from jobrunner.errors import Cancelled, PermanentError
+from jobrunner.errors import Cancelled, Contradiction, PermanentError
 from jobrunner.execution.atomic_blocks import AtomicBlocks, Depths
-from jobrunner.execution.history import Contradiction, History
+from jobrunner.execution.history import History
 from jobrunner.execution.outcome import (
     DONE,
     DroppedResult,
@@ -35,7 +35,7 @@ from jobrunner.execution.outcome import (
 from jobrunner.execution.steps import Steps, encode_progress
 from jobrunner.execution.task_state import is_in_step
 from jobrunner.execution.unawaited import Call, Unawaited
-from jobrunner.execution.waits import Wait
+from jobrunner.execution.waits import Saved, Wait
 from jobrunner.payload.encoding import dump
 
 if TYPE_CHECKING:
@@ -386,7 +386,13 @@ class Attempt(ABC):
                     self._suspend(history, wait)
             except PermanentError as error:
                 self._stop(error)
-        return wait.result(outcomes)
+        return self._result_of(wait, outcomes)
+
+    def _result_of(self, wait: Wait, outcomes: list[Saved]) -> Any:
+        try:
+            return wait.result(outcomes)
+        except Contradiction as error:
+            self._stop(error)
 
     async def _serve_wait_async(self, wait: Wait) -> Any:
         return self._serve_wait(wait)

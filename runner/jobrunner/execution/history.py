@@ -16,9 +16,9 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from jobrunner.errors import PermanentError
+from jobrunner.errors import Contradiction, PermanentError
 from jobrunner.execution.fingerprints import digest_of, find_change, fingerprint_of, label_of
 from jobrunner.execution.outcome import Suspended
 from jobrunner.execution.saved_errors import CannotRebuild, save_error
@@ -29,18 +29,6 @@ from jobrunner.payload.encoding import dump
 if TYPE_CHECKING:  # they import psycopg, which an application with another driver may lack
     from jobrunner.db.libpq import Statement
     from jobrunner.execution.writes import Writes
-
-REMEDY: Final = (
-    "If a deployment has {edit}, undo that and replay the job. "
-    "Otherwise let writes and waits depend only on the payload, steps and earlier waits"
-)
-
-
-class Contradiction(PermanentError):
-    """This run of a workflow differs from an earlier one. The handler cannot go on, even if it catches this."""
-
-    def __init__(self, text: str, edit: str | None = None) -> None:
-        super().__init__(text if edit is None else f"{text}. {REMEDY.format(edit=edit)}")
 
 
 class SavedWait(NamedTuple):

@@ -9,7 +9,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from jobrunner.client.default import DefaultConnection, awaited
-from jobrunner.errors import PermanentError
+from jobrunner.errors import Contradiction, PermanentError
 from jobrunner.execution.coroutines import run_blocking, running_loop
 from jobrunner.execution.inline import Caller, InlineAttempt
 from jobrunner.execution.outcome import to_json
@@ -67,7 +67,7 @@ class DirectAttempt(InlineAttempt):
         self._cause = None
         outcomes = await (self._first if wait.until == "first" else self._in_order)(wait, resolve)
         try:
-            return wait.result(outcomes)
+            return self._result_of(wait, outcomes)
         except PermanentError as error:
             raise error from self._cause
 
@@ -122,6 +122,8 @@ class DirectAttempt(InlineAttempt):
             result = await resolve(lambda: self._run_child(self, handler, json.loads(dump(item))))
         except CannotWait:
             raise
+        except Contradiction as error:  # the child has not failed, and nobody will replay it
+            self._stop(error)
         except Exception as error:
             self._cause = self._cause or error
             return {"status": "dlq", "error": f"{type(error).__name__}: {error}"}

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any, Final, TypeVar
 
-from jobrunner.errors import PayloadError, PermanentError, RetryLater, Snooze
+from jobrunner.errors import Contradiction, PayloadError, PermanentError, RetryLater, Snooze
 from jobrunner.execution.tracebacks import clear_locals, describe
 from jobrunner.execution.unfinished import raise_if_unfinished
 from jobrunner.job import Context, Handler, Job
@@ -52,6 +52,7 @@ class Outcome:
     error: BaseException | None = None  # what it raised, for log handlers such as Sentry's
     waits: Sequence[str] | None = None  # for mdm.open_waits, the members of each JSON object but the job and lease
     committed_writes: str | None = None  # the new value of that step, if writes commit with the wait
+    needs_repair: bool = False
 
     def in_attempt(self, attempts: int, max_attempts: int) -> Outcome:
         """Add the reason why a retry that the handler asked for does not happen."""
@@ -166,6 +167,7 @@ def outcome_of(error: BaseException) -> Outcome:
         where=where,
         traceback=clean(traceback.rstrip()[-TRACEBACK_CHARACTERS:]) if traceback and not on_purpose else None,
         error=error,
+        needs_repair=isinstance(error, Contradiction),
     )
 
 

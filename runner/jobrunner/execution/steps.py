@@ -12,10 +12,10 @@ from time import monotonic
 from typing import Any, Final, NoReturn
 
 from jobrunner.client.default import awaited
-from jobrunner.errors import Cancelled, LeaseLost, PermanentError
+from jobrunner.errors import Cancelled, Contradiction, LeaseLost, PermanentError
 from jobrunner.execution.atomic_blocks import AtomicBlocks
-from jobrunner.execution.history import Contradiction, History, StepCall
-from jobrunner.execution.outcome import DroppedResult, to_json
+from jobrunner.execution.history import History, StepCall
+from jobrunner.execution.outcome import DroppedResult, Outcome, to_json
 from jobrunner.execution.saved_errors import CannotRebuild, cancelled_after, rebuild_error
 from jobrunner.execution.task_state import inside_step, is_in_step
 from jobrunner.execution.waits import check_name
@@ -133,6 +133,12 @@ def final_steps(
         COMMITTED_WRITES: committed_writes,
     }
     return {name: text for name, text in steps.items() if text is not None}
+
+
+def outcome_steps(progress: str | None, outcome: Outcome) -> dict[str, str]:
+    """Return the JSON texts that are saved with an outcome."""
+    steps = final_steps(progress, outcome.result, outcome.traceback, outcome.committed_writes)
+    return steps | {"jobrunner.needs_repair": "true"} if outcome.needs_repair else steps
 
 
 def _encode(name: str, value: object) -> str:

@@ -8,7 +8,15 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from jobrunner.context import Signal
-from jobrunner.errors import BAD_ARGUMENT, NOT_ALLOWED, UNKNOWN_KIND, PermanentError, WaitFailed, WaitOutcome
+from jobrunner.errors import (
+    BAD_ARGUMENT,
+    NOT_ALLOWED,
+    UNKNOWN_KIND,
+    Contradiction,
+    PermanentError,
+    WaitFailed,
+    WaitOutcome,
+)
 from jobrunner.payload.decoding import Decoder, Mismatch
 from jobrunner.settings import interval_text
 
@@ -73,7 +81,7 @@ class Wait:
             decoder.mismatches.append(str(mismatch))
         if decoder.mismatches:
             remedy = "`returns` or the signal" if any("signal" in each for each in self.items) else "`returns`"
-            raise PermanentError(f"wait {self.name!r}: {decoder.mismatches[0]}: correct {remedy}, and replay the job")
+            raise Contradiction(f"wait {self.name!r}: {decoder.mismatches[0]}: correct {remedy}, and replay the job")
         return result
 
 

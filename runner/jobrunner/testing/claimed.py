@@ -17,7 +17,7 @@ from jobrunner.execution.coroutines import running_loop
 from jobrunner.execution.fake_context import FakeContext
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, run_handler, write_failed
-from jobrunner.execution.steps import final_steps
+from jobrunner.execution.steps import outcome_steps
 from jobrunner.job import Context, Handler, Job
 from jobrunner.payload.decoding import load
 from jobrunner.payload.encoding import dump
@@ -125,7 +125,7 @@ class ClaimedCall:
         """Run the statements that end a job, and yield each answer."""
         attempt = self._attempt
         steps = {name: text for name, text in attempt.saved.items() if name not in self._jobs[0].steps}
-        steps |= final_steps(attempt.last_progress, outcome.result, outcome.traceback, outcome.committed_writes)
+        steps |= outcome_steps(attempt.last_progress, outcome)
         lease = f'"job_id":{claimed.job.id},"lease_no":{claimed.job.lease_no}'
         ending = {
             "id": claimed.job.id,

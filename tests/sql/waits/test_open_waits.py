@@ -23,7 +23,18 @@ from factories.jobs import (
     value,
     violations,
 )
-from factories.waits import CHILD, brief, finish_with, open_wait, resolve, resume, send, start_parent, wait
+from factories.waits import (
+    CHILD,
+    brief,
+    continue_job,
+    finish_with,
+    open_wait,
+    resolve,
+    resume,
+    send,
+    start_parent,
+    wait,
+)
 from runnerkit import eventually
 from sessions import background, is_blocked
 
@@ -37,13 +48,6 @@ def lease(claimed):
 
 def put(conn, content, key="review", **options):
     return value(conn, "select mdm.put_signal(%s, %s, %s)", key, Jsonb(content), Jsonb(options))
-
-
-def continue_job(conn, claimed, **successor):
-    with conn.transaction():
-        job_id = call(conn, "continue_job", **lease(claimed), job=Jsonb(successor))[0]["continue_job"]
-        finish(conn, claimed)
-    return job_id
 
 
 def test_one_call_opens_waits_of_all_sorts_for_several_tenants_or_none_at_all(conn, connect):

@@ -36,6 +36,15 @@ def finish_with(conn: Connection, child: dict[str, Any], result: Any) -> None:
     finish(conn, child)
 
 
+def continue_job(conn: Connection, claimed: dict[str, Any], **successor: Any) -> int:
+    """Finish a job, and return the ID of the job in which it continues."""
+    with conn.transaction():
+        query = "select mdm.continue_job(%s, %s, %s)"
+        job_id = value(conn, query, claimed["id"], claimed["lease_no"], Jsonb(successor))
+        finish(conn, claimed)
+    return int(job_id)
+
+
 def send(conn: Connection, key: str, content: Any = None, **options: Any) -> bool:
     return bool(call(conn, "send_signal", key=key, value=Jsonb(content), **options)[0]["send_signal"])
 

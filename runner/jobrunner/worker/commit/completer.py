@@ -25,7 +25,7 @@ from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, rea
 from jobrunner.db.session import Session
 from jobrunner.execution.outcome import DONE, DroppedResult, Outcome, Verdict, failed, released
 from jobrunner.execution.refusals import Refusals
-from jobrunner.execution.steps import final_steps
+from jobrunner.execution.steps import outcome_steps
 from jobrunner.logs import job_event
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Finish, Lease, Leases, keys
@@ -232,12 +232,12 @@ class Completer(Service):
 
 def _steps(lease: Lease, outcome: Outcome) -> str:
     """Return what is stored with an outcome, as the members of a JSON object."""
-    if lease.progress is None and outcome.traceback is None and outcome.waits is None:  # the usual case
+    if lease.progress is None and outcome.traceback is None and outcome.waits is None and not outcome.needs_repair:
         if outcome.result is None:
             return ""
         if not isinstance(outcome.result, DroppedResult):
             return f'"result":{outcome.result}'
-    steps = final_steps(lease.progress, outcome.result, outcome.traceback, outcome.committed_writes)
+    steps = outcome_steps(lease.progress, outcome)
     return ",".join(f'"{name}":{text}' for name, text in steps.items())
 
 

@@ -14,11 +14,14 @@ $$;
 comment on function mdm._first_job(bigint) is
   'Returns the job that began the workflow which a job continues, or else that job. Private.';
 
+-- The planner settings are pinned as in _newest_of_key.
 create or replace function mdm._latest_job(p_job_id bigint)
 returns bigint
 language plpgsql
 stable
 parallel safe
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   c_first_id constant bigint := mdm._first_job(p_job_id);
@@ -33,7 +36,8 @@ end
 $$;
 
 comment on function mdm._latest_job(bigint) is
-  'Returns the latest job in which the workflow of a job has continued, or else that job. Private.';
+  'Returns the latest job in which the workflow of a job has continued, or else that job. It may have been deleted. '
+  'Private.';
 
 create or replace function mdm._own_signal_key(p_job_id bigint, p_name text)
 returns text

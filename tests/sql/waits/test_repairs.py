@@ -1,0 +1,140 @@
+"""A job that has stopped for a repair is dead, but has not failed."""
+
+from __future__ import annotations
+
+import pytest
+from psycopg.types.json import Jsonb
+
+from factories.jobs import call, claim_one, enqueue, fail, make_kind, rows, status, stored, value, violations
+from factories.waits import CHILD, brief, finish_with, open_wait, resolve, resume, start_parent, wait
+
+
+def stop_for_repair(conn, kind="reindex"):
+    child = claim_one(conn, kind)
+    step = {"name": "jobrunner.needs_repair", "value": Jsonb(True)}
+    call(conn, "save_step", job_id=child["id"], lease_no=child["lease_no"], **step)
+    fail(conn, child, "does not fit", retryable=False)
+    return child["id"]
+
+
+def backdate(conn, job_id, by):
+    conn.execute("update mdm.aa_job set completed_at = completed_at - %s::interval where id = %s", (by, job_id))
+
+
+def reactions(conn):
+    found = rows(conn, "select payload -> 'dead' as dead from mdm.aa_job where job_kind = 'undo' order by id")
+    return [(each["dead"]["cause"], each["dead"].get("needs_repair")) for each in found]
+
+
+@pytest.mark.parametrize("until", ["all", "first", "failure"])
+def test_parent_waits_for_the_replay(conn, until):
+    open_wait(conn, start_parent(conn), CHILD, until=until)
+    child_id = stop_for_repair(conn)
+    call(conn, "_maintain_waits", limit=10)
+    assert resolve(conn) == 0
+    assert status(conn, child_id) == "dlq"
+    assert violations(conn) == {}
+    call(conn, "replay_job", job_id=child_id)
+    finish_with(conn, claim_one(conn), "shipped")
+    assert brief(resume(conn)[1]) == ["shipped"]
+
+
+def test_death_after_the_replay_is_a_failure(conn):
+    wait(conn, start_parent(conn), CHILD)
+    call(conn, "replay_job", job_id=stop_for_repair(conn))
+    fail(conn, claim_one(conn), retryable=False)
+    assert brief(resume(conn)[1]) == ["dlq"]
+
+
+@pytest.mark.parametrize(("action", "outcome"), {"stop": "failed", "cancel": "failed", "discard": "deleted"}.items())
+def test_giving_the_child_up_ends_the_wait(conn, action, outcome):
+    wait(conn, start_parent(conn), CHILD)
+    child_id = stop_for_repair(conn)
+    assert resolve(conn) == 0
+    call(conn, f"{action}_job", job_id=child_id)
+    assert brief(resume(conn)[1]) == [outcome]
+
+
+def test_wait_times_out_and_a_replay_of_the_parent_replays_the_child(conn):
+    wait(conn, start_parent(conn), CHILD, timeout="1 hour")
+    child_id = stop_for_repair(conn)
+    conn.execute("update mdm.aa_job_wait set deadline = clock_timestamp()")
+    parent, outcomes = resume(conn)
+    assert brief(outcomes) == ["timeout"]
+    fail(conn, parent, retryable=False)
+    call(conn, "replay_job", job_id=parent["id"])
+    assert status(conn, child_id) == "pending"
+
+
+def test_later_parent_of_a_shared_child_waits_too(conn):
+    enqueue(conn, idempotency_key="base")
+    stop_for_repair(conn)
+    wait(conn, start_parent(conn), {**CHILD, "idempotency_key": "base"})
+    assert resolve(conn) == 0
+
+
+def test_cancelling_the_parent_cancels_the_child(conn):
+    parent = start_parent(conn)
+    wait(conn, parent, CHILD)
+    child_id = stop_for_repair(conn)
+    assert value(conn, "select mdm.count_affected_children('stop', %s)", [parent["id"]]) == 1
+    call(conn, "stop_job", job_id=parent["id"])
+    assert status(conn, child_id) == "failed"
+
+
+def test_batch_counts_it_as_dead(conn):
+    make_kind(conn, "callback")
+    call(conn, "enqueue_batch", jobs=Jsonb([CHILD]), then=Jsonb({"job_kind": "callback"}))
+    stop_for_repair(conn)
+    resolve(conn)
+    assert claim_one(conn, "callback")["payload"]["batch"]["dlq"] == 1
+
+
+def test_retention_keeps_it_only_while_a_parent_waits(conn):
+    wait(conn, start_parent(conn), {"job_kind": make_kind(conn, "part", retention_dlq="1 day")}, timeout="1 hour")
+    child_id = stop_for_repair(conn, "part")
+    backdate(conn, child_id, "2 days")
+    call(conn, "purge_jobs")
+    assert status(conn, child_id) == "dlq"
+    conn.execute("update mdm.aa_job_wait set deadline = clock_timestamp()")
+    assert resolve(conn) == 1
+    call(conn, "purge_jobs")
+    assert stored(conn, child_id) is None
+
+
+@pytest.mark.parametrize("action", ["stop_job", "discard_job", "discard_jobs"])
+def test_reaction_is_told_and_another_follows_when_the_job_is_given_up(conn, action):
+    enqueue(conn, make_kind(conn, "order", on_death=make_kind(conn, "undo"), react_to_cancel=True))
+    job_id = stop_for_repair(conn, "order")
+    assert reactions(conn) == [("error", True)]
+    arguments = {"filter": Jsonb({"all": True}), "dry_run": False} if action == "discard_jobs" else {"job_id": job_id}
+    call(conn, action, **arguments)
+    assert reactions(conn) == [("error", True), ("cancelled", None)]
+
+
+def test_operator_is_led_to_the_child(conn, connect):
+    monitor, parent = connect(role="mdm_monitor"), start_parent(conn)
+    wait(conn, parent, CHILD, CHILD)
+    child_id = stop_for_repair(conn)
+    finish_with(conn, claim_one(conn), None)
+    [reason, *_] = call(monitor, "explain_job", job_id=parent["id"])
+    assert f"job {child_id} has stopped for a repair" in reason["detail"]
+    assert call(monitor, "explain_job", job_id=child_id)[0]["detail"] == "stopped for a repair: does not fit"
+    assert call(monitor, "job_workflow", job_id=child_id)[1]["counts"] == {"dlq": 1, "done": 1}
+
+    query = "select subject, job_id, warning from mdm.v_job_checks where cause = 'dead job'"
+    assert rows(monitor, query) == []
+    backdate(conn, child_id, "1 hour")
+    [warning] = rows(monitor, query)
+    assert (warning["subject"], warning["job_id"]) == ("parent", child_id)
+    assert f"jobrunner dlq replay {child_id}" in warning["warning"]
+
+
+def test_warning_about_jobs_behind_the_parent_names_the_child(conn):
+    make_kind(conn, "parent", strict_order=True)
+    wait(conn, start_parent(conn, lock_key="a"), CHILD)
+    child_id = stop_for_repair(conn)
+    enqueue(conn, "parent", lock_key="a", available_at="2000-01-01Z")
+    conn.execute("update mdm.aa_job set created_at = '2000-01-01Z'")
+    [warning] = rows(conn, "select warning from mdm.v_job_checks where cause = 'dead job'")
+    assert f"job {child_id} has stopped for a repair" in warning["warning"]
