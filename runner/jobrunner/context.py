@@ -149,7 +149,11 @@ class Context(Protocol):
                 ctx.finish(session)
         """
 
-    def step(self, name: str, function: Callable[[], object]) -> Any:
+    @overload
+    def step(self, name: str, function: Callable[[], object], *, returns: type[T]) -> T: ...
+    @overload
+    def step(self, name: str, function: Callable[[], object], *, returns: Any = None) -> Any: ...
+    def step(self, name: str, function: Callable[[], object], *, returns: Any = None) -> Any:
         """Call a function and save its result as JSON. Later attempts return the saved result instead of calling it.
 
         In an async handler, write `await ctx.step(...)`; the function may then be async too. If the handler catches
@@ -159,10 +163,11 @@ class Context(Protocol):
             name: Identifies the step within the job. In a loop, use a different name for each item. It has 1 to 200
                 bytes, is not `progress`, `result` or `traceback`, and does not begin with "attempt ".
             function: Called without arguments.
+            returns: The type of the result, which is restored as an argument is. By default it is plain JSON.
 
         Raises:
-            PermanentError: The name is invalid, and the function was not called. Or its result is not JSON, or is
-                larger than 64 KiB.
+            PermanentError: The name is invalid, and the function was not called. Or its result is not JSON, is
+                larger than 64 KiB, or does not fit `returns`.
             RuntimeError: `connection()` or a chunk is open.
 
         Example:
@@ -225,7 +230,8 @@ class Context(Protocol):
 
         The first call with a name enqueues the jobs and ends this run; the statements of `write()` commit with it.
         **The handler then starts again from the top,** and the same call returns. Put outside effects in `step()`.
-        In an async handler, await the call.
+        In an async handler, await the call. If an earlier wait has left a job unfinished, pass the same object to
+        join that job.
 
         Args:
             name: Identifies the wait within the job, in 1 to 200 bytes. In a loop, use a different name each time.
@@ -319,7 +325,11 @@ class AsyncContext(Context, Protocol):
             receipt = await ctx.wait("charge", charge.new(order_id), returns=Receipt)
     """
 
-    def step(self, name: str, function: Callable[[], object]) -> Coroutine[Any, Any, Any]:
+    @overload  # type: ignore[override]
+    def step(self, name: str, function: Callable[[], object], *, returns: type[T]) -> Coroutine[Any, Any, T]: ...
+    @overload
+    def step(self, name: str, function: Callable[[], object], *, returns: Any = None) -> Coroutine[Any, Any, Any]: ...
+    def step(self, name: str, function: Callable[[], object], *, returns: Any = None) -> Any:
         """Return a coroutine for `Context.step`."""
 
     @overload  # type: ignore[override]

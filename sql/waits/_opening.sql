@@ -118,6 +118,51 @@ $$;
 comment on function mdm._enqueue_children(jsonb, mdm.aa_job_wait_item[], uuid) is
   'Enqueues a JSON array of jobs, each as the item of a wait that p_items has for it. Private.';
 
+-- The children are locked before their items are read, so that neither a purge nor a successor misses the new items. If
+-- a successor was first, the old item has moved, and that job is locked too.
+create or replace function mdm._join_children(p_joins jsonb, p_items mdm.aa_job_wait_item[])
+returns void
+language plpgsql
+as $$
+declare
+  v_found record;
+  v_locked_ids bigint[];
+begin
+  loop
+    select array_agg(i.child_id order by n.ord) as child_ids,
+      array_agg((n.job_id, n.wait_no, n.place, n.tenant_id, i.child_id, null, i.outcome, i.ended_at)
+        ::mdm.aa_job_wait_item) as items,
+      min(n.joins::text) filter (where i.child_id is null) as unknown
+    into v_found
+    from rows from (unnest(p_items), jsonb_array_elements(p_joins)) with ordinality
+      n (job_id, wait_no, place, tenant_id, child_id, signal, outcome, ended_at, joins, ord)
+    left join lateral (
+      select w.wait_no from mdm.aa_job_wait w where w.job_id = n.job_id and w.name = n.joins ->> 'wait' offset 0) e
+      on true
+    left join lateral (
+      select a.child_id, a.outcome, a.ended_at
+      from mdm.aa_job_wait_item a
+      where (a.job_id, a.wait_no) = (n.job_id, e.wait_no)
+        and a.place = case when n.joins ->> 'index' ~ '^[0-9]{1,6}$' then (n.joins ->> 'index')::int + 1 end
+      offset 0) i on true;
+    if v_found.unknown is not null then
+      perform mdm._raise('MJ005', format('an element joins %s, which is no job of an earlier wait', v_found.unknown),
+        null, 'Pass "joins": {"wait": "its name", "index": 0}, where the first element has the index 0.');
+    end if;
+    exit when v_found.child_ids = v_locked_ids;
+    v_locked_ids := v_found.child_ids;
+    perform from mdm.aa_job j where j.id = any (v_locked_ids) order by j.id for key share;
+  end loop;
+  insert into mdm.aa_job_wait_item select * from unnest(v_found.items);
+  -- They may have ended already.
+  perform mdm._request_check(w.job_id, w.tenant_id, clock_timestamp())
+  from (select distinct i.job_id, i.tenant_id from unnest(p_items) i) w;
+end
+$$;
+
+comment on function mdm._join_children(jsonb, mdm.aa_job_wait_item[]) is
+  'Saves new items for the jobs of earlier waits. The JSON array p_joins names the earlier item of each. Private.';
+
 -- An empty wait is over at once. It is saved all the same, so that a later run cannot find something to wait for there.
 create or replace function mdm._insert_waits(p_requests mdm._wait_request[], p_actor_principal_id uuid)
 returns void
@@ -142,7 +187,9 @@ begin
       = ('open', null, excluded.opened_at, excluded.deadline, coalesce(excluded.note, w.note))),
   -- After a replay, most items are there already.
   missing as materialized (
-    select r.job_id, r.wait_no, e.place::int, r.tenant_id, e.item, e.item ?| '{signal,sleep,sleep_until}' as is_passive
+    select r.job_id, r.wait_no, e.place::int, r.tenant_id, e.item, e.item ?| '{signal,sleep,sleep_until}' as is_passive,
+      -- What a replay finds missing cannot be joined any more.
+      e.item ? 'joins' and r.old_state is null as is_joining
     from request r
     cross join lateral jsonb_array_elements(r.items) with ordinality e (item, place)
     where r.old_state is null or (
@@ -167,12 +214,18 @@ begin
       d (due_at)
     where d.due_at is not null
     returning 1)
-  select jsonb_agg(m.item || jsonb_strip_nulls(jsonb_build_object('tenant_id', m.tenant_id))) as jobs,
-    array_agg((m.job_id, m.wait_no, m.place, m.tenant_id, null, null, null, null)::mdm.aa_job_wait_item) as items,
-    bool_or(m.item ? 'lock_key') as has_lock_key,
+  select
+    jsonb_agg(m.item - 'joins' || jsonb_strip_nulls(jsonb_build_object('tenant_id', m.tenant_id)))
+      filter (where not m.is_joining) as jobs,
+    array_agg(n.item) filter (where not m.is_joining) as items,
+    jsonb_agg(m.item -> 'joins') filter (where m.is_joining) as joins,
+    array_agg(n.item) filter (where m.is_joining) as joining_items,
+    bool_or(m.item ? 'lock_key' and not m.is_joining) as has_lock_key,
     exists (select from event) as has_event
   into v_new
   from missing m
+  cross join lateral (
+    select (m.job_id, m.wait_no, m.place, m.tenant_id, null, null, null, null)::mdm.aa_job_wait_item as item) n
   where not m.is_passive;
 
   if v_new.has_event then
@@ -183,6 +236,9 @@ begin
     from (select unnest(v_new.items) as item, jsonb_array_elements(v_new.jobs) as job) c
     where c.job ? 'lock_key'
     group by (c.item).job_id;
+  end if;
+  if v_new.joins is not null then
+    perform mdm._join_children(v_new.joins, v_new.joining_items);
   end if;
   if v_new.jobs is not null then
     perform mdm._enqueue_children(v_new.jobs, v_new.items, p_actor_principal_id);

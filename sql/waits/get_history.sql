@@ -19,9 +19,10 @@ begin
   -- Unlike check_lease this takes no lock, and so has nothing to commit.
   select json_build_object(
     'steps', (
-      select json_object_agg(s.name, mdm._step_text(s.value, s.value_text))
+      select json_object_agg(s.name, mdm._step_text(s.value, s.value_text) order by s.saved_at)
       from (
-        select o.name, o.value, o.value_text, sum(pg_column_size(o.value)) over (rows unbounded preceding) as bytes
+        select o.name, o.value, o.value_text, o.saved_at,
+          sum(pg_column_size(o.value)) over (rows unbounded preceding) as bytes
         from mdm.aa_job_step o
         where o.job_id = p_job_id
           and ((z.is_wanted and mdm._is_handler_step(o.name)) or o.name = 'jobrunner.committed_writes') is true) s
@@ -57,7 +58,8 @@ $$;
 
 comment on function mdm.get_history(bigint, bigint, jsonb) is
   'Returns what the earlier runs of a running job have saved: {"steps": {name: value}, "waits": [[name, size, '
-  'outcomes, note]]}. Values and outcomes are JSON texts, and outcomes is null for a wait that a replay repeats. '
+  'outcomes, note]]}, each in the order of saving. Values and outcomes are JSON texts, and outcomes is null for a '
+  'wait that a replay repeats. '
   'Steps beyond 16 MiB are left out: read those with save_step_text. With the option {"brief": true}, which suits the '
   'statement that claims the job, waits is null and steps is incomplete unless the whole history is small. Raises '
   'MJ001 if the lease is lost.';

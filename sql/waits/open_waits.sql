@@ -46,7 +46,8 @@ comment on function mdm.open_waits(jsonb, uuid) is
   'Makes many running jobs wait, all or none, as the first call of wait_for_jobs does. p_waits is an array of objects '
   'with job_id, lease_no, name, jobs and optionally timeout, until and note. until is all, first (the first item to '
   'end decides) or failure (all, or the first that ends badly); the items that were not waited for get the status '
-  'pending. With first, one item may be a sleep. get_history returns the note. A job may have empty waits before the '
+  'pending. With first, one item may be a sleep. A job with "joins": {"wait": name, "index": 0} is not enqueued, but '
+  'stands for that job of an earlier wait. get_history returns the note. A job may have empty waits before the '
   'one that suspends it. Errors: MJ001 a lease is lost; MJ003 unknown or disabled kind; MJ005 as for wait_for_jobs, '
   'or a wait has ended, or one with first or failure has more than 1,000 elements; MJ007 the login is bound to other '
   'tenants.';

@@ -190,8 +190,8 @@ def test_error_that_cannot_be_raised_again_stops_the_run_until_the_code_is_repai
         (lambda new, run: [new(dict(sorted({"a": 1, "b": 2}.items(), reverse=bool(run))))], True),
         (lambda new, run: [new(name, place) for place, name in enumerate(["ab", "cb"][run])], False),
         (lambda new, run: [new(["a", "b"][run])], False),
-        (lambda new, run: [Signal(key) for key in ["ab", "ba"][run]], False),
-        (lambda new, run: [[Signal("a"), new()], [new(), Signal("a")]][run], False),
+        (lambda new, run: [Signal(key) for key in ["ab", "ac"][run]], False),
+        (lambda new, run: [[Signal("a"), new()], [new(), Signal("a")]][run], True),
     ],
     ids=["single", "new token", "new argument", "key order", "one replaced", "list of one", "signals", "sorts"],
 )

@@ -125,6 +125,7 @@ def workflow(ctx: Context) -> None:
     assert_type(ctx.wait("all", [ship_order.new(7)], until="failure", returns=Visit), list[Visit])
     assert_type(ctx.wait("any", [Signal("go"), timedelta(1)], until="first", returns=Visit), tuple[int, Visit | None])
     assert_type(ctx.wait("any", [ship_order.new(7), Signal("go")], until="first"), tuple[int, Any])
+    assert_type(ctx.step("visit", dict, returns=Visit), Visit)
     ctx.wait("mixed", [ship_order.new(7), Signal("go")], timeout="1d")
     ctx.sleep("nap", datetime.now(UTC))
     ctx.wait("all", [Signal("go")], until="last")  # wrong
@@ -135,6 +136,7 @@ def workflow(ctx: Context) -> None:
 async def workflow_async(ctx: AsyncContext, order_id: int) -> None:
     assert_type(await ctx.wait("one", ship_order.new(7), returns=Visit), Visit)
     assert_type(await ctx.wait("all", [ship_order.new(7)], returns=Visit), list[Visit])
+    assert_type(await ctx.step("visit", dict, returns=Visit), Visit)
     ctx.continue_with(workflow_async.new(order_id=8))
     workflow_async.new(order_id="8")  # wrong
     ctx.wait("approval", Signal("go"))  # wrong

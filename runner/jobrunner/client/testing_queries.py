@@ -34,12 +34,37 @@ SKIP_DELAYS: Final = """
     from (
       select p.id, p.job_kind,
         p.available_at > statement_timestamp() and p.available_at < '9999-12-30 00:00+00' or exists (
-          select from mdm.aa_job_wait w where w.job_id = p.id and w.state = 'open' and mdm._is_sleep(w)) as is_delayed
-      from mdm.aa_job p
-      where p.job_kind in (select jsonb_array_elements_text(cast(cast({} as text) as jsonb)))
-        and p.status = 'pending'
+          select
+          from mdm.aa_job_wait w
+          where w.job_id = p.id
+            and w.state = 'open'
+            and mdm._is_sleep(w)
+            and not (a.stops_at_signals and exists (
+              select
+              from mdm.aa_job_wait_item i
+              where i.job_id = w.job_id and i.wait_no = w.wait_no and i.signal is not null))) as is_delayed
+      from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (kinds text[], stops_at_signals boolean)
+      join mdm.aa_job p on p.job_kind = any (a.kinds)
+      where p.status = 'pending'
       order by p.available_at, p.id
       offset 0) j"""
+# Ends the sleep or timeout of the oldest open wait with a name. The next claim closes that wait.
+END_WAIT: Final = """
+    with ended as (
+      update mdm.aa_job_wait w
+      set deadline = least(w.deadline, clock_timestamp())
+      from (
+        select o.job_id, o.wait_no, o.deadline, j.tenant_id
+        from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (kinds text[], name text)
+        join mdm.aa_job_wait o on o.name = a.name and o.state = 'open' and o.deadline is not null
+        join mdm.aa_job j on j.id = o.job_id and j.job_kind = any (a.kinds)
+        order by o.job_id
+        limit 1) f
+      where w.job_id = f.job_id and w.wait_no = f.wait_no
+      returning f.job_id, f.tenant_id, f.deadline)
+    select concat(mdm._drop_deadlines(array[e.job_id], array[e.deadline]),
+      mdm._request_check(e.job_id, e.tenant_id, clock_timestamp()))
+    from ended e"""
 # The due jobs that an enqueue or its transaction has left pending, and a transaction that holds any limit or lock key.
 LEFT_BEHIND: Final = """
     select json_build_array(j.id, j.job_kind, (

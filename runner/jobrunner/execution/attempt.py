@@ -167,8 +167,8 @@ class Attempt(ABC):
         self._early_result = encode_result(result, self.logger)
         return self._finish_in(session, self._early_result)
 
-    def step(self, name: str, function: Callable[[], object]) -> Any:
-        return self.run_step(name, function, in_coroutine=False)
+    def step(self, name: str, function: Callable[[], object], *, returns: Any = None) -> Any:
+        return self.run_step(name, function, returns, in_coroutine=False)
 
     def wait(
         self, name: str, awaited: object, *, timeout: object = None, until: str = "all", returns: Any = None
@@ -197,7 +197,7 @@ class Attempt(ABC):
 
     # -- for the executor
 
-    def run_step(self, name: str, function: Callable[[], object], *, in_coroutine: bool) -> Any:
+    def run_step(self, name: str, function: Callable[[], object], returns: Any, *, in_coroutine: bool) -> Any:
         with self._thread_lock():
             if self._steps is None:
                 blocks = None if self.outer_blocks is None else AtomicBlocks(self.outer_blocks)
@@ -209,7 +209,7 @@ class Attempt(ABC):
             self._refuse_forgotten(await self._get_unawaited().start(pending))
             self._require_no_transaction("step()")
             await self._complete_history_async()
-            return await steps.run_async(call, function, self._checked_store_async)
+            return await steps.run_async(call, function, self._checked_store_async, returns)
 
         if in_coroutine or self._is_on_event_loop or iscoroutinefunction(function):
             return run(self._get_unawaited().add(call.name, is_wait=False))
@@ -217,7 +217,7 @@ class Attempt(ABC):
         if self._unawaited is not None:
             self._refuse_forgotten(self._unawaited.forgotten_wait())
         self._complete_history()
-        return steps.run(call, function, self._checked_store)
+        return steps.run(call, function, self._checked_store, returns)
 
     def run_wait(self, wait: Wait, *, in_coroutine: bool) -> Any:
         """Running steps of other tasks and threads end first. One that is not saved yet would run again."""

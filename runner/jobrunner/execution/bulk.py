@@ -121,7 +121,7 @@ class BulkCall:
     def finish(self, session: Any, result: object = None) -> NoReturn:
         _refuse("finish()")
 
-    def step(self, name: str, function: object) -> NoReturn:
+    def step(self, name: str, function: object, **options: object) -> NoReturn:
         _refuse("step()")
 
     def wait(self, name: str, awaited: object, **options: object) -> NoReturn:

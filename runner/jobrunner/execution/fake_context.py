@@ -67,9 +67,9 @@ class FakeContext:
         """Run a chunk in a savepoint of the test's transaction."""
         return self._attempt().chunk()
 
-    def step(self, name: str, function: Callable[[], object]) -> Any:
+    def step(self, name: str, function: Callable[[], object], *, returns: Any = None) -> Any:
         """Call the function, and return its result as JSON would. In an async handler, await the call."""
-        return self._attempt().run_step(name, function, in_coroutine=_is_in_coroutine(sys._getframe(1)))
+        return self._attempt().run_step(name, function, returns, in_coroutine=_is_in_coroutine(sys._getframe(1)))
 
     def wait(self, name: str, awaited: Any, *, timeout: Any = None, until: str = "all", returns: Any = None) -> Any:
         """Call the handlers of the jobs, and look up the signals. In an async handler, await the call."""

@@ -10,7 +10,8 @@ import re
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from jobrunner.execution.waits import Item, Saved, Wait, is_sleep
+from jobrunner.execution.list_items import NoMatch, match_items, save_items
+from jobrunner.execution.waits import Item, Saved, Wait, sort_of
 from jobrunner.payload.encoding import SCALARS, dump
 
 if TYPE_CHECKING:  # it imports psycopg, which an application with another driver may lack
@@ -42,32 +43,64 @@ def label_of(statement: Statement) -> str:
 
 
 def fingerprint_of(wait: Wait) -> Fingerprint:
-    """The name of a wait identifies a single job, as it does a step. Only its arguments identify a job in a list."""
+    """The name of a wait identifies a single job, as it does a step. Only its fields identify a job in a list."""
     if not wait.is_list:
-        return {"sort": _sort(wait.items[0])}
+        return {"sort": sort_of(wait.items[0])}
+    return {"sort": _sort_of(wait), "fields": save_items(wait.items), **_positional(wait)}
+
+
+def match_wait(wait: Wait, size: int, saved: Fingerprint | None, outcomes: list[Saved] | None) -> list[int] | None:
+    """Return the place of each item in the wait that was saved under this name, or None if each has kept its own.
+
+    Raises NoMatch. Version 0.4.0 saved no fingerprint.
+    """
+    if saved is not None and saved["sort"] != _sort_of(wait):
+        raise NoMatch(f"was for {_describe(saved['sort'])}, and is now for {_describe(_sort_of(wait))}")
+    if size != len(wait.items):
+        raise NoMatch(f"was for {size} items, and is now for {len(wait.items)}")
+    if saved is None:
+        if not (wait.until == "all" and all(map(_fits, wait.items, outcomes or ()))):
+            raise NoMatch("was for something of another sort")
+    elif "fields" in saved:
+        return match_items(saved["fields"], wait.items)
+    elif wait.is_list:
+        _check_positional(wait, saved)
+    return None
+
+
+def _sort_of(wait: Wait) -> str:
+    return f"list {wait.until}" if wait.is_list else sort_of(wait.items[0])
+
+
+def _describe(sort: str) -> str:
+    return SORTS.get(sort) or f"a job of kind {sort.removeprefix('job ')}"
+
+
+def _fits(item: Item, outcome: Saved) -> bool:
+    return ("job_kind" in item, "signal" in item) == ("job_id" in outcome, "signal" in outcome)
+
+
+def _digest(text: str) -> str:
+    return blake2b(text.encode(errors="surrogatepass"), digest_size=6).hexdigest()
+
+
+# -- version 0.5.0 knew an item only by its position. Its runners need this form, and its waits have no other.
+
+
+def _positional(wait: Wait) -> Fingerprint:
     arguments = {
         name: [_digest(repr(values)), *map(_digest, list(values.values())[:SAMPLES])]
         for name, values in _arguments(wait).items()
     }
-    return {"sort": _sort_of(wait), "items": _digest(repr([*map(_sort, wait.items)])), "arguments": arguments}
+    return {"items": _digest(repr([*map(sort_of, wait.items)])), "arguments": arguments}
 
 
-def find_change(wait: Wait, size: int, saved: Fingerprint | None, outcomes: list[Saved] | None) -> str | None:
-    """Say how a wait differs from the one that was saved under its name. Version 0.4.0 saved no fingerprint."""
-    if saved is not None and saved["sort"] != _sort_of(wait):
-        return f"was for {_describe(saved['sort'])}, and is now for {_describe(_sort_of(wait))}"
-    if size != len(wait.items):
-        return f"was for {size} items, and is now for {len(wait.items)}"
-    if saved is None:
-        is_same = wait.until == "all" and all(map(_fits, wait.items, outcomes or ()))
-        return None if is_same else "was for something of another sort"
-    if not wait.is_list:
-        return None
-    now = fingerprint_of(wait)
+def _check_positional(wait: Wait, saved: Fingerprint) -> None:
+    now = _positional(wait)
     if now["items"] != saved["items"]:
-        return "has other kinds of jobs in its list, or has them in another order"
-    name = _changed_argument(wait, saved["arguments"], now["arguments"])
-    return name and f"has another list, or has it in another order: {name} has other values"
+        raise NoMatch("has other kinds of jobs in its list, or has them in another order")
+    if name := _changed_argument(wait, saved["arguments"], now["arguments"]):
+        raise NoMatch(f"has another list, or has it in another order: {name} has other values")
 
 
 def _changed_argument(wait: Wait, saved: dict[str, list[str]], now: dict[str, list[str]]) -> str | None:
@@ -105,23 +138,3 @@ def _arguments(wait: Wait) -> dict[str, dict[int, str]]:
 def _canonical(value: object) -> str:
     plain = value if type(value) in SCALARS else json.loads(dump(value))
     return repr(plain) if type(plain) in SCALARS else json.dumps(plain, sort_keys=True)
-
-
-def _sort_of(wait: Wait) -> str:
-    return f"list {wait.until}" if wait.is_list else _sort(wait.items[0])
-
-
-def _sort(item: Item) -> str:
-    return f"job {item['job_kind']}" if "job_kind" in item else "sleep" if is_sleep(item) else "signal"
-
-
-def _describe(sort: str) -> str:
-    return SORTS.get(sort) or f"a job of kind {sort.removeprefix('job ')}"
-
-
-def _fits(item: Item, outcome: Saved) -> bool:
-    return ("job_kind" in item, "signal" in item) == ("job_id" in outcome, "signal" in outcome)
-
-
-def _digest(text: str) -> str:
-    return blake2b(text.encode(errors="surrogatepass"), digest_size=6).hexdigest()

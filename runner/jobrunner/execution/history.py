@@ -5,24 +5,30 @@ asks for anything else. What a run adds to the history commits with its wait:
 
 - The value of a step is known by its name. It is the exception, and is saved at once.
 - An error that the handler has caught from a step is known by that name and the number of the call.
-- A wait is known by its name, and checked against its fingerprint.
+- Steps that have raced end in the same order.
+- A wait is known by its name, and checked against its fingerprint. An item of its list is known by its fields.
+- A job that a wait has left unfinished is known by the object that describes it, so that a later wait joins it.
 - A write is known by the wait that follows it, and its place before that.
 
-Errors, fingerprints and the digests of writes are in the wait's note. The number of writes is in `COMMITTED_WRITES`.
+Errors, the order of steps, fingerprints and the digests of writes are in the wait's note. The number of writes is in
+`COMMITTED_WRITES`.
 """
 
 from __future__ import annotations
 
 import json
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from jobrunner.errors import Contradiction, PermanentError
-from jobrunner.execution.fingerprints import digest_of, find_change, fingerprint_of, label_of
+from jobrunner.execution.fingerprints import digest_of, fingerprint_of, label_of, match_wait
+from jobrunner.execution.list_items import NoMatch
 from jobrunner.execution.outcome import Suspended
 from jobrunner.execution.saved_errors import CannotRebuild, save_error
-from jobrunner.execution.waits import Saved, Wait
+from jobrunner.execution.step_order import StepCall, StepOrder
+from jobrunner.execution.waits import JOINS, Item, Saved, Wait
 from jobrunner.job import COMMITTED_WRITES
 from jobrunner.payload.encoding import dump
 
@@ -40,11 +46,12 @@ class SavedWait(NamedTuple):
     note: dict[str, Any]
 
 
-class StepCall(NamedTuple):
-    """One call of `ctx.step`. A loop that tries a step again makes several with the same name."""
+class Unfinished(NamedTuple):
+    """The jobs of one object from `new` that waits have left unfinished, each with its wait and place."""
 
-    name: str
-    number: int
+    item: Item  # keeps its id() from being reused
+    text: str  # an object that has been changed describes other work
+    jobs: deque[dict[str, Any]]
 
 
 class History:
@@ -52,11 +59,13 @@ class History:
 
     Attributes:
         steps: The JSON texts of saved steps. A very long history lacks some.
+        order: That in which steps end.
         is_loaded: False until the waits are known.
     """
 
     def __init__(self, text: str | None, *, is_first_run: bool) -> None:
         self.steps: dict[str, str] = {}
+        self.order = StepOrder()
         self.is_loaded = is_first_run
         self._waits: dict[str, SavedWait] = {}
         self._errors: dict[StepCall, str] = {}
@@ -65,6 +74,7 @@ class History:
         self._failures: list[tuple[StepCall, BaseException, float]] = []
         self._handled = 0  # how many of those the handler has gone on after
         self._passed: set[str] = set()
+        self._unfinished: dict[int, Unfinished] = {}  # by id()
         self._new_waits: list[Wait] = []
         self._new_errors: list[tuple[BaseException, list[Any]]] = []
         self._new_writes: list[list[str]] = []
@@ -83,6 +93,8 @@ class History:
             self._waits[name] = SavedWait(number, size, outcomes, note if isinstance(note, dict) else {})
             for step, call, error in self._waits[name].note.get("errors", ()):
                 self._errors[StepCall(step, call)] = error
+        ends = [end for wait in self._waits.values() for end in wait.note.get("order", ())]
+        self.order.load([name for name in self.steps if name != COMMITTED_WRITES], ends)
         self.is_loaded = saved["waits"] is not None
 
     # -- steps
@@ -125,16 +137,38 @@ class History:
         self._passed.add(name)
 
     def outcomes(self, wait: Wait) -> list[Saved] | None:
-        """Return the outcomes of a wait. None means that the run has to end here."""
+        """Return the outcomes of a wait in the present order of its items. None means that the run has to end here."""
+        items = [*map(self._joining, wait.items)] if self._unfinished else wait.items
         saved = self._waits.get(wait.name)
-        outcomes: list[Saved] | None = None
-        if saved is not None:
-            outcomes = None if saved.outcomes is None else json.loads(saved.outcomes)
-            if change := find_change(wait, saved.size, saved.note.get("wait"), outcomes):
-                raise Contradiction(f"wait {wait.name!r} {change}", "changed that wait")
-        if outcomes is None:
-            self._new_waits.append(wait)
-        return outcomes if wait.items else []
+        if saved is None:
+            self._new_waits.append(replace(wait, items=items))
+            return None if items else []
+        outcomes: list[Saved] | None = None if saved.outcomes is None else json.loads(saved.outcomes)
+        try:
+            places = match_wait(wait, saved.size, saved.note.get("wait"), outcomes) or range(saved.size)
+        except NoMatch as change:
+            raise Contradiction(f"wait {wait.name!r} {change}", "changed that wait") from None
+        if outcomes is None:  # a replay repeats it, and the database knows its items by their saved places
+            by_place = dict(zip(places, wait.items, strict=True))
+            self._new_waits.append(replace(wait, items=[by_place[place] for place in range(saved.size)]))
+            return None
+        for item, place in zip(wait.items, places, strict=True):
+            if outcomes[place]["status"] in ("pending", "timeout") and "job_kind" in item:
+                self._leave_unfinished(item, wait.name, place)
+        return [outcomes[place] for place in places]
+
+    def _leave_unfinished(self, item: Item, wait_name: str, place: int) -> None:
+        text = dump(dict(item))
+        if id(item) not in self._unfinished or self._unfinished[id(item)].text != text:
+            self._unfinished[id(item)] = Unfinished(item, text, deque())
+        self._unfinished[id(item)].jobs.append({"wait": wait_name, "index": place})
+
+    def _joining(self, item: Item) -> Item:
+        """Return the element for mdm.open_waits. Each unfinished job is joined by one item."""
+        unfinished = self._unfinished.get(id(item))
+        if unfinished is None or not unfinished.jobs or unfinished.text != dump(dict(item)):
+            return item
+        return {**item, JOINS: unfinished.jobs.popleft()}
 
     def encode_waits(self) -> list[str]:
         """Describe the waits that this run has begun. All but the last were empty, and so have returned at once."""
@@ -143,6 +177,8 @@ class History:
             notes[-1] |= repeated.note
         if self._new_errors:
             notes[-1]["errors"] = [*notes[-1].get("errors", ()), *(saved for _, saved in self._new_errors)]
+        if ends := self.order.to_record():
+            notes[-1]["order"] = [*notes[-1].get("order", ()), *ends]
         if self._new_writes:
             notes[-1]["writes"] = self._new_writes
         return [*map(_request, self._new_waits, notes)]

@@ -1,7 +1,8 @@
 """Saves an exception as JSON, and builds it again in a later run of its handler.
 
 Nothing is pickled, and no constructor of the exception's own runs. An attribute that has no JSON form, such as an HTTP
-response, becomes a placeholder, which stops the run if the handler uses it. Later releases read this form.
+response, becomes a placeholder. That has the object's numbers and a few harmless fields, and stops the run if the
+handler uses anything else. Later releases read this form.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from itertools import chain
+from pathlib import Path, PurePosixPath, PureWindowsPath
 from types import FrameType, MemberDescriptorType
 from typing import Any, Final, NoReturn
 from uuid import UUID
@@ -24,18 +26,31 @@ from jobrunner.payload.encoding import SCALARS
 
 VALUE_CHARACTERS: Final = 65536  # of one attribute, and of the message
 MAX_DEPTH: Final = 12
-STAND_IN: Final = "_is_stand_in"  # marks a subclass that only supplies the message
+STAND_IN: Final = "_is_stand_in"  # marks a subclass that only supplies the message or properties
 # By tag, a type with the functions that write and read its text.
 TEXTS: Final[dict[str, tuple[type, Callable[[Any], str], Callable[[str], Any]]]] = {
     "bytes": (bytes, bytes.hex, bytes.fromhex),
     "decimal": (Decimal, str, Decimal),
     "uuid": (UUID, str, UUID),
+    "path": (type(Path()), str, Path),
+    "posix_path": (PurePosixPath, str, PurePosixPath),
+    "windows_path": (PureWindowsPath, str, PureWindowsPath),
     "datetime": (datetime, datetime.isoformat, datetime.fromisoformat),
     "date": (date, date.isoformat, date.fromisoformat),
     "time": (time, time.isoformat, time.fromisoformat),
     "timedelta": (timedelta, lambda span: str(span // span.resolution), lambda text: timedelta(microseconds=int(text))),
 }
 COLLECTIONS: Final[dict[str, type]] = {each.__name__: each for each in (list, tuple, set, frozenset)}
+# Of an object, only these texts are saved and only these properties are read: others may hold secrets, or do I/O.
+HARMLESS_FIELDS: Final = (
+    *("status_code", "status", "code", "reason", "reason_phrase", "method", "ok"),
+    *("is_success", "is_redirect", "is_error", "is_client_error", "is_server_error"),
+    *("sqlstate", "severity", "schema_name", "table_name", "column_name", "datatype_name", "constraint_name"),
+)
+FIELD_CHARACTERS: Final = 200
+TRUTH: Final = "__bool__"  # among an object's fields
+DIAGNOSTICS: Final = "diag"  # psycopg computes it from a result in the driver's memory
+LOGGERS: Final = ("logging", "sentry_sdk")  # what they make of a placeholder cannot reach the handler
 
 Stop = Callable[[str], NoReturn]  # ends the run, for a reason
 
@@ -92,7 +107,15 @@ def _save_exception(error: BaseException, depth: int) -> dict[str, Any]:
         "args": [_save_limited(each, depth) for each in error.args],
         "attributes": {name: _save_limited(each, depth) for name, each in attributes.items()},
         "cause": _save_limited(error.__cause__, depth + MAX_DEPTH // 4),
+        "properties": _save_properties(error),
     }
+
+
+def _save_properties(error: BaseException) -> dict[str, Any]:
+    if not hasattr(type(error), DIAGNOSTICS):
+        return {}
+    saved = _save_object(getattr(error, DIAGNOSTICS, None))
+    return {DIAGNOSTICS: saved} if "object" in saved and saved["object"][1].get("sqlstate") else {}
 
 
 def _save_limited(value: object, depth: int) -> Any:
@@ -117,7 +140,42 @@ def _save_value(value: Any, depth: int) -> Any:
         for tag, (known, write, _) in TEXTS.items():
             if kind is known:
                 return {tag: write(value)}
+        return _save_object(value)
     return {"unsaved": kind.__name__}
+
+
+def _save_object(value: Any) -> dict[str, Any]:
+    kind = type(value)
+    if kind is Unsaved:
+        type_name, fields = value._unsaved_type_name, value._unsaved_fields
+    else:
+        type_name, fields = kind.__name__, dict(_plain_fields(value))
+        if type(fields.get("ok")) is bool or not (hasattr(kind, TRUTH) or hasattr(kind, "__len__")):
+            with suppress(Exception):
+                fields[TRUTH] = bool(value)
+    return {"object": [type_name, {name: _save_value(each, 0) for name, each in fields.items()}]}
+
+
+def _plain_fields(value: object) -> Iterator[tuple[str, object]]:
+    slots = [
+        name for base in type(value).__mro__ for name, each in vars(base).items() if type(each) is MemberDescriptorType
+    ]
+    stored = [name for name in chain(getattr(value, "__dict__", ()), slots) if not str(name).startswith("_")]
+    # Not through `__getattr__`, with which a lazy object may load itself.
+    for name in chain(stored, (name for name in HARMLESS_FIELDS if hasattr(type(value), name))):
+        with suppress(Exception):
+            field = getattr(value, name)
+            if _is_number(field) or (name in HARMLESS_FIELDS and _is_harmless(field)):
+                yield name, field
+
+
+def _is_number(value: object) -> bool:
+    return type(value) in (int, float, bool, Decimal) or (issubclass(type(value), Enum) and isinstance(value, int))
+
+
+def _is_harmless(value: Any) -> bool:
+    text = value.value if issubclass(type(value), Enum) else value
+    return text is None or (type(text) is str and len(text) <= FIELD_CHARACTERS and "://" not in text)
 
 
 def _built_in_base(kind: type[BaseException]) -> Any:
@@ -129,25 +187,38 @@ def _built_in_base(kind: type[BaseException]) -> Any:
 
 
 class Unsaved:
-    """Stands for a value that could not be saved. Any use that could decide what the handler does stops the run."""
+    """Stands for an object, and has its saved fields. Any other use stops the run."""
 
-    def __init__(self, type_name: str, stop: Stop) -> None:
-        self.__type_name = type_name
+    def __init__(self, type_name: str, fields: dict[str, Any], stop: Stop) -> None:
+        self._unsaved_type_name = type_name
+        self._unsaved_fields = fields
         self.__stop = stop
-
-    def __repr__(self) -> str:
-        return f"<unsaved {self.__type_name}>"
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):  # libraries probe for these
             raise AttributeError(name)
-        self._refuse()
+        return self._unsaved_fields[name] if name in self._unsaved_fields else self._refuse_use(f"`{name}` of")
+
+    def __bool__(self) -> bool:
+        return bool(self._unsaved_fields[TRUTH]) if TRUTH in self._unsaved_fields else self._refuse()
+
+    def __repr__(self) -> str:
+        """`str` comes here too."""
+        if sys._getframe(1).f_globals.get("__name__", "").partition(".")[0] in LOGGERS:
+            return f"<unsaved {self._unsaved_type_name}>"
+        self._refuse_use("the text of")
 
     def _refuse(self, *_: object) -> NoReturn:
-        self.__stop(f"the handler uses a part of it that could not be saved, of type {self.__type_name}")
+        self._refuse_use("the whole of")
 
-    __bool__ = __eq__ = __ne__ = __hash__ = __len__ = __iter__ = __getitem__ = __contains__ = __call__ = _refuse
-    __lt__ = __le__ = __gt__ = __ge__ = __int__ = __float__ = _refuse
+    def _refuse_use(self, what: str) -> NoReturn:
+        self.__stop(
+            f"the handler uses {what} an object of type {self._unsaved_type_name}, which could not be saved: "
+            "read it inside the step"
+        )
+
+    __eq__ = __ne__ = __hash__ = __len__ = __iter__ = __getitem__ = __contains__ = __call__ = _refuse
+    __lt__ = __le__ = __gt__ = __ge__ = __int__ = __float__ = __fspath__ = __format__ = _refuse
 
 
 class _Builder:
@@ -172,8 +243,13 @@ class _Builder:
         kind = self._class(module, name, Exception)
         try:
             error = self._instance(kind, saved)
-            if not _has_message(error, saved["message"]):  # it is made from a part that could not be saved
-                members = {"__str__": lambda _: saved["message"], "__module__": kind.__module__, STAND_IN: True}
+            members = {name: self._value(each) for name, each in saved.get("properties", {}).items()}
+            if _text_of(error, str) != saved["message"]:  # it is made from a part that could not be saved
+                members["__str__"] = lambda _: saved["message"]
+            if _text_of(error, repr) is None:
+                members["__repr__"] = lambda _: f"{kind.__name__}({saved['message']!r})"
+            if members:
+                members |= {"__module__": kind.__module__, STAND_IN: True}
                 error = self._instance(type(kind)(kind.__name__, (kind,), members), saved)
         except CannotRebuild:
             raise
@@ -212,7 +288,10 @@ class _Builder:
                 return self._exception(content)
             if tag == "enum":
                 return self._class(content[0], content[1], Enum)(self._value(content[2]))
-        return Unsaved(content if tag == "unsaved" else tag, self._use_unsaved)
+            if tag == "object":
+                fields = {name: self._value(each) for name, each in content[1].items()}
+                return Unsaved(content[0], fields, self._use_unsaved)
+        return Unsaved(content if tag == "unsaved" else tag, {}, self._use_unsaved)
 
     def _class(self, module: str, name: str, base: type) -> Any:
         """Find a class by its name. One that a function has defined is looked for in the handler's variables first."""
@@ -234,11 +313,11 @@ def _is_class(value: Any, base: type, module: str, name: str) -> bool:
     return (value.__module__, value.__qualname__) == (module, name) and STAND_IN not in vars(value)
 
 
-def _has_message(error: Exception, message: str) -> bool:
+def _text_of(error: Exception, write: Callable[[object], str]) -> str | None:
     try:
-        return str(error)[:VALUE_CHARACTERS] == message
+        return write(error)[:VALUE_CHARACTERS]
     except Exception:
-        return False
+        return None
 
 
 def _named(module: str, name: str) -> Any:

@@ -6,19 +6,20 @@ import asyncio
 import json
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from time import monotonic
 from typing import Any, Final, NoReturn
 
 from jobrunner.client.default import awaited
 from jobrunner.errors import Cancelled, Contradiction, LeaseLost, PermanentError
 from jobrunner.execution.atomic_blocks import AtomicBlocks
-from jobrunner.execution.history import History, StepCall
+from jobrunner.execution.history import History
 from jobrunner.execution.outcome import DroppedResult, Outcome, to_json
 from jobrunner.execution.saved_errors import CannotRebuild, cancelled_after, rebuild_error
+from jobrunner.execution.step_order import StepCall
 from jobrunner.execution.task_state import inside_step, is_in_step
-from jobrunner.execution.waits import check_name
+from jobrunner.execution.waits import check_name, restore
 from jobrunner.job import COMMITTED_WRITES
 from jobrunner.logs import event
 
@@ -54,34 +55,69 @@ class Steps:
         text = _check_step_name(name)
         return StepCall(text, 0) if is_in_step() else self._history.next_call(text)
 
-    def run(self, call: StepCall, function: Callable[[], object], store: Store) -> Any:
+    def run(self, call: StepCall, function: Callable[[], object], store: Store, returns: Any) -> Any:
         """Repeat what an earlier run saw of a call. If there is nothing, call the function and save its value.
 
         The store is asked first even so, because that checks the lease before the function acts.
         """
-        if error := self._history.error_of(call):
-            self._raise_again(call, error)
-        with self._running(call):
+        error = self._history.error_of(call)
+        with self._running(call, is_live=not error), self._in_order(call):
+            if error:
+                self._raise_again(call, error)
             text = self._history.steps.get(call.name) or store(call.name, None)
             if text is None:
                 with inside_step(), self.blocks.watching(call.name) if self.blocks else nullcontext():
                     text = _encode(call.name, function())
                 store(call.name, text)
-        return self._use(call.name, text)
+        return self._use(call.name, text, returns)
 
-    async def run_async(self, call: StepCall, function: Callable[[], object], store: AsyncStore) -> Any:
+    async def run_async(self, call: StepCall, function: Callable[[], object], store: AsyncStore, returns: Any) -> Any:
         """Do the same as `run`. A step that the handler has cancelled before waits to be cancelled again."""
-        if error := self._history.error_of(call):
-            if (seconds := cancelled_after(error)) is not None:
-                await asyncio.sleep(2 * seconds + CANCEL_MARGIN_SECONDS)
-            self._raise_again(call, error)
-        with self._running(call):
-            text = self._history.steps.get(call.name) or await store(call.name, None)
-            if text is None:
-                with inside_step():
-                    text = _encode(call.name, await awaited(function()))
-                await store(call.name, text)
-        return self._use(call.name, text)
+        error = self._history.error_of(call)
+        if error and (seconds := cancelled_after(error)) is not None:
+            await asyncio.sleep(2 * seconds + CANCEL_MARGIN_SECONDS)
+        with self._running(call, is_live=not error):
+            async with self._in_order_async(call):
+                if error:
+                    self._raise_again(call, error)
+                text = self._history.steps.get(call.name) or await store(call.name, None)
+                if text is None:
+                    with inside_step():
+                        text = _encode(call.name, await awaited(function()))
+                    await store(call.name, text)
+        return self._use(call.name, text, returns)
+
+    @contextmanager
+    def _in_order(self, call: StepCall) -> Iterator[None]:
+        """Hold back a call's value or error until its turn. One inside another step is a part of that one."""
+        if not call.number:
+            yield
+            return
+        order = self._history.order
+        with order.running(call, is_repeated=self._is_repeated(call)) as turn:
+            try:
+                yield
+            except Exception:
+                order.end(turn)
+                raise
+            order.end(turn)
+
+    @asynccontextmanager
+    async def _in_order_async(self, call: StepCall) -> AsyncIterator[None]:
+        if not call.number:
+            yield
+            return
+        order = self._history.order
+        with order.running(call, is_repeated=self._is_repeated(call)) as turn:
+            try:
+                yield
+            except Exception:
+                await order.end_async(turn)
+                raise
+            await order.end_async(turn)
+
+    def _is_repeated(self, call: StepCall) -> bool:
+        return call.name in self._history.steps or self._history.error_of(call) is not None
 
     def _raise_again(self, call: StepCall, saved: str) -> NoReturn:
         def stop(reason: str) -> NoReturn:
@@ -97,24 +133,27 @@ class Steps:
         raise error
 
     @contextmanager
-    def _running(self, call: StepCall) -> Iterator[None]:
+    def _running(self, call: StepCall, *, is_live: bool) -> Iterator[None]:
         started_at = monotonic()
         self.running.append(call.name)
         try:
             yield
         except (Exception, asyncio.CancelledError) as error:
-            if call.number and not isinstance(error, Cancelled | LeaseLost):
+            if is_live and call.number and not isinstance(error, Cancelled | LeaseLost):
                 self._history.note_failure(call, error, monotonic() - started_at)
             raise
         finally:
             self.running.remove(call.name)
 
-    def _use(self, name: str, text: str) -> Any:
+    def _use(self, name: str, text: str, returns: Any) -> Any:
         self._uses[name] += 1
         if self._uses[name] == 2:
             remedy = "a repeated name returns the saved value without running; give each step its own name"
             event(logging.WARNING, "step_repeated", **(self._logger.extra or {}), step=name, remedy=remedy)
-        return json.loads(text)
+        value, mismatch = restore(returns, json.loads(text), "the value")
+        if mismatch is not None:
+            self._stop(Contradiction(f"step {name!r}: {mismatch}: correct `returns`, and replay the job"))
+        return value
 
 
 def encode_progress(done: float, total: float | None, note: str | None) -> str:

@@ -25,6 +25,7 @@ REFUSALS: Final = (UNKNOWN_KIND, BAD_ARGUMENT, NOT_ALLOWED, "22")
 # The database has this rule as well, but could apply it only after a step's function has run.
 NAME_BYTES: Final = 200
 UNTIL: Final = ("all", "first", "failure")
+JOINS: Final = "joins"  # in an element, names the item of an earlier wait whose job it is for
 
 Item = Mapping[str, Any]  # an element for mdm.open_waits
 Saved = dict[str, Any]  # its outcome, as the database returns it
@@ -72,21 +73,31 @@ class Wait:
         raise WaitFailed(self.name, outcomes)
 
     def _typed(self, result: Any) -> Any:
-        if self.returns is None:
-            return result
-        decoder = Decoder()
-        try:
-            result = decoder.load(self.returns, result, "the result")
-        except Mismatch as mismatch:
-            decoder.mismatches.append(str(mismatch))
-        if decoder.mismatches:
+        result, mismatch = restore(self.returns, result, "the result")
+        if mismatch is not None:
             remedy = "`returns` or the signal" if any("signal" in each for each in self.items) else "`returns`"
-            raise Contradiction(f"wait {self.name!r}: {decoder.mismatches[0]}: correct {remedy}, and replay the job")
+            raise Contradiction(f"wait {self.name!r}: {mismatch}: correct {remedy}, and replay the job")
         return result
+
+
+def restore(returns: Any, value: Any, what: str) -> tuple[Any, str | None]:
+    """Return a JSON value as the type that a handler has named, if any, and the reason why it does not fit that."""
+    if returns is None:
+        return value, None
+    decoder = Decoder()
+    try:
+        value = decoder.load(returns, value, what)
+    except Mismatch as mismatch:
+        decoder.mismatches.append(str(mismatch))
+    return value, next(iter(decoder.mismatches), None)
 
 
 def is_sleep(item: Item) -> bool:
     return "sleep" in item or "sleep_until" in item
+
+
+def sort_of(item: Item) -> str:
+    return f"job {item['job_kind']}" if "job_kind" in item else "sleep" if is_sleep(item) else "signal"
 
 
 def _item(awaited: object, until: str) -> Item:

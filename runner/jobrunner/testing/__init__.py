@@ -100,14 +100,29 @@ def clear(transaction: Any) -> Any:
 
 @overload
 def run_due(
-    transaction: Asynchronous, handlers: Mapping[str, Handler], *, raise_errors: bool = True, delayed: bool = False
+    transaction: Asynchronous,
+    handlers: Mapping[str, Handler],
+    *,
+    raise_errors: bool = True,
+    delayed: bool = False,
+    end_wait: str | None = None,
 ) -> Coroutine[Any, Any, list[Job]]: ...
 @overload
 def run_due(
-    transaction: object, handlers: Mapping[str, Handler], *, raise_errors: bool = True, delayed: bool = False
+    transaction: object,
+    handlers: Mapping[str, Handler],
+    *,
+    raise_errors: bool = True,
+    delayed: bool = False,
+    end_wait: str | None = None,
 ) -> list[Job]: ...
 def run_due(
-    transaction: Any, handlers: Mapping[str, Handler], *, raise_errors: bool = True, delayed: bool = False
+    transaction: Any,
+    handlers: Mapping[str, Handler],
+    *,
+    raise_errors: bool = True,
+    delayed: bool = False,
+    end_wait: str | None = None,
 ) -> Any:
     """Run due jobs in the test's transaction until none is left, and return them.
 
@@ -120,14 +135,17 @@ def run_due(
         handlers: Your `Jobs`, or `jobrunner.django.handlers()`.
         raise_errors: If false, an exception retries, snoozes or dead-letters its job, as in a runner.
         delayed: If true, delayed, retried, snoozed and sleeping jobs run too. The login needs `mdm_admin`.
+        end_wait: The name of a sleep, or of a wait with a timeout or a time. Its time is up as soon as a job is waiting
+            there, and that happens once.
 
     Raises:
         Exception: Whatever a handler raises, unless `raise_errors` is false.
         RuntimeError: With `delayed`, jobs keep postponing themselves.
+        LookupError: No job has reached the wait that `end_wait` names.
 
     Example:
         ship_order.enqueue(session, order_id=7)
         run_due(session, jobs)
     """
     expect_no_commit(transaction)
-    return Drain(transaction, handlers, raise_errors=raise_errors, delayed=delayed).run()
+    return Drain(transaction, handlers, raise_errors=raise_errors, delayed=delayed, end_wait=end_wait).run()

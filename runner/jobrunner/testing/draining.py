@@ -10,7 +10,7 @@ from inspect import isawaitable
 from typing import Any, Final, LiteralString
 
 from jobrunner.client.default import awaited, is_django
-from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, SKIP_DELAYS
+from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, END_WAIT, SKIP_DELAYS
 from jobrunner.client.transaction import execute, query
 from jobrunner.execution.bulk import Bisection, bulk_of
 from jobrunner.execution.coroutines import run_blocking
@@ -34,7 +34,16 @@ class Drain:
         claimed_ids: The jobs that it has claimed so far. Other threads may read this and `is_claiming`.
     """
 
-    def __init__(self, transaction: Any, handlers: Mapping[str, Handler], *, raise_errors: bool, delayed: bool) -> None:
+    def __init__(
+        self,
+        transaction: Any,
+        handlers: Mapping[str, Handler],
+        *,
+        raise_errors: bool,
+        delayed: bool,
+        stops_at_signals: bool = False,
+        end_wait: str | None = None,
+    ) -> None:
         self.errors: dict[int, BaseException] = {}
         self.claimed_ids: set[int] = set()
         self.is_claiming = False
@@ -42,6 +51,8 @@ class Drain:
         self._handlers = handlers
         self._raise_errors = raise_errors
         self._delayed = delayed
+        self._stops_at_signals = stops_at_signals
+        self._wait_to_end = end_wait  # None once it has ended
         self._skipped_delays = SkippedDelays()
         self._ran: list[Job] = []
 
@@ -69,7 +80,7 @@ class Drain:
                 with self._explaining(call):
                     list(self._end(call))
             claimed = self._claim()
-        return self._ran
+        return self._result()
 
     async def _run_async(self, claiming: Awaitable[list[Claimed]]) -> list[Job]:
         while claimed := await claiming or await self._claim_delayed_async():
@@ -81,6 +92,14 @@ class Drain:
                     for answer in self._end(call):
                         await answer
             claiming = self._claim()
+        return self._result()
+
+    def _result(self) -> list[Job]:
+        if self._wait_to_end is not None:
+            raise LookupError(
+                f"no job has reached a sleep or timeout named {self._wait_to_end!r}: "
+                "give end_wait the name of a ctx.sleep(), or of a ctx.wait() with a timeout or a time"
+            )
         return self._ran
 
     def _wait_for(self, handler: Coroutine[Any, Any, None]) -> None:
@@ -95,7 +114,23 @@ class Drain:
     # -- claims
 
     def _claim(self) -> Any:
-        return self._claim_with(CLAIM, list(self._handlers))
+        """Claim a job. The wait ends first, or its children would always be in time."""
+        ending = self._end_wait()
+
+        async def claim_later() -> Any:
+            await ending
+            return await self._claim_with(CLAIM, list(self._handlers))
+
+        return claim_later() if isawaitable(ending) else self._claim_with(CLAIM, list(self._handlers))
+
+    def _end_wait(self) -> Any:
+        def read(ended: list[str]) -> None:
+            if ended:
+                self._wait_to_end = None
+
+        if self._wait_to_end is None:
+            return None
+        return query(self._transaction, END_WAIT, dump({"kinds": [*self._handlers], "name": self._wait_to_end}), read)
 
     def _claim_rest_of_call(self, first: Job) -> Any:
         """Claim the jobs that a bulk handler gets together with this one."""
@@ -128,7 +163,8 @@ class Drain:
         return await self._claim()
 
     def _skip_delays(self) -> Any:
-        return query(self._transaction, SKIP_DELAYS, dump(list(self._handlers)), self._skipped_delays.count)
+        wanted = {"kinds": [*self._handlers], "stops_at_signals": self._stops_at_signals}
+        return query(self._transaction, SKIP_DELAYS, dump(wanted), self._skipped_delays.count)
 
     # -- calls
 

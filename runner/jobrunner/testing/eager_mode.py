@@ -100,7 +100,7 @@ class _Eager:
     def enqueue(self, transaction: Any, send: Callable[[], Any]) -> Any:
         if in_eager_job.get():  # a handler enqueued it, and it runs when that handler's job has ended
             return send()
-        drain = Drain(transaction, self._handlers, raise_errors=False, delayed=self._delayed)
+        drain = Drain(transaction, self._handlers, raise_errors=False, delayed=self._delayed, stops_at_signals=True)
         enqueue = _Enqueue(transaction, drain, _Retries())
         enqueue.drain.errors = self._errors
         with self._registered(enqueue):
@@ -193,7 +193,7 @@ def eager(
     """Run jobs as they are enqueued, in the transaction of each enqueue. It applies to all threads.
 
     Each enqueue drains the queue of the kinds enqueued so far, as `run_due` does. Retries run at once. A job that a
-    handler enqueues runs after that handler has returned.
+    handler enqueues runs after that handler has returned. A workflow stops at any wait for a signal.
 
     Args:
         handlers: Handlers that replace a kind's own, or whose jobs are enqueued in SQL.

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
+import logging
+import os
 import subprocess
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from http import HTTPStatus
+from pathlib import Path, PureWindowsPath
+from types import SimpleNamespace
 from urllib.error import URLError
 from uuid import uuid4
 
@@ -51,6 +55,8 @@ class Slotted(Exception):
     [
         KeyError(("a", 1e22, -0.0)),
         FileNotFoundError(2, "gone", "a.csv"),
+        FileExistsError(17, "there", Path("in/a.csv")),
+        ValueError(PureWindowsPath("c:/in")),
         TimeoutError(),
         ImportError("no", name="module"),
         UnicodeDecodeError("utf-8", b"\xff", 0, 1, "bad"),
@@ -83,9 +89,66 @@ def test_part_that_cannot_be_saved_stops_the_run_only_if_it_is_used():
         response.raise_for_status()
     copy = again(raised.value)
     assert (type(copy), str(copy)) == (httpx.HTTPStatusError, str(raised.value))
-    for use in (lambda: copy.response.status_code, lambda: bool(copy.response), lambda: copy.response == 1):
-        with pytest.raises(Stopped, match="of type Response"):
+    for each in (copy.response, again(copy).response):
+        assert (each.status_code, each.reason_phrase, each.is_client_error) == (402, "Payment Required", True)
+        assert each
+    assert copy.request.method == "POST"
+    for use in (lambda: copy.response.json(), lambda: len(copy.response), lambda: copy.response == 1):
+        with pytest.raises(Stopped, match="of type Response, which could not be saved: read it inside the step"):
             use()
+    with pytest.raises(Stopped, match="`headers` of an object"):
+        print(copy.response.headers)
+
+
+def test_headers_urls_and_bodies_of_an_object_are_not_saved():
+    class Response:
+        """As that of requests, whose properties read the body."""
+
+        def __init__(self):
+            self.status_code, self.retries, self._pin = 402, 2, 1234
+            self.url, self.token, self.reason = "https://SECRET", "SECRET", "see https://SECRET"
+            self.headers, self.inner = {"authorization": "SECRET"}, SimpleNamespace(number=1234)
+
+        ok = property(lambda self: False)
+        length = property(lambda self: pytest.fail("the body was read"))
+
+        def __bool__(self):
+            return self.ok
+
+    request = httpx.Request("POST", "https://SECRET:SECRET@pay.example/?SECRET", headers={"a": "SECRET"}, json="SECRET")
+    error = Declined(code=1, own=Response(), request=request, response=httpx.Response(402, text="SECRET"))
+    text = save_error(error, 0)
+    assert "SECRET" not in text
+    assert "1234" not in text
+    own = rebuild_error(text, stop).details["own"]
+    assert (own.status_code, own.retries, own.ok, bool(own)) == (402, 2, False, False)
+
+
+@pytest.mark.parametrize("write", [str, repr, "{}".format, "%s".__mod__, lambda each: f"{[each]}", os.fspath])
+@pytest.mark.parametrize("saved", [{"unsaved": "PosixPath"}, {"object": ["Ticket", {}]}], ids=["0.5.0", "now"])
+def test_placeholder_never_becomes_text(write, saved):
+    error = json.loads(save_error(ValueError(), 0)) | {"attributes": {"part": saved}}
+    with pytest.raises(Stopped, match="could not be saved"):
+        write(rebuild_error(json.dumps(error), stop).part)
+
+
+def test_error_with_a_placeholder_can_be_logged(caplog):
+    copy = again(ValueError(SimpleNamespace(a=1)))
+    logging.getLogger("shop").warning("%r: %s", copy, copy.args[0])
+    assert caplog.messages == ["ValueError('namespace(a=1)'): <unsaved SimpleNamespace>"]
+
+
+def test_database_error_keeps_the_name_of_its_constraint(conn):
+    conn.execute("create table seat (number int constraint one_each unique)")
+    with pytest.raises(psycopg.errors.UniqueViolation) as raised:
+        conn.execute("insert into seat values (1), (1)")
+    wrapper = RuntimeError("as Django raises it")
+    wrapper.__cause__ = raised.value
+    for copy in (again(raised.value), again(again(raised.value)), again(wrapper).__cause__):
+        assert isinstance(copy, psycopg.errors.UniqueViolation)
+        assert (copy.diag.constraint_name, copy.diag.column_name, copy.sqlstate) == ("one_each", None, "23505")
+        with pytest.raises(Stopped, match="`message_detail`"):
+            print(copy.diag.message_detail)
 
 
 def test_message_stays_if_it_needs_such_a_part():
