@@ -153,7 +153,8 @@ begin
     v_locked_ids := v_found.child_ids;
     perform from mdm.aa_job j where j.id = any (v_locked_ids) order by j.id for key share;
   end loop;
-  insert into mdm.aa_job_wait_item select * from unnest(v_found.items);
+  insert into mdm.aa_job_wait_item (job_id, wait_no, place, tenant_id, child_id, outcome, ended_at)
+  select i.job_id, i.wait_no, i.place, i.tenant_id, i.child_id, i.outcome, i.ended_at from unnest(v_found.items) i;
   -- They may have ended already.
   perform mdm._request_check(w.job_id, w.tenant_id, clock_timestamp())
   from (select distinct i.job_id, i.tenant_id from unnest(p_items) i) w;

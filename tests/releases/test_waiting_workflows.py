@@ -1,4 +1,4 @@
-"""Workflows that version 0.4.0 left waiting continue, also while its runners still take turns with new ones."""
+"""Workflows that a release left waiting continue, also while its runners still take turns with new ones."""
 
 import pytest
 
@@ -10,6 +10,7 @@ from runnerkit import jobrunner
 pytestmark = pytest.mark.any_version
 
 FIRST_WITH_WORKFLOWS = "e3536eee"
+FIRST_WITH_HISTORY = "aebfde96"
 DRAIN = ("--handlers", "releases.workflows", "--kinds", "plain,concurrent,part", "--drain")
 
 
@@ -46,3 +47,36 @@ def test_workflows_of_the_release_continue(own_server, released, connect):
     assert effects(plain) == effects(edited) == (["EUROPE", "US", 0, 1, 2], ["begun", "handled", "ended"])
     assert effects(concurrent) == effects(cancelled) == ([0, 1, 2], ["asked 0", "asked 1", "asked 2"])
     assert (value(conn, "select count(*) from note where text ~ '^part'"), violations(conn)) == (4, {})
+
+
+def test_lists_races_and_errors_of_the_release_continue(own_server, released, connect):
+    release, dsn = released(FIRST_WITH_HISTORY), own_server.dsn()
+    drain = ("--handlers", "releases.list_workflows", "--kinds", "rounds,reminded,part", "--drain")
+    release.install_schema(own_server, dsn, "psql")
+    conn = connect(dsn=dsn)
+    conn.execute("create table note (id serial, job_id bigint, text text)")
+    for kind in ("rounds", "reminded", "part"):
+        make_kind(conn, kind)
+    rounds, edited, reminded = (
+        value(conn, "select mdm.enqueue_job(%s, %s::jsonb)", *each)
+        for each in [("rounds", "{}"), ("rounds", '{"edited": true}'), ("reminded", "{}")]
+    )
+    send(conn, "sent")
+    release.run(dsn, *drain)
+    assert value(conn, "select count(*) from mdm.aa_job_wait where state = 'open' and name ~ '^review'") == 3
+
+    CHECKOUT.install_schema(own_server, dsn, "migrate")
+    send(conn, "review 0")
+    with jobrunner(dsn, *drain, DEPLOYED="1") as runner:
+        assert runner.end() == 0, runner.log
+    assert "wait 'parts 0' has another list, or has it in another order" in job(conn, edited)["last_error"]
+    call(conn, "replay_job", job_id=edited)
+    for number, version in ((1, release), (2, CHECKOUT)):
+        send(conn, f"review {number}")
+        version.run(dsn, *drain)
+
+    results = [call(conn, "get_job", job_id=each)[0]["result"] for each in (rounds, edited, reminded)]
+    expected = [each for n in range(3) for each in (f"X{n}", f"Y{n}", "a", "b", "no funds")]
+    assert results == [expected, expected, "EXPORT"]
+    assert value(conn, "select count(*) from note") == 2 * 6 + 1
+    assert violations(conn) == {}

@@ -255,7 +255,9 @@ def test_helpers_run_the_whole_workflow(conn, app, name, way):
     assert (result, app.ran, notes(conn)) == ({"rows": 6, "by": "steward"}, [0, 1, 2], ["begun", "loaded", "published"])
 
 
-@pytest.mark.parametrize(("name", "argument"), [("CLAIM", "[]"), ("CLAIM_MORE", "{}"), ("SKIP_DELAYS", "[]")])
+@pytest.mark.parametrize(
+    ("name", "argument"), [("CLAIM", "[]"), ("CLAIM_MORE", "{}"), ("SKIP_DELAYS", "{}"), ("END_WAIT", "{}")]
+)
 def test_statements_of_the_helpers_stay_below_the_cost_of_jit(conn, name, argument):
     [plan] = value(conn, "explain (format json) " + getattr(testing_queries, name).format("%s"), argument)
     assert plan["Plan"]["Total Cost"] < 100_000

@@ -5,10 +5,12 @@ A program is a list of statements, and a statement is the source of an async han
 
 from __future__ import annotations
 
+import asyncio
 import json
 import random
 from collections import Counter
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from decimal import Decimal
 from itertools import count, pairwise
 from textwrap import indent
@@ -39,6 +41,16 @@ class World:
     calls: Counter = field(default_factory=Counter)
     steps: list = field(default_factory=list)
     children: list = field(default_factory=list)
+    ticks: int = 0
+    uses_sets: bool = False
+
+    def now(self):
+        self.ticks += 1
+        return self.ticks
+
+    def any_order(self, parts):
+        """Within one process a set would keep its order, so there it is shuffled instead."""
+        return list(set(parts)) if self.uses_sets else random.Random(self.now()).sample(parts, len(parts))
 
     def act(self, name, failures=0):
         self.calls[name] += 1
@@ -52,9 +64,40 @@ class World:
 
     def run_child(self, name, fails):
         self.children.append(name)
-        if fails and self.children.count(name) == 1:
+        if fails:
             raise ValueError(name)
         return f"{name}, run {self.children.count(name)}"
+
+
+async def race_async(ctx, world, name):
+    """Return the order in which three steps end, which is the reverse of that of their calls."""
+    ended = [asyncio.Event() for _ in range(3)]
+
+    async def work(rank):
+        if rank:
+            await ended[rank - 1].wait()
+        return world.act(f"{name} {rank}")
+
+    async def run(rank):
+        value = await ctx.step(f"{name} {rank}", lambda: work(rank))
+        ended[rank].set()
+        return value
+
+    return [await each for each in asyncio.as_completed([asyncio.create_task(run(rank)) for rank in (2, 1, 0)])]
+
+
+def race(ctx, world, name):
+    return [ctx.step(f"{name} {rank}", lambda rank=rank: world.act(f"{name} {rank}")) for rank in range(3)]
+
+
+# The ways in which the jobs of a list differ. NOTE is an argument that edits change.
+ITEMS = (
+    "child(f'NAME {part}', note=NOTE)",
+    "child(f'NAME {part}', note={'at': world.now(), 'more': NOTE})",
+    "child(f'NAME', note=NOTE, option=part)",
+    "child(f'NAME', note={'part': part, 'at': world.now(), 'more': NOTE})",
+)
+NOTE = "{'text': f'to {part}'}"
 
 
 @dataclass(frozen=True)
@@ -71,6 +114,7 @@ class Generator:
     """
 
     def __init__(self, seed):
+        self.seed = seed
         self.chance = random.Random(seed)
         self.numbers = count()
 
@@ -82,6 +126,7 @@ class Generator:
 
     def statement(self, scope, depth):
         simple = [self.step, self.write, self.write, self.child, self.children, self.sleep, self.signal, self.first]
+        simple += [self.race, self.one_by_one, self.joined]
         nested = [self.loop, self.branch, self.caught_step, self.caught_step, self.caught_wait, self.retried_step]
         make = self.chance.choice(simple + (nested if depth < 2 else []))
         return make(self.name(scope)) if make in simple else make(self.name(scope), scope, depth + 1)
@@ -107,7 +152,35 @@ class Generator:
         return self.wait(name, f"wait(f'{name}', child(f'{name}', {fails}))")
 
     def children(self, name, parts="xyz"):
-        return self.wait(name, f"wait(f'{name}', [child(f'{name} {{part}}') for part in {parts!r}])", "list")
+        wait = self.wait(name, f"wait(f'{name}', [{self.item(name)} for part in parts])")
+        source = (
+            f"parts = world.any_order({parts!r})\n{wait.source}\nseen[f'{name}'] = sorted(zip(parts, seen[f'{name}']))"
+        )
+        return Statement("list", name, source)
+
+    def item(self, name):
+        return random.Random(f"{self.seed} {name}").choice(ITEMS).replace("NAME", name).replace("NOTE", NOTE)
+
+    def one_by_one(self, name):
+        """Takes children as they finish. Only the order in which they do is left to chance."""
+        turn = f"{name} {{len(parts)}}"
+        wait = self.wait(turn, f"wait(f'{turn}', pending, until='first')")
+        body = f"{wait.source}\nindex, result = seen.pop(f'{turn}')\n"
+        body += "results[parts.pop(index)] = result\ndel pending[index]"
+        start = f"parts, results = world.any_order('xyz'), {{}}\npending = [{self.item(name)} for part in parts]"
+        end = f"seen[f'{name}'] = sorted(results.items())"
+        return Statement("block", name, f"{start}\nwhile pending:\n{indent(body, '    ')}\n{end}")
+
+    def joined(self, name):
+        first = self.wait(
+            f"{name} a", f"wait(f'{name} a', [Signal('sent', own=True), job, timedelta(1)], until='first')"
+        )
+        rest = self.wait(name, f"wait(f'{name}', job)")
+        return Statement("block", name, f"job = child(f'{name}')\n{first.source}\n{rest.source}")
+
+    def race(self, name):
+        source = f"seen[f'{name}'] = await race(ctx, world, f'{name}')\nunsaved -= {{'failure'}}"
+        return Statement("step", name, f"{source}\ntrouble(f'{name}', unsaved)")
 
     def sleep(self, name, duration="1ms"):
         return self.wait(name, f"sleep(f'{name}', {duration!r})")
@@ -139,7 +212,9 @@ class Generator:
         return Statement("block", name, source)
 
     def caught_wait(self, name, scope, depth):
-        source = self.caught(name, self.child(name, True), "WaitFailed", "{'failure'}", self.block(scope, depth))
+        early = self.wait(name, f"wait(f'{name}', [child(f'{name}', True), Signal('unsent')], until='failure')")
+        tried = self.chance.choice([self.child(name, True), early])
+        source = self.caught(name, tried, "WaitFailed", "{'failure'}", self.block(scope, depth))
         return Statement("block", name, source)
 
     def retried_step(self, name, scope, depth):
@@ -182,7 +257,7 @@ class Generator:
 
     def change_list(self, program):
         place = self.chance.choice(self.places(program, "list"))
-        changed = self.children(program[place].name, self.chance.choice(["wxyz", "xy", "zyx", "xwz", "abc", ""]))
+        changed = self.children(program[place].name, self.chance.choice(["wxyz", "xy", "xyy", "xwz", "abc", ""]))
         return [*program[:place], changed, *program[place + 1 :]], f"wait {changed.name!r}"
 
     def change_sort(self, program):
@@ -218,11 +293,24 @@ class Generator:
         reworded = replace(program[place], source=program[place].source.replace("INSERT", "REWORDED"))
         return [*program[:place], reworded, *program[place + 1 :]], None
 
+    def add_field(self, program):
+        return self.edit_items(program, "{'language': 'en', 'text': f'to {part}'}")
+
+    def correct_typo(self, program):
+        return self.edit_items(program, "{'text': f'to {part}'.replace('y', 'why')}")
+
+    def remove_field(self, program):
+        return self.edit_items(program, "None")
+
+    def edit_items(self, program, note):
+        return [replace(each, source=each.source.replace(NOTE, note)) for each in program], None
+
 
 EDITS = (
     *(Generator.move_write, Generator.swap_writes, Generator.add_write, Generator.change_list, Generator.change_sort),
     *(Generator.add_wait, Generator.add_step, Generator.reorder_waits, Generator.remove_wait),
     *(Generator.change_duration, Generator.reword_write),
+    *(Generator.add_field, Generator.correct_typo, Generator.remove_field),
 )
 
 
@@ -233,19 +321,31 @@ def source_of(program, is_async=False):
 
 
 def handler_of(program, is_async=False):
-    names = {each.__name__: each for each in (Declined, Signal, WaitFailed, describe)}
-    names |= {"INSERT": INSERT, "REWORDED": REWORDED}
+    names = {each.__name__: each for each in (Declined, Signal, WaitFailed, describe, timedelta)}
+    names |= {"INSERT": INSERT, "REWORDED": REWORDED, "race": race_async if is_async else race}
     exec(source_of(program, is_async), names)
     return names["handler"]
+
+
+def name_of_child(name, note, option):
+    return " ".join(filter(None, [name, option, (note or {}).get("part")]))
+
+
+def stages_of(number):
+    """Return in how many jobs a program runs. Each runs all of it, and continues with the next."""
+    return 2 if number % 5 < 2 else 1
 
 
 class StraightRun:
     """A `ctx` that saves nothing, because nothing interrupts the handler."""
 
-    def __init__(self, program, number):
+    def __init__(self, program, number, stages):
         self.world = World(number)
         self.writes = []
-        self.result = handler_of(program)(self, self.world, lambda *job: job, lambda *_: None)
+        self.result = [handler_of(program)(self, self.world, self.child, lambda *_: None) for _ in range(stages)]
+
+    def child(self, name, fails=False, note=None, option=None):
+        return name_of_child(name, note, option), fails
 
     def step(self, name, function):
         return json.loads(json.dumps(function()))
@@ -258,12 +358,18 @@ class StraightRun:
 
     def wait(self, name, awaited, until="all"):
         if until == "first":
-            return 1, self.wait(name, awaited[1])
+            index = int(awaited[0] == Signal("unsent"))
+            return index, self.wait(name, awaited[index])
+        if until == "failure":
+            try:
+                self.wait(name, awaited[0])
+            except WaitFailed as error:
+                raise WaitFailed(name, [*error.outcomes, WaitOutcome("pending")]) from None
         if isinstance(awaited, list):
             return [self.wait(name, each) for each in awaited]
         if isinstance(awaited, Signal):
             return awaited.key
         try:
-            return self.world.run_child(awaited[0], any(awaited[1:]))
+            return self.world.run_child(*awaited)
         except ValueError:
             raise WaitFailed(name, [WaitOutcome("dlq")]) from None

@@ -156,7 +156,9 @@ class StepOrder:
             return False
         if turn.rank[0] == RECORDED:
             return turn.rank[1] == 0 or self._recorded[turn.rank[1] - 1][:2] in self._passed
-        return (turn.rank[1] if turn.rank[0] == SAVED else len(self._saved)) <= self._next_saved
+        if turn.rank[0] == SAVED:
+            return turn.rank[1] <= self._next_saved
+        return self._next_saved == len(self._saved) or (self._last is not None and self._last[0].rank[0] == NEW)
 
     def _must_wait(self, turn: Turn) -> bool:
         """Whether the call has lost a race against one that has not ended yet in this run."""
@@ -179,8 +181,7 @@ class StepOrder:
             self._ends += 1
             self._last = (turn, now)
             self._passed.add(turn.call)
-            rank = len(self._saved) if turn.rank[0] == NEW else self._saved.get(turn.call.name, -1)
-            self._next_saved = max(self._next_saved, rank + 1)
+            self._next_saved = max(self._next_saved, self._saved.get(turn.call.name, -1) + 1)
 
     def _describe(self, turn: Turn, now: float) -> End:
         if self._last is None or turn.ends_before == self._ends:

@@ -43,9 +43,9 @@ def test_only_a_job_of_an_earlier_wait_can_be_joined(conn, family, joins):
         open_wait(conn, family[0], {**CHILD, "joins": joins}, name="rest")
 
 
-def test_end_that_does_not_see_the_new_wait_ends_it(conn, session, family):
+def test_end_that_does_not_see_the_new_wait_ends_it(conn, connect, family):
     parent, loser = family
-    worker = session(autocommit=False)
+    worker = connect(autocommit=False)
     finish_with(worker, loser, "joined")
     open_wait(conn, parent, JOINING, name="rest")
     assert resolve(conn) == 0
@@ -55,7 +55,7 @@ def test_end_that_does_not_see_the_new_wait_ends_it(conn, session, family):
 
 @pytest.mark.parametrize("other", ["purge", "successor"])
 @pytest.mark.parametrize("is_join_first", [True, False])
-def test_joined_job_keeps_its_result_beside_another_transaction(conn, session, family, other, is_join_first):
+def test_joined_job_keeps_its_result_beside_another_transaction(conn, connect, family, other, is_join_first):
     parent, loser = family
 
     def join(connection):
@@ -73,7 +73,7 @@ def test_joined_job_keeps_its_result_beside_another_transaction(conn, session, f
         finish_with(conn, loser, "joined")
     act = purge if other == "purge" else go_on
     first, second = (join, act) if is_join_first else (act, join)
-    early, late = session(autocommit=False), session(autocommit=False)
+    early, late = connect(autocommit=False), connect(autocommit=False)
     first(early)
     waiting = background(second, late)
     wait_until_blocked(conn, late, waiting)

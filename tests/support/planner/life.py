@@ -393,7 +393,10 @@ def workflows(conn: Connection) -> Iterator[Step]:
     yield "get_history", {PKEY}, lambda by: call(by, "get_history", job_id=job_id, lease_no=last["lease_no"])
     correction = Jsonb({"job_id": job_id, "replace": True})
     yield "put_signal", {PKEY}, lambda by: call(by, "put_signal", key="own", options=correction)
-    wait(conn, last, {"sleep": "1 hour"}, name="nap")
+    joined = {"job_kind": part, "joins": {"wait": "first", "index": 0}}
+    yield "wait_for_jobs, joining", {PKEY}, lambda by: wait(by, last, joined, name="again")
+    resolve(conn)
+    wait(conn, claim_one(conn, kind), {"sleep": "1 hour"}, name="nap")
     yield "run_job_now, sleep", {PKEY}, lambda by: call(by, "run_job_now", job_id=job_id)
     ending = claim_one(conn, kind)
     successor = {"job_id": job_id, "lease_no": ending["lease_no"], "job": Jsonb({"job_kind": part, "lock_key": None})}
