@@ -20,7 +20,6 @@ from jobrunner.errors import (
 )
 from jobrunner.job import Job
 from jobrunner.jobs import Jobs, Kind
-from jobrunner.lifespan import Lifespan
 from jobrunner.requirements import needs
 from jobrunner.settings import Options, Settings
 from jobrunner.status import DeadJob, JobCounts, JobStatus
@@ -40,7 +39,6 @@ __all__ = [
     "Jobs",
     "Kind",
     "LeaseLost",
-    "Lifespan",
     "Options",
     "PayloadError",
     "PayloadWarning",

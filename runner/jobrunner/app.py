@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Final, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack, overload
 from uuid import UUID
 from weakref import WeakValueDictionary
 
@@ -24,12 +24,14 @@ from jobrunner.context import Signal
 from jobrunner.durations import parse_duration
 from jobrunner.job import Handler
 from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule, Shared, send_jobs
-from jobrunner.lifespan import Lifespan
 from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
 from jobrunner.settings import Settings, columns, interval_text, schedule, seconds_of, warn_of_idle_settings
 from jobrunner.status import JobCounts, JobStatus, read_counts
+
+if TYPE_CHECKING:
+    from jobrunner.lifespan import Lifespan
 
 HookFunction = TypeVar("HookFunction", bound=Call)
 Item = TypeVar("Item")
@@ -249,7 +251,8 @@ class Jobs(Mapping[str, Handler]):
         """Register a hook that opens resources before a process's first job, and closes them after its last.
 
         It runs in each process that serves a handler of this object. If it fails at the start, no job is claimed.
-        Several hooks open in the order of their registration, and close in reverse.
+        Several hooks open in the order of their registration, and close in reverse. To use the resources
+        elsewhere, enter the decorator's result with `with` or `async with`.
 
         Args:
             function: A generator function without parameters. Jobs run at its `yield`. An async one runs on the event
@@ -265,6 +268,8 @@ class Jobs(Mapping[str, Handler]):
                 async with httpx.AsyncClient() as client:
                     yield
         """
+        from jobrunner.lifespan import Lifespan  # it loads asyncio, which most producers do not need
+
         self._shared.lifespans.append(Lifespan(function))
         return self._shared.lifespans[-1]
 

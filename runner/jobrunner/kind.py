@@ -11,19 +11,33 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Concatenate, Final, Generic, LiteralString, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    LiteralString,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
 from jobrunner.client.default import DefaultConnection, awaited, is_database_handle, is_django
 from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import ENQUEUE, ENQUEUE_MANY, query
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
 from jobrunner.job import DESCRIBED, PAYLOAD_HANDLERS, Context, Handler, Job
-from jobrunner.lifespan import Lifespan
 from jobrunner.middleware import Errors, Hook, retry_only, surround
 from jobrunner.payload.encoding import dump
 from jobrunner.payload.parameters import Parameters
 from jobrunner.selection import DEFAULT_QUEUE
 from jobrunner.settings import Options, columns
+
+if TYPE_CHECKING:
+    from jobrunner.lifespan import Lifespan
 
 P = ParamSpec("P")  # the parameters that the payload fills
 Q = ParamSpec("Q")  # all parameters of the function

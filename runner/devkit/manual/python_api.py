@@ -10,7 +10,7 @@ import griffe
 
 # The names that `jobrunner` exports, by task, with what most people need first.
 GROUPS: Final = {
-    "Define and enqueue jobs": "Jobs Kind Options HandlerSettings Settings Lifespan needs",
+    "Define and enqueue jobs": "Jobs Kind Options HandlerSettings Settings needs",
     "Write a handler": "Context AsyncContext Job Chunk",
     "Retry, postpone or give up": "RetryLater Snooze PermanentError DeadJob",
     "Wait for jobs and signals": "Signal WaitFailed WaitOutcome",
@@ -25,7 +25,7 @@ MODULES: Final = {
     "jobrunner.kinds.bulk_import": "import_file ReadOptions StagedImport ImportFileError",
 }
 # Decorators return these, so their constructors are not for users.
-NOT_CONSTRUCTED: Final = ("Kind", "BulkKind", "Lifespan")
+NOT_CONSTRUCTED: Final = ("Kind", "BulkKind")
 MAX_SIGNATURE_WIDTH: Final = 100
 Member = griffe.Object | griffe.Alias
 
