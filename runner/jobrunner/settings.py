@@ -106,8 +106,9 @@ class Options(TypedDict, total=False):
     Attributes:
         key: Idempotency key of up to 255 bytes, unique per tenant and kind until the job is deleted.
         lock_key: A tenant's jobs with the same lock key run one at a time, across all kinds.
-        on_conflict: What happens if `key` exists. "ignore" (default) returns that job. "update" changes it while it
-            is pending, and otherwise enqueues a new one.
+        on_conflict: What happens if `key` exists. "ignore" (default) returns that job. "ignore_while_unfinished"
+            returns it until it or its workflow has ended, and then enqueues a new one. "update" changes it while it is
+            pending, and otherwise enqueues a new one.
         at: Earliest start: a datetime with a time zone, a timedelta, seconds, or text such as "in 2h". Default: now.
         max_wait: With `on_conflict="update"`, `at` moves the start no further than this after the job's first enqueue.
         expires: Cancel the job if it has not started this long after its due time. Default: the kind's `expires_after`.
@@ -122,7 +123,7 @@ class Options(TypedDict, total=False):
 
     key: str  # idempotency_key
     lock_key: str
-    on_conflict: Literal["ignore", "update"]
+    on_conflict: Literal["ignore", "ignore_while_unfinished", "update"]
     at: datetime | timedelta | float | str  # available_at
     max_wait: float | str | timedelta | None
     expires: float | str | timedelta | None  # expires_after

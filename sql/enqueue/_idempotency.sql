@@ -160,6 +160,37 @@ $$;
 comment on function mdm._capped_start(bigint, timestamptz, interval) is
   'Returns the new start of a debounced job, at most p_max_wait after its first enqueue. NULL stays NULL. Private.';
 
+-- Decides on_conflict ignore_while_unfinished. A key's work goes on if its newest job has continued in another one, or
+-- has stopped for a repair.
+--
+-- A dead or cancelled job is locked, because a replay would make it unfinished again. Either that replay commits first,
+-- and the next round sees it, or it waits for the producer and is refused, because the key then has a newer job.
+create or replace function mdm._lock_if_finished(p_job_id bigint, out o_unfinished_id bigint)
+returns bigint
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  v_job record;
+  v_locked_id bigint;
+begin
+  loop
+    select j.id, j.status into v_job from mdm.aa_job j where j.id = (select mdm._latest_job(p_job_id));
+    if v_job.status in ('pending', 'running') or (v_job.status = 'dlq' and mdm._needs_repair(v_job.id)) then
+      o_unfinished_id := v_job.id;
+      return;
+    end if;
+    exit when v_job.id is null or v_job.status = 'done' or v_job.id = v_locked_id;
+    perform from mdm.aa_job j where j.id = v_job.id for key share;
+    v_locked_id := v_job.id;
+  end loop;
+end
+$$;
+
+comment on function mdm._lock_if_finished(bigint) is
+  'Returns the unfinished job of a job''s workflow. If there is none, returns NULL and holds off a replay. Private.';
+
 -- Finds the newest job with the key, and returns it, updates it or inserts the next generation. After losing a race
 -- against another producer, a claim or a purge, it tries again with a new snapshot.
 create or replace function mdm._enqueue_keyed(
@@ -167,7 +198,7 @@ create or replace function mdm._enqueue_keyed(
   p_payload jsonb,
   p_tenant_id uuid,
   p_idempotency_key text,
-  p_update boolean,
+  p_on_conflict text,
   p_priority int,
   p_available_at timestamptz,
   p_max_attempts int,
@@ -189,11 +220,14 @@ begin
   loop
     v_newest := mdm._newest_of_key(p_tenant_id, p_job_kind, p_idempotency_key);
     o_job_id := v_newest.o_id;
-    if o_job_id is not null and not p_update then
+    if o_job_id is not null and p_on_conflict = 'ignore_while_unfinished' then
+      o_job_id := mdm._lock_if_finished(o_job_id);
+    end if;
+    if o_job_id is not null and p_on_conflict <> 'update' then
       o_outcome := 'existing';
       return;
     -- A workflow would keep the outcomes that it got for its old payload.
-    elsif v_newest.o_status = 'pending' and not mdm._is_workflow(o_job_id) then
+    elsif p_on_conflict = 'update' and v_newest.o_status = 'pending' and not mdm._is_workflow(o_job_id) then
       v_updated := mdm._update_pending(o_job_id, p_payload, p_priority,
         case
           when p_max_wait is null then p_available_at
@@ -239,7 +273,7 @@ end
 $$;
 
 comment on function mdm._enqueue_keyed(
-  text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid, bigint, timestamptz, interval) is
+  text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, text, uuid, bigint, timestamptz, interval) is
   'Enqueues a validated job that has an idempotency key, with the id p_new_id unless that is NULL. The outcome is '
   'inserted, existing or updated. Private.';
 

@@ -78,7 +78,7 @@ begin
     select e.o_job_id, e.o_outcome
     into v_job_id, v_outcome
     from mdm._enqueue_keyed(p_job_kind, p_payload, p_tenant_id, p_idempotency_key,
-      coalesce(p_on_conflict = 'update', false), p_priority, p_available_at, p_max_attempts, p_context, p_lock_key,
+      coalesce(p_on_conflict, 'ignore'), p_priority, p_available_at, p_max_attempts, p_context, p_lock_key,
       v_kind.actor, null, null, null) e;
   end if;
 
@@ -91,10 +91,11 @@ $$;
 
 comment on function mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, uuid, text) is
   'Enqueues a job in the caller''s transaction and returns its id. p_payload is a JSON object of up to 16 MiB. If '
-  'p_idempotency_key exists, p_on_conflict ignore returns the newest job with that key; update changes it while it is '
-  'pending, and enqueues a new one otherwise or if it is a workflow that has waited. A changed payload deletes the '
-  'job''s steps. A lower p_priority runs first. p_priority and p_max_attempts default to the kind''s. p_available_at '
-  'delays the job; a time without an offset uses the session''s time zone. p_context is opaque metadata of up to 64 '
-  'KiB. A tenant''s jobs with the same p_lock_key run one at a time, across all kinds; the key is free between a '
-  'job''s attempts, unless its kind has strict_order. Errors: MJ003 unknown or disabled kind; MJ005 invalid argument; '
-  'MJ007 the login is bound to other tenants.';
+  'p_idempotency_key exists, p_on_conflict ignore returns the newest job with that key; ignore_while_unfinished '
+  'returns it only while it or its workflow is unfinished, and enqueues a new one otherwise; update changes it while '
+  'it is pending, and enqueues a new one otherwise or if it is a workflow that has waited. A changed payload deletes '
+  'the job''s steps. A lower p_priority runs first. p_priority and p_max_attempts default to the kind''s. '
+  'p_available_at delays the job; a time without an offset uses the session''s time zone. p_context is opaque '
+  'metadata of up to 64 KiB. A tenant''s jobs with the same p_lock_key run one at a time, across all kinds; the key '
+  'is free between a job''s attempts, unless its kind has strict_order. Errors: MJ003 unknown or disabled kind; MJ005 '
+  'invalid argument; MJ007 the login is bound to other tenants.';

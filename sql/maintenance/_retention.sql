@@ -58,8 +58,9 @@ comment on function mdm._record_statistics() is
   'Records the statistics of the minutes and quarter hours that ended since the last call, and deletes those older '
   'than a week. Returns the number of new per-minute rows. Does nothing for a tenant-bound login. Private.';
 
--- An older job with the same idempotency key may still run: it is unfinished, or it could be replayed.
-create or replace function mdm._has_older_generation(
+-- Returns true for the newest job of an idempotency key if an older one may still run: that one is unfinished, or could
+-- be replayed. The generations in between are not needed, and one dead job must not keep them all.
+create or replace function mdm._supersedes_open_job(
   p_tenant_id uuid,
   p_job_kind text,
   p_idempotency_key text,
@@ -70,6 +71,9 @@ stable
 parallel safe
 as $$
 begin
+  if (mdm._newest_of_key(p_tenant_id, p_job_kind, p_idempotency_key)).o_key_no > p_key_no then
+    return false;
+  end if;
   -- Two queries, because IS NOT DISTINCT FROM cannot use the index.
   if p_tenant_id is null then
     return exists (
@@ -92,8 +96,8 @@ begin
 end
 $$;
 
-comment on function mdm._has_older_generation(uuid, text, text, int) is
-  'Returns whether a job with this key, of a generation before p_key_no, is not done. Private.';
+comment on function mdm._supersedes_open_job(uuid, text, text, int) is
+  'Returns whether p_key_no is the newest generation of this key, and an older one is not done. Private.';
 
 -- The workflow has continued under another kind or key, so this job is all that leads from its key to the workflow.
 create or replace function mdm._keeps_workflow_key(p_job mdm.aa_job)
@@ -156,7 +160,7 @@ begin
           and j.job_kind = v_kind.job_kind
           and j.completed_at >= v_kind.completed_since
           and j.completed_at < v_kind.completed_before
-          and (j.key_no = 0 or not mdm._has_older_generation(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
+          and (j.key_no = 0 or not mdm._supersedes_open_job(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
         order by j.completed_at
         limit p_limit - cardinality(v_ids)
         for update skip locked)
@@ -170,7 +174,7 @@ begin
           and j.job_kind = v_kind.job_kind
           and j.completed_at >= v_kind.completed_since
           and j.completed_at < v_kind.completed_before
-          and (j.key_no = 0 or not mdm._has_older_generation(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
+          and (j.key_no = 0 or not mdm._supersedes_open_job(j.tenant_id, j.job_kind, j.idempotency_key, j.key_no))
         order by j.completed_at
         limit p_limit - cardinality(v_ids)
         for update skip locked)

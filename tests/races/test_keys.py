@@ -59,6 +59,39 @@ def pair(row: Row) -> tuple[int, str]:
 # -- enqueue against enqueue
 
 
+@pytest.mark.parametrize("state", ["done", "dlq", "failed"])
+def test_concurrent_producers_follow_a_finished_job_with_one_new_job(conn, session, state):
+    old = make_job(conn, state, idempotency_key="k")["id"]
+    first, second = session(), session()
+    with first.transaction():
+        made = enqueue_keyed(first, 1, "ignore_while_unfinished")
+        waiting = background(enqueue_keyed, second, 2, "ignore_while_unfinished")
+        wait_until_blocked(conn, second, waiting)
+    assert made["job_id"] != old
+    assert pair(result(waiting)) == (made["job_id"], "existing")
+
+
+def test_producer_gets_the_dead_job_whose_replay_commits_first(conn, session):
+    dead = make_job(conn, "dlq", idempotency_key="k")["id"]
+    admin, producer = session(), session()
+    with admin.transaction():
+        call(admin, "replay_job", job_id=dead)
+        waiting = background(enqueue_keyed, producer, 1, "ignore_while_unfinished")
+        wait_until_blocked(conn, producer, waiting)
+    assert pair(result(waiting)) == (dead, "existing")
+
+
+def test_replay_is_refused_if_the_producer_of_a_new_job_commits_first(conn, session):
+    dead = make_job(conn, "dlq", idempotency_key="k")["id"]
+    admin, producer = session(), session()
+    with producer.transaction():
+        made = enqueue_keyed(producer, 1, "ignore_while_unfinished")
+        waiting = background(call, admin, "replay_job", job_id=dead)
+        wait_until_blocked(conn, admin, waiting)
+    with refused("MJ004", match=f"superseded by {made['job_id']}"):
+        result(waiting)
+
+
 @pytest.mark.parametrize(("on_conflict", "outcome", "n"), [("ignore", "existing", 1), ("update", "updated", 2)])
 def test_concurrent_enqueue_of_a_key_returns_the_job_that_commits_first(
     conn: Connection, session: Session, on_conflict: str, outcome: str, n: int

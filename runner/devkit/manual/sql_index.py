@@ -108,7 +108,7 @@ PARAMETERS: Final = {
     "p_limit": "The maximum for this call.",
     "p_lock_key": "Jobs with the same key run one at a time.",
     "p_max_attempts": "Attempts before the job is dead-lettered.",
-    "p_on_conflict": "`ignore` or `update`, if the key exists.",
+    "p_on_conflict": "`ignore`, `ignore_while_unfinished` or `update`, if the key exists.",
     "p_payload": "The job's arguments.",
     "p_priority": "The job's priority.",
     "p_reason": "Why, for operators.",

@@ -14,6 +14,9 @@ drop function if exists
   mdm._drop_deadline(mdm.aa_job_wait),
   mdm._enqueue_children(bigint, int, uuid, jsonb, int[], uuid),
   mdm._enqueue_keyed(text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid, bigint, timestamptz),
+  mdm._enqueue_keyed(
+    text, jsonb, uuid, text, boolean, int, timestamptz, int, jsonb, text, uuid, bigint, timestamptz, interval),
+  mdm._has_older_generation(uuid, text, text, int),
   mdm._is_repeatable(mdm.aa_job_wait),
   mdm._outcome_of_job(bigint),
   mdm._parse_expiries(jsonb),

@@ -66,6 +66,15 @@ def test_newest_of_a_key_stays_while_an_older_one_could_run(conn: Connection, bo
     assert status(conn, newest) == "gone"
 
 
+def test_dead_job_keeps_only_the_newest_of_its_key(conn):
+    key = {"idempotency_key": "k", "on_conflict": "ignore_while_unfinished"}
+    dead = make_job(conn, "dlq", **key)["id"]
+    later = [make_job(conn, "done", **key)["id"] for _ in range(3)]
+    set_back(conn, *later)
+    assert purge(conn) == 2
+    assert [status(conn, each) for each in (dead, *later)] == ["dlq", "gone", "gone", "done"]
+
+
 ENDED = ("done", "dlq", "failed")
 
 

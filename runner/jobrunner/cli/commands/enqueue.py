@@ -18,7 +18,7 @@ from jobrunner.formatting import instant
 
 INT_MAX: Final = 2**31 - 1
 
-OnConflict = StrEnum("OnConflict", ["IGNORE", "UPDATE"])
+OnConflict = StrEnum("OnConflict", ["IGNORE", "IGNORE_WHILE_UNFINISHED", "UPDATE"])
 
 
 def enqueue(
