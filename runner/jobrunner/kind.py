@@ -378,14 +378,30 @@ def send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callabl
 
 
 def _send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callable[[list[Any]], Any]) -> Any:
+    async def later(answer: Awaitable[Any]) -> Any:
+        try:
+            return await answer
+        except Exception as error:
+            _advise_migration(error)
+            raise
+
     try:
-        return query(transaction, sql, document, read, enqueues=True)
+        answer = query(transaction, sql, document, read, enqueues=True)
     except Exception as error:
-        if DefaultConnection.of_framework and server_error(error).sqlstate in (NO_SCHEMA, UNKNOWN_KIND):
-            alias = DefaultConnection.of_framework().alias
-            option = "" if alias == "default" else f" --database {alias}"
-            error.add_note(f"Run `manage.py migrate{option}`: it installs the queue and registers new handlers.")
+        _advise_migration(error)
         raise
+    return later(answer) if inspect.iscoroutine(answer) else answer
+
+
+def _advise_migration(error: Exception) -> None:
+    """Add the remedy to the error of an enqueue that came before the installation."""
+    sqlstate = server_error(error).sqlstate
+    if DefaultConnection.of_framework and sqlstate in (NO_SCHEMA, UNKNOWN_KIND):
+        alias = DefaultConnection.of_framework().alias
+        option = "" if alias == "default" else f" --database {alias}"
+        error.add_note(f"Run `manage.py migrate{option}`: it installs the queue and registers new handlers.")
+    elif sqlstate == NO_SCHEMA:
+        error.add_note("Run `jobrunner migrate --handlers MODULE`: it installs the queue and registers your handlers.")
 
 
 def with_trace(job: dict[str, Any]) -> dict[str, Any]:

@@ -1,4 +1,7 @@
-"""Each setting of a kind is enforced in SQL, or the guide lists it as a duty of workers."""
+"""An index from each setting of a kind to the SQL function that reads it, or to a duty of workers in the guide.
+
+It checks only that the index is complete and current. The tests of each feature show that its setting is enforced.
+"""
 
 import pytest
 
@@ -7,7 +10,7 @@ from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 
-# A function -> the settings that it enforces
+# A function -> the settings that it reads
 ENFORCED = {
     "enqueue_job": "priority max_attempts enabled tenant_required audit_level",
     "claim_job": "paused_until",
@@ -35,7 +38,7 @@ COLUMNS = """
 """
 
 
-def test_each_setting_is_enforced_in_sql_or_listed_as_a_duty(conn):
+def test_each_setting_is_in_the_index_or_listed_as_a_duty(conn):
     guide = (ROOT / "docs" / "write-jobs" / "custom-workers.md").read_text(encoding="utf-8")
     table = guide.partition("| Duty |")[2].partition("\n\n")[0]
     duties = " ".join(row.split("|")[1] for row in table.splitlines()[2:])
@@ -43,7 +46,7 @@ def test_each_setting_is_enforced_in_sql_or_listed_as_a_duty(conn):
     assert [name for name in others if f"`{name}`" not in duties] == []
 
 
-def test_each_function_reads_the_settings_that_it_enforces(conn):
+def test_each_function_reads_the_settings_that_the_index_gives_it(conn):
     reads = "select prosrc ~ ('\\.' || %s || '\\M') from pg_proc where oid = to_regproc('mdm.' || %s)"
     pairs = [(setting, function) for function, settings in ENFORCED.items() for setting in settings.split()]
     assert [pair for pair in pairs if not value(conn, reads, *pair)] == []

@@ -17,6 +17,7 @@ OURS: Final = {
     "job": "jobs show",
     "ui": "web",
     "workers": "top",
+    **dict.fromkeys(("run", "start", "work", "worker"), "--handlers MODULE"),  # the runner needs no subcommand
 }
 
 

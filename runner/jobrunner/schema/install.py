@@ -7,7 +7,7 @@ Every check that can refuse an installation is in sql/setup, so that all install
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -121,14 +121,15 @@ def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) 
         return report
 
 
-def require_schema(conn: Connection) -> None:
-    """Raise SchemaError unless this package can work with the installed schema."""
+def require_schema(conn: Connection, modules: Sequence[str] = ()) -> None:
+    """Raise SchemaError unless this package can work with the installed schema. `modules` are those of --handlers."""
     try:
         version = bookkeeping.job_schema_version(conn)
     except psycopg.errors.InsufficientPrivilege as error:
         raise SchemaError(explain(error, {"42501": "have an administrator grant a role such as mdm_worker"})) from error
     if version is None:
-        raise SchemaError("this database has no schema mdm: run `jobrunner migrate --engine`")
+        option = f"--handlers {','.join(modules)}" if modules else "--engine"
+        raise SchemaError(f"this database has no schema mdm: run `jobrunner migrate {option}`")
     if version < SCHEMA_VERSION:
         raise SchemaError(f"schema mdm is version {version}, older than {SCHEMA_VERSION}: {upgrade_advice(conn)}")
     if version > SCHEMA_VERSION:

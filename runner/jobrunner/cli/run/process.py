@@ -15,7 +15,7 @@ from jobrunner.cli.run.caps import warn_of_unused_caps
 from jobrunner.cli.run.lifecycle import Herald, lifecycles
 from jobrunner.cli.run.main_thread import MainThread, default_concurrency, is_prefork_style
 from jobrunner.cli.run.signals import on_stop_signal, reset_in_children
-from jobrunner.cli.run.startup import look_up_kinds
+from jobrunner.cli.run.startup import look_up_kinds, warn_of_missing_handlers
 from jobrunner.cli.tenants import served_tenants
 from jobrunner.db.connect import Target, detect
 from jobrunner.deploy import django_setup
@@ -62,7 +62,9 @@ def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
     known = load_handlers(options.modules) | load_programs(options.programs)
     selected = choose(known, options.kinds, options.queues, options.except_kinds)
     named = selected.keys() <= set(options.kinds)  # a pattern or queue may include kinds that cannot run here
-    chosen = look_up_kinds(target, selected, named=named, known=known)
+    chosen = look_up_kinds(target, selected, named=named, known=known, modules=options.modules)
+    if not (options.modules or options.programs or options.kinds or options.queues or options.except_kinds):
+        warn_of_missing_handlers(target, chosen)
     warn_of_unused_caps(options.caps, known)
     if django_setup.is_set_up():
         warn_of_other_database(target)

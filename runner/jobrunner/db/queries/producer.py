@@ -74,6 +74,14 @@ def open_jobs(*, kinds: Sequence[str]) -> Call[list[Open]]:
     )
 
 
+def kinds_with_due_jobs() -> Call[list[str]]:
+    """List the kinds that have a due job. The cap of one keeps that cheap in a backlog."""
+    return Call(
+        "select job_kind from mdm.v_job_counts where mdm.count_jobs(job_kind, 'due', 1) > 0",
+        lambda rows: [row[0] for row in rows],
+    )
+
+
 def count_waiting(*, kinds: Sequence[str]) -> Call[int]:
     """Count the due jobs of these kinds that wait for their lock key or a limit."""
     return Call(
