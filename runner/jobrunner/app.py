@@ -17,7 +17,6 @@ from weakref import WeakValueDictionary
 
 from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
 from jobrunner.client.default import DefaultConnection
-from jobrunner.client.polling import job_status
 from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
@@ -268,7 +267,7 @@ class Jobs(Mapping[str, Handler]):
                 async with httpx.AsyncClient() as client:
                     yield
         """
-        from jobrunner.lifespan import Lifespan  # it loads asyncio, which most producers do not need
+        from jobrunner.lifespan import Lifespan
 
         self._shared.lifespans.append(Lifespan(function))
         return self._shared.lifespans[-1]
@@ -417,6 +416,8 @@ class Jobs(Mapping[str, Handler]):
             jobs.status(session, job_id, wait="30s").result
         """
         transaction, job_id = self._shared.connection.pair(transaction, job_id)
+        from jobrunner.client.polling import job_status
+
         return job_status(transaction, checked_job_id(job_id), seconds_of("wait", wait) or 0, follow=follow)
 
     @overload
