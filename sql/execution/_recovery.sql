@@ -181,6 +181,28 @@ comment on function mdm._recover_locked(bigint[], bigint[]) is
   'Recovers locked stale jobs, and returns the outcome of each: pending, dlq or done. p_together comes from '
   '_crashed_together. Private.';
 
+-- A Celery task is an exception to the backoff. Its attempts include its own retries, it limits its crashes itself, and
+-- it needs another attempt even to report its failure. Its code cannot declare a base_delay, so any but the default is
+-- an operator's.
+create or replace function mdm._delay_after_crash(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
+returns interval
+language plpgsql
+as $$
+declare
+  c_default_delay constant interval := interval '30 seconds';
+  c_task_delay constant interval := interval '1 second';
+begin
+  if 'message' = any (p_kind.redact) and p_job.payload ?& '{task,id,queue,message}' then
+    return mdm.backoff(1, coalesce(nullif(p_kind.base_delay, c_default_delay), c_task_delay), p_kind.max_delay,
+      p_kind.jitter, random());
+  end if;
+  return mdm.backoff(p_job.attempts, p_kind.base_delay, p_kind.max_delay, p_kind.jitter, random());
+end
+$$;
+
+comment on function mdm._delay_after_crash(mdm.aa_job, mdm.aa_job_kind) is
+  'Returns how long a job waits after it has crashed its process. Private.';
+
 -- The other suspects of the kind go to the end of their lane. Each would crash a new process before any job behind it
 -- could start. Those with a lock key keep their position, and so the key its order.
 create or replace function mdm._back_off_if_blamed(p_job_id bigint)
@@ -194,11 +216,7 @@ declare
 begin
   update mdm.aa_job j
   set run_alone = true,
-    available_at = case
-      when j.status = 'pending'
-        then v_now + mdm.backoff(j.attempts, k.base_delay, k.max_delay, k.jitter, random())
-      else j.available_at
-    end
+    available_at = case when j.status = 'pending' then v_now + mdm._delay_after_crash(j, k) else j.available_at end
   from mdm.aa_job_kind k
   where j.id = p_job_id
     and k.job_kind = j.job_kind

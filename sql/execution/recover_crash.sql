@@ -18,4 +18,5 @@ $$;
 
 comment on function mdm.recover_crash(text) is
   'Like recover_runner, for a process that has just crashed. A job that was alone in it is blamed: it waits for its '
-  'backoff, and runs in isolation from then on. Raises MJ005 if p_worker_id is NULL.';
+  'backoff, and runs in isolation from then on. A Celery task waits one second, or a base_delay that an operator has '
+  'set. Raises MJ005 if p_worker_id is NULL.';

@@ -96,6 +96,7 @@ class CeleryJobs(Jobs):
         self._loaded_tasks: int | None = None
         queue_length = partial(inspection.queue_length, database)
         internals.replace_broker(app, publisher.publish, Control(app, database), queue_length)
+        internals.mark_routed_calls(app)
         check_backend = partial(leftovers.check_result_backend, app)
         make_backend = partial(Backend, app, database, chords)
         internals.replace_backend(app, make_backend, check_backend, publisher.refuse_endless_wait)

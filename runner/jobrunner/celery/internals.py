@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import functools
 import re
 import signal
@@ -32,6 +33,8 @@ OLDEST: Final = (5, 4)  # these two are also in pyproject.toml
 NEWEST: Final = (5, 7)
 # Arguments of Producer.publish that only concern the sending. All others are properties of the message.
 SENDING_OPTIONS: Final = frozenset({"retry", "retry_policy", "declare", "timeout", "confirm_timeout"})
+IS_ROUTED: Final = "jobrunner_is_routed"  # an option that `mark_routed_calls` adds
+DESTINATION_OPTIONS: Final = ("queue", "exchange", "routing_key")
 REVOKE_SECONDS: Final[float] = worker_state.REVOKE_EXPIRES
 DEFAULT_REPR_CHARACTERS: Final = 1024
 
@@ -261,10 +264,39 @@ def decode(app: Any, message: Message) -> Any:
 # -- routes
 
 
+def mark_routed_calls(app: Any) -> None:
+    """Add IS_ROUTED to the calls that name a destination or have a route. Celery gives the rest the default queue."""
+    make_router = app.amqp.Router
+
+    def make(*args: Any, **kwargs: Any) -> Any:
+        router = make_router(*args, **kwargs)
+        router.route = functools.partial(_route_and_mark, router)
+        return router
+
+    app.amqp.Router = make
+    vars(app.amqp).pop("router", None)
+
+
+def _route_and_mark(router: Any, options: Any, *args: Any, **kwargs: Any) -> Any:
+    """Watch the one lookup that Celery makes: a router function may answer a second one differently."""
+    routes = [{"queue": options} if isinstance(options, str) else dict(options)]
+
+    def lookup_route(*args: Any, **kwargs: Any) -> Any:
+        found = router.lookup_route(*args, **kwargs)
+        routes.append({"queue": found} if isinstance(found, str) else dict(found or {}))
+        return found
+
+    watched = copy.copy(router)  # other threads use the router too
+    watched.lookup_route = lookup_route
+    routed = type(router).route(watched, options, *args, **kwargs)
+    is_routed = any(each.get(name) for each in routes for name in DESTINATION_OPTIONS)
+    return {**routed, IS_ROUTED: True} if is_routed else routed
+
+
 def route(app: Any, task_name: str) -> tuple[Any, str | None]:
     """Return the exchange and routing key of a call without arguments or options."""
     task = app.tasks.get(task_name)
-    own = {name: value for name in ("queue", "exchange", "routing_key") if (value := getattr(task, name, None))}
+    own = {name: value for name in DESTINATION_OPTIONS if (value := getattr(task, name, None))}
     found = app.amqp.router.route(own, task_name, (), {}, task)
     if found.get("exchange") and found.get("routing_key"):
         return found["exchange"], found["routing_key"]

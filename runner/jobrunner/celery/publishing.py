@@ -77,6 +77,8 @@ class Publisher:
         run = current_run()
         is_retry = run is not None and run.message.is_retried_by(headers)
         queue = self._routing.queue_of(exchange, routing_key)
+        is_routed = options.pop(internals.IS_ROUTED, False)
+        kinds = self._routing.candidates(headers["task"], queue, is_routed=is_routed)
         job_options = self._job_options(headers["task"], body, options.pop("job_options", None), is_retry=is_retry)
         may_join = job_options.pop("transactional", True)
         if body[2].get("chord") and headers.get("group"):
@@ -89,7 +91,7 @@ class Publisher:
             options=job_options,
             **internals.serialize(body, headers, options),
         )
-        outgoing = Outgoing(message, {**self._job_of(message, body), "values": values})
+        outgoing = Outgoing(message, {**self._job_of(message, body), "kinds": kinds, "values": values})
         self._database.note_sent(message.id, job_options.get("tenant_id"))
         if run and is_retry:
             run.retry = outgoing
@@ -150,12 +152,8 @@ class Publisher:
         return {**plain, "tenant_id": tenant_id} if tenant_id else plain
 
     def _job_of(self, message: Message, body: Any) -> dict[str, Any]:
-        """Return the argument of mdm.enqueue_celery_task."""
-        job = {
-            "kinds": self._routing.candidates(message.task, message.queue),
-            "payload": self._payload_of(message, body),
-            **columns(message.options, Options),
-        }
+        """Return the argument of mdm.enqueue_celery_task, without its kinds and values."""
+        job = {"payload": self._payload_of(message, body), **columns(message.options, Options)}
         if message.eta and message.seconds_until_due():
             job["available_at"] = message.eta.isoformat()
         if any(body[2].values()) or is_built_in(message.task):

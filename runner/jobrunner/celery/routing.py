@@ -65,15 +65,18 @@ class Routing:
         self._app = app
         self._homes: dict[str, str] = {}
 
-    def candidates(self, task_name: str, queue: str) -> list[dict[str, str]]:
-        """Return the kinds that could take a call, the best first, as mdm._choose_celery_kind reads them."""
+    def candidates(self, task_name: str, queue: str, *, is_routed: bool) -> list[dict[str, str]]:
+        """Return the kinds that could take a call, the best first, as mdm._choose_celery_kind reads them.
+
+        Unless the sender has chosen the queue, the task's own kind takes the call in whichever queue it is registered.
+        """
         shared = [{"kind": kind_name(f"celery:{each}")} for each in (queue, OTHER_QUEUES)]
         if is_built_in(task_name):
             return shared
         task = self._app.tasks.get(task_name)
         own = kind_name(task_name)
-        is_at_home = queue == self._home_of(task_name)
-        home = {"kind": own} if is_at_home else {"kind": own, "queue": queue}
+        is_chosen = is_routed or queue != self._home_of(task_name)
+        home = {"kind": own, "queue": queue} if is_chosen else {"kind": own}
         limited = [{"kind": kind_name(f"{task_name}:{each}"), "declared_like": own} for each in (queue, OTHER_QUEUES)]
         has_limits = task is not None and bool(self._settings_of(task))  # they must not be lost for want of `migrate`
         return [home, *limited, *([] if has_limits else shared)]

@@ -10,13 +10,26 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from celeryparity.scenarios import SCENARIOS
-from runnerkit import PATH, TESTS, jobrunner, run
+from factories.jobs import rows
+from runnerkit import PATH, TESTS, eventually, jobrunner, run
 from servers.redis_server import redis_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.any_version]
 
 
-def play(dsn, tmp_path):
+# No scenario asks for a delay, so Celery runs each task as soon as it can. Load cannot lengthen a stored delay.
+POSTPONED = """
+    select payload ->> 'id' as task, available_at
+    from mdm.aa_job
+    where status = 'pending' and due_at is null and available_at > clock_timestamp() + interval '10 seconds'"""
+
+
+def have_ended(drivers, conn):
+    assert rows(conn, POSTPONED) == [], "these tasks would run much later than in Celery"
+    return all(driver.process.poll() is not None for driver in drivers)
+
+
+def play(dsn, conn, tmp_path):
     """Return the reports of Celery and of the runner, which work at the same time."""
     with ExitStack() as stack:
         sides = {"celery": {"PARITY_REDIS": stack.enter_context(redis_server())}, "jobrunner": {}}
@@ -28,7 +41,8 @@ def play(dsn, tmp_path):
             drivers.append(
                 stack.enter_context(jobrunner(producer, "-m", "celeryparity", program=sys.executable, **environ))
             )
-        assert [driver.end(300) for driver in drivers] == [0, 0]
+        eventually(lambda: have_ended(drivers, conn), seconds=600, every=0.5)
+        assert [driver.end() for driver in drivers] == [0, 0]
         return [json.loads(driver.out) for driver in drivers]
 
 
@@ -48,8 +62,7 @@ def comparable(report, scenario, *, is_celery=False):
 def test_tasks_do_what_they_do_on_celery(dsn, conn, tmp_path, subtests):
     assert celery.VERSION[:2] >= (5, 7), "older workers mishandle crashes: install the extra dev again"
     assert run(dsn, "kinds", "--register", "--handlers", "celeryparity.tasks")[0] == 0
-    conn.execute("update mdm.aa_job_kind set base_delay = '1 second'")  # a task that has crashed backs off
-    theirs, ours = play(dsn, tmp_path)
+    theirs, ours = play(dsn, conn, tmp_path)
     assert ours["worker"] == theirs["worker"] == ["worker_ready", "worker_shutting_down", "worker_shutdown"]
     for name, scenario in SCENARIOS.items():
         with subtests.test(name):

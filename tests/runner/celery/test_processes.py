@@ -45,10 +45,8 @@ class Site:
 
 
 @pytest.fixture
-def site(dsn, conn, tmp_path):
-    deployed = Site(dsn, tmp_path / "log")
-    conn.execute("update mdm.aa_job_kind set base_delay = '1 second'")  # a task that has crashed backs off
-    return deployed
+def site(dsn, tmp_path):
+    return Site(dsn, tmp_path / "log")
 
 
 def test_crash_fails_its_task_once_and_neighbours_neither_fail_nor_repeat(site, conn):

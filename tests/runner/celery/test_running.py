@@ -5,6 +5,7 @@ import pickle
 import socket
 import sys
 import threading
+from datetime import timedelta
 from inspect import signature
 from time import sleep
 
@@ -24,7 +25,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.types.json import Jsonb
 
 from celerykit import all_jobs, fates, shop_of
-from factories.jobs import age, call, claim_one, make_due, recover, rows, value
+from factories.jobs import age, call, claim_one, enqueue, make_due, recover, rows, value
 from jobrunner.worker.config import Mode
 from runnerkit import eventually, serving
 from servers.pgbouncer import pgbouncer, through
@@ -323,6 +324,29 @@ def test_task_that_was_claimed_but_not_started_survives_a_crash(shop, add, conn)
     assert list(recover(conn).values()) == ["pending"]
     shop.work()
     assert result.get() == 3
+
+
+@pytest.mark.parametrize("attempts", [0, 12])
+@pytest.mark.parametrize(("settings", "seconds"), [({}, 1), ({"base_delay": "10 minutes"}, 600)])
+def test_wait_after_a_crash_is_a_second_or_the_operators_delay(shop, add, conn, attempts, settings, seconds):
+    shop.deploy()
+    call(conn, "set_job_kind", job_kind="add", settings=Jsonb({"jitter": 0, **settings}))
+    shop.deploy()
+    add.delay(1, 2)
+    conn.execute("update mdm.aa_job set attempts = %s", [attempts])  # as its retries would
+    worker_id = claim_one(conn, "add")["claimed_by"]
+    before = value(conn, "select clock_timestamp()")
+    call(conn, "recover_crash", worker_id=worker_id)
+    assert before <= all_jobs(conn)[0]["available_at"] - timedelta(seconds=seconds)
+    assert all_jobs(conn)[0]["available_at"] - timedelta(seconds=seconds) <= value(conn, "select clock_timestamp()")
+
+
+def test_native_job_that_hides_a_message_backs_off_after_a_crash(shop, conn):
+    shop.jobs.handler("text", redact=["message"])(lambda message: None)
+    shop.deploy()
+    enqueue(conn, "text", {"message": "hello"})
+    call(conn, "recover_crash", worker_id=claim_one(conn, "text")["claimed_by"])
+    assert value(conn, "select available_at - created_at from mdm.aa_job") >= timedelta(seconds=30)
 
 
 def test_signals_custom_classes_and_middleware_see_the_task(shop):

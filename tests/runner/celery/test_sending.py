@@ -364,6 +364,32 @@ def test_registered_kinds_decide_for_a_producer_without_the_task(shop, dsn, conn
     assert [kind for kind, _ in fates(conn)] == ["mail", "mail", "mail:bulk", "celery:bulk"]
 
 
+@pytest.mark.parametrize(
+    ("routes", "options", "kind"),
+    [
+        (None, {}, "mail"),
+        ({"other": "fast"}, {}, "mail"),
+        ({"mail": {"priority": 3}}, {}, "mail"),
+        ({"mail": "mail"}, {}, "mail"),
+        ({"mail": {"queue": "fast"}}, {}, "celery:fast"),
+        ({"m*": "undeclared"}, {}, "celery:celery.other"),
+        ({"mail": "celery"}, {}, "celery:celery"),
+        ([lambda *args, **kwargs: "celery"], {}, "celery:celery"),
+        (None, {"queue": "celery"}, "celery:celery"),
+    ],
+)
+def test_route_of_the_sender_wins_over_the_registered_queue(shop, dsn, conn, routes, options, kind):
+    shop.conf.task_queues = [Queue("celery"), Queue("mail"), Queue("fast")]
+    shop.conf.task_routes = {"mail": "mail"}
+    shop.task(name="mail")(lambda: None)
+    shop.deploy()
+    with shop_of(dsn, login="test_mdm_producer") as web:
+        web.conf.task_routes = routes
+        web.app.send_task("mail", **options)
+    assert fates(conn) == [(kind, "pending")]
+    assert "is_routed" not in str(all_jobs(conn)[0]["payload"])
+
+
 def test_topic_exchange_must_lead_to_one_queue(shop, add, conn):
     topic = Exchange("feeds", "topic")
     shop.conf.task_queues = [Queue("celery"), Queue("all", topic, "feed.#"), Queue("rss", topic, "*.rss")]

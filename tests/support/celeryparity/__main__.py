@@ -114,6 +114,7 @@ def start_worker():
 
 
 def main():
+    app.conf.task_routes = {"routed_by_the_sender": {"queue": "named_by_nobody_else"}}
     worker, proxy = start_worker()
     try:
         eventually(lambda: noted("worker") or worker.poll() is not None, "the worker")

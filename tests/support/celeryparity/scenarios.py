@@ -81,6 +81,12 @@ def queues_that_only_calls_name(s):
     s.b("echo", 2, queue="named_by_nobody_else").delay()
 
 
+@scenario(a=UNSENT, b="SUCCESS 'celery'")
+def routes_of_the_sender(s):
+    s.a("routed_by_the_sender").delay()
+    s.b("unserved", queue="celery").delay()
+
+
 @scenario(a="FAILURE NotRegistered")
 def unknown_task(s):
     s.a("absent").delay()
@@ -172,6 +178,16 @@ def crash(s):
 @scenario(a="SUCCESS 'second time'", b="SUCCESS 'second time'")
 def crash_with_acks_late(s):
     (s.a("crash_once") | s.b("echo")).delay()
+
+
+@scenario(a="FAILURE WorkerLostError", is_ordered=False)
+def crash_after_retries(s):
+    s.a("retry_then_crash", link_error=[s.alert]).delay()
+
+
+@scenario(a="SUCCESS 'second time'", is_ordered=False)
+def crash_after_retries_with_acks_late(s):
+    s.a("retry_then_crash_once").delay()
 
 
 @scenario(a="SUCCESS 'stored'", b="SUCCESS 'stored'")

@@ -16,6 +16,7 @@ from celeryparity.site import app, note, noted
 jobs = getattr(site, "jobs", None)
 TASK_SIGNALS = ("received", "prerun", "postrun", "success", "retry", "failure", "revoked", "unknown", "internal_error")
 WORKER_SIGNALS = ("worker_ready", "worker_shutting_down", "worker_shutdown")
+RETRIES = 5  # after which a native job would back off for a quarter of an hour
 
 
 def note_task_signal(event, sender, task_id=None, request=None, **about):
@@ -32,7 +33,7 @@ signals.after_task_publish.connect(lambda headers, **_: note(f"{headers['id']} s
 class Accepting(Request):
     def on_accepted(self, pid, time_accepted):
         super().on_accepted(pid, time_accepted)
-        note(f"{self.id} accepted", pid)
+        note(f"{self.id} accepted", [pid, self.request_dict["retries"]])
 
 
 def task(function=None, **options):
@@ -43,7 +44,7 @@ def task(function=None, **options):
 
 def die(task):
     """Celery's pool overlooks the death of a child that it has not yet seen start."""
-    wait_for(f"{task.request.id} accepted", os.getpid())
+    wait_for(f"{task.request.id} accepted", [os.getpid(), task.request.retries])
     os._exit(9)
 
 
@@ -66,6 +67,16 @@ def echo(self, value=None):
 @task(rate_limit="1/h", queue="mail")
 def limited(self):
     return "sent"
+
+
+@task
+def routed_by_the_sender(self):
+    return "ran in the wrong queue"
+
+
+@task(queue="named_by_no_worker")
+def unserved(self):
+    return self.request.delivery_info["routing_key"]
 
 
 @task(throws=(KeyError,))
@@ -152,6 +163,28 @@ def crash(self):
 @task(acks_late=True, reject_on_worker_lost=True)
 def crash_once(self):
     if noted(self.request.id).count("prerun") == 1:
+        die(self)
+    return "second time"
+
+
+def retry_often(task):
+    if site.REDIS:  # as in retry_once
+        while noted(task.request.id).count("retry") < task.request.retries:
+            sleep(0.05)
+    if task.request.retries < RETRIES:
+        raise task.retry(countdown=0, max_retries=RETRIES)
+
+
+@task
+def retry_then_crash(self):
+    retry_often(self)
+    die(self)
+
+
+@task(acks_late=True, reject_on_worker_lost=True)
+def retry_then_crash_once(self):
+    retry_often(self)
+    if noted(self.request.id).count("prerun") == RETRIES + 1:
         die(self)
     return "second time"
 
