@@ -39,9 +39,9 @@ class Shop:
     def deploy(self) -> None:
         register(self.dsn, self.jobs)
 
-    def start_runner(self) -> None:
+    def start_runner(self, *queues: str) -> None:
         """Do what a runner does before its first task."""
-        self.jobs._process.start_embedded(self.login_dsn, 1)
+        self.jobs._process.start_embedded(self.login_dsn, 1, self.jobs, queues)
 
     def work(self, *queues: str, wait: bool = False, **options: Any) -> None:
         """Run what is due or, with `wait`, all."""

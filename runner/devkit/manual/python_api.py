@@ -21,7 +21,7 @@ GROUPS: Final = {
 MODULES: Final = {
     "jobrunner.testing": "call run_due enqueued eager clear FakeContext",
     "jobrunner.django": "jobs handlers Backend",
-    "jobrunner.celery": "attach",
+    "jobrunner.celery": "attach detach",
     "jobrunner.kinds.bulk_import": "import_file ReadOptions StagedImport ImportFileError",
 }
 # Decorators return these, so their constructors are not for users.

@@ -6,6 +6,6 @@ except ModuleNotFoundError as missing:
     missing.add_note("To run Celery tasks, install mdm-jobs with the extra `celery`.")
     raise
 
-from jobrunner.celery.app import attach
+from jobrunner.celery.app import attach, detach
 
-__all__ = ["attach"]
+__all__ = ["attach", "detach"]

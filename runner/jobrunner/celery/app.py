@@ -1,4 +1,4 @@
-"""`attach`, and the `Jobs` that it returns."""
+"""`attach`, the `Jobs` that it returns, and `detach`."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from jobrunner.errors import UsageError
 from jobrunner.execution.outcome import outcome_of
 from jobrunner.job import Context, Handler, Job
 from jobrunner.kind import Kind, Schedule
+from jobrunner.selection import choose
 from jobrunner.worker.config import RunnerConfig
 
 JOBS_ATTRIBUTE: Final = "_jobrunner_jobs"
@@ -66,6 +67,28 @@ def attach(app: Any, *, connection: Callable[[], Any] | None = None, dsn: Any = 
     return jobs
 
 
+def detach(app: Any) -> None:
+    """Undo `attach`, for tests that use Celery's own worker or a broker such as `memory://`.
+
+    Call it before the tests send a task or start a worker. It does nothing if the application is not attached.
+
+    Args:
+        app: The Celery application.
+
+    Raises:
+        TypeError: `app` is not a Celery application.
+
+    Example:
+        detach(app)  # in conftest.py
+    """
+    internals.require_supported(app)
+    if (jobs := vars(app).pop(JOBS_ATTRIBUTE, None)) is not None:
+        jobs._detach()
+        ATTACHED.pop(str(app.main), None)
+        if not ATTACHED:
+            leftovers.stop_watching()
+
+
 class CeleryKind(Kind[..., Any]):
     """Middleware sees a task's result, but the job keeps none: it would outlive `forget()`, under a guessable ID."""
 
@@ -95,6 +118,7 @@ class CeleryJobs(Jobs):
         self._celery_kinds: set[str] = set()
         self._loaded_tasks: int | None = None
         queue_length = partial(inspection.queue_length, database)
+        self._restore_app = internals.save_state(app)
         internals.replace_broker(app, publisher.publish, Control(app, database), queue_length)
         internals.mark_routed_calls(app)
         check_backend = partial(leftovers.check_result_backend, app)
@@ -126,9 +150,12 @@ class CeleryJobs(Jobs):
     ) -> AsyncIterator[None]:
         """As `Jobs.running`, but by default with one job at a time, and with all the time that it needs to finish."""
         where = self._connections.dsn() if dsn is None else dsn_of(dsn)
+        kinds = list(kinds)
+        queues = list(queues)
         runner = super().running(where, concurrency=concurrency, grace=grace, kinds=kinds, queues=queues)
         process = self._process
-        await asyncio.to_thread(process.start_embedded, where, concurrency)
+        handlers = self if queues else await asyncio.to_thread(choose, self, kinds)
+        await asyncio.to_thread(process.start_embedded, where, concurrency, handlers, queues)
         try:
             async with runner:
                 try:
@@ -138,6 +165,10 @@ class CeleryJobs(Jobs):
         finally:
             await asyncio.to_thread(process.stopped)
             self._connections.close()
+
+    def _detach(self) -> None:
+        self._connections.close()
+        self._restore_app()
 
     def _loaded_kinds(self) -> Mapping[str, Kind[..., Any]]:
         self._load()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import count
 from math import inf
@@ -18,7 +18,7 @@ from celery.backends.base import KeyValueStoreBackend
 from celery.canvas import maybe_signature
 from celery.exceptions import ChordError, TimeoutError
 from celery.result import GroupResult, allow_join_result
-from kombu.exceptions import EncodeError
+from kombu.exceptions import DecodeError, EncodeError, SerializerNotInstalled
 from kombu.utils.encoding import bytes_to_str, ensure_bytes
 
 from jobrunner.celery import internals
@@ -27,6 +27,7 @@ from jobrunner.celery.connections import is_outage
 from jobrunner.celery.control import revocation_name
 from jobrunner.celery.current import Phase, current_run, inherited_tenant
 from jobrunner.celery.db import Database, Part, Value
+from jobrunner.celery.formats import is_plain, own_format
 from jobrunner.celery.messages import task_ids
 from jobrunner.errors import UsageError
 from jobrunner.logs import event
@@ -47,13 +48,31 @@ class Backend(KeyValueStoreBackend):
     supports_result_compression = True
 
     def __init__(self, app: Any, database: Database, chords: Chords, *, is_wanted: bool) -> None:
-        super().__init__(app=app, url="postgresql://")
+        formats = {} if is_wanted else {"serializer": "json", "accept": ["json"]}
+        super().__init__(app=app, url="postgresql://", **formats)
+        # For return values that JSON would change or lose, and for all that versions before 0.6.0 have stored.
+        self._own_format = None if is_wanted else own_format(app)
         self._database = database
         self._chords = chords
         self._is_wanted = is_wanted  # otherwise Celery would have discarded every result
 
     def __reduce__(self, *args: Any) -> Any:
         return _backend_of, (str(self.app.main),)
+
+    # -- formats
+
+    def decode(self, payload: Any) -> Any:
+        if self._own_format:  # first, because a custom format may look like JSON
+            with suppress(DecodeError, SerializerNotInstalled):
+                return self._own_format.decode(payload)
+        return super().decode(payload)
+
+    def _encode_outcome(self, data: Any, state: str, result: Any) -> bytes:
+        """Encode data that contains a task's result or error. Raises EncodeError."""
+        if self._own_format and state not in states.EXCEPTION_STATES and not is_plain(result):
+            with suppress(EncodeError, SerializerNotInstalled):
+                return bytes(ensure_bytes(self._own_format.encode(data)))
+        return bytes(ensure_bytes(self.encode(data)))
 
     # -- results
 
@@ -112,7 +131,7 @@ class Backend(KeyValueStoreBackend):
 
     def _encode_meta(self, meta: dict[str, Any]) -> bytes:
         try:
-            return bytes(ensure_bytes(self.encode(meta)))
+            return self._encode_outcome(meta, meta["status"], [meta["result"], *_arguments_in(meta)])
         except EncodeError:
             if self._is_wanted:
                 raise
@@ -217,9 +236,8 @@ class Backend(KeyValueStoreBackend):
     def on_chord_part_return(self, request: Any, state: str, result: Any, **options: Any) -> None:
         if not request.id or not request.group:
             return
-        part = Part(
-            request.group_index, ensure_bytes(self.encode([request.id, state, self.encode_result(result, state)]))
-        )
+        member = [request.id, state, self.encode_result(result, state)]
+        part = Part(request.group_index, self._encode_outcome(member, state, result))
         add = partial(self._add_member, request.group, request.id, part, maybe_signature(request.chord, app=self.app))
         run = current_run()
         if run and run.phase is Phase.COLLECTING:
@@ -307,6 +325,11 @@ def forget_failures(backend: Any, task_ids: Iterator[str]) -> None:
     for task_id in set(task_ids):
         if backend.get_state(task_id) == states.FAILURE:
             backend.forget(task_id)
+
+
+def _arguments_in(meta: dict[str, Any]) -> list[Any]:
+    """Only `result_extended` stores them."""
+    return [*(meta.get("args") or ()), meta.get("kwargs")]
 
 
 def _backend_of(name: str) -> Any:

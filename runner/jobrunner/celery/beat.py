@@ -37,12 +37,21 @@ class Entry:
 
 def is_ours(app: Any, chosen: bool | None) -> bool:
     """Return whether runners send `beat_schedule`. Another scheduler would send its entries too."""
-    if chosen is not None:
-        return chosen
+    return _scheduler(app) == DEFAULT_SCHEDULER if chosen is None else chosen
+
+
+def separate_scheduler(app: Any, *, is_ours: bool) -> str | None:
+    """Return the scheduler for which `celery beat` must keep running. It may have entries that no setting shows."""
+    scheduler = _scheduler(app)
+    return None if is_ours and scheduler == DEFAULT_SCHEDULER else scheduler
+
+
+def _scheduler(app: Any) -> str:
+    """That of django-celery-beat is often named only on the command line."""
     django_apps = sys.modules.get("django.apps")
     if django_apps and django_apps.apps.ready and django_apps.apps.is_installed("django_celery_beat"):
-        return False
-    return bool(app.conf.beat_scheduler == DEFAULT_SCHEDULER)
+        return "django_celery_beat"
+    return str(app.conf.beat_scheduler)
 
 
 def entries(app: Any) -> list[Entry]:

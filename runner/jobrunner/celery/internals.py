@@ -7,10 +7,11 @@ import functools
 import re
 import signal
 import weakref
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from typing import Any, Final, NoReturn
 
+import billiard
 import celery
 import kombu
 from amqp.protocol import queue_declare_ok_t
@@ -35,6 +36,12 @@ NEWEST: Final = (5, 7)
 SENDING_OPTIONS: Final = frozenset({"retry", "retry_policy", "declare", "timeout", "confirm_timeout"})
 IS_ROUTED: Final = "jobrunner_is_routed"  # an option that `mark_routed_calls` adds
 DESTINATION_OPTIONS: Final = ("queue", "exchange", "routing_key")
+# The attributes of an application that `attach` sets.
+REPLACED: Final = (
+    *("_connection", "producer_or_acquire", "default_producer", "control"),
+    *("_get_backend", "close", "_jobrunner_beat_receiver"),
+)
+DETACH_REMEDY: Final = "For tests with Celery's own worker or broker, call jobrunner.celery.detach(app) before them."
 REVOKE_SECONDS: Final[float] = worker_state.REVOKE_EXPIRES
 DEFAULT_REPR_CHARACTERS: Final = 1024
 
@@ -107,7 +114,7 @@ def result_meta(backend: Any, task_id: str, result: Any, state: str, traceback: 
 def refuse_broker(*args: Any, **kwargs: Any) -> NoReturn:
     raise UsageError(
         "this Celery application has no broker, so `celery worker`, events and Kombu's own messages do not work:"
-        " run its tasks with `jobrunner`"
+        f" run its tasks with `jobrunner`. {DETACH_REMEDY}"
     )
 
 
@@ -158,6 +165,33 @@ def replace_broker(app: Any, publish: Callable[..., None], control: Any, queue_l
     app.control = control
 
 
+def save_state(app: Any) -> Callable[[], None]:
+    """Return a function that gives the application its present broker and result backend back."""
+    saved = [
+        (vars(owner), name, vars(owner).get(name))
+        for owner, names in ((app, REPLACED), (app.amqp, ["Router"]))
+        for name in names
+    ]
+
+    def restore() -> None:
+        signals.beat_init.disconnect(app._jobrunner_beat_receiver)
+        for attributes, name, value in saved:
+            del attributes[name]
+            if value is not None:
+                attributes[name] = value
+        vars(app.amqp).pop("router", None)
+        app._pool = None
+        app.amqp._producer_pool = None
+        _forget_backend(app)
+
+    return restore
+
+
+def _forget_backend(app: Any) -> None:
+    app._backend_cache = None
+    vars(app._local).pop("backend", None)
+
+
 def own_backend(app: Any) -> Any:
     """Return the result backend that the application has chosen, unless that needs the broker or stores nothing."""
     named = app.backend_cls or app.conf.result_backend
@@ -194,8 +228,7 @@ def replace_backend(
         return backend
 
     app._get_backend = make
-    app._backend_cache = None
-    vars(app._local).pop("backend", None)
+    _forget_backend(app)
 
 
 def on_close(app: Any, call: Callable[[], None]) -> None:
@@ -354,6 +387,26 @@ class Worker:
         self.hostname = hostname()
         self.concurrency = concurrency
         self.controller = self  # the sender of worker_ready is the consumer
+
+
+def set_process_index(index: int) -> None:
+    """Tasks read a prefork child's number to choose a GPU or a port."""
+    billiard.current_process().index = index
+
+
+@contextmanager
+def selecting_queues(app: Any, given: Sequence[str]) -> Iterator[set[str]]:
+    """Yield a set that, after the with block, has the queues of `celery worker -Q`, as the block has changed them."""
+    queues = app.amqp.queues
+    before = queues._consume_from
+    declared = [getattr(each, "name", each) for each in app.conf.task_queues or [app.conf.task_default_queue]]
+    queues._consume_from = {name: queues.get(name) or queues.new_missing(name) for name in given or before or declared}
+    selected: set[str] = set()
+    try:
+        yield selected
+        selected.update(queues.consume_from)
+    finally:
+        queues._consume_from = before
 
 
 def has_only_constructor(step: Any) -> bool:

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from celery import signals
 
+from jobrunner.celery.internals import DETACH_REMEDY
 from jobrunner.logs import event, fields_in_messages
 
 SECOND_APPLICATION: Final = (
@@ -24,6 +25,16 @@ _thread: Final = threading.local()
 def watch_for_other_applications() -> None:
     """Warn if this process sends a task to a broker."""
     signals.after_task_publish.connect(_check_sent)
+
+
+def stop_watching() -> None:
+    signals.after_task_publish.disconnect(_check_sent)
+
+
+def explain_memory_broker(app: Any, error: Exception) -> None:
+    """Add the remedy to the error of a send, if the application's tests may expect to need no database."""
+    if str(app.conf.broker_write_url).startswith("memory:"):
+        error.add_note(f"An attached application uses PostgreSQL even with memory://. {DETACH_REMEDY}")
 
 
 def note_sent(task_id: str) -> None:

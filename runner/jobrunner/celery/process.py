@@ -10,15 +10,19 @@ from __future__ import annotations
 import atexit
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from celery import signals
 
-from jobrunner.celery import internals, interrupts, support
+from jobrunner.celery import beat, internals, interrupts, support
 from jobrunner.celery.connections import Connections
+from jobrunner.celery.routing import OTHER_QUEUES
+from jobrunner.celery.task_logs import name_task_lines
 from jobrunner.db.connect import Target
+from jobrunner.job import Handler
 from jobrunner.logs import event, fields_in_messages, logger
+from jobrunner.selection import DEFAULT_QUEUE
 from jobrunner.worker.config import RunnerConfig
 
 
@@ -31,15 +35,19 @@ class Process:
         self._sends_beat = sends_beat
         self._worker: internals.Worker
         self._steps: list[Any] = []
+        self._celerys_queues: set[str] = set()  # those that `celery worker` would serve
         self._runs_tasks = False
         self._is_stopping = False
 
     def take_over(self, config: RunnerConfig) -> None:
         """Prepare a process of the `jobrunner` command for tasks. Call it in the main thread. Raises UsageError."""
-        self.lead(config.target, config.concurrency)
+        self.lead(config.target, config.concurrency, config.queues)
+        name_task_lines()
+        internals.set_process_index(config.process_index)
         internals.forbid_waiting_in_tasks()
         interrupts.handle_signal()
         self._warn_of_ignored()
+        self._compare_queues(config.handlers, config.queues)
         can_kill = config.supervised and config.concurrency == 1
         if not can_kill and any(task.time_limit for task in self._app.tasks.values()):
             remedy = "to kill a task that does not stop at its time_limit, use --processes without --concurrency"
@@ -47,11 +55,14 @@ class Process:
         self._start_child()
         atexit.register(self._end_child)
 
-    def start_embedded(self, dsn: str, concurrency: int) -> None:
+    def start_embedded(
+        self, dsn: str, concurrency: int, handlers: Mapping[str, Handler], queues: Sequence[str]
+    ) -> None:
         """Be worker and child at once, in a process that belongs to the application. Raises UsageError."""
-        self._initialize(dsn, concurrency)
+        self._initialize(dsn, concurrency, queues)
         with fields_in_messages():
             self._warn_of_ignored()
+            self._compare_queues(handlers, queues)
         self._start_child()
         self.ready()
 
@@ -62,11 +73,11 @@ class Process:
         observed = (signals.worker_ready, signals.worker_shutting_down, signals.worker_shutdown)
         return any(map(internals.receivers, observed))
 
-    def lead(self, database: Target | str, concurrency: int) -> None:
+    def lead(self, database: Target | str, concurrency: int, queues: Sequence[str]) -> None:
         self._app.set_current()
         self._app.set_default()
         _set_up_logging(self._app)
-        self._initialize(database, concurrency)
+        self._initialize(database, concurrency, queues)
 
     def ready(self) -> None:
         self._send(signals.worker_ready, sender=self._worker)
@@ -83,17 +94,20 @@ class Process:
         self._end_child()
         self._send(signals.worker_shutdown, sender=self._worker)
 
-    def _initialize(self, database: Target | str, concurrency: int) -> None:
+    def _initialize(self, database: Target | str, concurrency: int, queues: Sequence[str]) -> None:
         app = self._app
         support.refuse_unsupported(app, sends_beat=self._sends_beat())
         self._connections.use(database)
         self._is_stopping = False
         worker = self._worker = internals.Worker(app, concurrency)
         app.loader.init_worker()
-        self._send(signals.celeryd_init, sender=worker.hostname, instance=worker, conf=app.conf, options={})
-        self._send(signals.worker_init, sender=worker)
-        self._steps = internals.start_steps(worker)
-        self._send(signals.celeryd_after_setup, sender=worker.hostname, instance=worker, conf=app.conf)
+        about = {"sender": worker.hostname, "instance": worker, "conf": app.conf}
+        options = {"hostname": worker.hostname, "concurrency": concurrency, "queues": list(queues) or None}
+        with internals.selecting_queues(app, queues) as self._celerys_queues:
+            self._send(signals.celeryd_init, **about, options=options)
+            self._send(signals.worker_init, sender=worker)
+            self._steps = internals.start_steps(worker)
+            self._send(signals.celeryd_after_setup, **about)
 
     def _start_child(self) -> None:
         self._runs_tasks = True
@@ -113,6 +127,32 @@ class Process:
         self._app.backend  # noqa: B018 - warns if that is the old broker
         for name, remedy in support.ignored(self._app, sends_beat=self._sends_beat()):
             event(logging.WARNING, "celery_setting_ignored", setting=name, remedy=remedy)
+        if scheduler := beat.separate_scheduler(self._app, is_ours=self._sends_beat()):
+            remedy = "keep `celery beat` running: runners do not send its periodic tasks"
+            event(logging.WARNING, "celery_beat_needed", scheduler=scheduler, remedy=remedy)
+
+    def _compare_queues(self, handlers: Mapping[str, Handler], given: Sequence[str]) -> None:
+        """Name the queues in which this runner differs from `celery worker` with the same option."""
+        of_tasks = {_queue_of(each) for each in handlers.values() if getattr(each, "lifecycle", None) is self}
+        served = set(given) or of_tasks
+        expected = self._celerys_queues
+        if extra := served - expected:
+            native = {_queue_of(each) for each in handlers.values()} - of_tasks
+            # Most applications never send a task to a queue that they have not declared.
+            level = logging.INFO if extra == {OTHER_QUEUES} else logging.WARNING
+            remedy = f"`celery worker` would leave these alone; to do the same, use --queues {_join(expected | native)}"
+            event(level, "celery_extra_queues", queues=_join(extra), remedy=remedy)
+        if given and (missing := expected - served):
+            remedy = "the application selects these for its worker: add them to --queues"
+            event(logging.WARNING, "celery_queues_not_served", queues=_join(missing), remedy=remedy)
+
+
+def _queue_of(handler: Handler) -> str:
+    return getattr(handler, "kind_queue", None) or DEFAULT_QUEUE
+
+
+def _join(queues: Iterable[str]) -> str:
+    return ",".join(sorted(queues))
 
 
 def _set_up_logging(app: Any) -> None:

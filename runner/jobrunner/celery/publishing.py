@@ -97,10 +97,15 @@ class Publisher:
             run.retry = outgoing
         elif run and run.phase is Phase.COLLECTING:
             run.outbox.append(partial(self.enqueue, outgoing))
-        elif may_join and not _adds_to_chord(run, message) and self._connections.shared() is None:
-            self._enqueue_with_caller(outgoing, body[2], options)
         else:
-            self.enqueue(outgoing, options)
+            try:
+                if may_join and not _adds_to_chord(run, message) and self._connections.shared() is None:
+                    self._enqueue_with_caller(outgoing, body[2], options)
+                else:
+                    self.enqueue(outgoing, options)
+            except Exception as error:
+                leftovers.explain_memory_broker(self._app, error)
+                raise
 
     def enqueue(self, outgoing: Outgoing, options: Mapping[str, Any] | None = None) -> None:
         """Store a job outside the caller's transaction. Only connecting is repeated, so it is stored at most once."""

@@ -64,7 +64,7 @@ IGNORED_SETTINGS: Final = {
     "worker_log_color": LOGGING,
     "worker_log_datefmt": LOGGING,
     "worker_log_format": LOGGING,
-    "worker_max_memory_per_child": "use --max-jobs",
+    "worker_max_memory_per_child": "use --max-memory",
     "worker_max_tasks_per_child": "use --max-jobs",
     "worker_pool": "use --concurrency for threads",
     "worker_pool_restarts": "use --reload, or restart the runner",
@@ -114,7 +114,10 @@ def refuse_unsupported(app: Any, *, sends_beat: bool) -> None:
     for step in (*app.steps["worker"], *app.steps["consumer"]):
         if not internals.has_only_constructor(step):
             name = getattr(step, "__name__", step)
-            raise UsageError(f"the bootstep {name} needs Celery's worker: move its work to the signal worker_ready")
+            raise UsageError(
+                f"the bootstep {name} needs Celery's worker: move its work to the signal worker_ready, or replace a"
+                " liveness probe with /healthz of --metrics-port"
+            )
     for name in internals.broadcast_queues(app):
         raise UsageError(f"the Broadcast queue {name} is not supported, because a job runs once: use a plain Queue")
     for name, task in app.tasks.items():
@@ -136,8 +139,6 @@ def ignored(app: Any, *, sends_beat: bool) -> Iterator[tuple[str, str]]:
             and (sends_beat or name != "beat_init")
         ):
             yield name, remedy
-    if app.conf.beat_schedule and not sends_beat:
-        yield "beat_schedule", "keep `celery beat` running, or write attach(app, beat=True)"
     if sends_beat and _sentry_monitors_beat():
         yield "monitor_beat_tasks", f"for Sentry's cron monitors, {KEEP_BEAT}"
 

@@ -30,6 +30,7 @@ class Child:
         database: Database,
         handle: Callable[[Message], object],
         deferred_kinds: frozenset[str],
+        index: int,
     ) -> None:
         self.started: Started | None = None
         self.report = Report(alive=True, ready=True, workers=Counter(), outcomes=Counter(), measurements=[])
@@ -42,6 +43,7 @@ class Child:
         self._database = database
         self._handle = handle
         self._deferred_kinds = deferred_kinds
+        self._index = index
         self._spawn(command)
         self._reader = threading.Thread(target=self._read, name=f"child-{self.pid}", daemon=True)
         self._reader.start()
@@ -101,7 +103,7 @@ class Child:
 
     def _read(self) -> None:
         with suppress(EOFError, OSError):
-            self._channel.send((self._database.assignment, self._deferred_kinds))
+            self._channel.send((self._database.assignment, self._deferred_kinds, self._index))
             while True:
                 self._receive(self._channel.recv())
 

@@ -29,7 +29,8 @@ class Group:
         self.registry = prometheus_client.CollectorRegistry()
         self.meter = Meter()
         self.crashing_kinds = CrashingKinds()
-        self.slots = [Slot(config, self, shutdown) for _ in range(config.processes)]
+        first_index = config.databases.index(database) * config.processes
+        self.slots = [Slot(config, self, shutdown, first_index + each) for each in range(config.processes)]
         self.may_claim = threading.Event()
         self._shutdown = shutdown
         self._limits = limits

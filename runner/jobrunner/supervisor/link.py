@@ -43,7 +43,8 @@ class Link:
         self.scoreboard = Scoreboard(scoreboard)
         self.assignment: Any
         self.deferred_kinds: frozenset[str]
-        self.assignment, self.deferred_kinds = self._channel.recv()
+        self.index: int
+        self.assignment, self.deferred_kinds, self.index = self._channel.recv()
 
     def send(self, message: Message) -> None:
         with self._lock:

@@ -64,7 +64,7 @@ class SlotGroup(Protocol):
 class Slot(threading.Thread):
     """Other threads only read its public attributes."""
 
-    def __init__(self, config: Config, group: SlotGroup, shutdown: Shutdown) -> None:
+    def __init__(self, config: Config, group: SlotGroup, shutdown: Shutdown, index: int) -> None:
         super().__init__(name="slot", daemon=True)
         self.child: Child | None = None
         self.error: JobrunnerError | None = None  # why the last child failed
@@ -73,6 +73,7 @@ class Slot(threading.Thread):
         self._group = group
         self._database = group.database
         self._shutdown = shutdown
+        self._index = index
         self._lock = threading.Lock()
         self._past_outcomes: Counter[str] = Counter()
         self._recycling = False  # the last child retired as planned
@@ -110,7 +111,9 @@ class Slot(threading.Thread):
     def run(self) -> None:
         while not self._shutdown.requests:
             try:
-                child = Child(self._config.command, self._database, self._group.handle, self._deferred_kinds)
+                child = Child(
+                    self._config.command, self._database, self._group.handle, self._deferred_kinds, self._index
+                )
             except OSError as error:
                 self._note_failure(JobrunnerError(f"cannot start a process: {error}: try fewer --processes"), None)
             else:

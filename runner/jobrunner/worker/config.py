@@ -40,6 +40,8 @@ class RunnerConfig:
     max_memory_bytes: int | None = None  # exit once the process is larger
     supervised: bool = False  # a supervisor kills this process if a cancelled handler does not stop
     embedded: bool = False  # the process belongs to an application
+    queues: tuple[str, ...] = ()  # those of --queues, which has selected the handlers
+    process_index: int = 0  # among a supervisor's children; a replacement gets that of its predecessor
 
     @property
     def kinds(self) -> tuple[str, ...]:

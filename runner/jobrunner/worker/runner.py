@@ -30,6 +30,7 @@ from jobrunner.worker.claim.fetcher import Fetcher
 from jobrunner.worker.commit.committer import Committer
 from jobrunner.worker.commit.completer import SLOW, Completer
 from jobrunner.worker.config import Mode, RunnerConfig
+from jobrunner.worker.green_threads import require_real_threads
 from jobrunner.worker.leases import Lease, Leases, Observer
 from jobrunner.worker.local_rates import RateLimits
 from jobrunner.worker.loop.event_loop import EventLoop
@@ -61,6 +62,7 @@ class Runner:
         limits: RateLimits | None = None,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
+        require_real_threads()
         meter = meter or Meter()
         limits = limits or RateLimits(config.caps)
         kinds = Kinds()

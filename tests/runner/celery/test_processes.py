@@ -137,3 +137,24 @@ def test_celery_worker_is_refused_with_the_remedy(dsn):
     with jobrunner(dsn, *arguments, program=sys.executable) as worker:
         assert worker.end() != 0
         assert "run its tasks with `jobrunner`" in worker.log
+
+
+@pytest.mark.parametrize("logging_config", ["", "root"])
+def test_lines_of_a_task_name_it_once_and_each_process_knows_its_index(site, conn, tmp_path, logging_config):
+    site.send("introduce.apply_async(task_id='abc')")
+    copy = tmp_path / "copy"
+    processes = 1 if logging_config else 2
+    environ = {"PREFORK_INDEX": "yes", "PREFORK_ROOT_LOG": str(copy) if logging_config else ""}
+    log = site.drain("--processes", str(processes), **environ)
+    [line] = [each for each in log.splitlines() if "card declined" in each]
+    assert line.endswith(f"task=introduce task_id=abc job_id={all_jobs(conn)[0]['id']}")
+    assert not logging_config or copy.read_text().count("card declined") == 1
+    assert set(site.lines) == {"queues ['celery', 'default']", *(f"index {each}" for each in range(processes))}
+
+
+def test_plain_runner_names_the_queues_that_celery_would_leave_alone(site):
+    with jobrunner(site.login("worker"), *HANDLERS[:2], "--drain", "--log-level", "info") as runner:
+        assert runner.end(120) == 0
+        [line] = runner.events("celery_extra_queues")
+    assert "queues=celery.other" in line
+    assert "--queues celery,default" in line

@@ -1,6 +1,7 @@
 """Running Celery tasks: outcomes, retries, revocations, signals and chords."""
 
 import asyncio
+import json
 import pickle
 import socket
 import sys
@@ -21,6 +22,7 @@ from celery.exceptions import (
     WorkerLostError,
 )
 from kombu import Queue
+from kombu.exceptions import DecodeError
 from psycopg.conninfo import make_conninfo
 from psycopg.types.json import Jsonb
 
@@ -461,3 +463,54 @@ def test_canvas_works_through_a_transaction_pooler(pg_server, dsn):
         result = chord((total.s([number]) for number in range(10)), total.s()).delay()
         shop.work(concurrency=3)
         assert result.get() == 45
+
+
+ONLY_PICKLE = {"task_serializer": "pickle", "accept_content": ["pickle"]}
+PICKLED_RESULTS = {**ONLY_PICKLE, "result_serializer": "pickle"}
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [ONLY_PICKLE, PICKLED_RESULTS, {"result_serializer": "pickle"}, {"result_serializer": "absent"}],
+    ids=str,
+)
+def test_backend_that_nobody_asked_for_reads_its_json_whatever_the_settings(shop, conn, settings):
+    shop.conf.update(settings)
+    errors = [KeyError("first time")]
+
+    @shop.task(name="moody", bind=True)
+    def moody(self, retries):
+        if retries:
+            raise self.retry(countdown=3600)
+        if errors:
+            raise errors.pop()
+        return {"total": [1]}
+
+    shop.deploy()
+    waiting, replayed = moody.delay(True), moody.delay(False)
+    shop.work()
+    assert isinstance(shop.app.AsyncResult(replayed.id).result, KeyError)
+    waiting.revoke()
+    call(conn, "replay_job", job_id=all_jobs(conn)[1]["id"])
+    shop.work()
+    assert (waiting.state, replayed.get(timeout=60)) == ("REVOKED", {"total": [1]})
+    backend = shop.app.backend
+    stored = [json.loads(backend.get(backend.get_key_for_task(each.id))) for each in (waiting, replayed)]
+    assert [each["status"] for each in stored] == ["REVOKED", "SUCCESS"]
+
+
+def test_application_that_pickles_results_keeps_its_values_and_its_stored_results(shop, dsn):
+    shop.conf.update(PICKLED_RESULTS)
+    echo = shop.task(name="echo")(lambda value: value)
+    shop.deploy()
+    result = chord([echo.s({1, 2}), echo.s({3: (4,)}), echo.s(5)], echo.s()).delay()
+    shop.work()
+    assert result.get(timeout=60) == [{1, 2}, {3: (4,)}, 5]
+    with shop_of(dsn) as earlier:  # it writes what every backend did before 0.6.0
+        earlier.conf.update(PICKLED_RESULTS, result_backend="rpc://")
+        earlier.app.backend.mark_as_done("old", {6})
+        earlier.app.backend.mark_as_failure("failed", KeyError("no"))
+    assert shop.app.AsyncResult("old").get() == {6}
+    assert isinstance(shop.app.AsyncResult("failed").result, KeyError)
+    with shop_of(dsn) as wary, pytest.raises(DecodeError):
+        wary.app.AsyncResult("old").get()

@@ -64,6 +64,57 @@ def test_runner_warns_of_what_it_ignores_by_name(shop, lines):
     ]
 
 
+def logged(lines, name):
+    """The level and fields of an embedded runner's lines."""
+    return [(each.levelname, vars(each)["fields"]) for each in lines.records if getattr(each, "event", "") == name]
+
+
+@pytest.mark.parametrize(
+    ("beat", "scheduler", "is_needed"),
+    [(None, None, False), (False, None, True), (None, "redbeat.RedBeatScheduler", True), (True, "own:Scheduler", True)],
+)
+def test_runner_says_that_beat_must_keep_running_even_without_entries(dsn, lines, beat, scheduler, is_needed):
+    with shop_of(dsn, beat=beat) as shop:
+        shop.conf.beat_scheduler = scheduler or shop.conf.beat_scheduler
+        shop.start_runner()
+        named = [fields["scheduler"] for _, fields in logged(lines, "celery_beat_needed")]
+        assert named == ([shop.conf.beat_scheduler] if is_needed else [])
+
+
+@pytest.mark.parametrize(
+    ("settings", "given", "level", "extra", "suggested"),
+    [
+        ({}, [], "INFO", "celery.other", "celery"),
+        ({"task_routes": {"add": "gpu"}}, [], "WARNING", "celery.other,gpu", "celery"),
+        ({"task_queues": [Queue("a"), Queue("b")]}, [], "WARNING", "celery,celery.other", "a,b"),
+        ({"task_routes": {"add": "gpu"}}, ["gpu"], None, None, None),
+        ({"task_create_missing_queues": False}, [], None, None, None),
+    ],
+)
+def test_runner_names_the_queues_that_celery_would_leave_alone(shop, lines, settings, given, level, extra, suggested):
+    shop.conf.update(settings)
+    shop.task(name="add")(lambda: None)
+    shop.start_runner(*given)
+    found = [
+        (at, fields["queues"], fields["remedy"].split()[-1]) for at, fields in logged(lines, "celery_extra_queues")
+    ]
+    assert found == ([(level, extra, suggested)] if level else [])
+    assert logged(lines, "celery_queues_not_served") == []
+
+
+def test_runner_names_a_queue_that_a_receiver_has_selected(shop, lines):
+    def select(instance, **_):
+        instance.app.amqp.queues.select_add("host1")
+
+    signals.celeryd_after_setup.connect(select)
+    try:
+        shop.start_runner("celery", "host1")
+        shop.start_runner("celery")
+    finally:
+        signals.celeryd_after_setup.disconnect(select)
+    assert [fields["queues"] for _, fields in logged(lines, "celery_queues_not_served")] == ["host1"]
+
+
 class Probe(bootsteps.StartStopStep):
     pass
 

@@ -1,12 +1,14 @@
 """A Celery application for runners in processes of their own. Its tasks append lines to the file PREFORK_LOG."""
 
 import ctypes
+import logging
 import os
 import signal
 import threading
 from functools import partial
 from time import sleep
 
+from billiard import current_process
 from celery import Celery, signals
 from celery.exceptions import SoftTimeLimitExceeded
 from celery.utils.log import get_task_logger
@@ -26,6 +28,11 @@ def write(line):
 if os.environ.get("PREFORK_SIGNALS"):
     for name in ("worker_init", "worker_process_init", "worker_ready", "worker_shutdown"):
         getattr(signals, name).connect(lambda name=name, **_: write(name), weak=False)
+if os.environ.get("PREFORK_INDEX"):
+    signals.celeryd_init.connect(lambda options, **_: write(f"queues {options['queues']}"), weak=False)
+    signals.worker_process_init.connect(lambda **_: write(f"index {current_process().index}"), weak=False)
+if path := os.environ.get("PREFORK_ROOT_LOG"):
+    logging.basicConfig(handlers=[logging.StreamHandler(), logging.FileHandler(path)])
 
 
 @task(name="mail")
@@ -87,6 +94,11 @@ def look_around():
         mail.delay("child").get()
     except RuntimeError:
         write("no waiting")
+
+
+@task(name="introduce")
+def introduce():
+    get_task_logger(__name__).warning("card declined")
 
 
 @jobs.handler

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import signal
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import Protocol
@@ -23,7 +23,7 @@ class Lifecycle(Protocol):
     def is_observed(self) -> bool:
         """Whether anybody listens. Only then does a supervisor import the handlers."""
 
-    def lead(self, database: Target, concurrency: int) -> None:
+    def lead(self, database: Target, concurrency: int, queues: Sequence[str]) -> None:
         """Prepare a supervisor for the other calls."""
 
     def ready(self) -> None:

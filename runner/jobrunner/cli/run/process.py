@@ -26,6 +26,7 @@ from jobrunner.metrics.exporter import Export, exporting
 from jobrunner.selection import choose
 from jobrunner.supervisor.supervisor import Supervisor
 from jobrunner.worker.config import Mode, RunnerConfig
+from jobrunner.worker.green_threads import require_real_threads
 from jobrunner.worker.local_rates import Cap
 from jobrunner.worker.runner import Runner
 
@@ -59,7 +60,10 @@ def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
     listen = None if target.pooler else target
     if options.listen_dsn:
         listen = Target(options.listen_dsn)
-    known = load_handlers(options.modules) | load_programs(options.programs)
+    try:
+        known = load_handlers(options.modules) | load_programs(options.programs)
+    finally:
+        require_real_threads()  # the patching can also fail the import, with an error that does not name it
     selected = choose(known, options.kinds, options.queues, options.except_kinds)
     named = selected.keys() <= set(options.kinds)  # a pattern or queue may include kinds that cannot run here
     chosen = look_up_kinds(target, selected, named=named, known=known, modules=options.modules)
@@ -80,6 +84,7 @@ def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
         max_jobs=options.max_jobs,
         max_memory_bytes=options.max_memory_bytes,
         listen=listen,
+        queues=tuple(options.queues),
     )
 
 

@@ -23,6 +23,7 @@ from jobrunner.db.dsn import checked_dsn, resolve_dsn
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.metrics.exporter import Export
 from jobrunner.worker.config import Mode
+from jobrunner.worker.green_threads import require_real_threads
 
 
 def start(
@@ -56,6 +57,7 @@ def start(
     reload: bool,
 ) -> None:
     """Run jobs until it is time to exit."""
+    require_real_threads()
     follow_parent()
     if reload:
         raise typer.Exit(run_reloading(sys.argv[1:]))

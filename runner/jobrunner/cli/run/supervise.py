@@ -70,7 +70,7 @@ def _lead(supervisor: Supervisor, options: RunnerOptions, processes: int) -> lis
         return []
     found = lifecycles(load_handlers(options.modules))
     for each in found:
-        each.lead(started.target, processes)
+        each.lead(started.target, processes, options.queues)
     return found
 
 
@@ -91,7 +91,7 @@ def _run_assignment(assignment: Assignment, link: Link) -> None:
     options = assignment.options
     threading.excepthook = logs.log_death
     logs.setup(options.log_format, options.log_level, database=assignment.name)
-    config = replace(make_config(options, assignment.dsn), supervised=True)
+    config = replace(make_config(options, assignment.dsn), supervised=True, process_index=link.index)
     reset_in_children()
     main_thread = MainThread(config)
     runner = SupervisedRunner(main_thread.config, link, metered=assignment.metered)
