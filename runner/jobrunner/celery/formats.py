@@ -1,4 +1,4 @@
-"""The formats of a result backend that the application has not asked for. It must be able to read all that it writes."""
+"""The formats of a result backend that the application has not asked for. It must read all that it writes."""
 
 from __future__ import annotations
 
