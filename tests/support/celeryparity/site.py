@@ -6,9 +6,8 @@ import os
 from celery import Celery
 
 app = Celery("parity")
-app.conf.update(worker_lost_wait=0.2, worker_prefetch_multiplier=32)
 if REDIS := os.environ.get("PARITY_REDIS"):
-    app.conf.update(broker_url=REDIS, result_backend=REDIS)
+    app.conf.update(broker_url=REDIS, result_backend=REDIS, worker_lost_wait=0.2, worker_prefetch_multiplier=32)
 else:
     from jobrunner.celery import attach
 
