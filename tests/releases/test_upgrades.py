@@ -22,6 +22,13 @@ TRIES = int(os.environ.get("JOBRUNNER_TEST_UPGRADES", "1"))
 LOAD = "from mdm.aa_job where job_kind in ('write', 'plain')"
 
 
+def upgrades(*installers):
+    """`jobrunner migrate` upgrades every release. The others run the same files, from the oldest and the newest."""
+    ends = (RELEASED[0], RELEASED[-1])
+    cases = [(commit, "migrate") for commit in RELEASED] + [(commit, how) for commit in ends for how in installers]
+    return pytest.mark.parametrize(("release", "how"), cases, indirect=["release"])
+
+
 @pytest.fixture
 def server(server_of, release, how):
     return server_of(release, "migrate" if how == "sql" else how)  # releases before 0.5.0 print no SQL
@@ -40,7 +47,7 @@ def wait_for_more_jobs(conn):
     eventually(lambda: value(conn, done) > before + 30)
 
 
-@pytest.mark.parametrize("how", ["migrate", "psql", "sql"])
+@upgrades("psql", "sql")
 @pytest.mark.parametrize("repetition", range(TRIES))
 def test_upgrade_under_load_keeps_every_row_and_costs_no_attempt(
     server, release, how, old, pg_server, fresh_dsn, repetition
@@ -72,6 +79,7 @@ def test_upgrade_under_load_keeps_every_row_and_costs_no_attempt(
     assert stale(old) == 0
 
 
+@pytest.mark.parametrize("release", [RELEASED[0], RELEASED[-1]], indirect=True)
 def test_plain_sql_refuses_to_upgrade_in_a_transaction(server_of, release, connect):
     conn = connect(dsn=server_of(release).dsn())
     with pytest.raises(psycopg.errors.ActiveSqlTransaction, match="turn off the transaction"), conn.transaction():
@@ -87,6 +95,7 @@ def test_changed_and_deleted_rows_are_reported(fresh_dsn, connect):
     assert sorted(table for table, _ in lost_rows(before, all_rows(conn))) == ["aa_job", "aa_job_wait_item"]
 
 
+@upgrades("psql")
 def test_job_finishes_while_the_upgrade_waits_for_its_transaction(server, how, old, connect):
     enqueue(old)
     claimed = claim_one(old)
@@ -114,6 +123,7 @@ APPLICATION = """
 """
 
 
+@upgrades("psql")
 def test_application_keeps_its_views_functions_grants_and_columns(server, release, how, old, connect):
     dsn = server.dsn()
     old.execute(APPLICATION)
