@@ -33,14 +33,20 @@ begin;
 \if :with_kinds
   \ir kinds/setup/preflight.sql
 \endif
-commit;
+-- A copy is adopted and upgraded in one transaction.
+select current_setting('mdm.adopting') = '' as in_steps \gset
+\if :in_steps
+  commit;
+\endif
 
 \ir setup/migrations.sql
 \if :with_kinds
   \ir kinds/setup/migrations.sql
 \endif
 
-begin;
+\if :in_steps
+  begin;
+\endif
 \ir setup/repeatable.sql
 \if :with_kinds
   \ir kinds/setup/repeatable.sql

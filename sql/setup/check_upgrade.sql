@@ -1,20 +1,17 @@
 -- Refuses to install over a newer release, or over migrations that differ from this release's files.
--- It reads the settings mdm.schema_revision and mdm.migrations, a JSON object with each file's checksum by its ID.
+-- It reads the settings mdm.schema_revision and mdm.migrations, a JSON object with each file's checksum by its ID,
+-- and those of adoption/find_copy.sql.
 -- `jobrunner migrate --check` runs it too, possibly on a standby, so it must not write or use temporary routines.
 do $$
 declare
   c_version constant int := 2;
   c_revision constant int := current_setting('mdm.schema_revision');
-  v_version int;
-  v_revision int;
+  -- Read and not called, because the function of a copy may be anybody's.
+  v_version int := substring(
+    pg_get_functiondef(to_regprocedure('mdm.job_schema_version()')) from '(?:select|RETURN) ([0-9]+)');
+  v_revision int := nullif(current_setting('mdm.installed_revision'), '');
   v_problem text;
 begin
-  if to_regprocedure('mdm.job_schema_version()') is not null then
-    v_version := mdm.job_schema_version();
-  end if;
-  if to_regprocedure('mdm.job_schema_revision()') is not null then
-    v_revision := mdm.job_schema_revision();
-  end if;
   v_problem := case
     when v_version > c_version then format('version %s, newer than this one, which is %s', v_version, c_version)
     when v_revision > c_revision then format('revision %s, newer than this one, which is %s', v_revision, c_revision)
@@ -51,7 +48,7 @@ begin
   if v_unknown is not null then
     raise exception 'schema mdm has migrations that this release does not know (%)', v_unknown
       using errcode = 'object_not_in_prerequisite_state', hint = 'To work with this schema, upgrade mdm-jobs.';
-  elsif v_edited is not null then
+  elsif v_edited is not null and current_setting('mdm.adopting') <> 'text' then
     raise exception 'migration % was edited after it was applied', v_edited
       using errcode = 'object_not_in_prerequisite_state',
         hint = 'Restore the file and put the change in a new migration.';

@@ -3,16 +3,31 @@
 --
 -- A first installation is one transaction, or joins the caller's. An upgrade commits wherever `jobrunner migrate` does,
 -- because one that kept its locks would deadlock with running jobs. So run an upgrade outside a transaction, and
--- without other statements in the same query.
+-- without other statements in the same query. On a newer schema, this statement changes nothing.
 do $install$
 declare
-  -- The options, and the files as {list, path, text} in the order in which they run.
+  -- The options, the checksum of the files, and the files as {list, path, text} in the order in which they run.
   -- [generated]
+  -- Some tools rewrite backslashes, question marks and lines that start with a comment. So the text of the files has
+  -- names for the first two, and is indented.
+  c_bodies constant text[] := array(
+    select replace(replace(replace(replace(c_files[n][3], chr(13), ''), chr(10) || '  ', chr(10)),
+      '<backslash>', chr(92)), '<question>', chr(63))
+    from generate_subscripts(c_files, 1) n
+    order by n);
+  -- Read and not called, because the function of a copy may be anybody's.
+  c_installed constant int := (regexp_match(
+    pg_get_functiondef(to_regprocedure('mdm.job_schema_revision()')), '(select|RETURN) ([0-9]+)'))[2];
   c_key constant bigint := x'6d646d6a6f6273'::bigint;  -- see lock.sql
   c_role constant name := current_user;
   c_lock_timeout constant text := current_setting('lock_timeout');
   c_messages constant text := current_setting('client_min_messages');
+  v_revision int;
+  v_incomplete text[];  -- the lists with a function or view that the database lacks
+  v_is_live boolean := false;  -- other sessions may be using the queue
+  v_may_commit boolean := true;
   v_in_steps boolean := false;
+  v_is_current boolean;
   v_refusal text;
   v_step record;
   v_path text;
@@ -20,6 +35,43 @@ declare
   v_hint text;
 begin
   -- Many tools show only an error's message, so the messages here include the remedy.
+  if c_checksum <> (
+    select encode(sha256(convert_to(string_agg(c_files[n][1] || c_files[n][2] || c_bodies[n], '' order by n), 'UTF8')),
+      'hex')
+    from generate_subscripts(c_files, 1) n)
+  then
+    raise exception 'the SQL of mdm jobs was changed on its way to the database, so nothing was installed: print it '
+      'again, and have your tool send the file as it is, in UTF-8'
+      using errcode = 'data_corrupted', hint = 'Turn off placeholders, formatting and the removal of comments.';
+  end if;
+
+  select substring(c_bodies[n] from 'schema_revision = ([0-9]+)')
+  into v_revision
+  from generate_subscripts(c_files, 1) n
+  where c_files[n][2] = 'setup/revision.sql';
+  if c_installed > v_revision then
+    raise warning 'mdm jobs: nothing was changed, because schema mdm is revision %, newer than this file (%)',
+      c_installed, v_revision;
+    return;
+  end if;
+  if c_installed = v_revision then
+    v_incomplete := array(
+      select distinct c_files[n][1]
+      from generate_subscripts(c_files, 1) n
+      cross join lateral regexp_matches(c_bodies[n], '^create or replace [a-z]+ mdm[.]([a-z0-9_]+)', 'gn') m
+      where c_files[n][1] like '%repeatable.sql'
+        and m[1] not in (
+          select p.proname from pg_catalog.pg_proc p where p.pronamespace = to_regnamespace('mdm')
+          union all
+          select c.relname from pg_catalog.pg_class c where c.relnamespace = to_regnamespace('mdm')));
+    -- A later file of the history has added the built-in kinds.
+    if c_engine_only and not c_no_roles and v_incomplete = '{}' and to_regclass('mdm.v_reindex_progress') is not null
+    then
+      raise warning 'mdm jobs: nothing was changed, because schema mdm has the built-in kinds, and this file does not';
+      return;
+    end if;
+  end if;
+
   reset role;
   if current_user <> c_role then
     raise exception 'mdm jobs cannot be installed after SET ROLE: log in as %, or connect with options=-crole=%',
@@ -29,8 +81,8 @@ begin
 
   for v_step in
     with file as (
-      select n, c_files[n][1] as list, substring(c_files[n][1] from '([a-z]+)([.]sql)?$') as phase,
-        c_files[n][2] as path, replace(c_files[n][3], chr(13), '') as body
+      select n, c_files[n][1] as list, substring(replace(c_files[n][1], '.sql', '') from '[a-z]+$') as phase,
+        c_files[n][2] as path, c_bodies[n] as body
       from generate_subscripts(c_files, 1) n),
     -- The preflight needs the checksums of the migrations, so they first run once without effect.
     run as (
@@ -78,6 +130,7 @@ begin
             'job_stop', 'job_kind_changed', 'job_schedule_changed');
           execute format('alter type mdm.audit_action owner to %I', pg_temp.role_for('mdm_platform'));
         elsif v_step.phase = 'repeatable' then
+          set local mdm.section_start = '';  -- ends an adoption
           -- `jobrunner migrate --check` compares these checksums with its own files.
           with loaded as (
             select distinct f.path, encode(sha256(convert_to(f.body, 'UTF8')), 'hex') as sha256
@@ -102,9 +155,19 @@ begin
 
     if v_step.phase = 'start' then
       perform set_config('mdm.migrations', '{}', false);
-      v_in_steps := to_regprocedure('mdm.job_schema_version()') is not null;
+      -- A transaction that has created or adopted the tables has locked them all, so no job can be in its way.
+      v_is_live := to_regprocedure('mdm.job_schema_version()') is not null and exists (
+        select
+        from pg_catalog.pg_class c
+        where c.relnamespace = to_regnamespace('mdm')
+          and c.relkind = 'r'
+          and c.relname ~ '^aa_job(_|$)'
+          and c.oid not in (
+            select l.relation
+            from pg_catalog.pg_locks l
+            where l.pid = pg_backend_pid() and l.locktype = 'relation' and l.mode = 'AccessExclusiveLock'));
     end if;
-    if v_step.phase = 'start' and v_in_steps then
+    if v_step.phase = 'start' and v_is_live then
       -- No function tells whether a commit is possible, and its error cannot be caught: it always fails in a block with
       -- a handler. But there it fails with another message than under EXECUTE, unless the caller has a transaction too.
       begin
@@ -115,18 +178,40 @@ begin
       begin
         commit;
       exception
-        when invalid_transaction_termination then
-          if sqlerrm = v_refusal then
-            raise exception 'mdm jobs is already installed, and an upgrade cannot run in a transaction: turn off the '
-              'transaction of this migration, and put no other statement in it'
-              using errcode = 'active_sql_transaction',
-                hint = 'Use transaction:false in dbmate, executeInTransaction=false in Flyway, '
-                  'disable_ddl_transaction! in Rails, or autocommit_block() in Alembic.';
-          end if;
+        when invalid_transaction_termination then v_may_commit := sqlerrm <> v_refusal;
       end;
+      v_in_steps := v_may_commit;
+    elsif v_step.phase = 'preflight' and current_setting('mdm.adopting') <> '' then
+      v_in_steps := false;  -- a copy is adopted and upgraded in one transaction
+    elsif v_step.phase = 'preflight' and not v_may_commit then
+      v_is_current := coalesce(c_installed = v_revision, false);
+      if v_is_current then
+        v_is_current := not exists (
+          select
+          from generate_subscripts(c_files, 1) n
+          left join mdm.aa_schema_object o on o.path = c_files[n][2]
+          left join mdm.aa_schema_migration m on c_files[n][2] like '%migrations/' || m.id || '.sql'
+          where (c_files[n][1] not like 'kinds/%' or current_setting('mdm.with_kinds')::boolean)
+            and (c_files[n][1] = any (v_incomplete)
+              or o.sha256 <> encode(sha256(convert_to(c_bodies[n], 'UTF8')), 'hex')
+              or (c_files[n][1] like '%migrations.sql' and m.id is null)));
+      end if;
+      exit when v_is_current;
+      raise exception 'mdm jobs is already installed, and an upgrade cannot run in a transaction: turn off the '
+        'transaction of this migration, and put no other statement in it'
+        using errcode = 'active_sql_transaction',
+          hint = 'If your tool always uses a transaction, have it send COMMIT before this statement, and BEGIN after.';
+    elsif v_step.phase = 'repeatable' then
+      v_in_steps := v_is_live and v_may_commit;
+      if not v_in_steps then
+        set local mdm.upgrading = false;  -- calls in flight cannot end while we keep our locks
+      end if;
     end if;
   end loop;
 
   perform set_config('lock_timeout', c_lock_timeout, true), set_config('client_min_messages', c_messages, true);
+  if v_is_current then
+    raise notice 'mdm jobs: nothing was changed, because schema mdm is up to date';
+  end if;
 end
 $install$;

@@ -1,9 +1,15 @@
 -- Checks the database and creates the schema and roles. One transaction, so a refusal leaves nothing behind.
+-- If it has adopted a copy, that transaction also takes in the migrations and repeatable.sql.
 \ir act_as/installer.sql
 \ir schema.sql
 \ir roles.sql
 -- After the roles, which give the installer access to what is installed.
 \ir revision.sql
+\ir adoption/find_copy.sql
 \ir check_upgrade.sql
+\ir adoption/reference.sql
+\ir adoption/owners.sql
+\ir adoption/adopt.sql
+\ir check_names.sql
 \ir ../platform/references.sql
 \ir ../platform/needs.sql

@@ -275,7 +275,8 @@
 \ir ../celery/locate_celery_tasks.sql
 \ir ../celery/inspect_celery.sql
 
--- [old functions]
+-- [old functions: in a new section, so that those of an adopted copy have their owner by now]
+\ir act_as/owner.sql
 \ir compat/overloads.sql
 
 -- [kinds, grants]

@@ -25,6 +25,21 @@ begin
 end
 $$;
 
+-- Starts a section of a list, whose functions and views belong to this role, or with NULL to the installer.
+create or replace procedure pg_temp.load_as(p_role name)
+language plpgsql
+as $$
+begin
+  if current_setting('mdm.section_start', true) <> '' then  -- see adoption/owners.sql
+    call pg_temp.hand_over_section(p_role);
+  elsif p_role is null then
+    reset role;
+  else
+    call pg_temp.act_as(p_role);
+  end if;
+end
+$$;
+
 create or replace procedure pg_temp.if_roles_are_used(p_statements text)
 language plpgsql
 as $$
@@ -89,7 +104,7 @@ as $$
 $$;
 
 grant execute on routine pg_temp.uses_roles, pg_temp.if_roles_are_used, pg_temp.role_for, pg_temp.act_as,
-  pg_temp.if_stand_in, pg_temp.loading_xid
+  pg_temp.load_as, pg_temp.if_stand_in, pg_temp.loading_xid
 to public;
 
 -- Checks the columns of tables that a platform may own, then grants a role what it needs on them.
@@ -219,7 +234,7 @@ grant execute on routine pg_temp.run_with_retries, pg_temp.lock_table to public;
 
 -- Applies a migration once, as mdm_owner, and records its checksum in the same transaction.
 -- psql cannot read a file without running it. So install.sql first runs the migrations with mdm.list_migrations on,
--- which only collects their checksums for check_upgrade.sql.
+-- which only collects their checksums for check_upgrade.sql, and their text for adoption/reference.sql.
 create or replace procedure pg_temp.migrate(p_id text, p_statements text)
 language plpgsql
 as $$
@@ -231,8 +246,10 @@ begin
   if current_setting('mdm.list_migrations', true) = 'on' then
     perform set_config('mdm.migrations',
       (current_setting('mdm.migrations')::jsonb || jsonb_build_object(p_id, c_sha256))::text, false);
+    perform set_config('mdm.text_of_' || p_id, replace(p_statements, chr(13), ''), false);
     return;
   end if;
+  set local mdm.preflight = off;  -- an adoption continues in the preflight's transaction
   call pg_temp.act_as('mdm_owner');
   if to_regclass('mdm.aa_schema_migration') is not null then
     v_is_applied := exists (select from mdm.aa_schema_migration m where m.id = p_id);

@@ -90,8 +90,14 @@ def test_install_is_all_lists() -> None:
 @for_each_file([path for path in FILES if path not in (*LISTS, *BY_PSQL, PLAIN)])
 def test_file_can_be_quoted_in_plain_sql(path: str) -> None:
     """Alembic's offline mode replaces tabs, and Flyway takes ${ for a placeholder."""
-    assert re.findall(r"\$file\$|\$install\$|\t|\$\{", text_of(path)) == []
+    assert re.findall(r"\$file\$|\$install\$|\t|\$\{|<backslash>|<question>", text_of(path)) == []
     assert text_of(path).endswith("\n")
+
+
+def test_no_later_migration_adds_an_enum_value() -> None:
+    """A value cannot be used before its commit, but a history of plain SQL, or an adoption, is one transaction."""
+    adding = [path for path in FILES if re.search(r"\badd\s+value\b", text_of(path), re.IGNORECASE)]
+    assert adding == ["kinds/migrations/kinds_0001_platform.sql", "migrations/0002_types.sql"]
 
 
 @pytest.mark.parametrize("layer", ["", "kinds/"])

@@ -12,7 +12,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from factories.jobs import enqueue, rows, status, value
 from incli import run
-from installed import dump, hand_to_plain_owner, install
+from installed import dump, hand_to_plain_owner, install, notices_of
 from jobrunner import schema
 from runnerkit import eventually
 from servers.cluster import ROOT, database, missing
@@ -201,8 +201,10 @@ def test_upgrade_commits_in_steps_under_the_lock_and_continues_after_a_failure(c
     assert value(observer, INSTALLER_LOCKS) == 0
     assert value(observer, "select mdm.job_schema_revision()") == 9999
     assert rows(observer, "table mdm.aa_job_later") == [{"isolation": "read committed"}]
-    with pytest.raises(psycopg.Error, match=r"sql/setup/check_upgrade\.sql: .* newer than .* upgrade mdm-jobs"):
-        conn.execute(printed().encode())
+    said = notices_of(conn)
+    conn.execute(printed().encode())
+    assert "nothing was changed, because schema mdm is revision 9999, newer than this file" in said[0]
+    assert value(observer, "select mdm.job_schema_revision()") == 9999
 
 
 @pytest.mark.any_version

@@ -41,6 +41,11 @@ def dump(server: Server, dsn: str, *, seed: bool = True) -> str:
     return re.sub(r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b", "<uuid>", "\n".join(lines))
 
 
+def dump_of_copy(server: Server, dsn: str) -> str:
+    """The structure without parentheses, because loading a dump regroups some expressions."""
+    return re.sub("[()]", "", dump(server, dsn, seed=False))
+
+
 def try_install(server: Server, dsn: str, name: str = "install.sql", *options: str) -> tuple[int, str]:
     """What a DBA does with psql alone: its exit code and its errors."""
     done = subprocess.run(
@@ -57,6 +62,13 @@ def try_install(server: Server, dsn: str, name: str = "install.sql", *options: s
 def install(server: Server, dsn: str, name: str = "install.sql", *options: str) -> None:
     """The same, with success and nothing said."""
     assert try_install(server, dsn, name, *options) == (0, "")
+
+
+def notices_of(conn: psycopg.Connection) -> list[str]:
+    """Return a list that collects the connection's notices and warnings from now on."""
+    said: list[str] = []
+    conn.add_notice_handler(lambda notice: said.append(notice.message_primary or ""))
+    return said
 
 
 def hand_to_plain_owner(dsn: str, login: str = "Shop Owner", attributes: str = "") -> str:

@@ -22,7 +22,7 @@ class Installation:
 def find_installation(dsn: str) -> Installation:
     """Look at the database, and change nothing. Raises ConnectError or SchemaError."""
     with open_connection(dsn) as conn:
-        exists = bookkeeping.job_schema_version(conn) is not None
+        exists = bookkeeping.is_installed(conn)
         has_kinds = exists and bookkeeping.has_kinds(conn)
         return Installation(
             exists=exists,

@@ -62,10 +62,15 @@ def schema_revision() -> int:
 
 def migration_checksum(path: str) -> str:
     """Return the checksum that the database records for a migration: that of its quoted statements."""
+    return hashlib.sha256(migration_statements(path).encode()).hexdigest()
+
+
+def migration_statements(path: str) -> str:
+    """Return the statements that a migration's file quotes."""
     parts = text_of(path).split("$migration$")
     if len(parts) != 3 or parts[2].strip() != ");":
         raise SchemaError(f"sql/{path} must be one call of pg_temp.migrate: put further changes in a new migration")
-    return hashlib.sha256(parts[1].encode()).hexdigest()
+    return parts[1]
 
 
 def text_of(path: str) -> str:

@@ -49,11 +49,12 @@ class MigrationReport:
     missing: tuple[str, ...] = ()  # functions, views and triggers that the database lacks, such as "view v_job_dlq"
     lost: tuple[str, ...] = ()  # tables and indexes that it lacks, and that migrate cannot restore
     compared: bool = True  # False if psql loaded this revision: it records no checksums, so `changed` is empty
+    adopted: bool = False  # the database is a copy that had lost its owners, privileges or history of migrations
 
     @property
     def current(self) -> bool:
         """True if there is nothing to apply."""
-        return not self.migrations and not self.changed and not self.missing
+        return not self.migrations and not self.changed and not self.missing and not self.adopted
 
 
 def apply_migration(step_file: str) -> Callable[[Connection], None]:
@@ -72,7 +73,8 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
     """Install or upgrade schema mdm. Safe to repeat, to run beside jobs, and to run from several processes at once.
 
     `engine_only` leaves out the built-in kinds. `no_roles` installs the engine with the login as its only owner,
-    for logins without CREATEROLE; later upgrades remember it.
+    for logins without CREATEROLE; later upgrades remember it. A copy that has lost its owners, privileges or history
+    of migrations is adopted, and upgraded in the same transaction.
 
     Raises ConnectError, UsageError for a transaction pooler or too small a pool, or SchemaError if the schema is newer
     than this package or a step fails. A failed step is rolled back, and the next call continues there.
@@ -81,18 +83,24 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
 
     with exclusive_session(dsn) as conn:
         engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
-        pending = _pending(conn, engine_only)
-        missing = () if pending else missing_objects(conn, engine_only=engine_only)
         with conn.transaction():
             run_files(conn, phase_files("preflight", engine_only=engine_only))
-        recorded = bookkeeping.migration_checksums(conn)
-        unrecorded = [name for name in migration_files(engine_only=engine_only) if name not in recorded]
-        if unrecorded:
-            require_spare_connections(conn, detect(Target(dsn)), STEP_CONNECTIONS)
-            apply_steps(dsn, unrecorded)
-        changed, files = _load_repeatable(conn, engine_only)
+            adopted = bookkeeping.is_copy(conn)
+            pending = _pending(conn, engine_only)
+            missing = () if pending or adopted else missing_objects(conn, engine_only=engine_only)
+            if adopted:
+                run_files(conn, phase_files("migrations", engine_only=engine_only))
+                changed, files = _load_repeatable(conn, engine_only)
+        if not adopted:
+            recorded = bookkeeping.migration_checksums(conn)
+            unrecorded = [name for name in migration_files(engine_only=engine_only) if name not in recorded]
+            if unrecorded:
+                require_spare_connections(conn, detect(Target(dsn)), STEP_CONNECTIONS)
+                apply_steps(dsn, unrecorded)
+            changed, files = _load_repeatable(conn, engine_only)
         run_files(conn, phase_files("cleanup", engine_only=engine_only))
-        return MigrationReport(pending, changed, files, missing, lost_relations(conn, engine_only=engine_only))
+        lost = lost_relations(conn, engine_only=engine_only)
+        return MigrationReport(pending, changed, files, missing, lost, adopted=adopted)
 
 
 def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) -> MigrationReport:
@@ -103,12 +111,14 @@ def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) 
     with open_connection(dsn) as conn, conn.transaction(force_rollback=True):
         bookkeeping.configure(conn, {"lock_timeout": "10s"})
         list_migrations(conn)
-        is_installed = bookkeeping.job_schema_version(conn) is not None
+        is_installed = bookkeeping.is_installed(conn)
         if engine_only is None:
             engine_only = is_installed and not bookkeeping.has_kinds(conn)
         engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
         check_upgrade(conn)
         hashes = hashes_of(phase_files("repeatable", engine_only=engine_only))
+        if bookkeeping.is_copy(conn):
+            return MigrationReport((), (), len(hashes), adopted=True)
         pending = _pending(conn, engine_only)
         missing = () if pending else missing_objects(conn, engine_only=engine_only)
         lost = () if pending else lost_relations(conn, engine_only=engine_only)

@@ -5,6 +5,8 @@ sql/setup/plain.sql has all the logic. This module and bin/migrate-sql only fill
 
 from __future__ import annotations
 
+import hashlib
+import re
 from typing import Final
 
 from jobrunner.schema.files import PHASES, listed_files, phase_lists, text_of
@@ -18,10 +20,17 @@ def plain_sql(*, engine_only: bool = False, no_roles: bool = False) -> str:
     engine_only = engine_only or no_roles
     lists = [name for phase in PHASES for name in phase_lists(phase, engine_only=engine_only)]
     files = [("start", path) for path in START_FILES] + [(name, path) for name in lists for path in listed_files(name)]
-    rows = ",\n".join(f"['{name}', '{path}', $file${text_of(path)}$file$]" for name, path in files)
+    rows = ",\n".join(f"['{name}', '{path}', $file${_escaped(text_of(path))}$file$]" for name, path in files)
+    checksum = hashlib.sha256("".join(name + path + text_of(path) for name, path in files).encode()).hexdigest()
     declarations = (
         f"  c_engine_only constant boolean := {str(engine_only).lower()};\n"
         f"  c_no_roles constant boolean := {str(no_roles).lower()};\n"
+        f"  c_checksum constant text := '{checksum}';\n"
         f"  c_files constant text[] := array[\n{rows}];\n"
     )
     return text_of("setup/plain.sql").replace(PLACEHOLDER, declarations)
+
+
+def _escaped(text: str) -> str:
+    """Hide what migration tools rewrite: backslashes, question marks and comments at the start of a line."""
+    return re.sub(r"\n(?=.)", "\n  ", text).replace("\\", "<backslash>").replace("?", "<question>")

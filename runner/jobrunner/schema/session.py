@@ -17,7 +17,7 @@ from jobrunner.db.connect import Target, connect, detect, keeps_session
 from jobrunner.db.dsn import connect_error
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError, UsageError
-from jobrunner.schema.files import migration_checksum, migration_files, text_of
+from jobrunner.schema.files import migration_checksum, migration_files, migration_statements, text_of
 
 Connection = psycopg.Connection[Any]
 logger = logging.getLogger(__name__)
@@ -67,6 +67,9 @@ def exclusive_session(dsn: str) -> Iterator[Connection]:
             prepare(conn)
             run_check(conn, "setup/lock.sql")
             list_migrations(conn)
+            # For sql/setup/adoption/reference.sql.
+            texts = {f"mdm.text_of_{name}": migration_statements(path) for name, path in migration_files().items()}
+            bookkeeping.configure(conn, texts)
             yield conn
         finally:
             # A pooler keeps the session open, and may not reset it: the lock would block every later installer.
@@ -129,6 +132,7 @@ def list_migrations(conn: Connection) -> None:
 def check_upgrade(conn: Connection) -> None:
     """Refuse a newer schema or an edited migration, as the preflight does. Call it in a transaction."""
     run_check(conn, "setup/revision.sql")
+    run_check(conn, "setup/adoption/find_copy.sql")
     run_check(conn, "setup/check_upgrade.sql")
 
 

@@ -100,7 +100,8 @@
 \ir ../outbox/v_webhook_dlq.sql
 \ir ../reindex/v_reindex_progress.sql
 
--- [old functions]
+-- [old functions: in a new section, so that those of an adopted copy have their owner by now]
+\ir ../../setup/act_as/owner.sql
 \ir ../../setup/compat/overloads.sql
 
 -- [kinds, grants]

@@ -1,2 +1,2 @@
 -- The following statements run as the installer's own login.
-reset role;
+call pg_temp.load_as(null);

@@ -1,2 +1,2 @@
 -- The following objects belong to mdm_owner.
-call pg_temp.act_as('mdm_owner');
+call pg_temp.load_as('mdm_owner');

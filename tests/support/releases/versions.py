@@ -3,7 +3,9 @@
 import subprocess
 import sys
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import psycopg
 
@@ -15,6 +17,8 @@ from servers.cluster import ROOT, missing
 RELEASED = ("eaaf3d2", "3e81e3e", "a14d0eb", "50ead8cd", "e3536eee", "aebfde96")
 # Schema version 1: the next release extended some of its functions, and its runners refuse later schemas.
 FIRST = RELEASED[0]
+# 0.5.0: the first release that prints its SQL, and whose copies can be adopted.
+FIRST_PRINTED = "aebfde96"
 UV = Path(sys.executable).with_name("uv")
 
 
@@ -63,6 +67,16 @@ def make_environment(folder, *requirements):
 def require_commit(commit):
     if subprocess.run(["git", "-C", ROOT, "cat-file", "-e", commit], capture_output=True).returncode:
         missing("git_history", f"this checkout lacks commit {commit}")
+
+
+@cache
+def printed_by(commit, *options):
+    """Return the plain SQL of a release. Its script needs no environment."""
+    require_commit(commit)
+    with TemporaryDirectory() as folder:
+        execute("git", "-C", ROOT, "archive", "--output", f"{folder}/source.tar", commit, "sql", "bin")
+        execute("tar", "-xf", f"{folder}/source.tar", "-C", folder)
+        return execute(f"{folder}/bin/migrate-sql", *options, encoding="utf-8")
 
 
 def install_release(commit, folder):

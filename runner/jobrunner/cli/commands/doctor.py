@@ -144,6 +144,9 @@ def schema_files(session: Session, dsn: str) -> Finding:
     except JobrunnerError as error:
         found, _, remedy = str(error).rpartition(": ")
         return Finding("migrations", SKIPPED, f"not checked: {found}", remedy)
+    if report.adopted:
+        found = "this copy has lost its owners, privileges or history of migrations"
+        return Finding("migrations", WARN, found, schema.upgrade_advice(session.connection()))
     if report.lost:
         return Finding("migrations", FAIL, f"lost: {', '.join(report.lost)}", LOST_REMEDY)
     if report.current and not report.compared:

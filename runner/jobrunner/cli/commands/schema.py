@@ -19,7 +19,7 @@ from jobrunner.cli.output import show, show_json
 from jobrunner.db.dsn import resolve_dsn
 from jobrunner.deploy.installation import find_installation
 from jobrunner.deploy.registration import Registered, register
-from jobrunner.errors import SchemaError, UsageError
+from jobrunner.errors import JobrunnerError, SchemaError, UsageError
 from jobrunner.job import Handler
 from jobrunner.schema.install import LOST_REMEDY
 
@@ -79,6 +79,8 @@ def migrate(
     report = schema.migrate(where, engine_only=engine, no_roles=no_roles)
     if not as_json:
         applied = f"schema mdm is at version {schema.SCHEMA_VERSION}: applied {_changes(report)}"
+        if report.adopted:
+            typer.echo("adopted this copy of schema mdm: its owners, privileges and history of migrations are in place")
         typer.echo(_up_to_date(report) if report.current else applied)
     if report.lost:
         typer.echo(f"warning: {_lost(report)}", err=True)
@@ -93,8 +95,17 @@ def _print_utf8(text: str) -> None:
     """Print the same bytes under every locale, because the database records their checksums."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8", newline="\n")
-    sys.stdout.write(text)
-    sys.stdout.flush()
+    try:
+        sys.stdout.write(text)
+        sys.stdout.flush()
+    except BrokenPipeError:
+        raise  # the reader has seen enough, and typer exits quietly
+    except OSError as error:
+        # Python would flush the rest again when it exits.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        raise JobrunnerError(
+            f"cannot write the SQL ({error.strerror}): free some disk space, and print it again"
+        ) from error
 
 
 def _declared_in(modules: list[str]) -> dict[str, Handler]:
@@ -114,7 +125,8 @@ def _check(dsn: str, *, engine_only: bool, no_roles: bool, as_json: bool) -> Non
         raise SchemaError(_lost(report))
     if not report.current:
         flags = (" --engine" if engine_only else "") + (" --no-roles" if no_roles else "")
-        raise SchemaError(f"pending: {_changes(report)}: run `jobrunner migrate{flags}`")
+        pending = "adoption of this copy of schema mdm" if report.adopted else _changes(report)
+        raise SchemaError(f"pending: {pending}: run `jobrunner migrate{flags}`")
 
 
 def _as_json(report: schema.MigrationReport) -> dict[str, object]:
@@ -124,6 +136,7 @@ def _as_json(report: schema.MigrationReport) -> dict[str, object]:
         "changed": report.changed,
         "missing": report.missing,
         "lost": report.lost,
+        "adopted": report.adopted,
     }
 
 

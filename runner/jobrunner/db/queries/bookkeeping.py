@@ -12,9 +12,19 @@ Connection = psycopg.Connection[Any]
 
 def job_schema_version(conn: Connection) -> int | None:
     """Return the version of the installed schema (mdm.job_schema_version); None when there is no schema."""
-    if scalar(conn, "select to_regprocedure('mdm.job_schema_version()')") is None:
+    if not is_installed(conn):
         return None
     return int(scalar(conn, "select mdm.job_schema_version()"))
+
+
+def is_installed(conn: Connection) -> bool:
+    """Return whether the database has mdm jobs. Calls none of its functions, which in a copy may be anybody's."""
+    return scalar(conn, "select to_regprocedure('mdm.job_schema_version()')") is not None
+
+
+def is_copy(conn: Connection) -> bool:
+    """Return whether sql/setup/adoption/find_copy.sql has found a copy to adopt, in this transaction."""
+    return bool(scalar(conn, "select current_setting('mdm.adopting')"))
 
 
 def has_kinds(conn: Connection) -> bool:

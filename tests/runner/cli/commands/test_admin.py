@@ -92,7 +92,7 @@ def test_every_command_prints_json(conn: Connection, dsn: str) -> None:
     assert as_json(dsn, "pause", "reindex") == {"kind": "reindex", "state": "paused", "until": None}
     assert as_json(dsn, "pause", "reindex", "--until", until)["until"] == until
     assert as_json(dsn, "resume", "reindex") == {"kind": "reindex", "state": "open"}
-    nothing = {"migrations": [], "changed": [], "missing": [], "lost": []}
+    nothing = {"migrations": [], "changed": [], "missing": [], "lost": [], "adopted": False}
     assert as_json(dsn, "migrate", "--check") == {"version": SCHEMA_VERSION, **nothing}
     assert {each["kind"] for each in as_json(dsn, "kinds")} >= {"reindex", "email_send"}
 

@@ -1,0 +1,69 @@
+-- Decides whether the database is a copy of 0.5.0 or later that needs adoption, and sets mdm.adopting to what is wrong:
+--   owners      a dump without owners gave everything to the login that loaded it
+--   history     a dump without data, or TRUNCATE, has emptied aa_schema_migration
+--   text        a migration tool rewrote the plain SQL of 0.5.0, which then recorded the checksums of the wrong text
+--   privileges  a dump without privileges
+-- It also sets mdm.installed_revision. The objects of a copy may be anybody's, so nothing here calls them.
+-- `jobrunner migrate --check` runs it too, possibly on a standby, so it must not write or use temporary routines.
+do $$
+declare
+  c_first_revision constant int := 7;  -- that of 0.5.0
+  -- The checksum of the checksums of that release's engine migrations.
+  c_released constant text := 'b91488a568cea5c65aaaf46abd53362fc22de6988bfefe58cdf85f1f26295ba7';
+  c_revision constant int := substring(
+    pg_get_functiondef(to_regprocedure('mdm.job_schema_revision()')) from '(?:select|RETURN) ([0-9]+)');
+  c_owner constant oid := coalesce(
+    (select p.proowner from pg_catalog.pg_proc p where p.oid = to_regprocedure('mdm._no_roles()')),
+    to_regrole('mdm_owner'));
+  v_strange text;
+  v_lost int;
+  v_altered int;
+  v_files text;
+begin
+  perform set_config('mdm.installed_revision', coalesce(c_revision::text, ''), true),
+    set_config('mdm.adopting', '', true);
+
+  -- The installer reads these tables, and reading a view or a policy would run its author's code.
+  select string_agg(c.oid::regclass::text, ', ' order by c.relname)
+  into v_strange
+  from pg_catalog.pg_class c
+  where c.relnamespace = to_regnamespace('mdm')
+    and c.relname ~ '^(aa_schema_(migration|object)|_yoyo_(log|migration|version)|yoyo_lock)$'
+    and (c.relkind <> 'r' or c.relrowsecurity or c.relhassubclass);
+  if v_strange is not null then
+    raise exception 'schema mdm has objects with names reserved for mdm jobs: %', v_strange
+      using errcode = 'duplicate_table', hint = 'Rename them.';
+  end if;
+
+  if c_revision is null
+    or c_revision not between c_first_revision and current_setting('mdm.schema_revision')::int
+    or to_regclass('mdm.aa_schema_migration') is null
+  then
+    if current_setting('mdm.giving_up_roles', true) = 'on' and coalesce(c_revision, 0) < c_first_revision then
+      raise exception 'this is a copy of a release before 0.5.0, which cannot give up its roles'
+        using errcode = 'object_not_in_prerequisite_state', hint = 'Upgrade the original, and copy it again.';
+    end if;
+    return;
+  end if;
+
+  select count(*) filter (where m.id is null), count(*) filter (where m.sha256 <> f.sha256),
+    encode(sha256(convert_to(string_agg(f.sha256, '' order by f.id), 'UTF8')), 'hex')
+  into v_lost, v_altered, v_files
+  from jsonb_each_text(current_setting('mdm.migrations')::jsonb) f (id, sha256)
+  left join mdm.aa_schema_migration m on m.id = f.id
+  where left(f.id, 4) between '0001' and '0042';
+
+  perform set_config('mdm.adopting', case
+    -- A tool changes many migrations. A single difference, or one in our own files, is an edit, which is refused.
+    when v_altered > 1 and v_files = c_released then 'text'
+    when current_setting('mdm.giving_up_roles', true) = 'on'
+      or c_owner is distinct from (select c.relowner from pg_catalog.pg_class c where c.oid = to_regclass('mdm.aa_job'))
+      then 'owners'
+    when v_lost > 0 then 'history'
+    -- An ordinary upgrade restores nearly all privileges too, and needs no privilege on the database.
+    when (select p.proacl is null from pg_catalog.pg_proc p where p.oid = to_regproc('mdm.claim_job'))
+      and has_database_privilege(current_database(), 'create')
+      then 'privileges'
+    else '' end, true);
+end
+$$;
