@@ -12,7 +12,7 @@ declare
 begin
   if jsonb_typeof(p_filter) is distinct from 'object' then
     perform mdm._raise('MJ005', 'p_filter is not a JSON object', null,
-      'Pass an object such as {"job_kind": "<kind>"}.');
+      mdm._json_hint(p_filter, 'Pass an object such as {"job_kind": "<kind>"}.'));
   end if;
   select string_agg(quote_literal(f.key), ', ' order by f.key)
   into v_unknown

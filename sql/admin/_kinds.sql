@@ -64,7 +64,8 @@ declare
   v_duration interval;
 begin
   if jsonb_typeof(v_settings) <> 'object' then
-    perform mdm._raise('MJ005', 'p_settings is not a JSON object', null, 'Pass {"max_attempts": 5, ...}.');
+    perform mdm._raise('MJ005', 'p_settings is not a JSON object', null,
+      mdm._json_hint(v_settings, 'Pass {"max_attempts": 5, ...}.'));
   end if;
   select string_agg(quote_literal(s.key), ', ' order by s.key)
   into v_unknown

@@ -20,6 +20,24 @@ $$;
 comment on function mdm._raise(text, text, text, text) is
   'Raises p_sqlstate (MJnnn) with message, detail (NULL = none) and hint. Private.';
 
+-- Some drivers, such as postgres.js, encode JSON text again. The usual hint would then mislead.
+create or replace function mdm._json_hint(p_value jsonb, p_hint text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case
+    when jsonb_typeof(p_value) = 'string' and left(ltrim(p_value #>> '{}', E' \r\n\t'), 1) in ('{', '[')
+      then 'The JSON was encoded twice, as postgres.js does with text. '
+        'Pass the value itself, or cast the parameter with ::text::jsonb.'
+    else p_hint
+  end;
+$$;
+
+comment on function mdm._json_hint(jsonb, text) is
+  'Returns the hint for a JSON argument of the wrong type: p_hint, unless the value was encoded twice. Private.';
+
 -- Reduces an error to what it shares with similar ones: its first line, with addresses, ids and numbers masked. The
 -- first status code, such as 451 or 503, stays if it starts a message, because it tells problems apart. The patterns
 -- have no backslash, which a session with standard_conforming_strings off would read as an escape.

@@ -20,6 +20,22 @@ $$;
 comment on function mdm._raise_lease_lost(bigint, bigint) is
   'Raises MJ001, with the detail gone, recovered, claimed again, stopped or already ended by this lease. Private.';
 
+-- For calls that only read. A handler may go on for long in their transaction, and a lock would shut out a cancellation
+-- until then. Whatever commits its work checks the lease again, under a lock.
+create or replace function mdm._require_lease(p_job_id bigint, p_lease_no bigint)
+returns void
+language plpgsql
+as $$
+begin
+  if mdm.lease_state(p_job_id, p_lease_no) <> 'running' then
+    perform mdm._raise_lease_lost(p_job_id, p_lease_no);
+  end if;
+end
+$$;
+
+comment on function mdm._require_lease(bigint, bigint) is
+  'Raises MJ001 unless the job is running under this lease. Unlike check_lease it takes no lock. Private.';
+
 -- Locks a job in order to end its run. The status is checked afterwards, because as a condition it would let the
 -- planner scan the index of running jobs and its dead entries. The lease is in no index, so it can be a condition. A
 -- lost lease never comes back, so a late worker takes no lock, and cannot wait for or deadlock with a producer that is

@@ -25,4 +25,5 @@ $$;
 
 comment on function mdm.check_lease(bigint, bigint) is
   'Raises MJ001, which aborts the caller''s transaction, unless the job is running under this lease. A handler that '
-  'commits more than once should begin each transaction with it.';
+  'commits more than once should call it in each transaction. Cancellation and recovery cannot take the job from then '
+  'until the transaction ends, so call it last in a long one.';

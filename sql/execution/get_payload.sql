@@ -9,7 +9,7 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 begin
-  perform mdm.check_lease(p_job_id, p_lease_no);
+  perform mdm._require_lease(p_job_id, p_lease_no);
   return (
     select j.payload
     from mdm.aa_job j

@@ -6,11 +6,11 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 begin
-  perform mdm.check_lease(p_job_id, p_lease_no);
+  perform mdm._require_lease(p_job_id, p_lease_no);
   return (select s.value from mdm.aa_job_step s where s.job_id = p_job_id and s.name = p_name);
 end
 $$;
 
 comment on function mdm.get_step(bigint, bigint, text) is
-  'Returns the value that this or an earlier attempt saved with save_step, or NULL if there is none. Raises MJ001 if '
-  'the lease is lost.';
+  'Returns the value that this or an earlier attempt saved with save_step, or NULL if there is none. It takes no lock, '
+  'so commit the step''s writes with save_step, which checks the lease again. Raises MJ001 if the lease is lost.';

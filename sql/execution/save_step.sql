@@ -15,6 +15,7 @@ end
 $$;
 
 comment on function mdm.save_step(bigint, bigint, text, jsonb) is
-  'Saves a step of a running job in the caller''s transaction and returns its value. Steps are kept across attempts '
-  'and deleted with the job. get_job shows the steps progress ({"done", "total", "note"}) and result. With p_value '
-  'NULL it acts as get_step. Raises MJ001 if the lease is lost, MJ005 for an invalid name or a value over 4 MiB.';
+  'Saves a step of a running job in the caller''s transaction and returns its value. Commit soon, because a '
+  'cancellation waits for that. Steps are kept across attempts and deleted with the job. get_job shows the steps '
+  'progress ({"done", "total", "note"}) and result. With p_value NULL it acts as get_step. Raises MJ001 if the lease '
+  'is lost, MJ005 for an invalid name or a value over 4 MiB.';

@@ -9,7 +9,7 @@ declare
   c_value constant jsonb := p_text::jsonb;
 begin
   if p_text is null then
-    perform mdm.check_lease(p_job_id, p_lease_no);
+    perform mdm._require_lease(p_job_id, p_lease_no);
     return (
       select mdm._step_text(s.value, s.value_text)
       from mdm.aa_job_step s

@@ -1,6 +1,27 @@
 -- Decides which jobs of a claim may run. Only claims lock a limit's row of aa_job_lock, and they never wait for one.
 -- Writes aa_job, to park jobs.
 
+-- A worker claims many times a second, so each session warns once a minute.
+create or replace function mdm._warn_of_isolation()
+returns void
+language plpgsql
+as $$
+declare
+  c_minute constant text := floor(date_part('epoch', clock_timestamp()) / 60)::text;
+begin
+  if current_setting('mdm.isolation_warned', true) is distinct from c_minute then
+    perform set_config('mdm.isolation_warned', c_minute, false);
+    raise warning 'a claim under % skips every job with a lock key or limit',
+      upper(current_setting('transaction_isolation'))
+      using hint = 'Claim after BEGIN ISOLATION LEVEL READ COMMITTED, or set default_transaction_isolation to '
+        '''read committed'' for the worker''s login.';
+  end if;
+end
+$$;
+
+comment on function mdm._warn_of_isolation() is
+  'Warns that the isolation level keeps this claim from starting limited jobs. Private.';
+
 -- Keeps two claims from taking the same slot. The locks are rows, because any login could take an advisory lock. Above
 -- READ COMMITTED a claim would count running jobs in an old snapshot, so it gets no lock.
 create or replace function mdm._try_lock_limits(p_lock_nos int[])
@@ -9,6 +30,7 @@ language plpgsql
 as $$
 begin
   if not mdm._is_read_committed() then
+    perform mdm._warn_of_isolation();
     return array[]::int[];
   end if;
   return mdm._try_lock_rows(p_lock_nos);

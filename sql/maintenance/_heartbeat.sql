@@ -35,7 +35,8 @@ begin
   end if;
   if v_wrong is not null then
     perform mdm._raise('MJ005', format('invalid option of the heartbeat: %s', left(v_wrong, 100)), null,
-      'Pass an object with any of tenant_ids (an array), free (a number) and notify (a boolean).');
+      mdm._json_hint(p_options,
+        'Pass an object with any of tenant_ids (an array), free (a number) and notify (a boolean).'));
   end if;
 end
 $$;
@@ -103,7 +104,7 @@ $$;
 comment on function mdm._end_stopped_holds(text, bigint[]) is
   'Ends the holds of a worker, except those of these leases and of its latest claims. Private.';
 
--- A locked job is left to the next heartbeat, or to its handler, which has been told to stop.
+-- A locked job is left to the next heartbeat.
 create or replace function mdm._time_out(p_worker_id text, p_job_id bigint, p_lease_no bigint, p_error text)
 returns void
 language plpgsql
@@ -164,9 +165,12 @@ begin
       v_stop_lease_nos := array_append(v_stop_lease_nos, v_job.lease_no::text);
       v_stop_reasons := array_append(v_stop_reasons, mdm.lease_state(v_job.id, v_job.lease_no));
     elsif v_job.is_late then
-      v_stop_lease_nos := array_append(v_stop_lease_nos, v_job.lease_no::text);
-      v_stop_reasons := array_append(v_stop_reasons, v_job.error);
       perform mdm._time_out(p_worker_id, v_job.id, v_job.lease_no, v_job.error);
+      -- A handler that stopped early under a valid lease could save half its work as complete.
+      if mdm.lease_state(v_job.id, v_job.lease_no) <> 'running' then
+        v_stop_lease_nos := array_append(v_stop_lease_nos, v_job.lease_no::text);
+        v_stop_reasons := array_append(v_stop_reasons, v_job.error);
+      end if;
     elsif v_job.is_due then
       v_due_ids := v_due_ids || v_job.id;
       v_due_lease_nos := v_due_lease_nos || v_job.lease_no;

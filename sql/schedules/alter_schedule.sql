@@ -19,7 +19,7 @@ declare
   v_next_at timestamptz;
 begin
   if jsonb_typeof(p_settings) is distinct from 'object' then
-    perform mdm._raise('MJ005', 'p_settings is not a JSON object', null, c_hint);
+    perform mdm._raise('MJ005', 'p_settings is not a JSON object', null, mdm._json_hint(p_settings, c_hint));
   end if;
   select min(s.key)
   into v_invalid

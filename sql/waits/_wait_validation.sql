@@ -107,7 +107,8 @@ begin
   from (
     select case
       when jsonb_typeof(r.items) is distinct from 'array' then array['p_jobs is not a JSON array',
-        'Pass [{"job_kind": "...", "payload": {...}}, {"signal": "..."}, ...], or [] to wait for nothing.']
+        mdm._json_hint(r.items,
+          'Pass [{"job_kind": "...", "payload": {...}}, {"signal": "..."}, ...], or [] to wait for nothing.')]
       when coalesce(octet_length(r.name), 0) not between 1 and 200 then array[
         format('the name of a wait has %s bytes', coalesce(octet_length(r.name), 0)), 'Use a name of 1 to 200 bytes.']
       when r.until not in ('all', 'first', 'failure') then array[

@@ -24,7 +24,7 @@ declare
 begin
   if jsonb_typeof(p_options) <> 'object' or p_options - '{job_id,tenant_id,keep,replace}'::text[] <> '{}' then
     perform mdm._raise('MJ005', 'p_options is not an object, or has an unknown key', null,
-      'The options are job_id, tenant_id, keep and replace.');
+      mdm._json_hint(p_options, 'The options are job_id, tenant_id, keep and replace.'));
   end if;
   select o.*
   into v_options

@@ -244,6 +244,24 @@ def test_transaction_with_an_older_snapshot_takes_nothing_that_is_limited(
     assert violations(conn) == {}
 
 
+@pytest.mark.parametrize("limit", ["lock key", "max_running"])
+def test_stricter_isolation_warns_when_it_skips_a_job(conn: Connection, session: Session, limit: str) -> None:
+    worker = session()
+    worker.execute("set default_transaction_isolation = 'repeatable read'")
+    warnings: list[str] = []
+    worker.add_notice_handler(lambda notice: warnings.append(f"{notice.message_primary}. {notice.message_hint}"))
+    free = enqueue(conn)
+    assert ids(claim(worker)) == [free]
+    assert warnings == []
+    make_kind(conn, OTHER, max_running=1 if limit == "max_running" else None)
+    enqueue(conn, OTHER, lock_key="a" if limit == "lock key" else None)
+    for _ in range(10):
+        assert claim(worker, OTHER) == []
+    assert 1 <= len(warnings) < 10
+    assert warnings[0].startswith("a claim under REPEATABLE READ skips every job with a lock key or limit")
+    assert "READ COMMITTED" in warnings[0]
+
+
 def test_end_in_repeatable_read_leaves_the_next_to_a_claim(conn: Connection, session: Session) -> None:
     _, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
     running = claim_one(conn)

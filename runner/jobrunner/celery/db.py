@@ -193,7 +193,7 @@ class Database:
         return [json.loads(row) for row in self._read(INSPECT, name=question, options=options)]
 
     def _step(self, job: Job, name: str) -> dict[str, Any]:
-        [text] = self._write(GET_STEP, job_id=job.id, lease_no=job.lease_no, name=name)  # it locks the job
+        [text] = self._write(GET_STEP, job_id=job.id, lease_no=job.lease_no, name=name)  # a standby may lag
         return dict(json.loads(text or "{}"))
 
     def _read(self, sql: LiteralString, **arguments: Any) -> list[Any]:

@@ -3,7 +3,6 @@
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
-import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
@@ -116,16 +115,18 @@ def test_late_attempt_fails_and_keeps_its_lock_key(conn, worker):
     assert violations(conn) == {}
 
 
-def test_locked_job_is_told_of_its_timeout_and_fails_later(conn, connect, worker):
+def test_handler_is_told_of_its_timeout_only_once_it_can_save_nothing(conn, connect, worker):
     make_kind(conn, KIND, handler_timeout="1 second")
     late = start(worker)
     age(conn, late["id"], by=MINUTE)
     with connect(autocommit=False) as holder:
         holder.execute("select from mdm.aa_job for no key update")
-        assert beat(worker, late)["stop"][str(late["lease_no"])].startswith("HandlerTimeout")
+        assert beat(worker, late)["stop"] == {}
         assert status(conn, late["id"]) == "running"
-    beat(worker, late)
+    assert beat(worker, late)["stop"][str(late["lease_no"])].startswith("HandlerTimeout")
     assert status(conn, late["id"]) == "pending"
+    with refused("MJ001"):
+        call(worker, "save_step", job_id=late["id"], lease_no=late["lease_no"], name="half", value={})
 
 
 def test_workflow_that_has_read_its_steps_and_waits_can_time_out(conn, connect, worker):
@@ -230,8 +231,9 @@ def test_failing_timers_leave_the_answer(conn, connect, worker):
 
 def test_heartbeat_works_at_any_default_isolation_but_not_in_a_transaction(conn, worker):
     worker.execute("set default_transaction_isolation = serializable")
-    with pytest.raises(psycopg.errors.InvalidTransactionTermination), worker.transaction():
+    with refused("2D000", match="cannot run inside a transaction") as raised, worker.transaction():
         beat(worker)
+    assert "Turn autocommit on" in raised.value.diag.message_hint
     assert beat(worker) == {"stop": {}, "due": 0}
 
 
