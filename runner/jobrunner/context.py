@@ -120,6 +120,8 @@ class Context(Protocol):
     def chunk(self) -> AbstractContextManager[Chunk]:
         """Open a transaction that checks the lease and commits at the end of the `with` block.
 
+        A cancellation waits for it, except inside a step: there the chunk is rolled back.
+
         Raises:
             LeaseLost: The job no longer belongs to this attempt.
             Cancelled: The handler has been told to stop.

@@ -306,11 +306,11 @@ class Session:
             self.close()  # or a handler that catches the error would go on in autocommit mode
             raise
 
-    def commit(self) -> None:
-        """Commit. Raises CommitLost when there is no valid transaction, and the same errors as `run`."""
+    def commit(self, *calls: str | Call[Any]) -> None:
+        """Run the calls and commit. Raises CommitLost without a valid transaction, and the same errors as `run`."""
         self.require_transaction()
         with self._own_call(self._conn) as conn:
-            _script(conn, COMMIT.sql)
+            _script(conn, *calls, COMMIT.sql)
 
     def rollback(self) -> None:
         """Roll back and clean the session, or close it if that fails; never raises."""

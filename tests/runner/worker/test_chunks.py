@@ -13,6 +13,7 @@ from factories.jobs import (
     Connection,
     actions,
     age,
+    call,
     claim,
     enqueue,
     job,
@@ -209,3 +210,35 @@ def test_worker_refuses_its_connection_to_a_handler_that_has_returned(conn: Conn
         "chunk() after the handler has returned",
     ]
     assert {status(conn, job_id) for job_id in jobs} == {"done"}
+
+
+def test_chunk_in_a_step_does_not_hold_up_a_cancellation_and_is_rolled_back(conn: Connection, dsn: str) -> None:
+    tenant, job_id = make_tenant(conn), enqueue(conn, KIND)
+    conn.execute("set lock_timeout = '20s'")
+
+    def handler(job: Job, ctx: Context) -> None:
+        def work() -> None:
+            with ctx.chunk() as chunk:
+                chunk.connection.execute(NAME, ("cancelled", tenant))
+                call(conn, "stop_job", job_id=job.id)
+
+        ctx.step("work", work)
+
+    drain(dsn, {KIND: handler})
+    assert (status(conn, job_id), name_of(conn, tenant)) == ("failed", "")
+
+
+@pytest.mark.parametrize("statement", ["set local role mdm_monitor", "set transaction read only"])
+def test_chunk_in_a_step_commits_with_fewer_privileges(conn: Connection, dsn: str, statement: str) -> None:
+    tenant, job_id = make_tenant(conn), enqueue(conn, KIND)
+
+    def handler(job: Job, ctx: Context) -> None:
+        def work() -> None:
+            with ctx.chunk() as chunk:
+                chunk.connection.execute(NAME, ("written", tenant))
+                chunk.connection.execute(statement)
+
+        ctx.step("work", work)
+
+    drain(dsn, {KIND: handler})
+    assert (status(conn, job_id), name_of(conn, tenant)) == ("done", "written")

@@ -12,6 +12,7 @@ from uuid import UUID
 from psycopg.pq import Format
 
 from jobrunner.db.call import Call, function_call, ids, nothing, value
+from jobrunner.db.session_state import RUN_DEFERRED
 from jobrunner.job import ClaimedRow
 
 # Longer delays are cut before they are sent; the database limits them to the kind's max_delay.
@@ -129,8 +130,28 @@ def release_lost_claims(*, worker_id: str, known_ids: Sequence[int], last_claime
 
 
 def check_lease(job_id: int, lease_no: int) -> Call[None]:
-    """Raise MJ001 when the lease is lost. Each chunk begins with it."""
+    """Raise MJ001 when the lease is lost. The job stays locked until the transaction ends."""
     return function_call("check_lease", nothing, job_id=job_id, lease_no=lease_no)
+
+
+def peek_lease(job_id: int, lease_no: int) -> str:
+    """Return a statement that raises MJ001 when the lease is lost, without locking the job. Reading a step does."""
+    return f"select mdm.get_step({job_id:d}, {lease_no:d}, null)"
+
+
+def fence(job_id: int, lease_no: int) -> list[str]:
+    """Return the statements that check the lease at the end of a handler's transaction.
+
+    Deferred checks run under the role that the handler has set, which may lack the privilege for `check_lease`. A
+    read-only transaction can take no lock.
+    """
+    return [
+        *RUN_DEFERRED,
+        "set local role to default",
+        peek_lease(job_id, lease_no),
+        f"select mdm.check_lease({job_id:d}, {lease_no:d})"
+        " where pg_catalog.current_setting('transaction_read_only') = 'off'",
+    ]
 
 
 def lease_state(job_id: int, lease_no: int) -> Call[str]:

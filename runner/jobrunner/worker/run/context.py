@@ -16,7 +16,15 @@ from jobrunner.client.queries import FINISH, SAVE_AND_FINISH
 from jobrunner.db.backoff import Backoff
 from jobrunner.db.call import Call, first_line, lease_lost
 from jobrunner.db.connect_failures import is_login_refused
-from jobrunner.db.queries.worker import check_lease, forget_steps, get_history, get_payload, save_step_text
+from jobrunner.db.queries.worker import (
+    check_lease,
+    fence,
+    forget_steps,
+    get_history,
+    get_payload,
+    peek_lease,
+    save_step_text,
+)
 from jobrunner.db.session import Session
 from jobrunner.errors import LEASE_LOST, Cancelled, PermanentError
 from jobrunner.execution.attempt import Attempt, EarlyFinish, Transaction
@@ -24,6 +32,7 @@ from jobrunner.execution.completion import Completion
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released, write_failed
 from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import final_steps
+from jobrunner.execution.task_state import is_in_step
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import job_event, job_logger
 from jobrunner.middleware import original_error
@@ -49,6 +58,7 @@ class JobContext(Attempt):
     outer_blocks = MappingProxyType({})
     _login_error: str | None = None
     _chunk_failure: CommitFailure | None = None  # of the last chunk
+    _is_chunk_in_step = False
     _refusals: Refusals | None = None
 
     def __init__(self, lease: Lease, session: Session, runtime: Runtime, ttl_seconds: float) -> None:
@@ -194,14 +204,17 @@ class JobContext(Attempt):
         self._session.commit_and_continue(self._ttl_seconds, check_lease(*self._lease.key))
 
     def _begin_chunk(self) -> psycopg.Connection[Any]:
-        return self._retry(lambda: self._session.begin(self._ttl_seconds, check_lease(*self._lease.key)))
+        """A step must not hold up a cancellation, so its chunk locks the job only to commit."""
+        self._is_chunk_in_step = is_in_step()
+        check = peek_lease if self._is_chunk_in_step else check_lease
+        return self._retry(lambda: self._session.begin(self._ttl_seconds, check(*self._lease.key)))
 
     def _abort_chunk(self, error: BaseException) -> None:
         self._session.rollback()
 
     def _commit_chunk(self) -> None:
         self._require_open_chunk()
-        self._session.commit()
+        self._session.commit(*(fence(*self._lease.key) if self._is_chunk_in_step else ()))
 
     def _commit_last_chunk(self, result: str | None) -> None:
         self._require_open_chunk()
