@@ -51,7 +51,8 @@ def server() -> Iterator[PgServer]:
 def run_page(path: Path, server: PgServer, folder: Path) -> None:
     """Run a page on the engine alone, unless it is about the built-in kinds."""
     built_in_kinds = path.parent.name == "built-in-jobs" or path.name in ("kinds.md", "imports.md", "workflows.md")
-    (folder / "sql").symlink_to(ROOT / "sql")  # pages are read in the checkout
+    for each in "sql", "docs":  # pages are read in the checkout
+        (folder / each).symlink_to(ROOT / each)
     with (
         page_database(server, built_in_kinds=built_in_kinds) as logins,
         closing(Session(logins, server.server.bin, folder)) as session,

@@ -1,6 +1,8 @@
-"""One set of scenarios gives the same results with the guide's two workers and the runner, alone and side by side."""
+"""One set of scenarios gives the same results with the two sample workers and the runner, alone and side by side."""
 
 from contextlib import ExitStack, closing
+from dataclasses import replace
+from itertools import product
 from signal import SIGKILL, SIGTERM
 
 import pytest
@@ -13,6 +15,7 @@ from jobrunner import schema
 from runnerkit import eventually
 from servers.pgbouncer import pgbouncer, through
 from workers import install_node_postgres, save_examples, start_worker, use_test_handlers
+from workers.scripts import CANCELLATIONS, OUTCOMES, PAUSE, SLEEP, Script, catch, child, step, wait, write
 
 pytestmark = pytest.mark.any_version
 
@@ -35,6 +38,8 @@ class Site:
         conn.execute("create table public.effect (job_id bigint, text text); grant insert on public.effect to public")
         for kind in ("echo", "flaky", "stubborn", "workflow", "gated"):
             make_kind(conn, kind, **QUICK_RETRIES)
+        make_kind(conn, "script", max_attempts=2, **QUICK_RETRIES | {"stale_ttl": "15 minutes"})
+        make_kind(conn, "late_script", max_attempts=1, handler_timeout="1 second")
         make_kind(conn, "late", max_attempts=1, handler_timeout="1 second", on_death="echo", **QUICK_RETRIES)
         save_examples(folder)
 
@@ -65,6 +70,34 @@ class Site:
         pid = int(self.column(job_id, "claimed_by").split("/")[1])
         return job_id, next(name for name, process in self.processes.items() if process.pid == pid)
 
+    def follow(self, *actions, **options):
+        return self.enqueue("script", {"actions": actions}, **options)
+
+    def notes(self, job_id):
+        log = self.folder / f"{job_id}.log"
+        return log.read_text().splitlines() if log.exists() else []
+
+    def pause(self, *actions, **options):
+        """Start a script, and wait until it has paused."""
+        job_id = self.follow(*actions, **options)
+        eventually(lambda: "paused" in self.notes(job_id))
+        return job_id
+
+    def resume(self, job_id):
+        (self.folder / f"{job_id}.go").touch()
+
+    def outcome_of(self, job_id):
+        """Wait for the end of a script, and return what has become of it."""
+        ending, result, writes = self.end_of(job_id)
+        attempts = self.column(job_id, "attempts")
+        return Script([], ending, sorted(writes), self.notes(job_id), result, attempts)
+
+    def stop(self):
+        """End the workers, and so wait for all handlers."""
+        for process in self.processes.values():
+            process.signal(SIGTERM)
+        assert {process.end() for process in self.processes.values()} == {0}
+
 
 @pytest.fixture
 def site(request, connect, pg_server, tmp_path, modules):
@@ -78,6 +111,11 @@ def site(request, connect, pg_server, tmp_path, modules):
             conn, dsn = connect(), make_conninfo(request.getfixturevalue("dsn"), user="test_mdm_worker")
         if setup == "pooler":
             dsn = through(dsn, stack.enter_context(pgbouncer(pg_server.server, servers=6)))
+        if setup == "strict":
+            dsn = make_conninfo(dsn, options="-c default_transaction_isolation=serializable")
+        if setup == "strict pooler":
+            strict = "set default_transaction_isolation = serializable"
+            dsn = through(dsn, stack.enter_context(pgbouncer(pg_server.server, servers=6, connect_query=strict)))
         found = Site(conn, dsn, tmp_path, modules, stack)
         if setup == "bound":
             bind(conn, "test_mdm_worker", found.tenant)
@@ -174,6 +212,94 @@ def test_scenarios(request, site, names):
     crash(site)
     shutdown(site)
     assert violations(site.conn) == {}
+
+
+# Without notifications, the runner would learn of each cancellation only after 30 seconds.
+@pytest.mark.parametrize(
+    ("name", "site"),
+    [*product(WORKERS, ["strict"]), *product(["python", "node"], ["strict pooler"])],
+    indirect=["site"],
+)
+def test_workflows_have_the_same_outcomes_and_writes(site, name):
+    conn = site.conn
+    conn.execute("set lock_timeout = '30s'")
+    use_test_handlers(site.folder)
+    site.start(name)
+    scripts = OUTCOMES | CANCELLATIONS
+    job_ids = {title: site.follow(*script.actions) for title, script in OUTCOMES.items()}
+    late = site.enqueue("late_script", {"actions": [step("half", write("half"), PAUSE)]})
+    for title, script in CANCELLATIONS.items():
+        job_ids[title] = site.pause(*script.actions)
+        call(conn, "stop_job", job_id=job_ids[title])
+
+    parent = site.follow(step("a", write("a")), catch(wait("child", child(step("b", write("b"), PAUSE))), write("c")))
+    items = "select min(child_id) from mdm.aa_job_wait_item where job_id = %s"
+    paused_child = eventually(lambda: value(conn, items, parent))
+    eventually(lambda: site.notes(paused_child))
+    call(conn, "cancel_job", job_id=parent)
+
+    keyed = site.pause(["progress", 1], write("keyed"), ["progress", 2], PAUSE, ["progress", 3], lock_key="k")
+    progress = "select progress from mdm.get_job(%s)"
+    eventually(lambda: value(conn, progress, keyed) == {"done": 2, "total": 3, "note": None})
+    call(conn, "extend_jobs", job_ids=[keyed], lease_nos=[site.column(keyed, "lease_no")])
+    site.resume(keyed)
+
+    eventually(lambda: value(conn, "select bool_and(completed_at is not null) from mdm.aa_job"))
+    site.stop()
+    outcomes = {title: site.outcome_of(job_id) for title, job_id in job_ids.items()}
+    assert outcomes == {title: replace(script, actions=[]) for title, script in scripts.items()}
+    assert site.end_of(late) == ("dlq", None, [])
+    assert value(conn, "select count(*) from mdm.aa_job_step where name = 'half'") == 0
+    assert site.end_of(parent) == ("failed", None, ["a"])
+    assert site.end_of(paused_child) == ("failed", None, [])
+    assert site.outcome_of(keyed) == Script([], writes=["keyed"], notes=["paused"])
+    assert value(conn, progress, keyed)["done"] == 3
+    assert violations(conn) == {}
+
+
+@pytest.mark.parametrize("name", WORKERS)
+def test_outcomes_are_reported_after_connections_are_lost(site, name):
+    conn = site.conn
+    use_test_handlers(site.folder)
+    since = value(conn, "select clock_timestamp()")
+    site.start(name)
+    sessions = f"from pg_stat_activity where usename = 'test_mdm_worker' and backend_start > '{since}'"
+    plain = site.pause(PAUSE, write("late"), ["return", "result"])
+    stepping = site.pause(step("a", PAUSE), SLEEP)
+    failing = site.pause(PAUSE, ["raise", "broken"], max_attempts=1)
+    eventually(lambda: value(conn, f"select count(*) {sessions} and state = 'idle in transaction'") == 0)
+    writing = site.pause(step("a", write("once"), PAUSE))
+    conn.execute(f"select pg_terminate_backend(pid, 10000) {sessions}")
+    for job_id in plain, stepping, failing, writing:
+        site.resume(job_id)
+    assert site.outcome_of(plain) == Script([], writes=["late"], notes=["paused"], result="result")
+    assert site.outcome_of(stepping) == Script([], notes=["paused"])
+    assert site.outcome_of(failing) == Script([], "dlq", notes=["paused"])
+    assert site.column(failing, "last_error").endswith("Error: broken")
+    assert site.outcome_of(writing) == Script([], writes=["once"], notes=["paused"] * 2, attempts=2)
+
+
+@pytest.mark.parametrize("site", ["direct", "pooler"], indirect=True)
+@pytest.mark.parametrize("name", ["python", "node"])
+def test_sample_listens_unless_it_is_behind_a_pooler(request, site, name):
+    is_direct = request.node.callspec.params["site"] == "direct"
+    use_test_handlers(site.folder)
+    site.start(name)
+    reading = site.follow(["sql", "select 1"], step("a", write("a")), ["sql", "select 1"], SLEEP)
+    assert site.outcome_of(reading) == Script([], writes=["a"])
+    eventually(lambda: value(site.conn, "select bool_or(hungry) from mdm.aa_job_runner") is is_direct)
+
+
+def test_node_sample_keeps_concurrent_steps_apart_and_large_integers_exact(site):
+    use_test_handlers(site.folder)
+    site.start("node")
+    failing = catch(step("b", ["together", [write("b1"), write("b2"), write("b3")], [["raise", "broken"]]]))
+    together = site.follow(["together", [step("a", write("a"))], [failing], [SLEEP], [step("c", write("c"))]])
+    abandoned = site.follow(["together", [write("a"), write("b")], [["raise", "broken"]]])
+    large = site.enqueue("echo", {"id": 1234567890123456789, "text": 'a " 1234567890123456789', "small": -1.5})
+    assert site.outcome_of(together) == Script([], writes=["a", "c"])
+    assert site.outcome_of(abandoned) == Script([], "dlq", attempts=2)
+    assert site.end_of(large)[1] == {"id": "1234567890123456789", "text": 'a " 1234567890123456789', "small": -1.5}
 
 
 @pytest.mark.parametrize("name", ["python", "node"])

@@ -1,4 +1,4 @@
-"""Runs the guide's two workers, as they stand there, and the runner. Each has the same handlers in this folder."""
+"""Runs the two sample workers and the runner. Each has the same handlers in this folder."""
 
 import os
 import shutil
@@ -26,7 +26,8 @@ def install_node_postgres(folder):
 
 
 def save_examples(folder):
-    """Save each block of the guide that begins with its file name."""
+    """Copy the sample workers, and save each block of the guide that begins with its file name."""
+    shutil.copytree(GUIDE.with_name("workers"), folder, dirs_exist_ok=True)
     for block in blocks(GUIDE):
         if block.language in ("python", "javascript"):
             (folder / block.lines[0].split()[1]).write_text(block.text)
@@ -34,6 +35,7 @@ def save_examples(folder):
 
 def use_test_handlers(folder):
     shutil.copy(HERE / "for_python.py", folder / "handlers.py")
+    shutil.copy(HERE / "outside.py", folder)
     shutil.copy(HERE / "for_node.js", folder / "handlers.js")
 
 
@@ -45,4 +47,5 @@ def start_worker(name, dsn, folder, modules):
         return Command(dsn, str(folder / "worker.py"), program=sys.executable, **environ)
     where = conninfo_to_dict(dsn)
     environ |= {variable: str(where[key]) for variable, key in PG_NAMES.items()}
+    environ["PGOPTIONS"] = str(where.get("options", ""))
     return Command(dsn, str(folder / "worker.js"), program="node", NODE_PATH=os.fspath(modules), **environ)

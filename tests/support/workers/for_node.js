@@ -42,3 +42,35 @@ exports.gated = async (job, { db }) => {
   fs.writeFileSync(`${FOLDER}/before ${job.payload.gate}`, "");
   while (!fs.existsSync(`${FOLDER}/${job.payload.gate}`)) await sleep(50);
 };
+
+// Follows the actions in the payload; scripts.py describes them.
+exports.script = exports.late_script = (job, { db, signal, step, wait, progress }) => {
+  const log = `${FOLDER}/${job.id}.log`;
+  const note = (text) => fs.appendFileSync(log, `${text}\n`);
+  const verbs = {
+    write: (text) => write(job, db, text),
+    sql: async (query) => void (await db.query(query)),
+    step: (name, actions) => step(name, () => follow(actions)),
+    wait: async (name, item, timeout) => (await wait(name, [item], timeout))[0].result,
+    try: (actions, otherwise) => follow(actions).catch(() => follow(otherwise)),
+    together: async (...branches) => void (await Promise.all(branches.map(follow))),
+    progress: (done) => progress(done, 3),
+    note,
+    return: (text) => text.replace("NUL", "\0"),
+    raise: (text) => Promise.reject(new Error(text.replace("NUL", "\0"))),
+    "raise once": (text) => {
+      note(text);
+      if (fs.readFileSync(log, "utf8").split(`${text}\n`).length === 2) throw new Error(text);
+    },
+    pause: async (text) => {
+      note(text);
+      while (!fs.existsSync(`${FOLDER}/${job.id}.go`) && !signal.aborted) await sleep(50);
+    },
+  };
+  const follow = async (actions) => {
+    let value;
+    for (const [verb, ...rest] of actions) value = await verbs[verb](...rest);
+    return value;
+  };
+  return follow(job.payload.actions);
+};

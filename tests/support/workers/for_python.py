@@ -4,6 +4,8 @@ import os
 import time
 from pathlib import Path
 
+from outside import act_outside
+
 BUSY = Path(os.environ["WORKER_FOLDER"], "busy")
 
 
@@ -52,4 +54,38 @@ def gated(job, attempt):
         time.sleep(0.05)  # polls for the test
 
 
-HANDLERS = {each.__name__: each for each in (echo, flaky, late, stubborn, workflow, gated)}
+def script(job, attempt):
+    """Follow the actions in the payload; scripts.py describes them."""
+
+    def follow(actions):
+        value = None
+        for action in actions:
+            value = act(*action)
+        return value
+
+    def act(verb, *arguments):
+        match verb, *arguments:
+            case "write", text:
+                write(job, attempt, text)
+            case "sql", query:
+                attempt.db.execute(query)
+            case "step", name, actions:
+                return attempt.step(name, lambda: follow(actions))
+            case "wait", name, item, timeout:
+                return attempt.wait(name, [item], timeout)[0].get("result")
+            case "try", actions, otherwise:
+                try:
+                    return follow(actions)
+                except Exception:
+                    return follow(otherwise)
+            case "progress", done:
+                attempt.progress(done, 3)
+            case _:
+                return act_outside(job.id, attempt.stop.is_set, verb, *arguments)
+        return None
+
+    return follow(job.payload["actions"])
+
+
+HANDLERS = {each.__name__: each for each in (echo, flaky, late, stubborn, workflow, gated, script)}
+HANDLERS["late_script"] = script

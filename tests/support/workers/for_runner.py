@@ -4,7 +4,8 @@ import os
 import time
 from pathlib import Path
 
-from jobrunner import Jobs
+from jobrunner import Jobs, Signal
+from workers.outside import act_outside
 
 BUSY = Path(os.environ["WORKER_FOLDER"], "busy")
 INSERT = "insert into public.effect values (%s, %s)"
@@ -66,3 +67,50 @@ def gated(job, ctx, gate: str):
     BUSY.with_name(f"before {gate}").touch()
     while not BUSY.with_name(gate).exists():
         time.sleep(0.05)  # polls for the test
+
+
+@jobs.handler
+def script(job, ctx, actions: list):
+    """Follow the actions in the payload; scripts.py describes them."""
+
+    def follow(actions, db=None):
+        value = None
+        for action in actions:
+            value = act(db, *action)
+        return value
+
+    def step(actions):
+        if not any(verb in ("write", "sql") for verb, *_ in actions):
+            return follow(actions)
+        with ctx.chunk() as chunk:
+            return follow(actions, chunk.connection)
+
+    def act(db, verb, *arguments):
+        match verb, *arguments:
+            case "write", text:
+                (db or ctx.connection()).execute(INSERT, [job.id, text])
+            case "sql", query:
+                (db or ctx.connection()).execute(query)
+            case "step", name, actions:
+                return ctx.step(name, lambda: step(actions))
+            case "wait", name, {"sleep": duration}, _:
+                ctx.sleep(name, duration)
+            case "wait", name, item, timeout:
+                return ctx.wait(name, Signal(item["signal"]) if "signal" in item else item, timeout=timeout)
+            case "try", actions, otherwise:
+                try:
+                    return follow(actions, db)
+                except Exception:
+                    return follow(otherwise, db)
+            case "progress", done:
+                ctx.progress(done, 3)
+            case _:
+                return act_outside(job.id, lambda: ctx.cancelled, verb, *arguments)
+        return None
+
+    return follow(actions)
+
+
+@jobs.handler
+def late_script(job, ctx, actions: list):
+    return script(job, ctx, actions)
