@@ -394,7 +394,7 @@ def workflows(conn: Connection) -> Iterator[Step]:
     correction = Jsonb({"job_id": job_id, "replace": True})
     yield "put_signal", {PKEY}, lambda by: call(by, "put_signal", key="own", options=correction)
     joined = {"job_kind": part, "joins": {"wait": "first", "index": 0}}
-    yield "wait_for_jobs, joining", {PKEY}, lambda by: wait(by, last, joined, name="again")
+    yield "wait_for_jobs, joining", {PKEY, WAITING}, lambda by: wait(by, last, joined, name="again")
     resolve(conn)
     wait(conn, claim_one(conn, kind), {"sleep": "1 hour"}, name="nap")
     yield "run_job_now, sleep", {PKEY}, lambda by: call(by, "run_job_now", job_id=job_id)
