@@ -84,6 +84,7 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
     with exclusive_session(dsn) as conn:
         engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
         with conn.transaction():
+            check_upgrade(conn)  # a login that may not read the installation hears that, and not advice about roles
             run_files(conn, phase_files("preflight", engine_only=engine_only))
             adopted = bookkeeping.is_copy(conn)
             pending = _pending(conn, engine_only)
