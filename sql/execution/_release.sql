@@ -31,9 +31,13 @@ language plpgsql
 as $$
 declare
   v_now timestamptz := clock_timestamp();
-  v_retired bigint[] := array(select r.id from mdm._retire_superseded(p_job_ids, null) r (id));
+  v_retired bigint[];
   v_limited bigint[];
 begin
+  if p_is_unstarted then
+    perform mdm._refund_tokens(p_job_ids);
+  end if;
+  v_retired := array(select r.id from mdm._retire_superseded(p_job_ids, null) r (id));
   with released as (
     update mdm.aa_job j
     set status = 'pending',
@@ -68,7 +72,7 @@ $$;
 
 comment on function mdm._release_locked(bigint[], interval[], text, boolean) is
   'Releases locked running jobs. The ids are ascending, with one delay each; with a NULL delay the job keeps its '
-  'place. With p_is_unstarted, no handler ran under these leases. Private.';
+  'place. With p_is_unstarted, no handler ran under these leases, and their tokens are refunded. Private.';
 
 create or replace function mdm._release_leased_many(
   p_job_ids bigint[],

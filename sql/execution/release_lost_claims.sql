@@ -18,4 +18,5 @@ $$;
 
 comment on function mdm.release_lost_claims(text, bigint[], timestamptz) is
   'Like release_claims, after the answer to a claim was lost. p_last_claimed_at is the latest claimed_at that the '
-  'worker has received, or NULL if there is none. Jobs that were claimed later have not started, and can still expire.';
+  'worker has received, or NULL if there is none. Jobs that were claimed later have not started: they count '
+  'towards no rate, and can still expire.';

@@ -1,4 +1,4 @@
--- Decides which jobs of a claim may run. Only claims lock a limit's row of aa_job_lock, and they never wait for one.
+-- Decides which jobs of a claim may run. A claim locks a limit's row of aa_job_lock, and never waits for one.
 -- Writes aa_job, to park jobs.
 
 -- A worker claims many times a second, so each session warns once a minute.

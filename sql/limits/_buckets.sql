@@ -1,5 +1,5 @@
 -- The token buckets of max_rate (scope kind) and max_rate_per_tenant (scope tenant). A job that is claimed takes a
--- token, and never returns it. These functions only read; _tokens.sql writes.
+-- token, and returns it only if it is released unstarted. These functions only read; _tokens.sql writes.
 
 -- Inlined.
 create or replace function mdm._has_rate(p_kind mdm.aa_job_kind)

@@ -1,5 +1,6 @@
--- Takes tokens for the jobs of a claim, and wakes the jobs that were parked for lack of one. A bucket is guarded by the
--- same row of aa_job_lock as the concurrency limit of its name. Writes aa_job_bucket, and aa_job to wake jobs.
+-- Takes tokens for the jobs of a claim, refunds those of unstarted jobs, and wakes the jobs that were parked for lack
+-- of one. A bucket is guarded by the same row of aa_job_lock as the concurrency limit of its name. Writes
+-- aa_job_bucket, and aa_job to wake jobs.
 --
 -- Rejected: updating a bucket in place. A claim could have to wait for the row, and under an old snapshot each read
 -- would walk through all its versions. So a claim inserts a new row, and deletes the old one unless that is locked.
@@ -77,6 +78,94 @@ $$;
 
 comment on function mdm._take_tokens(bigint[], bigint[]) is
   'Takes the tokens of the admitted jobs. The claim has locked the limits of all the checked ones. Private.';
+
+-- Had these jobs not been claimed, the bucket might have overflowed, and later claims may have used what it would
+-- have lost. So the tokens that grew between a job's claim and the latest one are deducted, or the refund could exceed
+-- the rate. The timer ends at once, so that a parked job is woken if the released one does not take the token.
+create or replace function mdm._refund_to_bucket(
+  p_kind mdm.aa_job_kind,
+  p_scope text,
+  p_tenant_id uuid,
+  p_claimed_ats timestamptz[])
+returns void
+language plpgsql
+as $$
+declare
+  v_rate record := mdm._rate_of(p_kind, p_scope, p_tenant_id);
+  v_bucket record := mdm._bucket(p_kind, p_scope, p_tenant_id);
+  v_spare float8;
+  v_tokens float8;
+begin
+  select sum(greatest(c.jobs - floor(c.grown), 0)), sum(greatest(c.jobs - c.grown, 0))
+  into v_spare, v_tokens
+  from (
+    select count(*) as jobs,
+      v_rate.o_per_second * greatest(date_part('epoch', v_bucket.o_tokens_at - a.at) - v_rate.o_start_seconds, 0)
+        as grown
+    from unnest(p_claimed_ats) a (at)
+    group by a.at) c;
+  if v_bucket.o_id is null or v_spare = 0 then
+    return;
+  end if;
+
+  with replaced as (
+    delete from mdm.aa_job_bucket d
+    where d.name = v_bucket.o_name
+      and d.id = (
+        select b.id
+        from mdm.aa_job_bucket b
+        where b.name = v_bucket.o_name
+          and b.id = v_bucket.o_id
+        for update skip locked))
+  insert into mdm.aa_job_bucket (name, job_kind, tenant_id, spare, tokens, tokens_at, wake_at)
+  values (v_bucket.o_name, p_kind.job_kind, p_tenant_id, least(v_bucket.o_spare + v_spare, floor(v_rate.o_burst)),
+    least(v_bucket.o_tokens + v_tokens, v_rate.o_burst), v_bucket.o_tokens_at,
+    case when p_scope = 'tenant' then clock_timestamp() end);
+end
+$$;
+
+comment on function mdm._refund_to_bucket(mdm.aa_job_kind, text, uuid, timestamptz[]) is
+  'Returns a token for each job that was claimed at one of these times. The caller has locked the limit. Private.';
+
+-- Waits for the claims that have the limits locked, which themselves wait for no row. Above READ COMMITTED it would
+-- read an old bucket, so the tokens are lost.
+create or replace function mdm._refund_tokens(p_job_ids bigint[])
+returns void
+language plpgsql
+as $$
+declare
+  v_bucket record;
+begin
+  if not mdm._is_read_committed() then
+    return;
+  end if;
+  for v_bucket in
+    select b.kind, b.scope, b.tenant_id, b.claimed_ats,
+      mdm._lock_no(case b.scope
+        when 'kind' then mdm._kind_limit((b.kind).job_kind)
+        else mdm._tenant_limit(b.tenant_id, (b.kind).job_kind)
+      end) as lock_no
+    from (
+      select (select k from mdm.aa_job_kind k where k.job_kind = j.job_kind) as kind,
+        case grouping(j.tenant_id) when 1 then 'kind' else 'tenant' end as scope, j.tenant_id,
+        array_agg(j.claimed_at) as claimed_ats
+      from mdm.aa_job j
+      where j.id = any (p_job_ids)
+      group by j.job_kind, rollup (j.tenant_id)
+      offset 0) b
+    where case b.scope when 'kind' then (b.kind).max_rate else (b.kind).max_rate_per_tenant end is not null
+    order by lock_no
+  loop
+    perform from mdm.aa_job_lock l where l.lock_no = v_bucket.lock_no for update;
+    if found then
+      perform mdm._refund_to_bucket(v_bucket.kind, v_bucket.scope, v_bucket.tenant_id, v_bucket.claimed_ats);
+    end if;
+  end loop;
+end
+$$;
+
+comment on function mdm._refund_tokens(bigint[]) is
+  'Returns the tokens of locked running jobs that are about to be released unstarted. Private.';
 
 -- After a rate has been lowered, a timer ends before its token has come. The caller does not have the limit's lock,
 -- so it must not insert a row, which could undo another claim's.

@@ -110,6 +110,15 @@ class Limited(RuleBasedStateMachine):
             after = timedelta(0) if how == "again" else timedelta(hours=1)
             fail(self.conn, claimed, retryable=how != "die", retry_after=after)
 
+    @rule(limit=st.sampled_from([1, 2, 100]))
+    def claim_and_return_unstarted(self, limit: int) -> None:
+        """It takes no token, so the same hour may see another claim."""
+        used = set(self.used)
+        claimed = claim(self.conn, *KINDS, limit=limit)
+        self.take_tokens(claimed)
+        call(self.conn, "release_unstarted_jobs", job_ids=ids(claimed), lease_nos=[row["lease_no"] for row in claimed])
+        self.used = used
+
     @rule(kind=kinds, later_kind=kinds, key=st.sampled_from("abc"), how=st.sampled_from(["fail", "die", "crash"]))
     def try_to_overtake(self, kind: str, later_kind: str, key: str, how: str) -> None:
         """Chance alone seldom puts these steps in a row."""

@@ -14,7 +14,7 @@ from jobrunner.metrics.meter import Meter, PrometheusMeter
 from jobrunner.supervisor.config import Config, Database
 from jobrunner.supervisor.crashing_kinds import CrashingKinds
 from jobrunner.supervisor.limits import SharedLimits
-from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, TakeTokens, TenantRates
+from jobrunner.supervisor.messages import MayFinish, Message, RefundToken, Report, Started, TakeTokens, TenantRates
 from jobrunner.supervisor.shutdown import Shutdown
 from jobrunner.supervisor.slot import Slot
 
@@ -68,6 +68,8 @@ class Group:
                 self._limits.configure(self.database.name, message.limits)
             case TakeTokens():
                 return self._limits.take(self.database.name, message.jobs)
+            case RefundToken():
+                self._limits.refund(self.database.name, message.tenant_id, message.job_kind, message.taken_at)
             case MayFinish():  # a running job may still enqueue work for all of them
                 return all(slot.idle for slot in self.slots)
         return None

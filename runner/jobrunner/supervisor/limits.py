@@ -28,3 +28,6 @@ class SharedLimits:
         with self._lock:
             delays = [self._buckets.take(f"{database}/{tenant}", kind) for tenant, kind in jobs]
             return delays, self._buckets.awaited
+
+    def refund(self, database: str | None, tenant_id: str | None, job_kind: str, taken_at: float) -> None:
+        self._buckets.refund(f"{database}/{tenant_id}", job_kind, taken_at)

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from jobrunner.db.queries.process import RateLimit
 from jobrunner.job import ClaimedRow
 from jobrunner.metrics.meter import Meter
-from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, TakeTokens, TenantRates
+from jobrunner.supervisor.messages import MayFinish, Message, RefundToken, Report, Started, TakeTokens, TenantRates
 from jobrunner.supervisor.scoreboard import Scoreboard
 from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.leases import Lease, Observer
@@ -223,6 +223,9 @@ class _RemoteLimits(RateLimits):
         if refused and awaited:
             self._awaited_until = max(self._awaited_until, monotonic() + max(delay for _, delay in refused))
         return allowed, refused
+
+    def refund(self, tenant_id: str | None, job_kind: str, taken_at: float) -> None:
+        self._link.send(RefundToken(tenant_id, job_kind, taken_at))
 
 
 def _die_with_supervisor(lifeline: int) -> None:

@@ -50,6 +50,15 @@ class TakeTokens:
 
 
 @dataclass(frozen=True, slots=True)
+class RefundToken:
+    """A job that took a token was released unstarted."""
+
+    tenant_id: str | None
+    job_kind: str
+    taken_at: float
+
+
+@dataclass(frozen=True, slots=True)
 class MayFinish:
     """A draining child has nothing left to do. The reply says whether the same is true of its siblings."""
 
@@ -61,4 +70,4 @@ class Stopped:
     error: JobrunnerError | None
 
 
-Message = Started | Report | TenantRates | TakeTokens | MayFinish | Stopped
+Message = Started | Report | TenantRates | TakeTokens | RefundToken | MayFinish | Stopped

@@ -36,6 +36,7 @@ class Lease:
     extended_at: float  # when it was claimed or last extended
     start_by: float = inf  # after this, starting it could exceed its rate
     expires_at: float = inf  # after this, it must not start at all
+    refund: Callable[[], None] | None = None  # returns the tokens that it took from the runner's own rates
     dispatched: bool = False  # it has been offered to the workers
     in_bisection: bool = False  # a worker has its bulk call, and will get to it
     started_at: float = 0.0  # when a worker took it

@@ -6,6 +6,7 @@ is looked at often, so that no token is wasted; the rest wait behind them, and a
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from random import random
@@ -43,6 +44,7 @@ class Bucket:
     filled_at: float
     soon_until: float = 0.0  # jobs of the short queue have been postponed up to here
     later_until: float = 0.0  # and the rest of them up to here
+    deducted: tuple[float, float] = (0.0, 0.0)  # the period whose growth earlier refunds have left out
 
     def fill(self, now: float) -> None:
         """Add the tokens that have grown."""
@@ -50,6 +52,15 @@ class Bucket:
         room = self.burst + (self.rps * LATE_SECONDS if awaited else 0)
         self.tokens = min(room, self.tokens + self.rps * max(0.0, now - self.filled_at))
         self.filled_at = now
+
+    def refund(self, taken_at: float, now: float) -> None:
+        """Put back a token, less what has grown since it was taken: the bucket might otherwise have been full."""
+        self.fill(now)
+        since, until = self.deducted if taken_at <= self.deducted[1] else (taken_at, taken_at)
+        grown = self.rps * (max(0.0, since - taken_at) + max(0.0, now - until))
+        if grown < 1:
+            self.tokens = max(self.tokens, min(self.burst, self.tokens + 1 - grown))
+            self.deducted = (min(since, taken_at), now)
 
     def postpone(self, now: float, drawn: float) -> float:
         """Say in how many seconds a refused job has to come back."""
@@ -66,7 +77,7 @@ class Bucket:
 
 
 class RateLimits:
-    """The buckets of the process. The fetcher takes tokens, the heartbeat brings new settings."""
+    """The buckets of the process. The fetcher takes tokens, the heartbeat brings settings, and any thread refunds."""
 
     def __init__(
         self,
@@ -77,6 +88,7 @@ class RateLimits:
         self._clock, self._random = clock, random
         self._buckets: dict[Key, Bucket] = {}
         self._awaited_until = 0.0
+        self._refunds: deque[tuple[str | None, str, float]] = deque()
         self._caps = {kind: Bucket(cap.rps, cap.burst, cap.burst, clock()) for kind, cap in (caps or {}).items()}
 
     def configure(self, limits: Iterable[RateLimit]) -> dict[Key, str]:
@@ -118,8 +130,8 @@ class RateLimits:
     def take(self, tenant_id: str | None, job_kind: str) -> float | None:
         """Take a token of the tenant and one of the provider (None), or say in how many seconds to come back."""
         now = self._clock()
-        found = (self._buckets.get((tenant_id or "", job_kind)), self._caps.get(job_kind))
-        buckets = [bucket for bucket in found if bucket is not None]
+        self._apply_refunds(now)
+        buckets = self._buckets_of(tenant_id, job_kind)
         for bucket in buckets:
             bucket.fill(now)
             if bucket.tokens < 1:
@@ -130,3 +142,17 @@ class RateLimits:
         for bucket in buckets:
             bucket.tokens -= 1
         return None
+
+    def refund(self, tenant_id: str | None, job_kind: str, taken_at: float) -> None:
+        """Return the tokens of a job that has not started."""
+        self._refunds.append((tenant_id, job_kind, taken_at))
+
+    def _apply_refunds(self, now: float) -> None:
+        while self._refunds:
+            tenant_id, job_kind, taken_at = self._refunds.popleft()
+            for bucket in self._buckets_of(tenant_id, job_kind):
+                bucket.refund(taken_at, now)
+
+    def _buckets_of(self, tenant_id: str | None, job_kind: str) -> list[Bucket]:
+        found = (self._buckets.get((tenant_id or "", job_kind)), self._caps.get(job_kind))
+        return [bucket for bucket in found if bucket is not None]

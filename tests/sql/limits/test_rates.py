@@ -2,6 +2,8 @@
 
 import json
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import pytest
 
@@ -24,6 +26,7 @@ from factories.jobs import (
 )
 from factories.limits import largest_burst, parked, pass_time
 from installed import bind_to_tenant
+from runnerkit import eventually
 
 OTHER = "index_sync"
 SETTINGS = ("max_rate", "max_rate_per_tenant")
@@ -119,6 +122,103 @@ def test_released_job_needs_a_new_token(conn):
     enqueue(conn)
     release(conn, claim_one(conn))
     assert claim(conn) == []
+
+
+def return_unstarted(conn, claimed, **parameters):
+    leases = {"job_ids": ids(claimed), "lease_nos": [row["lease_no"] for row in claimed]}
+    call(conn, "release_unstarted_jobs", **leases, **parameters)
+
+
+@pytest.mark.parametrize("setting", SETTINGS)
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_unstarted_job_gets_its_token_back_once(conn, setting, is_lost):
+    make_kind(conn, KIND, **{setting: "1/h"})
+    enqueue_many(conn, KIND, 3)
+    first = claim_one(conn, limit=10)
+    for _ in range(2):
+        if is_lost:
+            call(conn, "release_lost_claims", worker_id=first["claimed_by"], known_ids=[], last_claimed_at=None)
+        else:
+            return_unstarted(conn, [first])
+    assert claim_one(conn, limit=10)["id"] == first["id"]
+    return_unstarted(conn, [first])
+    assert claim(conn, limit=10) == []
+
+
+def test_refund_reaches_the_kind_and_only_the_jobs_own_tenant(conn, connect):
+    make_kind(conn, KIND, max_rate="2/s", max_rate_per_tenant="1/h")
+    mine, theirs = make_tenant(conn), make_tenant(conn)
+    for tenant in (mine, theirs) * 2:
+        enqueue(conn, tenant_id=tenant)
+    [returned] = [row for row in claim(conn, limit=10) if row["tenant_id"] == mine]
+    bind_to_tenant(conn, "test_mdm_worker", mine)
+    return_unstarted(connect(role="mdm_worker"), [returned])
+    assert ids(claim(conn, limit=10)) == [returned["id"]]
+
+
+def test_token_of_a_postponed_job_goes_to_a_parked_one(conn):
+    make_kind(conn, KIND, max_rate_per_tenant="1/h")
+    pause_sweeps(conn)
+    _, waiting = enqueue(conn), enqueue(conn)
+    return_unstarted(conn, claim(conn, limit=10), retry_afters=[timedelta(minutes=5)])
+    assert claim_one(conn, limit=10)["id"] == waiting
+
+
+def test_job_of_an_earlier_claim_gets_its_token_back(conn):
+    make_kind(conn, KIND, max_rate_per_tenant="1/h")
+    tenant = make_tenant(conn)
+    own_rate(conn, tenant, burst=3)
+    for _ in range(5):
+        enqueue(conn, tenant_id=tenant)
+    claimed = [claim_one(conn) for _ in range(3)]
+    return_unstarted(conn, claimed[:2])
+    assert ids(claim(conn, limit=10)) == ids(claimed[:2])
+
+
+@pytest.mark.parametrize("setting", SETTINGS)
+def test_token_that_has_been_replaced_is_not_refunded(conn, setting):
+    """Two jobs would start within the hour."""
+    make_kind(conn, KIND, **{setting: "1/h"})
+    enqueue_many(conn, KIND, 3)
+    held = claim_one(conn)
+    pass_time(conn, HOUR)
+    conn.execute("update mdm.aa_job set claimed_at = claimed_at - %s * interval '1 s'", [HOUR])
+    claim_one(conn)
+    return_unstarted(conn, [held])
+    assert claim(conn, limit=10) == []
+
+
+def test_refund_waits_for_an_open_claim_and_keeps_its_token_taken(conn, connect):
+    make_kind(conn, KIND, max_rate_per_tenant="1/h")
+    tenant = make_tenant(conn)
+    own_rate(conn, tenant, burst=2)
+    for _ in range(4):
+        enqueue(conn, tenant_id=tenant)
+    returned = claim_one(conn)
+    claimer, releaser = connect(autocommit=False), connect()
+    claim_one(claimer)
+    pid = releaser.info.backend_pid
+    with ThreadPoolExecutor() as pool:
+        released = pool.submit(return_unstarted, releaser, [returned])
+        try:
+            eventually(lambda: value(conn, "select pg_blocking_pids(%s)", pid))
+        finally:
+            claimer.commit()
+        released.result()
+    assert ids(claim(conn, limit=10)) == [returned["id"]]
+
+
+def test_refund_in_an_old_snapshot_adds_no_token(conn, connect):
+    make_kind(conn, KIND, max_rate="1/h")
+    enqueue_many(conn, KIND, 3)
+    held = claim_one(conn)
+    old = connect(autocommit=False)
+    old.execute("set transaction isolation level repeatable read; select 1")
+    pass_time(conn, HOUR)
+    claim_one(conn)
+    return_unstarted(old, [held])
+    old.commit()
+    assert claim(conn, limit=10) == []
 
 
 def test_each_tenant_has_its_own_bucket_and_may_override_it(conn):

@@ -75,6 +75,8 @@ class Completer(Service):
         """Release those of the jobs that no worker has started."""
         for lease in leases:
             if self._leases.end(lease, unless_started=True):
+                if lease.refund is not None and not lease.was_called:
+                    lease.refund()
                 self.end(lease, released(reason, after_seconds))
 
     def hurry(self) -> None:
