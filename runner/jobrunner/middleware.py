@@ -17,6 +17,7 @@ Call = Callable[[Job, Context], Any]
 
 INSTRUCTIONS: Final = (Cancelled, LeaseLost, RetryLater, Snooze)  # these decide a job's fate themselves
 ORIGINAL: Final = "original_error"
+FROM_STANDBY: Final = "from_standby"  # an attribute that execution/standby.py gives to a driver's error
 CONNECTION_LOST: Final = ("08000", "08001", "08003", "08006", "57P01", "57P02", "57P03")  # SQLSTATEs
 
 
@@ -111,7 +112,20 @@ def is_retried(error: BaseException, retry_on: Errors | None) -> bool:
         return isinstance(error, PayloadError)
     if retry_on is None or not isinstance(error, Exception) or isinstance(error, (INSTRUCTIONS, retry_on)):
         return True
+    if is_from_standby(error):
+        return True
     return _is_lost_connection(error) or _is_lost_connection(error.__cause__)  # Django wraps the driver's error
+
+
+def is_from_standby(error: BaseException | None) -> bool:
+    """Return whether this error, or one that caused it, is a standby's refusal to write."""
+    seen: set[int] = set()
+    while error is not None and id(error) not in seen:
+        if FROM_STANDBY in vars(error):
+            return True
+        seen.add(id(error))
+        error = error.__cause__
+    return False
 
 
 def _is_lost_connection(error: BaseException | None) -> bool:

@@ -9,14 +9,16 @@ import functools
 import inspect
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
 from typing import Any, Final
 
 from jobrunner.client.default import awaited
+from jobrunner.execution.standby import mark_if_standby
 from jobrunner.job import Context, Handler, Job
 
 APP: Final = "jobrunner.django"  # as a module of --handlers, it stands for all handlers of the project
+ON_STANDBY: Final = "jobrunner_on_standby"  # an attribute of Django's connection: the driver's one to drop
 
 
 def is_used() -> bool:
@@ -41,6 +43,7 @@ def with_fresh_connections(handler: Handler) -> Handler:
 
     db = import_module("django.db")
     pooled = [alias for alias, each in db.connections.settings.items() if _has_unchecked_pool(each)]
+    import_module("django.db.backends.signals").connection_created.connect(_watch_for_standby)
 
     def run(job: Job, ctx: Context) -> Any:
         db.close_old_connections()
@@ -50,7 +53,12 @@ def with_fresh_connections(handler: Handler) -> Handler:
             return handler(job, ctx)
         finally:
             db.reset_queries()
+            _drop_standbys(db.connections)
             db.close_old_connections()
+
+    def close_all() -> None:
+        _drop_standbys(db.connections)
+        db.connections.close_all()
 
     async def run_async(job: Job, ctx: Context) -> Any:
         # Without this context, the ORM calls of all jobs would share one thread, and one connection.
@@ -60,7 +68,7 @@ def with_fresh_connections(handler: Handler) -> Handler:
                     await sync_to_async(_check_pools)(db.connections, pooled)
                 return await awaited(handler(job, ctx))
             finally:
-                await sync_to_async(db.connections.close_all)()
+                await sync_to_async(close_all)()
 
     wrapper = run_async if inspect.iscoroutinefunction(handler) else run
     return functools.update_wrapper(wrapper, handler)  # keeps the settings and the requirements of `needs`
@@ -70,6 +78,31 @@ def _check_before_use(connections: Any) -> None:
     """Act as if CONN_HEALTH_CHECKS were set: a connection kept from an earlier job is tested at its first use."""
     for connection in connections.all(initialized_only=True):
         connection.health_check_enabled = True
+        _watch_for_standby(connection)  # it may have connected during the imports
+
+
+def _watch_for_standby(connection: Any, **_: object) -> None:
+    if connection.vendor == "postgresql" and _note_standby not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _note_standby)  # Django removes the application's from the end
+
+
+def _note_standby(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
+    try:
+        return execute(sql, params, many, context)
+    except Exception as error:
+        connection = context["connection"]
+        if mark_if_standby(error, connection.connection):
+            setattr(connection, ON_STANDBY, connection.connection)
+        raise
+
+
+def _drop_standbys(connections: Any) -> None:
+    """Close the connections that refused a write. They pass Django's health check, and a pool would keep them."""
+    for connection in connections.all(initialized_only=True):
+        refusing = vars(connection).pop(ON_STANDBY, None)
+        if refusing is not None and refusing is connection.connection:
+            refusing.close()
+            connection.close()
 
 
 def _has_unchecked_pool(database: Mapping[str, Any]) -> bool:

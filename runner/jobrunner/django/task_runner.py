@@ -17,6 +17,7 @@ from jobrunner.django.task_api import api_of
 from jobrunner.django.task_results import RAISED, STARTED, fetch, result_of, task_of, update
 from jobrunner.errors import Cancelled, LeaseLost, PayloadError, Snooze
 from jobrunner.execution.outcome import TRACEBACK_CHARACTERS
+from jobrunner.execution.standby import release_after_standby
 from jobrunner.job import Context, Job
 from jobrunner.middleware import Errors, is_retried
 from jobrunner.payload.parameters import signature_of, wait_for_newer_runner
@@ -47,7 +48,8 @@ def run_task(job: Job, ctx: Context, *, sender: type, retry_on: Errors | None) -
         raise
     except BaseException as error:
         result.errors.append(api.base.TaskError(**_record(error, job, ctx)))
-        if job.attempts >= job.max_attempts or not is_retried(error, retry_on):
+        is_final = job.attempts >= job.max_attempts or not is_retried(error, retry_on)
+        if is_final and not release_after_standby(error, job.releases):
             finished("FAILED")
         raise
     update(result, _return_value=value)

@@ -10,7 +10,9 @@ from typing import Any
 
 import psycopg
 import pytest
-from psycopg.conninfo import make_conninfo
+import sqlalchemy
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from devkit import devserver
 from devkit.devserver import Server
@@ -18,8 +20,9 @@ from factories.jobs import Connection, enqueue, job, make_kind, status, value
 from jobrunner import Jobs
 from jobrunner.db.connect import Target
 from jobrunner.db.session import Session
+from jobrunner.execution.standby import MAX_RELEASES
 from jobrunner.job import Context, Job
-from runnerkit import drain, eventually, said, serving
+from runnerkit import drain, eventually, jobrunner, said, serving
 from servers.cluster import OPTIONS, running_server
 
 pytestmark = pytest.mark.any_version
@@ -60,7 +63,11 @@ def handlers(style: str, before: Callable[[], None]) -> Any:
         if style == "chunk":
             with ctx.chunk() as chunk:
                 chunk.connection.execute(INSERT)
+        elif style in ("write", "bulk write"):
+            ctx.write(INSERT)
         else:
+            if style == "step":
+                ctx.step("first", lambda: 1)
             ctx.connection().execute(INSERT)
 
     async def write_async(ctx: Context) -> None:
@@ -69,7 +76,7 @@ def handlers(style: str, before: Callable[[], None]) -> Any:
     def write_bulk(ctx: Any, items: list[Item]) -> None:
         write(ctx)
 
-    if style == "bulk":
+    if style.startswith("bulk"):
         jobs.bulk(Item, name=KIND)(write_bulk)
     else:
         jobs.handler(KIND)(write_async if style == "async" else write)
@@ -78,7 +85,8 @@ def handlers(style: str, before: Callable[[], None]) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("style", "pooler"), [("plain", False), ("plain", True), ("chunk", False), ("async", False), ("bulk", False)]
+    ("style", "pooler"),
+    [("plain", True), *((style, False) for style in ("plain", "chunk", "async", "bulk", "write", "bulk write", "step"))],
 )
 def test_job_waits_for_the_primary_and_keeps_its_attempt(
     migrated_server: Server,
@@ -132,3 +140,144 @@ def test_handler_that_makes_its_own_transaction_read_only_fails(conn: Connection
     drain(dsn, {KIND: handler})
     assert status(conn, job_id) == "dlq"
     assert "ReadOnlySqlTransaction" in job(conn, job_id)["last_error"]
+
+
+@dataclass
+class Failover:
+    """An application's address that leads to the standby until `end`."""
+
+    conn: Connection
+    primary: Server
+    address: Path
+
+    @property
+    def where(self) -> dict[str, Any]:
+        return conninfo_to_dict(self.primary.dsn()) | {"host": str(self.address)}
+
+    def engine_options(self, driver: str) -> dict[str, Any]:
+        where = self.where
+        url = f"postgresql+{driver}://{where['user']}@/{where['dbname']}"
+        if driver == "pg8000":
+            return {"url": url, "connect_args": {"unix_sock": f"{self.address}/.s.PGSQL.{where['port']}"}}
+        return {"url": url, "connect_args": {"host": where["host"], "port": int(where["port"])}}
+
+    def check(self) -> None:
+        """A job meets the standby. Neither it nor a later job loses an attempt."""
+        conn = self.conn
+        first = enqueue(conn, KIND)
+        eventually(lambda: job(conn, first)["last_error"])
+        point(self.address, self.primary)
+        ids = [first, enqueue(conn, KIND)]
+        eventually(lambda: all(status(conn, job_id) in ("done", "dlq") for job_id in ids))
+        assert [(status(conn, job_id), job(conn, job_id)["attempts"]) for job_id in ids] == [("done", 1)] * 2
+        assert value(conn, "select count(*) from public.effect") == 2
+
+
+@pytest.fixture
+def failover(
+    migrated_server: Server,
+    standby: Server,
+    connect: Callable[..., Connection],
+    tmp_path_factory: pytest.TempPathFactory,
+) -> Failover:
+    conn = connect(dsn=migrated_server.dsn())
+    conn.execute("create table public.effect ()")
+    make_kind(conn, KIND, max_attempts=1)
+    address = tmp_path_factory.mktemp("ha") / "db"
+    point(address, standby)
+    return Failover(conn, migrated_server, address)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "pg8000"])
+def test_sqlalchemy_drops_its_connection_and_the_job_keeps_its_attempt(failover: Failover, driver: str) -> None:
+    engine = sqlalchemy.create_engine(**failover.engine_options(driver))
+    jobs = Jobs()
+
+    @jobs.handler(KIND, retry_on=KeyError)
+    def write(ctx: Context) -> None:
+        with engine.begin() as connection:
+            connection.exec_driver_sql(INSERT)
+            ctx.finish(connection)
+
+    with serving(failover.primary.dsn(), jobs):
+        failover.check()
+    engine.dispose()
+
+
+@pytest.mark.slow
+def test_async_sqlalchemy_drops_its_connection_and_the_job_keeps_its_attempt(failover: Failover) -> None:
+    engine = create_async_engine(**failover.engine_options("asyncpg"))
+
+    async def write(job: Job, ctx: Context) -> None:
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql(INSERT)
+        await engine.dispose()  # while its loop still runs
+
+    with serving(failover.primary.dsn(), {KIND: write}):
+        failover.check()
+
+
+@pytest.mark.slow
+def test_handler_that_always_writes_to_a_replica_fails_in_the_end(failover: Failover) -> None:
+    engine = sqlalchemy.create_engine(**failover.engine_options("psycopg"))
+    job_id = enqueue(failover.conn, KIND)
+    failover.conn.execute("update mdm.aa_job set releases = %s", [MAX_RELEASES])
+
+    def write(job: Job, ctx: Context) -> None:
+        with engine.begin() as connection:
+            connection.exec_driver_sql(INSERT)
+
+    drain(failover.primary.dsn(), {KIND: write})
+    assert status(failover.conn, job_id) == "dlq"
+
+
+def test_handler_that_makes_its_sqlalchemy_transaction_read_only_fails(conn: Connection, dsn: str) -> None:
+    engine = sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(dsn))
+    job_id = enqueue(conn, make_kind(conn, KIND, max_attempts=1))
+
+    def handler(job: Job, ctx: Context) -> None:
+        with engine.begin() as connection:
+            connection.exec_driver_sql("set transaction read only")
+            connection.exec_driver_sql("create table public.effect ()")
+
+    drain(dsn, {KIND: handler})
+    engine.dispose()
+    assert status(conn, job_id) == "dlq"
+
+
+DJANGO_SETTINGS = """
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "CONN_MAX_AGE": None, "NAME": "%(dbname)s",
+                         "HOST": "%(host)s", "PORT": "%(port)s", "USER": "%(user)s"}}
+"""
+DJANGO_HANDLERS = f"""
+import os
+from asgiref.sync import sync_to_async
+from django.db import connection, transaction
+
+def write(job, ctx):
+    with transaction.atomic(), connection.cursor() as cursor:
+        if job.payload.get("read_only"):
+            cursor.execute("set transaction read only")
+        cursor.execute("{INSERT}")
+
+async def write_async(job, ctx):
+    await sync_to_async(write)(job, ctx)
+
+HANDLERS = dict({KIND}=globals()[os.environ["HANDLER"]])
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("handler", ["write", "write_async"])
+def test_django_drops_its_connection_and_the_job_keeps_its_attempt(
+    failover: Failover, tmp_path: Path, handler: str
+) -> None:
+    (tmp_path / "mysettings.py").write_text(DJANGO_SETTINGS % failover.where)
+    (tmp_path / "myjobs.py").write_text(DJANGO_HANDLERS)
+    environ = {"PYTHONPATH": str(tmp_path), "DJANGO_SETTINGS_MODULE": "mysettings", "HANDLER": handler}
+    with jobrunner(failover.primary.dsn(), "--handlers", "myjobs", "--kinds", KIND, "--concurrency", "1", **environ):
+        failover.check()
+        own_fault = enqueue(failover.conn, KIND, {"read_only": True})
+        eventually(lambda: job(failover.conn, own_fault)["last_error"])
+        assert status(failover.conn, own_fault) == "dlq"

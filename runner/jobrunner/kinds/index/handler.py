@@ -107,6 +107,8 @@ def _after_error(job: Job, ctx: Context, ddl: Ddl, error: psycopg.Error) -> bool
 
     Returns True when the index is as wanted all the same; the job is finished then.
     """
+    if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
+        raise Snooze(TABLE_HELD_SECONDS, "JOBRUNNER_DDL_DSN leads to a read-only server") from error
     steps = _next_steps(job, ctx, ddl)
     if not steps:
         return True

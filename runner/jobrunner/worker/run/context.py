@@ -31,6 +31,7 @@ from jobrunner.execution.attempt import Attempt, EarlyFinish, Transaction
 from jobrunner.execution.completion import Completion
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, failed, released, write_failed
 from jobrunner.execution.refusals import Refusals
+from jobrunner.execution.standby import release_after_standby
 from jobrunner.execution.steps import final_steps
 from jobrunner.execution.task_state import is_in_step
 from jobrunner.job import ClaimedRow
@@ -99,7 +100,7 @@ class JobContext(Attempt):
             raise PermanentError(f"the payload cannot be read: {first_line(error)}") from error
 
     def excuse(self, outcome: Outcome) -> Outcome:
-        """Release instead of fail a job whose handler has only passed on the runner's own trouble."""
+        """Release instead of fail a job whose handler has only passed on the runner's or the host's trouble."""
         if outcome.verdict is not Verdict.FAILED:
             return outcome
         if self._login_error is not None:
@@ -107,7 +108,7 @@ class JobContext(Attempt):
         failure = self._chunk_failure
         if failure is not None and outcome.error is not None and original_error(outcome.error) is failure.error:
             return self._release_after(failure) or outcome
-        return outcome
+        return release_after_standby(outcome.error, self._lease.row.releases) or outcome
 
     def settle(self, outcome: Outcome, may_finish: Callable[[], bool]) -> Outcome:
         """Commit the job's transaction with its completion, or roll it back. The session is clean afterwards."""

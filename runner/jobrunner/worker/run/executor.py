@@ -13,6 +13,7 @@ from typing import Final, cast
 from jobrunner.db.session import Session
 from jobrunner.execution.attempt import UNCOMMITTED
 from jobrunner.execution.outcome import Outcome, Verdict, await_outcome, failed, released, run_handler
+from jobrunner.execution.standby import watch_sqlalchemy
 from jobrunner.execution.writes import Writes
 from jobrunner.integrations.spans import job_span, tracing
 from jobrunner.job import Job, job_builder
@@ -42,6 +43,7 @@ class Executor:
         self._completer = completer
         self._committer = committer
         self._tracing = tracing()
+        watch_sqlalchemy()
         self._bulk = BulkExecutor(runtime, completer)
         self.async_kinds = frozenset(kind for kind, handler in self._handlers.items() if iscoroutinefunction(handler))
 
