@@ -17,6 +17,7 @@ from typing import Any, Final, TextIO
 from jobrunner.job import ClaimedRow
 
 logger: Final = logging.getLogger("jobrunner")
+HANDLER_LOGGER: Final = "jobrunner.handler"
 
 COLOURS: Final = {logging.DEBUG: 2, logging.WARNING: 33, logging.ERROR: 31}  # grey, yellow, red
 
@@ -25,16 +26,21 @@ _RUNNER_ID: Final = re.compile(r"[^/\s]+/(\d+)/[0-9a-f]{8}-[0-9a-f-]{27}")
 _PLAIN: Final = re.compile(r"[\w.:/@+*-]+")
 _RECORD_ATTRIBUTES: Final = frozenset({*vars(logging.LogRecord("", 0, "", 0, "", None, None)), "message", "asctime"})
 _LINE_KEYS: Final = frozenset({"time", "level", "event", "message", "traceback"})
+_guarded: Final[list[tuple[list[logging.Handler], int]]] = []  # the runner's handlers and level, during `guarded`
 
 
 def event(level: int, name: str, *, exc_info: Any = None, **fields: Any) -> None:
     """Log an event. Fields that are None are left out. `exc_info` is for the application's log handlers."""
+    if _guarded:
+        _repair()
     if logger.isEnabledFor(level):
         logger.log(level, name, exc_info=exc_info, extra={"fields": fields})
 
 
 def job_event(level: int, name: str, row: ClaimedRow, *, exc_info: Any = None, **fields: Any) -> None:
     """Log an event of a job, with the fields that identify the job."""
+    if _guarded:
+        _repair()
     if logger.isEnabledFor(level):
         logger.log(level, name, exc_info=exc_info, extra={"fields": job_fields(row) | fields})
 
@@ -60,6 +66,11 @@ def trace_id(context: str | None) -> str | None:
 class JobLogger(logging.LoggerAdapter[logging.Logger]):
     """The logger of a handler: its messages carry the job's fields."""
 
+    def isEnabledFor(self, level: int) -> bool:
+        if _guarded:
+            _repair()
+        return super().isEnabledFor(level)
+
     def process(self, msg: Any, kwargs: MutableMapping[str, Any]) -> tuple[Any, MutableMapping[str, Any]]:
         """Merge the caller's `extra` with the job's fields. It cannot replace the keys that programs match on."""
         extra = kwargs.get("extra") or {}
@@ -72,7 +83,7 @@ class JobLogger(logging.LoggerAdapter[logging.Logger]):
 
 def job_logger(row: ClaimedRow) -> JobLogger:
     """Make the logger of one job."""
-    return JobLogger(logging.getLogger("jobrunner.handler"), job_fields(row))
+    return JobLogger(logging.getLogger(HANDLER_LOGGER), job_fields(row))
 
 
 class _Handler(logging.StreamHandler[TextIO]):
@@ -213,13 +224,30 @@ def kept() -> Iterator[None]:
                 root.setLevel(max(level, logging.INFO))  # the debug lines of libraries can hold payloads
 
 
+@contextmanager
+def guarded() -> Iterator[None]:
+    """Keep the log that `setup` began during a with block, whenever the application configures logging."""
+    _guarded.append(([each for each in logger.handlers if _is_own(each)], logger.level))
+    try:
+        yield
+    finally:
+        _guarded.pop()
+
+
+def _repair() -> None:
+    """Nothing announces a new configuration, so each line checks for one."""
+    for own, level in _guarded[-1:]:
+        if logger.disabled or logger.handlers[: len(own)] != own:
+            _attach(own, level)
+
+
 def _attach(own: Sequence[logging.Handler], level: int) -> None:
     """Put the runner's handlers before the application's, and undo what dictConfig does to existing loggers."""
     logger.handlers = [*own, *(each for each in logger.handlers if not _is_own(each))]
     logger.setLevel(level)
     logger.propagate = False
     logger.disabled = False
-    logging.getLogger("jobrunner.handler").disabled = False
+    logging.getLogger(HANDLER_LOGGER).disabled = False
 
 
 def _is_own(handler: logging.Handler) -> bool:

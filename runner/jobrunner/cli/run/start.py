@@ -86,7 +86,7 @@ def start(
     )
     export = Export(metrics_host, metrics_port, tenant_label) if metrics_port is not None else None
     dsns: dict[str | None, str] = dict(read_databases(database, dsn).items())
-    with line_buffered_stdout():
+    with line_buffered_stdout(), logs.guarded():
         if dsns or processes or max_jobs or max_memory:
             dead = supervise(options, dsns or {None: resolve_dsn(dsn, os.environ)}, processes or 1, export)
         else:

@@ -77,9 +77,12 @@ def _lead(supervisor: Supervisor, options: RunnerOptions, processes: int) -> lis
 def run_child() -> NoReturn:
     """Be an ordinary runner, except that errors and the summary are left to the supervisor."""
     link = Link(*map(int, sys.argv[sys.argv.index(CHILD_OPTION) + 1 :]))
+    options = link.assignment.options
+    threading.excepthook = logs.log_death
+    logs.setup(options.log_format, options.log_level, database=link.assignment.name)
     failure = None
     try:
-        with line_buffered_stdout():
+        with line_buffered_stdout(), logs.guarded():
             _run_assignment(link.assignment, link)
     except (JobrunnerError, psycopg.Error) as error:
         failure = command_error(error)
@@ -89,8 +92,6 @@ def run_child() -> NoReturn:
 
 def _run_assignment(assignment: Assignment, link: Link) -> None:
     options = assignment.options
-    threading.excepthook = logs.log_death
-    logs.setup(options.log_format, options.log_level, database=assignment.name)
     config = replace(make_config(options, assignment.dsn), supervised=True, process_index=link.index)
     reset_in_children()
     main_thread = MainThread(config)
