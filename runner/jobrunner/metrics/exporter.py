@@ -125,7 +125,7 @@ def _request_class(registry: CollectorRegistry, health: Health) -> type[BaseHTTP
             if path == "/metrics":
                 self._answer(200, exposition.generate_latest(registry), METRICS)
             elif path == "/healthz":
-                self._verdict(health.alive(), "the runner's main loop is stuck")
+                self._verdict(health.alive(), "the runner's main loop or event loop is stuck")
             elif path == "/readyz":
                 self._verdict(health.ready(), "no database, or the runner is starting or stopping")
             else:

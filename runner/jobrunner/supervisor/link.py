@@ -190,7 +190,8 @@ class SupervisedRunner(Meter):
         with self._report_lock:
             outcomes = Counter({name: getattr(runner.totals, name) for name in OUTCOMES})
             measurements = [self._measurements.popleft() for _ in range(len(self._measurements))]
-            self._link.send(Report(runner.alive, runner.ready or replacing, self._workers, outcomes, measurements))
+            ready = runner.ready or replacing
+            self._link.send(Report(runner.alive, ready, self._workers, outcomes, measurements, runner.loop_hangs))
 
 
 class _Times(NamedTuple):

@@ -33,6 +33,7 @@ class Report:
     workers: Counter[str]
     outcomes: Counter[str]  # the fields of its Totals
     measurements: list[tuple[str, tuple[Any, ...]]]  # calls of Meter methods since the last report
+    loop_hangs: bool = False
 
 
 @dataclass(frozen=True, slots=True)

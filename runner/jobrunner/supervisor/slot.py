@@ -44,7 +44,9 @@ REFUSED_SECONDS: Final = 15.0  # how long a refused recovery is retried; the nex
 LOCK_SECONDS: Final = 3.0
 EXIT_SECONDS: Final = 12.0  # after the grace period, for a child to stop its programs and release its jobs
 UNHEALTHY_SECONDS: Final = 30.0
+START_SECONDS: Final = 300.0  # for a child's imports and checks
 UNFINISHED: Final = "shut down with jobs still running; they were released or will be recovered: a longer --grace helps"
+SLOW_START: Final = "a runner process did not start in time: look for an import that hangs, such as one that connects"
 
 
 class SlotGroup(Protocol):
@@ -78,6 +80,7 @@ class Slot(threading.Thread):
         self._past_outcomes: Counter[str] = Counter()
         self._recycling = False  # the last child retired as planned
         self._failed_starts = 0
+        self._start_seconds = START_SECONDS
         self._backoff_seconds = 0.0
         self._deferred_kinds: frozenset[str] = frozenset()  # the next child serves the others first
 
@@ -105,6 +108,8 @@ class Slot(threading.Thread):
         child = self.child
         if child is None or child.started is None:
             return True
+        if child.report.loop_hangs:  # the deadlines of its other jobs do not end that
+            return False
         responds = child.report.alive and monotonic() - child.heard_at < UNHEALTHY_SECONDS
         return responds or any(job.deadline < inf for job in child.scoreboard.running())
 
@@ -143,6 +148,7 @@ class Slot(threading.Thread):
         """Return when the child has exited, or must be killed."""
         deadlines = Deadlines(child, self._config.grace_seconds, self._revoked)
         check_at = 0.0
+        spawned_at = monotonic()
         while child.exit_code is None:
             child.forward(self._shutdown.requests)
             overdue_seconds = self._shutdown.overdue_seconds
@@ -153,6 +159,9 @@ class Slot(threading.Thread):
                 frozen = not child.stopped and silent_seconds > FROZEN_SECONDS
                 if frozen or overdue_seconds > EXIT_SECONDS:
                     return Kill("shutdown", ())
+            elif child.started is None and monotonic() - spawned_at > self._start_seconds:
+                self._start_seconds *= 2  # so that an application that really needs longer starts in the end
+                return Kill("start", ())
             elif monotonic() >= check_at:
                 check_at = monotonic() + CHECK_SECONDS
                 kill = deadlines.check()
@@ -173,6 +182,8 @@ class Slot(threading.Thread):
         if self._recycling:
             self.error = None
             self._group.count_exit("retired")
+        elif kill and kill.reason == "start" and self._config.mode is not Mode.SERVE:
+            self._note_failure(JobrunnerError(SLOW_START), child)
         elif kill:
             self.error = UnfinishedError(UNFINISHED) if self._shutdown.requests else None
             self._group.count_exit("killed")

@@ -184,6 +184,13 @@ class Leases:
                 if not job.ending:
                     job.started_at = 0.0
 
+    def withdraw(self, lease: Lease) -> None:
+        """Undo `start` for a job whose worker has not begun it, and never will."""
+        with self._lock:
+            lease.session = None
+            self.unstart([lease])
+            self.stopped(lease)
+
     def end_all(self, jobs: Iterable[Lease]) -> list[Lease]:
         """Acquire the right to end these jobs. Returns those for which nobody else had it."""
         with self._lock:

@@ -44,6 +44,7 @@ from jobrunner.worker.runtime import Runtime
 TICK_SECONDS: Final = 0.2
 FAST_TICK_SECONDS: Final = 0.02  # when the runner may be about to exit
 FROZEN_SECONDS: Final = 30.0  # without a tick for this long, the runner no longer counts as alive
+LOOP_BLOCKED_SECONDS: Final = 60.0  # nor with an event loop that has been blocked for this long
 CALL_SECONDS: Final = 60.0  # one of the runner's own calls that takes longer is on a dead connection
 HURRY_SECONDS: Final = 1.0  # the same during shutdown, and the time for threads to exit
 CLOSE_SECONDS: Final = 10.0  # for an async lifespan hook to close; a stuck handler may block its loop
@@ -92,6 +93,7 @@ class Runner:
         self._lifespan_closers: list[Callable[[float], None]] = []
         self._owns_process = not (config.embedded or config.supervised)  # so it can exit to end a stuck handler
         self._ticked_at = monotonic()
+        self._loop_excused_at = self._ticked_at
         meter.workers(free=config.concurrency, busy=0, stuck=0)
 
     def prepare(self) -> Sequence[Open]:
@@ -182,8 +184,13 @@ class Runner:
 
     @property
     def alive(self) -> bool:
-        """Whether the main loop is ticking."""
-        return monotonic() - self._ticked_at < FROZEN_SECONDS
+        """Whether the main loop is ticking, and the event loop does not hang."""
+        return monotonic() - self._ticked_at < FROZEN_SECONDS and not self.loop_hangs
+
+    @property
+    def loop_hangs(self) -> bool:
+        """Whether the event loop has been blocked for so long that only a restart is likely to help."""
+        return self._watchdog.is_loop_blocked and self._ticked_at - self._loop_excused_at > LOOP_BLOCKED_SECONDS
 
     @property
     def ready(self) -> bool:
@@ -287,6 +294,8 @@ class Runner:
         watch(self.reporter)
         self._cut_hanging_calls()
         self._watchdog.check()
+        if not self._watchdog.is_loop_blocked or self._runtime.outages.is_down:  # the call may wait for it
+            self._loop_excused_at = self._ticked_at
         self._workers.maintain()
         busy = len(self._workers.busy)
         self.reporter.meter.workers(free=self._config.concurrency - busy, busy=busy, stuck=len(self._workers.stuck))

@@ -31,6 +31,12 @@ class EventLoop:
         self._monitor = LoopMonitor()
         self._closing = False
         self._is_closed = False
+        self.wrapped_kinds: frozenset[str] = frozenset()  # whose plain handlers have returned an awaitable
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the loop has been blocked for so long that no job should wait for it."""
+        return self._monitor.is_stalled
 
     @property
     def is_current(self) -> bool:
@@ -90,6 +96,7 @@ class EventLoop:
     def wait_for_job(self, lease: Lease, handler: Awaitable[T]) -> T:
         """Block until the loop has run the awaitable that a plain handler returned."""
         lease.on_loop = True
+        self.wrapped_kinds |= {lease.row.job_kind}
         return asyncio.run_coroutine_threadsafe(self.run_job(lease, handler), self.get()).result()
 
     def in_thread(self, function: Callable[..., T], *args: Any) -> Awaitable[T]:

@@ -18,6 +18,8 @@ from jobrunner.worker.leases import Lease
 from jobrunner.worker.loop.job_threads import current_job
 
 BLOCKED_SECONDS: Final = 1.0  # a shorter delay may be ordinary load
+STALLED_SECONDS: Final = 2.0  # after this long, async jobs are left to other runners
+LONGEST_CHECK_SECONDS: Final = 0.5  # in a longer gap between checks, the whole process may have stood still
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,13 @@ class LoopMonitor:
         self._answered.set()
         self._asked_at = 0.0
         self._logged = False
+        self._checked_at = 0.0
+        self._watched_seconds = 0.0  # of the current delay
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the loop has been blocked for so long that no job should wait for it. For any thread."""
+        return self._watched_seconds >= STALLED_SECONDS and not self._answered.is_set()
 
     def track(self, task: asyncio.Future[Any] | None) -> None:
         """Attribute a task to the current job."""
@@ -57,13 +66,17 @@ class LoopMonitor:
 
     def check(self, loop: asyncio.AbstractEventLoop, thread: threading.Thread | None, now: float) -> Delay | None:
         """Ping the loop, or return the delay if the last ping is unanswered. `thread` is None for a borrowed loop."""
+        gap_seconds = min(now - self._checked_at, LONGEST_CHECK_SECONDS)
+        self._checked_at = now
         if self._answered.is_set():
+            self._watched_seconds = 0.0
             self._answered.clear()
             self._asked_at = now
             self._logged = False
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(self._answered.set)
             return None
+        self._watched_seconds += gap_seconds
         task = asyncio.current_task(loop)
         delay = Delay(now - self._asked_at, None if task is None else self._jobs.get(task))
         if thread is not None and delay.seconds >= BLOCKED_SECONDS and not self._logged:

@@ -51,6 +51,8 @@ class Watchdog:
         """Time out jobs and replace stuck workers. Raises StuckError if too many are stuck."""
         now = monotonic()
         self._loop_delay = self._event_loop.check_delay(now)
+        if self._event_loop.is_stalled:
+            self._completer.release_unstarted(self._workers.withdraw_from_loop(), "the event loop is blocked")
         for worker, lease in self._workers.busy.items():
             if not lease.cancelled_at:
                 self._check_timeout(lease, now)
@@ -65,6 +67,14 @@ class Watchdog:
                 "a shorter --grace kills them sooner" if self._config.supervised else "--processes kills such handlers"
             )
             raise StuckError(f"{stuck} handlers are stuck, so the runner exits: {remedy}")
+
+    @property
+    def is_loop_blocked(self) -> bool:
+        """Whether the event loop is stalled, unless by a job that is still within its timeout."""
+        cause = self._loop_delay and self._loop_delay.cause
+        if cause and not cause.cancelled_at and self._kinds[cause.row.job_kind].handler_timeout_seconds is not None:
+            return False
+        return self._event_loop.is_stalled
 
     def is_stuck(self, lease: Lease) -> bool:
         """Return whether a cancelled handler has used up its time for cleaning up."""

@@ -27,7 +27,7 @@ from jobrunner.db.session import Session
 from jobrunner.logs import event
 from jobrunner.worker.commit.committer import Committer
 from jobrunner.worker.config import RunnerConfig
-from jobrunner.worker.leases import Lease, Leases
+from jobrunner.worker.leases import BulkLease, Lease, Leases
 from jobrunner.worker.loop.event_loop import EventLoop
 from jobrunner.worker.run.executor import Executor
 from jobrunner.worker.run.pace import Pace
@@ -52,6 +52,7 @@ class Worker:
         self.has_thread = False
         self.task: asyncio.Task[None] | None = None  # the loop itself keeps only a weak reference
         self.idle_since = 0.0
+        self.is_withdrawn = False  # its task is to do nothing, and the worker is not used again
 
     def close(self) -> None:
         self.session.close()
@@ -76,6 +77,7 @@ class Workers:
         self._idle: list[Worker] = []  # a stack, so that a light load uses few threads and connections
         self._stuck: dict[Worker, Lease] = {}  # replaced, but still in their handlers
         self._threadless: deque[Worker] = deque()
+        self._awaiting_loop: dict[Worker, Lease] = {}  # whoever pops a worker decides whether its job begins
         self._pace = Pace()
         self._solo: Worker | None = None
         self._monitor: threading.Thread | None = None
@@ -106,6 +108,13 @@ class Workers:
         with self._lock:
             return dict(self._stuck)
 
+    @property
+    def stalled_kinds(self) -> frozenset[str]:
+        """The kinds that cannot run now, because the event loop is blocked."""
+        if not self._event_loop.is_stalled:
+            return frozenset()
+        return self._executor.async_kinds | self._event_loop.wrapped_kinds
+
     def notify_when_free(self, count: float, callback: Callable[[], None]) -> None:
         """Call back once, when a job ends and leaves `free` at `count` or more. Replaces the previous request."""
         with self._lock:
@@ -133,6 +142,26 @@ class Workers:
         event(logging.WARNING, "worker_replaced", worker=worker.name)
         event(logging.WARNING, "slot_replaced", slot=worker.name, worker_id=self._config.runner_id)  # its former name
         return True
+
+    def withdraw_from_loop(self) -> list[Lease]:
+        """Take back the async jobs that the event loop has not begun, and return them. The caller releases them."""
+        withdrawn: list[Lease] = []
+        for worker in self._awaiting_loop.copy():
+            with self._lock:
+                lease = self._awaiting_loop.pop(worker, None)
+                if lease is None:
+                    continue
+                worker.is_withdrawn = True
+                self._busy.pop(worker, None)
+                self._stuck.pop(worker, None)
+                self._solo = None
+                self._leases.withdraw(lease)
+            worker.close()
+            withdrawn += lease.members if isinstance(lease, BulkLease) else [lease]
+        if withdrawn:
+            self._fill()
+            self.notify_if_free()
+        return withdrawn
 
     def maintain(self) -> None:
         """Retry threads that could not be started, and close connections that have been idle for a while."""
@@ -243,6 +272,7 @@ class Workers:
     def _start(self, worker: Worker, lease: Lease) -> None:
         if lease.row.job_kind in self._executor.async_kinds:
             lease.on_loop = True
+            self._awaiting_loop[worker] = lease
             self._event_loop.call(self._start_task, worker, lease)
             return
         if not worker.has_thread:
@@ -274,12 +304,20 @@ class Workers:
 
     def _start_task(self, worker: Worker, lease: Lease) -> None:
         """Run an async handler as a task, with empty context variables."""
-        run = self._executor.run_async(lease, worker.session)
+        run = self._run_unless_withdrawn(worker, lease)
         worker.task = self._event_loop.get().create_task(run, context=contextvars.Context())
         worker.task.add_done_callback(partial(self._task_done, worker, lease))
 
+    async def _run_unless_withdrawn(self, worker: Worker, lease: Lease) -> None:
+        if self._awaiting_loop.pop(worker, None) is not None:
+            await self._executor.run_async(lease, worker.session)
+
     def _task_done(self, worker: Worker, lease: Lease, task: asyncio.Task[None]) -> None:
         worker.task = None
+        with self._lock:
+            self._awaiting_loop.pop(worker, None)  # the application may have cancelled the task before it began
+            if worker.is_withdrawn:
+                return
         try:
             task.result()
         except BaseException as error:
