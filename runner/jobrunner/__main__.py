@@ -6,9 +6,12 @@ import gc
 import sys
 from typing import NoReturn
 
+from jobrunner.cli.run.signals import die_of_sigterm_as_pid_1
+
 
 def main() -> NoReturn:
     """Run the command line, or say how to install it."""
+    die_of_sigterm_as_pid_1()
     # Modules live until the exit, so collections during and after the import would scan them in vain.
     gc.disable()
     try:

@@ -1,4 +1,4 @@
--- The throughput against which a kind's backlog is measured.
+-- Measures a kind's backlog: the throughput against which it counts, and the waiting jobs that may join it.
 
 -- Recent throughput of a kind. A busy kind is measured over its latest jobs only, which bounds the cost.
 create or replace function mdm._completion_rate(p_job_kind text, p_since timestamptz)
@@ -119,3 +119,38 @@ $$;
 comment on function mdm._flow(text, timestamptz) is
   'Returns by how many jobs per second a backlog has been shrinking since p_since, NULL without steady arrivals, and '
   'whether it keeps growing. Private.';
+
+-- Follows the events as _take_events does, without taking them. They last only a moment while any runner is active.
+create or replace function mdm._resumable_jobs()
+returns table (id bigint, job_kind text)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+begin
+  return query
+    select j.id, j.job_kind
+    from (
+      select distinct i.job_id
+      from mdm.aa_job_wait_event e
+      cross join lateral (
+        select e.waiter_id
+        where e.waiter_id is not null
+        union all
+        select a.job_id from mdm.aa_job_wait_item a where a.child_id = e.child_id
+        union all
+        select a.job_id
+        from mdm.aa_job_wait_item a
+        where a.signal = e.signal
+          and (a.tenant_id = e.tenant_id or (a.tenant_id is null and e.tenant_id is null))
+        offset 0) i (job_id)
+      where e.due_at <= c_now) w
+    cross join lateral (select a.id, a.job_kind from mdm.aa_job a where a.id = w.job_id offset 0) j
+    where (select true from mdm.aa_job_wait o where o.job_id = w.job_id and o.state = 'open');
+end
+$$;
+
+comment on function mdm._resumable_jobs() is
+  'The waiting jobs whose wait may be over, and that resolve_waits has yet to check. Private.';

@@ -27,6 +27,8 @@ begin
       v_count := (select count(*) from (select from mdm._parked_jobs(p_job_kind) limit p_limit) n);
     when 'later' then
       v_count := (select count(*) from (select from mdm._unparked_jobs(p_job_kind, c_all - c_due) limit p_limit) n);
+    when 'resumable' then
+      v_count := (select count(*) from mdm._resumable_jobs() r where r.job_kind = p_job_kind);
     when 'running' then
       v_count := (select count(*) from (select from mdm._claimed_jobs(p_job_kind) limit p_limit) n);
     when 'done' then
@@ -67,7 +69,7 @@ begin
         where n.releases > 10);
     else
       perform mdm._raise('MJ005', format('invalid p_place %s', coalesce(quote_literal(p_place), 'NULL')), null,
-        'Use one of due, waiting, later, running, done, failed, dlq, restless.');
+        'Use one of due, waiting, later, resumable, running, done, failed, dlq, restless.');
   end case;
   return least(v_count, p_limit);
 end
@@ -75,5 +77,6 @@ $$;
 
 comment on function mdm.count_jobs(text, text, int) is
   'Counts the jobs of a kind, up to p_limit (NULL means no limit). p_place is due, waiting (due, but blocked by a lock '
-  'key or concurrency limit), later, running, done, failed, dlq, or restless (released more than ten times, among the '
+  'key or concurrency limit), later, resumable (a workflow or batch callback whose wait may be over, until a runner '
+  'has checked it), running, done, failed, dlq, or restless (released more than ten times, among the '
   'first 1,000 pending jobs). Raises MJ005 for any other value.';

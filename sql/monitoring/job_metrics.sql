@@ -29,9 +29,14 @@ as $$
     select p.job_kind, sum(p.claimable) as claimable, sum(p.parked) as parked
     from pending p
     group by p.job_kind) d on d.job_kind = k.job_kind
+  left join (
+    select r.job_kind, count(*) as jobs
+    from mdm._resumable_jobs() r
+    group by r.job_kind) w on w.job_kind = k.job_kind
   cross join lateral (values
     ('mdm_jobs_due', coalesce(d.claimable + d.parked, 0)::double precision),
     ('mdm_jobs_waiting', coalesce(d.parked, 0)),
+    ('mdm_jobs_resumable', coalesce(w.jobs, 0)),
     ('mdm_jobs_paused', (k.paused_until > clock_timestamp() is true)::int),
     ('mdm_jobs_at_max_rate', (k.max_rate is not null and mdm._is_rate_reached(k, 'kind', null))::int),
     ('mdm_jobs_recently_dead', (

@@ -13,10 +13,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from functools import cache
-from tempfile import TemporaryFile
 from time import monotonic
 from typing import IO, Any, Final
 
+from jobrunner.anonymous_file import anonymous_file
 from jobrunner.errors import PermanentError, Snooze
 from jobrunner.execution.outcome import VALUE_BYTES
 from jobrunner.job import Context, Handler, Job
@@ -91,7 +91,7 @@ def program(argv: Sequence[str]) -> Handler:
 
     async def run(job: Job, ctx: Context) -> object:
         # The input is a file, so that the program need not read it.
-        with TemporaryFile() as stdin, closing(Tail(OUTPUT_BYTES)) as stdout, closing(Tail(ERROR_BYTES)) as stderr:
+        with anonymous_file() as stdin, closing(Tail(OUTPUT_BYTES)) as stdout, closing(Tail(ERROR_BYTES)) as stderr:
             stdin.write(json.dumps(job._asdict(), default=_plain).encode())
             stdin.seek(0)
             code = await _run(argv, stdin, stdout, stderr)

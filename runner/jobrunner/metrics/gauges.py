@@ -41,6 +41,7 @@ HELP: Final = {
     "mdm_jobs_blocked": "Pending jobs that wait for a dead job of their lock key.",
     "mdm_jobs_due": "Due jobs, including those that wait for a lock key or limit.",
     "mdm_jobs_waiting": "Due jobs that wait for a lock key or limit.",
+    "mdm_jobs_resumable": "Waiting jobs whose wait may be over, until a runner has checked it.",
     "mdm_jobs_paused": "Whether the kind is paused.",
     "mdm_jobs_at_max_rate": "Whether the kind's max_rate is in full use.",
     "mdm_jobs_recently_dead": "Jobs that entered the dead letter queue in the last 15 minutes.",

@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from math import inf
 from multiprocessing.connection import Connection
-from tempfile import TemporaryFile
 from time import monotonic
 
+from jobrunner.anonymous_file import anonymous_file
 from jobrunner.errors import JobrunnerError
 from jobrunner.supervisor.config import Database
 from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, Stopped
@@ -87,8 +87,7 @@ class Child:
             lifeline, lifeline_holder = os.pipe()
             ours.callback(os.close, lifeline_holder)
             theirs.callback(os.close, lifeline)
-            memory = _anonymous_file()
-            theirs.callback(os.close, memory)
+            memory = theirs.enter_context(anonymous_file()).fileno()
             os.ftruncate(memory, SIZE_BYTES)
             self.scoreboard = Scoreboard(memory)
             inherited = (peer.fileno(), memory, lifeline)
@@ -125,10 +124,3 @@ class Child:
             self.drained = bool(reply)
         if reply is not None:
             self._channel.send(reply)
-
-
-def _anonymous_file() -> int:
-    if hasattr(os, "memfd_create"):  # also works in a container without a writable directory
-        return os.memfd_create("jobrunner")
-    with TemporaryFile() as file:
-        return os.dup(file.fileno())

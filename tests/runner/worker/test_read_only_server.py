@@ -86,7 +86,10 @@ def handlers(style: str, before: Callable[[], None]) -> Any:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("style", "pooler"),
-    [("plain", True), *((style, False) for style in ("plain", "chunk", "async", "bulk", "write", "bulk write", "step"))],
+    [
+        ("plain", True),
+        *((style, False) for style in ("plain", "chunk", "async", "bulk", "write", "bulk write", "step")),
+    ],
 )
 def test_job_waits_for_the_primary_and_keeps_its_attempt(
     migrated_server: Server,

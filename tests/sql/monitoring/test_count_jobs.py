@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from factories.jobs import Connection, call, enqueue, make_job, refused, value
+from factories.waits import resolve, send, start_parent, wait
 
 PLACES = ("due", "later", "running", "done", "failed", "dlq", "restless")
 
@@ -44,3 +45,13 @@ def test_count_jobs_counts_up_to_a_limit(conn: Connection, place: str) -> None:
 def test_count_jobs_refuses_an_unknown_place(conn: Connection, place: str | None) -> None:
     with refused("MJ005"):
         call(conn, "count_jobs", job_kind="reindex", place=place)
+
+
+def test_waiting_job_is_resumable_from_its_signal_until_it_is_due(conn: Connection) -> None:
+    wait(conn, start_parent(conn), {"signal": "paid"})
+    resolve(conn)
+    assert count(conn, "resumable", "parent") == 0
+    send(conn, "paid")
+    assert [count(conn, "resumable", kind) for kind in ("parent", "reindex")] == [1, 0]
+    resolve(conn)
+    assert [count(conn, place, "parent") for place in ("resumable", "due")] == [0, 1]

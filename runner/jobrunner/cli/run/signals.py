@@ -43,6 +43,13 @@ def on_stop_signal(ask: Callable[[], None], note: Callable[[int], None] | None =
             signal.signal(each, handler)
 
 
+def die_of_sigterm_as_pid_1() -> None:
+    """The kernel drops a signal for which PID 1 has no handler, so a container would go on starting after a stop."""
+    is_main_thread = threading.current_thread() is threading.main_thread()
+    if os.getpid() == 1 and is_main_thread and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, lambda number, frame: os._exit(128 + number))
+
+
 def reset_in_children() -> None:
     """Let a child that a handler forks die of a signal as any process does."""
     os.register_at_fork(after_in_child=lambda: [signal.signal(each, signal.SIG_DFL) for each in SIGNALS])

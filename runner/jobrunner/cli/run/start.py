@@ -17,6 +17,7 @@ from jobrunner.cli.databases import read_databases
 from jobrunner.cli.run.caps import read_caps
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_process
 from jobrunner.cli.run.reload import follow_parent, run_reloading
+from jobrunner.cli.run.signals import die_of_sigterm_as_pid_1
 from jobrunner.cli.run.stdout import line_buffered_stdout
 from jobrunner.cli.run.supervise import supervise
 from jobrunner.db.dsn import checked_dsn, resolve_dsn
@@ -58,6 +59,7 @@ def start(
 ) -> None:
     """Run jobs until it is time to exit."""
     require_real_threads()
+    die_of_sigterm_as_pid_1()  # under manage.py, this is the first chance
     follow_parent()
     if reload:
         raise typer.Exit(run_reloading(sys.argv[1:]))
