@@ -66,7 +66,7 @@ def test_refunds_in_any_order_never_exceed_the_rate(conn: Connection, seed: int)
     burst = 1 + seed
     make_kind(conn, "rated", max_rate_per_tenant="1/h")
     tenant = make_tenant(conn, metadata={"rate_limit": {"rated": {"rps": HOURLY, "burst": burst}}})
-    for _ in range(60):
+    for _ in range(80):
         enqueue(conn, "rated", tenant_id=tenant)
     skipped = 0.0
     claimed_at: dict[int, float] = {}  # of the jobs that are not returned, which count as started
@@ -75,7 +75,8 @@ def test_refunds_in_any_order_never_exceed_the_rate(conn: Connection, seed: int)
         for row in claim(conn, "rated", limit=random.choice([1, 2, 10])):
             claimed_at[row["id"]] = row["claimed_at"].timestamp() + skipped
             held.append(row)
-        returned = [row for row in held[-4:] if random.random() < 0.3]
+        held = [row for row in held if random.random() > 0.25]  # the others start
+        returned = [row for row in held if random.random() < 0.25]
         call(conn, "release_unstarted_jobs", job_ids=ids(returned), lease_nos=[row["lease_no"] for row in returned])
         for row in returned:
             held.remove(row)

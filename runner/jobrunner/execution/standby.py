@@ -23,7 +23,7 @@ PARAMETER: Final = "in_hot_standby"  # the server reports it without being asked
 
 
 def release_after_standby(error: BaseException | None, releases: int) -> Outcome | None:
-    """Return a release if the handler has only passed on a standby's error. `releases` counts the job's earlier ones."""
+    """Return a release if the handler has only passed on a standby's error. `releases` counts earlier ones."""
     if releases >= MAX_RELEASES or isinstance(error, (PermanentError, *INSTRUCTIONS)) or not is_from_standby(error):
         return None
     return released("the application's connection led to a read-only standby", min(2**releases, MAX_DELAY_SECONDS))
