@@ -23,7 +23,8 @@ from servers.cluster import ROOT, missing
 pytestmark = pytest.mark.any_version
 
 OPERATE = ROOT / "docs" / "operate"
-UNSHARE = ("unshare", "--user", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc")
+AS_ROOT = ("--user", "--map-root-user") if os.getuid() else ()  # root itself would lose access to the server's socket
+UNSHARE = ("unshare", *AS_ROOT, "--pid", "--fork", "--kill-child", "--mount-proc")
 # Makes every directory read-only in which Python would put a temporary file, then becomes the container's command.
 READ_ONLY = """
     for folder in /tmp /var/tmp /usr/tmp "$PWD"; do
@@ -92,7 +93,7 @@ def test_container_runs_jobs_reaps_orphans_and_stops(conn: Connection, dsn: str,
     jobs = [enqueue(conn, make_kind(conn, kind, max_attempts=1)) for kind in ("orphan", "program")]
     options = ["--handlers=shop", "--exec=program=grep -q job_kind", "--kinds=orphan,program"]
     with container(dsn, [*shown_command(platform), *options]) as command:
-        eventually(lambda: all(status(conn, job_id) in ("done", "dlq") for job_id in jobs))
+        eventually(lambda: command.process.poll() or all(status(conn, each) in ("done", "dlq") for each in jobs))
         assert [status(conn, job_id) for job_id in jobs] == ["done", "done"]
         assert stop(command) == 0
 
