@@ -53,11 +53,6 @@ class OutageTracker:
         return monotonic() - self._full_at < FULL_SECONDS
 
     @property
-    def is_down(self) -> bool:
-        """Whether a call has failed, and none has succeeded again since."""
-        return self._down_since is not None
-
-    @property
     def trusted(self) -> bool:
         """Whether the database has been up for so long that the current jobs are unlikely to crash it."""
         return self._down_since is None and monotonic() - self._back_at > TRUSTED_SECONDS

@@ -294,7 +294,8 @@ class Runner:
         watch(self.reporter)
         self._cut_hanging_calls()
         self._watchdog.check()
-        if not self._watchdog.is_loop_blocked or self._runtime.outages.is_down:  # the call may wait for it
+        is_outage = self._heartbeat.backoff.failing or self._fetcher.backoff.failing  # which may be the block's cause
+        if is_outage or not self._watchdog.is_loop_blocked:
             self._loop_excused_at = self._ticked_at
         self._workers.maintain()
         busy = len(self._workers.busy)
