@@ -27,3 +27,12 @@ def test_manage_py_registers_and_runs_the_tasks(empty_dsn, connect):
     assert schedules == [{"cron": "0 3 * * *", "timezone": "Europe/Berlin"}]
     program = "import unittest; assert unittest.main('store.cases', argv=['cases'], exit=False).result.wasSuccessful()"
     manage(empty_dsn, "shell", "-c", program)
+
+
+def test_runner_logs_although_celery_applies_the_projects_logging_again(empty_dsn):
+    manage(empty_dsn, "migrate")
+    manage(empty_dsn, "shell", "-c", "from store.tasks import total; total.delay(['no number'])")
+    arguments = (MANAGE, "jobrunner", "--drain")
+    with jobrunner(empty_dsn, *arguments, program=sys.executable, SITE_DSN=empty_dsn) as command:
+        assert command.end(120) == 0
+        assert command.events("job_dead")

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from factories.jobs import enqueue, make_kind, status
+from factories.jobs import enqueue, job, make_kind, status
 from runnerkit import eventually, jobrunner
 from scraped import get
 
@@ -39,7 +39,7 @@ async def block(job, ctx):
     while not os.path.exists("go"):
         time.sleep(0.05)
 
-HANDLERS = {"act": block, "timed": lambda job, ctx: time.sleep(600)}
+HANDLERS = {"act": block, "capped": block, "timed": lambda job, ctx: time.sleep(600)}
 """
 
 
@@ -67,6 +67,15 @@ def test_drain_whose_first_child_hangs_while_it_starts_exits(dsn):
     with supervisor(dsn, "--processes=1", "--drain") as command:
         assert command.end() == 1
         assert "did not start in time" in command.log
+
+
+def test_job_that_a_blocked_child_returns_keeps_the_supervisors_token(conn, dsn, tmp_path):
+    enqueue(conn, "act")
+    capped = enqueue(conn, make_kind(conn, "capped"))
+    with jobrunner(dsn, "--handlers=blocks", "--kinds=act,capped", "--processes=1", "--cap=capped=0.0001/1"):
+        eventually(lambda: job(conn, capped)["releases"])
+        (tmp_path / "go").touch()
+        eventually(lambda: status(conn, capped) == "done")
 
 
 @pytest.mark.parametrize("options", [(), ("--processes", "1")], ids=" ".join)

@@ -198,3 +198,24 @@ def test_rate_limits_job_that_its_tenant_refuses_costs_the_cap_no_token() -> Non
     allowed, refused, _ = part(buckets, rows(3) + rows(1, tenant=None))
     assert (len(allowed), len(refused)) == (2, 2)
     assert allowed[1].tenant_id is None
+
+
+def test_refunded_tokens_can_be_taken_again_at_once() -> None:
+    limits, clock = limited(1 / 3600, 3)
+    assert len(part(limits, rows(3))[0]) == 3
+    taken_at = clock.now
+    for _ in range(3):
+        clock.now += 1
+        limits.refund(TENANT, "email_send", taken_at)
+    clock.now += 0.001
+    assert len(part(limits, rows(5))[0]) == 3
+
+
+def test_token_that_has_been_replaced_is_not_refunded() -> None:
+    limits, clock = limited(1, 1)
+    taken_at = clock.now
+    assert limits.take(TENANT, "email_send") is None
+    clock.now += 1
+    assert limits.take(TENANT, "email_send") is None
+    limits.refund(TENANT, "email_send", taken_at)
+    assert limits.take(TENANT, "email_send") is not None

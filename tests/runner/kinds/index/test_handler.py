@@ -540,3 +540,13 @@ def test_any_key_gets_its_index_and_loses_it_again(own: Connection, worker: Conn
             for _ in keys:
                 run(build_index, worker, claim_one(own, kind))
         assert indexes(own) == ([True] * 2 * len(keys) if wanted else [])
+
+
+def test_read_only_ddl_connection_costs_no_attempt(
+    own: Connection, worker: Connection, thing: UUID, ddl_dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("JOBRUNNER_DDL_DSN", make_conninfo(ddl_dsn, options="-c default_transaction_read_only=on"))
+    claimed = claimed_sync(worker)
+    with pytest.raises(Snooze, match="read-only"):
+        build_index(as_job(claimed), LentContext(worker, claimed))
+    assert attribute(own)[1] is None

@@ -10,5 +10,6 @@ SECRET_KEY = "for tests"
 USE_TZ = True
 TIME_ZONE = "Europe/Berlin"
 INSTALLED_APPS = ["jobrunner.django", "store"]
+LOGGING = {"version": 1, "disable_existing_loggers": True}  # applied again when Celery imports the tasks
 CELERY_BROKER_URL = "memory://"
 CELERY_BEAT_SCHEDULE = {"nightly": {"task": "store.tasks.total", "schedule": crontab(0, 3), "args": [[]]}}
