@@ -129,6 +129,8 @@ parallel safe
 as $$
 declare
   c_now constant timestamptz := clock_timestamp();
+  c_since constant timestamptz := (mdm._find_first_event(
+    nullif(current_setting('mdm.wait_scan', true), '')::jsonb, mdm.bound_tenants(), c_now) ->> 'since')::timestamptz;
 begin
   return query
     select j.id, j.job_kind
@@ -146,7 +148,7 @@ begin
         where a.signal = e.signal
           and (a.tenant_id = e.tenant_id or (a.tenant_id is null and e.tenant_id is null))
         offset 0) i (job_id)
-      where e.due_at <= c_now) w
+      where e.due_at between c_since and c_now) w
     cross join lateral (select a.id, a.job_kind from mdm.aa_job a where a.id = w.job_id offset 0) j
     where (select true from mdm.aa_job_wait o where o.job_id = w.job_id and o.state = 'open');
 end

@@ -137,5 +137,5 @@ def test_autoscaler_starts_a_runner_for_a_workflow_whose_wait_is_over(conn: Conn
     elif reason == "signal":
         send(conn, "paid")
     else:
-        conn.execute("update mdm.aa_job_wait_event set due_at = due_at - interval '2 hours'")
+        conn.execute("update mdm.aa_job_wait_event set due_at = clock_timestamp()")
     assert (value(conn, query), value(conn, gauge)) == (1, 1)
