@@ -128,14 +128,15 @@ stable
 parallel safe
 as $$
 declare
+  c_limit constant int := 10000;
   c_now constant timestamptz := clock_timestamp();
   c_since constant timestamptz := (mdm._find_first_event(
     nullif(current_setting('mdm.wait_scan', true), '')::jsonb, mdm.bound_tenants(), c_now) ->> 'since')::timestamptz;
 begin
   return query
-    select j.id, j.job_kind
+    select distinct j.id, j.job_kind
     from (
-      select distinct i.job_id
+      select i.job_id
       from mdm.aa_job_wait_event e
       cross join lateral (
         select e.waiter_id
@@ -148,11 +149,12 @@ begin
         where a.signal = e.signal
           and (a.tenant_id = e.tenant_id or (a.tenant_id is null and e.tenant_id is null))
         offset 0) i (job_id)
-      where e.due_at between c_since and c_now) w
-    cross join lateral (select a.id, a.job_kind from mdm.aa_job a where a.id = w.job_id offset 0) j
-    where (select true from mdm.aa_job_wait o where o.job_id = w.job_id and o.state = 'open');
+      where e.due_at between c_since and c_now
+        and (select true from mdm.aa_job_wait o where o.job_id = i.job_id and o.state = 'open')
+      limit c_limit) w
+    cross join lateral (select a.id, a.job_kind from mdm.aa_job a where a.id = w.job_id offset 0) j;
 end
 $$;
 
 comment on function mdm._resumable_jobs() is
-  'The waiting jobs whose wait may be over, and that resolve_waits has yet to check. Private.';
+  'Up to 10,000 waiting jobs whose wait may be over, and that resolve_waits has yet to check. Private.';
