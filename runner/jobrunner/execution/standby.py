@@ -11,7 +11,6 @@ from importlib import import_module
 from typing import Any, Final
 
 from jobrunner.client.server_error import server_error
-from jobrunner.db.session import READ_ONLY
 from jobrunner.errors import PermanentError
 from jobrunner.execution.outcome import Outcome, released
 from jobrunner.middleware import FROM_STANDBY, INSTRUCTIONS, is_from_standby
@@ -19,6 +18,7 @@ from jobrunner.middleware import FROM_STANDBY, INSTRUCTIONS, is_from_standby
 # A handler that writes to a replica by mistake must fail in the end. These allow a failover about eight minutes.
 MAX_RELEASES: Final = 20
 MAX_DELAY_SECONDS: Final = 30
+READ_ONLY: Final = "25006"  # not imported from `db`, which needs psycopg
 PARAMETER: Final = "in_hot_standby"  # the server reports it without being asked
 
 
