@@ -51,8 +51,7 @@ class Watchdog:
         """Time out jobs and replace stuck workers. Raises StuckError if too many are stuck."""
         now = monotonic()
         self._loop_delay = self._event_loop.check_delay(now)
-        if self._event_loop.is_stalled:
-            self._completer.release_unstarted(self._workers.withdraw_from_loop(), "the event loop is blocked")
+        self._completer.release_unstarted(self._workers.check_loop(), "the event loop is blocked")
         for worker, lease in self._workers.busy.items():
             if not lease.cancelled_at:
                 self._check_timeout(lease, now)

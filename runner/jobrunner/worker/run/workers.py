@@ -66,6 +66,7 @@ class Workers:
         self, config: RunnerConfig, leases: Leases, executor: Executor, event_loop: EventLoop, committer: Committer
     ) -> None:
         self.completed = 0  # runs so far
+        self.stalled_kinds: frozenset[str] = frozenset()  # these cannot run now, because the event loop is blocked
         self._config = config
         self._leases = leases
         self._executor = executor
@@ -108,13 +109,6 @@ class Workers:
         with self._lock:
             return dict(self._stuck)
 
-    @property
-    def stalled_kinds(self) -> frozenset[str]:
-        """The kinds that cannot run now, because the event loop is blocked."""
-        if not self._event_loop.is_stalled:
-            return frozenset()
-        return self._executor.async_kinds | self._event_loop.wrapped_kinds
-
     def notify_when_free(self, count: float, callback: Callable[[], None]) -> None:
         """Call back once, when a job ends and leaves `free` at `count` or more. Replaces the previous request."""
         with self._lock:
@@ -143,8 +137,12 @@ class Workers:
         event(logging.WARNING, "slot_replaced", slot=worker.name, worker_id=self._config.runner_id)  # its former name
         return True
 
-    def withdraw_from_loop(self) -> list[Lease]:
-        """Take back the async jobs that the event loop has not begun, and return them. The caller releases them."""
+    def check_loop(self) -> list[Lease]:
+        """Update `stalled_kinds`. Take back and return the jobs that a stalled loop has not begun, for release."""
+        if not self._event_loop.is_stalled:
+            self.stalled_kinds = frozenset()
+            return []
+        self.stalled_kinds = self._executor.async_kinds | self._event_loop.wrapped_kinds
         withdrawn: list[Lease] = []
         for worker in self._awaiting_loop.copy():
             with self._lock:
