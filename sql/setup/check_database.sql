@@ -1,5 +1,5 @@
 -- Refuses a database that cannot hold mdm jobs, and decides whether the built-in kinds are installed with the engine.
--- It reads the settings mdm.engine_only and mdm.no_roles, and sets mdm.with_kinds.
+-- It reads the settings mdm.engine_only and mdm.no_roles, and sets mdm.with_kinds and mdm.views_of_kinds.
 -- `jobrunner migrate --check` runs it too, possibly on a standby, so it must not write or use temporary routines.
 do $$
 begin
@@ -29,5 +29,9 @@ begin
         hint = 'Run `jobrunner migrate` without --engine and --no-roles, or install.sql without options.';
   end if;
   perform set_config('mdm.with_kinds', c_with_kinds::text, false);
+  -- For adoption/. It is empty unless the kinds are installed.
+  perform set_config('mdm.views_of_kinds',
+    case when to_regclass('mdm.v_reindex_progress') is null then '{}' else '{v_reindex_progress, v_webhook_dlq}' end,
+    false);
 end
 $$;

@@ -64,12 +64,6 @@ begin
           select p.proname from pg_catalog.pg_proc p where p.pronamespace = to_regnamespace('mdm')
           union all
           select c.relname from pg_catalog.pg_class c where c.relnamespace = to_regnamespace('mdm')));
-    -- A later file of the history has added the built-in kinds.
-    if c_engine_only and not c_no_roles and v_incomplete = '{}' and to_regclass('mdm.v_reindex_progress') is not null
-    then
-      raise warning 'mdm jobs: nothing was changed, because schema mdm has the built-in kinds, and this file does not';
-      return;
-    end if;
   end if;
 
   reset role;
@@ -79,6 +73,7 @@ begin
       using errcode = 'object_not_in_prerequisite_state', hint = 'The installer changes roles, and then resets them.';
   end if;
 
+  <<steps>>
   for v_step in
     with file as (
       select n, c_files[n][1] as list, substring(replace(c_files[n][1], '.sql', '') from '[a-z]+$') as phase,
@@ -146,6 +141,12 @@ begin
         end if;
       exception
         when others then
+          -- That file refuses the engine alone once a later file of the history has added the built-in kinds.
+          if v_path = 'setup/check_database.sql' and sqlstate = '55000' and not c_no_roles and v_incomplete = '{}' then
+            raise warning 'mdm jobs: nothing was changed, because schema mdm has the built-in kinds, and this file '
+              'does not';
+            exit steps;
+          end if;
           get stacked diagnostics v_detail = pg_exception_detail, v_hint = pg_exception_hint;
           raise exception 'sql/%: %', v_path, concat_ws('. ', sqlerrm, nullif(v_detail, ''), nullif(v_hint, ''))
             using errcode = sqlstate, hint = 'It is safe to run this statement again.';

@@ -52,7 +52,8 @@ begin
     union
     select f.name
     from pg_temp.found_part f
-    where f.kind = 'view' and f.name ~ '^(_all_jobs|v_job_|v_webhook_dlq$|v_reindex_progress$)');
+    where f.kind = 'view'
+      and (f.name ~ '^(_all_jobs|v_job_)' or f.name = any (current_setting('mdm.views_of_kinds')::name[])));
   -- Setting the owner that it has locks a view or sequence alone.
   select string_agg(format('alter %s mdm.%I owner to %I;', f.kind, f.name, f.owner), '' order by f.name)
   into v_locks
@@ -91,10 +92,6 @@ begin
     execute format('drop %s %I on mdm.%I', v_part.kind, v_part.name, v_part.parent);
   end loop;
   drop view if exists mdm._all_jobs, mdm._all_jobs_whole;
-  -- A login that could not restore the event triggers has left their function.
-  if not exists (select from pg_catalog.pg_event_trigger e where e.evtfoid = to_regproc('mdm._refuse_other_ddl')) then
-    drop function if exists mdm._refuse_other_ddl();
-  end if;
 end
 $$;
 
