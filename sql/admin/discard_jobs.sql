@@ -9,6 +9,8 @@ returns table (job_id bigint, outcome text)
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   v_ids bigint[] := array(select j.id from mdm._lock_dead(p_filter, coalesce(p_limit, 1000)) j);
