@@ -44,5 +44,6 @@ $$;
 
 comment on function mdm.run_job_now(bigint, text, uuid) is
   'Makes a delayed, retrying or sleeping job due now, and returns due or already_due. Priorities, pauses, lock keys '
-  'and limits still apply. Audited as job_enqueued with run_now. Errors: MJ002 no such job; MJ004 it is not pending, '
-  'or waits for jobs, a signal or its batch.';
+  'and limits still apply. If the job waits for the first of a time and other items, the time wins, so it misses '
+  'their signal or result: job_wait tells beforehand. Audited as job_enqueued with run_now. Errors: MJ002 no such '
+  'job; MJ004 it is not pending, or waits only for jobs, a signal or its batch.';

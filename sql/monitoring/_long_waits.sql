@@ -296,8 +296,8 @@ begin
     when o_cause = 'waits for a signal' then
       o_cause := 'signal';
       o_problem := format('job %s must finish first, and its %s', o_job_id, v_root.o_detail);
-      o_remedy := format('Send it from the job''s page in the dashboard or with "jobrunner signal KEY%s", or skip the '
-        'job with "jobrunner stop %s".', ' --tenant ' || v_waiter.tenant_id::text, o_job_id);
+      o_remedy := format('Send it with that command or from the job''s page in the dashboard, or skip the job with '
+        '"jobrunner stop %s".', o_job_id);
     when o_cause = 'sleeping' then
       o_cause := 'sleep';
       o_problem := format('job %s must finish first, and %s', o_job_id, v_root.o_detail);

@@ -144,6 +144,21 @@ $$;
 comment on function mdm._rate_obstacles(mdm.aa_job, mdm.aa_job_kind) is
   'The rates that a pending job waits for. Private.';
 
+create or replace function mdm._signal_command(p_key text, p_tenant_id uuid)
+returns text
+language sql
+stable
+parallel safe
+as $$
+  select concat('jobrunner signal ', '--tenant ' || p_tenant_id::text || ' ', case when p_key ^@ '-' then '-- ' end,
+    case
+      when p_key ~ '^[A-Za-z0-9_./:@+-]+$' then p_key
+      else '''' || replace(p_key, '''', '''' || chr(92) || '''''') || ''''
+    end);
+$$;
+
+comment on function mdm._signal_command(text, uuid) is 'Returns the shell command that sends a signal. Private.';
+
 -- Of a large wait, only the items just before an unfinished one are counted.
 create or replace function mdm._wait_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint)
@@ -174,7 +189,8 @@ begin
 
   if mdm._is_sleep(v_wait) then
     reason := 'sleeping';
-    detail := format('the sleep %L ends at %s', v_wait.name, date_trunc('second', v_wait.deadline));
+    detail := format('the sleep %L ends at %s%s', v_wait.name, date_trunc('second', v_wait.deadline),
+      case when v_wait.size > 1 then ', unless another item of that wait ends first' end);
     return next;
     if v_wait.size = 1 then
       return;
@@ -182,9 +198,10 @@ begin
   end if;
   if v_open.signals > 0 then
     reason := 'waits for a signal';
-    detail := format('wait %L needs the signal %L%s%s', v_wait.name, v_open.signal,
+    detail := format('wait %L needs the signal %L%s%s (%s)', v_wait.name, v_open.signal,
       ' of tenant ' || mdm._tenant_name(p_job.tenant_id),
-      concat(', and ', v_at_least) || nullif(v_open.signals - 1, 0) || ' more');
+      concat(', and ', v_at_least) || nullif(v_open.signals - 1, 0) || ' more',
+      mdm._signal_command(v_open.signal, p_job.tenant_id));
     return next;
   end if;
   if v_open.jobs > 0 or v_open.signals = 0 then

@@ -1,5 +1,21 @@
 -- The job scan behind list_jobs and search_jobs: filters, candidates and payload matching.
 
+-- Such jobs are among the delayed ones, which the scan can find without reading the others.
+create or replace function mdm._parse_needs_signal(p_filter jsonb)
+returns jsonb
+language plpgsql
+as $$
+begin
+  if p_filter -> 'needs_signal' <> 'true' then
+    perform mdm._raise('MJ005', 'needs_signal must be true', null, 'Omit it to include the other jobs.');
+  end if;
+  return case when p_filter ? 'needs_signal' then '{"delayed": true}' || p_filter else p_filter end;
+end
+$$;
+
+comment on function mdm._parse_needs_signal(jsonb) is
+  'Validates the key needs_signal of a filter, and adds what it implies. Raises MJ005. Private.';
+
 -- Rejects a malformed search before it starts, so that a typo is not mistaken for "no such job".
 create or replace function mdm._parse_search(p_filter jsonb)
 returns jsonb
@@ -9,7 +25,7 @@ declare
   v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'), array[
     'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'parent', 'wait', 'job_ids', 'delayed', 'retrying',
     'job_kind', 'status', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error',
-    'similar_error']);
+    'similar_error', 'needs_signal']);
   v_key text;
 begin
   foreach v_key in array array['text', 'idempotency_key', 'lock_key'] loop
@@ -42,7 +58,7 @@ begin
     perform mdm._raise('MJ005', 'payload must map field names to strings, numbers or booleans', null,
       'Use dots for nested fields, for example {"payload": {"order.id": 4711}}.');
   end if;
-  return v_filter;
+  return mdm._parse_needs_signal(v_filter);
 end
 $$;
 
@@ -161,6 +177,10 @@ declare
   v_kinds text[] := array(select k.job_kind from mdm.aa_job_kind k where v_kind is null or k.job_kind = v_kind);
   v_priority int := coalesce((p_before ->> 0)::int, -2147483648);
   v_at timestamptz := coalesce((p_before ->> 1)::timestamptz, '-infinity');
+  v_due_after timestamptz := case
+    when p_filter ? 'needs_signal' then mdm._waiting_time() - interval '1 second'
+    else statement_timestamp()
+  end;
 begin
   if v_batch_id is not null then
     return array(
@@ -222,7 +242,7 @@ begin
         select j.id, j.priority, j.available_at
         from mdm.aa_job j
         where j.status = 'pending' and j.job_kind = k.job_kind
-          and j.available_at > statement_timestamp() and j.available_at < mdm._parked()
+          and j.available_at > v_due_after and j.available_at < mdm._parked()
           and (j.priority, j.available_at, j.id) > (v_priority, v_at, v_before_id)
         order by j.priority, j.available_at, j.id
         limit p_rows) d
@@ -304,6 +324,7 @@ begin
           and (not p_filter ? 'delayed'
             or (j.status = 'pending' and j.available_at > statement_timestamp() and j.available_at < mdm._parked()))
           and (not p_filter ? 'retrying' or (j.attempts > 0 and j.available_at <> mdm._waiting_time()))
+          and (not p_filter ? 'needs_signal' or mdm._needs_signal(j.id))
           and (not p_filter ? 'lock_key' or j.lock_key is not distinct from p_filter ->> 'lock_key')
           and (not p_filter ? 'payload' or not exists (
             select

@@ -216,3 +216,46 @@ end
 $$;
 
 comment on function mdm._workflow_rows(bigint) is 'Returns the rows of job_workflow, unordered. Private.';
+
+-- The audit log is indexed by time only, and a signal's row follows it at once.
+create or replace function mdm._received_signals(p_job mdm.aa_job)
+returns table (key text, sent_at timestamptz, sender text)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_most_items constant int := 1000;
+  c_audit_rows constant int := 100;
+begin
+  return query
+    select r.signal, r.at, (
+      select n.session_role::text
+      from (
+        select a.session_role, a.object_type, a.tenant_id, a.payload
+        from mdm.aa_audit_log a
+        where a.occurred_at >= r.at
+        order by a.occurred_at
+        limit c_audit_rows) n
+      where n.object_type = 'signal'
+        and n.payload ->> 'signal' = r.signal
+        and n.tenant_id is not distinct from p_job.tenant_id
+      limit 1)
+    from (
+      select distinct i.signal, coalesce(least(i.ended_at, w.closed_at), w.opened_at) as at
+      from mdm.aa_job_wait w
+      cross join lateral (select jsonb_path_query_array(w.outcomes, '$[*].status') offset 0) o (statuses)
+      cross join lateral (
+        select s.signal, s.ended_at
+        from mdm._shown_items(w.job_id, w.wait_no, o.statuses) s
+        where s.place <= c_most_items and s.signal is not null and s.status = 'done'
+        offset 0) i
+      where w.job_id = p_job.id
+        and w.wait_no > 0
+        and (w.outcomes is null or w.outcomes @? '$[*].signal')
+      limit c_most_items) r;
+end
+$$;
+
+comment on function mdm._received_signals(mdm.aa_job) is
+  'Returns the signals that have reached the waits of a job, with the logins that sent them. Private.';

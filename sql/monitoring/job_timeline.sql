@@ -16,6 +16,7 @@ declare
   c_audit_rows constant int := 100000;
   c_near constant interval := interval '100 milliseconds';
   v_object text := p_job_id::text;
+  v_first_id bigint := mdm._first_job(p_job_id);
   v_job mdm.aa_job;
   v_due_at timestamptz;
   v_until timestamptz;
@@ -79,6 +80,18 @@ begin
       where o.status = v_job.status::text
         and not exists (select from audit a where a.action = o.action and a.occurred_at >= v_job.completed_at)
       union all
+      select s.sent_at, 3, 'signal', null, s.sender, s.key from mdm._received_signals(v_job) s
+      union all
+      select v_job.created_at, 2, 'continues', null, null, coalesce(
+        (select max(c.job_id) from mdm.aa_job_continuation c where c.first_id = v_first_id and c.job_id < p_job_id),
+        v_first_id)::text
+      where v_first_id <> p_job_id
+      union all
+      select v_job.completed_at, 4, 'continued', null, null, min(c.job_id)::text
+      from mdm.aa_job_continuation c
+      where c.first_id = v_first_id and c.job_id > p_job_id
+      having v_job.completed_at is not null and min(c.job_id) is not null
+      union all
       select null, 6, 'partial', null, null, null
       where v_partial)
     select e.at, e.event, e.attempt, e.actor, e.detail
@@ -89,7 +102,8 @@ $$;
 
 comment on function mdm.job_timeline(bigint, boolean) is
   'Returns the events of a job in order: enqueued, updated, made_due, started (latest attempt only), step (detail is '
-  'its name), failed (detail is the error), done, dead, stopped, replayed, and any other audited action. actor is the '
+  'its name), signal (its key), failed (the error), continues and continued (the ID of the previous or next job of '
+  'its workflow), done, dead, stopped, replayed, and any other audited action. actor is the '
   'login or worker. If more than 100,000 audit rows were written during the job''s life, earlier replays and stops may '
   'be missing and the last event is "partial"; pass p_full_audit to read them all. Returns no rows if the job does not '
   'exist.';

@@ -11,17 +11,12 @@ set enable_bitmapscan = off
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
-declare
-  c_read_items constant int := 100;
 begin
   return query
     select w.name,
       case
         when w.wait_no = 0 then 'batch'
-        when exists (
-          select
-          from mdm._item_states(w.job_id, w.wait_no) i
-          where i.place <= c_read_items and i.signal is not null and i.status = 'pending') then 'signal'
+        when mdm._needs_signal(p_job_id) then 'signal'
         when w.size = 1 and mdm._is_sleep(w) then 'sleep'
         else 'jobs'
       end,
@@ -34,5 +29,5 @@ end
 $$;
 
 comment on function mdm.job_wait(bigint) is
-  'Returns the open wait of a job, or no row. waits_for is batch, sleep, signal (one of its first 100 items is an '
-  'unsent signal) or jobs.';
+  'Returns the open wait of a job, or no row. waits_for is batch, sleep, signal (an item is an unsent signal; unless '
+  'the first item ends the wait, only 100 are read) or jobs.';

@@ -118,6 +118,7 @@
 -- [waits]
 \ir ../waits/_items.sql
 \ir ../waits/_wait_validation.sql
+\ir ../waits/_signals.sql
 \ir ../waits/_corrections.sql
 \ir ../waits/_opening.sql
 \ir ../waits/_closing.sql
@@ -131,6 +132,7 @@
 \ir ../waits/put_signal.sql
 \ir ../waits/send_signal.sql
 \ir ../waits/get_signal.sql
+\ir ../waits/find_signal_waiters.sql
 \ir ../waits/enqueue_batch.sql
 \ir ../waits/resolve_waits.sql
 \ir ../waits/close_batches.sql
@@ -227,6 +229,7 @@
 \ir ../monitoring/_workflow_tree.sql
 \ir ../monitoring/job_workflow.sql
 \ir ../monitoring/job_wait.sql
+\ir ../monitoring/v_job_wait.sql
 \ir ../monitoring/job_timeline.sql
 \ir ../monitoring/search_jobs.sql
 \ir ../monitoring/job_stats.sql

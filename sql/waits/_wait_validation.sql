@@ -124,6 +124,11 @@ begin
       when r.old_size <> jsonb_array_length(r.items) then array[
         format('wait %L was for %s items, and is now for %s', r.name, r.old_size, jsonb_array_length(r.items)),
         'A replayed job must wait for the same things. Build the list from the payload, steps and earlier waits.']
+      when s.sleeps > 0 and r.timeout is not null then array[
+        format('wait %L has both a sleep and a timeout', r.name), 'Leave out the timeout: the sleep ends the wait.']
+      when s.sleeps > 1 then array[format('wait %L has %s sleeps', r.name, s.sleeps), 'Keep only the earliest.']
+      when s.sleeps > 0 and jsonb_array_length(r.items) > 1 and r.until <> 'first' then array[
+        format('wait %L has a sleep among other elements', r.name), 'Use a timeout instead, or wait until the first.']
       when r.wait_no > c_max_waits then array[
         format('job %s has waited %s times, which is the limit', r.job_id, c_max_waits),
         'Wait for lists of jobs, or continue in a new job: ctx.continue_with, or mdm.continue_job.']
@@ -140,14 +145,9 @@ begin
             when e.item ? 'signal' and (jsonb_typeof(e.item -> 'signal') <> 'string'
                 or e.item - 'signal' not in ('{}', '{"own": true}'))
               then 'is a signal, which has only its key'
-            when e.item ?| '{sleep,sleep_until}' and not (r.timeout is null
-                and (jsonb_array_length(r.items) = 1 or r.until = 'first')
-                and jsonb_array_length(jsonb_path_query_array(r.items, '$[*].sleep')
-                  || jsonb_path_query_array(r.items, '$[*].sleep_until')) = 1
-                and e.item - '{sleep,sleep_until}'::text[] = '{}'
+            when e.item ?| '{sleep,sleep_until}' and not (e.item - '{sleep,sleep_until}'::text[] = '{}'
                 and jsonb_typeof(coalesce(e.item -> 'sleep', e.item -> 'sleep_until')) = 'string')
-              then 'is a sleep, which must be the only element or, until the first, the only sleep, and takes an '
-                'interval or a time and no timeout'
+              then 'is a sleep, which has only an interval or a time, as text'
             -- A login that sees the job may resolve its waits, so it must see all children.
             when (e.item ->> 'tenant_id')::uuid <> r.tenant_id then 'has another tenant than the job that waits'
           end as problem
@@ -156,6 +156,10 @@ begin
         limit 1)
     end as problem
     from unnest(p_requests) with ordinality r
+    cross join lateral (
+      select jsonb_array_length(
+        jsonb_path_query_array(r.items, '$[*].sleep') || jsonb_path_query_array(r.items, '$[*].sleep_until'))
+      offset 0) s (sleeps)
     cross join lateral (values (case r.until when 'all' then c_max_items else c_max_early_items end)) m (max_items)) c
   where c.problem is not null
   limit 1;

@@ -17,7 +17,7 @@ declare
   c_max_bytes constant int := 64 * 1024;
   c_value constant jsonb := coalesce(p_value, 'null');
   v_options record;
-  v_key text := p_key;
+  v_key text;
   v_tenant_id uuid;
   v_expires_at timestamptz;
   v_id bigint;
@@ -29,21 +29,16 @@ begin
   select o.*
   into v_options
   from jsonb_to_record(coalesce(p_options, '{}')) o (job_id bigint, tenant_id uuid, keep interval, replace boolean);
-  v_tenant_id := v_options.tenant_id;
-  if v_options.job_id is not null then
-    v_key := mdm._own_signal_key(v_options.job_id, p_key);
-    select j.tenant_id
-    into v_tenant_id
-    from mdm.aa_job j
-    where j.id = (select mdm._latest_job(v_options.job_id))
-      and (j.status <> 'done' and (v_options.tenant_id is null or j.tenant_id = v_options.tenant_id)) is true;
-    if not found then
-      return false;
-    end if;
+  select a.o_key, a.o_tenant_id
+  into v_key, v_tenant_id
+  from mdm._signal_address(p_key, v_options.job_id, v_options.tenant_id) a
+  where a.o_is_possible;
+  if not found then
+    return false;
   end if;
 
   perform mdm._check_signal_key(v_key);
-  if pg_column_size(p_value) > 16 * c_max_bytes or octet_length(p_value::text) > c_max_bytes then
+  if mdm._prints_longer_than(p_value, c_max_bytes) then
     perform mdm._raise('MJ005', format('the value of signal %L is larger than 64 KiB', v_key), null,
       'Store it elsewhere and send a reference.');
   elsif mdm._tenant_or_nil(v_tenant_id) <> all (mdm.bound_tenants()) then
@@ -83,6 +78,7 @@ $$;
 comment on function mdm.put_signal(text, jsonb, jsonb, uuid) is
   'Sends a signal as send_signal does, with the options tenant_id, keep, job_id and replace. job_id addresses it to '
   'one workflow, and supplies the tenant; the key becomes job/<id>/<p_key>, and the call returns false if that job is '
-  'done, does not exist or has another tenant. replace: true corrects the value. A workflow that has received the old '
+  'done, does not exist or has another tenant. Once the job waits, that whole key works too, with or without job_id. '
+  'replace: true corrects the value. A workflow that has received the old '
   'one gets the new one at its next retry or replay, unless it has saved a step or begun a wait since. Errors: MJ005 '
   'an unknown option, or as for send_signal; MJ007 the login is bound to other tenants.';

@@ -1,8 +1,9 @@
-"""A repair undoes nothing, and an application can follow a workflow that continues."""
+"""A repair undoes nothing, an application can follow a workflow that continues, and mistakes are refused at once."""
 
 from __future__ import annotations
 
 import asyncio
+from datetime import datetime, timedelta
 
 import psycopg
 import pytest
@@ -157,3 +158,48 @@ def test_login_that_was_granted_only_get_job_still_gets_a_status(conn, subscript
         conn.execute("create role only_get_job; grant usage on schema mdm to only_get_job")
         conn.execute("grant execute on function mdm.get_job to only_get_job; set local role only_get_job")
         assert jobs.status(conn, first_id).status == "done"
+
+
+@pytest.mark.parametrize(
+    ("mistake", "told"),
+    [
+        (lambda ctx: ctx.wait("a", [], until="any"), "ValueError: until must be"),
+        (lambda ctx: ctx.wait("a", [], until="first"), "needs a list"),
+        (lambda ctx: ctx.wait("a", "job"), "TypeError: wait() takes a job"),
+        (lambda ctx: ctx.wait("a", [timedelta(1)], until="first", timeout="1h"), "leave out `timeout`"),
+        (lambda ctx: ctx.wait("a", [timedelta(1), timedelta(2)], until="first"), "takes one time, got 2"),
+        (lambda ctx: ctx.sleep("a", datetime(2030, 1, 1)), "has no time zone"),
+        (lambda ctx: ctx.continue_with("parent"), "takes a job from `new`"),
+        (lambda ctx: [ctx.continue_with({"job_kind": "parent"}) for _ in "ab"], "called twice"),
+    ],
+)
+def test_mistake_that_every_attempt_would_repeat_is_not_retried(conn, mistake, told):
+    jobs = Jobs()
+
+    @jobs.handler
+    def parent(ctx):
+        mistake(ctx)
+
+    make_kind(conn, "parent", max_attempts=3)
+    job_id = parent.enqueue(conn)
+    run_in_test(conn, jobs)
+    found = jobs.status(conn, job_id)
+    assert (found.status, found.attempts) == ("dlq", 1)
+    assert told in found.last_error
+
+
+@pytest.mark.slow
+def test_successor_may_be_larger_than_the_allowance_of_writes(dsn, conn):
+    jobs = Jobs()
+
+    @jobs.handler
+    def carry(ctx, text: str = ""):
+        if text:
+            return len(text)
+        ctx.continue_with(carry.new("x" * 9_000_000))
+        return ctx.write("select 1")
+
+    make_kind(conn, "carry")
+    job_id = carry.enqueue(conn)
+    drain(dsn, jobs)
+    assert jobs.status(conn, job_id, follow=True).result == 9_000_000

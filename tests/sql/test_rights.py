@@ -49,7 +49,7 @@ WITHOUT_A_RUNNER = {"run_sql_jobs", "run_sql_job_step", "sql_job_kinds"}
 PRODUCING = {
     *("put_value", "get_values", "delete_values", "add_value_part", "get_value_parts", "find_values", "drop_values"),
     *("enqueue_celery_task", "locate_celery_tasks"),
-    *("send_signal", "put_signal", "get_signal"),
+    *("send_signal", "put_signal", "get_signal", "find_signal_waiters"),
     "job_schema_revision",
     "enqueue_batch",
     "enqueue_job",
@@ -160,6 +160,7 @@ WINDOWS = {
     "v_job_dlq",
     "v_job_running",
     "v_job_stale",
+    "v_job_wait",
     "v_job_history",
     "v_job_audit",
     "v_job_checks",

@@ -26,7 +26,8 @@ ENGINE: Final = {
     ),
     "Save steps and results": "save_step get_step save_steps save_step_text forget_steps",
     "Wait for jobs and signals": (
-        "wait_for_jobs open_waits get_waits get_history continue_job send_signal put_signal get_signal"
+        "wait_for_jobs open_waits get_waits get_history continue_job send_signal put_signal get_signal "
+        "find_signal_waiters"
     ),
     "Share values between jobs": (
         "put_value get_values delete_values add_value_part get_value_parts find_values drop_values"

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import typer
 
-from jobrunner.cli.output import show, show_json, show_one
+from jobrunner.cli.output import CUT, cell, show, show_json, show_one
 from jobrunner.formatting import WAITING_TIME, duration
 
 REASON_FIELDS: Final = ("reason", "detail", "until")
@@ -15,7 +15,11 @@ REASON_FIELDS: Final = ("reason", "detail", "until")
 
 def show_reasons(reasons: Iterable[Any], *, as_json: bool = False) -> None:
     """Print the rows of `explain_job`."""
-    show(REASON_FIELDS, _reason_rows(reasons), as_json=as_json)
+    rows = _reason_rows(reasons)
+    show(REASON_FIELDS, rows, as_json=as_json)
+    for reason, detail, _ in rows:
+        if reason == "waits for a signal" and len(detail) > CUT and not as_json:  # the table has cut off its command
+            typer.echo(cell(detail, cut=None))
 
 
 def show_details(
@@ -36,12 +40,15 @@ def show_details(
     show(["at", "event", "actor", "login", "detail"], history)
 
 
-def show_list(jobs: Iterable[Any], columns: Mapping[str, str], *, as_json: bool) -> None:
+def show_list(
+    jobs: Iterable[Any], columns: Mapping[str, str], *, as_json: bool, successors: Mapping[int, int] | None = None
+) -> None:
     """Print one line for each job. `columns` maps headings to fields; JSON has all fields."""
     if as_json:
-        show_json([job._asdict() for job in jobs])
+        show_json([job._asdict() | _continued_as(job, successors) for job in jobs])
     else:
-        show(list(columns), [[_field(job, name) for name in columns.values()] for job in jobs], one_line=True)
+        rows = [[_field(job, name, successors or {}) for name in columns.values()] for job in jobs]
+        show(list(columns), rows, one_line=True)
 
 
 def say_none(found: Sequence[object], text: str) -> None:
@@ -50,8 +57,14 @@ def say_none(found: Sequence[object], text: str) -> None:
         typer.echo(text, err=True)
 
 
-def _field(job: Any, name: str) -> Any:
+def _continued_as(job: Any, successors: Mapping[int, int] | None) -> dict[str, int | None]:
+    return {} if successors is None else {"continued_as": successors.get(job.job_id)}
+
+
+def _field(job: Any, name: str, successors: Mapping[int, int]) -> Any:
     match name:
+        case "status" if job.job_id in successors:
+            return f"done, continued as #{successors[job.job_id]}"
         case "tenant":
             return job.tenant_name or job.tenant_id
         case "attempts":

@@ -31,6 +31,7 @@ from jobrunner.execution.outcome import (
     encode_result,
     failed,
     outcome_of,
+    without_retry,
 )
 from jobrunner.execution.steps import Steps, encode_progress
 from jobrunner.execution.task_state import is_in_step
@@ -120,7 +121,7 @@ class Attempt(ABC):
         with self._thread_lock():
             self._require_unfinished("write()")  # another thread may have ended the run meanwhile
             self.writes = self.writes or Writes(self.job_count)
-            self.writes.add(statement, notifies=notifies)
+            self.writes.add(statement, notifies=notifies, is_successor=sql is CONTINUE)
             if self._history is not None:
                 try:
                     self._history.check_write(len(self.writes.statements) - 1, statement)
@@ -180,13 +181,13 @@ class Attempt(ABC):
 
     def continue_with(self, job: Mapping[str, Any]) -> None:
         if not (isinstance(job, Mapping) and "job_kind" in job):
-            raise TypeError("continue_with() takes a job from `new`: ctx.continue_with(renew.new(month=13))")
+            raise without_retry(
+                TypeError("continue_with() takes a job from `new`: ctx.continue_with(renew.new(month=13))")
+            )
         if self._has_successor:
-            raise RuntimeError("continue_with() was called twice: a job has one successor")
+            raise without_retry(RuntimeError("continue_with() was called twice: a job has one successor"))
         self.write(CONTINUE, [*self._lease_key(), dump(job)])
         self._has_successor = True
-        if self.writes is not None:
-            self.writes.locks_job = True
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         self._store_progress(encode_progress(done, total, note))

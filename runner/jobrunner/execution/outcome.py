@@ -19,10 +19,12 @@ from jobrunner.logs import event
 from jobrunner.payload.encoding import dump
 
 T = TypeVar("T")
+E = TypeVar("E", bound=Exception)
 
 ERROR_BYTES: Final = 8192
 VALUE_BYTES: Final = 65536  # of a result or a step, as JSON
 TRACEBACK_CHARACTERS: Final = 8000  # the end is kept, because it has the error
+NO_RETRY: Final = "_jobrunner_no_retry"
 
 PLAIN: Final = frozenset({type(None), dict, list, str, int, float, bool})  # asking whether to await them is slow
 
@@ -80,6 +82,12 @@ class DroppedResult(str):
     @classmethod
     def because(cls, reason: object) -> DroppedResult:
         return cls(json.dumps(clean(reason).encode("ascii", "replace").decode()))  # any database can store ASCII
+
+
+def without_retry(error: E) -> E:
+    """Mark the refusal of a call that every attempt would repeat. It keeps its class, which handlers may catch."""
+    vars(error)[NO_RETRY] = True
+    return error
 
 
 def run_handler(
@@ -162,7 +170,7 @@ def outcome_of(error: BaseException) -> Outcome:
     return Outcome(
         Verdict.FAILED,
         clean(f"{type(error).__name__}: {message}"),
-        retryable=isinstance(error, PayloadError) or not isinstance(error, PermanentError),
+        retryable=isinstance(error, PayloadError) or not (isinstance(error, PermanentError) or NO_RETRY in vars(error)),
         after_seconds=error.seconds if isinstance(error, RetryLater) else None,
         where=where,
         traceback=clean(traceback.rstrip()[-TRACEBACK_CHARACTERS:]) if traceback and not on_purpose else None,

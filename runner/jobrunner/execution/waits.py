@@ -17,6 +17,7 @@ from jobrunner.errors import (
     WaitFailed,
     WaitOutcome,
 )
+from jobrunner.execution.outcome import without_retry
 from jobrunner.payload.decoding import Decoder, Mismatch
 from jobrunner.settings import interval_text
 
@@ -45,19 +46,28 @@ class Wait:
     @classmethod
     def of(cls, name: str, awaited: Any, timeout: object, until: str, returns: Any) -> Wait:
         """Raises TypeError or ValueError for an invalid argument."""
-        if until not in UNTIL:
-            raise ValueError(f'until must be "all", "first" or "failure", got {until!r}')
         is_list = not isinstance(awaited, dict | Mapping | str) and isinstance(awaited, Iterable)
-        items = [_item(each, until) for each in (awaited if is_list else [awaited])]
-        if until == "first" and not (is_list and items):
-            raise ValueError('until="first" needs a list with at least one job, signal or time')
-        return cls(check_name(name, "wait"), items, interval_text("timeout", timeout), is_list, until, returns)
+        given = list(awaited) if is_list else [awaited]  # a generator's own errors are worth a retry
+        try:
+            if until not in UNTIL:
+                raise ValueError(f'until must be "all", "first" or "failure", got {until!r}')
+            items = [_item(each, until) for each in given]
+            if until == "first":
+                _check_rivals(items if is_list else [], timeout)
+            return cls(check_name(name, "wait"), items, interval_text("timeout", timeout), is_list, until, returns)
+        except (TypeError, ValueError) as error:
+            without_retry(error)
+            raise
 
     @classmethod
     def sleep(cls, name: str, duration: object) -> Wait:
-        if duration is None:
-            raise TypeError('sleep() needs a name and a duration: ctx.sleep("embargo", "1h")')
-        return cls(check_name(name, "wait"), [_sleep(duration)])
+        try:
+            if duration is None:
+                raise TypeError('sleep() needs a name and a duration: ctx.sleep("embargo", "1h")')
+            return cls(check_name(name, "wait"), [_sleep(duration)])
+        except (TypeError, ValueError) as error:
+            without_retry(error)
+            raise
 
     def result(self, saved: list[Saved]) -> Any:
         """Return what the call returns. Raises WaitFailed unless every outcome that counts is done."""
@@ -98,6 +108,16 @@ def is_sleep(item: Item) -> bool:
 
 def sort_of(item: Item) -> str:
     return f"job {item['job_kind']}" if "job_kind" in item else "sleep" if is_sleep(item) else "signal"
+
+
+def _check_rivals(items: list[Item], timeout: object) -> None:
+    times = sum(map(is_sleep, items))
+    if not items:
+        raise ValueError('until="first" needs a list with at least one job, signal or time')
+    if times > 1:
+        raise ValueError(f'until="first" takes one time, got {times}: keep the earliest')
+    if times and timeout is not None:
+        raise ValueError("wait() got both a time and `timeout`: leave out `timeout`, because the time ends the wait")
 
 
 def _item(awaited: object, until: str) -> Item:

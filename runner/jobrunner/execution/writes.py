@@ -37,13 +37,18 @@ class Writes:
         self.size_bytes = 0
         self.notifications: tuple[Hashable, ...] = ()  # the statements that call pg_notify, with their values
         self.locks_job = False  # a statement locks the job's row, ahead of the completion
-        self._jobs = jobs
+        self._max_statements = MAX_STATEMENTS * jobs
+        self._max_bytes = MAX_BYTES * jobs
         self._token = object()
 
-    def add(self, statement: Statement, *, notifies: bool) -> None:
+    def add(self, statement: Statement, *, notifies: bool, is_successor: bool = False) -> None:
         """Record what `prepare` has returned. Raises PermanentError beyond the allowance."""
         size_bytes = self.size_bytes + _size_bytes(statement)
-        if len(self.statements) >= MAX_STATEMENTS * self._jobs or size_bytes > MAX_BYTES * self._jobs:
+        if is_successor:  # it is no write of the handler's, and has the limits of an enqueue
+            self.locks_job = True
+            self._max_statements += 1
+            self._max_bytes += size_bytes - self.size_bytes
+        if len(self.statements) >= self._max_statements or size_bytes > self._max_bytes:
             raise PermanentError(
                 f"write() takes at most {MAX_STATEMENTS} statements and {MAX_BYTES // 2**20} MiB for each job: "
                 "use ctx.connection() or ctx.chunk() for more"

@@ -23,6 +23,11 @@ from jobrunner.web.search import PAGE_SIZE, SEARCH_KEYS, filter_of
 FILTER_LIMIT: Final = 10_000
 SELECTION_LIMIT: Final = 2 * PAGE_SIZE  # a search adds a page of exact key matches
 SKIPPED: Final = ("MJ002", "MJ004", "55P03")  # the job is gone, in another state, or locked
+LEFT_ALONE: Final = {
+    "already_due": "is already due",
+    "running": "is running",
+    "needs_signal": "needs a signal, which it would miss",
+}
 NOT_ALLOWED: Final = "This action needs a dashboard started with --changes and a login that has mdm_admin."
 PAUSES: Final = {"1": "for an hour", "24": "for a day", "": "until resumed"}
 
@@ -153,6 +158,13 @@ def job_of_signal(login: Login, verb: str, fields: Mapping[str, str]) -> Any:
     raise UsageError(f"Job {job_id} is not waiting for the signal {key}. It may have been sent, or the wait has ended.")
 
 
+def missed_wait(login: Login, verb: str, fields: Mapping[str, str]) -> str | None:
+    """Return the name of the wait whose signal "Run now" would make a job miss. A selection skips such jobs instead."""
+    if verb != "run" or fields.get("selection") or not fields.get("job_id", "").isdecimal():
+        return None
+    return next((wait.name for wait in login.ask(dashboard.wait_for_signal(int(fields["job_id"])))), None)
+
+
 def current_limits(login: Login, verb: str, fields: Mapping[str, str]) -> dict[str, str]:
     """Return the fields of a limit form with their present values. Raises UsageError for an unknown kind."""
     kind = fields["job_kind"]
@@ -171,6 +183,8 @@ def change_jobs(login: Login, verb: str, fields: Mapping[str, str], *, keep: boo
     options = {"reason": fields.get("reason") or None, "actor_principal_id": None}
     if fields.get("job_id"):
         job_ids = sorted(set(map(int, fields["job_id"].split(","))))
+        if verb == "run" and len(job_ids) == 1:
+            options["miss_signal"] = fields.get("miss_signal")
         return _change_each(login, verb, {job_id: calls.one(job_id, **options) for job_id in job_ids}, keep=keep)
     # Bulk functions cannot search, and ignoring the search would change jobs that the user never saw.
     if calls.many is None or any(fields.get(key) for key in ("selection", *SEARCH_KEYS)):
@@ -204,8 +218,8 @@ def _change_each(login: Login, verb: str, calls: Mapping[int, Call[str]], *, kee
                 raise
             notes.append(f"Skipped: {first_line(error)}.")
             continue
-        if outcome == "already_due":
-            notes.append(f"Skipped: job {job_id} is already due.")
+        if outcome in LEFT_ALONE:
+            notes.append(f"Skipped: job {job_id} {LEFT_ALONE[outcome]}.")
         else:
             changed.append(job_id)
             children += own_children

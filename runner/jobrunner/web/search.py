@@ -20,7 +20,8 @@ AUTOMATIC_ROUNDS: Final = 8  # how often the browser continues a search that has
 TIME_KEYS: Final = ("completed_after", "completed_before")
 FILTER_KEYS: Final = ("job_kind", "status", "tenant", "tenant_id", "last_error", "similar_error", *TIME_KEYS)
 GROUP_KEYS: Final = ("batch", "parent", "wait")
-SEARCH_KEYS: Final = ("q", *GROUP_KEYS, "delayed", "retrying")  # these select jobs for a list, not for a bulk action
+STATE_KEYS: Final = ("delayed", "retrying", "needs_signal")
+SEARCH_KEYS: Final = ("q", *GROUP_KEYS, *STATE_KEYS)  # these select jobs for a list, not for a bulk action
 SCOPES: Final = {
     "": "Keys and arguments",
     "idempotency_key": "Idempotency key",
@@ -48,7 +49,7 @@ def filter_of(fields: Mapping[str, str]) -> dict[str, Any]:
 def find(login: Login, fields: Mapping[str, str]) -> Page:
     """Read one page. The first responds quickly; a continued search takes more time."""
     filter = filter_of(fields) | {key: fields[key] for key in GROUP_KEYS if fields.get(key)}
-    filter |= {key: True for key in ("delayed", "retrying") if fields.get(key)}
+    filter |= {key: True for key in STATE_KEYS if fields.get(key)}
     query = fields.get("q", "").strip()
     scope = fields.get("in", "")
     before = json.loads(fields["before"]) if fields.get("before") else None

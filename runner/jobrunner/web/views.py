@@ -86,7 +86,8 @@ def jobs(login: Login, fields: Fields) -> Page:
         "rounds": min(int(fields.get("rounds", search.AUTOMATIC_ROUNDS)), search.AUTOMATIC_ROUNDS),
         "form": {key: fields[key] for key in filter} | terms,
         "bulk": {} if terms.keys() & search.SEARCH_KEYS else bulk,
-        "retry_filter": {} if terms.keys() & {"q", *search.GROUP_KEYS} else bulk,  # every job in its backoff is delayed
+        # Every job in its backoff is delayed.
+        "retry_filter": {} if terms.keys() & {"q", "needs_signal", *search.GROUP_KEYS} else bulk,
         "same_id": login.ask(dashboard.show_job(int(job_id[2]))) if job_id else [],
         "all_kinds": [kind.job_kind for kind in login.ask_seldom(dashboard.job_kinds())],
         "scopes": search.SCOPES,
@@ -112,6 +113,8 @@ def job(login: Login, fields: Fields) -> Page:
         "other_error": None if job.last_error in shown else job.last_error,
         "batches": login.ask(dashboard.job_batch(job_id)),
         "workflow": workflow,
+        "untils": workflows.untils(login, workflow),
+        "child_statuses": workflows.child_statuses(workflow),
         "summaries": workflows.summaries(login, workflow),
         "json_characters": dashboard.JSON_CHARACTERS,
         "refreshable": not full_audit,
@@ -200,7 +203,10 @@ def act(login: Login, fields: Fields) -> Page:
         raise Missing(f"There is no action called {verb}.")
     target = {key: fields[key] for key in TARGET_KEYS if fields.get(key)}
     target |= search.filter_of(fields)
+    missed_wait = actions.missed_wait(login, verb, fields)
+    fields = {**fields, "miss_signal": missed_wait}
     return "act.html", {
+        "missed_wait": missed_wait,
         "verb": verb,
         "action": actions.ACTIONS[verb],
         "fields": target,

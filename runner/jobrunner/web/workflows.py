@@ -30,3 +30,21 @@ def summaries(login: Login, rows: Sequence[Any]) -> dict[int, Any]:
         return {}
     found = login.ask(dashboard.search_jobs({"job_ids": job_ids}, limit=len(job_ids), budget_seconds=0))
     return {job.job_id: job for job in found}
+
+
+def untils(login: Login, rows: Sequence[Any]) -> dict[tuple[int, str], str]:
+    """Return the `until` of the waits in a tree that can end early, by job and name."""
+    job_ids = sorted({row.parent_id for row in rows if row.type == "wait"})
+    waits = login.ask(dashboard.early_waits(job_ids)) if job_ids else []
+    return {(wait.job_id, wait.name): wait.until for wait in waits}
+
+
+def child_statuses(rows: Sequence[Any]) -> set[tuple[int, str, str]]:
+    """Return the job, wait and status of each count that has jobs behind it, and not only signals or a time."""
+    found = set()
+    names: dict[int, str] = {}  # of the latest row at each depth
+    for row in rows:
+        names[row.depth] = row.name
+        if row.type == "job" and row.depth > 0:
+            found.add((row.parent_id, names[row.depth - 1], "pending" if row.status == "waiting" else row.status))
+    return found

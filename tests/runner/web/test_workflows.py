@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from decimal import Decimal
 
 import pytest
 
 from browser import ADMIN, MONITOR, Browser
 from factories.dashboard import bind
-from factories.jobs import call, claim, claim_one, fail, finish, make_tenant, rows, value
-from factories.waits import CHILD, resume, start_parent, wait
+from factories.jobs import call, claim, claim_one, fail, finish, make_tenant, rows, status, value
+from factories.waits import CHILD, brief, continue_job, open_wait, resolve, resume, send, start_parent, wait
 from incli import run
 
 SIGNALS = "select key, tenant_id, value from mdm.aa_job_signal"
@@ -182,7 +183,93 @@ def test_command_sends_a_signal_once(guarded, conn):
     command = (guarded.dsn(), "signal", "review-7", "--tenant", "Acme", "--value")
     code, _, log = run(*command, "yes")
     assert (code, "not valid JSON" in log) == (2, True)
-    assert run(*command, "0.10000000000000000001") == (0, "signal review-7 was sent\n", "")
-    assert json.loads(run(*command, "2", "--json")[1]) == {"key": "review-7", "sent": False}
+    code, out, log = run(*command, "0.10000000000000000001")
+    assert (code, log) == (0, "")
+    assert out.startswith("signal review-7 was sent, but no job is waiting for it now.")
+    assert json.loads(run(*command, "2", "--json")[1]) == {"key": "review-7", "sent": False, "waiting": []}
     stored = rows(conn, "select tenant_id, value::numeric from mdm.aa_job_signal")
     assert stored == [{"tenant_id": acme, "value": Decimal("0.10000000000000000001")}]
+
+
+def approving(conn, claimed=None, name="approval"):
+    """Return the ID of a job that waits for the first of its own signal and a time."""
+    parent = claimed or start_parent(conn)
+    open_wait(conn, parent, {"signal": "decision", "own": True}, {"sleep": "2 days"}, name=name, until="first")
+    return parent["id"]
+
+
+@pytest.mark.parametrize("item", [{"signal": "decision", "own": True}, {"signal": "-it's $HOME"}])
+def test_command_that_explain_prints_sends_the_signal(guarded, conn, item):
+    parent = start_parent(conn, tenant_id=make_tenant(conn))
+    wait(conn, parent, item)
+    [command] = re.findall(r"\(jobrunner (.*)\)", run(guarded.dsn(), "explain", str(parent["id"]))[1])
+    verb, *arguments = shlex.split(command)
+    code, out, log = run(guarded.dsn(), verb, "--value", "7", *arguments)
+    assert (code, f"job {parent['id']} was waiting for it" in out) == (0, True), log
+    assert brief(resume(conn)[1]) == [7]
+
+
+def test_command_says_when_a_signal_cannot_arrive(guarded, conn):
+    approving(conn)
+    assert "no job is waiting for it" in run(guarded.dsn(), "signal", "decision")[1]
+    code, _, log = run(guarded.dsn(), "signal", "decision", "--job", "999999999")
+    assert (code, "does not exist" in log) == (1, True)
+
+
+def test_run_now_makes_a_job_miss_its_signal_only_when_that_is_confirmed(dashboard, conn):
+    job_id, sleeper = approving(conn), start_parent(conn)
+    wait(conn, sleeper, {"sleep": "1 hour"})
+    browser, both = Browser(dashboard).log_in(ADMIN), f"{job_id},{sleeper['id']}"
+    skipped = f"Skipped: job {job_id} needs a signal"
+    assert skipped in browser.text(f"/act/run?selection=1&job_id={job_id}")
+    assert "Run 1 job?" in browser.text(f"/act/run?selection=1&job_id={both}")
+    for fields in ({"job_id": both}, {"job_id": job_id}, {"job_id": job_id, "miss_signal": "an earlier wait"}):
+        browser.post("/act/run", **fields)
+        assert skipped in browser.text("/jobs")
+    assert [each["id"] for each in claim(conn, "parent", limit=2)] == [sleeper["id"]]
+
+    form = browser.get(f"/act/run?job_id={job_id}").text
+    assert "This job will miss its signal." in form
+    assert 'name="miss_signal" value="approval"' in form
+    browser.post("/act/run", job_id=job_id, miss_signal="approval")
+    assert brief(resume(conn, "approval")[1]) == ["pending", None]
+
+
+def test_page_shows_that_the_first_item_ends_a_wait_and_when_its_signal_arrived(dashboard, conn):
+    job_id, browser = approving(conn), Browser(dashboard).log_in(MONITOR)
+    path = f"/jobs/{job_id}"
+    assert "Wait approval waiting ends at its first item 2 pending" in browser.text(path)
+    assert "wait=approval" not in browser.get(path).text
+    assert "Signal arrived" not in browser.text(path)
+    send(conn, f"job/{job_id}/decision")
+    resolve(conn)
+    assert f"Signal arrived: job/{job_id}/decision, sent by {conn.info.user}" in browser.text(path)
+
+
+def test_lists_find_the_jobs_that_need_a_signal(dashboard, guarded, conn):
+    needy = [awaiting(conn), approving(conn)]
+    awaiting(conn, "sent")
+    send(conn, "sent")
+    for item in (CHILD, {"sleep": "1 hour"}):
+        wait(conn, start_parent(conn), item)
+    browser, path = Browser(dashboard).log_in(MONITOR), "/jobs?status=pending&needs_signal=1"
+    assert path.replace("&", "&amp;") in browser.get("/jobs").text
+    assert re.findall(r'<tr id="job-(\d+)"', browser.get(path).text) == [str(each) for each in needy]
+    listed = json.loads(run(guarded.dsn(), "jobs", "list", "--needs-signal", "--json")[1])
+    assert [each["job_id"] for each in listed] == needy
+
+
+def test_job_that_has_continued_names_its_successor_everywhere(dashboard, guarded, conn):
+    first = start_parent(conn)
+    first_id, later_id = first["id"], continue_job(conn, first)
+    browser = Browser(dashboard).log_in(MONITOR)
+    for path in ("/jobs", f"/jobs/{first_id}"):
+        assert f"continued as #{later_id}" in browser.text(path)
+    assert f"Continues #{first_id}" in browser.text(f"/jobs/{later_id}")
+    for command in ("jobs list", "jobs search --kind parent", f"jobs show {first_id}", f"explain {first_id}"):
+        assert f"continued as #{later_id}" in run(guarded.dsn(), *command.split())[1]
+    code, _, log = run(guarded.dsn(), "jobs", "show", str(first_id), "--wait", "10ms", "--follow")
+    assert (code, f"job {later_id} has not ended" in log) == (1, True)
+    code, _, log = run(guarded.dsn(), "stop", str(first_id), "--yes")
+    assert (code, f"continued as #{later_id}" in log) == (0, True)
+    assert status(conn, later_id) == "failed"

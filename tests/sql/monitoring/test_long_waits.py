@@ -314,7 +314,7 @@ def test_warn_after_decides_when_and_a_paused_kind_raises_nothing(conn, monitor)
 
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize(
-    ("item", "remedy"), [({"signal": "go"}, '"jobrunner signal KEY --tenant '), ({"sleep": "9 days"}, "run_job_now")]
+    ("item", "remedy"), [({"signal": "go"}, "(jobrunner signal --tenant "), ({"sleep": "9 days"}, "run_job_now")]
 )
 def test_signal_or_sleep_is_no_incident_and_no_standstill_for_the_jobs_behind(conn, monitor, item, remedy, is_nested):
     tenant = make_tenant(conn)

@@ -95,7 +95,7 @@ def test_number_of_statements_does_not_grow_with_the_number_of_workflows(conn):
     [
         ([{"until": "last"}], "has the until 'last'"),
         ([{"until": "first", "jobs": [SIGNAL] * 1001}], "the limit is 1000"),
-        ([{"until": "first", "jobs": [{"sleep": "1h"}, {"sleep": "2h"}]}], "the only sleep"),
+        ([{"until": "first", "jobs": [{"sleep": "1h"}, {"sleep": "2h"}]}], "has 2 sleeps"),
         ([{"jobs": [{"sleep_until": "2999-01-01T00:00Z"}]}], "ends at 2999"),
         ([{"jobs": [{"signal": "x" * 201, "own": True}]}], "has 201 bytes"),
         ([{"jobs": []}, {}], "listed twice"),

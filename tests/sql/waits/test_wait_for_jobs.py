@@ -320,7 +320,7 @@ def test_explain_job_names_children_and_signals_and_run_now_is_refused(conn):
     parent = start_parent(conn)
     wait(conn, parent, CHILD, SIGNAL, {"signal": "sign"})
     told = reasons(conn, parent["id"])
-    assert told["waits for a signal"] == "wait 'first' needs the signal 'review', and 1 more"
+    assert told["waits for a signal"] == "wait 'first' needs the signal 'review', and 1 more (jobrunner signal review)"
     assert told["waits for jobs"].startswith("wait 'first': 1 of 3 jobs are unfinished")
     with refused("MJ004", match="is waiting for jobs or a signal"):
         call(conn, "run_job_now", job_id=parent["id"])
@@ -442,13 +442,14 @@ def test_tenants_stay_apart(conn, connect):
         ([7], {}, "MJ005", "element 1 of wait 'first' is not an object"),
         ([{"signal": ""}], {}, "MJ005", "the key of a signal has 0 bytes"),
         ([{"signal": "a", "x": 1}], {}, "MJ005", "has only its key"),
-        ([{"sleep": "1h"}, CHILD], {}, "MJ005", "must be the only element"),
+        ([{"sleep": "1h"}, CHILD], {}, "MJ005", "has a sleep among other elements"),
+        ([{"sleep": "1h"}], {"timeout": "1h"}, "MJ005", "has both a sleep and a timeout"),
         ([{"sleep": "-1h"}], {}, "MJ005", "the sleep 'first' is"),
         ([CHILD], {"timeout": "101 years"}, "MJ005", "the timeout of wait"),
         ([CHILD], {"name": ""}, "MJ005", "the name of a wait has 0 bytes"),
         ([{}] * 100_001, {}, "MJ005", "the limit is 100000"),
     ],
-    ids=range(9),
+    ids=range(10),
 )
 def test_invalid_wait_is_refused_and_changes_nothing(conn, items, options, sqlstate, match):
     with refused(sqlstate, match=match):

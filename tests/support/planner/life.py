@@ -382,6 +382,7 @@ def workflows(conn: Connection) -> Iterator[Step]:
     yield "finish_job, awaited", {PKEY}, lambda by: finish(by, plain)
     yield "finish_jobs, awaited", {PKEY}, lambda by: call(by, "finish_jobs", **leases([shared]))
     call(conn, "finish_jobs", **leases(keyed))
+    yield "find_signal_waiters", {PKEY}, lambda by: call(by, "find_signal_waiters", key="approved")
     yield "send_signal", set(), lambda by: send(by, "approved", keep=timedelta(0))
     yield "get_signal", set(), lambda by: call(by, "get_signal", key="approved")
     yield "_purge_signals", {PKEY}, lambda by: call(by, "_purge_signals", limit=10)

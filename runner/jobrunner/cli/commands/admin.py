@@ -7,6 +7,7 @@ from functools import partial
 from typing import Annotated
 
 import typer
+from psycopg.errors import InsufficientPrivilege
 
 from jobrunner.cli.actions import one_by_one
 from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, JobIds, Reason, Yes, principal
@@ -14,8 +15,16 @@ from jobrunner.cli.job_output import show_reasons
 from jobrunner.cli.output import cell, say
 from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
-from jobrunner.db.queries.operator import explain_job, pause_kind, resume_kind, send_signal, stop_job
-from jobrunner.errors import UsageError
+from jobrunner.cli.workflows import successors
+from jobrunner.db.queries.operator import (
+    explain_job,
+    find_signal_waiters,
+    pause_kind,
+    resume_kind,
+    send_signal,
+    stop_job,
+)
+from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.formatting import instant, signal_value
 
 
@@ -65,7 +74,10 @@ def stop(
     """Cancel jobs by id. Their status becomes failed, and a running job's transaction is rolled back."""
     act = partial(stop_job, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
-        one_by_one(session, jobs, "stop", act, yes=yes, as_json=as_json)
+        continued = successors(session, jobs)
+        for job_id, successor_id in continued.items():
+            typer.echo(f"job {job_id} continued as #{successor_id}", err=True)
+        one_by_one(session, [continued.get(job_id, job_id) for job_id in jobs], "stop", act, yes=yes, as_json=as_json)
 
 
 def signal(
@@ -82,8 +94,27 @@ def signal(
     send = partial(send_signal, key=key, json_text=signal_value(value or ""), actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_producer") as session:
         tenant_id = None if tenant is None else tenant_ids(session, [tenant])[0]
+        try:
+            waiting = session.run(find_signal_waiters(key=key, tenant_id=tenant_id, job_id=job))
+            if waiting is None:
+                raise JobrunnerError(
+                    f"the signal was not sent: job {job} is done, does not exist or has another tenant"
+                )
+        except InsufficientPrivilege:  # the login may have been granted only the function that sends
+            waiting = None
         is_first = session.run(send(tenant_id=tenant_id, job_id=job, replace=replace))
-    said = "was sent" if is_first else "had been sent already, and keeps its first value"
-    if job is not None and not is_first:
+    if is_first:
+        said = f"was sent{_to_whom(waiting)}"
+    elif job is not None and waiting is None:
         said = f"was not sent: job {job} has it already, is done or does not exist"
-    say(f"signal {cell(key, cut=None)} {said}", {"key": key, "sent": is_first}, as_json=as_json)
+    else:
+        said = "had been sent already, and keeps its first value"
+    say(f"signal {cell(key, cut=None)} {said}", {"key": key, "sent": is_first, "waiting": waiting}, as_json=as_json)
+
+
+def _to_whom(waiting: list[int] | None) -> str:
+    if waiting is None:
+        return ""
+    if not waiting:
+        return ", but no job is waiting for it now. If one should be, `jobrunner explain JOB` prints the right command"
+    return f", and job {waiting[0]} {'and others were' if len(waiting) > 1 else 'was'} waiting for it"

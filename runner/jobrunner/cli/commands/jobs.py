@@ -15,6 +15,7 @@ from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, princip
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none, show_details, show_list
 from jobrunner.cli.session import open_session
+from jobrunner.cli.workflows import successors, successors_of_done
 from jobrunner.client.polling import Pauses
 from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, retry_jobs, show_job, stop_jobs
 from jobrunner.errors import JobrunnerError, UsageError
@@ -50,15 +51,18 @@ def list_them(
     ] = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
+    needs_signal: Annotated[bool, typer.Option("--needs-signal", help="Only jobs that wait for a signal.")] = False,
 ) -> None:
     """List jobs, newest first. With --status, pending jobs are in run order and running jobs longest first."""
     filter = make_filter(kind, tenant, after, before, error, like) | ({"status": status.value} if status else {})
+    filter |= {"needs_signal": True} if needs_signal else {}
     call = list_jobs(filter, limit=limit, before=page_key(next_key))
     with open_session(dsn, "mdm_monitor") as session:
         warn_of_unknown_kind(session, kind)
         found = session.run(call)
+        continued = successors_of_done(session, found)
     jobs = [job for job in found if job.job_id is not None]
-    show_list(jobs, COLUMNS, as_json=as_json)
+    show_list(jobs, COLUMNS, as_json=as_json, successors=continued)
     say_none(found, "no job matches")
     if len(found) == limit or len(jobs) < len(found):
         text = "more" if len(jobs) == len(found) else f"{found[-1].last_error.partition(':')[0]}; to continue"
@@ -78,19 +82,30 @@ def show_it(
     ] = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
+    follow: Annotated[
+        bool, typer.Option("--follow", help="Show or wait for the latest job of a workflow that continues.")
+    ] = False,
 ) -> None:
     """Show one job with its payload, its history, and why it is not running."""
     pauses = Pauses(wait or 0)
     with open_session(dsn, "mdm_monitor") as session:
-        found = session.run(show_job(job_id=job))
-        while found and found[0].status in tuple(Open) and (pause := pauses.next()):
-            time.sleep(pause)
+        while True:
             found = session.run(show_job(job_id=job))
+            is_open = bool(found) and found[0].status in tuple(Open)
+            continued_as = None if is_open else successors(session, [job]).get(job)
+            if follow and continued_as is not None:
+                job = continued_as
+            elif is_open and (pause := pauses.next()):
+                time.sleep(pause)
+            else:
+                break
         if not found:
             raise JobrunnerError(f"no job {job}: it never existed, was discarded, or was purged after its retention")
         reasons = session.run(explain_job(job_id=job))
         history = session.run(job_history(job_id=job))
-    show_details(found[0], history, reasons, as_json=as_json)
+    show_details(found[0], history, reasons, as_json=as_json, continued_as=continued_as)
+    if wait is not None and continued_as is not None:
+        typer.echo(f"job {job} continued as #{continued_as}: add --follow to wait for the final result", err=True)
     if wait is not None and found[0].status != "done":
         state = {"dlq": "is dead", "failed": "was cancelled"}.get(found[0].status, f"has not ended within {wait:g} s")
         raise JobrunnerError(f"job {job} {state}")

@@ -12,6 +12,7 @@ from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.filters import Kind, Limit, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none, show_list
 from jobrunner.cli.session import open_session
+from jobrunner.cli.workflows import successors_of_done
 from jobrunner.db.queries.dashboard import search_jobs
 from jobrunner.errors import UsageError
 
@@ -56,8 +57,9 @@ def search(
     with open_session(dsn, "mdm_monitor") as session:
         warn_of_unknown_kind(session, kind)
         rows = session.run(call)
+        continued = successors_of_done(session, rows)
     jobs = [row for row in rows if row.job_id is not None]
-    show_list(jobs, COLUMNS, as_json=as_json)
+    show_list(jobs, COLUMNS, as_json=as_json, successors=continued)
     say_none(rows, "no job matches")
     if len(jobs) == limit or len(jobs) < len(rows):
         typer.echo(f"there may be more: --next '{json.dumps(rows[-1].key)}'", err=True)

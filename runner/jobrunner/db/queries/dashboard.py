@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Final, LiteralString, NamedTuple, TypeVar
 from uuid import UUID
@@ -91,6 +91,7 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
         f"""job_id, job_kind, tenant_id, tenant_name, status, case when isfinite(at) then at end as at,
            date_part('epoch', duration) as duration_seconds, attempts, max_attempts, idempotency_key, lock_key,
            arguments, last_error, key, {IS_CELERY_TASK},
+           case when status = 'done' then mdm.get_successor(job_id) end as continued_as,
            (select w.waits_for from mdm.job_wait(job_id) w where at >= '9999-12-30 00:00+00') as waits_for""",
         filter=Jsonb(filter),
         limit=limit,
@@ -102,7 +103,7 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
 def show_job(job_id: int) -> Call[list[Any]]:
     """Return a job, or no row. JSON stays text, because PostgreSQL accepts deeper nesting than Python can parse."""
     return Call(
-        f"""select {JOB_COLUMNS}, last_error, traceback, {IS_CELERY_TASK},
+        f"""select {JOB_COLUMNS}, last_error, traceback, {IS_CELERY_TASK}, mdm.get_successor(job_id) as continued_as,
              date_part('epoch', coalesce(completed_at, clock_timestamp()) - claimed_at) as duration_seconds,
              left(payload::text, %(characters)s) as payload, left(result::text, %(characters)s) as result,
              left(context::text, %(characters)s) as context, left(progress ->> 'done', 50) as progress_done,
@@ -155,9 +156,41 @@ def job_stats(period: str) -> Call[list[Any]]:
     return function_call("job_stats", list, columns, period=period)
 
 
-def run_job_now(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
-    """Make a delayed or sleeping job due."""
-    return function_call("run_job_now", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
+def run_job_now(
+    job_id: int, *, reason: str | None, actor_principal_id: UUID | None, miss_signal: str | None = None
+) -> Call[str]:
+    """Make a delayed or sleeping job due. One that needs a signal is left alone, unless `miss_signal` names its wait.
+
+    So is a running job, which may begin such a wait while this call waits for its lock.
+    """
+    return Call(
+        """select case
+             when exists (
+               select
+               from mdm.job_wait(%(job_id)s) w
+               where w.waits_for = 'signal' and w.name is distinct from %(miss_signal)s) then 'needs_signal'
+             when (select j.status from mdm.show_job(%(job_id)s) j) = 'running' then 'running'
+             else mdm.run_job_now(%(job_id)s, %(reason)s, %(actor)s)
+           end""",
+        value,
+        {"job_id": job_id, "reason": reason, "actor": actor_principal_id, "miss_signal": miss_signal},
+    )
+
+
+def wait_for_signal(job_id: int) -> Call[list[Any]]:
+    """Return the name of a job's open wait if that needs a signal, or no row."""
+    query = "select name from mdm.job_wait(%(job_id)s) where waits_for = 'signal'"
+    return Call(query, list, {"job_id": job_id}, named=True)
+
+
+def early_waits(job_ids: Sequence[int]) -> Call[list[Any]]:
+    """Return the waits of these jobs that can end before all their items have."""
+    return Call(
+        "select job_id, name, until from mdm.v_job_wait where job_id = any (%(job_ids)s::bigint[]) and until <> 'all'",
+        list,
+        {"job_ids": list(job_ids)},
+        named=True,
+    )
 
 
 def change_schedule(function: LiteralString, name: str, tenant_id: UUID | None) -> Call[Any]:

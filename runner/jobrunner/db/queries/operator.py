@@ -98,6 +98,21 @@ def send_signal(*, key: str, json_text: str, actor_principal_id: UUID | None, **
     return function_call("put_signal", value, options=dump(options), **arguments)
 
 
+def find_signal_waiters(*, key: str, **options: Any) -> Call[list[int] | None]:
+    """Return some jobs that wait for a signal, or None if it is addressed to a job that cannot get it."""
+    return function_call("find_signal_waiters", value, key=key, options=dump(options))
+
+
+def successors(job_ids: Sequence[int]) -> Call[dict[int, int]]:
+    """Return the latest job of the workflow for each of these jobs that has continued."""
+    return Call(
+        """select g.id, s.id from unnest(%(job_ids)s::bigint[]) g (id), mdm.get_successor(g.id) s (id)
+           where s.id is not null""",
+        dict,
+        {"job_ids": list(job_ids)},
+    )
+
+
 def count_affected_children(action: str, job_ids: Sequence[int]) -> Call[int]:
     """Count the other jobs that stopping or discarding these would cancel, or that replaying them would replay."""
     return function_call("count_affected_children", value, action=action, job_ids=list(job_ids))

@@ -332,6 +332,8 @@ def test_steward_who_holds_the_row_is_not_waited_for(conn: Connection, connect: 
     steward.execute("select from mdm.ddm_entity_type_attribute for update")
     with refused("55P03"):
         steps(conn, claimed)
+    with refused("55P03"):
+        conn.execute("select mdm.fail_index(%s, %s, 'broken')", (claimed["id"], claimed["lease_no"]))
 
 
 def test_only_one_session_gets_the_index_build_lock(connect: Connect) -> None:

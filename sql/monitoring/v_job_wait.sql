@@ -1,0 +1,16 @@
+-- The join applies the reader's tenants, because the table of waits has no policy.
+create or replace view mdm.v_job_wait with (security_barrier) as
+select w.job_id, w.name, w.until, w.state, w.size, w.opened_at, w.deadline, w.closed_at
+from mdm.aa_job_wait w
+join mdm.aa_job j on j.id = w.job_id
+where w.wait_no > 0;
+
+comment on view mdm.v_job_wait is 'The waits and sleeps of workflows, without their results. Filter it by job_id.';
+comment on column mdm.v_job_wait.job_id is 'The job that waits.';
+comment on column mdm.v_job_wait.name is 'The name that the handler gave the wait.';
+comment on column mdm.v_job_wait.until is 'What ends it: all its items, the first, or all or the first failure.';
+comment on column mdm.v_job_wait.state is 'open, closed, or reset by a cancellation or replay.';
+comment on column mdm.v_job_wait.size is 'The number of its jobs, signals and times.';
+comment on column mdm.v_job_wait.opened_at is 'When it began.';
+comment on column mdm.v_job_wait.deadline is 'The end of its timeout or sleep, if it has one.';
+comment on column mdm.v_job_wait.closed_at is 'When it ended.';

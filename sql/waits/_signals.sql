@@ -1,0 +1,99 @@
+-- Where a signal goes, and what it may carry. These functions only read.
+
+-- The key job/7/review is what operators see, so it is accepted with or without the job and its tenant. That holds only
+-- once the workflow has waited for it: an application's own keys may look the same.
+create or replace function mdm._signal_address(
+  p_key text,
+  p_job_id bigint,
+  p_tenant_id uuid,
+  out o_key text,
+  out o_tenant_id uuid,
+  out o_is_possible boolean)
+returns record
+language plpgsql
+as $$
+declare
+  c_named_id constant bigint := substring(p_key from '^job/([0-9]{1,18})/')::bigint;
+  v_waiter record;
+begin
+  select j.id, j.tenant_id
+  into v_waiter
+  from (select a.job_id from mdm.aa_job_wait_item a where c_named_id is not null and a.signal = p_key offset 0) i
+  cross join lateral (select a.id, a.tenant_id from mdm.aa_job a where a.id = i.job_id offset 0) j
+  where mdm._first_job(i.job_id) = c_named_id
+  limit 1;
+  if p_job_id is null then
+    o_key := p_key;
+    o_tenant_id := coalesce(p_tenant_id, v_waiter.tenant_id);
+    o_is_possible := true;
+    return;
+  end if;
+  o_key := case
+    when v_waiter.id is not null and mdm._first_job(p_job_id) = c_named_id then p_key
+    else mdm._own_signal_key(p_job_id, p_key)
+  end;
+  select j.tenant_id
+  into o_tenant_id
+  from mdm.aa_job j
+  where j.id = (select mdm._latest_job(p_job_id))
+    and (j.status <> 'done' and (p_tenant_id is null or j.tenant_id = p_tenant_id)) is true;
+  o_is_possible := found;
+end
+$$;
+
+comment on function mdm._signal_address(text, bigint, uuid) is
+  'Returns the key and tenant under which a signal is stored. It is impossible for a job that is done, does not exist '
+  'or has another tenant. Private.';
+
+-- A number of a few bytes can print as 100,000 digits, so those are added up one by one before the whole is printed.
+create or replace function mdm._prints_longer_than(p_value jsonb, p_bytes int)
+returns boolean
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  c_most_stored_per_byte constant int := 16;
+begin
+  if pg_column_size(p_value) > c_most_stored_per_byte * p_bytes or exists (
+    select
+    from (
+      select sum(octet_length(n.number::text)) over (rows unbounded preceding) as bytes
+      from jsonb_path_query(p_value, 'strict $.** ? (@ >= 0 || @ < 0)') n (number)) s
+    where s.bytes > p_bytes)
+  then
+    return true;
+  end if;
+  return octet_length(p_value::text) > p_bytes;
+end
+$$;
+
+comment on function mdm._prints_longer_than(jsonb, int) is
+  'Returns whether the text of a JSON value has more than p_bytes. Private.';
+
+-- A list asks this for each of its jobs, so of a large fan-out it reads only the start.
+create or replace function mdm._needs_signal(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_read_items constant int := 100;
+begin
+  return exists (
+    select
+    from mdm.aa_job_wait w
+    cross join lateral (
+      select
+      from mdm._item_states(w.job_id, w.wait_no) i
+      where i.place <= case w.until when 'first' then w.size else c_read_items end
+        and i.signal is not null
+        and i.status = 'pending'
+      limit 1) s
+    where w.job_id = p_job_id and w.state = 'open' and (w.wait_no > 0) is true);
+end
+$$;
+
+comment on function mdm._needs_signal(bigint) is
+  'Returns whether the open wait of a job is for a signal that has not been sent. Private.';

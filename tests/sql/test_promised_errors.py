@@ -1,0 +1,286 @@
+"""Every SQLSTATE that the comment of a public function promises reaches its caller.
+
+A new promise needs a case here: the call's arguments in SQL, and before them any statements that prepare it.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import nullcontext
+from uuid import UUID
+
+import psycopg
+import pytest
+
+from factories.attachments import attach
+from factories.entities import make_type
+from factories.jobs import claim_one, fail, make_job, make_kind, make_tenant, refused, rows, value
+
+SQLSTATE = re.compile(r"\b(?:MJ0\d\d|[2-5][0-9A-Z]{2}\d\d)\b")
+
+LEASE = "{running}, {lease}"
+LOST = "{running}, -1"
+UNEVEN = "array[1, 2], array[1]"
+NOBODY = "gen_random_uuid()"
+ALL = """'{{"all": true}}'"""
+TYPO = """'{{"typo": 1}}'"""
+JOB = """'{{"job_kind": "plain"}}'"""
+JOBS = """'[{{"job_kind": "plain"}}]'"""
+OTHERS_JOBS = """'[{{"job_kind": "plain", "tenant_id": "{other}"}}]'"""
+UNKNOWN_JOBS = """'[{{"job_kind": "unknown"}}]'"""
+
+BIND = """with p as (insert into mdm.aa_principal (name, role_name) values ('bound', session_user) returning id)
+    insert into mdm.aa_principal_tenant select p.id, '{tenant}' from p"""
+# The nil UUID stands for the jobs without a tenant, and only those may have children of other tenants.
+BIND_TO_NONE = "insert into mdm.aa_tenant (id, name) values ('{nil}', 'none');" + BIND.replace("{tenant}", "{nil}")
+START_FOR_TENANT = "select mdm.enqueue_job('plain', '{{}}', '{tenant}'); select mdm.claim_job('w', array['plain'])"
+DISABLE = "update mdm.aa_job_kind set enabled = false"
+BREAK_CLEANUP = "update mdm.aa_job_kind set cleanup_function = 'public.gone' where job_kind = 'plain'"
+SCHEDULE = "select mdm.set_schedule('nightly', '1m', 'plain')"
+AS_STRANGER = """create role stranger; grant usage on schema mdm to stranger;
+    grant execute on all functions in schema mdm to stranger; set local session authorization stranger"""
+VALUE_TWICE = "select mdm.put_value('v', 'a'), mdm.put_value('v', 'b', p_tenant_id => '{tenant}')"
+AS_EMAIL = "update mdm.aa_job set job_kind = 'email_send' where id = {running}"
+
+
+def leased(rest=""):
+    """Return the cases of a built-in kind's function, which refuses a job of another kind."""
+    return {"MJ001": LOST + rest, "MJ005": LEASE + rest}
+
+
+def wait_of(lease, jobs):
+    members = f"'job_id', {{running}}, 'lease_no', {lease}, 'name', 'a', 'jobs', {jobs}::jsonb"
+    return f"jsonb_build_array(jsonb_build_object({members}))"
+
+
+CASES = {
+    # Producers
+    "enqueue_job": {"MJ003": "'unknown'", "MJ005": "'plain', '[]'", "MJ007": (BIND, "'plain'")},
+    "enqueue_jobs": {"MJ003": UNKNOWN_JOBS, "MJ005": "'1'", "MJ007": (BIND, JOBS)},
+    "enqueue_batch": {"MJ003": f"{UNKNOWN_JOBS}, {JOB}", "MJ005": f"'[]', {JOB}", "MJ007": (BIND, f"{JOBS}, {JOB}")},
+    "enqueue_celery_task": {"MJ007": (BIND, """'{{"kinds": [{{"kind": "plain"}}]}}'""")},
+    "find_tenant": {"MJ005": "'nobody'"},
+    "send_signal": {"MJ005": "''", "MJ007": (BIND, "'key'")},
+    "put_signal": {"MJ005": f"'key', null, {TYPO}", "MJ007": (BIND, "'key'")},
+    "find_signal_waiters": {"MJ005": f"'key', {TYPO}"},
+    "put_value": {"MJ005": "'', 'a'", "MJ007": (BIND, "'v', 'a', p_tenant_id => '{other}'")},
+    "add_value_part": {"MJ005": "'', 'p', 'a'", "MJ007": (BIND, "'v', 'p', 'a', p_tenant_id => '{other}'")},
+    "get_values": {"MJ005": (VALUE_TWICE, "array['v']")},
+    "get_value_parts": {"MJ005": (VALUE_TWICE, "'v'")},
+    "delete_values": {"MJ005": (VALUE_TWICE, "array['v']")},
+    "find_values": {"MJ005": f"array['v'], {TYPO}"},
+    "drop_values": {"MJ005": f"array['v'], {TYPO}"},
+    # Workers
+    "claim_job": {"MJ005": "null, array['plain']"},
+    "announce_runner": {"MJ005": "null, null"},
+    "heartbeat": {"MJ005": "null, null", "2D000": "'w', array['plain']"},
+    "heartbeat_step": {"MJ005": "'unknown', null, null, null, null, null"},
+    "sync_holds": {"MJ005": "null, null"},
+    "check_lease": {"MJ001": LOST},
+    "get_payload": {"MJ001": LOST},
+    "finish_job": {"MJ001": LOST},
+    "fail_job": {"MJ001": f"{LOST}, 'error'"},
+    "release_job": {"MJ001": LOST},
+    "extend_jobs": {"MJ005": UNEVEN},
+    "finish_jobs": {"MJ005": UNEVEN},
+    "finish_jobs_atomically": {"MJ001": "array[{running}], array[-1]", "MJ005": UNEVEN},
+    "fail_jobs": {"MJ005": f"{UNEVEN}, array['error']"},
+    "release_jobs": {"MJ005": UNEVEN},
+    "release_unstarted_jobs": {"MJ005": UNEVEN},
+    "get_step": {"MJ001": f"{LOST}, 'a'"},
+    "forget_steps": {"MJ001": f"{LOST}, array['a']"},
+    "save_step": {"MJ001": f"{LOST}, 'a', '1'", "MJ005": f"{LEASE}, '', '1'"},
+    "save_step_text": {"MJ001": f"{LOST}, 'a', '1'", "MJ005": f"{LEASE}, '', '1'"},
+    "save_steps": {"MJ005": f"{UNEVEN}, null"},
+    "get_history": {"MJ001": LOST},
+    "get_waits": {"MJ001": LOST},
+    "continue_job": {
+        "MJ001": f"{LOST}, {JOB}",
+        "MJ003": (DISABLE, f"{LEASE}, {JOB}"),
+        "MJ005": f"{LEASE}, {TYPO}",
+    },
+    "wait_for_jobs": {
+        "MJ001": f"{LOST}, 'a', {JOBS}",
+        "MJ003": f"{LEASE}, 'a', {UNKNOWN_JOBS}",
+        "MJ005": f"{LEASE}, '', {JOBS}",
+        "MJ007": (BIND_TO_NONE, f"{LEASE}, 'a', {OTHERS_JOBS}"),
+    },
+    "open_waits": {
+        "MJ001": wait_of(-1, JOBS),
+        "MJ003": wait_of("{lease}", UNKNOWN_JOBS),
+        "MJ005": "'1'",
+        "MJ007": (BIND_TO_NONE, wait_of("{lease}", OTHERS_JOBS)),
+    },
+    # Administrators
+    "stop_job": {"MJ002": "0", "MJ004": "{done}"},
+    "run_job_now": {"MJ002": "0", "MJ004": "{done}"},
+    "replay_job": {"MJ002": "0", "MJ004": "{done}", "MJ007": (BREAK_CLEANUP, "{dead}")},
+    "discard_job": {"MJ002": "0", "MJ004": "{done}", "MJ007": (BREAK_CLEANUP, "{dead}")},
+    "stop_jobs": {"MJ005": TYPO, "MJ006": "'{{}}'"},
+    "retry_jobs": {"MJ005": TYPO, "MJ006": "'{{}}'"},
+    "replay_jobs": {"MJ005": TYPO, "MJ006": "'{{}}'", "MJ007": (BREAK_CLEANUP, f"{ALL}, 9, false")},
+    "discard_jobs": {"MJ005": TYPO, "MJ006": "'{{}}'", "MJ007": (BREAK_CLEANUP, f"{ALL}, 9, false")},
+    "count_affected_children": {"MJ005": "'unknown', array[1]"},
+    "purge_tenant": {
+        "MJ004": (START_FOR_TENANT, "'{tenant}', 'asked for'"),
+        "MJ005": "null, null",
+        "MJ007": (BIND, "'{other}', 'asked for'"),
+    },
+    "set_job_kind": {"MJ005": f"'plain', {TYPO}", "MJ007": (BIND, "'plain'")},
+    "register_job_kind": {"MJ005": f"'new', {TYPO}", "MJ007": (BIND, "'new'")},
+    "declare_job_kind": {
+        "MJ003": (DISABLE, """'plain', '{{}}', '{{"cron": "1m"}}'"""),
+        "MJ005": f"'plain', {TYPO}",
+        "MJ007": (BIND, "'new'"),
+    },
+    "describe_handler": {"MJ007": (BIND, "'plain', 'mail', null")},
+    "pause_kind": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain'")},
+    "resume_kind": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain'")},
+    "set_retention": {"MJ005": "'unknown', '1 day'", "MJ007": (BIND, "'aa_audit_log', '1 year'")},
+    "set_tenant_limit": {
+        "MJ003": "'{tenant}', 'unknown', '{{}}'",
+        "MJ005": f"'{{tenant}}', 'plain', {TYPO}",
+        "MJ007": (BIND, "'{tenant}', 'plain', '{{}}'"),
+    },
+    "set_default_rate_limits": {
+        "MJ003": "'{tenant}', array['unknown']",
+        "MJ005": NOBODY,
+        "MJ007": (BIND, "'{other}'"),
+    },
+    "force_row_security": {"MJ007": ("alter role mdm_owner bypassrls", "")},
+    # Schedules
+    "set_schedule": {
+        "MJ003": "'nightly', '1m', 'unknown'",
+        "MJ005": "'nightly', 'never', 'plain'",
+        "MJ007": (BIND, "'nightly', '1m', 'plain'"),
+    },
+    "run_schedule": {
+        "MJ003": (f"{SCHEDULE}; {DISABLE}", "'nightly'"),
+        "MJ004": (
+            f"{SCHEDULE}; update mdm.aa_job_schedule set overlap = false, last_job_id = {{running}}",
+            "'nightly'",
+        ),
+        "MJ005": "'unknown'",
+    },
+    "alter_schedule": {"MJ005": "'unknown', '{{}}'"},
+    "pause_schedule": {"MJ005": "'unknown'"},
+    "resume_schedule": {"MJ005": "'unknown'"},
+    "drop_schedule": {"MJ005": "'unknown'"},
+    "next_time": {"MJ005": "'never'", "22023": "'0 3 * * *', 'Mars/Base'"},
+    # Monitoring
+    "explain_job": {"MJ002": "0"},
+    "find_jobs": {"MJ005": "'done'"},
+    "count_jobs": {"MJ005": "'plain', 'unknown'"},
+    "list_jobs": {"MJ005": TYPO},
+    "search_jobs": {"MJ005": TYPO},
+    "group_dead_jobs": {"MJ005": TYPO},
+    "job_stats": {"MJ005": "'unknown'", "MJ007": (BIND, "'week'")},
+    "inspect_celery": {"MJ005": "'unknown'"},
+    # Maintenance
+    "cleanup_step": {"MJ005": "0"},
+    "expire_jobs": {"MJ005": "0"},
+    "purge_jobs": {"MJ005": "0"},
+    "recover_stale_jobs": {"MJ005": "0"},
+    "recover_crash": {"MJ005": "null"},
+    "recover_runner": {"MJ005": "null"},
+    "run_sql_job_step": {
+        **leased(),
+        "MJ007": ("update mdm.aa_job_kind set step_function = 'public.gone' where job_kind = 'plain'", LEASE),
+    },
+    "schedule_cleanup": {"MJ007": (AS_STRANGER, "")},
+    "unschedule_cleanup": {"MJ007": (AS_STRANGER, "")},
+    # Built-in kinds
+    "send_email": {
+        "MJ003": (DISABLE, "'{tenant}', array['a@example.org'], 'Hello', 'text'"),
+        "MJ005": "'{tenant}', null, null",
+    },
+    "mark_email": leased(", 'a@example.org', 'Hello', 'smtp', 'example.org'"),
+    "record_email": {**leased(", 'a@example.org', 'sent'"), "MJ004": (AS_EMAIL, f"{LEASE}, 'a@example.org', 'sent'")},
+    "record_email_sent": {**leased(", 'a@example.org', 'ok'"), "MJ004": (AS_EMAIL, f"{LEASE}, 'a@example.org', 'ok'")},
+    "check_import": {"MJ005": NOBODY},
+    "configure_import": {"MJ005": NOBODY},
+    "preview_import": {"MJ005": NOBODY, "MJ007": (AS_STRANGER, NOBODY)},
+    "submit_import": {"MJ003": (DISABLE, "'{upload}'")},
+    "export_import_rejects": {"MJ007": (AS_STRANGER, NOBODY)},
+    "import_rejected_rows": {"MJ007": (AS_STRANGER, NOBODY)},
+    "import_targets": {"MJ007": (AS_STRANGER, "")},
+    "list_imports": {"MJ007": (AS_STRANGER, "")},
+    "fail_import": leased(", 'error'"),
+    "import_blocker": leased(),
+    "import_chunk": leased(),
+    "fail_index": leased(", 'error'"),
+    "sync_index": leased(),
+    "wants_index": leased(", 'create index'"),
+    "lock_index_builds": {"MJ007": (AS_STRANGER, "")},
+    "claim_deliveries": leased(),
+    "record_deliveries": leased(", '[]'"),
+    "enqueue_next_dispatch": leased(),
+    "compact_outbox": {"MJ005": "0"},
+    "give_up_deliveries": {"MJ005": "0"},
+    "enable_webhook_endpoint": {"MJ002": NOBODY},
+    "replay_deliveries": {"MJ002": NOBODY, "MJ005": f"{NOBODY}, null, 0"},
+    "reindex_chunk": leased(),
+    "request_reindex": {"MJ003": (DISABLE, "'{tenant}'"), "MJ005": NOBODY, "MJ007": (BIND, "'{other}'")},
+    "attachment_to_scan": leased(),
+    "fail_scan": leased(", 'key', 1, 'error'"),
+    "record_scan": leased(", 'key', 1, null"),
+}
+# Its comment names these only to say which jobs it skips.
+NOT_PROMISED = {("stop_jobs", "MJ002"), ("stop_jobs", "MJ004")}
+PROCEDURES = {"heartbeat"}
+OUTSIDE_A_TRANSACTION = {("heartbeat", "MJ005")}
+# Another session holds the table, and the call gives up.
+LOCK_CASES = {
+    "replay_job": ("ddm_attachment", "{dead}"),
+    "discard_job": ("ddm_attachment", "{dead}"),
+    "discard_jobs": ("ddm_attachment", f"{ALL}, 9, false"),
+    "extend_jobs": ("aa_job", "array[{dead}], array[1]"),
+}
+# These need entity types and their indexes, so kinds/index/test_sync_index.py has them.
+INDEX_CASES = {("sync_index", "MJ004"), ("sync_index", "55P03"), ("fail_index", "55P03")}
+
+
+def test_every_promise_has_a_case(conn):
+    query = """select p.proname::text as name, obj_description(p.oid, 'pg_proc') as comment
+               from pg_proc p
+               where p.pronamespace = 'mdm'::regnamespace and not starts_with(p.proname, '_')"""
+    promised = {(each["name"], code) for each in rows(conn, query) for code in SQLSTATE.findall(each["comment"] or "")}
+    tested = {(function, code) for function, cases in CASES.items() for code in cases}
+    tested |= {(function, "55P03") for function in LOCK_CASES} | INDEX_CASES
+    assert sorted(promised - NOT_PROMISED - tested) == []
+
+
+def test_promised_errors_are_raised(conn):
+    make_kind(conn, "plain")
+    jobs = {state: make_job(conn, state, "plain") for state in ("done", "dlq", "running")}
+    names = {"done": jobs["done"]["id"], "dead": jobs["dlq"]["id"], "running": jobs["running"]["id"]}
+    names |= {"lease": jobs["running"]["lease_no"], "tenant": make_tenant(conn), "other": make_tenant(conn)}
+    upload = value(conn, "select mdm.create_import(%s, %s, 'a.csv')", names["tenant"], make_type(conn))
+    names |= {"upload": upload, "nil": UUID(int=0)}
+    wrong = {}
+    for function, cases in CASES.items():
+        for code, case in cases.items():
+            setup, arguments = case if isinstance(case, tuple) else ("", case)
+            statement = f"{'call' if function in PROCEDURES else 'select'} mdm.{function}({arguments})"
+            with nullcontext() if (function, code) in OUTSIDE_A_TRANSACTION else conn.transaction(force_rollback=True):
+                try:
+                    conn.execute(setup.format_map(names))
+                    with refused(code):
+                        conn.execute(statement.format_map(names))
+                except (AssertionError, psycopg.Error, pytest.fail.Exception) as failure:
+                    wrong[function, code] = str(failure).partition("\n")[0]
+    assert not wrong, "\n".join(f"{key}: {text}" for key, text in wrong.items())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("function", LOCK_CASES)
+def test_promised_lock_timeouts_are_raised(conn, connect, function):
+    table, arguments = LOCK_CASES[function]
+    attach(conn, make_tenant(conn), "a.txt", 3)
+    scan = claim_one(conn, "virus_scan")
+    fail(conn, scan, retryable=False)
+    holder = connect(autocommit=False)
+    holder.execute(f"lock table mdm.{table}")
+    with refused("55P03"):
+        conn.execute(f"select mdm.{function}({arguments.format(dead=scan['id'])})")
+    holder.rollback()
