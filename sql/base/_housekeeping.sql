@@ -1,6 +1,31 @@
 -- A claim goes on when its survey or sweep fails, and leaves the error for v_job_health. Like a claim, these functions
 -- wait for no row. They write aa_job_housekeeping_error.
 
+create or replace function mdm._statement_timeout()
+returns interval
+language sql
+stable
+parallel safe
+as $$
+  select nullif(current_setting('statement_timeout'), '0')::interval;
+$$;
+
+comment on function mdm._statement_timeout() is
+  'The statement_timeout in force, into which a claim fits its housekeeping; NULL = none. Private.';
+
+-- A worker claims nothing during a periodic call, so the call ends after a fifth of a second, or after a second if it
+-- has done little. It stays well within a statement_timeout, which would undo its work every time.
+create or replace function mdm._is_time_up(p_began timestamptz, p_has_done_enough boolean)
+returns boolean
+language sql
+as $$
+  select clock_timestamp() > p_began + least(mdm._statement_timeout() / 4,
+    case when p_has_done_enough then interval '0.2 seconds' else interval '1 second' end);
+$$;
+
+comment on function mdm._is_time_up(timestamptz, boolean) is
+  'Whether a periodic call should leave the rest of its work to the next one. Private.';
+
 create or replace function mdm._clear_housekeeping_error(p_task text)
 returns void
 language plpgsql

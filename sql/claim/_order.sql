@@ -256,24 +256,71 @@ comment on function mdm._lock_next_jobs(mdm._claim_lane[], int, int, bigint[], j
   'Retires the superseded jobs that it meets, and cancels the expired ones. Returns the ids, whether any has a lock '
   'key or limit to check, whether they are all the due jobs, and whether any can expire or has expired. Private.';
 
--- While jobs keep having to wait, it looks further and further ahead, only to park them. A large backlog would take too
--- long, so after v_most_parked jobs the claim skips their keys and tenants, and leaves the rest to the next claims. It
--- also skips those whose lock another claim has.
+-- Finds the kinds whose backlog a claim cannot read past within its statement_timeout. The claim would be cancelled,
+-- and so would every later one, because its parking is rolled back with it.
+create or replace function mdm._kinds_too_long_to_read(p_job_kinds text[], p_now timestamptz)
+returns text[]
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_jobs_per_second constant int := 100000;
+  c_most_jobs constant bigint := c_jobs_per_second * date_part('epoch', mdm._statement_timeout());
+  c_times constant tstzmultirange := mdm._times_until(p_now);
+begin
+  return array(
+    select k.job_kind
+    from unnest(p_job_kinds) k (job_kind)
+    where c_most_jobs is not null
+      and (select true from mdm._unparked_jobs(k.job_kind, c_times) offset c_most_jobs limit 1));
+end
+$$;
+
+comment on function mdm._kinds_too_long_to_read(text[], timestamptz) is
+  'Those of the kinds that have over 100,000 due jobs for each second of the statement_timeout. Private.';
+
+-- Locks and admits jobs in rounds, until none has to wait. While jobs keep having to wait, it looks further and further
+-- ahead, only to park them. It skips the keys and tenants whose lock another claim has.
+--
+-- Two bounds leave the rest of a large backlog to the next claims, so that parking holds up no job:
+--   - After v_most_parked jobs, it skips their keys and tenants, and reads past them.
+--   - After it has checked v_most_checks different keys and tenants, each of which costs far more than parking a job,
+--     it returns what it has. If that is nothing, it tries the other kinds. A caller that does not keep polling may
+--     take an empty claim as the end of its work, so for it the bound is higher until there is a job to return.
 create or replace function mdm._choose_jobs(
   p_lanes mdm._claim_lane[],
   p_kinds text[],
   p_limit int,
   p_now timestamptz,
+  p_keeps_polling boolean,
   out o_ids bigint[],
   out o_limits jsonb,
   out o_may_expire boolean,
-  out o_has_expired boolean)
+  out o_has_expired boolean,
+  out o_is_cut_short boolean)
 returns record
 language plpgsql
 as $$
 declare
   c_most_rounds constant int := 20;
-  v_most_parked int := 4096;
+  c_most_cuts constant int := 3;
+  c_few_checks constant int := 100;
+  c_most_ahead constant int := 1024;
+  -- No more than one job for each millisecond of a statement_timeout.
+  c_budget constant int := least(4096, 1000 * date_part('epoch', mdm._statement_timeout()));
+  v_most_parked int := c_budget;
+  v_most_checks int;
+  v_checks int;
+  v_passed int := 0;  -- jobs that a look ahead has checked, and not parked
+  v_lanes mdm._claim_lane[] := p_lanes;
+  v_ahead_lanes mdm._claim_lane[];
+  v_counted int := 0;  -- of v_parked_ids, those whose limits and kinds are in the next two arrays
+  v_parked_limits text[];
+  v_parked_kinds text[];
+  v_dropped_kinds text[];
+  v_cuts int := 0;
+  v_is_reading_past boolean := false;
   v_has_rate boolean := false;
   v_is_limited boolean := false;
   v_has_turns boolean := false;
@@ -299,7 +346,8 @@ begin
   end loop;
 
   for v_round in 1 .. c_most_rounds loop
-    v_next := mdm._lock_next_jobs(p_lanes, p_limit, v_ahead, v_kept_ids, v_skipped, p_now, v_kept_turns);
+    v_next := mdm._lock_next_jobs(case when v_ahead > 0 then v_ahead_lanes else v_lanes end,
+      p_limit, v_ahead, v_kept_ids, v_skipped, p_now, v_kept_turns);
     if v_next.o_may_expire then
       o_may_expire := true;
       o_has_expired := o_has_expired is true or v_next.o_has_expired;
@@ -319,25 +367,55 @@ begin
     end if;
     v_skipped := mdm._add_names(v_skipped, v_admitted.o_busy_limits);
     if v_ahead > 0 then
+      v_passed := v_passed + greatest(cardinality(v_admitted_ids) - p_limit, 0);
       v_ahead := 0;
       continue;
     end if;
 
     o_ids := v_admitted_ids;
     exit when cardinality(o_ids) = cardinality(v_next.o_ids) or v_next.o_are_all;
-    if v_waiting >= v_most_parked then
+
+    select v_parked_limits || array_agg(distinct j.limited_by) filter (where j.is_new),
+      array(select distinct unnest(v_parked_kinds || array_agg(distinct j.job_kind)))
+    into v_parked_limits, v_parked_kinds
+    from (
+      select p.limited_by, p.job_kind, p.limited_by not in (select unnest(v_parked_limits)) as is_new
+      from mdm.aa_job p
+      where p.id = any (v_parked_ids[v_counted + 1:])) j;
+    v_counted := cardinality(v_parked_ids);
+    v_checks := cardinality(v_parked_limits) + v_passed;
+    v_most_checks := case when p_keeps_polling or o_ids <> '{}' then least(c_few_checks, c_budget) else c_budget end;
+
+    if v_checks >= v_most_checks then
+      v_cuts := v_cuts + 1;
+      exit when o_ids <> '{}' or v_cuts = c_most_cuts;
+      v_dropped_kinds := v_parked_kinds;
+    elsif v_waiting >= v_most_parked then
       v_kept_ids := o_ids;
       v_kept_turns := v_turns;
-      v_skipped := mdm._add_names(v_skipped,
-        array(select distinct j.limited_by from mdm.aa_job j where j.id = any (v_parked_ids)));
+      v_skipped := mdm._add_names(v_skipped, v_parked_limits);
+      if not v_is_reading_past then
+        v_dropped_kinds := mdm._kinds_too_long_to_read(v_parked_kinds, p_now);
+        v_is_reading_past := true;
+      end if;
     elsif v_round > 1 then
-      v_last_ahead := least(4 * greatest(v_last_ahead, p_limit), v_most_parked - v_waiting);
+      -- The last term is how many more jobs reach v_most_checks, if they share limits like those so far.
+      v_last_ahead := least(4 * greatest(v_last_ahead, p_limit), c_most_ahead, v_most_parked - v_waiting,
+        (v_most_checks - v_checks) * (v_counted + v_passed) / v_checks);
       v_ahead := v_last_ahead;
+      -- A kind with max_running or max_rate can have a long backlog that needs no parking. Every claim would check it.
+      v_ahead_lanes := array(
+        select l from unnest(v_lanes) l where not l.is_capped or l.job_kind = any (v_parked_kinds));
+    end if;
+    if v_dropped_kinds <> '{}' then
+      v_lanes := array(select l from unnest(v_lanes) l where l.job_kind <> all (v_dropped_kinds));
     end if;
   end loop;
 
-  if v_waiting >= v_most_parked then
-    -- Idle runners come back at once, and park more.
+  o_is_cut_short := v_cuts > 0 or (v_waiting >= v_most_parked and v_parked_ids <> '{}');
+  if o_is_cut_short then
+    -- This worker and idle runners come back at once, and park more.
+    perform set_config('mdm.claim_again', 'park', true);
     perform mdm._notify_runners(k.job_kind) from unnest(p_kinds) k (job_kind);
   end if;
   if v_turns is not null then
@@ -352,6 +430,7 @@ begin
 end
 $$;
 
-comment on function mdm._choose_jobs(mdm._claim_lane[], text[], int, timestamptz) is
+comment on function mdm._choose_jobs(mdm._claim_lane[], text[], int, timestamptz, boolean) is
   'Locks the next p_limit jobs that may run, and takes their tokens. Also returns, as {id: name}, the tenant or kind '
-  'limit that each counts against, and whether any job that it met can expire or has expired. Private.';
+  'limit that each counts against, whether any job that it met can expire or has expired, and whether it left jobs '
+  'to park. Private.';

@@ -309,8 +309,9 @@ $$;
 comment on function mdm._busy_lines(timestamptz, boolean) is
   'The lines, kinds and priorities in which attempts have ended since a time. Private.';
 
--- Busy lines are measured for speed. The others must be: their notes are about to be deleted, or a late commit may be
--- below their floors.
+-- Measures the busy lines, which is only for speed: so of too many, it takes the kinds and a different sample of the
+-- rest each time. It must also measure the lines whose notes are about to be deleted, and those that may have a late
+-- commit below their floors.
 create or replace function mdm._measure_floors(p_busy_since timestamptz, p_new mdm._horizon)
 returns setof mdm.aa_job_floor
 language plpgsql
@@ -318,6 +319,7 @@ stable
 parallel safe
 as $$
 declare
+  c_most_busy constant int := 500;
   c_old constant mdm._horizon := mdm._current_horizon();
 begin
   return query
@@ -325,8 +327,10 @@ begin
       select w.line, w.tenant_id, w.lock_key, array_agg(w.job_kind) filter (where w.priority is not null) as job_kinds,
         array_agg(w.priority) filter (where w.priority is not null) as priorities, min(w.job_kind) as job_kind
       from (
-        select b.line, b.tenant_id, b.lock_key, b.job_kind, b.priority
+        (select b.line, b.tenant_id, b.lock_key, b.job_kind, b.priority
         from mdm._busy_lines(p_busy_since, p_new.is_held) b
+        order by mdm._limit_scope(b.line) <> 'kind', hashtext(b.line || p_new.at::text)
+        limit c_most_busy)
         union
         select f.line, f.tenant_id, f.lock_key, f.job_kind, null
         from mdm.aa_job_floor f

@@ -139,22 +139,27 @@ comment on function mdm._wake_keys(bigint[], text[], uuid[]) is
   'Wakes the jobs that are next for the lock keys of these jobs, and returns how many. Private.';
 
 -- A waiting job may have lost its lock key meanwhile. It is woken too, so that a claim parks it for the key, but it
--- uses up no slot.
+-- uses up no slot. The limits that have a free slot share c_most_jobs, because a removed limit can free millions of
+-- jobs; later calls wake the rest.
 create or replace function mdm._wake_tenants(p_job_ids bigint[])
 returns int
 language plpgsql
 as $$
 declare
-  c_largest_claim constant int := 10000;  -- a removed limit can free millions of jobs; later calls wake the rest
+  c_most_jobs constant int := least(2000, 1000 * date_part('epoch', mdm._statement_timeout()));
+  c_least_share constant int := 8;
   v_ids bigint[];
 begin
   select array_agg(w.id)
   into v_ids
-  from mdm._free_tenant_slots(p_job_ids) t
+  from (
+    select s.name, s.free, greatest(c_most_jobs / count(*) over (), c_least_share)::int as share
+    from mdm._free_tenant_slots(p_job_ids) s
+    where s.free > 0) t
   left join lateral (
     select o.place::int
-    from (select a.id, row_number() over () as place from mdm._waiting_jobs(t.name, c_largest_claim) a) o
-    where t.free between 1 and c_largest_claim
+    from (select a.id, row_number() over () as place from mdm._waiting_jobs(t.name, t.share) a) o
+    where t.free <= t.share
       and (select j.lock_key is null
           or j.id = any (mdm._next_of_key(j.tenant_id, j.lock_key, '{}', (select mdm._strict_kinds()),
             mdm._floors_of_limit(mdm._key_limit(j.tenant_id, j.lock_key))))
@@ -162,8 +167,7 @@ begin
         where j.id = o.id)
     offset greatest(t.free - 1, 0)
     limit 1) last_to_run on true
-  cross join lateral mdm._waiting_jobs(t.name, coalesce(last_to_run.place, c_largest_claim)) w
-  where t.free > 0;
+  cross join lateral mdm._waiting_jobs(t.name, coalesce(last_to_run.place, t.share)) w;
   return mdm._unpark_jobs(v_ids, 'tenant');
 end
 $$;

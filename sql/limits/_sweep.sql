@@ -1,6 +1,11 @@
--- The guarantee that no job stays parked once it may run. A sweep reads only the current state, so it does not matter
--- why a wake-up was missed. It waits for nobody: the next sweep finds what this one skips. Claims run it, so it needs
--- neither maintenance nor a particular runner. Writes aa_job, aa_job_hold and aa_job_sweep.
+-- A sweep visits every lock key and tenant limit that has waiting jobs, and wakes those that may run. It is the
+-- guarantee that no job stays parked: it reads only the current state, so it does not matter why a wake-up was missed.
+-- It waits for nobody: the next sweep finds what this one skips. Claims run it, so it needs neither maintenance nor a
+-- particular runner. Writes aa_job, aa_job_hold and aa_job_sweep.
+--
+-- One call does a "piece" of at most a tenth of a second, so that it holds up no job. It stores its position in
+-- aa_job_sweep, from where any session continues. A bound login wakes only its own tenants' jobs, so each binding has a
+-- position of its own.
 --
 -- Rejected: waiting for locked jobs lets a producer block completions, and a table of wake-up requests adds a write to
 -- every completion. Both miss the cases without a completion, such as a runner that exits.
@@ -68,9 +73,55 @@ $$;
 
 comment on function mdm._set_sweep_timer(timestamptz, boolean) is 'Sets when this session sweeps next. Private.';
 
+-- Replaces the binding's row of aa_job_sweep with a delete and an insert, because an update would wait for another
+-- sweep's transaction. Readers take the latest row.
+create or replace function mdm._store_sweep_position(p_binding bigint, p_paused_until timestamptz, p_resume_after text)
+returns void
+language plpgsql
+as $$
+begin
+  delete from mdm.aa_job_sweep d
+  where d.binding = p_binding
+    and d.paused_until = any (array(
+      select s.paused_until from mdm.aa_job_sweep s where s.binding = p_binding for update skip locked));
+  insert into mdm.aa_job_sweep (paused_until, binding, resume_after)
+  values (p_paused_until, p_binding, p_resume_after)
+  on conflict do nothing;
+exception
+  when others then
+    perform mdm._record_housekeeping_error('sweep', sqlstate, sqlerrm);
+end
+$$;
+
+comment on function mdm._store_sweep_position(bigint, timestamptz, text) is
+  'Stores when and where the sessions of a binding (0 = all tenants) sweep next. Private.';
+
+create or replace function mdm._sweep_position(p_binding bigint)
+returns mdm.aa_job_sweep
+language plpgsql
+as $$
+declare
+  c_latest constant timestamptz := clock_timestamp() + mdm._longest_sweep_pause();
+begin
+  return (
+    select s
+    from mdm.aa_job_sweep s
+    where s.binding = p_binding
+      and s.paused_until <= c_latest
+    order by s.paused_until desc
+    limit 1);
+end
+$$;
+
+comment on function mdm._sweep_position(bigint) is 'The latest row of aa_job_sweep for a binding. Private.';
+
 -- Sweeps take a hundredth of a session's time, unless that leaves more than half a second between them. Then they take
 -- up to a sixth. The pause after a slow sweep holds for all sessions, so that its cost does not grow with the fleet.
-create or replace function mdm._pause_sweeps(p_duration interval, p_limits int, p_saw_all_tenants boolean)
+create or replace function mdm._pause_sweeps(
+  p_duration interval,
+  p_is_large boolean,
+  p_binding bigint,
+  p_resume_after text)
 returns void
 language plpgsql
 as $$
@@ -80,98 +131,141 @@ declare
   c_seconds constant float8 := least(date_part('epoch', p_duration), greatest(2 * c_previous, 0.1));
   c_pause constant interval := make_interval(secs => greatest(least(100 * c_seconds, 0.5), 5 * c_seconds));
   c_until constant timestamptz := clock_timestamp() + least(c_pause, mdm._longest_sweep_pause());
-  c_is_slow constant boolean := p_limits > 100 or c_seconds > 0.25;
+  c_is_slow constant boolean := p_is_large or c_seconds > 0.25;
 begin
   perform set_config('mdm.sweep_seconds', c_seconds::text, false);
   perform mdm._set_sweep_timer(c_until, c_is_slow);
-  if c_is_slow and p_saw_all_tenants then
-    begin
-      -- An update of one row would wait for another sweep's transaction.
-      delete from mdm.aa_job_sweep d
-      where d.paused_until = any (array(select s.paused_until from mdm.aa_job_sweep s for update skip locked));
-      insert into mdm.aa_job_sweep (paused_until) values (c_until) on conflict do nothing;
-    exception
-      when others then
-        perform mdm._record_housekeeping_error('sweep', sqlstate, sqlerrm);
-    end;
+  if c_is_slow then
+    perform mdm._store_sweep_position(p_binding, c_until, p_resume_after);
   end if;
 end
 $$;
 
-comment on function mdm._pause_sweeps(interval, int, boolean) is
-  'Starts the pause after a sweep that took p_duration and visited p_limits lock keys and tenant limits. Private.';
+comment on function mdm._pause_sweeps(interval, boolean, bigint, text) is
+  'Starts the pause after a piece that took p_duration. After a slow or large one, stores it with the position. '
+  'Private.';
 
--- Runners that heard the same notification poll in step, so after a shared pause only the session that locks its row
--- sweeps. A row that stays locked, by a claim in an open transaction, is ignored after c_patience.
-create or replace function mdm._try_lock_sweep(p_sees_all_tenants boolean)
-returns boolean
+-- Reads the shared pause and position, and locks their row. Runners that heard the same notification poll in step, so
+-- only the session that gets the lock does the next piece. A row that stays locked, by a claim in an open transaction,
+-- is no obstacle after c_patience. A bound login also observes the pause of the others, whose sweeps cover its jobs.
+create or replace function mdm._try_lock_sweep(p_binding bigint, out o_may_sweep boolean, out o_resume_after text)
+returns record
 language plpgsql
 as $$
 declare
   c_patience constant interval := interval '2 seconds';
-  v_now timestamptz := clock_timestamp();
-  v_paused_until timestamptz;
+  c_own constant mdm.aa_job_sweep := mdm._sweep_position(p_binding);
+  c_paused_until constant timestamptz := greatest(c_own.paused_until,
+    case when p_binding <> 0 then (mdm._sweep_position(0)).paused_until end);
+  c_now constant timestamptz := clock_timestamp();
+  c_is_recent constant boolean := (c_own.paused_until >= c_now - c_patience) is true;
 begin
-  select max(s.paused_until)
-  into v_paused_until
-  from mdm.aa_job_sweep s
-  where s.paused_until between v_now - c_patience and v_now + mdm._longest_sweep_pause();
-  if v_paused_until > v_now then
-    perform mdm._set_sweep_timer(v_paused_until, p_is_slow => true);
-    return false;
-  elsif v_paused_until is null or not p_sees_all_tenants then
-    return true;
+  o_resume_after := c_own.resume_after;
+  o_may_sweep := (c_paused_until > c_now) is not true;
+  if not o_may_sweep then
+    perform mdm._set_sweep_timer(c_paused_until, p_is_slow => true);
+  elsif c_is_recent then
+    perform
+    from mdm.aa_job_sweep s
+    where s.binding = p_binding
+      and s.paused_until = c_own.paused_until
+    for update skip locked;
+    o_may_sweep := found;
   end if;
-  perform from mdm.aa_job_sweep s where s.paused_until = v_paused_until for update skip locked;
-  return found;
 end
 $$;
 
-comment on function mdm._try_lock_sweep(boolean) is
-  'Returns false during the shared pause after a slow sweep, and while another session does the next one. Private.';
+comment on function mdm._try_lock_sweep(bigint) is
+  'Returns where the next piece starts, and whether this session may do it: not during a shared pause, nor while '
+  'another session is at it. Private.';
 
--- The part of a sweep that writes. Only this needs a subtransaction, so a queue without parked jobs pays for none. It
--- lets a cancel or statement timeout through: once caught, that would no longer limit the caller's statement.
-create or replace function mdm._wake_swept_jobs(
+-- Checks batches of lock keys and tenant limits, from p_after on, until there are no more or p_deadline has passed.
+-- The first batch is always done, so that every piece makes progress. An error undoes the piece, and is recorded.
+create or replace function mdm._sweep_piece(
   p_worker_id text,
   p_kinds text[],
   p_tenant_ids uuid[],
-  p_key_jobs bigint[],
-  p_tenant_jobs bigint[])
-returns int
+  p_after text,
+  p_deadline timestamptz,
+  out o_changes int,
+  out o_visited int,
+  out o_resume_after text)
+returns record
 language plpgsql
 as $$
 declare
-  v_key_jobs bigint[] := p_key_jobs;
-  v_tenant_jobs bigint[] := p_tenant_jobs;
-  v_changes int;
+  v_is_held boolean;
+  v_few_ids bigint[];
+  v_batch record;
 begin
-  v_changes := coalesce(cardinality(mdm._drop_holds(p_worker_id, '{}')), 0);
-  if v_changes > 0 then
-    select l.o_key_jobs, l.o_tenant_jobs into v_key_jobs, v_tenant_jobs from mdm._limits_to_check() l;
+  o_changes := 0;
+  o_visited := 0;
+  o_resume_after := p_after;
+  if exists (select from mdm.aa_job_hold) then
+    o_changes := coalesce(cardinality(mdm._drop_holds(p_worker_id, '{}')), 0);
   end if;
-  if v_key_jobs is not null then
-    v_changes := v_changes + mdm._wake_keys(v_key_jobs, p_kinds, p_tenant_ids);
+  v_is_held := (mdm._current_horizon()).is_held;
+  if v_is_held then
+    v_few_ids := mdm._few_parked_jobs();
   end if;
-  if v_tenant_jobs is not null then
-    v_changes := v_changes + mdm._wake_tenants(v_tenant_jobs);
-  end if;
-  if v_changes > 0 then
+  loop
+    v_batch := mdm._limits_to_check(coalesce(o_resume_after, ''), v_is_held, v_few_ids);
+    if v_batch.o_key_jobs is not null then
+      o_changes := o_changes + mdm._wake_keys(v_batch.o_key_jobs, p_kinds, p_tenant_ids);
+    end if;
+    if v_batch.o_tenant_jobs is not null then
+      o_changes := o_changes + mdm._wake_tenants(v_batch.o_tenant_jobs);
+    end if;
+    o_visited := o_visited + v_batch.o_visited;
+    o_resume_after := v_batch.o_resume_after;
+    exit when o_resume_after is null or clock_timestamp() > p_deadline;
+  end loop;
+  if o_changes > 0 then
     perform mdm._clear_housekeeping_error('sweep');
   end if;
-  return v_changes;
 exception
   when others then
     perform mdm._record_housekeeping_error('sweep', sqlstate, sqlerrm);
-    return null;
+    o_changes := null;
 end
 $$;
 
-comment on function mdm._wake_swept_jobs(text, text[], uuid[], bigint[], bigint[]) is
-  'Drops holds, and wakes the jobs of the limits that _limits_to_check has found. Returns how many of both, or NULL '
-  'after recording an error. Private.';
+comment on function mdm._sweep_piece(text, text[], uuid[], text, timestamptz) is
+  'Drops holds, and wakes parked jobs. Returns how many of both, or NULL after an error; how many lock keys and tenant '
+  'limits it visited; and where to go on, NULL = it reached the end. Private.';
 
-create or replace function mdm._sweep(p_worker_id text, p_kinds text[], p_tenant_ids uuid[])
+-- Pauses the sweeps of all sessions after a cancelled one, and reports the third in a row. The cancelled transaction
+-- could only leave a flag in a sequence, so the next claim does this in place of its sweep, and gets its jobs.
+create or replace function mdm._pause_cancelled_sweeps(p_flagged bigint, p_until timestamptz)
+returns void
+language plpgsql
+set lock_timeout = '100ms'
+as $$
+declare
+  c_cancels constant bigint := (p_flagged + 1) / 2;
+  c_most_cancels constant int := 3;
+begin
+  perform setval('mdm.aa_job_sweep_cancels', p_flagged + 1);
+  perform mdm._set_sweep_timer(p_until, p_is_slow => true);
+  if c_cancels >= c_most_cancels then
+    perform mdm._record_housekeeping_error('sweep', '57014',
+      'cancelled repeatedly, probably by the workers'' statement_timeout or lock_timeout');
+  end if;
+  begin
+    perform mdm._store_sweep_position(0, p_until, (mdm._sweep_position(0)).resume_after);
+  exception
+    when lock_not_available then
+      null;  -- the same lock can have held up the sweep; this session's timer still holds
+  end;
+end
+$$;
+
+comment on function mdm._pause_cancelled_sweeps(bigint, timestamptz) is
+  'Starts the pause after a cancelled sweep. p_flagged is the odd value of mdm.aa_job_sweep_cancels. Private.';
+
+-- A whole sweep is for a caller that is about to exit. It ends the sweep in progress, and then does another from the
+-- start. Only a statement_timeout cuts it short, which it reports in mdm.claim_again.
+create or replace function mdm._sweep(p_worker_id text, p_kinds text[], p_tenant_ids uuid[], p_is_whole boolean)
 returns int
 language plpgsql
 set enable_seqscan = off
@@ -182,34 +276,63 @@ set jit = off
 as $$
 declare
   c_retry_pause constant interval := interval '5 seconds';
-  c_sees_all_tenants constant boolean := mdm.bound_tenants() is null;
-  v_now timestamptz := clock_timestamp();
-  v_may_sweep boolean;
-  v_limits record;
-  v_changes int := 0;
+  c_longest_piece constant interval := interval '0.1 seconds';
+  c_many_limits constant int := 100;
+  c_began constant timestamptz := clock_timestamp();
+  c_deadline constant timestamptz := case
+    when p_is_whole then coalesce(statement_timestamp() + mdm._statement_timeout() / 2, 'infinity')
+    else c_began + least(c_longest_piece, mdm._statement_timeout() / 10)
+  end;
+  c_binding constant bigint := coalesce(hashtextextended(mdm.bound_tenants()::text, 0), 0);
+  c_cancels constant bigint := coalesce(pg_sequence_last_value('mdm.aa_job_sweep_cancels'), 0);
+  v_start record;
+  v_piece record;
+  v_changes int;
+  v_again text := 'sweep';
 begin
   if not mdm._is_read_committed() then
     return 0;
+  elsif c_cancels % 2 = 1 then
+    perform mdm._pause_cancelled_sweeps(c_cancels, c_began + c_retry_pause);
+    if p_is_whole then
+      perform set_config('mdm.claim_again', v_again, true);
+    end if;
+    return 0;
   end if;
-  v_may_sweep := mdm._try_lock_sweep(c_sees_all_tenants);
-  if not (v_may_sweep or mdm._is_sweep_forced()) then
+  v_start := mdm._try_lock_sweep(c_binding);
+  if not (v_start.o_may_sweep or p_is_whole) then
     return 0;
   end if;
 
-  v_limits := mdm._limits_to_check();
-  if v_limits.o_key_jobs is not null or v_limits.o_tenant_jobs is not null or exists (select from mdm.aa_job_hold) then
-    v_changes := mdm._wake_swept_jobs(p_worker_id, p_kinds, p_tenant_ids, v_limits.o_key_jobs, v_limits.o_tenant_jobs);
+  v_piece := mdm._sweep_piece(p_worker_id, p_kinds, p_tenant_ids, v_start.o_resume_after, c_deadline);
+  v_changes := v_piece.o_changes;
+  if p_is_whole and v_start.o_resume_after is not null and v_piece.o_resume_after is null then
+    v_piece := mdm._sweep_piece(p_worker_id, p_kinds, p_tenant_ids, null, c_deadline);
+    v_changes := v_changes + v_piece.o_changes;
+    v_again := 'new sweep';
   end if;
   if v_changes is null then
     perform mdm._set_sweep_timer(clock_timestamp() + c_retry_pause, p_is_slow => true);
     return 0;
+  elsif p_is_whole and v_piece.o_resume_after is not null then
+    perform set_config('mdm.claim_again', v_again, true);
   end if;
 
-  perform mdm._pause_sweeps(clock_timestamp() - v_now, v_limits.o_visited, c_sees_all_tenants);
+  if c_cancels > 0 then
+    perform mdm._clear_housekeeping_error('sweep');
+    perform setval('mdm.aa_job_sweep_cancels', 0);
+  end if;
+  perform mdm._pause_sweeps(clock_timestamp() - c_began,
+    v_piece.o_visited > c_many_limits or v_start.o_resume_after is not null, c_binding, v_piece.o_resume_after);
   return v_changes;
+exception
+  -- Sets the flag for the next claim, and raises again: a timeout that was caught would no longer limit the statement.
+  when query_canceled or lock_not_available then
+    perform setval('mdm.aa_job_sweep_cancels', c_cancels | 1);
+    raise;
 end
 $$;
 
-comment on function mdm._sweep(text, text[], uuid[]) is
-  'Drops the holds of runners that are gone, and wakes the parked jobs that may run. Returns how many of both. '
-  'The arguments are those of the calling claim. Private.';
+comment on function mdm._sweep(text, text[], uuid[], boolean) is
+  'Does the next piece of a sweep, or a whole one: drops the holds of runners that are gone, and wakes the parked jobs '
+  'that may run. Returns how many of both. The other arguments are those of the calling claim. Private.';

@@ -205,7 +205,7 @@ returns void
 language plpgsql
 as $$
 declare
-  c_most_timers constant int := 1000;
+  c_most_timers constant int := 200;  -- of each kind; the claim reports that more have ended
   c_notify constant text := coalesce(current_setting('mdm.notify', true), '');
   c_since constant timestamptz := mdm._timers_since();
   v_now timestamptz := clock_timestamp();
@@ -267,7 +267,7 @@ $$;
 comment on function mdm._refill_buckets(text) is 'Deletes the buckets of a kind, and returns how many. Private.';
 
 -- A full bucket needs no row. Only a long unused one is dropped, so that this visits few.
-create or replace function mdm._drop_full_buckets()
+create or replace function mdm._drop_full_buckets(p_limit int)
 returns int
 language plpgsql
 set jit = off
@@ -287,11 +287,13 @@ begin
         cross join lateral mdm._rate_of(k, mdm._limit_scope(b.name), b.tenant_id) r
         where k.job_kind = b.job_kind
           and b.tokens + r.o_per_second * date_part('epoch', clock_timestamp() - b.tokens_at) < r.o_burst)
+    limit p_limit
     for update skip locked));
   get diagnostics v_count = row_count;
   return v_count;
 end
 $$;
 
-comment on function mdm._drop_full_buckets() is
-  'Deletes the buckets that have been unused for an hour and are full, or have no rate. Returns how many. Private.';
+comment on function mdm._drop_full_buckets(int) is
+  'Deletes up to p_limit buckets that have been unused for an hour and are full, or have no rate. Returns how many. '
+  'Private.';

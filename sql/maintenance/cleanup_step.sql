@@ -51,8 +51,8 @@ begin
           when 'expire' then (select v_limit from mdm.expire_jobs(v_limit) e where e.has_more)
           when 'minutes' then mdm._record_statistics()
           when 'purge' then mdm._purge_jobs(v_limit, v_since)
-          when 'wake' then mdm._sweep(null, '{}', null)
-          when 'buckets' then mdm._drop_full_buckets()
+          when 'wake' then mdm._sweep(null, '{}', null, p_is_whole => false)
+          when 'buckets' then mdm._drop_full_buckets(c_log_rows_per_job * v_limit)
           when 'values' then mdm._purge_values(c_log_rows_per_job * v_limit, v_since)
           when 'signals' then mdm._purge_signals(c_log_rows_per_job * v_limit, v_since)
           when 'waits' then mdm._maintain_waits(c_log_rows_per_job * v_limit)
@@ -63,7 +63,7 @@ begin
         end;
       end if;
       v_more := v_more
-        or (coalesce(v_count, 0) >= v_limit and v_part.name not in ('minutes', 'buckets', 'invariants'));
+        or (coalesce(v_count, 0) >= v_limit and v_part.name not in ('minutes', 'invariants'));
     exception
       when others then
         raise warning 'cleanup: % failed: %', v_part.name, sqlerrm using errcode = sqlstate;

@@ -10,6 +10,8 @@ set jit = off
 as $$
 #variable_conflict use_column
 declare
+  c_enough constant int := 100;
+  v_visited int := 0;
   v_now timestamptz := clock_timestamp();
   v_since timestamptz;
   v_first_due_at timestamptz;
@@ -29,7 +31,8 @@ begin
     for no key update skip locked
   loop
     -- The calling runner also has jobs to claim. Its next call continues here.
-    exit when clock_timestamp() > v_now + interval '1 second';
+    exit when v_visited > 0 and mdm._is_time_up(v_now, p_has_done_enough => v_visited >= c_enough);
+    v_visited := v_visited + 1;
     begin
       v_at := case v_schedule.missed when 'all' then v_schedule.next_at else mdm._latest_time(v_schedule, v_now) end;
       v_job_id := null;
@@ -70,6 +73,6 @@ end
 $$;
 
 comment on function mdm.run_schedules() is
-  'Enqueues one job for each due schedule. Returns the number of jobs and when to call again (NULL if no schedule is '
-  'active). Runners and mdm.cleanup_jobs call it. If a job cannot be enqueued, the schedule is retried every minute '
-  'and mdm.v_job_schedule shows the error.';
+  'Enqueues one job for each due schedule, for a limited time. Returns the number of jobs and when to call again '
+  '(NULL if no schedule is active). Runners and mdm.cleanup_jobs call it. If a job cannot be enqueued, the schedule is '
+  'retried every minute and mdm.v_job_schedule shows the error.';

@@ -42,3 +42,4 @@
 \ir ../migrations/0040_floor_privacy.sql
 \ir ../migrations/0041_note_privacy.sql
 \ir ../migrations/0042_schedule_updates.sql
+\ir ../migrations/0043_sweep_position.sql

@@ -20,6 +20,8 @@ declare
   c_scan constant jsonb := mdm._find_first_event(
     nullif(current_setting('mdm.wait_scan', true), '')::jsonb, c_tenant_ids, c_now);
   c_since constant timestamptz := (c_scan ->> 'since')::timestamptz;
+  c_enough_rounds constant int := 10;
+  v_rounds int := 0;
   v_taken record;
   v_due bigint[] := array[]::bigint[];
   v_kinds text[];
@@ -28,8 +30,11 @@ begin
   while (c_scan -> 'has_events')::boolean and v_due = '{}' loop
     v_taken := mdm._take_events(c_since, c_now, c_tenant_ids);
     exit when v_taken.o_events = 0;
-    continue when v_taken.o_waiter_ids is null;
-    v_due := mdm._close_waits(mdm._try_lock_waiters(v_taken.o_waiter_ids));
+    if v_taken.o_waiter_ids is not null then
+      v_due := mdm._close_waits(mdm._try_lock_waiters(v_taken.o_waiter_ids));
+    end if;
+    v_rounds := v_rounds + 1;
+    exit when mdm._is_time_up(c_now, p_has_done_enough => v_rounds >= c_enough_rounds);
   end loop;
   jobs := cardinality(v_due);
   if jobs > 0 then

@@ -25,9 +25,10 @@ from servers.cluster import database
 from sessions import background, result
 
 WORKER = "test_mdm_worker"
-# The tables of the floors have no policy, and are never forced: only their owner reads them.
+# The tables of floors and sweeps have no policy, and are never forced: only their owner reads them.
 UNFORCED = """select count(*) from pg_class
-    where relrowsecurity and not relforcerowsecurity and relname not in ('aa_job_floor', 'aa_job_floor_note')"""
+    where relrowsecurity and not relforcerowsecurity
+      and relname not in ('aa_job_floor', 'aa_job_floor_note', 'aa_job_sweep')"""
 
 
 def client(server, name, *arguments):

@@ -217,6 +217,8 @@ def test_bound_login_that_may_read_all_tables_sees_its_tenants_jobs_only(
         lines = "select line from mdm.aa_job_floor union all select line from mdm.aa_job_floor_note"
         assert rows(conn, lines).count({"line": "key  theirs"}) == 2
         assert rows(reader, lines) == []
+        conn.execute("insert into mdm.aa_job_sweep (paused_until, resume_after) values (now(), 'key  theirs')")
+        assert rows(reader, "select from mdm.aa_job_sweep") == []
     finally:
         conn.execute("drop role test_reader")
 

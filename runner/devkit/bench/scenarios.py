@@ -10,6 +10,7 @@ from celery_tasks import celery
 from drains import drain
 from enqueueing import enqueue
 from fair import fair
+from fanouts import fan_out
 from imports import import_rows
 from kit import Bench
 from pages import dashboard
@@ -53,6 +54,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "rates": rates,
     "fair": fair,
     "sweep": sweep,
+    "fan-out": fan_out,
     "retention": retention,
     "import": import_rows,
     "import-file": import_file,

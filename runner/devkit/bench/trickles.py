@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
+from math import ceil
 from time import monotonic, sleep, time
 from typing import Final
 
@@ -19,7 +20,7 @@ from tables import Connection, settle, wait_until
 from work import TRICKLE_KINDS
 
 JOBS_PER_SECOND: Final = 6
-JOBS: Final = 45  # in a round
+JOBS: Final = 500  # in all rounds; with fewer, the p99 is just the slowest job or two
 WARM_UP_JOBS: Final = 12  # the driver and PL/pgSQL each settle on their plans after five calls
 RETRIES: Final = 20
 RETRY_SECONDS: Final = (0.1, 0.5)
@@ -53,7 +54,7 @@ class Round:
 
 def trickle(bench: Bench) -> None:
     """Lone jobs for one worker after the other, then short retries."""
-    jobs, warm_up, retries = (4, 1, 2) if bench.quick else (JOBS, WARM_UP_JOBS, RETRIES)
+    jobs, warm_up, retries = (4, 1, 2) if bench.quick else (ceil(JOBS / bench.options.runs), WARM_UP_JOBS, RETRIES)
     with ExitStack() as stack:
         queues = dict.fromkeys(LOADS, OURS)
         queues |= {peer.name: peer for peer in PEERS if peer.name == REFERENCE and is_usable(bench, peer)}
@@ -127,6 +128,7 @@ def _report(bench: Bench, rounds: dict[str, list[Round]]) -> None:
     compare("commit to start, p50", ONE_KIND, lambda runs: [percentile(run.pickups, 50) for run in runs])
     # One round has too few jobs for this percentile.
     compare("commit to start, p99", ONE_KIND, lambda runs: [percentile([s for r in runs for s in r.pickups], 99)])
+    compare("commit to start, maximum", ONE_KIND, lambda runs: [max(s for r in runs for s in r.pickups)])
     baseline = REFERENCE if REFERENCE in rounds else ONE_KIND
     compare("the server's CPU per job", baseline, lambda runs: [run.server_seconds for run in runs])
     compare("the worker's CPU per job", baseline, lambda runs: [run.worker_seconds for run in runs])

@@ -31,6 +31,7 @@ class Work:
     children_run: str = "queued"  # DBOS also has "in-process" and "steps"
 
 
+FETCHED: Final = -1.0  # what a fetch of the fan-out records in place of a time
 TRICKLE_KINDS: Final = tuple(f"app.tasks.kind_{number}" for number in range(100))
 PLAIN: Final = Work(concurrency=16)
 # Each limit below admits at least as many jobs as there are workers, so the ideal ratio is 1.

@@ -120,3 +120,15 @@ drop function if exists
   mdm._update_pending(bigint, jsonb, int, timestamptz, int, jsonb, uuid),
   mdm._refuse_enqueue(text, text, jsonb, uuid, text, text, int, timestamptz, jsonb);
 drop function if exists mdm._count_minutes(timestamptz, timestamptz);
+drop function if exists
+  mdm._choose_jobs(mdm._claim_lane[], text[], int, timestamptz),
+  mdm._drop_full_buckets(),
+  mdm._is_survey_timer_up(),
+  mdm._limits_between(text, text),
+  mdm._limits_to_check(),
+  mdm._needs_no_wake_up(uuid, text, bigint, text[], timestamptz),
+  mdm._pause_sweeps(interval, int, boolean),
+  mdm._sweep(text, text[], uuid[]),
+  mdm._try_lock_sweep(boolean),
+  mdm._waiting_limits(),
+  mdm._wake_swept_jobs(text, text[], uuid[], bigint[], bigint[]);

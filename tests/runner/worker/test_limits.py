@@ -8,7 +8,8 @@ from collections import Counter
 import psycopg
 import pytest
 
-from factories.jobs import Connection, enqueue, make_kind, statuses, violations
+from factories.jobs import Connection, call, enqueue, make_kind, statuses, violations
+from factories.limits import hold_keys
 from jobrunner.job import Context, Job
 from runnerkit import drain, eventually, serving
 
@@ -83,3 +84,17 @@ def test_drain_sweeps_before_it_exits_even_while_sweeps_pause(conn, dsn):
     conn.execute("insert into mdm.aa_job_sweep values (clock_timestamp() + '10 s')")
     drain(dsn, {KIND: finish_in_repeatable_read}, concurrency=2)
     assert statuses(conn) == {"done": 3}
+
+
+@pytest.mark.slow
+def test_drain_goes_on_until_a_sweep_that_a_timeout_splits_has_seen_every_key(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    make_kind(conn, KIND)
+    holders = hold_keys(conn, KIND, 400)
+    for holder in (holders[0], holders[-1]):
+        call(conn, "cancel_job", job_id=holder)
+    conn.execute("delete from mdm.aa_job_sweep")
+    conn.execute("insert into mdm.aa_job_sweep (paused_until, resume_after) values (now(), 'key  0010')")
+    # The claim sees this timeout, but a setting of a function starts no timer.
+    conn.execute("alter function mdm.claim_job set statement_timeout = '1ms'")
+    assert drain(fresh_dsn, {KIND: lambda job, ctx: None}).done == 2

@@ -72,6 +72,19 @@ def test_a_fault_of_the_schedules_holds_up_no_claim(
     assert {line["sqlstate"] for line in said(lines, "schedules_refused")} == {"42883"}
 
 
+@pytest.mark.slow
+def test_schedules_that_keep_timing_out_hold_up_no_claim(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+    conn = connect(dsn=fresh_dsn)
+    schedule(conn, "5 minutes")
+    conn.execute(
+        """create function cancel() returns trigger language plpgsql as 'begin raise query_canceled; end';
+           create trigger cancel before update on mdm.aa_job_schedule execute function cancel()"""
+    )
+    job_id = enqueue(conn, KIND)
+    with serving(fresh_dsn, {KIND: lambda job, ctx: None}):
+        eventually(lambda: status(conn, job_id) == "done")
+
+
 def enqueue_batch(conn: Connection) -> int:
     """Three jobs, one of which dies, and the closing one, whose id is returned."""
     jobs = Jsonb([{"job_kind": KIND, "payload": {"n": n}} for n in range(3)])

@@ -245,7 +245,8 @@ def test_backlog_of_a_blocked_key_is_parked_once(conn, how):
     assert value(conn, versions) == before
     with conn.transaction():
         conn.execute("select set_config('role', mdm._owner()::regrole::text, true)")
-        assert conn.execute("select o_visited, o_key_jobs from mdm._limits_to_check()").fetchall() == [(1, None)]
+        checked = conn.execute("select o_visited, o_key_jobs from mdm._limits_to_check('', false, null)")
+        assert checked.fetchall() == [(1, None)]
 
 
 def test_retention_keeps_a_dead_job_that_blocks_its_key(conn):

@@ -116,7 +116,7 @@ def test_pause_grows_with_the_lasting_cost_of_sweeps(conn, durations, seconds):
     clock = "select date_part('epoch', clock_timestamp())"
     for duration in durations:
         before = value(conn, clock)
-        conn.execute("select mdm._pause_sweeps(%s, 1, true)", (duration,))
+        conn.execute("select mdm._pause_sweeps(%s, false, 0, null)", (duration,))
     began = float(value(conn, "show mdm.sweep_at")) - seconds
     assert before - 1e-3 <= began <= value(conn, clock) + 1e-3
 
@@ -164,7 +164,7 @@ def test_bound_login_wakes_its_own_jobs_and_pauses_nobody_else(fresh_dsn, connec
     bind_worker(conn, own)
     assert ids(claim(connect(dsn=fresh_dsn, role="mdm_worker"), limit=4)) == [jobs[2]]
     assert jobs[3] in parked(conn)
-    assert value(conn, "select count(*) from mdm.aa_job_sweep") == 0
+    assert value(conn, "select count(*) from mdm.aa_job_sweep where binding = 0") == 0
 
 
 def test_bound_login_drops_the_dead_hold_of_another_tenant(fresh_dsn, connect):

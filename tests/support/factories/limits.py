@@ -27,6 +27,16 @@ def parked(conn: Connection) -> list[int]:
     return [row["id"] for row in found]
 
 
+def hold_keys(conn: Connection, job_kind: str, count: int, tenant_id: object = None) -> list[int]:
+    """Leave a running and a parked job on each of the lock keys 0000, 0001 and so on. Returns the running ones."""
+    conn.execute(
+        "select mdm.enqueue_job(%s, p_tenant_id => %s, p_lock_key => to_char(n / 2, 'FM0000'))"
+        " from generate_series(0, %s) n",
+        (job_kind, tenant_id, 2 * count - 1),
+    )
+    return sorted(row["id"] for row in call(conn, "claim_job", worker_id="holder", kinds=[job_kind], limit=10_000))
+
+
 def pass_time(conn: Connection, seconds: float) -> None:
     """Let the token buckets be as they would be after this long."""
     conn.execute(

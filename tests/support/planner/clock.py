@@ -76,7 +76,12 @@ HISTORY = {
         f"mdm._kind_limit('rates'), n, 'rates', 0, 0, at, at from {ticks(5)}",
         "id < 0",
     ),
-    "aa_job_sweep": deleted("aa_job_sweep", "paused_until", f"at from {ticks(2)}", "true"),
+    "aa_job_sweep": deleted(  # a sweep leaves its latest row
+        "aa_job_sweep",
+        "paused_until",
+        f"at from {ticks(2)}",
+        "paused_until < (select max(paused_until) from mdm.aa_job_sweep)",
+    ),
     "aa_job_hold": deleted(
         "aa_job_hold",
         "lease_no, job_id, job_kind, lock_key, runner_id",

@@ -315,7 +315,7 @@ def under_floors(conn: Connection) -> Iterator[Step]:
     whole = {"before": datetime.now(UTC), "held_since": None}
     yield "_recheck_floors", {CLAIM, RUNNING, PARKED}, lambda by: call(by, "_recheck_floors", **whole)
     yield "finish_jobs, floors", {PKEY, RUNNING, WAITING, *line}, lambda by: call(by, "finish_jobs", **leases(held))
-    sweep = {"worker_id": "w", "kinds": [TWIN], "tenant_ids": None}
+    sweep = {"worker_id": "w", "kinds": [TWIN], "tenant_ids": None, "is_whole": False}
     yield "_sweep, floors", {CLAIM, PARKED, *line}, lambda by: call(by, "_sweep", **sweep)
     conn.execute("update mdm.aa_job_survey set held_since = null")
     yield "_check_floors", {CLAIM, RUNNING, PARKED}, lambda by: call(by, "_check_floors")

@@ -41,10 +41,13 @@ WITHOUT_WAIT: Final = """set_config('synchronous_commit', case
     else current_setting('synchronous_commit') end, true) s,"""
 # An empty claim then checks the parked jobs even if that is slow.
 FORCE_SWEEP: Final = "set_config('mdm.sweep', 'always', true) f,"
-# A last row without an ID brings the claim's report on rates and expiries, if any. Even an empty claim can have one.
+# A last row without an ID brings the claim's report, if any: rates, expiries and unfinished housekeeping. Even an
+# empty claim can have one.
 REPORT: Final = f"""select null, null, current_setting('mdm.claim_rates', true),
-      current_setting('mdm.claim_expiries', true){", null" * (len(ClaimedRow._fields) - 4)}
-    where current_setting('mdm.claim_rates', true) <> '' or current_setting('mdm.claim_expiries', true) <> ''"""
+      current_setting('mdm.claim_expiries', true), null, null, current_setting('mdm.claim_again', true)
+      {", null" * (len(ClaimedRow._fields) - 7)}
+    where current_setting('mdm.claim_rates', true) <> '' or current_setting('mdm.claim_expiries', true) <> ''
+      or current_setting('mdm.claim_again', true) <> ''"""
 # Only a running job can save steps, so the calls that end jobs take their arguments from this subquery.
 SAVED: Final = """(
     select %(job_ids)s::bigint[] as ids, count(*) as jobs
@@ -66,7 +69,9 @@ class Claimed(list[ClaimedRow]):
     def __init__(self, rows: Sequence[Sequence[Any]]) -> None:
         self.rates: Mapping[str, KindRate] = {}
         self.expire_in_seconds: Mapping[str, float] = {}  # by job ID
+        self.again = ""  # what the claim has left to the next one: "park", "sweep" or "new sweep"
         if rows and rows[-1][0] is None:
+            self.again = rows[-1][6] or ""
             report, self.expire_in_seconds = (json.loads(text or "{}") for text in rows[-1][2:4])
             self.rates = {kind: KindRate._make(map(rate.get, KindRate._fields)) for kind, rate in report.items()}
             rows = rows[:-1]

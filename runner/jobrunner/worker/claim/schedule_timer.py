@@ -7,6 +7,7 @@ from time import monotonic
 from typing import Final
 
 import psycopg
+from psycopg.errors import LockNotAvailable, QueryCanceled
 
 from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import first_line
@@ -18,6 +19,7 @@ MIN_SECONDS: Final = 0.1
 POLL_SECONDS: Final = 0.9  # while jobs run, whose ends may not notify, or notifications do not arrive
 MAX_SECONDS: Final = 10.0  # otherwise a notification announces new schedules, and waits that may be over
 ERROR_SECONDS: Final = 60.0
+TIMED_OUT_SECONDS: Final = 5.0
 
 
 class ScheduleTimer:
@@ -43,6 +45,9 @@ class ScheduleTimer:
         try:
             jobs, next_seconds = self._session.run(run_schedules())
         except psycopg.Error as error:
+            if isinstance(error, QueryCanceled | LockNotAvailable):  # an immediate retry would keep out every claim
+                self._is_refused = True
+                self.due_at = monotonic() + TIMED_OUT_SECONDS
             if is_transient(error):
                 raise
             event(logging.ERROR, "schedules_refused", error=first_line(error), sqlstate=error.sqlstate)
