@@ -16,7 +16,7 @@ from work import FETCHED
 
 RATE: Final = 10  # fetches a second
 PARKED_SECONDS: Final = 12  # how long it goes on once the stores are parked
-LONGEST_SECONDS: Final = 180
+LONGEST_SECONDS: Final = 600
 KINDS: Final = f"""
     select mdm.set_job_kind('fetch', '{{"max_rate": "{RATE}/s"}}'),
       mdm.set_job_kind('store'), mdm.set_job_kind('urgent')
