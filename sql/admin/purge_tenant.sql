@@ -56,6 +56,10 @@ begin
 
   -- A survey that is running could write the floors of the tenant's lock keys again. Its lock comes last, because no
   -- floor rises while it is held.
+  if not exists (select from mdm.aa_job_lock l where l.lock_no = 1024) then
+    lock table mdm.aa_job_lock in share update exclusive mode;  -- waits for a survey that is creating the row
+    perform mdm._try_create_lock_rows();
+  end if;
   perform from mdm.aa_job_lock l where l.lock_no = 1024 for update;
   delete from mdm.aa_job_floor f where f.tenant_id = p_tenant_id;
   delete from mdm.aa_job_floor_note n

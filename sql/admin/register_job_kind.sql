@@ -13,6 +13,7 @@ declare
   v_kind mdm.aa_job_kind;
 begin
   perform mdm._refuse_bound_login();
+  perform mdm._restore_seed(p_may_wait => false);
   -- A concurrent registration of the same kind waits here for the first to commit, and then finds the kind.
   insert into mdm.aa_job_kind (job_kind) values (p_job_kind) on conflict (job_kind) do nothing;
   if found then

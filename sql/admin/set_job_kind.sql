@@ -14,6 +14,7 @@ declare
   v_new mdm.aa_job_kind;
 begin
   perform mdm._refuse_bound_login();
+  perform mdm._restore_seed(p_may_wait => false);
   v_settings := mdm._parse_settings(p_job_kind, p_settings);
 
   insert into mdm.aa_job_kind (job_kind) values (p_job_kind) on conflict (job_kind) do nothing;

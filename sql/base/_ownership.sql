@@ -16,6 +16,24 @@ $$;
 comment on function mdm._owner() is
   'Returns mdm_owner, or the installing login in an installation without roles. Private.';
 
+-- Tenant isolation, and the limits that tenants share, rely on the different owners of the tables and of _all_jobs.
+create or replace function mdm._refuse_copy_without_owners()
+returns void
+language plpgsql
+as $$
+begin
+  if to_regprocedure('mdm._no_roles()') is null then
+    perform mdm._raise('MJ007',
+      format('%I is bound to tenants, but this database was restored without its owners', session_user),
+      format('The queue belongs to %I instead of mdm_owner, so it cannot isolate tenants.', current_user),
+      'Run your `jobrunner migrate` command, which restores the owners.');
+  end if;
+end
+$$;
+
+comment on function mdm._refuse_copy_without_owners() is
+  'For a bound login, if the functions do not run as mdm_owner: raises MJ007, unless there are no roles. Private.';
+
 -- Whether we created a table because the platform had none. Without roles the platform's tables may have our owner too,
 -- so the comment must also say so.
 create or replace function mdm._is_stand_in(p_table_name text)

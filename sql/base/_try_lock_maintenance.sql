@@ -5,6 +5,10 @@ returns boolean
 language plpgsql
 as $$
 begin
+  -- SKIP LOCKED would take a missing row for a busy one.
+  if not exists (select from mdm.aa_job_kind k where k.job_kind = 'cleanup_jobs') then
+    perform mdm._restore_seed(p_may_wait => false);
+  end if;
   perform
   from mdm.aa_job_kind k
   where k.job_kind = 'cleanup_jobs'

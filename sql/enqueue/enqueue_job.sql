@@ -25,6 +25,7 @@ declare
   v_problem text;
   v_outcome text := 'inserted';
   v_job_id bigint;
+  v_has_restored boolean;
 begin
   select k.priority, k.max_attempts, k.enabled, k.tenant_required, k.audit_level, mdm._is_fair(k) as fair,
     p_tenant_id is null or exists (select from mdm.aa_tenant t where t.id = p_tenant_id) as tenant_known,
@@ -54,6 +55,13 @@ begin
   v_problem := mdm._job_problem(v_kind.enabled, v_kind.tenant_required, v_kind.tenant_allowed, v_kind.tenant_known,
     p_payload, p_tenant_id, p_idempotency_key, p_on_conflict, p_max_attempts, p_available_at, p_context, p_lock_key);
   if v_problem is not null then
+    if v_problem = 'unknown_kind' then
+      v_has_restored := mdm._restore_kind(p_job_kind);
+      if v_has_restored then
+        return mdm.enqueue_job(p_job_kind, p_payload, p_tenant_id, p_idempotency_key, p_on_conflict, p_priority,
+          p_available_at, p_max_attempts, p_context, p_actor_principal_id, p_lock_key);
+      end if;
+    end if;
     perform mdm._raise_invalid_job(v_problem, '', p_job_kind, p_payload, p_tenant_id, p_idempotency_key, p_on_conflict,
       p_max_attempts, p_available_at, p_lock_key);
   end if;

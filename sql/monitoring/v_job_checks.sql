@@ -95,6 +95,22 @@ item (place, subject, item, value, warning) as (
       join mdm.aa_principal_tenant pt on pt.principal_id = p.id
       where p.name = 'unknown')
   union all
+  -- The audit log and other tables of the platform have no tenant policy.
+  select 7, '(tenants)', 'bound login with pg_read_all_data', r.rolname::text, null
+  from pg_catalog.pg_roles r
+  where exists (select from mdm.aa_principal_tenant)
+    and r.rolcanlogin
+    and not r.rolsuper
+    and pg_has_role(r.oid, 'pg_read_all_data', 'member')
+    and has_database_privilege(r.oid, current_database(), 'connect')
+    and (r.rolname = session_user or not mdm.is_bound_login())
+    and exists (
+      select
+      from mdm.aa_principal p
+      join mdm.aa_principal_tenant pt on pt.principal_id = p.id
+      where p.role_name = r.rolname
+        or (p.name = 'unknown' and not exists (select from mdm.aa_principal o where o.role_name = r.rolname)))
+  union all
   select 8, '(server)', 'oldest snapshot', t.holder, t.warning
   -- The reader may see more sessions than the function's owner does. v_job_stale explains the form of this query.
   from mdm.oldest_transaction((

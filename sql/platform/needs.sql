@@ -15,5 +15,10 @@ begin
   from pg_catalog.pg_class c
   where c.oid = to_regclass('mdm.aa_audit_log')
     and c.relowner = to_regrole('mdm_platform');
+  -- For restoring the principal "unknown", likewise only in our stand-in.
+  perform pg_temp.need('mdm_owner', '{"aa_principal": {"insert": []}}')
+  from pg_catalog.pg_class c
+  where c.oid = to_regclass('mdm.aa_principal')
+    and c.relowner = to_regrole('mdm_platform');
 end
 $$;

@@ -166,6 +166,7 @@ grant execute on function
   mdm.expire_jobs(int),
   mdm.purge_jobs(int),
   mdm.cleanup_step(int),
+  mdm.restore_seed_rows(),
   mdm.watch_invariants()
 to mdm_worker, mdm_admin;
 grant execute on procedure mdm.cleanup_jobs(interval) to mdm_worker, mdm_admin;

@@ -25,6 +25,7 @@
 \ir ../base/write_audit.sql
 \ir ../base/_advisory_locks.sql
 \ir ../base/_lock_rows.sql
+\ir ../base/_seed.sql
 \ir ../base/lock_holders.sql
 \ir ../base/_runners.sql
 \ir ../base/_lookups.sql
@@ -186,6 +187,7 @@
 \ir ../admin/run_job_now.sql
 \ir ../admin/retry_jobs.sql
 \ir ../admin/purge_tenant.sql
+\ir ../admin/clear_jobs.sql
 \ir ../admin/set_retention.sql
 \ir ../admin/declare_job_kind.sql
 \ir ../admin/describe_handler.sql
@@ -256,6 +258,7 @@
 \ir ../maintenance/watch_invariants.sql
 \ir ../maintenance/expire_jobs.sql
 \ir ../maintenance/purge_jobs.sql
+\ir ../maintenance/restore_seed_rows.sql
 \ir ../maintenance/cleanup_step.sql
 \ir ../maintenance/cleanup_jobs.sql
 \ir ../maintenance/_heartbeat.sql

@@ -4,17 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from time import sleep
 from typing import Any
 
 import psycopg
 import pytest
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from copies import copy_database, empty_tables, role_logins
+from devkit import devserver
+from devkit.devserver import Server
 from installed import hand_to_plain_owner
 from jobrunner import schema
-from servers.cluster import PgServer, database
+from runnerkit import eventually
+from servers.cluster import OPTIONS, PgServer, database, make_logins, running_server
 from tour import Logins, take_tour
+
+TIMEOUTS = ("statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout", "idle_session_timeout")
+TIMEOUT_SECONDS = 3
 
 
 class Site:
@@ -55,6 +64,14 @@ class Site:
         empty_tables(dsn, *how, **which)
         return self._logins(dsn)
 
+    def configured(self, **settings: str) -> Logins | str:
+        """Every login has these settings, as after ALTER ROLE or ALTER DATABASE."""
+        dsn = self._clone()
+        with psycopg.connect(dsn, autocommit=True) as conn:
+            for name, value in settings.items():
+                conn.execute(f"alter database {conn.info.dbname} set {name} = '{value}'".encode())
+        return self._logins(dsn)
+
 
 DATABASES: dict[str, Callable[[Site], Logins | str]] = {
     "createdb --template": lambda site: site.cloned(),
@@ -66,6 +83,8 @@ DATABASES: dict[str, Callable[[Site], Logins | str]] = {
     "truncate": lambda site: site.emptied("truncate {} cascade", spare="^aa_schema_|yoyo"),
     "truncate restart identity": lambda site: site.emptied(),
     "delete": lambda site: site.emptied("delete"),
+    "repeatable read": lambda site: site.configured(default_transaction_isolation="repeatable read"),
+    "serializable": lambda site: site.configured(default_transaction_isolation="serializable"),
 }
 
 
@@ -90,3 +109,52 @@ def site(pg_server: PgServer, original: tuple[str, bool]) -> Iterator[Site]:
 @pytest.mark.parametrize("name", DATABASES)
 def test_tour(site: Site, name: str) -> None:
     take_tour(DATABASES[name](site))
+
+
+def test_tour_with_short_timeouts_on_the_login(site: Site) -> None:
+    """Only the runner keeps the timeouts. A job outlasts them, so the server ends the runner's idle sessions."""
+    logins = site.configured(**dict.fromkeys(TIMEOUTS, f"{TIMEOUT_SECONDS}s"))
+    if isinstance(logins, str):
+        logins = Logins(logins, logins, logins, logins)
+    options = " ".join(f"-c {name}=0" for name in TIMEOUTS)
+    others = (make_conninfo(dsn, options=options) for dsn in (logins.installer, logins.admin, logins.producer))
+    take_tour(Logins(*others, worker=logins.worker), midway=lambda resume: sleep(TIMEOUT_SECONDS + 0.2))
+
+
+@pytest.fixture
+def reader() -> Iterator[Server]:
+    with running_server(migrated=True) as server:
+        with psycopg.connect(server.dsn(), autocommit=True) as conn:
+            make_logins(conn)
+        devserver.stop(server)
+        (server.data / "standby.signal").touch()
+        devserver.start(server.base, options={**OPTIONS, "log_connections": "on"})
+        yield server
+        devserver.stop(server)  # SQL coverage cannot be read from a standby
+
+
+@pytest.mark.any_version
+def test_tour_with_a_failover_through_a_reader(
+    migrated_server: Server, reader: Server, connect: Any, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    conn = connect(dsn=migrated_server.dsn())
+    make_logins(conn)
+    address = tmp_path_factory.mktemp("ha") / "db"
+
+    def fail_over(resume: Callable[[], None]) -> None:
+        point(address, reader)
+        conn.execute("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'test_mdm_worker'")
+        resume()
+        eventually(lambda: "application_name=jobrunner worker" in (reader.base / "log").read_text())
+        point(address, migrated_server)
+
+    point(address, migrated_server)
+    logins = role_logins(migrated_server.dsn())
+    take_tour(replace(logins, worker=make_conninfo(logins.worker, host=str(address))), midway=fail_over)
+
+
+def point(address: Path, server: Server) -> None:
+    """Send new connections to the server, and leave open ones alone."""
+    link = address.with_name("next")
+    link.symlink_to(server.socket_dir)
+    link.replace(address)

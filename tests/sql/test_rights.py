@@ -40,6 +40,7 @@ UPKEEP = {
     "give_up_deliveries",
     "watch_invariants",
     "cleanup_step",
+    "restore_seed_rows",
     "cleanup_jobs",
     "run_schedules",
     "close_batches",

@@ -50,7 +50,8 @@ def migrate_as_owner(dsn):
 
 
 def kinds_seed():
-    return re.sub(r"'mdm\.\w+'", "null", text_of("kinds/setup/seed.sql"))
+    [statements] = re.findall(r"^begin$(.*)^end$", text_of("kinds/common/_seed.sql"), re.DOTALL | re.MULTILINE)
+    return re.sub(r"'mdm\.\w+'", "null", statements)
 
 
 def pytest_configure(config):

@@ -35,8 +35,11 @@ class Logins:
     worker: str
 
 
-def take_tour(logins: Logins | str, *, midway: Callable[[], object] = lambda: None) -> None:
-    """Run the tour, with one DSN for everything or with separate logins. `midway` is called while a job is running."""
+def take_tour(logins: Logins | str, *, midway: Callable[[Callable[[], None]], object] | None = None) -> None:
+    """Run the tour, with one DSN for everything or with separate logins.
+
+    `midway` is called while a job waits to use `ctx.connection()`. Calling its argument lets that job go on early.
+    """
     if isinstance(logins, str):
         logins = Logins(logins, logins, logins, logins)
     tour = uuid4().hex
@@ -101,7 +104,8 @@ def take_tour(logins: Logins | str, *, midway: Callable[[], object] = lambda: No
         with serving(logins.worker, jobs, concurrency=4):
             try:
                 eventually(has_started.is_set)
-                midway()
+                if midway:
+                    midway(may_go_on.set)
             finally:
                 may_go_on.set()
             kinds = [tour_plain, tour_retry, tour_workflow, tour_write]

@@ -39,7 +39,7 @@ ENGINE: Final = {
     "Schedule jobs": "set_schedule alter_schedule pause_schedule resume_schedule run_schedule drop_schedule next_time",
     "Cancel, replay and delete jobs": (
         "cancel_job stop_job stop_jobs replay_job replay_jobs run_job_now retry_jobs discard_job discard_jobs "
-        "count_affected_children purge_tenant"
+        "count_affected_children purge_tenant clear_jobs"
     ),
     "Find and inspect jobs": (
         "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch job_workflow job_wait"
@@ -60,7 +60,7 @@ ENGINE: Final = {
     "Used by the runner": (
         "job_schema_version job_schema_revision job_kind_settings rate_limits check_tenants get_payload "
         "release_claims release_lost_claims recover_runner recover_crash report_connections describe_handler "
-        "sync_holds get_django_task"
+        "sync_holds get_django_task restore_seed_rows"
     ),
     "Used by Celery applications": "enqueue_celery_task get_celery_revocations locate_celery_tasks inspect_celery",
     "Used by views and triggers": (

@@ -95,9 +95,7 @@ FAIL: Final = f"""
 RELEASE: Final = f"""
     select mdm.release_job(j.id, j.lease_no, make_interval(secs => j.seconds), j.message)::text {ENDED_JOB}"""
 WAIT: Final = f"select mdm.open_waits(cast(j.waits as jsonb))::text {ENDED_JOB}"
-CLEAR: Final = """
-    with signals as (delete from mdm.aa_job_signal)
-    select mdm._delete_jobs(array(select j.id from mdm.aa_job j), cast({} as text), null)::text"""
+CLEAR: Final = "select cast({} as text) from mdm.clear_jobs()"
 NOTHING: Final = "select cast({} as text)"
 
 READ_SETTING: Final = "select current_setting(cast({} as text))"

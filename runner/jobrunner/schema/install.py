@@ -18,6 +18,7 @@ import psycopg
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.queries import bookkeeping
+from jobrunner.db.queries.copies import losses
 from jobrunner.errors import SchemaError
 from jobrunner.schema.files import hashes_of, migration_files, phase_files, schema_revision
 from jobrunner.schema.objects import lost_relations, missing_objects
@@ -134,6 +135,9 @@ def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) 
 
 def require_schema(conn: Connection, modules: Sequence[str] = ()) -> None:
     """Raise SchemaError unless this package can work with the installed schema. `modules` are those of --handlers."""
+    copy = losses(conn)
+    if copy.obstacle:
+        raise SchemaError(f"{copy.obstacle}: {copy.remedy}")
     try:
         version = bookkeeping.job_schema_version(conn)
     except psycopg.errors.InsufficientPrivilege as error:

@@ -95,7 +95,7 @@ def clear(transaction: Any) -> Any:
         self.addCleanup(clear, connection)
     """
     expect_no_commit(transaction)
-    return query(transaction, CLEAR, "cleared by a test", lambda rows: None)
+    return query(transaction, CLEAR, "", lambda rows: None)
 
 
 @overload

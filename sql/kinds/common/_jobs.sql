@@ -1,18 +1,14 @@
 -- How the built-in kinds look up their jobs.
 
 -- Triggers and maintenance check this before they enqueue, so that the platform's own writes succeed while a kind is
--- disabled. The work that they ask for waits.
+-- disabled. The work that they ask for waits. If the seed has been lost, their enqueue restores it.
 create or replace function mdm._is_enabled(p_job_kind text)
 returns boolean
 language sql
 stable
 parallel safe
 as $$
-  select exists (
-    select
-    from mdm.aa_job_kind k
-    where k.job_kind = p_job_kind
-      and k.enabled);
+  select coalesce((select k.enabled from mdm.aa_job_kind k where k.job_kind = p_job_kind), mdm._is_seed_missing());
 $$;
 
 comment on function mdm._is_enabled(text) is 'Returns whether a kind is registered and enabled. Private.';

@@ -9,6 +9,7 @@
 -- [common]
 \ir ../common/_input.sql
 \ir ../common/_jobs.sql
+\ir ../common/_seed.sql
 
 -- [email]
 \ir ../email/_messages.sql

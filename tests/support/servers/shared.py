@@ -32,7 +32,6 @@ CLEAN = """
       {deletes}
       {seed}
       perform setval('mdm.aa_job_sweep_cancels', 0) where pg_sequence_last_value('mdm.aa_job_sweep_cancels') > 0;
-      insert into mdm.aa_principal (name, kind) values ('unknown', 'system');
       return query select t from unnest('{{{tables}}}'::regclass[]) t where pg_relation_size(t) > {bytes};
     end $$
 """

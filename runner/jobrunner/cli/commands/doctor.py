@@ -19,6 +19,7 @@ from jobrunner.db.call import first_line
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import connect_error, resolve_dsn
 from jobrunner.db.queries import bookkeeping, inspect
+from jobrunner.db.queries.copies import losses
 from jobrunner.db.queries.operator import job_health
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError
@@ -30,6 +31,7 @@ OK, SKIPPED, WARN, FAIL = "ok", "skipped", "warn", "fail"
 OLDEST_SERVER: Final = 150000
 SKEW_SECONDS: Final = 2.0
 LARGE_TABLE_BYTES: Final = 2**30
+READS_ALL: Final = "bound login with pg_read_all_data"  # an item of v_job_health
 # The autovacuum settings of aa_job. Without them, dead rows make claims slow.
 VACUUM: Final = {"autovacuum_vacuum_scale_factor": "0.01", "autovacuum_vacuum_cost_delay": "0"}
 
@@ -164,8 +166,12 @@ def roles(session: Session) -> Iterator[Finding]:
     login, known = session.run(inspect.login()), session.run(inspect.roles())
     missing = [name for name, exists, _ in known if not exists]
     has = [name for name, _, member in known if member]
+    copy = losses(session.connection())
     if not bookkeeping.uses_roles(session.connection()):
         yield Finding("roles", OK, "not used: installed with --no-roles")
+    elif copy.lacks_owners:
+        found = f"restored without its owners: {copy.owner} owns the queue, and logins bound to tenants get no jobs"
+        yield Finding("roles", WARN, found, f"unless this is a test database, {copy.remedy}")
     elif missing:
         yield Finding("roles", FAIL, f"missing: {', '.join(missing)}", schema.upgrade_advice(session.connection()))
     elif login.superuser:
@@ -181,13 +187,21 @@ def roles(session: Session) -> Iterator[Finding]:
 def grants(session: Session) -> Iterator[Finding]:
     """Check that the privileges are those that the package grants, and that nobody can act as its owner."""
     migrate = schema.upgrade_advice(session.connection())
-    wrong = [what for (what,) in session.run(inspect.wrong_grants(routine_names()))]
-    if wrong:
+    routines = routine_names()
+    wrong = [what for (what,) in session.run(inspect.wrong_grants(routines))]
+    if losses(session.connection()).lacks_privileges:
+        found = "restored without its privileges: whoever may use schema mdm may call every function"
+        yield Finding("grants", FAIL, found, f"{migrate}, which restores the privileges")
+    elif wrong:
         yield Finding("grants", FAIL, "; ".join(wrong), f"{migrate}, which restores the privileges")
     else:
         yield Finding("grants", OK, "as installed by this package")
-    for found, remedy in session.run(inspect.intruders()):
+    for found, remedy in session.run(inspect.intruders(routines)):
         yield Finding("owners", FAIL, found, remedy)
+    for (owner,) in session.run(inspect.bypassing_owner()):
+        found = f"tenants are not isolated, because {owner} owns the queue and bypasses row-level security"
+        remedy = "restore the dump as a login without SUPERUSER and BYPASSRLS"
+        yield Finding("owners", FAIL, found, migrate if bookkeeping.uses_roles(session.connection()) else remedy)
     free = [name for (name,) in session.run(inspect.free_indexers())]
     if free:
         remedy = f"{migrate} once as a login that may create event triggers, usually a superuser"
@@ -206,6 +220,9 @@ def upkeep(session: Session) -> Iterator[Finding]:
         elif subject == "(runners)":
             name, found = ("runners", f"{value} alive") if item == "live" else (item, value)
             yield Finding(name, WARN if warning else OK, found, warning)
+        elif subject == "(tenants)" and item == READS_ALL:
+            found = f"{value} is bound to tenants, but pg_read_all_data lets it read other tenants' audit rows"
+            yield Finding("tenant reads", WARN, found, "revoke pg_read_all_data from it, or from the role that has it")
         elif subject == "(tenants)":
             remedy = "bind the principal unknown too, so that renaming a login cannot lift its restriction"
             yield Finding("tenants", WARN, f"{item} {value}", remedy)

@@ -14,7 +14,7 @@ from jobrunner.cli.discovery import handlers_here
 from jobrunner.cli.run.signals import RELOADING
 from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.db.connect import Target
-from jobrunner.db.queries.process import job_kind_settings
+from jobrunner.db.queries.process import job_kind_settings, restore_seed_rows
 from jobrunner.db.queries.producer import kinds_with_due_jobs
 from jobrunner.db.session import Session
 from jobrunner.deploy.registration import register_at_start
@@ -37,11 +37,17 @@ def look_up_kinds(
     """
     session = Session(target, "start")
 
+    def registered() -> set[str]:
+        return {each.job_kind for each in session.run(job_kind_settings(kinds=list(handlers)))}
+
     def look() -> dict[str, Handler]:
         require_schema(session.connection(), modules)
         # Under --reload, a developer who undoes an edit wants the earlier declaration back.
         register_at_start(session, handlers, known=known, mode="deploy" if RELOADING in os.environ else "start")
-        here = {each.job_kind for each in session.run(job_kind_settings(kinds=list(handlers)))}
+        here = registered()
+        if here != set(handlers):
+            session.run(restore_seed_rows())
+            here = registered()
         return dict(handlers) if named else handlers_here(handlers, here)
 
     try:

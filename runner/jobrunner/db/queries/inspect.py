@@ -46,21 +46,25 @@ def roles() -> Call[Rows]:
 
 
 def wrong_grants(routines: list[str]) -> Call[Rows]:
-    """Return what is wrong with the grants: `routines` that everybody may call, roles without their functions."""
+    """Return what is wrong with the grants: `routines` that everybody may call, roles without their functions.
+
+    An application may overload one of our names. So a name is reported only if all of its functions are public.
+    """
     return Call(
         """select 'everybody may call ' || p.proname
            from pg_catalog.pg_proc p
-           cross join lateral pg_catalog.aclexplode(coalesce(p.proacl, pg_catalog.acldefault('f', p.proowner))) a
            where p.pronamespace = to_regnamespace('mdm')
              and p.proname = any (%(routines)s)
-             and a.grantee = 0
              and p.proname <> 'job_schema_version'
+           group by p.proname
+           having bool_and(pg_catalog.has_function_privilege('public', p.oid, 'execute'))
            union all
            select w.role || ' may not call ' || w.name
            from (values ('mdm_producer', 'enqueue_job'), ('mdm_worker', 'claim_job'), ('mdm_worker', 'finish_job'),
              ('mdm_admin', 'replay_job'), ('mdm_admin', 'discard_job'), ('mdm_monitor', 'job_metrics')) w (role, name)
            join pg_catalog.pg_proc p on p.proname = w.name and p.pronamespace = to_regnamespace('mdm')
            where to_regrole(w.role) is not null and to_regproc('mdm._no_roles') is null
+             and p.proowner = to_regrole('mdm_owner')
              and not pg_catalog.has_function_privilege(to_regrole(w.role), p.oid, 'execute')
            union all
            select 'tenants are not isolated'
@@ -81,22 +85,42 @@ def wrong_grants(routines: list[str]) -> Call[Rows]:
     )
 
 
-def intruders() -> Call[Rows]:
+def intruders(routines: list[str]) -> Call[Rows]:
     """Return what lets a login act as an owner of the schema, although its role does not say so, and the remedy."""
     return Call(
         """select 'mdm_indexer is a member of mdm_platform', 'revoke mdm_platform from mdm_indexer'
            from pg_catalog.pg_auth_members m
            where m.roleid = to_regrole('mdm_platform')
              and m.member = to_regrole('mdm_indexer')
+             and to_regproc('mdm._no_roles') is null
            union
-           select format('%s belongs to %s and can be taken for a function of the package', p.oid::regprocedure,
+           select format('%%s belongs to %%s and can be taken for a function of the package', p.oid::regprocedure,
              p.proowner::regrole), 'drop it'
            from pg_catalog.pg_proc p
            join pg_catalog.pg_proc o on o.proname = p.proname and o.pronamespace = p.pronamespace
            where p.pronamespace = to_regnamespace('mdm')
              and p.proowner <> to_regrole('mdm_owner')
              and o.proowner = to_regrole('mdm_owner')
+             and o.proname = any (%(routines)s)
            order by 1""",
+        list,
+        {"routines": routines},
+    )
+
+
+def bypassing_owner() -> Call[Rows]:
+    """Return the owner of the queue if logins are bound to tenants, but row-level security does not apply to it.
+
+    Few logins may read the bindings, so the table's size stands for them.
+    """
+    return Call(
+        """select r.rolname::text
+           from pg_catalog.pg_class c
+           join pg_catalog.pg_roles r on r.oid = c.relowner
+           where c.oid = to_regclass('mdm.aa_job')
+             and (r.rolsuper or r.rolbypassrls)
+             and c.relforcerowsecurity
+             and pg_catalog.pg_relation_size('mdm.aa_principal_tenant') > 0""",
         list,
     )
 
@@ -169,7 +193,7 @@ def cron() -> Call[Rows]:
              where r.jobid = j.jobid
              order by r.runid desc
              limit 1) d on true
-           where j.jobname like 'mdm\\_%'""",
+           where j.jobname in ('mdm_recover', 'mdm_schedules', 'mdm_cleanup', 'mdm_cleanup_jobs', 'mdm_trim_cron')""",
         list,
     )
 

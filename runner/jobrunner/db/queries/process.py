@@ -38,6 +38,11 @@ class RateLimit(NamedTuple):
     problem: str | None
 
 
+def restore_seed_rows() -> Call[bool]:
+    """Restore the built-in kinds in a database that has lost its rows. Returns whether it had."""
+    return Call("select mdm.restore_seed_rows()", lambda rows: bool(rows[0][0]))
+
+
 def make_id() -> str:
     """Make the id of this process, which its jobs carry: <host>/<pid>/<uuid>."""
     return f"{socket.gethostname()}/{os.getpid()}/{uuid.uuid4()}"

@@ -13,6 +13,7 @@ from psycopg.conninfo import make_conninfo
 from devkit.devserver import Server
 from factories.jobs import Connection, make_tenant
 from incli import run
+from installed import bind_to_tenant
 from jobrunner import schema
 from jobrunner.cli.commands.doctor import clock_skew, connection_path, server_version
 from jobrunner.db.queries.inspect import Login
@@ -315,3 +316,33 @@ def test_clock_skew_check_grades_each_offset(ahead_seconds: float, state: str, s
 
 def test_doctor_is_not_fooled_by_a_slow_answer() -> None:
     assert clock_skew(NOW + timedelta(seconds=5), NOW, NOW + timedelta(seconds=10)).state == "ok"
+
+
+def test_doctor_ignores_an_application_s_overloads_and_hooks(fresh_dsn, connect):
+    connect(dsn=fresh_dsn).execute(
+        """create function mdm.my_hook(bigint[]) returns int language sql return 1;
+           alter function mdm.my_hook owner to mdm_owner;
+           create function mdm.my_hook(text) returns int language sql return 1"""
+    )
+    assert "owners" not in examined(fresh_dsn)[1]
+    connect(dsn=fresh_dsn).execute("create function mdm.backoff(text) returns int language sql return 1")
+    assert examined(fresh_dsn)[1]["grants"]["state"] == "ok"
+
+
+def test_doctor_ignores_an_application_s_pg_cron_entry(cron: Connection, cron_dsn: str) -> None:
+    cron.execute("select cron.alter_job(cron.schedule('mdm_report', '0 0 30 2 *', 'select 1'), active => false)")
+    assert found_of_cron(cron_dsn)["state"] == "ok"
+
+
+def test_doctor_warns_of_a_bound_login_that_may_read_all_data(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute("create role test_analyst login in role pg_read_all_data")
+    try:
+        bind_to_tenant(conn, "test_mdm_worker", make_tenant(conn, "one"))
+        assert "tenant reads" not in examined(fresh_dsn)[1]
+        bind_to_tenant(conn, "test_analyst", make_tenant(conn, "two"))
+        found = examined(make_conninfo(fresh_dsn, user="test_mdm_monitor"))[1]["tenant reads"]
+    finally:
+        conn.execute("drop role test_analyst")
+    assert found["state"] == "warn"
+    assert found["found"].startswith("test_analyst is bound to tenants, but pg_read_all_data")

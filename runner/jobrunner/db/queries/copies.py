@@ -1,0 +1,51 @@
+"""What a restored dump has lost. It reads only catalogs, so it needs no privilege on schema mdm."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+import psycopg
+
+LOSSES: Final = """
+    select pg_get_userbyid(t.relowner)::text,
+      pg_get_userbyid(t.relowner) <> 'mdm_owner' and not exists (
+        select from pg_catalog.pg_proc p where p.pronamespace = n.oid and p.proname = '_no_roles'),
+      exists (
+        select from pg_catalog.pg_proc p
+        where p.pronamespace = n.oid and p.proname = 'claim_job' and p.proowner = t.relowner and p.proacl is null),
+      has_schema_privilege(t.relowner, n.oid, 'usage') and has_table_privilege(t.relowner, v.oid, 'select'),
+      has_schema_privilege(n.oid, 'usage'),
+      exists (select from pg_catalog.pg_class k where k.relnamespace = n.oid and k.relname = 'v_reindex_progress')
+    from pg_catalog.pg_namespace n
+    join pg_catalog.pg_class t on t.relnamespace = n.oid and t.relname = 'aa_job'
+    join pg_catalog.pg_class v on v.relnamespace = n.oid and v.relname = '_all_jobs'
+    where n.nspname = 'mdm'"""
+
+
+class Losses(NamedTuple):
+    """How an installation differs from one that `migrate` has made. The defaults are those of an intact one."""
+
+    owner: str = "mdm_owner"
+    lacks_owners: bool = False  # it has roles, but they own nothing
+    lacks_privileges: bool = False
+    owner_has_access: bool = True
+    login_has_access: bool = True
+    has_kinds: bool = False
+
+    @property
+    def remedy(self) -> str:
+        return "run `jobrunner migrate`" if self.has_kinds else "run `jobrunner migrate --engine`"
+
+    @property
+    def obstacle(self) -> str | None:
+        """Why this login cannot run jobs here, if the restore is the cause."""
+        if not self.lacks_privileges or (self.owner_has_access and self.login_has_access):
+            return None
+        if self.owner_has_access:
+            return f"this database was restored without its privileges, so only {self.owner} can use the queue"
+        return f"this database was restored without its privileges, so {self.owner} cannot reach the jobs"
+
+
+def losses(conn: psycopg.Connection[Any]) -> Losses:
+    """Return what the installation has lost."""
+    return Losses(*conn.execute(LOSSES).fetchone() or ())

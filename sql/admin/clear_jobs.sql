@@ -1,0 +1,20 @@
+-- Empties the queue between tests. It is granted to no role and runs with its caller's privileges, so that only the
+-- installer can use it, even in a copy without privileges. Writes aa_job_signal, and what _delete_jobs writes.
+create or replace function mdm.clear_jobs()
+returns bigint
+language plpgsql
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  c_job_ids constant bigint[] := array(select j.id from mdm.aa_job j order by j.id for update);
+begin
+  perform mdm._delete_jobs(c_job_ids, 'cleared by a test', null);
+  delete from mdm.aa_job_signal s where true;  -- some hosts refuse a DELETE without WHERE
+  return cardinality(c_job_ids);
+end
+$$;
+
+comment on function mdm.clear_jobs() is
+  'Deletes every job and signal, for tests that commit, and returns the number of jobs. Kinds and schedules stay. '
+  'Only the login that installed or loaded the schema may call it. Jobs that are not done are audited as '
+  'job_discard.';

@@ -1,0 +1,100 @@
+-- The seed: the rows that an installation starts with. TRUNCATE and a dump without data lose them, so the first call
+-- that needs one inserts them again. Writes aa_job_kind, aa_job_retention and aa_principal.
+
+-- Existing rows keep the operators' settings; only the kind's function is updated.
+create or replace procedure mdm._seed_engine()
+language plpgsql
+as $$
+begin
+  insert into mdm.aa_job_kind as k (
+    job_kind, description, base_delay, max_delay, max_attempts, priority, stale_ttl, retention_done, audit_level,
+    step_function)
+  values
+    ('cleanup_jobs', 'Run recovery, retention and cleanup functions', '30 s', '5 min', 3, 10, '10 min', '24 h',
+      'exceptions', 'mdm._cleanup_job_step')
+  on conflict (job_kind) do update
+  set step_function = excluded.step_function
+  where k.step_function is distinct from excluded.step_function;
+
+  insert into mdm.aa_job_retention (table_name, purge_function)
+  values ('aa_audit_log', '_purge_audit_log')
+  on conflict (table_name) do nothing;
+
+  -- A platform's own table is the platform's to fill. Without this row, audit rows have no actor.
+  if not exists (select from mdm.aa_principal p where p.name = 'unknown')
+    and mdm._is_stand_in('aa_principal')
+    and has_table_privilege('mdm.aa_principal', 'insert')
+  then
+    insert into mdm.aa_principal (name, kind) values ('unknown', 'system') on conflict do nothing;
+  end if;
+end
+$$;
+
+comment on procedure mdm._seed_engine() is
+  'Inserts the kind cleanup_jobs, the audit log''s retention setting and the principal "unknown", if missing. Private.';
+
+-- Test tools often spare the table of kinds, so two tables are checked.
+create or replace function mdm._is_seed_missing()
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return not exists (select from mdm.aa_job_kind k where k.job_kind = 'cleanup_jobs')
+    or not exists (select from mdm.aa_job_retention);
+end
+$$;
+
+comment on function mdm._is_seed_missing() is 'Returns whether the database has lost its seed. Private.';
+
+-- An insert would wait for another transaction that is inserting the same rows. So only the holder of a table lock
+-- inserts, and a caller that can do without the rows does not wait for that lock.
+create or replace function mdm._restore_seed(p_may_wait boolean)
+returns boolean
+language plpgsql
+as $$
+declare
+  v_hook regproc;
+begin
+  if not mdm._is_seed_missing() then
+    return false;
+  elsif p_may_wait then
+    lock table mdm.aa_job_retention in share update exclusive mode;
+  else
+    begin
+      lock table mdm.aa_job_retention in share update exclusive mode nowait;
+    exception
+      when lock_not_available then
+        return false;
+    end;
+  end if;
+  call mdm._seed_engine();
+  select p.oid
+  into v_hook
+  from pg_catalog.pg_proc p
+  where p.oid = to_regprocedure('mdm._seed_kinds()')
+    and p.proowner = mdm._owner();
+  if found then
+    execute format('call %s()', v_hook);
+  end if;
+  return true;
+end
+$$;
+
+comment on function mdm._restore_seed(boolean) is
+  'Inserts a lost seed, with that of the built-in kinds if they are installed. Returns whether it did. Private.';
+
+-- Another transaction may have restored the seed since the caller looked, so the result comes from a new look.
+create or replace function mdm._restore_kind(p_job_kind text)
+returns boolean
+language plpgsql
+as $$
+begin
+  perform mdm._restore_seed(p_may_wait => true);
+  return exists (select from mdm.aa_job_kind k where k.job_kind = p_job_kind);
+end
+$$;
+
+comment on function mdm._restore_kind(text) is
+  'Restores a lost seed for an enqueue that has not found its kind. Returns whether the kind exists now. Private.';
