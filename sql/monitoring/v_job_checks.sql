@@ -95,7 +95,7 @@ item (place, subject, item, value, warning) as (
       join mdm.aa_principal_tenant pt on pt.principal_id = p.id
       where p.name = 'unknown')
   union all
-  -- The audit log and other tables of the platform have no tenant policy.
+  -- Only jobs and schedules have a tenant policy.
   select 7, '(tenants)', 'bound login with pg_read_all_data', r.rolname::text, null
   from pg_catalog.pg_roles r
   where exists (select from mdm.aa_principal_tenant)

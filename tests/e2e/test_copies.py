@@ -9,12 +9,13 @@ from psycopg.conninfo import make_conninfo
 
 from copies import copy_database, empty_tables
 from docpages import blocks
-from factories.jobs import claim, enqueue, make_kind, make_tenant, status, value
+from factories.jobs import call, claim, enqueue, make_kind, make_tenant, status, value
 from factories.outbox import make_events
 from installed import bind_to_tenant, hand_to_plain_owner
 from jobrunner import schema
 from runnerkit import eventually, jobrunner, run
 from servers.cluster import ROOT, database
+from tour import take_tour
 
 
 def findings(dsn):
@@ -46,6 +47,24 @@ def test_first_job_of_the_readme_runs_in_a_copy(pg_server, engine_dsn, empty_dsn
     code, _, log = run(dsn, "--handlers", "shop_jobs", "--drain", PYTHONPATH=str(tmp_path))
     assert code == 0, log
     assert value(conn, "select order_id from parcel") == 7
+
+
+def test_dump_without_owners_loads_on_a_server_without_our_roles(pg_server, fresh_dsn, engine_dsn, own_server):
+    dsn = hand_to_plain_owner(own_server.dsn(), "Developer")
+    copy_database(pg_server.server, engine_dsn, dsn, "-s -O -x")
+    take_tour(dsn)
+    with psycopg.connect(own_server.dsn(), autocommit=True) as conn:
+        conn.execute("create database with_kinds")
+    copy_database(pg_server.server, fresh_dsn, own_server.dsn("with_kinds"), "-O -x")
+
+
+def test_first_binding_in_a_copy_without_owners_isolates(pg_server, engine_dsn, empty_dsn, connect):
+    dsn = hand_to_plain_owner(empty_dsn, "Developer")
+    copy_database(pg_server.server, engine_dsn, dsn, "-s -O -x")
+    conn = connect(dsn=dsn)
+    job_id = enqueue(conn, make_kind(conn, "sync"))
+    bind_to_tenant(conn, "Developer", make_tenant(conn))
+    assert call(conn, "get_job", job_id=job_id) == []
 
 
 def test_runner_serves_the_built_in_kinds_of_an_emptied_database(fresh_dsn, connect):

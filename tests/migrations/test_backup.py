@@ -144,3 +144,38 @@ def test_without_the_constraint_row_security_is_always_forced(fresh_dsn, connect
     assert (code, "tenants are not isolated" in output) == (1, True)
     schema.migrate(fresh_dsn)
     assert value(conn, UNFORCED) == 0
+
+
+EXEMPT = "select roles::text from pg_policies where policyname = 'aa_job_all'"
+
+
+def test_binding_under_an_old_snapshot_restricts_the_policy_that_migrate_has_opened(fresh_dsn, connect):
+    conn, late = connect(dsn=fresh_dsn), connect(dsn=fresh_dsn)
+    job_id, tenant = enqueue(conn), make_tenant(conn)
+    conn.execute("select mdm.force_row_security()")
+    late.execute("begin isolation level repeatable read")
+    assert value(late, EXEMPT) == "{mdm_platform}"
+    with conn.transaction():  # as migrate does; that would wait for the open transaction
+        conn.execute("alter table mdm.aa_job no force row level security")
+        conn.execute("alter policy aa_job_all on mdm.aa_job to public")
+    bind_to_tenant(late, WORKER, tenant)
+    late.execute("commit")
+    assert not sees(connect(dsn=fresh_dsn, user=WORKER), job_id)
+
+
+def test_policy_that_exempts_everybody_lasts_only_while_nobody_is_bound(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    assert value(conn, EXEMPT) == "{public}"
+    conn.execute("alter table mdm.aa_job force row level security")
+    bind_to_tenant(conn, WORKER, make_tenant(conn))
+    assert value(conn, EXEMPT) == "{mdm_platform}"
+
+    conn.execute("alter policy aa_job_all on mdm.aa_job to public")
+    code, output, _ = run(fresh_dsn, "doctor")
+    assert (code, "tenants are not isolated" in output) == (1, True)
+    schema.migrate(fresh_dsn)
+    assert value(conn, EXEMPT) == "{mdm_platform}"
+
+    conn.execute("delete from mdm.aa_principal_tenant")
+    schema.migrate(fresh_dsn)
+    assert value(conn, EXEMPT) == "{public}"

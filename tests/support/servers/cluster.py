@@ -163,8 +163,7 @@ def database(pg_server: PgServer, template: str | None = None) -> Iterator[str]:
 
 def force_row_security(conn: psycopg.Connection[Any]) -> None:
     """Put a database in the state that binding its first login to a tenant leaves."""
-    for (table,) in conn.execute("select mdm._tenant_tables()").fetchall():
-        conn.execute(f"alter table {table} force row level security".encode())
+    conn.execute("select mdm.force_row_security()")
 
 
 def make_logins(conn: psycopg.Connection[Any]) -> None:

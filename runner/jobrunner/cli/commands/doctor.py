@@ -221,8 +221,8 @@ def upkeep(session: Session) -> Iterator[Finding]:
             name, found = ("runners", f"{value} alive") if item == "live" else (item, value)
             yield Finding(name, WARN if warning else OK, found, warning)
         elif subject == "(tenants)" and item == READS_ALL:
-            found = f"{value} is bound to tenants, but pg_read_all_data lets it read other tenants' audit rows"
-            yield Finding("tenant reads", WARN, found, "revoke pg_read_all_data from it, or from the role that has it")
+            found = f"{value} is bound to tenants, but pg_read_all_data lets it read every tenant's results and secrets"
+            yield Finding("tenant reads", WARN, found, "revoke pg_read_all_data, and grant mdm_monitor instead")
         elif subject == "(tenants)":
             remedy = "bind the principal unknown too, so that renaming a login cannot lift its restriction"
             yield Finding("tenants", WARN, f"{item} {value}", remedy)

@@ -70,6 +70,14 @@ def wrong_grants(routines: list[str]) -> Call[Rows]:
            select 'tenants are not isolated'
            from pg_catalog.pg_class c
            where c.oid = to_regclass('mdm.aa_job')
+             and c.relforcerowsecurity
+             and exists (
+               select from pg_catalog.pg_policy p
+               where p.polrelid = c.oid and p.polname = 'aa_job_all' and 0 = any (p.polroles))
+           union all
+           select 'tenants are not isolated'
+           from pg_catalog.pg_class c
+           where c.oid = to_regclass('mdm.aa_job')
              and not c.relforcerowsecurity
              and not exists (
                select from pg_catalog.pg_constraint k
