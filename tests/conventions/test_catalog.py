@@ -113,6 +113,8 @@ RULES: dict[str, LiteralString] = {
             -- These get jobs, or a tenant, that the caller may see.
             '_lock_round_robin', '_try_lock_kind_slots', '_limits_to_run_under',
             '_key_jobs_by_time', '_key_jobs_by_id', '_next_of_key', '_has_unfinished_members',
+            -- This only looks up the view's owner.
+            'force_row_security',
             -- Floors serve all tenants, and no caller reads them.
             '_is_survey_due', '_survey', '_busy_lines', '_first_times', '_measure_tenant', '_jobs_below_floors')
         union all

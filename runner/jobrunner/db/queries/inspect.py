@@ -102,8 +102,8 @@ def intruders(routines: list[str]) -> Call[Rows]:
              and m.member = to_regrole('mdm_indexer')
              and to_regproc('mdm._no_roles') is null
            union
-           select format('%%s belongs to %%s and can be taken for a function of the package', p.oid::regprocedure,
-             p.proowner::regrole), 'drop it'
+           select concat(p.oid::regprocedure, ' belongs to ', p.proowner::regrole,
+             ' and can be taken for a function of the package'), 'drop it'
            from pg_catalog.pg_proc p
            join pg_catalog.pg_proc o on o.proname = p.proname and o.pronamespace = p.pronamespace
            where p.pronamespace = to_regnamespace('mdm')
