@@ -96,7 +96,7 @@ item (place, subject, item, value, warning) as (
       where p.name = 'unknown')
   union all
   -- Only jobs and schedules have a tenant policy.
-  select 7, '(tenants)', 'bound login with pg_read_all_data', r.rolname::text, null
+  select 7, '(tenants)', 'bound login with pg_read_all_data', r.oid::regrole::text, null
   from pg_catalog.pg_roles r
   where exists (select from mdm.aa_principal_tenant)
     and r.rolcanlogin
