@@ -289,5 +289,5 @@ def test_foreign_objects_are_refused_and_the_copy_stays_as_it_was(pg_server, eng
 @pytest.mark.any_version
 def test_jobs_keep_running_while_their_copy_is_adopted(engine, copy_of):
     dsn = copy_of(engine, "-s -O -x")
-    take_tour(dsn, midway=lambda: schema.migrate(dsn, engine_only=True))
+    take_tour(dsn, midway=lambda resume: schema.migrate(dsn, engine_only=True))
     assert schema.check(dsn).current
