@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Protocol, Type
 from uuid import UUID
 
 from jobrunner.durations import parse_duration
-from jobrunner.execution.bulk import MAX_SIZE, Bulk, BulkCall
+from jobrunner.execution.bulk import MAX_SIZE, BulkCall
 from jobrunner.execution.outcome import await_result
-from jobrunner.job import Context, Handler, Job
+from jobrunner.job import Bulk, Context, Handler, Job
 from jobrunner.kind import Kind
 from jobrunner.middleware import Errors, permanent_unless_retried, surround
 from jobrunner.payload.parameters import Parameters, signature_of

@@ -1,10 +1,11 @@
-"""The `job` argument of a handler."""
+"""What a handler is to the package: its `job` argument, its type and its traits."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import ContextVar
+from dataclasses import dataclass, fields
 from datetime import UTC, datetime
 from functools import lru_cache
 from inspect import isfunction
@@ -16,7 +17,19 @@ from jobrunner.context import Chunk, Context
 from jobrunner.errors import PermanentError
 from jobrunner.requirements import Need, needs
 
-__all__ = ["Chunk", "ClaimedRow", "Context", "Handler", "Job", "Need", "needs"]
+__all__ = [
+    "Bulk",
+    "Chunk",
+    "ClaimedRow",
+    "Context",
+    "Handler",
+    "Job",
+    "Need",
+    "Traits",
+    "needs",
+    "set_traits",
+    "traits_of",
+]
 
 # The step that has, for each wait's name, the number of statements which have committed with it.
 COMMITTED_WRITES: Final = "jobrunner.committed_writes"
@@ -160,6 +173,55 @@ def job_builder(handler: Handler) -> Callable[[ClaimedRow], Job]:
     if isfunction(handler) and handler in PAYLOAD_HANDLERS:  # other callables may not be hashable
         return cast("Callable[[ClaimedRow], Job]", JobPayload.from_row)
     return Job.from_row
+
+
+@dataclass(frozen=True, slots=True)
+class Bulk:
+    """How the jobs of a kind are gathered into calls."""
+
+    size: int
+    wait_seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Traits:
+    """All that the package knows of a handler, beyond how to call it. A plain function has the defaults.
+
+    Read them with `traits_of`, and write them with `set_traits`. Each is stored as an attribute of the same name, so
+    `functools.wraps` carries it over to a wrapper. Fields are typed `Any` if their class is in a higher layer.
+    """
+
+    kind_settings: Mapping[str, Any] | None = None  # None: the kind is not registered from the code
+    kind_schedule: Mapping[str, Any] | None = None
+    kind_queue: str | None = None  # the label that --queues selects
+    kind_bulk: Bulk | None = None
+    kind_lifespans: Sequence[Any] = ()  # each a `lifespan.Lifespan`
+    needs: Need | None = None
+    cleanup_seconds: float | None = None  # how long it may take to stop after a cancellation
+
+    # Only the Celery integration sets these.
+    lifecycle: Any = None  # a `cli.run.lifecycle.Lifecycle`, which is told when the command starts and stops
+    owns_process: Callable[[Any], None] | None = None  # see `cli.run.main_thread`; it gets the `RunnerConfig`
+    is_optional: bool = False  # a runner leaves the kind out if the database lacks it
+    # Gets the handler and the names in --queues that no handler has, and returns handlers for those queues.
+    serve_queues: Callable[[Handler, Collection[str]], dict[str, Handler]] | None = None
+    clash_remedy: str | None = None  # the advice if its module defines the kind twice
+
+
+_TRAIT_DEFAULTS: Final = {each.name: each.default for each in fields(Traits)}
+
+
+def traits_of(handler: object) -> Traits:
+    """Return the traits of a handler or a `Kind`."""
+    found: dict[str, Any] = {name: getattr(handler, name, default) for name, default in _TRAIT_DEFAULTS.items()}
+    return Traits(**found)
+
+
+def set_traits(handler: object, traits: Traits) -> None:
+    """Give a handler those of the traits that differ from their defaults. It keeps its others."""
+    for name, default in _TRAIT_DEFAULTS.items():
+        if getattr(traits, name) != default:
+            vars(handler)[name] = getattr(traits, name)
 
 
 def _instant(epoch_seconds: float) -> datetime:

@@ -13,6 +13,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from typing import Any, Final
 
 from jobrunner.errors import JobrunnerError
+from jobrunner.job import traits_of
 
 USAGE: Final = "@jobs.lifespan takes a function without parameters that yields once, where the jobs are to run"
 
@@ -157,7 +158,7 @@ class _HookTask:
 
 def lifespans_of(handlers: Iterable[object]) -> list[Lifespan]:
     """Return the hooks of the `Jobs` objects that these handlers belong to, each once."""
-    return list(dict.fromkeys(hook for handler in handlers for hook in getattr(handler, "kind_lifespans", ())))
+    return list(dict.fromkeys(hook for handler in handlers for hook in traits_of(handler).kind_lifespans))
 
 
 def open_on(lifespan: Lifespan, get_loop: GetLoop) -> Callable[[float], None]:

@@ -7,7 +7,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from jobrunner.errors import UsageError
-from jobrunner.job import Handler
+from jobrunner.job import Handler, traits_of
 
 DEFAULT_QUEUE: Final = "default"
 
@@ -32,12 +32,16 @@ def choose(
 
 def _for_undeclared(handlers: Mapping[str, Handler], queues: set[str]) -> dict[str, Handler]:
     """Ask the handlers that have `serve_queues` to serve the queues that no handler is in."""
-    missing = sorted(queues - {getattr(handler, "kind_queue", DEFAULT_QUEUE) for handler in handlers.values()})
+    missing = sorted(queues - set(map(_queue_of, handlers.values())))
     found: dict[str, Handler] = {}
     for handler in handlers.values() if missing else ():
-        if serve := getattr(handler, "serve_queues", None):
+        if serve := traits_of(handler).serve_queues:
             found |= serve(handler, missing)
     return found
+
+
+def _queue_of(handler: Handler) -> str:
+    return traits_of(handler).kind_queue or DEFAULT_QUEUE
 
 
 def _matching(handlers: Mapping[str, Handler], patterns: Iterable[str]) -> list[str]:
@@ -52,7 +56,7 @@ def _matching(handlers: Mapping[str, Handler], patterns: Iterable[str]) -> list[
 
 def _in_queues(handlers: Mapping[str, Handler], queues: Iterable[str]) -> list[str]:
     wanted = set(queues)
-    queue_of = {kind: getattr(handler, "kind_queue", DEFAULT_QUEUE) for kind, handler in handlers.items()}
+    queue_of = {kind: _queue_of(handler) for kind, handler in handlers.items()}
     known = set(queue_of.values())
     if missing := wanted - known:
         raise UsageError(f"no handler in queue {', '.join(sorted(missing))}: the queues are {', '.join(sorted(known))}")

@@ -24,7 +24,7 @@ from jobrunner.celery.running import Executor
 from jobrunner.deploy.api import dsn_of
 from jobrunner.errors import UsageError
 from jobrunner.execution.outcome import outcome_of
-from jobrunner.job import Context, Handler, Job
+from jobrunner.job import Context, Handler, Job, Traits, set_traits
 from jobrunner.kind import Kind, Schedule
 from jobrunner.selection import choose
 from jobrunner.worker.config import RunnerConfig
@@ -189,7 +189,7 @@ class CeleryJobs(Jobs):
         for name, prefix, settings in self._routing.kinds(entry.options.get("queue") for entry in entries):
             kind = self._add(name, self._executor.run, settings)
             if settings["queue"] == OTHER_QUEUES:
-                vars(kind)["serve_queues"] = partial(serve_queues, name, prefix)
+                set_traits(kind, Traits(serve_queues=partial(serve_queues, name, prefix)))
         for entry in entries:
             send = partial(beat.send, app, self._connections, entry)
             self._add(entry.kind, send, self._settings_of(entry), entry.schedule)
@@ -209,9 +209,10 @@ class CeleryJobs(Jobs):
 
         if name in self._kinds.keys() - self._celery_kinds:
             raise UsageError(f"{name} is both a Celery task and a native handler: give the handler another name")
-        vars(celery_task).update(
+        traits = Traits(
             owns_process=self._prepare_process, lifecycle=self._process, clash_remedy=leftovers.SECOND_APPLICATION
         )
+        set_traits(celery_task, traits)
         try:
             kind = CeleryKind(name, celery_task, schedule=schedule, **self._kind_options(name, settings))
         except (TypeError, ValueError) as error:

@@ -20,7 +20,7 @@ from jobrunner.celery.connections import Connections
 from jobrunner.celery.routing import OTHER_QUEUES
 from jobrunner.celery.task_logs import name_task_lines
 from jobrunner.db.connect import Target
-from jobrunner.job import Handler
+from jobrunner.job import Handler, traits_of
 from jobrunner.logs import event, fields_in_messages, logger
 from jobrunner.selection import DEFAULT_QUEUE
 from jobrunner.worker.config import RunnerConfig
@@ -133,7 +133,7 @@ class Process:
 
     def _compare_queues(self, handlers: Mapping[str, Handler], given: Sequence[str]) -> None:
         """Name the queues in which this runner differs from `celery worker` with the same option."""
-        of_tasks = {_queue_of(each) for each in handlers.values() if getattr(each, "lifecycle", None) is self}
+        of_tasks = {_queue_of(each) for each in handlers.values() if traits_of(each).lifecycle is self}
         served = set(given) or of_tasks
         expected = self._celerys_queues
         if extra := served - expected:
@@ -148,7 +148,7 @@ class Process:
 
 
 def _queue_of(handler: Handler) -> str:
-    return getattr(handler, "kind_queue", None) or DEFAULT_QUEUE
+    return traits_of(handler).kind_queue or DEFAULT_QUEUE
 
 
 def _join(queues: Iterable[str]) -> str:

@@ -22,7 +22,7 @@ from jobrunner.app import QUEUE_NAME
 from jobrunner.celery import internals
 from jobrunner.celery.messages import MESSAGE_KEY, is_built_in
 from jobrunner.errors import Snooze, UsageError
-from jobrunner.job import Context, Handler, Job
+from jobrunner.job import Context, Handler, Job, Traits, set_traits, traits_of
 from jobrunner.logs import event
 
 KIND_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.:-]{0,199}")
@@ -160,9 +160,9 @@ def serve_queues(kind: str, prefix: str, handler: Handler, queues: Collection[st
     found: dict[str, Handler] = {kind: filtered}
     for queue in queues:
         own = functools.wraps(handler)(functools.partial(handler))
-        vars(own).update(kind_queue=queue, is_optional=True)
+        set_traits(own, Traits(kind_queue=queue, is_optional=True))
         if prefix == "celery":
-            vars(own)["kind_settings"] = {**vars(handler)["kind_settings"], **_description(queue)}
+            set_traits(own, Traits(kind_settings={**(traits_of(handler).kind_settings or {}), **_description(queue)}))
             event(
                 logging.WARNING,
                 "celery_queue_undeclared",

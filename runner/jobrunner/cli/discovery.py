@@ -19,7 +19,7 @@ from jobrunner.deploy import django_setup
 from jobrunner.errors import UsageError
 from jobrunner.execution.outcome import outcome_of
 from jobrunner.integrations.executable import program
-from jobrunner.job import Handler
+from jobrunner.job import Handler, traits_of
 from jobrunner.kinds import HANDLERS
 
 GROUP: Final = "jobrunner.handlers"
@@ -136,5 +136,5 @@ def handlers_here(handlers: Mapping[str, Handler], registered: Container[str]) -
     return {
         kind: each
         for kind, each in handlers.items()
-        if kind in registered or not (each is HANDLERS.get(kind) or getattr(each, "is_optional", False))
+        if kind in registered or not (each is HANDLERS.get(kind) or traits_of(each).is_optional)
     }

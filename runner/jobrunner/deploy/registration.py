@@ -20,6 +20,7 @@ from jobrunner.db.queries.registration import (
 )
 from jobrunner.db.session import Session
 from jobrunner.errors import NOT_ALLOWED
+from jobrunner.job import traits_of
 from jobrunner.launcher import reworded
 from jobrunner.logs import event
 
@@ -88,16 +89,16 @@ def register_at_start(
 def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> list[Registered]:
     found = []
     for kind, handler in handlers.items():
-        settings = getattr(handler, "kind_settings", None)
+        traits = traits_of(handler)
+        settings = traits.kind_settings
         if settings is None:
             continue
-        schedule = getattr(handler, "kind_schedule", None)
+        schedule = traits.kind_schedule
         declared = {"job_kind": kind, **settings, **(schedule or {})}
         rows = session.run(declare_job_kind(job_kind=kind, settings=settings, schedule=schedule, mode=mode))
         if all(outcome != "superseded" for outcome, _, _ in rows):
-            bulk_size = getattr(getattr(handler, "kind_bulk", None), "size", None)
-            queue = getattr(handler, "kind_queue", None)
-            session.run(describe_handler(job_kind=kind, queue=queue, bulk_size=bulk_size))
+            bulk_size = traits.kind_bulk.size if traits.kind_bulk else None
+            session.run(describe_handler(job_kind=kind, queue=traits.kind_queue, bulk_size=bulk_size))
         messages = [
             MESSAGES.get(outcome, str(outcome)).format(setting=setting, value=value, declared=declared.get(setting))
             for outcome, setting, value in rows

@@ -22,7 +22,7 @@ from jobrunner.django.project import jobs
 from jobrunner.django.task_api import installed_apis
 from jobrunner.errors import UsageError
 from jobrunner.execution.outcome import outcome_of
-from jobrunner.job import Handler
+from jobrunner.job import Handler, traits_of
 from jobrunner.kind import Kind
 from jobrunner.logs import event, fields_in_messages
 
@@ -52,7 +52,7 @@ def discover(on_error: Callable[[DiscoveryError], None] | None = None) -> dict[s
     for kind in [*_kinds_in([jobs, *values, *_integrated(on_error)]), *_task_kinds()]:
         first = found.setdefault(kind.job_kind, kind)
         if first._function is not kind._function:
-            remedy = getattr(first, "clash_remedy", None) if first.__module__ == kind.__module__ else None
+            remedy = traits_of(first).clash_remedy if first.__module__ == kind.__module__ else None
             raise UsageError(
                 f"kind {kind.job_kind} has handlers in both {first.__module__} and {kind.__module__}:"
                 f" {remedy or 'rename one, or use Jobs(prefix=...)'}"

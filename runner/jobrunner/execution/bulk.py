@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from typing import Any, Final, Generic, NoReturn, TypeVar
 from uuid import UUID
 
@@ -20,7 +19,7 @@ from jobrunner.execution.outcome import (
     released,
 )
 from jobrunner.execution.unfinished import errors_in, raise_if_unfinished
-from jobrunner.job import Context, Job
+from jobrunner.job import Bulk, Context, Job, traits_of
 from jobrunner.logs import event
 from jobrunner.middleware import Errors, original_error, permanent_unless_retried
 
@@ -35,17 +34,9 @@ NO_COMMIT: Final = "commit() in a bulk handler: its writes commit when it return
 OUTAGE: Final = "every call of its bulk handler fails"
 
 
-@dataclass(frozen=True, slots=True)
-class Bulk:
-    """How the jobs of a kind are gathered into calls."""
-
-    size: int
-    wait_seconds: float
-
-
 def bulk_of(handler: object) -> Bulk | None:
     """Return the settings of a bulk handler, or None for any other handler."""
-    return getattr(handler, "kind_bulk", None)
+    return traits_of(handler).kind_bulk
 
 
 def timed_out(limit_seconds: float, *, shares_call: bool) -> Outcome:

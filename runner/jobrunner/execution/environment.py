@@ -9,7 +9,7 @@ import psycopg
 
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.execution.outcome import outcome_of
-from jobrunner.job import Handler, Need
+from jobrunner.job import Handler, Need, traits_of
 from jobrunner.logs import event
 
 
@@ -22,7 +22,7 @@ def able(handlers: Mapping[str, Handler], environ: Mapping[str, str], *, named: 
 
 
 def _is_able(kind: str, handler: Handler, environ: Mapping[str, str], named: bool) -> bool:
-    need = getattr(handler, "needs", None)
+    need = traits_of(handler).needs
     if not isinstance(need, Need):
         return True
     if not environ.get(need.variable, "").strip():

@@ -19,7 +19,7 @@ from typing import IO, Any, Final
 from jobrunner.anonymous_file import anonymous_file
 from jobrunner.errors import PermanentError, Snooze
 from jobrunner.execution.outcome import VALUE_BYTES
-from jobrunner.job import Context, Handler, Job
+from jobrunner.job import Context, Handler, Job, Traits, set_traits
 from jobrunner.logs import event
 
 LATER: Final = os.EX_TEMPFAIL  # 75
@@ -107,7 +107,7 @@ def program(argv: Sequence[str]) -> Handler:
             ctx.logger.info(stderr.text)
         return _result(stdout, ctx)
 
-    vars(run)["cleanup_seconds"] = TERM_SECONDS + 1  # the runner waits this long after cancelling it
+    set_traits(run, Traits(cleanup_seconds=TERM_SECONDS + 1))
     return run
 
 

@@ -16,7 +16,7 @@ from time import monotonic, sleep
 from typing import Any, Final, NamedTuple
 
 from jobrunner.db.queries.process import RateLimit
-from jobrunner.job import ClaimedRow
+from jobrunner.job import ClaimedRow, traits_of
 from jobrunner.metrics.meter import Meter
 from jobrunner.supervisor.messages import MayFinish, Message, RefundToken, Report, Started, TakeTokens, TenantRates
 from jobrunner.supervisor.scoreboard import Scoreboard
@@ -62,7 +62,7 @@ class _Observer(Observer):
     def __init__(self, link: Link, config: RunnerConfig) -> None:
         self._link = link
         self._scoreboard = link.scoreboard
-        self._cleanup_seconds = {kind: getattr(each, "cleanup_seconds", 0.0) for kind, each in config.handlers.items()}
+        self._cleanup_seconds = {kind: traits_of(each).cleanup_seconds or 0.0 for kind, each in config.handlers.items()}
         self._first_kinds = [kind for kind in config.kinds if kind not in link.deferred_kinds]
         self._is_deferring = 0 < len(self._first_kinds) < len(config.kinds)
         self._first_claim_at = inf

@@ -20,7 +20,7 @@ from jobrunner.db.dsn import resolve_dsn
 from jobrunner.deploy.installation import find_installation
 from jobrunner.deploy.registration import Registered, register
 from jobrunner.errors import JobrunnerError, SchemaError, UsageError
-from jobrunner.job import Handler
+from jobrunner.job import Handler, traits_of
 from jobrunner.schema.install import LOST_REMEDY
 
 
@@ -110,7 +110,7 @@ def _print_utf8(text: str) -> None:
 
 def _declared_in(modules: list[str]) -> dict[str, Handler]:
     handlers = load_handlers(modules)
-    if not any(hasattr(handler, "kind_settings") for handler in handlers.values()):
+    if not any(traits_of(handler).kind_settings is not None for handler in handlers.values()):
         raise UsageError("there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`")
     return handlers
 

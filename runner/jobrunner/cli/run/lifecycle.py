@@ -1,6 +1,6 @@
 """Tells an integration, once for the whole command, that it is ready, that it has been told to stop, and that it has.
 
-A handler that wants this has the attribute `lifecycle`.
+A handler that wants this has the trait `lifecycle`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from queue import SimpleQueue
 from typing import Protocol
 
 from jobrunner.db.connect import Target
-from jobrunner.job import Handler
+from jobrunner.job import Handler, traits_of
 
 
 class Lifecycle(Protocol):
@@ -36,7 +36,7 @@ class Lifecycle(Protocol):
 
 
 def lifecycles(handlers: Mapping[str, Handler]) -> list[Lifecycle]:
-    return list(dict.fromkeys(filter(None, (getattr(each, "lifecycle", None) for each in handlers.values()))))
+    return list(dict.fromkeys(filter(None, (traits_of(each).lifecycle for each in handlers.values()))))
 
 
 class Herald:

@@ -1,6 +1,6 @@
 """Serves handlers that were written for a process of their own, like those of a prefork pool.
 
-Such a handler has the attribute `owns_process`: a function that is called with the runner's configuration before the
+Such a handler has the trait `owns_process`: a function that is called with the runner's configuration before the
 first job. By default its runner lets jobs finish at a shutdown, and takes one at a time. The handler then runs in the
 main thread, because only there can a signal interrupt a blocking call, and the runner's loop moves to another thread.
 """
@@ -18,7 +18,7 @@ from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
 from jobrunner.cli.run.signals import exit_process
-from jobrunner.job import Context, Handler, Job
+from jobrunner.job import Context, Handler, Job, traits_of
 from jobrunner.logs import event
 from jobrunner.worker.config import RunnerConfig
 
@@ -74,7 +74,7 @@ class MainThread:
         return ended.result()
 
     def _redirect(self, handler: Handler) -> Handler:
-        if not (self._is_lent and hasattr(handler, "owns_process")):
+        if not (self._is_lent and traits_of(handler).owns_process):
             return handler
 
         @functools.wraps(handler)
@@ -88,7 +88,7 @@ class MainThread:
 
 
 def _starters(handlers: Mapping[str, Handler]) -> list[Callable[[RunnerConfig], None]]:
-    return list(dict.fromkeys(filter(None, (getattr(each, "owns_process", None) for each in handlers.values()))))
+    return list(dict.fromkeys(filter(None, (traits_of(each).owns_process for each in handlers.values()))))
 
 
 def _settle(future: Future[T], call: Callable[[], T]) -> None:

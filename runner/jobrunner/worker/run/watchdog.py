@@ -14,6 +14,7 @@ from jobrunner.db.queries.process import Kinds
 from jobrunner.errors import StuckError
 from jobrunner.execution.bulk import timed_out
 from jobrunner.execution.outcome import Outcome, released
+from jobrunner.job import traits_of
 from jobrunner.logs import job_event
 from jobrunner.worker.commit.completer import Completer
 from jobrunner.worker.config import RunnerConfig
@@ -77,7 +78,7 @@ class Watchdog:
 
     def is_stuck(self, lease: Lease) -> bool:
         """Return whether a cancelled handler has used up its time for cleaning up."""
-        seconds: float = getattr(self._config.handlers[lease.row.job_kind], "cleanup_seconds", STUCK_SECONDS)
+        seconds = traits_of(self._config.handlers[lease.row.job_kind]).cleanup_seconds or STUCK_SECONDS
         return monotonic() - lease.cancelled_at > seconds
 
     def find_blocker(self) -> Lease | None:
