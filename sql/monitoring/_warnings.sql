@@ -69,19 +69,19 @@ language sql
 stable
 parallel safe
 as $$
-  select null, 'vanished_runner', null::uuid, sum(r.jobs)::bigint,
+  select null as job_kind, 'vanished_runner' as name, null::uuid as tenant_id, sum(r.jobs)::bigint as amount,
     format('%s%s, silent for %s, running jobs: %s', array_to_string((array_agg(r.runner_id order by r.seen_at))[:10],
       ', '), ' and ' || nullif(greatest(count(*) - 10, 0), 0) || ' more',
-      date_trunc('second', clock_timestamp() - min(r.seen_at)), sum(r.jobs)),
+      date_trunc('second', clock_timestamp() - min(r.seen_at)), sum(r.jobs)) as value,
     case count(*)
       when 1 then format('A runner has vanished with its jobs. If it is dead, run "jobrunner recover %s".',
         mdm._process_of(min(r.runner_id)))
       else 'Runners have vanished with their jobs. If they are dead, run "jobrunner recover --all".'
-    end,
+    end as warning,
     format('%s vanished with %s running %s',
       case count(*) when 1 then 'Runner ' || mdm._process_of(min(r.runner_id)) else count(*) || ' runners' end,
-      sum(r.jobs), case sum(r.jobs) when 1 then 'job' else 'jobs' end),
-    min(r.seen_at), null::bigint, 'vanished runner', true
+      sum(r.jobs), case sum(r.jobs) when 1 then 'job' else 'jobs' end) as summary,
+    min(r.seen_at) as since, null::bigint as job_id, 'vanished runner' as cause, true as is_critical
   from mdm._vanished_runners() r
   having count(*) > 0;
 $$;
@@ -95,12 +95,13 @@ language sql
 stable
 parallel safe
 as $$
-  select null, 'no_connections', null::uuid, count(*),
-    array_to_string((array_agg(mdm._process_of(r.runner_id) order by r.refused_since))[:10], ', '),
-    'Runners cannot get connections. Raise the limit of their login or max_connections, or lower --concurrency.',
+  select null as job_kind, 'no_connections' as name, null::uuid as tenant_id, count(*) as amount,
+    array_to_string((array_agg(mdm._process_of(r.runner_id) order by r.refused_since))[:10], ', ') as value,
+    'Runners cannot get connections. Raise the limit of their login or max_connections, or lower --concurrency.'
+      as warning,
     case count(*) when 1 then 'Runner ' || mdm._process_of(min(r.runner_id)) else count(*) || ' runners' end
-      || ' cannot get connections',
-    min(r.refused_since), null::bigint, 'no connections', true
+      || ' cannot get connections' as summary,
+    min(r.refused_since) as since, null::bigint as job_id, 'no connections' as cause, true as is_critical
   from mdm.aa_job_known_runner r
   where r.runner_id in (select l.runner_id from mdm._live_runners() l)
     and r.refused_since < clock_timestamp() - interval '30 seconds'
@@ -196,12 +197,12 @@ begin
     return;
   end if;
 
-  return query select p_kind.job_kind, 'no_runner', null::uuid, v_jobs,
-    format('%s%s due for over a minute', v_jobs, case when v_jobs = c_counted then ' or more' end),
+  return query select p_kind.job_kind, 'no_runner' as name, null::uuid as tenant_id, v_jobs as amount,
+    format('%s%s due for over a minute', v_jobs, case when v_jobs = c_counted then ' or more' end) as value,
     format('Jobs are due, but no runner serves %s. Start one, or pause the kind.',
-      case when v_served = '{}' then 'this kind' else 'this kind for their tenant' end),
-    format('%s has no runner%s', p_kind.job_kind, case when v_served <> '{}' then ' for some tenants' end),
-    v_due_since, null::bigint, 'no live runner', true;
+      case when v_served = '{}' then 'this kind' else 'this kind for their tenant' end) as warning,
+    format('%s has no runner%s', p_kind.job_kind, case when v_served <> '{}' then ' for some tenants' end) as summary,
+    v_due_since as since, null::bigint as job_id, 'no live runner' as cause, true as is_critical;
 end
 $$;
 
@@ -279,13 +280,15 @@ declare
   v_now timestamptz := clock_timestamp();
 begin
   return query
-    select j.job_kind, 'crashing', null::uuid, count(*),
-      format('%s crashes, the latest by job %s', sum(j.recoveries), (array_agg(j.id order by c.last_at desc))[1]),
+    select j.job_kind, 'crashing' as name, null::uuid as tenant_id, count(*) as amount,
+      format('%s crashes, the latest by job %s', sum(j.recoveries), (array_agg(j.id order by c.last_at desc))[1])
+        as value,
       format('Jobs crash their process, often for lack of memory. Run "jobrunner pause %s" until that is fixed.',
-        j.job_kind),
+        j.job_kind) as warning,
       format('%s jobs crash their process, most recently job %s', j.job_kind,
-        (array_agg(j.id order by c.last_at desc))[1]),
-      min(c.first_at), (array_agg(j.id order by c.last_at desc))[1], 'crash', true
+        (array_agg(j.id order by c.last_at desc))[1]) as summary,
+      min(c.first_at) as since, (array_agg(j.id order by c.last_at desc))[1] as job_id, 'crash' as cause,
+      true as is_critical
     from (
       select f.job_id, min(f.saved_at) as first_at, max(f.saved_at) as last_at
       from mdm._recent_failures() f
@@ -352,12 +355,13 @@ begin
           where d.job_kind = r.job_kind
             and (r.whole_kind or d.tenant_id is not distinct from r.tenant_id))
       group by r.job_kind)
-    select r.job_kind, 'retrying', r.tenant_id, r.jobs,
-      format('%s jobs%s, most often with: %s', r.jobs, t.whose, e.example),
+    select r.job_kind, 'retrying' as name, r.tenant_id, r.jobs as amount,
+      format('%s jobs%s, most often with: %s', r.jobs, t.whose, e.example) as value,
       format('Many jobs are retrying. Fix the cause, then end their wait with "jobrunner jobs retry --kind %s%s".',
-        r.job_kind, ' --tenant ' || r.tenant_id::text),
-      format('%s %s jobs%s are retrying: %s', r.jobs, r.job_kind, t.whose, e.example),
-      (select min(f.saved_at) from mdm._attempts_of(r.most_tried_id) f), null::bigint, 'retrying', false
+        r.job_kind, ' --tenant ' || r.tenant_id::text) as warning,
+      format('%s %s jobs%s are retrying: %s', r.jobs, r.job_kind, t.whose, e.example) as summary,
+      (select min(f.saved_at) from mdm._attempts_of(r.most_tried_id) f) as since, null::bigint as job_id,
+      'retrying' as cause, false as is_critical
     from retrying r
     join affected a on a.job_kind = r.job_kind
     cross join lateral (
@@ -397,16 +401,18 @@ declare
   c_named constant int := 3;
 begin
   return query
-    select k.job_kind, 'blocked_key', null::uuid, d.jobs,
+    select k.job_kind, 'blocked_key' as name, null::uuid as tenant_id, d.jobs as amount,
       array_to_string(d.names[:c_named], ', ') || case
         when d.jobs = c_counted then format(', and %s or more others', d.jobs - c_named)
         when d.jobs > c_named then format(', and %s more', d.jobs - c_named)
         else ''
-      end,
+      end as value,
       format('Dead jobs block their lock keys. Fix the cause and call mdm.replay_job(%1$s), or skip the job with '
-        'mdm.stop_job(%1$s).', d.first_id),
-      format('%s is blocked: dead %s%s', k.job_kind, d.names[1], ', and ' || nullif(d.jobs - 1, 0) || ' more'),
-      (select j.completed_at from mdm.aa_job j where j.id = d.first_id), d.first_id, 'dead job', true
+        'mdm.stop_job(%1$s).', d.first_id) as warning,
+      format('%s is blocked: dead %s%s', k.job_kind, d.names[1], ', and ' || nullif(d.jobs - 1, 0) || ' more')
+        as summary,
+      (select j.completed_at from mdm.aa_job j where j.id = d.first_id) as since, d.first_id as job_id,
+      'dead job' as cause, true as is_critical
     from unnest(mdm._strict_kinds()) k (job_kind)
     cross join lateral (
       select count(*) as jobs, min(b.id) as first_id,
@@ -443,12 +449,12 @@ begin
         and (k.paused_until > v_now) is not true
         and j.completed_at is null
         and r.ran_at < v_now - k.warn_after)
-    select s.job_kind, 'skipping_schedule', s.tenant_id, 1::bigint,
-      format('%s, for job %s since %s', s.name, s.job_id, date_trunc('second', f.skipped_at)),
+    select s.job_kind, 'skipping_schedule' as name, s.tenant_id, 1::bigint as amount,
+      format('%s, for job %s since %s', s.name, s.job_id, date_trunc('second', f.skipped_at)) as value,
       format('The schedule skips its runs because job %1$s %2$s. See "jobrunner explain %1$s", or skip it with '
-        '"jobrunner stop %1$s".', s.job_id, t.state),
-      format('Schedule %s skips its runs: job %s %s', s.name, s.job_id, t.state),
-      f.skipped_at, s.job_id, 'schedule', false
+        '"jobrunner stop %1$s".', s.job_id, t.state) as warning,
+      format('Schedule %s skips its runs: job %s %s', s.name, s.job_id, t.state) as summary,
+      f.skipped_at as since, s.job_id, 'schedule' as cause, false as is_critical
     from waiting s
     cross join lateral (select mdm.next_time(s.cron, s.timezone, s.ran_at) offset 0) f (skipped_at)
     cross join lateral (
@@ -480,12 +486,13 @@ declare
   c_counted constant int := 1000;
 begin
   return query
-    select k.job_kind, 'refused_reactions', null::uuid, count(*),
-      format('%s%s waiting: %s', count(*), case when count(*) = c_counted then ' or more' end, min(d.refusal)),
+    select k.job_kind, 'refused_reactions' as name, null::uuid as tenant_id, count(*) as amount,
+      format('%s%s waiting: %s', count(*), case when count(*) = c_counted then ' or more' end, min(d.refusal))
+        as value,
       format('Jobs have died, but their on_death kind %s refuses the reactions. Register or enable it, or correct '
-        'on_death. They are then enqueued within a minute.', k.on_death),
-      format('Dead %s jobs wait for their reaction', k.job_kind),
-      min(d.completed_at), min(d.id), 'refused reaction', false
+        'on_death. They are then enqueued within a minute.', k.on_death) as warning,
+      format('Dead %s jobs wait for their reaction', k.job_kind) as summary,
+      min(d.completed_at) as since, min(d.id) as job_id, 'refused reaction' as cause, false as is_critical
     from mdm.aa_job_kind k
     cross join lateral (
       select j.id, j.completed_at, r.refusal
@@ -519,10 +526,12 @@ begin
       where e.task in ('survey', 'sweep')
         and e.failed_at > c_since
       order by e.task, e.failed_at desc)
-    select null::text, 'housekeeping_failed', null::uuid, 1::bigint, format('%s: %s', f.task, f.error),
+    select null::text as job_kind, 'housekeeping_failed' as name, null::uuid as tenant_id, 1::bigint as amount,
+      format('%s: %s', f.task, f.error) as value,
       format('Housekeeping fails, so %s. Fix the cause of this error; claims try again within seconds.',
-        case f.task when 'sweep' then 'jobs can stay parked' else 'claims can slow down' end),
-      format('The %s fails: %s', f.task, f.error), null::timestamptz, null::bigint, 'housekeeping', f.task = 'sweep'
+        case f.task when 'sweep' then 'jobs can stay parked' else 'claims can slow down' end) as warning,
+      format('The %s fails: %s', f.task, f.error) as summary,
+      null::timestamptz as since, null::bigint as job_id, 'housekeeping' as cause, f.task = 'sweep' as is_critical
     from (
       select r.task, r.error from failure r
       union all
@@ -554,9 +563,12 @@ declare
   v_last mdm.aa_job_survey;
 begin
   return query
-    select null::text, 'disabled_triggers', null::uuid, count(*), string_agg(t.tgname, ', ' order by t.tgname),
-      'Triggers of mdm.aa_job do not always fire, which can delay jobs. After a load, run "jobrunner migrate".',
-      'Triggers of mdm.aa_job do not always fire', null::timestamptz, null::bigint, 'disabled triggers', false
+    select null::text as job_kind, 'disabled_triggers' as name, null::uuid as tenant_id, count(*) as amount,
+      string_agg(t.tgname, ', ' order by t.tgname) as value,
+      'Triggers of mdm.aa_job do not always fire, which can delay jobs. After a load, run "jobrunner migrate".'
+        as warning,
+      'Triggers of mdm.aa_job do not always fire' as summary,
+      null::timestamptz as since, null::bigint as job_id, 'disabled triggers' as cause, false as is_critical
     from pg_catalog.pg_trigger t
     where t.tgrelid = 'mdm.aa_job'::regclass
       and t.tgfoid = 'mdm.lower_floors'::regproc
@@ -566,12 +578,13 @@ begin
   select s.* into v_last from mdm.aa_job_survey s order by s.mark desc limit 1;
   if v_last.has_floors and (v_last.held_since is null or mdm._may_lack_notes(v_last)) then
     return query
-      select j.job_kind, 'hidden_jobs', null::uuid, count(*),
-        format('at least %s, such as job %s', count(*), min(j.id)),
+      select j.job_kind, 'hidden_jobs' as name, null::uuid as tenant_id, count(*) as amount,
+        format('at least %s, such as job %s', count(*), min(j.id)) as value,
         'Jobs were written without the table''s triggers, and claims do not see them yet. Start a runner, or run '
-          '"delete from mdm.aa_job_survey" as the installer.',
-        format('Claims do not see some %s jobs', j.job_kind), min(coalesce(j.due_at, j.available_at)), min(j.id),
-        'hidden jobs', true
+          '"delete from mdm.aa_job_survey" as the installer.' as warning,
+        format('Claims do not see some %s jobs', j.job_kind) as summary,
+        min(coalesce(j.due_at, j.available_at)) as since, min(j.id) as job_id, 'hidden jobs' as cause,
+        true as is_critical
       from mdm._jobs_below_floors(mdm._times_since('-infinity'), p_gaps_only => true) j
       where c_bound is null
         or j.tenant_id = any (c_bound)
