@@ -11,8 +11,8 @@ from jobrunner.errors import UsageError
 
 UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 # mdm._waiting_time(): a workflow or batch callback waits at this time, which no other job can have.
-CASCADING: Final = ("stop", "discard", "replay")  # the actions that also change the children of a workflow
 WAITING_TIME: Final = datetime(9999, 12, 31, tzinfo=UTC)
+CASCADING: Final = ("stop", "discard", "replay")  # the actions that also change the children of a workflow
 
 
 def span(length: timedelta | float | None) -> str:

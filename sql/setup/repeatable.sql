@@ -231,6 +231,7 @@
 \ir ../monitoring/_workflow_tree.sql
 \ir ../monitoring/job_workflow.sql
 \ir ../monitoring/job_wait.sql
+\ir ../monitoring/v_job.sql
 \ir ../monitoring/v_job_wait.sql
 \ir ../monitoring/job_timeline.sql
 \ir ../monitoring/search_jobs.sql

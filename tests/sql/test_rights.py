@@ -161,6 +161,7 @@ WINDOWS = {
     "v_job_dlq",
     "v_job_running",
     "v_job_stale",
+    "v_job",
     "v_job_wait",
     "v_job_history",
     "v_job_audit",

@@ -33,7 +33,7 @@ SKIP_DELAYS: Final = """
     select json_build_array(j.id, j.job_kind, j.is_delayed)::text, case when j.is_delayed then mdm.run_job_now(j.id) end
     from (
       select p.id, p.job_kind,
-        p.available_at > statement_timestamp() and p.available_at < '9999-12-30 00:00+00' or exists (
+        p.available_at > statement_timestamp() and not mdm._may_be_waiting(p.available_at) or exists (
           select
           from mdm.aa_job_wait w
           where w.job_id = p.id

@@ -9,7 +9,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse
 
 from jobrunner.db.queries.limits import format_rate
-from jobrunner.formatting import WAITING_TIME, ago, duration, process, span, with_children
+from jobrunner.formatting import ago, duration, process, span, with_children
 from jobrunner.web import charts, formats
 
 STATUS_NAMES: Final = {"pending": "pending", "running": "running", "done": "done", "failed": "cancelled", "dlq": "dead"}
@@ -53,4 +53,4 @@ _pages.filters |= {
     "sparkline": charts.sparkline,
     "timestamp": formats.timestamp,
 }
-_pages.globals.update(link=link, status_names=STATUS_NAMES, waiting_time=WAITING_TIME, with_children=with_children)
+_pages.globals.update(link=link, status_names=STATUS_NAMES, with_children=with_children)

@@ -19,6 +19,7 @@ from factories.jobs import (
     fail,
     job,
     make_job,
+    make_kind,
     make_tenant,
     status,
     value,
@@ -179,7 +180,7 @@ def test_celery_task_is_listed_by_its_arguments_and_without_its_spare_attempts(d
         shop.deploy()
         task_id = ship.delay(4711, express=True).id
         shop.work()
-    native_id = enqueue(conn, max_attempts=100)
+    native_id = enqueue(conn, make_kind(conn, "sms", redact=["message"]), {"message": "Hi"}, max_attempts=100)
     browser = Browser(dashboard).log_in(MONITOR)
     text = browser.text("/jobs")
     assert f'{{"task": "ship", "args": {{"order_id": 4711}}, "kwargs": {{"express": true}}, "id": "{task_id}"' in text

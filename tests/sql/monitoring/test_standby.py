@@ -15,7 +15,7 @@ from servers.cluster import OPTIONS
 
 VIEWS = (
     *("v_job_audit", "v_job_counts", "v_job_dlq", "v_job_health", "v_job_history", "v_job_running", "v_job_stale"),
-    *("v_job_wait", "v_reindex_progress", "v_webhook_dlq"),
+    *("v_job", "v_job_wait", "v_reindex_progress", "v_webhook_dlq"),
 )
 
 

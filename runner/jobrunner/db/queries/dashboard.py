@@ -22,9 +22,6 @@ READ_ONLY: Final = f"-c default_transaction_read_only=on -c statement_timeout={R
 READ: Final = Call(f"set transaction read only; set local statement_timeout = '{READ_SECONDS}s'", nothing)
 ACT_SECONDS: Final = 60
 ACT: Final = Call(f"set transaction read write; set local statement_timeout = '{ACT_SECONDS}s'", nothing)
-# Celery decides how often a task is retried. Its kinds, which celery/routing.py declares, only have attempts to spare.
-IS_CELERY_TASK: Final = """max_attempts = 100
-    and job_kind in (select k.job_kind from mdm.v_job_kind k where 'message' = any (k.redact)) as is_celery_task"""
 JSON_CHARACTERS: Final = 50_000  # of a payload or result on a job's page
 
 
@@ -88,11 +85,12 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
     return function_call(
         "search_jobs",
         list,
-        f"""job_id, job_kind, tenant_id, tenant_name, status, case when isfinite(at) then at end as at,
+        """job_id, job_kind, tenant_id, tenant_name, status, case when isfinite(at) then at end as at,
            date_part('epoch', duration) as duration_seconds, attempts, max_attempts, idempotency_key, lock_key,
-           arguments, last_error, key, {IS_CELERY_TASK},
+           arguments, last_error, key,
+           (select v.is_celery_task from mdm.v_job v where v.job_id = search_jobs.job_id) as is_celery_task,
            case when status = 'done' then mdm.get_successor(job_id) end as continued_as,
-           (select w.waits_for from mdm.job_wait(job_id) w where at >= '9999-12-30 00:00+00') as waits_for""",
+           (select w.waits_for from mdm.job_wait(job_id) w where status = 'pending') as waits_for""",
         filter=Jsonb(filter),
         limit=limit,
         before=None if before is None else Jsonb(before),
@@ -103,12 +101,14 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
 def show_job(job_id: int) -> Call[list[Any]]:
     """Return a job, or no row. JSON stays text, because PostgreSQL accepts deeper nesting than Python can parse."""
     return Call(
-        f"""select {JOB_COLUMNS}, last_error, traceback, {IS_CELERY_TASK}, mdm.get_successor(job_id) as continued_as,
+        f"""select {JOB_COLUMNS}, last_error, traceback, v.is_celery_task, v.is_waiting,
+             mdm.get_successor(job_id) as continued_as,
              date_part('epoch', coalesce(completed_at, clock_timestamp()) - claimed_at) as duration_seconds,
              left(payload::text, %(characters)s) as payload, left(result::text, %(characters)s) as result,
              left(context::text, %(characters)s) as context, left(progress ->> 'done', 50) as progress_done,
              left(progress ->> 'total', 50) as progress_total, left(progress ->> 'note', 1000) as progress_note
-           from mdm.show_job(%(job_id)s)""",
+           from mdm.show_job(%(job_id)s)
+           left join (select is_celery_task, is_waiting from mdm.v_job where job_id = %(job_id)s) v on true""",
         list,
         {"job_id": job_id, "characters": JSON_CHARACTERS},
         named=True,

@@ -1,0 +1,22 @@
+-- Facts about one job that clients would otherwise have to infer from special values. Unlike the result of a released
+-- function, a view can gain columns. Its reader may call no private function, so the expressions are written out.
+create or replace view mdm.v_job with (security_barrier) as
+select j.id as job_id, j.job_kind, j.tenant_id, j.status, j.priority,
+  exists (select from mdm.aa_job_wait w where w.job_id = j.id and w.state = 'open') as is_waiting,
+  case
+    when exists (select from mdm.aa_job_kind k where k.job_kind = j.job_kind and 'message' = any (k.redact))
+      then j.payload ?& '{task,id,queue,message}'
+    else false
+  end as is_celery_task
+from mdm.aa_job j;
+
+comment on view mdm.v_job is 'Facts about each job, without its payload. Filter it by job_id.';
+comment on column mdm.v_job.job_id is 'Job ID.';
+comment on column mdm.v_job.job_kind is 'Job kind.';
+comment on column mdm.v_job.tenant_id is 'The job''s tenant, if it has one.';
+comment on column mdm.v_job.status is 'pending, running, done, dlq (dead) or failed (cancelled).';
+comment on column mdm.v_job.priority is 'Lower values run first.';
+comment on column mdm.v_job.is_waiting is
+  'Whether it is a workflow with an open wait, or the callback of an open batch.';
+comment on column mdm.v_job.is_celery_task is
+  'Whether its payload is a Celery message. Celery then decides how often it is retried, not max_attempts.';
