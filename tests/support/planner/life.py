@@ -149,6 +149,8 @@ def others(conn: Connection) -> Iterator[Step]:
     yield "is_job_uncommitted", {PKEY}, lambda by: call(by, "is_job_uncommitted", job_id=job_id)
     yield "explain_job", {CLAIM, PKEY}, lambda by: call(by, "explain_job", job_id=job_id)
     yield "get_job", {PKEY}, lambda by: call(by, "get_job", job_id=job_id)
+    unfinished = {"idempotency_key": "k", "on_conflict": "ignore_while_unfinished"}
+    yield "enqueue_job, unfinished", {KEY, PKEY}, lambda by: enqueue(by, KIND, **unfinished)
     yield "stop_job", {PKEY}, lambda by: call(by, "stop_job", job_id=job_id)
     yield "replay_job", {KEY, PKEY}, lambda by: call(by, "replay_job", job_id=job_id)
     yield "discard_job", {PKEY}, lambda by: call(by, "discard_job", job_id=job_id)
