@@ -17,4 +17,4 @@ $$;
 comment on function mdm.clear_jobs() is
   'Deletes every job and signal, for tests that commit, and returns the number of jobs. Kinds and schedules stay. '
   'Only the login that installed or loaded the schema may call it. Jobs that are not done are audited as '
-  'job_discard.';
+  'job_discard. Errors: MJ007 a kind''s cleanup function is unusable.';

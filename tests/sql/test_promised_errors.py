@@ -238,6 +238,8 @@ LOCK_CASES = {
 }
 # These need entity types and their indexes, so kinds/index/test_sync_index.py has them.
 INDEX_CASES = {("sync_index", "MJ004"), ("sync_index", "55P03"), ("fail_index", "55P03")}
+# e2e/test_copies.py and admin/test_clear_jobs.py have these.
+COPY_CASES = {("claim_job", "MJ007"), ("check_tenants", "MJ007"), ("clear_jobs", "MJ007")}
 
 
 def test_every_promise_has_a_case(conn):
@@ -246,7 +248,7 @@ def test_every_promise_has_a_case(conn):
                where p.pronamespace = 'mdm'::regnamespace and not starts_with(p.proname, '_')"""
     promised = {(each["name"], code) for each in rows(conn, query) for code in SQLSTATE.findall(each["comment"] or "")}
     tested = {(function, code) for function, cases in CASES.items() for code in cases}
-    tested |= {(function, "55P03") for function in LOCK_CASES} | INDEX_CASES
+    tested |= {(function, "55P03") for function in LOCK_CASES} | INDEX_CASES | COPY_CASES
     assert sorted(promised - NOT_PROMISED - tested) == []
 
 

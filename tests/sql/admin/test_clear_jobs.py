@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from factories.jobs import STATES, call, claim, enqueue, make_job, make_kind, value, violations
+from factories.jobs import STATES, call, claim, enqueue, make_job, make_kind, refused, value, violations
 
 
 def test_jobs_and_signals_go_and_kinds_and_schedules_stay(conn):
@@ -32,3 +32,10 @@ def test_login_that_may_call_it_still_needs_the_tables(conn):
         conn.execute("grant execute on function mdm.clear_jobs to public; set local role mdm_admin")
         with pytest.raises(psycopg.errors.InsufficientPrivilege, match="for table"):
             conn.execute("select mdm.clear_jobs()")
+
+
+def test_unusable_cleanup_function_is_reported(conn):
+    enqueue(conn, make_kind(conn, "sync"))
+    conn.execute("update mdm.aa_job_kind set cleanup_function = 'public.gone' where job_kind = 'sync'")
+    with refused("MJ007"):
+        conn.execute("select mdm.clear_jobs()")
