@@ -118,8 +118,74 @@ comment on function mdm._fit_places(mdm._claim_lane[], bigint[], int, int[], jso
   'Takes away the places for which a kind with max_running or max_rate has no room, and names those kinds. io_rooms is '
   '{kind: how many more jobs it may have}. Private.';
 
--- Each pass divides the places that are left among the lanes, and locks their jobs. A lane drops out when its kind is
--- full, and gives way to the next priority when it is empty. A fair kind's lanes of several tenants pool their places.
+-- A claim that names tenants has a separate lane for each tenant. In a fair kind, the places that those lanes have won
+-- are added up, so that the tenants can take turns in them. p_lane_nos is the result of _divide_places.
+create or replace function mdm._pool_fair_lanes(
+  p_lane mdm._claim_lane,
+  p_lanes mdm._claim_lane[],
+  p_lane_nos int[],
+  out o_lanes mdm._claim_lane[],
+  out o_places int)
+returns record
+language plpgsql
+immutable
+parallel safe
+as $$
+begin
+  select array_agg(p_lanes[l.ordinality]), sum(cardinality(array_positions(p_lane_nos, l.ordinality::int)))
+  into o_lanes, o_places
+  from unnest(p_lanes) with ordinality l
+  where l.job_kind = p_lane.job_kind
+    and l.priority = p_lane.priority;
+end
+$$;
+
+comment on function mdm._pool_fair_lanes(mdm._claim_lane, mdm._claim_lane[], int[]) is
+  'The lanes with the kind and priority of p_lane, and how many places they have won together. Private.';
+
+-- Cancels the expired jobs among those that a claim has just locked, and removes them from io_ids. Expired jobs tend to
+-- come in runs, as after an outage, so finding one also cancels up to c_most_expired others, of any kind. If even more
+-- are left, the caller stops claiming this kind, so that the run delays no other kind. Idle runners are notified, and
+-- their claims cancel the rest.
+create or replace function mdm._cancel_expired_candidates(
+  p_job_kind text,
+  p_now timestamptz,
+  inout io_ids bigint[],
+  out o_has_expired boolean,
+  out o_has_more boolean)
+returns record
+language plpgsql
+as $$
+declare
+  c_most_expired constant int := 500;
+  v_expired_ids bigint[];
+  v_overdue record;
+begin
+  o_has_expired := false;
+  o_has_more := false;
+  v_expired_ids := mdm._expire_locked(io_ids, p_now);
+  if v_expired_ids <> '{}' then
+    io_ids := mdm._array_except(io_ids, v_expired_ids);
+    o_has_expired := true;
+    v_overdue := mdm._expire_overdue(c_most_expired, p_now);
+    if v_overdue.o_has_more then
+      o_has_more := true;
+      perform mdm._notify_runners(p_job_kind);
+    end if;
+  end if;
+end
+$$;
+
+comment on function mdm._cancel_expired_candidates(text, timestamptz, bigint[]) is
+  'Cancels those of the locked jobs that have expired, and returns the others. Also returns whether any had expired, '
+  'and whether more expired jobs are left than one claim cancels. Private.';
+
+-- Locks the next jobs in the claim's order, without yet checking their lock keys or tenant limits. Each pass divides
+-- the batch's remaining places among the lanes, and locks that many jobs in each lane. Another pass is needed if a lane
+-- had too few jobs, or if some were locked by other claims, superseded or expired.
+--
+-- p_kept_ids are jobs that an earlier round of _choose_jobs has chosen, and p_skipped names the lock keys and tenant
+-- limits whose jobs are left out. io_last_turns has the tenant that each fair lane served last.
 create or replace function mdm._lock_next_jobs(
   p_lanes mdm._claim_lane[],
   p_limit int,
@@ -138,23 +204,22 @@ language plpgsql
 as $$
 declare
   c_wanted constant int := p_limit + p_ahead;
-  c_most_expired constant int := 500;
   v_lanes mdm._claim_lane[] := p_lanes;
   v_next_lanes mdm._claim_lane[];
   v_lane mdm._claim_lane;
   v_has_cap boolean := false;
-  v_rooms jsonb := '{}'::jsonb;
+  v_rooms jsonb := '{}'::jsonb;  -- {kind: how many more of its jobs the batch may have}; no entry means no limit
   v_places record;
   v_fitted record;
   v_lane_nos int[];
   v_cut_kinds text[];
   v_pool mdm._claim_lane[];
-  v_pooled jsonb;  -- {kind: whether its lanes are exhausted}
-  v_share int;
+  v_pooling record;
+  v_pooled jsonb;  -- {fair kind that this pass has served: whether its lanes are exhausted}
+  v_share int;  -- the places of the current lane, or of its pool
   v_locked record;
   v_ids bigint[];
-  v_expired_ids bigint[];
-  v_overdue record;
+  v_expiry record;
   v_is_exhausted boolean;
   v_has_isolated boolean := false;
 begin
@@ -167,6 +232,7 @@ begin
   end loop;
 
   while cardinality(v_lanes) > 0 and cardinality(o_ids) < c_wanted and not (v_has_isolated and o_ids <> '{}') loop
+    -- 1. Give each remaining place to a lane, and take back those for which its kind has no room.
     v_places := mdm._divide_places(v_lanes, c_wanted - cardinality(o_ids), o_ids, p_skipped);
     exit when v_places.o_is_isolated and o_ids <> '{}';
     v_lane_nos := v_places.o_lane_nos;
@@ -180,23 +246,26 @@ begin
     v_next_lanes := array[]::mdm._claim_lane[];
     v_pooled := '{}'::jsonb;
     for i in 1 .. cardinality(v_lanes) loop
+      -- 2. Count this lane's places. In a fair kind, the first lane with a place acts for the lanes of all tenants.
       v_lane := v_lanes[i];
       v_pool := array[v_lane];
       v_share := cardinality(array_positions(v_lane_nos, i));
       v_is_exhausted := v_lane.priority is not distinct from v_places.o_exhausted_priority
         and (v_lane.job_kind = any (v_cut_kinds)) is not true;
       if v_lane.is_fair and v_lane.tenant_id is not null and v_share > 0 and not v_places.o_is_isolated then
-        select array_agg(v_lanes[l.ordinality]), sum(cardinality(array_positions(v_lane_nos, l.ordinality::int)))
-        into v_pool, v_share
-        from unnest(v_lanes) with ordinality l
-        where l.job_kind = v_lane.job_kind
-          and l.priority = v_lane.priority
-          and not v_pooled ? l.job_kind;
-        v_is_exhausted := coalesce((v_pooled -> v_lane.job_kind)::boolean, v_is_exhausted);
+        if v_pooled ? v_lane.job_kind then
+          v_share := 0;
+          v_is_exhausted := coalesce((v_pooled -> v_lane.job_kind)::boolean, v_is_exhausted);
+        else
+          v_pooling := mdm._pool_fair_lanes(v_lane, v_lanes, v_lane_nos);
+          v_pool := v_pooling.o_lanes;
+          v_share := v_pooling.o_places;
+        end if;
       end if;
 
       if v_share > 0 then
-        -- An isolated job does not wait for its tenant's turn: until it has run, all claims are cut to one job.
+        -- 3. Lock that many jobs, by turns or oldest first. An isolated job (run_alone) does not wait for its tenant's
+        -- turn, because every claim would be cut to one job until it has run.
         if v_lane.is_fair and not v_places.o_is_isolated and (v_lane.tenant_id is null or cardinality(v_pool) > 1) then
           v_locked := mdm._lock_round_robin(v_pool, v_share, o_ids, p_skipped, io_last_turns);
           io_last_turns := v_locked.io_last_turns;
@@ -204,22 +273,19 @@ begin
         else
           v_locked := mdm._lock_oldest(v_lane, v_share, o_ids, p_skipped);
         end if;
+
+        -- 4. Add them to the batch, except those that are superseded or have expired.
         v_ids := v_locked.o_ids;
         if v_locked.o_has_idempotency_key then
           v_ids := mdm._array_except(v_ids, array(select mdm._retire_superseded(v_ids, null)));
         end if;
         if v_locked.o_may_expire then
           o_may_expire := true;
-          v_expired_ids := mdm._expire_locked(v_ids, p_now);
-          if v_expired_ids <> '{}' then
-            v_ids := mdm._array_except(v_ids, v_expired_ids);
-            o_has_expired := true;
-            -- Expired jobs come in runs. A long one is left to the next claims, so that it holds up no other kind.
-            v_overdue := mdm._expire_overdue(c_most_expired, p_now);
-            if v_overdue.o_has_more then
-              v_rooms := v_rooms || jsonb_build_object(v_lane.job_kind, 0);
-              perform mdm._notify_runners(v_lane.job_kind);
-            end if;
+          v_expiry := mdm._cancel_expired_candidates(v_lane.job_kind, p_now, v_ids);
+          v_ids := v_expiry.io_ids;
+          o_has_expired := o_has_expired or v_expiry.o_has_expired;
+          if v_expiry.o_has_more then
+            v_rooms := v_rooms || jsonb_build_object(v_lane.job_kind, 0);
           end if;
         end if;
         o_ids := o_ids || v_ids;
@@ -232,6 +298,8 @@ begin
         end if;
       end if;
 
+      -- 5. Drop the lane if its kind is full, and keep it if it has more jobs. An exhausted lane moves on to the next
+      -- priority of its stretch. A lane with a floor covers only one priority, so it is dropped instead.
       if (v_rooms -> v_lane.job_kind)::bigint <= 0 then
         o_are_all := false;
       elsif not v_is_exhausted then
