@@ -12,7 +12,7 @@ import pytest
 from chaos.failover import kill_all, pair
 from devkit import devserver
 from factories.dashboard import bind
-from factories.floors import floors, hidden_jobs, old_snapshot, survey, take_survey
+from factories.floors import floors, hidden_jobs, list_lines, old_snapshot, survey, take_survey
 from factories.jobs import (
     age,
     call,
@@ -390,6 +390,20 @@ def test_purge_of_a_tenant_erases_its_floors_and_notes(conn, tenant):
     lines = "select line from mdm.aa_job_floor union select line from mdm.aa_job_floor_note"
     assert {row["line"] for row in rows(conn, lines)} == {f"kind {KIND}", f"tenant  {KIND}", "key  k"}
     assert claim_one(conn, KIND)["id"] == other
+
+
+def test_purge_of_a_tenant_erases_the_floors_that_a_survey_is_writing(conn, tenant, overlap):
+    make_kind(conn, KIND)
+    enqueue(conn, KIND, tenant_id=tenant, lock_key="k")
+    take_survey(conn)
+
+    def write_floors(worker):
+        list_lines(worker)
+        take_survey(worker)
+        assert f"key {tenant} k" in floors(worker)
+
+    overlap(write_floors, lambda admin: call(admin, "purge_tenant", tenant_id=tenant, reason="left"))
+    assert floors(conn) == {f"kind {KIND}"}
 
 
 def test_floors_of_keys_and_tenants_end_with_the_old_snapshot(fresh_dsn, connect):
