@@ -49,6 +49,14 @@ def test_expired_signal_survives_a_purge_while_it_is_corrected(conn, other, impa
     assert value(conn, "select value from mdm.aa_job_signal") == "new"
 
 
+def test_dead_job_survives_a_purge_while_it_is_replayed(conn, overlap):
+    make_kind(conn, KIND, retention_dlq="1 day")
+    dead = make_job(conn, "dlq")
+    conn.execute("update mdm.aa_job set completed_at = '2000-01-01'")
+    overlap(lambda admin: call(admin, "replay_job", job_id=dead["id"]), lambda cleaner: call(cleaner, "purge_jobs"))
+    assert statuses(conn) == {"pending": 1}
+
+
 def test_table_is_not_purged_while_its_retention_is_being_extended(conn, other, impatient):
     purge = "select mdm._purge_table('aa_audit_log', 10)"
     conn.execute(
@@ -109,6 +117,18 @@ def test_two_claims_clear_a_housekeeping_error_without_waiting(conn, other, impa
     assert rows(conn, "select * from mdm.aa_job_housekeeping_error") == []
 
 
+def test_two_sweeps_store_their_positions_without_waiting(conn, other, impatient):
+    store = "select mdm._store_sweep_position(0, clock_timestamp(), %s)"
+    conn.execute(store, ["old"])
+    other.execute(store, ["first"])
+    impatient.execute(store, ["second"])
+    other.commit()
+    assert value(conn, "select array_agg(resume_after order by resume_after) from mdm.aa_job_sweep") == [
+        "first",
+        "second",
+    ]
+
+
 def test_two_new_runners_forget_a_vanished_runner_without_waiting(conn, other, impatient):
     announce(conn, "vanished")
     conn.execute("delete from mdm.aa_job_runner")
@@ -125,6 +145,12 @@ def test_runner_is_unregistered_twice_without_waiting(conn, other, impatient):
     other.commit()
     assert known_runners(conn) == []
     assert rows(conn, "select * from mdm.aa_job_runner") == []
+
+
+def test_runner_registers_again_while_its_registration_is_being_deleted(conn, overlap):
+    announce(conn, "back")
+    overlap(lambda first: announce(first, "back", kinds=()), lambda second: announce(second, "back"))
+    assert rows(conn, "select runner_id, kinds from mdm.aa_job_runner") == [{"runner_id": "back", "kinds": [KIND]}]
 
 
 def test_runner_syncs_its_holds_while_its_expired_registration_is_being_deleted(conn, overlap):

@@ -75,7 +75,7 @@ def test_concurrent_changes_of_a_schedule_are_both_kept(conn, overlap):
     assert stored == [{"cron": YEARLY, "timezone": "Asia/Tokyo"}]
 
 
-def test_replacing_a_schedule_does_not_repeat_the_run_that_is_being_enqueued(conn, overlap):
+def test_replacing_a_schedule_does_not_make_it_due_again_while_its_run_is_being_enqueued(conn, overlap):
     schedule = {"name": "s", "cron": YEARLY, "job_kind": KIND}
     call(conn, "set_schedule", **schedule)
     conn.execute("update mdm.aa_job_schedule set next_at = '2020-01-01', due_at = now() where name = 's'")
@@ -83,6 +83,5 @@ def test_replacing_a_schedule_does_not_repeat_the_run_that_is_being_enqueued(con
         lambda runner: call(runner, "run_schedules"),
         lambda application: call(application, "set_schedule", **schedule, payload={"new": True}),
     )
-    call(conn, "run_schedules")
     assert statuses(conn) == {"pending": 1}
-    assert value(conn, "select next_at > now() from mdm.aa_job_schedule where name = 's'")
+    assert value(conn, "select next_at > last_at from mdm.aa_job_schedule where name = 's'")

@@ -94,6 +94,17 @@ def test_recovery_of_a_poison_job_skips_a_suspect_that_is_being_claimed(conn, ot
     assert recovered["is_blamed"]
 
 
+def test_timeout_skips_a_job_that_is_being_finished_without_a_warning(conn, other, impatient):
+    claimed = make_job(conn, "running")
+    warnings = []
+    impatient.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    finish(other, claimed)
+    call(impatient, "_time_out", worker_id="w1", job_id=claimed["id"], lease_no=claimed["lease_no"], error="too slow")
+    other.commit()
+    assert warnings == []
+    assert status(conn, claimed["id"]) == "done"
+
+
 def test_cancelling_a_workflow_skips_the_deadline_that_is_being_taken(conn, other, impatient):
     parent = start_parent(conn)
     wait(conn, parent, {"signal": "never"}, timeout="1 hour")
