@@ -5,6 +5,7 @@ from functools import partial
 from psycopg.types.json import Jsonb
 
 from factories.jobs import (
+    actions,
     age,
     call,
     claim_one,
@@ -26,6 +27,13 @@ def test_purge_of_a_tenant_is_refused_if_its_job_is_being_claimed(conn, tenant, 
     with refused("MJ004", match="has running jobs"):
         overlap(claim_one, lambda admin: call(admin, "purge_tenant", tenant_id=tenant, reason="left"))
     assert status(conn, job_id) == "running"
+
+
+def test_clearing_the_queue_neither_counts_nor_audits_a_job_that_is_being_discarded(conn, overlap):
+    job_id = enqueue(conn)
+    cleared = overlap(lambda admin: call(admin, "discard_job", job_id=job_id), partial(call, function="clear_jobs"))
+    assert cleared == [{"clear_jobs": 0}]
+    assert actions(conn, job_id).count("job_discard") == 1
 
 
 def test_worker_saves_no_steps_for_a_job_that_is_being_recovered(conn, overlap):
