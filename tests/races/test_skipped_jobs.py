@@ -48,10 +48,13 @@ def test_claim_parks_the_jobs_of_a_full_tenant_except_one_that_is_being_cancelle
     assert parked(conn) == waiting
 
 
-def test_restoring_a_missing_lock_row_does_not_grant_a_row_that_another_claim_holds(conn, other, impatient):
+def test_restoring_a_missing_lock_row_does_not_grant_a_row_that_another_claim_holds(conn, other, session):
     call(other, "_try_lock_rows", lock_nos=[1])
     conn.execute("delete from mdm.aa_job_lock where lock_no = 2")
-    assert call(impatient, "_try_lock_rows", lock_nos=[1, 2]) == [{"_try_lock_rows": [2]}]
+    worker = session()
+    with worker.transaction():
+        worker.execute("lock table mdm.aa_job_lock in share update exclusive mode")  # or autovacuum might have it
+        assert call(worker, "_try_lock_rows", lock_nos=[1, 2]) == [{"_try_lock_rows": [2]}]
 
 
 def test_retry_jobs_skips_a_job_that_is_being_cancelled(conn, other, impatient):
