@@ -9,6 +9,7 @@ import copy
 import functools
 import inspect
 import sys
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import (
@@ -390,7 +391,11 @@ def _send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callab
     except Exception as error:
         _advise_migration(error)
         raise
-    return later(answer) if inspect.iscoroutine(answer) else answer
+    if not inspect.iscoroutine(answer):
+        return answer
+    pending = later(answer)
+    weakref.finalize(pending, answer.close)  # if the caller never awaits it, only the outer coroutine warns
+    return pending
 
 
 def _advise_migration(error: Exception) -> None:

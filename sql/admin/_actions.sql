@@ -34,23 +34,23 @@ $$;
 comment on function mdm._lock_for_admin(bigint, mdm.job_status[], text, text) is
   'Locks and returns a job. Raises MJ002 if it does not exist, and MJ004 unless its status is in p_states. Private.';
 
--- The job may continue while this waits for its lock.
+-- The job may continue while this waits for its lock. A job stands for its successor only once it is done.
 create or replace function mdm._lock_latest_job(p_job_id bigint)
 returns bigint
 language plpgsql
 as $$
 declare
   v_job_id bigint := p_job_id;
+  v_status mdm.job_status;  -- NULL if the job is deleted, or hidden from this login
+  v_latest_id bigint;
 begin
   loop
-    v_job_id := mdm._latest_job(v_job_id);
-    perform from mdm.aa_job j where j.id = v_job_id for update;
-    if not found then
-      return p_job_id;  -- it is deleted, or hidden from this login
-    end if;
-    exit when mdm._latest_job(v_job_id) = v_job_id;
+    select j.status into v_status from mdm.aa_job j where j.id = v_job_id for update;
+    v_latest_id := mdm._latest_job(v_job_id);
+    exit when v_status <> 'done' or v_latest_id = v_job_id;
+    v_job_id := v_latest_id;
   end loop;
-  return v_job_id;
+  return case when v_status is null then p_job_id else v_job_id end;
 end
 $$;
 

@@ -69,15 +69,19 @@ begin
         return false;
     end;
   end if;
-  call mdm._seed_engine();
-  select p.oid
-  into v_hook
-  from pg_catalog.pg_proc p
-  where p.oid = to_regprocedure('mdm._seed_kinds()')
-    and p.proowner = mdm._owner();
-  if found then
+  -- Each installed part has a procedure whose name starts with _seed_, so the engine need not know the others.
+  for v_hook in
+    select p.oid
+    from pg_catalog.pg_proc p
+    where p.pronamespace = 'mdm'::regnamespace
+      and starts_with(p.proname, '_seed_')
+      and p.prokind = 'p'
+      and p.pronargs = 0
+      and p.proowner = mdm._owner()
+    order by p.proname
+  loop
     execute format('call %s()', v_hook);
-  end if;
+  end loop;
   return true;
 end
 $$;

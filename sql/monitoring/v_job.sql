@@ -7,7 +7,8 @@ select j.id as job_id, j.job_kind, j.tenant_id, j.status, j.priority,
     when exists (select from mdm.aa_job_kind k where k.job_kind = j.job_kind and 'message' = any (k.redact))
       then j.payload ?& '{task,id,queue,message}'
     else false
-  end as is_celery_task
+  end as is_celery_task,
+  j.available_at <> timestamptz '9999-12-31 00:00:00+00' as has_due_time  -- the value of _waiting_time
 from mdm.aa_job j;
 
 comment on view mdm.v_job is 'Facts about each job, without its payload. Filter it by job_id.';
@@ -20,3 +21,5 @@ comment on column mdm.v_job.is_waiting is
   'Whether it is a workflow with an open wait, or the callback of an open batch.';
 comment on column mdm.v_job.is_celery_task is
   'Whether its payload is a Celery message. Celery then decides how often it is retried, not max_attempts.';
+comment on column mdm.v_job.has_due_time is
+  'False while it waits, and if it was cancelled during a wait: its available_at is then a placeholder.';

@@ -207,7 +207,7 @@ def test_cli_help_documents_the_exit_codes(dsn: str) -> None:
         (("--exec", "resize="), "is not KIND=COMMAND"),
         (("--exec", "resize='sh"), "correct its quotes"),
         (("--exec", "resize=no-such-program a.png"), "there is no program no-such-program"),
-        (("run",), "'run'. (see jobrunner --help)"),
+        (("launch",), "'launch'. (see jobrunner --help)"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else "",
 )

@@ -149,7 +149,10 @@ def test_audit_row_of_a_signal_is_not_taken_for_a_job(conn, monitor):
     conn.execute(f"alter table mdm.aa_job_signal alter column id restart with {parent['id']}".encode())
     send(conn, "go", "secret")
     resolve(conn)
-    assert call(monitor, "job_timeline", job_id=parent["id"]) == before
+    *earlier, arrival = call(monitor, "job_timeline", job_id=parent["id"])
+    assert earlier == before
+    assert arrival["event"] == "signal"
+    assert "secret" not in str(arrival)
     assert value(monitor, "select count(*) from mdm.v_job_history where event = 'job_enqueued'") == 1
     assert value(monitor, "select detail from mdm.v_job_audit where object_type = 'signal'") == {"signal": "go"}
     assert {row["violations"] for row in call(monitor, "check_job_invariants")} == {0}

@@ -101,14 +101,15 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
 def show_job(job_id: int) -> Call[list[Any]]:
     """Return a job, or no row. JSON stays text, because PostgreSQL accepts deeper nesting than Python can parse."""
     return Call(
-        f"""select {JOB_COLUMNS}, last_error, traceback, v.is_celery_task, v.is_waiting,
+        f"""select {JOB_COLUMNS}, last_error, traceback, v.is_celery_task, v.is_waiting, v.has_due_time,
              mdm.get_successor(job_id) as continued_as,
              date_part('epoch', coalesce(completed_at, clock_timestamp()) - claimed_at) as duration_seconds,
              left(payload::text, %(characters)s) as payload, left(result::text, %(characters)s) as result,
              left(context::text, %(characters)s) as context, left(progress ->> 'done', 50) as progress_done,
              left(progress ->> 'total', 50) as progress_total, left(progress ->> 'note', 1000) as progress_note
            from mdm.show_job(%(job_id)s)
-           left join (select is_celery_task, is_waiting from mdm.v_job where job_id = %(job_id)s) v on true""",
+           left join (select is_celery_task, is_waiting, has_due_time from mdm.v_job where job_id = %(job_id)s) v
+             on true""",
         list,
         {"job_id": job_id, "characters": JSON_CHARACTERS},
         named=True,
