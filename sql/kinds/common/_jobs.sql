@@ -8,7 +8,9 @@ language sql
 stable
 parallel safe
 as $$
-  select coalesce((select k.enabled from mdm.aa_job_kind k where k.job_kind = p_job_kind), mdm._is_seed_missing());
+  select coalesce(
+    (select k.enabled from mdm.aa_job_kind k where k.job_kind = p_job_kind),
+    not exists (select from mdm.aa_job_kind k where k.job_kind = 'cleanup_jobs'));  -- every seed has this kind
 $$;
 
 comment on function mdm._is_enabled(text) is 'Returns whether a kind is registered and enabled. Private.';
