@@ -1,19 +1,27 @@
--- Who runs next. Of the jobs that may run, it is the one with the lowest priority number, then the earliest due time,
+-- Chooses and locks the jobs of a claim. Start reading at _choose_jobs, the last function.
+--
+-- The order: of the jobs that may run, the next is the one with the lowest priority number, then the earliest due time,
 -- then the lowest id. A job may run if it is due and has not expired, its kind is not paused, and:
 --   - its kind has a free slot and a token (max_running, max_rate),
 --   - its lock key is free and it is the key's first job: in this order, or by id under strict_order (_next_of_key),
 --   - its tenant has a free slot and a token in the kind.
--- A fair kind wins its places in a batch by this order too, but in them its tenants take turns, in the order of their
--- IDs (_turns.sql). On a lock key, jobs that are not due, dead, or of a paused or unserved kind are passed over. But no
--- job of any kind passes an older one with strict_order, until that is done, cancelled or discarded.
+-- A fair kind wins its places in a batch by this order too, but its tenants then take turns in filling those places, in
+-- the order of their IDs (_turns.sql). On a lock key, jobs that are not due, dead, or of a paused or unserved kind are
+-- passed over. But no job of any kind passes an older one with strict_order, until that is done, cancelled or
+-- discarded.
 --
--- _lock_next_jobs takes the next due jobs in this order, as far as their kinds have room. _choose_jobs has those parked
--- that must wait for a lock key or tenant, and asks again. A paused kind has no lanes. Nothing else
--- picks, sorts or cuts a batch. A parked job is woken with its original time, so it keeps its position.
+-- _lock_next_jobs locks the next due jobs in this order, as far as their kinds have room. _choose_jobs passes these
+-- candidates to _admit_jobs, which parks those that must wait for a lock key or tenant limit, and then asks for more. A
+-- paused kind has no lanes, so it never gets here. No other code picks, sorts or cuts a batch. A parked job is woken
+-- with its original due time, so it keeps its position.
 --
 -- Locks jobs and limits, and writes aa_job to park, retire and expire jobs, and aa_job_bucket to take tokens.
 
--- It takes no locks: locking p_limit jobs in every lane would hide them from other claims.
+-- Decides how many of the next p_limit jobs come from each lane. Only the lanes with the lowest priority number
+-- compete. Their jobs are merged by due time, and the result has one lane number for each job: {1,2,1} means two jobs
+-- from the first lane and one from the second. If only one lane competes, it gets all the places, and no job is read.
+--
+-- This takes no locks, because locking p_limit jobs in every lane would hide the unused ones from other claims.
 create or replace function mdm._divide_places(
   p_lanes mdm._claim_lane[],
   p_limit int,
@@ -73,8 +81,10 @@ comment on function mdm._divide_places(mdm._claim_lane[], int, bigint[], jsonb) 
   'For each of the next p_limit jobs at the best priority, the position of its lane in p_lanes; they end with an '
   'isolated job. o_is_isolated: that is the first. o_exhausted_priority: set if those lanes have no more. Private.';
 
--- A kind is locked only once it has won a place, so that a claim that is busy with other kinds does not hide it from
--- other workers.
+-- Applies max_running and max_rate to the result of _divide_places: a kind keeps only as many places as it has free
+-- slots and tokens. The first time that a kind wins a place, this locks the kind's limit and counts its room, which
+-- io_rooms remembers for later passes. Locking the limit any earlier would let a claim that fills up with other kinds
+-- keep other workers from claiming this kind.
 create or replace function mdm._fit_places(
   p_lanes mdm._claim_lane[],
   p_taken_ids bigint[],
@@ -324,8 +334,9 @@ comment on function mdm._lock_next_jobs(mdm._claim_lane[], int, int, bigint[], j
   'Retires the superseded jobs that it meets, and cancels the expired ones. Returns the ids, whether any has a lock '
   'key or limit to check, whether they are all the due jobs, and whether any can expire or has expired. Private.';
 
--- Finds the kinds whose backlog a claim cannot read past within its statement_timeout. The claim would be cancelled,
--- and so would every later one, because its parking is rolled back with it.
+-- Finds the kinds with so many due jobs that a claim could not scan past them within its statement_timeout.
+-- _choose_jobs leaves those kinds out. Otherwise the claim would time out, its parking would be rolled back, and every
+-- later claim would meet the same backlog and time out too.
 create or replace function mdm._kinds_too_long_to_read(p_job_kinds text[], p_now timestamptz)
 returns text[]
 language plpgsql
@@ -348,14 +359,23 @@ $$;
 comment on function mdm._kinds_too_long_to_read(text[], timestamptz) is
   'Those of the kinds that have over 100,000 due jobs for each second of the statement_timeout. Private.';
 
--- Locks and admits jobs in rounds, until none has to wait. While jobs keep having to wait, it looks further and further
--- ahead, only to park them. It skips the keys and tenants whose lock another claim has.
+-- Builds a claim's batch in rounds. Each round locks the next candidates, and _admit_jobs parks those that are blocked
+-- by a lock key or tenant limit. If the batch is then short, another round picks from the front of the lanes again,
+-- where the parked jobs no longer are. Plain jobs need one round and no admission. If another claim has the lock of a
+-- key or tenant limit, later rounds skip its jobs.
 --
--- Two bounds leave the rest of a large backlog to the next claims, so that parking holds up no job:
---   - After v_most_parked jobs, it skips their keys and tenants, and reads past them.
---   - After it has checked v_most_checks different keys and tenants, each of which costs far more than parking a job,
---     it returns what it has. If that is nothing, it tries the other kinds. A caller that does not keep polling may
---     take an empty claim as the end of its work, so for it the bound is higher until there is a job to return.
+-- If candidates are blocked in the second round too, every other round is a "look-ahead" (v_ahead > 0). It locks extra
+-- candidates, four times as many each time, and parks the blocked ones, so that the claim gets past a blocked backlog
+-- in few rounds. A look-ahead does not change the batch.
+--
+-- Two bounds leave the rest of a large backlog to the next claims, so that parking does not delay the jobs that can
+-- run:
+--   - After v_most_parked blocked jobs, it stops parking for the keys and tenants seen so far. It skips their remaining
+--     jobs instead, which is much cheaper.
+--   - After checking v_most_checks different keys and tenants, each of which costs far more than parking a job, it
+--     returns the jobs that it has. If it has none, it drops the kinds whose jobs it parked and tries the others. A
+--     caller that does not keep polling may take an empty claim as the end of its work, so for that caller the bound is
+--     higher until there is a job to return.
 create or replace function mdm._choose_jobs(
   p_lanes mdm._claim_lane[],
   p_kinds text[],
@@ -375,19 +395,19 @@ declare
   c_most_cuts constant int := 3;
   c_few_checks constant int := 100;
   c_most_ahead constant int := 1024;
-  -- No more than one job for each millisecond of a statement_timeout.
+  -- The most jobs to park: 4,096, or one for each millisecond of the statement_timeout if that is fewer.
   c_budget constant int := least(4096, 1000 * date_part('epoch', mdm._statement_timeout()));
   v_most_parked int := c_budget;
   v_most_checks int;
   v_checks int;
-  v_passed int := 0;  -- jobs that a look ahead has checked, and not parked
+  v_passed int := 0;  -- jobs that look-aheads have admitted beyond p_limit, and so checked in vain
   v_lanes mdm._claim_lane[] := p_lanes;
   v_ahead_lanes mdm._claim_lane[];
-  v_counted int := 0;  -- of v_parked_ids, those whose limits and kinds are in the next two arrays
+  v_counted int := 0;  -- how many of v_parked_ids have been added to the next two arrays
   v_parked_limits text[];
   v_parked_kinds text[];
   v_dropped_kinds text[];
-  v_cuts int := 0;
+  v_cuts int := 0;  -- how often v_most_checks was reached
   v_is_reading_past boolean := false;
   v_has_rate boolean := false;
   v_is_limited boolean := false;
@@ -399,21 +419,23 @@ declare
   v_admitted record;
   v_admitted_ids bigint[] := array[]::bigint[];
   v_parked_ids bigint[] := array[]::bigint[];
-  v_waiting int := 0;
-  v_kept_ids bigint[] := array[]::bigint[];
+  v_waiting int := 0;  -- blocked jobs so far: parked, or left out because another claim has locked their limit
+  v_kept_ids bigint[] := array[]::bigint[];  -- admitted jobs that later rounds keep, even if their limit is skipped
   v_kept_turns jsonb;
   v_turns jsonb;
-  v_skipped jsonb;
+  v_skipped jsonb;  -- the lock keys and tenant limits whose jobs are left out; see _is_skipped
 begin
   foreach v_lane in array p_lanes loop
     v_has_rate := v_has_rate or v_lane.has_rate;
     v_is_limited := v_is_limited or v_lane.is_limited;
     v_has_turns := v_has_turns or (v_lane.is_limited and v_lane.is_fair);
-    -- A claim does not see the jobs that arrive while it parks, and other tenants must not wait for one tenant's rate.
+    -- Park fewer jobs in a fair kind with a rate. A claim does not see the jobs that arrive while it is parking, and
+    -- other tenants' new jobs must not be delayed by the backlog of one rate-limited tenant.
     v_most_parked := least(v_most_parked, case when v_lane.has_rate and v_lane.is_fair then 512 end);
   end loop;
 
   for v_round in 1 .. c_most_rounds loop
+    -- 1. Lock candidates. If none has a lock key or limit to check, they are the batch.
     v_next := mdm._lock_next_jobs(case when v_ahead > 0 then v_ahead_lanes else v_lanes end,
       p_limit, v_ahead, v_kept_ids, v_skipped, p_now, v_kept_turns);
     if v_next.o_may_expire then
@@ -426,6 +448,7 @@ begin
       exit when o_ids = '{}' or not v_next.o_may_wait;
     end if;
 
+    -- 2. Park the blocked candidates. The claim is done if none was blocked, or no other job is due.
     v_admitted := mdm._admit_jobs(v_next.o_ids, v_admitted_ids, p_kinds);
     v_admitted_ids := v_admitted.o_ids;
     v_parked_ids := v_parked_ids || v_admitted.o_parked_ids;
@@ -443,6 +466,8 @@ begin
     o_ids := v_admitted_ids;
     exit when cardinality(o_ids) = cardinality(v_next.o_ids) or v_next.o_are_all;
 
+    -- 3. The batch is short. Count the keys and tenants checked so far, and plan the next round: stop at one of the two
+    -- bounds, or look ahead.
     select v_parked_limits || array_agg(distinct j.limited_by) filter (where j.is_new),
       array(select distinct unnest(v_parked_kinds || array_agg(distinct j.job_kind)))
     into v_parked_limits, v_parked_kinds
@@ -467,11 +492,12 @@ begin
         v_is_reading_past := true;
       end if;
     elsif v_round > 1 then
-      -- The last term is how many more jobs reach v_most_checks, if they share limits like those so far.
+      -- The last term estimates how many more jobs would reach v_most_checks, from the jobs per limit seen so far.
       v_last_ahead := least(4 * greatest(v_last_ahead, p_limit), c_most_ahead, v_most_parked - v_waiting,
         (v_most_checks - v_checks) * (v_counted + v_passed) / v_checks);
       v_ahead := v_last_ahead;
-      -- A kind with max_running or max_rate can have a long backlog that needs no parking. Every claim would check it.
+      -- Leave out a kind with max_running or max_rate, unless some of its jobs were parked. Such a kind can have a long
+      -- backlog that needs no parking, and every claim would check those jobs again.
       v_ahead_lanes := array(
         select l from unnest(v_lanes) l where not l.is_capped or l.job_kind = any (v_parked_kinds));
     end if;
@@ -482,7 +508,7 @@ begin
 
   o_is_cut_short := v_cuts > 0 or (v_waiting >= v_most_parked and v_parked_ids <> '{}');
   if o_is_cut_short then
-    -- This worker and idle runners come back at once, and park more.
+    -- Ask this worker and idle runners to claim again at once, so that they park the rest.
     perform set_config('mdm.claim_again', 'park', true);
     perform mdm._notify_runners(k.job_kind) from unnest(p_kinds) k (job_kind);
   end if;

@@ -1,5 +1,6 @@
--- Tells a worker about the rates of its kinds. The result of claim_job has no room for that, and an empty one has no
--- row, so it goes into the setting mdm.claim_rates, until the end of the transaction.
+-- Tells a worker when to claim its rate-limited kinds again, and how soon the jobs that it has just claimed must start.
+-- claim_job returns only job rows, and none at all when the tokens have run out. So the report goes into the setting
+-- mdm.claim_rates, which lasts until the end of the transaction. The comment on claim_job has the format.
 
 create or replace function mdm._report_rates(
   p_rated_kinds mdm.aa_job_kind[],
@@ -20,6 +21,9 @@ begin
   foreach v_kind in array p_rated_kinds loop
     v_bucket := mdm._bucket(v_kind, 'kind', null);
     v_start_seconds := v_bucket.o_start_seconds;
+    -- v_job_at is when the next job can be claimed, or NULL if none is waiting. It is now if a lane still has a due
+    -- job, or else when the next tenant's timer ends. If the kind's own bucket is empty, it is put off until that
+    -- opens.
     v_job_at := (
       select v_now
       from unnest(p_lanes) l
@@ -31,6 +35,8 @@ begin
       limit 1);
     if v_kind.max_rate_per_tenant is not null then
       v_job_at := coalesce(v_job_at, mdm._next_timer(v_kind.job_kind, p_tenant_ids));
+      -- The claimed jobs must start within the shortest time that the kind's rate or any of their tenants' rates
+      -- allows.
       select least(v_start_seconds, min((mdm._rate_of(v_kind, 'tenant', t.tenant_id)).o_start_seconds))
       into v_start_seconds
       from (select distinct j.tenant_id, j.job_kind from mdm.aa_job j where j.id = any (p_claimed_ids) offset 0) t

@@ -1,7 +1,15 @@
--- The turns of a fair kind. Within a priority, its tenants go round in the order of their IDs, each with its oldest
--- job. Jobs without a tenant have the last turn, and jobs from before the kind was fair the first. Locks jobs.
+-- Round-robin between the tenants of a fair kind, so that one tenant's backlog cannot starve the others. Start reading
+-- at _lock_round_robin, near the end: it finds the next tenants with due jobs (_next_turns), and locks their jobs
+-- (_take_turns).
 --
--- The session remembers the last tenant, so that claims share no row that they would all have to update.
+-- Within a priority, tenants take turns in the order of their IDs, each with its oldest job. In this file a "turn" is a
+-- value of aa_job.turn_of, which is normally the job's tenant ID. Jobs without a tenant share the last turn. Jobs that
+-- were enqueued before the kind became fair ("early jobs") have a NULL turn_of, and share the first turn. The arrays of
+-- turns come with two parallel ones: "sinces" has the time from which to scan each tenant's jobs, and "first_ids" the
+-- ID of its first job, if known.
+--
+-- Each session remembers the tenant that it served last in a setting. A shared cursor would be a row that all claims
+-- have to update.
 
 create or replace function mdm._first_turn()
 returns uuid
@@ -25,11 +33,19 @@ $$;
 
 comment on function mdm._last_turn() is 'The turn of the jobs without a tenant. Private.';
 
--- One probe leads from each tenant to the next, however many jobs it has. A probe must not enter a tenant that has a
--- floor, so it stops before the next of those, which gets a probe from its floor on. So does p_until.
+-- Lists the tenants in (p_after, p_until] that have a due job in the lane. This is a skip scan: one index probe leads
+-- from each tenant to the first job of the next, however many jobs they have. A tenant whose first job is not due
+-- counts as "idle", and the search gives up after p_most_idle of those.
 --
--- Without p_most_idle, a probe runs along the index to the next due job instead. That is far cheaper for each tenant
--- without one, but reads the entries of all its delayed and parked jobs.
+-- A probe must not run into a tenant that has a floor, because it would read that tenant's dead index entries. So each
+-- step looks up the next such tenant (f), and takes the first of these that gives a row:
+--   1. The first job of a tenant before f.
+--   2. The first job of f, searched from its floor on.
+--   3. A placeholder that counts f as idle, so that the next step starts behind it.
+-- If no further tenant has a floor, p_until takes the place of f.
+--
+-- If p_most_idle is NULL, the first probe scans along the index to the next due job instead. That is far cheaper for
+-- each idle tenant, but reads the index entries of all its delayed and parked jobs.
 create or replace function mdm._turns_up_to(
   p_lane mdm._claim_lane,
   p_after uuid,
@@ -106,7 +122,8 @@ comment on function mdm._turns_up_to(mdm._claim_lane, uuid, uuid, int, int, mdm.
   'Up to p_wanted tenants with a due job, after one and up to another, and the times and IDs of those jobs. It gives '
   'up after p_most_idle tenants that have none. Private.';
 
--- A round goes up to the last turn, and then from the first to where it began.
+-- Goes once round the circle of tenants: from behind p_after up to the last turn, and then from the first turn back to
+-- p_after. It stops early once it has p_wanted tenants. o_saw_all says that it completed the circle.
 create or replace function mdm._turns_of_round(
   p_lane mdm._claim_lane,
   p_after uuid,
@@ -157,8 +174,10 @@ $$;
 comment on function mdm._turns_of_round(mdm._claim_lane, uuid, int, boolean, int) is
   'Like _next_turns, but it gives up after p_most_idle tenants without a due job, unless that is NULL. Private.';
 
--- The answer is the same on each way. Going from tenant to tenant is the cheapest while most of them have a due job.
--- If not, it reads the due jobs instead, unless those are many too.
+-- Finds the next tenants with due jobs. There are three methods, which give the same answer at different costs:
+--   1. Step from tenant to tenant. This is the cheapest while most tenants with pending jobs have a due one.
+--   2. After c_most_idle tenants without a due job, read the lane's due jobs and group them by tenant.
+--   3. If there are c_most_jobs due jobs or more, go round the tenants again, scanning past the idle ones.
 create or replace function mdm._next_turns(
   p_lane mdm._claim_lane,
   p_after uuid,
@@ -214,6 +233,8 @@ comment on function mdm._next_turns(mdm._claim_lane, uuid, int, boolean) is
   'Up to p_wanted of the next tenants with a due job in a lane; the times of those jobs, and their IDs if known; '
   'where the search ended; and whether it went all the way round. Private.';
 
+-- A claim that names its tenants needs no search, because it has a lane for each one with a due job. This sorts those
+-- lanes into the order of their turns, starting behind p_after.
 create or replace function mdm._turns_of_lanes(
   p_lanes mdm._claim_lane[],
   p_after uuid,
@@ -238,8 +259,10 @@ $$;
 comment on function mdm._turns_of_lanes(mdm._claim_lane[], uuid) is
   'Like _next_turns, for a claim that has a lane for each of its tenants. Private.';
 
--- Whole rounds first, and then a part of one. A tenant that has run out of jobs drops out. Unless these are all the
--- tenants with due jobs, each gets only one.
+-- Shares p_limit places among the tenants in p_turns, and locks their oldest jobs. If these are all the tenants with
+-- due jobs (p_are_all), each pass of the loop gives every tenant an equal share (v_each), and a remainder goes to the
+-- next tenants in order, one job each. A tenant that cannot fill its share drops out, and the next pass divides what it
+-- left. If other tenants may have due jobs too, each of these gets only one job.
 create or replace function mdm._take_turns(
   p_lane mdm._claim_lane,
   p_turns uuid[],
@@ -268,7 +291,8 @@ begin
     v_taken_ids := p_taken_ids || o_ids;
     v_size := least(cardinality(v_turns), p_limit - cardinality(o_ids));
     v_each := case when p_are_all then (p_limit - cardinality(o_ids)) / v_size else 1 end;
-    -- A tenant that gets one job needs no second probe, unless that job is taken.
+    -- Shortcut: if each tenant gets one job, lock by ID the first jobs that the search has already found. A tenant is
+    -- scanned again only if its job has been locked or claimed by another session meanwhile.
     v_first_ids := case
       when v_each = 1 and v_turns = p_turns and o_ids = '{}' and p_skipped is null and not p_first_ids && p_taken_ids
         then p_first_ids[:v_size]
@@ -316,7 +340,9 @@ begin
           for update skip locked)
       end as ids
       from unnest(v_turns[:v_size], v_sinces[:v_size], v_first_ids) with ordinality t (turn, since, first_id, place))
-    -- The first turn goes by age, so it can meet the same job as a tenant's.
+    -- DISTINCT is needed because the first turn takes the lane's oldest jobs of any tenant, and so can lock the same
+    -- job as that tenant's own turn. The last tenant served is the last of those that got the most jobs. The tenants
+    -- that filled their share go to the back of the line.
     select o_ids || array(select distinct unnest(a.ids) from turn a),
       coalesce(v_turns[(max(array[cardinality(t.ids), t.place::int]) filter (where t.ids <> '{}'))[2]], o_last_turn),
       v_turns[v_size + 1:] || array_agg(t.turn) filter (where p_are_all and cardinality(t.ids) = v_each),
@@ -330,7 +356,9 @@ $$;
 comment on function mdm._take_turns(mdm._claim_lane, uuid[], timestamptz[], bigint[], boolean, int, bigint[], jsonb) is
   'Locks up to p_limit jobs of these tenants, in turn. Also returns the tenant that went last. Private.';
 
--- p_lanes are the lanes of one kind and priority: one for all tenants, or one for each tenant of the claim.
+-- Locks up to p_limit jobs of a fair kind, with its tenants taking turns. p_lanes all have the same kind and priority:
+-- either one lane for all tenants, or one for each tenant that the claim names. The round continues behind the tenant
+-- served last: by this claim, or else by this session. A new session starts at a random position.
 create or replace function mdm._lock_round_robin(
   p_lanes mdm._claim_lane[],
   p_limit int,
@@ -358,6 +386,7 @@ declare
   v_taken record;
 begin
   o_ids := array[]::bigint[];
+  -- Peek at the front of the lane: do all its due jobs fit into the batch, and is the oldest an early job?
   select count(*) <= c_few as all_fit, (array_agg(h.turn_of))[1] is null as has_early_jobs
   into v_head
   from (
@@ -366,7 +395,8 @@ begin
     where c_lane.tenant_id is null
     limit c_few + 1) h;
 
-  -- If the due jobs are few and all fit, nobody has to wait for a turn.
+  -- If the due jobs are few and all fit, turns do not matter, and the loop is skipped. Otherwise search for tenants and
+  -- lock their jobs. That is repeated if it gives too few, as when other claims have locked some.
   o_exhausted := false;
   for i in 1 .. case when c_lane.tenant_id is null and v_head.all_fit then 0 else c_most_searches end loop
     if c_lane.tenant_id is null then
@@ -383,7 +413,9 @@ begin
   end loop;
   io_last_turns := coalesce(io_last_turns, '{}') || jsonb_build_object(c_setting, v_last);
 
-  -- The rest goes by age. After a whole round that could only be early jobs, which are not worth passing a backlog for.
+  -- Fill the remaining places with the oldest jobs, whatever their tenant. Omit this if a complete round ran out of
+  -- jobs while some keys or tenants are skipped: the scan would have to read past their whole backlog, and could find
+  -- only early jobs.
   if cardinality(o_ids) < p_limit and c_lane.tenant_id is null and not (o_exhausted and p_skipped is not null) then
     v_taken := mdm._lock_oldest(c_lane, p_limit - cardinality(o_ids), p_taken_ids || o_ids, p_skipped);
     o_ids := o_ids || v_taken.o_ids;

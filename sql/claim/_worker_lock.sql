@@ -1,5 +1,10 @@
--- The advisory lock on a worker's ID. Claims share it, and release_claims waits for them, so that it sees the
--- jobs of a claim whose answer was lost. Any login can take an advisory lock, so only holders that may claim count.
+-- An advisory lock on a worker's ID, which lets release_claims wait for that worker's claims in progress. A worker
+-- whose connection breaks during a claim does not know which jobs it got, and asks to release them. If the claim had
+-- not committed yet, the release would miss its jobs. So each claim holds this lock in shared mode, and a release
+-- waits.
+--
+-- Any login can take any advisory lock, and could stall a worker that way. So both functions ignore the holders that
+-- have no privilege to call claim_job.
 
 create or replace function mdm._worker_lock_class()
 returns int
@@ -31,8 +36,9 @@ $$;
 comment on function mdm._try_lock_worker(text) is
   'Takes the shared lock on a worker''s ID. Returns false while release_claims has the exclusive one. Private.';
 
--- Only the claims that have begun are waited for. Those of several sessions can overlap without end, so the lock may
--- never be free. This polls, because a lock request would also wait for the holders that do not count.
+-- Waits until the claims that held the lock at the start have ended. Later claims are not waited for: the claims of
+-- several sessions can overlap without end, so the lock may never be free. This polls, because a blocking lock request
+-- would also wait for unprivileged holders.
 create or replace function mdm._await_claims(p_worker_id text)
 returns void
 language plpgsql

@@ -1,17 +1,28 @@
--- A job that moves on leaves dead index entries in front of the live ones, and while any session holds an old snapshot,
--- every scan has to read them all. A floor says where the live ones are, so that a scan can skip the rest.
+-- Reads the floors, which tell a scan of aa_job where it can start. This comment is also the introduction to the
+-- folder.
 --
--- A floor belongs to a "line": a kind, a tenant in a kind, or a lock key, named like the limit. A line has one for its
--- running jobs, and one for each busy kind and priority. A floor is a set of time ranges, so one old job does not keep
--- it down. What has no floor is scanned in full.
+-- When a job is claimed or ends, its old index entries stay behind as dead entries, in front of those of the live jobs.
+-- PostgreSQL cannot remove them while any session holds an old snapshot, as a backup does, so every scan would get
+-- slower with every job. A floor records the times at which live jobs can be, so that a scan can skip the rest.
 --
--- A floor never hides a job, because each job is in one of these, which _floors_of adds up:
---   1. The ranges that the last survey of its line found (_survey.sql).
---   2. The times from the horizon on. That is where ordinary jobs arrive.
---   3. A note, which a trigger writes with any job that has an earlier time (_notes.sql).
---   4. The times since a long transaction began to write jobs. Its end lowers the horizon until the next survey.
+-- Floors belong to a "line": a kind, a tenant in a kind, or a lock key, with the same name as the corresponding limit.
+-- A line has a floor for the due times of its pending jobs at each busy priority (and, on a lock key, for each kind).
+-- Kinds and lock keys also have one for claimed_at of their running jobs. A floor is a set of time ranges and not a
+-- single lower bound, so one old job does not force scans to read everything after it. Jobs that have no floor are
+-- scanned from the start of their index range.
+--
+-- A floor never hides a job, because the time of every unfinished job is in one of these, which _floors_of adds up:
+--   1. The ranges in which the line's last survey found jobs (_survey.sql).
+--   2. All times from the horizon on, which is a moment shortly before the last survey. New jobs normally arrive there.
+--   3. A note, which a trigger writes together with any job that gets an earlier time (_notes.sql).
+--   4. The times since a long transaction began to write jobs. Surveys cannot see those jobs, so when the transaction
+--      ends, the horizon drops back to its start until the next survey.
 -- So a floor and the jobs must be read in the same snapshot, as a stable function does. These functions only read.
 
+-- Returns the horizon of the latest survey, lowered for the writers that it lists: the transactions that had written
+-- jobs and were still open at that time. Once a writer's jobs are visible, because it has committed or is the current
+-- transaction, they may be below the floors without a note. The horizon then drops to the earliest time and ID that
+-- those jobs can have. The result also says whether any floors exist, and whether an old snapshot is held.
 create or replace function mdm._current_horizon()
 returns mdm._horizon
 language plpgsql
@@ -31,7 +42,8 @@ begin
   foreach v_writer in array coalesce(v_survey.writers, '{}') loop
     if pg_visible_in_snapshot(v_writer.xid, pg_current_snapshot())
       or v_writer.xid = pg_current_xact_id_if_assigned()
-      -- A survey that has not committed and is not ours was restored from another server, where its writers have ended.
+      -- We can read the survey's row, so its transaction should be committed or our own. If it is neither, the row was
+      -- restored from another server, whose transaction IDs mean nothing here. Treat all its writers as ended.
       or not (pg_visible_in_snapshot(v_survey.xid, pg_current_snapshot())
         or v_survey.xid is not distinct from pg_current_xact_id_if_assigned())
     then
@@ -81,7 +93,8 @@ $$;
 
 comment on function mdm._times_until(timestamptz) is 'The times up to and including p_until. Private.';
 
--- Under the tenant policy only a plain value is an index condition, hence the offset.
+-- Turns a set of times into rows, so that a lateral join can scan an index once for each range. "offset 0" makes the
+-- bounds plain values: under row-level security, PostgreSQL would not use lower() and upper() in an index condition.
 create or replace function mdm._ranges(p_times tstzmultirange)
 returns table (since timestamptz, before timestamptz)
 language sql
@@ -93,7 +106,9 @@ $$;
 
 comment on function mdm._ranges(tstzmultirange) is 'The ranges of a set of times, in order. Private.';
 
--- A job is parked without a note, so the parked jobs can also be wherever the others are.
+-- Adds to each stored floor all times from the horizon on, and the ranges of the line's notes for that kind and
+-- priority. A lock key's first_id is lowered likewise. parked_times gets all of the resulting times too, because
+-- parking a job writes no note: any job that was ready may have been parked since the survey.
 create or replace function mdm._widen_floors(p_line text, p_floors mdm._floor[], p_horizon mdm._horizon)
 returns mdm._floor[]
 language plpgsql
@@ -121,9 +136,13 @@ $$;
 comment on function mdm._widen_floors(text, mdm._floor[], mdm._horizon) is
   'Adds the horizon and the notes of a line to its stored floors. Private.';
 
--- Inlined, so that a statement about many lines makes no call for each. Its caller turns sorts off, because a sort
--- would read every row that an old snapshot keeps. With an equality on the line, the planner could take the order from
--- the index of horizons instead, and pass the rows of all other lines.
+-- Reads a line's newest row of aa_job_floor. The stored floors can be used as they are, unless the horizon has dropped
+-- since they were measured or the line has notes. Then they are widened.
+--
+-- Inlined, so that a statement about many lines needs no function call for each. The caller must turn enable_sort off,
+-- because a sort would read every old version of the row that a snapshot keeps. BETWEEN replaces = for a similar
+-- reason: with an equality, the planner could use the index on horizon for the order, and read past the rows of all
+-- other lines.
 create or replace function mdm._floors_in_force(p_line text, p_horizon mdm._horizon)
 returns table (floors mdm._floor[])
 language sql
@@ -170,7 +189,8 @@ $$;
 comment on function mdm._floors_of(text, mdm._horizon) is
   'The floors of a line by kind and priority, and last that of its running jobs; NULL = none. Private.';
 
--- Tenants and lock keys have floors only while an old snapshot is held. Otherwise they would cost more than they save.
+-- Tenants and lock keys have floors only while an old snapshot is held. At other times PostgreSQL removes their dead
+-- index entries soon enough, and floors would cost more than they save.
 create or replace function mdm._floors_of_limit(p_limit text)
 returns mdm._floor[]
 language plpgsql
@@ -187,6 +207,7 @@ $$;
 comment on function mdm._floors_of_limit(text) is
   'The floors of a lock key or tenant limit, by kind and priority; NULL = none. Private.';
 
+-- Picks the floor with this priority from a line's floors, and returns its lower bound, or -infinity if there is none.
 create or replace function mdm._floor_since(p_floors mdm._floor[], p_priority bigint)
 returns timestamptz
 language plpgsql
@@ -209,7 +230,10 @@ comment on function mdm._floor_since(mdm._floor[], bigint) is
   'The earliest time of a tenant''s jobs at a priority. With a NULL priority, that of a lock key''s running job. '
   'Private.';
 
--- An index scan can skip the start of a priority, but not of the next one. So it is split at each floor.
+-- Splits a scan in the order of (priority, time) into one scan for each floor, and one for the priorities before the
+-- first floor. An index scan can start at a given priority and time, but it then reads every later priority from its
+-- beginning, dead entries included. So each scan ends before the next priority that has a floor. Without floors, the
+-- result is a single scan of everything.
 create or replace function mdm._split_at_floors(p_floors mdm._floor[], p_job_kind text)
 returns table (priority bigint, since timestamptz, before_priority bigint)
 language plpgsql
@@ -237,6 +261,7 @@ comment on function mdm._split_at_floors(mdm._floor[], text) is
   'The scans that cover all jobs of a kind (NULL = the only one) in a lock key or tenant limit, in order: each from a '
   'priority and time, up to another priority. Private.';
 
+-- A kind's last floor is that of its running jobs. This returns all the others, and _running_times returns that one.
 create or replace function mdm._kind_floors(p_job_kind text, p_horizon mdm._horizon)
 returns mdm._floor[]
 language plpgsql

@@ -1,6 +1,12 @@
--- Finds the new floors of a survey. Each search starts from the floor in force, so it passes a dead entry only once.
--- These functions only read, and see the jobs of all tenants.
+-- Computes the new floors for a survey (see _floors.sql and _survey.sql). Start reading at _measure_floors, the last
+-- function: it chooses the lines, and calls _measure_kind, _measure_tenant or _measure_key for each.
+--
+-- p_old is the horizon in force, and p_new the one that the survey is about to store. Each search for a line's first
+-- jobs starts from its current floor, so a dead index entry is not read again once a floor has passed it. These
+-- functions only read, and see the jobs of all tenants.
 
+-- Only the branch for p_state runs. Each state has its own index and time column. Here "ready" means pending and not
+-- parked.
 create or replace function mdm._first_times(
   p_job_kind text,
   p_priority int,
@@ -53,9 +59,15 @@ $$;
 comment on function mdm._first_times(text, int, text, tstzmultirange, int) is
   'The times of the first jobs of a kind, within p_times, that are ready, parked or running (p_state). Private.';
 
--- Each of the first jobs gets a range of its own. Behind them the ranges stay as they were, and the time since the last
--- survey joins them from its first job on. Every claim probes the ranges of the ready jobs, so those are few. Without
--- an old snapshot dead entries are cheap to pass, so one is enough.
+-- Computes one floor of a kind, as the union of:
+--   1. All times from the new horizon on.
+--   2. A short range around each of the first c_most jobs within the old floor. If there are fewer, that is all.
+--   3. The old floor's ranges from the last of those jobs up to the old horizon, unchanged, as they were not searched.
+--   4. The rest of the time up to the new horizon, starting at the first job in it.
+-- The last statement keeps the floor to 2 * c_most ranges, by filling the gaps between any later ones.
+--
+-- Every claim probes each range of the ready jobs, so c_most is smaller for those than for parked and running jobs.
+-- Without an old snapshot, dead entries are cheap to skip, and only the first job gets a range of its own.
 create or replace function mdm._measure_times(
   p_job_kind text,
   p_priority int,
@@ -94,6 +106,8 @@ $$;
 comment on function mdm._measure_times(text, int, text, tstzmultirange, mdm._horizon, mdm._horizon) is
   'The new floor of a kind''s ready, parked or running jobs, from the one in force (NULL = none). Private.';
 
+-- Returns a floor for each priority, and then one with a NULL priority for the running jobs. parked_times includes the
+-- times of the ready jobs, because those can be parked later without a note.
 create or replace function mdm._measure_kind(
   p_job_kind text,
   p_priorities int[],
@@ -105,7 +119,7 @@ stable
 parallel safe
 as $$
 declare
-  c_most_lanes constant int := 32;  -- every claim probes each of them
+  c_most_lanes constant int := 32;  -- the most priorities with a floor, because every claim probes each of them
   c_floors constant mdm._floor[] := mdm._kind_floors(p_job_kind, p_old);
 begin
   return query
@@ -129,6 +143,9 @@ $$;
 comment on function mdm._measure_kind(text, int[], mdm._horizon, mdm._horizon) is
   'The floors of a kind: for its running jobs, the priorities that had one, and p_priorities. Private.';
 
+-- Lists the pairs of kind and priority to measure for a tenant or lock key: those that have a floor, and the busy ones
+-- in the two parallel arrays. Each comes with the time and ID at which its search can start, which are the lowest
+-- possible if it has no floor yet.
 create or replace function mdm._with_lanes(p_floors mdm._floor[], p_job_kinds text[], p_priorities int[])
 returns table (job_kind text, priority int, since timestamptz, first_id bigint)
 language sql
@@ -148,8 +165,12 @@ $$;
 comment on function mdm._with_lanes(mdm._floor[], text[], int[]) is
   'Where the floors of a tenant or lock key start, and these further kinds and priorities; at most 32. Private.';
 
--- The floor covers the tenant's jobs that are not parked, and those that wait for its limit. Jobs without a tenant are
--- not in ix_aa_job_claim_tenant, so for them the kind's first job stands in.
+-- A tenant's floor is a single range for each priority. It starts at the tenant's earliest job, or at the new horizon
+-- if that is earlier. The three subqueries find:
+--   1. The tenant's first pending job that is not parked.
+--   2. For the jobs without a tenant, which are not in ix_aa_job_claim_tenant, the same across all tenants.
+--      That is a safe lower bound.
+--   3. The first job that waits for the tenant's limit.
 create or replace function mdm._measure_tenant(
   p_tenant_id uuid,
   p_job_kind text,
@@ -203,6 +224,9 @@ $$;
 comment on function mdm._measure_tenant(uuid, text, text[], int[], mdm._horizon, mdm._horizon) is
   'The floors of a tenant in a kind: for the priorities that had one, and these. Private.';
 
+-- A lock key's floor is a single range for each kind and priority. It starts at the earliest due time of a pending job,
+-- parked or not, or at the new horizon if that is earlier. first_id is the same kind of bound for scans in the order of
+-- ID, which also include running and dead jobs. The last row, without kind or priority, is for the running job.
 create or replace function mdm._measure_key(
   p_tenant_id uuid,
   p_lock_key text,
@@ -249,9 +273,15 @@ $$;
 comment on function mdm._measure_key(uuid, text, text[], int[], mdm._horizon, mdm._horizon) is
   'The floors of a lock key: for its running job, the kinds and priorities that had one, and these. Private.';
 
--- The latest jobs of each kind show what is busy. A tenant or lock key counts if it occurs again, or by lot, so that
--- each gets a new floor about every c_lot jobs, and few of the keys that are used once get any. Without an old
--- snapshot, a floor would cost the claims of a slow kind more than its few dead entries do.
+-- Decides which lines are worth a floor, from a sample of each kind's latest completed jobs and of the latest failed
+-- attempts.
+--
+-- Without an old snapshot, only kinds qualify, at the priorities where over four attempts end per second. In a slower
+-- kind, reading a floor would cost claims more than the few dead index entries do.
+--
+-- Under an old snapshot, every kind in the sample qualifies. A tenant or lock key does if it occurs more than once, or
+-- if a hash of the job's ID picks it, with a chance of one in c_lot. So a slow tenant or key still gets a new floor
+-- about every c_lot jobs, while few of the keys that are used only once get any.
 create or replace function mdm._busy_lines(p_since timestamptz, p_is_held boolean)
 returns table (line text, tenant_id uuid, lock_key text, job_kind text, priority int)
 language plpgsql
@@ -309,9 +339,13 @@ $$;
 comment on function mdm._busy_lines(timestamptz, boolean) is
   'The lines, kinds and priorities in which attempts have ended since a time. Private.';
 
--- Measures the busy lines, which is only for speed: so of too many, it takes the kinds and a different sample of the
--- rest each time. It must also measure the lines whose notes are about to be deleted, and those that may have a late
--- commit below their floors.
+-- Chooses the lines to measure, and returns a new row of aa_job_floor for each. The three branches of the union are:
+--   1. The busy lines. These are measured only for speed, so some may be left out: beyond c_most_busy, it takes the
+--      kinds first, and then a sample of the others that differs from survey to survey.
+--   2. The lines whose floors were measured beyond the horizon now in force. The horizon has dropped because a writer
+--      has ended, and that writer's jobs may be below those floors.
+--   3. The lines that have floors, and notes that the survey is about to delete.
+-- The last two are needed for correctness, and so have no bound.
 create or replace function mdm._measure_floors(p_busy_since timestamptz, p_new mdm._horizon)
 returns setof mdm.aa_job_floor
 language plpgsql

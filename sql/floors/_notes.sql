@@ -1,7 +1,10 @@
--- A note widens the floors of a job that may be below them. It commits with the job, so whoever sees one sees both.
--- Writes aa_job_floor_note.
+-- Writes notes. A note is a row that adds a time range to a line's floors. It is needed when a job is written with a
+-- time before the mark, as when it is enqueued with a past time or woken after being parked, because the floors may
+-- exclude that time. The note commits with the job, so any snapshot that sees the job also sees the note. A later
+-- survey merges the note into the stored floors, and deletes it. Writes aa_job_floor_note.
 
--- Times are rounded, so that jobs that are close share a range and one index probe.
+-- Returns the eighth of a second that contains the time. Rounding lets jobs with nearly the same time share one range,
+-- and so one index probe. All times before 2000, including -infinity, share a single range.
 create or replace function mdm._range_around(p_at timestamptz)
 returns tstzrange
 language sql
@@ -18,7 +21,8 @@ $$;
 
 comment on function mdm._range_around(timestamptz) is 'A short range that contains a time. Private.';
 
--- The triggers repeat this expression.
+-- The mark is kept in a sequence, as milliseconds since 1970, because every transaction sees a sequence's new value at
+-- once, whatever its snapshot. The WHEN conditions of the triggers on aa_job repeat this expression.
 create or replace function mdm._current_mark()
 returns timestamptz
 language sql
@@ -29,8 +33,12 @@ $$;
 comment on function mdm._current_mark() is
   'The time that the last survey announced, whether or not it has committed; NULL before the first. Private.';
 
--- The jobs that one completion wakes are usually close, so the transaction remembers its last note for a kind
--- and for a tenant.
+-- Writes a note for each line whose floors could hide the job: its kind, unless the job is dead; its tenant, if it is
+-- pending; and its lock key, if p_is_new_to_key. A lock key's floors cover parked and ready jobs alike, so a job that
+-- is only woken needs no note there.
+--
+-- The jobs that one transaction wakes or inserts often fall into the same range. So the transaction remembers its last
+-- note for a kind and for a tenant in two settings, and does not write the same note again.
 create or replace function mdm._note_job(p_job mdm.aa_job, p_is_new_to_key boolean)
 returns void
 language plpgsql
@@ -39,7 +47,7 @@ declare
   c_mark constant timestamptz := mdm._current_mark();
   c_priority constant int := case when p_job.status <> 'running' then p_job.priority end;
   c_at constant timestamptz := coalesce(p_job.claimed_at, least(p_job.due_at, p_job.available_at));
-  -- A job that an earlier release has woken can have two times.
+  -- Cover both due_at and available_at, which can differ in a job that an earlier release of the engine has woken.
   c_times constant tstzrange := range_merge(mdm._range_around(least(c_at, c_mark)), mdm._range_around(least(
     coalesce(p_job.claimed_at, nullif(p_job.available_at, mdm._parked()), c_at), c_mark)));
   c_summary constant text := concat_ws(' ', p_job.job_kind, c_priority, c_times, c_mark);

@@ -1,7 +1,11 @@
--- The safety net: a search below the floors, for a job that was written without the triggers. It has to read every dead
--- entry, so under an old snapshot each survey does only a small part. One hidden job can stand for a whole load, so it
--- ends all floors. Writes aa_job_floor.
+-- A safety net: searches for unfinished jobs that the floors hide. That can happen only if a job was written without
+-- the triggers. The search has to read all the dead index entries that floors normally skip, so under an old snapshot
+-- each survey does only a small part of it. One hidden job may be part of a whole bulk load, so finding one deletes all
+-- floors, and later surveys measure them afresh. Writes aa_job_floor.
 
+-- Checks a job against the floors of its kind, its tenant and its lock key. It is hidden if its time is outside the
+-- floor for its priority, or its ID is below a lock key's first_id. A tenant's floor does not cover jobs that are
+-- parked for a lock key, so it is not checked for those.
 create or replace function mdm._is_below_floor(p_job mdm.aa_job, p_horizon mdm._horizon)
 returns boolean
 language plpgsql
@@ -32,8 +36,12 @@ $$;
 comment on function mdm._is_below_floor(mdm.aa_job, mdm._horizon) is
   'Whether a floor hides a pending or running job. Private.';
 
--- Any job in a gap of its kind's floor is hidden. Outside the gaps, only the floor of a tenant or lock key can hide
--- one, and it is then among the first of its period, because floors leave out only what was empty.
+-- For each floor of each kind, scans p_times in two parts:
+--   - The gaps, which the kind's floor excludes. Any job found there is hidden.
+--   - The ranges that the kind's floor includes, unless p_gaps_only. A job there can still be hidden by the floor of
+--     its tenant or lock key, which _is_below_floor checks.
+-- Only the first c_first_jobs of each range are read. Floors exclude only times that had no jobs when they were
+-- measured, so a hidden job is expected among the first of its period.
 create or replace function mdm._jobs_below_floors(p_times tstzmultirange, p_gaps_only boolean)
 returns setof mdm.aa_job
 language plpgsql
@@ -97,7 +105,10 @@ $$;
 comment on function mdm._jobs_below_floors(tstzmultirange, boolean) is
   'The first unfinished jobs within p_times that a floor hides; with p_gaps_only, that of their kind. Private.';
 
--- It goes back in time. Dead entries are dense only from around p_held_since on, so the steps before that grow.
+-- Searches backwards in time from p_before, one period after another, for about 10 ms. The next survey continues from
+-- the time that this returns. Dead entries are dense from around p_held_since on, when the old snapshot was first seen,
+-- so the periods there are two seconds long. Before that time they grow with the distance from it, and 30 days before
+-- it one last period covers the rest. Without an old snapshot, a single period covers everything.
 create or replace function mdm._recheck_floors(p_before timestamptz, p_held_since timestamptz)
 returns timestamptz
 language plpgsql

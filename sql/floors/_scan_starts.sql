@@ -1,7 +1,13 @@
--- Where a repeated scan of an index of times starts. An old snapshot keeps the entries of all the rows that such a scan
--- has dealt with. So while one is held, a session reads the whole index only now and then, and in between goes on where
--- it left off. It keeps that time in the setting mdm.<scan>_scan. A row that turns up behind it waits for the next
--- whole scan, and a session that has lost the setting only reads more.
+-- Lets a periodic scan resume where it left off. This is a simpler relative of floors, for work that comes due by the
+-- clock, such as schedules, expiry and retention. The caller gets its starting time from _begin_scan, and reports how
+-- far it got to _end_scan.
+--
+-- An old snapshot keeps the index entries of all the rows that such a scan has already handled. So while one is held, a
+-- session reads the whole index only once in p_whole_every, and otherwise starts at its saved position. Unlike a floor,
+-- this can miss a row that appears behind that position, which then waits for the next whole scan.
+--
+-- The session keeps its state in the setting mdm.<scan>_scan, as {"at": time of the last whole scan, "since":
+-- position}. Losing the setting only causes a whole scan.
 
 create or replace function mdm._forget_scan(p_scan text)
 returns void
@@ -40,6 +46,8 @@ $$;
 comment on function mdm._begin_scan(text, interval) is
   'Returns the time from which a scan has to read; -infinity unless an old snapshot is held. Private.';
 
+-- Saves a position one minute before p_done_until, so that the next scan still finds rows that commit a little late.
+-- Does nothing unless _begin_scan has found an old snapshot.
 create or replace function mdm._end_scan(p_scan text, p_done_until timestamptz)
 returns void
 language plpgsql

@@ -1,7 +1,13 @@
--- The ways to read unfinished jobs by kind or by lock key. They skip what the floors rule out, and only read. Those in
--- plain SQL are inlined, so a caller's limit ends the scan. A volatile argument or a subquery would prevent that.
+-- The standard ways to read unfinished jobs by kind or by lock key. Code elsewhere should use these, because they start
+-- at the floors (see _floors.sql) and so stay fast under an old snapshot. The functions for a lock key take their
+-- starting point from the caller. All of them only read.
+--
+-- The functions in plain SQL are inlined into the calling query, so a caller's LIMIT ends the scan early. Passing a
+-- volatile expression or a subquery as an argument would prevent the inlining.
 
--- One index probe per priority. Beyond 1,000 priorities a scan is cheaper, so the last row stands for all the rest.
+-- Lists a kind's priorities in order, each with the times to scan. A priority that has a floor comes from that floor,
+-- without a probe. Those in between are found with one index probe each, and have to be scanned in full. After 1,000
+-- probes a plain scan is cheaper, so the last row has is_rest set, and stands for its own priority and all later ones.
 create or replace function mdm._pending_lanes(p_job_kind text)
 returns table (priority bigint, is_rest boolean, times tstzmultirange, parked_times tstzmultirange)
 language plpgsql
@@ -144,10 +150,15 @@ $$;
 
 comment on function mdm._claimed_jobs(text) is 'The running jobs of a kind, oldest claim first. Private.';
 
--- The two indexes of a lock key. Under the tenant policy their COALESCE of the tenant would be no index condition, so
--- these bypass it, and the planner does not see that the tenant is constant, so callers order by it.
+-- This function and the next each expose one of the two indexes on lock keys. Callers add their own conditions and
+-- order.
 --
--- Callers tell pending from running by claimed_at, because the status would lead the planner to other indexes.
+-- Both indexes store "no tenant" as the nil UUID. Under row-level security PostgreSQL would not use that expression in
+-- an index condition, so these functions bypass the tenant policy. The planner also does not see that the expression is
+-- constant here, so callers must start their ORDER BY with the column "tenant" to get an index scan.
+--
+-- Callers tell pending jobs from running ones by claimed_at. A condition on status would lead the planner to other
+-- indexes.
 create or replace function mdm._key_jobs_by_time(p_tenant_id uuid, p_lock_key text)
 returns table (tenant uuid, claimed_at timestamptz, job_kind text, priority int, due_at timestamptz, id bigint)
 language sql
@@ -164,7 +175,8 @@ $$;
 comment on function mdm._key_jobs_by_time(uuid, text) is
   'The unfinished jobs of a tenant with this lock key, with the columns of ix_aa_job_lock_key. Private.';
 
--- Callers bound and order by job_kind and id together: with id alone, the planner could walk the primary key.
+-- Callers must use job_kind and id together in their bounds and ORDER BY. With id alone, the planner could scan the
+-- primary key instead.
 create or replace function mdm._key_jobs_by_id(p_tenant_id uuid, p_lock_key text)
 returns table (tenant uuid, job_kind text, id bigint, job mdm.aa_job)
 language sql
@@ -197,7 +209,9 @@ $$;
 comment on function mdm._key_jobs_of_kind(uuid, text, text, bigint) is
   'The pending, running and dead jobs of one kind on a lock key, in the order of id, from p_first_id on. Private.';
 
--- One probe leads from each kind to the next. It must not enter a kind that has a floor, so it stops before each.
+-- Lists the kinds on a lock key with a skip scan: one index probe leads from each kind to the first job of the next. A
+-- probe must not run into a kind that has a floor, because it would read that kind's dead index entries. So the probes
+-- stop before each such kind, which is added from its floor instead, and may turn out to have no jobs.
 create or replace function mdm._kinds_of_key(
   p_tenant_id uuid,
   p_lock_key text,
@@ -215,7 +229,8 @@ declare
   v_kind text;
   v_id bigint;
 begin
-  -- The floor of the running job comes last and has no kind, so the search goes on to the end.
+  -- The last floor is that of the running job. It has no kind, so its pass probes for all remaining kinds. A key
+  -- without floors gets a NULL floor, which has the same effect.
   foreach v_floor in array coalesce(p_floors, array[null::mdm._floor]) loop
     continue when v_floor.job_kind = v_after;
     loop

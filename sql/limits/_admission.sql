@@ -1,5 +1,10 @@
--- Decides which jobs of a claim may run. A claim locks a limit's row of aa_job_lock, and never waits for one.
--- Writes aa_job, to park jobs.
+-- Admission: decides which of the jobs that a claim has locked may run under their lock keys and limits, and parks the
+-- others. Start reading at _admit_jobs, the last function. The limits of a whole kind are checked earlier, before its
+-- jobs are locked, by _try_lock_kind_slots.
+--
+-- Before it counts a limit's running jobs, a claim locks the row of aa_job_lock that the limit's name hashes to, and
+-- keeps it until it commits. So two claims cannot both take the last slot. A claim never waits for that row: if it is
+-- locked, the limit's jobs are left for a later claim. Writes aa_job, to park jobs.
 
 -- A worker claims many times a second, so each session warns once a minute.
 create or replace function mdm._warn_of_isolation()
@@ -22,8 +27,9 @@ $$;
 comment on function mdm._warn_of_isolation() is
   'Warns that the isolation level keeps this claim from starting limited jobs. Private.';
 
--- Keeps two claims from taking the same slot. The locks are rows, because any login could take an advisory lock. Above
--- READ COMMITTED a claim would count running jobs in an old snapshot, so it gets no lock.
+-- The locks are table rows, because any login could take an advisory lock and so block a limit. Above READ COMMITTED
+-- this grants no lock at all: the claim's snapshot could miss jobs that other claims have just started, so its count of
+-- running jobs would be too low.
 create or replace function mdm._try_lock_limits(p_lock_nos int[])
 returns int[]
 language plpgsql
@@ -40,8 +46,9 @@ $$;
 comment on function mdm._try_lock_limits(int[]) is
   'Locks these rows of mdm.aa_job_lock until the transaction ends, and returns those that it got. Private.';
 
--- This comes before the kind's jobs are locked. Otherwise one claim could hold the most urgent job while another takes
--- the slot.
+-- A claim calls this before it locks any of the kind's jobs. In the opposite order, one claim could lock the most
+-- urgent job while another gets the limit's lock, and gives the last slot to a less urgent job. p_ahead is the number
+-- of extra candidates for a look-ahead (see _choose_jobs), which are only checked and never started.
 create or replace function mdm._try_lock_kind_slots(p_job_kind text, p_taken_ids bigint[], p_ahead int)
 returns bigint
 language plpgsql
@@ -54,7 +61,7 @@ begin
   if v_locked = '{}' then
     return 0;
   end if;
-  -- A new statement, so that it sees what the previous holder of the lock has claimed.
+  -- Count in a separate statement, whose new snapshot includes what the previous holder of the lock has claimed.
   v_free := coalesce(
     (select mdm._free_kind_slots(k) from mdm.aa_job_kind k where k.job_kind = p_job_kind), mdm._unlimited());
   if v_free <= 0 then
@@ -71,7 +78,9 @@ comment on function mdm._try_lock_kind_slots(text, bigint[], int) is
   'Locks the max_running and max_rate of a kind. Returns how many jobs they allow besides p_taken_ids, plus p_ahead; 0 '
   'if either is reached, or another claim has the lock. Private.';
 
--- A job that shares its key with no other job costs one index probe.
+-- Groups the jobs by lock key, asks _next_of_key which job may take each key, and parks all the others. The WHERE
+-- clause avoids that call in the common case: a job that is alone on its key, with no hold on it, is admitted after one
+-- index probe.
 create or replace function mdm._admit_by_key(p_ids bigint[], p_admitted_ids bigint[], p_kinds text[])
 returns bigint[]
 language plpgsql
@@ -84,7 +93,8 @@ begin
     from mdm._keys_of_jobs(p_ids) k
     -- offset 0 keeps this a probe for each key instead of a join with all keys.
     where case
-      -- An admitted job is checked again beside a new one, which may have committed since and be ahead of it.
+      -- An earlier round has admitted this job, so it needs no second check. It does if the batch now has another job
+      -- with its key, which may have committed since then and come first.
       when cardinality(k.ids) = 1 and k.ids[1] in (select unnest(p_admitted_ids)) then false
       when k.floors is not null then true
       else exists (select from mdm._key_jobs_by_id(k.tenant_id, k.lock_key) o where o.id <> k.ids[1] offset 0)
@@ -94,7 +104,7 @@ begin
   into v_parked
   from shared_key k
   cross join lateral unnest(k.ids) j (id)
-  -- The jobs before the last are of kinds that nobody serves.
+  -- Only the last job of the list may run. Any before it are of kinds that are paused or have no runner.
   where j.id is distinct from k.next[cardinality(k.next)];
 
   perform mdm._park_jobs(v_parked, 'key');
@@ -105,7 +115,9 @@ $$;
 comment on function mdm._admit_by_key(bigint[], bigint[], text[]) is
   'Keeps the locked jobs that are next for a free lock key, or have none, and parks the others. Private.';
 
--- The free slots go to the first jobs in claim order, whether they are in this batch or already waiting.
+-- For each tenant limit with n free slots, merges this batch's jobs with those that already wait for the limit, and
+-- takes the first n in claim order. The batch's jobs among those are admitted, and its others are parked. So a new job
+-- cannot take a slot from a parked job that is ahead of it.
 create or replace function mdm._admit_by_tenant(p_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -140,7 +152,8 @@ $$;
 comment on function mdm._admit_by_tenant(bigint[]) is
   'Keeps the locked jobs that get a slot of their tenant limit, or have none, and parks the others. Private.';
 
--- A running job does not count against a rate, so a rate alone gives it no limit name.
+-- Computes limited_by for jobs that are about to start: the tenant's concurrency limit if there is one, or else the
+-- kind's. A rate alone gives no name, because it counts starts and not running jobs.
 create or replace function mdm._limits_to_run_under(p_ids bigint[])
 returns jsonb
 language plpgsql
@@ -164,6 +177,8 @@ $$;
 comment on function mdm._limits_to_run_under(bigint[]) is
   'As {id: name}, the tenant or kind limit that each of these jobs counts against once it runs. Private.';
 
+-- Locks the limits of all the jobs at once, and then checks lock keys before tenant limits, so that a job that is
+-- blocked by its key uses up none of its tenant's slots.
 create or replace function mdm._admit_jobs(
   p_ids bigint[],
   p_admitted_ids bigint[],
@@ -185,7 +200,7 @@ begin
     return;
   end if;
   v_locked := mdm._try_lock_limits(v_limits.o_lock_nos);
-  -- A job whose key or limit another claim has locked stays as it is.
+  -- If another claim has locked a job's key or limit, the job is neither admitted nor parked. It stays ready.
   select array_agg(l.id), array_agg(l.name)
   into v_busy_ids, o_busy_limits
   from unnest(v_limits.o_ids, v_limits.o_names, v_limits.o_lock_nos) l (id, name, lock_no)

@@ -1,5 +1,10 @@
--- The token buckets of max_rate (scope kind) and max_rate_per_tenant (scope tenant). A job that is claimed takes a
--- token, and returns it only if it is released unstarted. These functions only read; _tokens.sql writes.
+-- The arithmetic of the token buckets behind max_rate (scope "kind") and max_rate_per_tenant (scope "tenant"). A bucket
+-- gains tokens at its rate, up to its burst size. Each claimed job takes a token, and returns it only if the job is
+-- released unstarted. A row of aa_job_bucket has the balance at one time, from which the current balance is computed. A
+-- bucket without a row is full. These functions only read; _tokens.sql writes.
+--
+-- A tenant's jobs are parked while its bucket is empty. The bucket's "timer", the column wake_at, says when to wake
+-- them.
 
 -- Inlined.
 create or replace function mdm._has_rate(p_kind mdm.aa_job_kind)
@@ -13,7 +18,7 @@ $$;
 
 comment on function mdm._has_rate(mdm.aa_job_kind) is 'Whether a kind has max_rate or max_rate_per_tenant. Private.';
 
--- The platform can write anything into a tenant's metadata. Inlined.
+-- Validates a tenant's own rate. That comes from aa_tenant.metadata, where the application can write any JSON. Inlined.
 create or replace function mdm._rate_problem(p_setting jsonb)
 returns text
 language sql
@@ -32,8 +37,10 @@ $$;
 comment on function mdm._rate_problem(jsonb) is
   'Why a tenant''s {"rps", "burst"} is invalid; NULL if it is valid. Private.';
 
--- A handler starts a little after its claim. If one started late and the next on time, they would be closer than the
--- rate allows. So a job has o_start_seconds to start: as long as is possible without wasting more than 5% of the rate.
+-- Returns the rate that applies, and o_start_seconds: how long after its claim a job may take to start. The rate is
+-- meant for the starts of handlers, which come a little after the claim. If one job started late and the next on time,
+-- they would be closer together than the rate allows. So each job gets a deadline, and _bucket books its token at that
+-- deadline. The deadline is as late as it can be without wasting more than 5% of the rate, and at most half a second.
 create or replace function mdm._rate_of(
   p_kind mdm.aa_job_kind,
   p_scope text,
@@ -73,13 +80,14 @@ comment on function mdm._rate_of(mdm.aa_job_kind, text, uuid) is
   'The rate of a kind, or of a tenant in it, with its burst, its time to start and as text; NULL = none. A tenant''s '
   'own valid setting overrides max_rate_per_tenant. Private.';
 
--- Two things set this apart from a plain token bucket.
---
--- Tokens are booked at the latest time at which their jobs may start. o_spare keeps the rest of a burst available until
--- then.
---
--- An empty bucket opens again only when it has a tenth of a second's tokens. Otherwise every claim would find a token
--- or two of a high rate, and would neither go on to other kinds nor park the backlog.
+-- Computes a bucket's current balance from its latest row. With p_taken > 0, it also computes the row to store after
+-- taking that many tokens. It differs from a textbook token bucket in two ways:
+--   - Tokens are booked at the latest time at which their jobs may start (see _rate_of), so tokens_at can be in the
+--     future. Computed back to the present, that balance is lower than what the claim has really left. o_spare
+--     therefore records the tokens that were available and not taken, and the next claims may use them at once.
+--   - An empty bucket opens again only when it has v_opens_with tokens: a tenth of a second's worth, but at most a
+--     quarter of the burst and at least one. Otherwise, at a high rate, every claim would find a token or two. It would
+--     return a tiny batch, and neither go on to other kinds nor park the backlog.
 create or replace function mdm._bucket(
   p_kind mdm.aa_job_kind,
   p_scope text,
@@ -105,6 +113,7 @@ declare
   v_opens_with float8 := greatest(floor(least(v_rate.o_per_second / 10, v_rate.o_burst / 4)), 1);
   v_tokens float8;
 begin
+  -- Without a rate, o_available is NULL, which means no limit. With a rate of zero, it is 0.
   if coalesce(v_rate.o_per_second, 0) = 0 then
     o_available := v_rate.o_per_second;
     return;
@@ -121,7 +130,8 @@ begin
   where b.name = o_name
   order by b.id desc
   limit 1;
-  -- A row from further in the future means that the clock was set back. It is ignored.
+  -- Add the tokens gained since the row's time. Without a row, the bucket is full. So it is with a row that is over a
+  -- second in the future, which means that the clock was set back.
   v_tokens := case
     when o_tokens_at <= c_now + interval '1 second'
       then o_tokens + v_rate.o_per_second * date_part('epoch', c_now - o_tokens_at)
@@ -147,8 +157,8 @@ comment on function mdm._bucket(mdm.aa_job_kind, text, uuid, int) is
   'A bucket as it is now, less p_taken tokens: how many jobs may be claimed, NULL without a rate; when the next may '
   'be, NULL = never; within how many seconds a claimed job has to start; and the columns of its row. Private.';
 
--- An old snapshot keeps the index entries of all timers that have ended, so then only recent ones count. A sweep does
--- the work of the others.
+-- Returns the lower bound for scans of timers. An old snapshot keeps the index entries of all past timers, so while one
+-- is held, only those of the last two seconds are read. The sweep wakes the jobs of any timer that this misses.
 create or replace function mdm._timers_since()
 returns timestamptz
 language plpgsql
@@ -162,8 +172,9 @@ $$;
 
 comment on function mdm._timers_since() is 'The earliest timer that still wakes jobs. Private.';
 
--- A timer can outlive the jobs that it was set for, so each is checked. That also hides the timers of other tenants
--- from a bound login.
+-- Returns the earliest timer whose tenant still has a waiting job, because a timer stays set when its jobs are
+-- cancelled or deleted. That check is subject to row-level security, so it also hides other tenants' timers from a
+-- bound login.
 create or replace function mdm._next_timer(p_job_kind text, p_tenant_ids uuid[])
 returns timestamptz
 language plpgsql

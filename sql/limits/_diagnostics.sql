@@ -1,4 +1,5 @@
--- Lock keys and limits as explain_job and check_job_invariants see them. These functions only read.
+-- Reports on lock keys and limits for monitoring, explain_job and check_job_invariants: which limits apply to a job,
+-- how full they are, and whether any is exceeded. Claims do not use these functions. They only read.
 
 create or replace function mdm._limits_of(p_job mdm.aa_job)
 returns table (name text, max_running int)
@@ -61,7 +62,9 @@ $$;
 comment on function mdm._count_running(mdm.aa_job, text) is
   'How many running jobs count against a limit of this job (a name from _limits_of). Private.';
 
--- A job that is parked although it may run is no violation: the next claim wakes it.
+-- Finds lock keys with more than one running job, and concurrency limits with too many. For the limits, it checks each
+-- tenant's most recently claimed job in each kind. A job that is parked although it could run is not reported, because
+-- the next sweep wakes it.
 create or replace function mdm._limit_violations()
 returns table (name text, job_id bigint)
 language plpgsql

@@ -1,7 +1,10 @@
--- A hold keeps a job's lock key and limits beyond its lease, while the handler of a cancelled job is still running.
--- Writes aa_job_hold.
+-- Adds and deletes holds. When a running job is cancelled or times out, its lease ends at once, but its handler may
+-- take a while to stop. A hold is a row that keeps the job's lock key and its slots occupied meanwhile, so that the
+-- next job does not overlap with that handler. The runner ends the hold through sync_holds. If the runner is gone, a
+-- sweep deletes it. Writes aa_job_hold.
 
--- A worker that does not call sync_holds would never end a hold, so its jobs get none.
+-- Adds holds only for a live runner that is listed in aa_job_hold_runner, as one that calls sync_holds. Any other
+-- worker would never end its holds.
 create or replace function mdm._add_holds(p_runner_id text, p_job_ids bigint[])
 returns void
 language plpgsql
@@ -28,6 +31,8 @@ $$;
 comment on function mdm._add_holds(text, bigint[]) is
   'Adds a hold for each of these running jobs that has a lock key or limit. Private.';
 
+-- Deletes two sets of holds, skipping locked rows: those that the calling runner names, and all holds of other runners
+-- that are no longer alive.
 create or replace function mdm._drop_holds(p_runner_id text, p_lease_nos bigint[])
 returns bigint[]
 language plpgsql
@@ -45,7 +50,8 @@ begin
       where case
         when h.runner_id = p_runner_id
           then h.lease_no = any (p_lease_nos) and (v_bound is null or h.tenant_id = any (v_bound))
-        -- Of any tenant, because they count against the kind's limit for a bound login too.
+        -- Even a bound login drops these for all tenants, because they take up slots of the kind's limit that it
+        -- shares.
         else h.runner_id not in (select r.runner_id from mdm._live_runners() r)
       end
       for update skip locked))

@@ -1,4 +1,6 @@
--- Who has a lock key, and who is next for it. These functions only read.
+-- Answers two questions about a lock key: which job has it now, and which job may take it next. Only one job of a
+-- tenant can run with a given key, whatever its kind. Start reading at _next_of_key, the last function, which both
+-- claims and wake-ups rely on. These functions only read.
 
 -- Inlined.
 create or replace function mdm._holds_of_key(p_tenant_id uuid, p_lock_key text)
@@ -30,7 +32,8 @@ $$;
 comment on function mdm._holders_of_key(uuid, text, timestamptz) is
   'The jobs that run with a lock key or have a hold on it. None was claimed before p_since. Private.';
 
--- A key with floors has many dead entries, so callers must not probe it without them. Inlined.
+-- Groups jobs by tenant and lock key, and adds each key's floors, or NULL if it has none. A key has floors because it
+-- has many dead index entries, so callers must use them in any scan of that key. Inlined.
 create or replace function mdm._keys_of_jobs(p_ids bigint[])
 returns table (tenant_id uuid, lock_key text, ids bigint[], floors mdm._floor[])
 language sql
@@ -85,6 +88,8 @@ $$;
 comment on function mdm._first_due_by_time(uuid, text, text, mdm._floor[], timestamptz) is
   'The first due job of one kind on a lock key, in claim order; NULL = none. Private.';
 
+-- Reads the kind's jobs in the order of ID, and stops at the first that is due or has reached p_last_id. Stopping there
+-- keeps the scan from reading all the jobs behind the blocker.
 create or replace function mdm._first_due_by_id(
   p_tenant_id uuid,
   p_lock_key text,
@@ -106,7 +111,7 @@ begin
     select k.id, (k.job).status = 'pending' and coalesce((k.job).due_at, (k.job).available_at) <= p_now as is_due
     from mdm._key_jobs_of_kind(p_tenant_id, p_lock_key, p_job_kind, p_first_id) k) j
   where j.is_due
-    or j.id >= p_last_id  -- which ends the probe
+    or j.id >= p_last_id
   limit 1;
   return v_id;
 end
@@ -115,13 +120,17 @@ $$;
 comment on function mdm._first_due_by_id(uuid, text, text, bigint, bigint, timestamptz) is
   'The due job of one kind on a lock key with the lowest ID in a range; NULL = none. Private.';
 
--- Normally one job is next: the first due job in claim order, whatever its kind. If the key has a blocker (see
--- _strict_order.sql), the order is that of the ids, and ends there. The jobs before the blocker are of other kinds, and
--- lose their turn while they are not due, as on any key.
+-- Finds the job that may take a lock key next:
+--   1. If a running job or a hold has the key, there is none.
+--   2. Find each kind's candidate, which is normally its first due job in claim order. If the key has a blocker (see
+--      _strict_order.sql), the order is that of the IDs instead, and ends at the blocker. The candidates are then the
+--      blocker, if it is pending and due, and each other kind's first due job before it. Those other kinds are not
+--      strict, so their jobs are passed over while they are not due, as on any key.
+--   3. Sort the candidates, and return them up to the first whose kind is "served": not paused, and either in p_kinds
+--      or handled by a live runner. p_kinds are the kinds of the calling claim, whose worker may not be registered.
 --
--- A kind that is paused or has no runner must not block the key, so the first job of the next kind follows it, up to
--- the first kind that is served. p_kinds are the kinds of the calling claim, whose worker may not have announced
--- itself. So a claim may take only the last job of the result.
+-- So the result is usually one job. It has more when the first candidates are of kinds that are paused or have no
+-- runner, which must not block the key. A wake-up wakes all jobs in the result, but a claim may start only the last.
 create or replace function mdm._next_of_key(
   p_tenant_id uuid,
   p_lock_key text,

@@ -1,6 +1,9 @@
--- A job that must wait for its lock key or tenant limit is parked, so that claims do not read it again. Waking only
--- makes it claimable: the claim still checks its limits, so waking too much is safe. Waking skips locked jobs and never
--- waits; the sweep finds what it misses. Writes aa_job.
+-- Parks and wakes jobs. A job that must wait for its lock key or tenant limit is parked, so that claims do not read it
+-- again and again: available_at becomes infinity, due_at keeps its due time, and limited_by names what it waits for.
+--
+-- Waking a job restores available_at, which only makes it a candidate again. The claim still checks its limits, so
+-- waking too many jobs is safe. Waking skips locked jobs and never waits, and the sweep (_sweep.sql) finds any that it
+-- misses. Writes aa_job.
 
 create or replace function mdm._park_jobs(p_ids bigint[], p_scope text)
 returns void
@@ -23,8 +26,10 @@ $$;
 comment on function mdm._park_jobs(bigint[], text) is
   'Parks locked jobs behind their lock key (p_scope key) or tenant limit (p_scope tenant). Private.';
 
--- A turn yields one job, so a fair kind's full tenant would take a place in one round of the claim after another. The
--- jobs behind a parked one cannot have a slot either. One with a lock key is left to _admit_jobs.
+-- After a claim has parked jobs for a tenant limit, this parks that tenant's later due jobs of the same kind and
+-- priority, which cannot get a slot either. It is a shortcut for fair kinds. A tenant there may get only one job per
+-- turn, so its backlog would be parked one job at a time, and would waste a place in every round of the claim. Jobs
+-- with a lock key are left to _admit_jobs, because they may have to wait for the key instead.
 create or replace function mdm._park_jobs_behind(p_parked_ids bigint[], p_limit int, p_now timestamptz)
 returns int
 language plpgsql
@@ -64,7 +69,8 @@ comment on function mdm._park_jobs_behind(bigint[], int, timestamptz) is
   'Parks up to p_limit due jobs behind those that this claim has just parked for a tenant limit, and returns how many. '
   'Private.';
 
--- A woken job gets its original time back, and so its position among the jobs of all kinds.
+-- Gives each job its original due time back, and so its position among the jobs of all kinds. Then notifies idle
+-- runners. due_at and limited_by stay set, so the job also keeps its position in the limit's queue until it is claimed.
 create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text)
 returns int
 language plpgsql
@@ -98,7 +104,9 @@ $$;
 comment on function mdm._unpark_jobs(bigint[], text) is
   'Makes those of the jobs claimable that are parked for a limit of this scope, and returns how many. Private.';
 
--- p_kinds and p_tenant_ids are what the calling claim serves; see _next_of_key.
+-- Wakes the jobs that _next_of_key names for each key. A key that no job waits for is ruled out first, with one index
+-- probe. That probe is omitted for a key with floors, where it would read many dead entries. p_kinds and p_tenant_ids
+-- are what the calling claim serves; see _next_of_key.
 create or replace function mdm._wake_keys(p_job_ids bigint[], p_kinds text[], p_tenant_ids uuid[])
 returns int
 language plpgsql
@@ -115,7 +123,7 @@ begin
       when j.floors is not null then true
       else exists (
         select
-        -- Under the tenant policy only a plain value is an index condition.
+        -- Compute the name first: under row-level security, this expression would not be used as an index condition.
         from (select mdm._key_limit(j.tenant_id, j.lock_key) offset 0) l (name)
         cross join lateral (
           select
@@ -138,9 +146,12 @@ $$;
 comment on function mdm._wake_keys(bigint[], text[], uuid[]) is
   'Wakes the jobs that are next for the lock keys of these jobs, and returns how many. Private.';
 
--- A waiting job may have lost its lock key meanwhile. It is woken too, so that a claim parks it for the key, but it
--- uses up no slot. The limits that have a free slot share c_most_jobs, because a removed limit can free millions of
--- jobs; later calls wake the rest.
+-- For each tenant limit with n free slots, wakes the waiting jobs in claim order, up to the nth that can really run
+-- (last_to_run). A job cannot run if another has taken its lock key while it waited. Such a job does not count towards
+-- n, but it is woken too, so that a claim parks it for the key instead.
+--
+-- Removing a limit can free millions of jobs. So one call wakes about c_most_jobs at most, shared equally among the
+-- limits that have a free slot, and later calls wake the rest.
 create or replace function mdm._wake_tenants(p_job_ids bigint[])
 returns int
 language plpgsql
@@ -175,8 +186,9 @@ $$;
 comment on function mdm._wake_tenants(bigint[]) is
   'Wakes a waiting job for each free slot in the tenant limits of these jobs, and returns how many. Private.';
 
--- The shortcut that hands a key or slot over when an attempt ends, without waiting for a sweep. It takes no limit lock,
--- so it blocks no claim and no other completion, and it may miss a job that is being parked at this moment.
+-- Called when attempts end, to pass their lock keys and slots on to the next jobs without waiting for a sweep. It does
+-- not lock the limits, so it blocks no claim and no other completion. The price is that it can miss a job that a claim
+-- is parking at the same moment, which the sweep then wakes.
 create or replace function mdm._wake_next(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -190,7 +202,7 @@ declare
   v_limits record := mdm._limits_of_jobs(p_job_ids);
 begin
   if v_limits.o_capped_kinds is not null then
-    -- No job is parked for max_running: claims skip the kind.
+    -- A kind's max_running parks no jobs, because claims just skip a full kind. So it is enough to notify the runners.
     perform mdm._notify_runners(k.job_kind) from unnest(v_limits.o_capped_kinds) k (job_kind);
   end if;
   if not mdm._is_read_committed() then

@@ -1,7 +1,9 @@
--- Who runs under the limits of a kind or tenant, and who waits for them. These functions only read. Running jobs are
--- counted each time, so there is no counter that a crash could leave wrong.
+-- Reads the current state of the limits of kinds and tenants: which limits apply to a job, which jobs are running or
+-- waiting under them, and how many slots are free. Running jobs are counted each time, so there is no counter that a
+-- crash could leave wrong. These functions only read.
 
--- A job waits from the time it is parked until it is claimed, so it keeps its position once it is woken. Inlined.
+-- Reads a limit's queue. That includes both its parked jobs and those that have been woken but not claimed yet, so a
+-- woken job keeps its position. Inlined.
 create or replace function mdm._waiting_jobs(p_limit text, p_count int)
 returns table (id bigint, priority int, due_at timestamptz)
 language sql
@@ -11,7 +13,7 @@ as $$
   select n.id, n.priority, n.due_at
   from mdm._split_at_floors(
     case when (select (mdm._current_horizon()).is_held) then mdm._floors_of_limit(p_limit) end, null) s
-  -- Under the tenant policy only a plain value is an index condition.
+  -- Compute the name first: under row-level security, the caller's expression might not be used as an index condition.
   cross join lateral (select p_limit offset 0) l (name)
   cross join lateral (
     select w.id, w.priority, w.due_at
@@ -60,9 +62,11 @@ $$;
 comment on function mdm._running_jobs(text) is
   'One row for each running job of a kind, and for each hold that has outlasted its lease. Private.';
 
--- A tenant's own limit overrides the kind's limit per tenant. For a job that still waits for a limit that was removed,
--- the limit is unbounded rather than absent, so that the job is woken. So it is under max_rate_per_tenant, whose jobs
--- wait in the same queue.
+-- Returns the tenant's own limit, or else the kind's max_running_per_tenant. NULL means that callers need not check the
+-- tenant at all. In two cases without a concurrency limit they still must, so the result is "unlimited" instead of
+-- NULL:
+--   - The job still waits for a tenant limit that has since been removed, and has to be woken.
+--   - The kind has max_rate_per_tenant, whose jobs are parked under the same limit name.
 create or replace function mdm._tenant_max_running(p_kind mdm.aa_job_kind, p_tenant_id uuid, p_limited_by text)
 returns int
 language sql
@@ -80,7 +84,9 @@ $$;
 comment on function mdm._tenant_max_running(mdm.aa_job_kind, uuid, text) is
   'How many jobs of this kind a tenant may run at once; NULL = no limit. Private.';
 
--- The running jobs of a kind are read once for all its tenants. Under a rate, a slot is free only if it has a token.
+-- A tenant's free slots are its limit minus its running jobs, but no more than its tokens if it has a rate. Jobs
+-- without a tenant limit are left out of the result. The running jobs of each kind are read once, and counted for all
+-- its tenants together.
 create or replace function mdm._free_tenant_slots(p_ids bigint[])
 returns table (name text, free int, ids bigint[])
 language plpgsql
@@ -140,7 +146,8 @@ $$;
 comment on function mdm._free_kind_slots(mdm.aa_job_kind) is
   'How many more jobs a kind''s max_running and max_rate allow now; NULL if it has neither. Private.';
 
--- Lets callers take all locks at once, and skip the checks that do not apply.
+-- Lists the limits of a batch in one statement, so that callers can take all the locks at once and skip the checks that
+-- no job needs. A job that has both a lock key and a tenant limit appears twice in the arrays.
 create or replace function mdm._limits_of_jobs(
   p_ids bigint[],
   out o_ids bigint[],

@@ -1,8 +1,11 @@
--- The order of a lock key that has jobs of a kind with strict_order. The oldest of those that is pending, running or
--- dead is the key's "blocker": no job with a higher id may start, whatever its kind. These functions only read. Nothing
--- records who blocks a key, so a new way to end a job needs no code here, and the setting applies to existing jobs.
+-- Finds the job that blocks a lock key under strict_order, where jobs must run in the order of their IDs even if one
+-- fails. Among the key's jobs of strict kinds, the oldest that is pending, running or dead is the "blocker". No job on
+-- the key with a higher ID may start, whatever its kind. _next_of_key applies this rule.
 --
--- Rejected: the claim order cannot serve, because every retry and snooze changes available_at.
+-- These functions only read. The blocker is looked up each time and is never stored, so a new way to end a job needs no
+-- code here, and turning the setting on also affects existing jobs.
+--
+-- Rejected: using the claim order for this, because every retry and snooze changes available_at.
 
 create or replace function mdm._strict_kinds()
 returns text[]
@@ -17,7 +20,8 @@ $$;
 
 comment on function mdm._strict_kinds() is 'The kinds with strict_order; NULL = none. Private.';
 
--- A job whose idempotency key has a newer generation cannot be replayed, so nothing waits for it. Inlined.
+-- A dead job blocks its key because an operator may still replay it. The exception is a job whose idempotency key has
+-- since been used by a newer job: it cannot be replayed, so nothing waits for it. Inlined.
 create or replace function mdm._is_dead_blocker(p_job mdm.aa_job)
 returns boolean
 language sql
@@ -43,7 +47,7 @@ begin
   return exists (
     select
     from mdm.aa_job_wait w
-    -- The member that resolve_waits watches is usually the answer.
+    -- First try the member that resolve_waits last found unfinished, which usually still is. Then scan all members.
     cross join lateral (values (w.watched_place, w.watched_place), (1, w.size)) r (low, high)
     cross join lateral (
       select
@@ -58,8 +62,10 @@ $$;
 comment on function mdm._has_unfinished_members(bigint) is
   'Whether a job is the callback of a batch that still has pending or running jobs. Private.';
 
--- A batch's callback is older than its members, so it would wait for them forever if it blocked their key. A
--- workflow has begun its work, and keeps its position while it waits. Inlined.
+-- Every pending, running or dead job of a strict kind can be the blocker, with two exceptions. One is a dead job that
+-- cannot be replayed. The other is a batch's callback while the batch has unfinished members: it has a lower ID than
+-- they do, so if they shared its key, each would wait for the other forever. A waiting workflow does block, because it
+-- has already begun its work. Inlined.
 create or replace function mdm._may_block(p_job mdm.aa_job)
 returns boolean
 language sql
@@ -77,7 +83,8 @@ $$;
 comment on function mdm._may_block(mdm.aa_job) is
   'Whether this pending, running or dead job of a kind with strict_order keeps later jobs waiting. Private.';
 
--- One probe for each strict kind of the key, however many jobs wait.
+-- Finds the oldest job that may block in each strict kind on the key, and returns the one with the lowest ID. That
+-- takes one index probe for each such kind, however many jobs wait.
 create or replace function mdm._first_strict_job(
   p_tenant_id uuid,
   p_lock_key text,

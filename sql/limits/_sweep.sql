@@ -1,16 +1,18 @@
--- A sweep visits every lock key and tenant limit that has waiting jobs, and wakes those that may run. It is the
+-- The sweep visits every lock key and tenant limit that has waiting jobs, and wakes the jobs that may run. It is the
 -- guarantee that no job stays parked: it reads only the current state, so it does not matter why a wake-up was missed.
--- It waits for nobody: the next sweep finds what this one skips. Claims run it, so it needs neither maintenance nor a
--- particular runner. Writes aa_job, aa_job_hold and aa_job_sweep.
+-- It skips locked jobs instead of waiting, and the next sweep finds them. Claims run it, so it needs neither
+-- maintenance nor a particular runner. Start reading at _sweep, the last function. Writes aa_job, aa_job_hold and
+-- aa_job_sweep.
 --
--- One call does a "piece" of at most a tenth of a second, so that it holds up no job. It stores its position in
--- aa_job_sweep, from where any session continues. A bound login wakes only its own tenants' jobs, so each binding has a
--- position of its own.
+-- One call does a "piece" of the sweep, of about a tenth of a second at most, so that it does not delay the claim's
+-- jobs for long. If limits remain, it stores its position in aa_job_sweep, and any session can continue from there. A
+-- login that is bound to tenants can wake only their jobs, so each "binding" (set of tenants) has its own position.
 --
 -- Rejected: waiting for locked jobs lets a producer block completions, and a table of wake-up requests adds a write to
 -- every completion. Both miss the cases without a completion, such as a runner that exits.
 --
--- Each session keeps its timer in settings: mdm.sweep_at (seconds since 1970), mdm.sweep_is_slow and mdm.sweep_seconds.
+-- Each session keeps its own timer in three settings: mdm.sweep_at is when it sweeps next (seconds since 1970),
+-- mdm.sweep_is_slow says whether its last sweep was slow, and mdm.sweep_seconds how long that took.
 
 create or replace function mdm._longest_sweep_pause()
 returns interval
@@ -46,8 +48,10 @@ $$;
 
 comment on function mdm._is_sweep_forced() is 'Whether the caller wants a sweep whatever it costs. Private.';
 
--- A caller may take an empty claim as the end of its work, so it gets a sweep as long as that is cheap. One that passes
--- p_floor keeps polling.
+-- A claim that found no job sweeps if the session's pause is over, or the caller has forced a sweep. It also sweeps
+-- during the pause if its caller does not keep polling, unless sweeps are slow. Such a caller may take an empty claim
+-- as the end of its work, and leave parked jobs behind. p_has_floor has nothing to do with floors: it means that the
+-- caller passed p_floor to claim_job, which says that it keeps polling.
 create or replace function mdm._must_empty_claim_sweep(p_has_floor boolean)
 returns boolean
 language plpgsql
@@ -115,8 +119,10 @@ $$;
 
 comment on function mdm._sweep_position(bigint) is 'The latest row of aa_job_sweep for a binding. Private.';
 
--- Sweeps take a hundredth of a session's time, unless that leaves more than half a second between them. Then they take
--- up to a sixth. The pause after a slow sweep holds for all sessions, so that its cost does not grow with the fleet.
+-- Pauses for 100 times the piece's duration, capped at half a second, but for at least five times its duration. So fast
+-- sweeps take about 1% of a session's time, and slow ones at most a sixth. The pause after a slow or large piece is
+-- stored in aa_job_sweep, where it applies to all sessions, so that the total cost does not grow with the number of
+-- workers.
 create or replace function mdm._pause_sweeps(
   p_duration interval,
   p_is_large boolean,
@@ -145,9 +151,10 @@ comment on function mdm._pause_sweeps(interval, boolean, bigint, text) is
   'Starts the pause after a piece that took p_duration. After a slow or large one, stores it with the position. '
   'Private.';
 
--- Reads the shared pause and position, and locks their row. Runners that heard the same notification poll in step, so
--- only the session that gets the lock does the next piece. A row that stays locked, by a claim in an open transaction,
--- is no obstacle after c_patience. A bound login also observes the pause of the others, whose sweeps cover its jobs.
+-- Reads the shared pause and position, and tries to lock their row once the pause is over. Runners that received the
+-- same notification claim at the same moment, and the lock lets only one of them do the next piece. The lock is not
+-- needed if the pause ended more than c_patience ago, so a claim whose transaction stays open cannot stop all sweeps. A
+-- bound login also observes the pause of the unbound ones (binding 0), because their sweeps cover its jobs too.
 create or replace function mdm._try_lock_sweep(p_binding bigint, out o_may_sweep boolean, out o_resume_after text)
 returns record
 language plpgsql
@@ -234,8 +241,13 @@ comment on function mdm._sweep_piece(text, text[], uuid[], text, timestamptz) is
   'Drops holds, and wakes parked jobs. Returns how many of both, or NULL after an error; how many lock keys and tenant '
   'limits it visited; and where to go on, NULL = it reached the end. Private.';
 
--- Pauses the sweeps of all sessions after a cancelled one, and reports the third in a row. The cancelled transaction
--- could only leave a flag in a sequence, so the next claim does this in place of its sweep, and gets its jobs.
+-- Pauses the sweeps of all sessions after one was cancelled, as by a statement_timeout, and records an error from the
+-- third cancel in a row. The next claim calls this instead of sweeping, so that it is not cancelled too, and gets its
+-- jobs.
+--
+-- A cancelled transaction is rolled back, so it can leave a trace only in a sequence, aa_job_sweep_cancels. A cancel
+-- makes the value odd, and this function raises it to the next even number. Half of that is the number of cancels in a
+-- row. A successful sweep resets it to 0.
 create or replace function mdm._pause_cancelled_sweeps(p_flagged bigint, p_until timestamptz)
 returns void
 language plpgsql
@@ -255,7 +267,7 @@ begin
     perform mdm._store_sweep_position(0, p_until, (mdm._sweep_position(0)).resume_after);
   exception
     when lock_not_available then
-      null;  -- the same lock can have held up the sweep; this session's timer still holds
+      null;  -- the same table lock may have cancelled the sweep; this session's own timer is set anyway
   end;
 end
 $$;
@@ -263,8 +275,11 @@ $$;
 comment on function mdm._pause_cancelled_sweeps(bigint, timestamptz) is
   'Starts the pause after a cancelled sweep. p_flagged is the odd value of mdm.aa_job_sweep_cancels. Private.';
 
--- A whole sweep is for a caller that is about to exit. It ends the sweep in progress, and then does another from the
--- start. Only a statement_timeout cuts it short, which it reports in mdm.claim_again.
+-- Normally does one piece, unless sweeps are paused or another session is at it, and then starts the next pause.
+--
+-- With p_is_whole, which is for a worker that is about to exit, it ignores the pause and the usual time limit. It
+-- finishes the sweep in progress, and then does another from the first name, so that every limit is visited. It stops
+-- early only at half of the statement_timeout, and then sets mdm.claim_again to ask the caller for another claim.
 create or replace function mdm._sweep(p_worker_id text, p_kinds text[], p_tenant_ids uuid[], p_is_whole boolean)
 returns int
 language plpgsql
@@ -326,7 +341,8 @@ begin
     v_piece.o_visited > c_many_limits or v_start.o_resume_after is not null, c_binding, v_piece.o_resume_after);
   return v_changes;
 exception
-  -- Sets the flag for the next claim, and raises again: a timeout that was caught would no longer limit the statement.
+  -- Flag the cancel for the next claim (see _pause_cancelled_sweeps), and raise it again. If a timeout were swallowed
+  -- here, it would no longer limit the rest of the caller's statement.
   when query_canceled or lock_not_available then
     perform setval('mdm.aa_job_sweep_cancels', c_cancels | 1);
     raise;

@@ -1,12 +1,16 @@
--- Takes tokens for the jobs of a claim, refunds those of unstarted jobs, and wakes the jobs that were parked for lack
--- of one. A bucket is guarded by the same row of aa_job_lock as the concurrency limit of its name. Writes
--- aa_job_bucket, and aa_job to wake jobs.
+-- Writes the token buckets of rate limits, whose arithmetic is in _buckets.sql. It takes tokens for the jobs of a
+-- claim, refunds those of jobs that never started, and wakes the jobs that were parked for lack of a token. A bucket's
+-- balance may be changed only under the row of aa_job_lock that also guards the concurrency limit of the same kind or
+-- tenant. Writes aa_job_bucket, and aa_job to wake jobs.
 --
 -- Rejected: updating a bucket in place. A claim could have to wait for the row, and under an old snapshot each read
 -- would walk through all its versions. So a claim inserts a new row, and deletes the old one unless that is locked.
+-- Readers take the newest row.
 
--- A tenant needs a timer only while its next job is parked; otherwise the claim of that job sets one. Timers are
--- rounded up, so that one claim serves many tenants.
+-- Stores a bucket's new row after taking a token for each of p_ids. For a tenant, it also sets the timer (wake_at) to
+-- when the next token is available, if the tenant's next waiting job is parked. If that job is not parked, a claim will
+-- reach it anyway, and sets the timer then. Timers are rounded up by at most 20 ms, so that those of many tenants end
+-- together and one claim serves them all.
 create or replace function mdm._take_from_bucket(
   p_kind mdm.aa_job_kind,
   p_scope text,
@@ -21,6 +25,8 @@ declare
   v_rounding interval := make_interval(secs => least(greatest(v_bucket.o_start_seconds / 5, 0.001), 0.02));
   v_wake_at timestamptz;
 begin
+  -- There is nothing to write if the rate is absent or zero. If no token is taken, a row is written only to set a
+  -- timer, which is not needed while the bucket has tokens or already has a timer.
   if v_bucket.o_ready_at is null
     or (c_taken = 0 and (v_bucket.o_available > 0 or v_bucket.o_wake_at >= mdm._timers_since()))
   then
@@ -55,6 +61,9 @@ $$;
 comment on function mdm._take_from_bucket(mdm.aa_job_kind, text, uuid, bigint[]) is
   'Takes a token for each of these jobs (NULL = none), and sets a tenant''s timer if its next job is parked. Private.';
 
+-- Calls _take_from_bucket once for each bucket that the claim has touched. ROLLUP gives one group for each tenant of a
+-- kind, and one for the whole kind. p_checked_ids also includes the jobs that the claim has parked, so that a tenant
+-- with no admitted job still gets its timer.
 create or replace function mdm._take_tokens(p_checked_ids bigint[], p_admitted_ids bigint[])
 returns void
 language plpgsql
@@ -79,9 +88,11 @@ $$;
 comment on function mdm._take_tokens(bigint[], bigint[]) is
   'Takes the tokens of the admitted jobs. The claim has locked the limits of all the checked ones. Private.';
 
--- Had these jobs not been claimed, the bucket might have overflowed, and later claims may have used what it would
--- have lost. So the tokens that grew between a job's claim and the latest one are deducted, or the refund could exceed
--- the rate. The timer ends at once, so that a parked job is woken if the released one does not take the token.
+-- Puts tokens back into a bucket, less those that the bucket gained between the jobs' claim and its latest claim
+-- ("grown"). Had the jobs never been claimed, the bucket might have been full during that time, and would not have
+-- gained those tokens. Later claims may already have spent them, so a full refund could exceed the rate.
+--
+-- A tenant's timer is set to now, so that a parked job is woken if the released job does not take the token again.
 create or replace function mdm._refund_to_bucket(
   p_kind mdm.aa_job_kind,
   p_scope text,
@@ -127,8 +138,9 @@ $$;
 comment on function mdm._refund_to_bucket(mdm.aa_job_kind, text, uuid, timestamptz[]) is
   'Returns a token for each job that was claimed at one of these times. The caller has locked the limit. Private.';
 
--- Waits for the claims that have the limits locked, which themselves wait for no row. Above READ COMMITTED it would
--- read an old bucket, so the tokens are lost.
+-- Groups the jobs by bucket, as _take_tokens does, and refunds each bucket under its limit's lock. Unlike a claim, this
+-- waits for the lock. Claims wait for no row, and refunds lock in the order of lock_no, so they cannot deadlock with
+-- each other. Above READ COMMITTED it could read an outdated balance, so it refunds nothing.
 create or replace function mdm._refund_tokens(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -167,8 +179,9 @@ $$;
 comment on function mdm._refund_tokens(bigint[]) is
   'Returns the tokens of locked running jobs that are about to be released unstarted. Private.';
 
--- After a rate has been lowered, a timer ends before its token has come. The caller does not have the limit's lock,
--- so it must not insert a row, which could undo another claim's.
+-- Sets a timer again if it has ended but the tenant's job is still parked for lack of a token, which happens after a
+-- rate has been lowered. This updates the bucket's row in place. The caller does not have the limit's lock, so a newly
+-- inserted row could supersede that of a concurrent claim, and give back the tokens that it took.
 create or replace function mdm._reset_early_timers(p_bucket_ids bigint[], p_job_ids bigint[])
 returns void
 language plpgsql
@@ -198,14 +211,16 @@ $$;
 comment on function mdm._reset_early_timers(bigint[], bigint[]) is
   'Sets the timers of these locked buckets again, for those of the jobs that still lack a token. Private.';
 
--- A shortcut like _wake_next: without it a parked job would get its token only at the next sweep. Other runners know
--- when the timers end, so they are not notified.
+-- Clears the timers that have ended, and wakes the waiting jobs of their tenants. Each claim of a kind with
+-- max_rate_per_tenant calls this before it looks for lanes. It is a shortcut like _wake_next: without it, a parked job
+-- would get its token only at the next sweep. Notifications are turned off for these wake-ups, because other runners
+-- already know from their own claims when the timers end.
 create or replace function mdm._wake_by_timers(p_kinds text[], p_tenant_ids uuid[])
 returns void
 language plpgsql
 as $$
 declare
-  c_most_timers constant int := 200;  -- of each kind; the claim reports that more have ended
+  c_most_timers constant int := 200;  -- for each kind; if more have ended, mdm.claim_rates says to claim again at once
   c_notify constant text := coalesce(current_setting('mdm.notify', true), '');
   c_since constant timestamptz := mdm._timers_since();
   v_now timestamptz := clock_timestamp();
@@ -248,7 +263,7 @@ $$;
 comment on function mdm._wake_by_timers(text[], uuid[]) is
   'Wakes the parked jobs of those of the tenants (NULL = all) whose timer in one of these kinds has ended. Private.';
 
--- For jobrunner.testing, which does not wait for rates.
+-- Refills a kind's buckets by deleting their rows. This is for jobrunner.testing, which does not wait for rates.
 create or replace function mdm._refill_buckets(p_job_kind text)
 returns int
 language plpgsql
@@ -266,7 +281,8 @@ $$;
 
 comment on function mdm._refill_buckets(text) is 'Deletes the buckets of a kind, and returns how many. Private.';
 
--- A full bucket needs no row. Only a long unused one is dropped, so that this visits few.
+-- A bucket without a row counts as full, so maintenance can delete the rows of full buckets. It considers only those
+-- that have been unused for an hour, so that few balances have to be computed.
 create or replace function mdm._drop_full_buckets(p_limit int)
 returns int
 language plpgsql

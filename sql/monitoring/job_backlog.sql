@@ -75,7 +75,7 @@ begin
       coalesce((l.jobs -> 'running')::bigint, o.running), coalesce((l.jobs -> 'dlq')::bigint, o.dlq),
       coalesce(l.estimated, '{}'), o.oldest_due,
       case
-        -- Nothing but a rate holds these jobs up, so it says more than the past.
+        -- Only a rate holds these jobs back, so estimate from the rate, and not from recent throughput.
         when r.kind_limited or (r.tenants_limited and (o.oldest_due < v_now - interval '10 seconds') is not true)
           then s.at_rate
         when s.at_throughput is not null then greatest(s.at_throughput, s.at_rate)

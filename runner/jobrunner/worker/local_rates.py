@@ -120,7 +120,7 @@ class RateLimits:
         return any(row.job_kind in self._caps or (row.tenant_id, row.job_kind) in self._buckets for row in rows)
 
     def sort(self, rows: Sequence[ClaimedRow]) -> tuple[Sequence[ClaimedRow], list[tuple[ClaimedRow, float]]]:
-        """Part claimed rows into those that may run, and those that may not with the seconds to put them off."""
+        """Split claimed rows into the allowed jobs, and pairs of a throttled job and its delay in seconds."""
         if not self._buckets and not self._caps:
             return rows, []
         delays = [self.take(row.tenant_id, row.job_kind) for row in rows]

@@ -1,7 +1,8 @@
-"""Follows the rates that the database enforces for all runners: `max_rate` and `max_rate_per_tenant`.
+"""Tracks the rates that the database enforces across all runners: `max_rate` and `max_rate_per_tenant`.
 
-No notification announces a token, so each claim says when to claim again. It also says how soon its jobs must start:
-any later, and their handlers could start together with those of later tokens.
+No notification is sent when a token becomes available, so each claim reports when to claim again. It also reports how
+soon its jobs must start. A job that started later could run together with the jobs of later tokens and exceed the rate,
+so the fetcher releases it instead.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from jobrunner.db.queries.worker import Claimed, KindRate
 
 FIRST_RETRY_SECONDS: Final = 0.002  # when another claim had the bucket locked; doubles while claims stay empty
 LONGEST_WAIT_SECONDS: Final = 0.25  # so that a raised rate is noticed
-START_SHARE: Final = 0.75  # of the time to start; the rest is for waking a worker
-MIN_START_SECONDS: Final = 0.02  # a runner cannot be more punctual
-LAG_SAMPLES: Final = 3  # claims that stay slow for this long are usual, and their jobs start
+START_SHARE: Final = 0.75  # the part of a job's time to start that it may spend queued; the rest is for waking a worker
+MIN_START_SECONDS: Final = 0.02  # a runner cannot reliably start a job faster than this
+LAG_SAMPLES: Final = 3  # the fastest of this many recent claims is the baseline for claim latency
 
 
 def start_seconds(claimed: Claimed) -> dict[str, float]:
@@ -30,7 +31,7 @@ def start_seconds(claimed: Claimed) -> dict[str, float]:
 
 
 class FleetRates:
-    """What the last claim has reported. Belongs to the fetcher's thread."""
+    """The rate information from the latest claim. Used only by the fetcher's thread."""
 
     def __init__(self) -> None:
         self.claim_in_seconds = inf  # until a waiting job gets its token
@@ -44,10 +45,11 @@ class FleetRates:
         return self.claim_in_seconds < inf
 
     def start_by(self, claimed: Claimed, now: float) -> dict[str, float]:
-        """Return by when the jobs of a claim must start, for those of their kinds that have a rate.
+        """Return the monotonic time by which the jobs of a claim must start, for each of their kinds that has a rate.
 
-        A claim that arrives later than usual has used up some of that time. The usual lag does no harm, because it
-        delays all jobs alike. It includes the difference between the server's clock and ours.
+        The time counts from the claim on the server, plus the baseline lag: the shortest delay with which recent claims
+        have arrived here. That lag does no harm, because it delays all jobs alike, and it also absorbs the offset
+        between the server's clock and ours. A claim that takes longer to arrive leaves its jobs less time.
         """
         within = start_seconds(claimed)
         if not within:
@@ -57,6 +59,11 @@ class FleetRates:
         return {kind: claimed_at + min(self._lags) + seconds for kind, seconds in within.items()}
 
     def claimed(self, rates: Mapping[str, KindRate], *, found: bool) -> None:
+        """Work out from a claim's report when to claim again.
+
+        A `claim_in` of 0 means that a due job has a token now. If the claim was empty all the same, another claim
+        probably had the bucket locked, so retry soon, with exponential backoff.
+        """
         self.per_tenant_kinds = {kind for kind, rate in rates.items() if rate.per_tenant}
         waits = [rate.claim_in for rate in rates.values() if rate.claim_in is not None]
         if found or 0 not in waits:
@@ -64,6 +71,7 @@ class FleetRates:
         elif self._retry_seconds < LONGEST_WAIT_SECONDS:
             self._retry_seconds *= 2
         else:  # those jobs are not held up by their rate, but by a lock or by max_running
+            # Stop retrying, and leave them to the fetcher's ordinary polls.
             waits = [wait for wait in waits if wait > 0]
         self.claim_in_seconds = min(
             (min(wait or self._retry_seconds, LONGEST_WAIT_SECONDS) for wait in waits), default=inf

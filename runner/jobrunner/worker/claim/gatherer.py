@@ -1,4 +1,8 @@
-"""Gathers the claimed jobs of bulk handlers into calls, for one kind and tenant each."""
+"""Groups claimed jobs into calls of bulk handlers, which take many jobs at once.
+
+A call has jobs of one kind and one tenant. It starts when it is full, or when one of its jobs has been due for the
+handler's `wait_seconds`. The jobs of ordinary handlers pass straight through.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +24,17 @@ Key = tuple[str, str | None]  # a kind and a tenant
 
 @dataclass(slots=True)
 class Group:
-    """Jobs that are too few for a full call."""
+    """The jobs collected so far for one call, and the time at which it starts even if it is not full."""
 
     leases: list[Lease] = field(default_factory=list)
     due_at: float = inf
 
 
 class Gatherer:
-    """Belongs to the fetcher's thread. The jobs in it are held and unstarted, so others may release or revoke them."""
+    """The calls that are not full yet. Used only by the fetcher's thread.
+
+    Their jobs are leased but have not started, so other threads may release or revoke them meanwhile.
+    """
 
     def __init__(self, handlers: Mapping[str, Handler]) -> None:
         self._bulk = {kind: bulk for kind, handler in handlers.items() if (bulk := bulk_of(handler))}
@@ -64,7 +71,7 @@ class Gatherer:
                 ready.append(BulkLease.of(self._groups.pop(key).leases))
             elif group.due_at > now:
                 wait_seconds = bulk.wait_seconds - _seconds_due(row) if may_wait(lease) else 0.0
-                # Half the time to its expiry is left for finding a worker.
+                # Wait for at most half the time until the job expires, which leaves the rest for finding a worker.
                 group.due_at = min(group.due_at, now + wait_seconds, (now + lease.expires_at) / 2)
         return ready
 
@@ -79,9 +86,11 @@ class Gatherer:
         return [BulkLease.of(self._groups.pop(key).leases) for key in keys]
 
     def refills(self, rows: Sequence[ClaimedRow]) -> dict[Key, int]:
-        """Return how many more jobs would turn each of these, which have just been added, into a full call.
+        """Return how many more jobs to claim for each kind and tenant among `rows`, which have just been added.
 
-        A claim asks for one job per worker, because it cannot know which kinds it will get.
+        A claim asks for one job per worker, because it cannot know which kinds it will get. But a worker can take a
+        whole call of a bulk handler. So each bulk job in `rows` stands for one call, and the result is the number of
+        jobs that would fill those calls, up to `MAX_REFILL`.
         """
         if not self._bulk:
             return {}

@@ -1,4 +1,9 @@
-"""Runs a suspected poison job on its own, so that another crash is charged to it and to no other job."""
+"""Runs a suspected poison job on its own, so that another crash is charged to it and to no other job.
+
+After a crash, recovery marks the jobs that were running together as `run_alone`, and a claim returns such a "suspect"
+by itself. The fetcher then stops claiming. The suspect starts once each other job has ended or has run for
+`ALONE_SECONDS`, and claims resume when the suspect has ended or has run that long too.
+"""
 
 from __future__ import annotations
 
@@ -10,16 +15,17 @@ from jobrunner.worker.commit.completer import Completer
 from jobrunner.worker.leases import Lease, Leases
 from jobrunner.worker.run.workers import Workers
 
-# Most poison jobs crash early. After this long other jobs follow, or one slow job would stall the runner.
+# Most poison jobs crash early. After this long, other jobs may start again, or one slow suspect would stall the runner.
 ALONE_SECONDS: Final = 10.0
-CLEARING_SECONDS: Final = ALONE_SECONDS + 2  # after the last claim, until a suspect can start at once
+CLEARING_SECONDS: Final = ALONE_SECONDS + 2  # after this long without new jobs, a suspect can start at once
 
 
 class Isolation:
-    """Holds at most one suspect. Belongs to the fetcher's thread, which claims nothing while it is `active`.
+    """Holds at most one suspect. Used only by the fetcher's thread, which claims nothing while this is `active`.
 
-    Waiting for the other jobs can take longer than a token of the suspect's rate is good for. The suspect is then
-    released, and around the time of the next token the fetcher claims `only_kind`, so that it need not wait again.
+    A suspect with a rate must start soon after its claim, and can miss that deadline while it waits for the other jobs.
+    It is then released. To keep that from repeating, `only_kind` restricts claims to the suspect's kind shortly before
+    its next token is due. The runner then has no recently started jobs when it claims the suspect again.
     """
 
     def __init__(self, leases: Leases, workers: Workers, completer: Completer) -> None:
@@ -28,8 +34,8 @@ class Isolation:
         self._completer = completer
         self._suspect: Lease | None = None
         self._ends_at = inf
-        self._waits_until = inf  # for the outcome of another suspect to be stored
-        self._late_kind: str | None = None
+        self._waits_until = inf  # the end of the wait for an earlier suspect's outcome to be stored
+        self._late_kind: str | None = None  # the kind of a suspect that was released for missing its deadline
         self._cleared_until = inf
         self.only_kind: str | None = None
 
@@ -53,6 +59,8 @@ class Isolation:
         if suspect.dispatched:
             return
         others = [lease for lease in self._leases.held if lease is not suspect]
+        # Two jobs that have both crashed repeatedly must never overlap, however long the first has run. Release the new
+        # suspect, unless the other's handler has ended and its outcome is about to be stored.
         rivals = [lease for lease in others if _crashed_repeatedly(lease) and _crashed_repeatedly(suspect)]
         if rivals:
             if now > self._waits_until or not all(map(self._is_only_reported, rivals)):
@@ -61,7 +69,11 @@ class Isolation:
             self._start(suspect, now)
 
     def claimed(self, rows: Claimed, now: float) -> None:
-        """Follow the next token of a released suspect, until a job of its kind has been claimed or none waits."""
+        """Update `only_kind` after a claim.
+
+        It is set while the released suspect's next token is at most `CLEARING_SECONDS` away. The restriction ends once
+        a job of that kind has been claimed, none is waiting, or it has lasted for twice that time.
+        """
         rate = rows.rates.get(self._late_kind or "")
         has_run = any(row.job_kind == self._late_kind for row in rows)
         if rate is None or rate.claim_in is None or has_run or now > self._cleared_until:

@@ -1,4 +1,9 @@
-"""Lets the fetcher sleep until it is woken, notified of new jobs, or it is time to poll."""
+"""Lets the fetcher sleep until another thread wakes it, PostgreSQL notifies it of new jobs, or it is time to poll.
+
+LISTEN can succeed and still deliver nothing, as behind a transaction pooler. So after connecting, the listener sends
+itself a test notification from another connection. `hears` is true only once that has arrived. If it does not arrive,
+the runner relies on polling, and the listener tries again later.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +30,13 @@ DEAF_SECONDS: Final = 300.0  # before a connection that receives no notification
 
 
 class Listener:
-    """Belongs to the fetcher's thread; only `wake` is for others."""
+    """Used only by the fetcher's thread, except that any thread may call `wake`."""
 
     def __init__(self, config: RunnerConfig, claims: Session, outages: OutageTracker) -> None:
         self.hears = False  # notifications are known to arrive
         self._config = config
-        # A pooled claim can pick up a notification by chance, which would pass for proof that LISTEN works.
+        # Share the connection of the claims, unless LISTEN has another target or there is a pooler. Through a pooler, a
+        # claim could receive the test notification by chance, which would wrongly suggest that LISTEN works.
         is_separate = config.listen != config.target or config.target.pooler
         self._outages = (
             OutageTracker() if is_separate else outages
@@ -82,7 +88,7 @@ class Listener:
         return heard
 
     def _connected(self) -> psycopg.Connection[Any] | None:
-        """Return the listening connection, or None if none is available now."""
+        """Return the listening connection, and set it up first if necessary. Returns None if there is none for now."""
         if monotonic() < self._try_at:
             return None
         began = monotonic()

@@ -1,4 +1,8 @@
-"""Decides how many jobs to claim, so that fast handlers never wait for a claim and no job waits behind slow ones."""
+"""Decides how many jobs to claim, so that fast handlers never wait for a claim and no job waits behind slow ones.
+
+A claim asks for one job per free worker, plus as many as the workers have recently finished in `AHEAD_SECONDS`. With
+slow handlers, that adds none. In a backlog, a small claim is also "topped up" with a few more jobs.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ AHEAD_SECONDS: Final = 0.1  # about this much work is claimed in advance
 TOP_UP_SECONDS: Final = 0.25  # the most work that is added to a small claim
 MAX_TOP_UP: Final = 8
 LIMITS_SEEN_SECONDS: Final = 60.0  # after a job with a limit, more of them are expected for this long
-START_MARGIN: Final = 3  # a job with a rate should get a worker this many times sooner than it must
+START_MARGIN: Final = 3  # prefetch so little that a job with a rate waits for only a third of its time to start
 MAX_CLAIM: Final = 500
 MAX_AHEAD: Final = 3 * MAX_CLAIM
 MAX_UNREPORTED: Final = 5000  # jobs that the process may hold beyond its concurrency
@@ -33,7 +37,8 @@ class Throughput:
         if seconds <= self._window_seconds:
             return
         runs = completed - self._completed
-        # One run per worker proves nothing: slow jobs that began together also end together.
+        # Count up to one run per worker as no throughput: slow jobs that began together also end together, which would
+        # look like a high rate.
         self.per_second = runs / seconds if runs > self._concurrency else 0.0
         self._measured_at = now
         self._completed = completed
@@ -56,7 +61,11 @@ class Prefetch:
 
     @property
     def threshold(self) -> int:
-        """Claim when this many workers are free or, if it is negative, when only this many jobs are waiting."""
+        """The number of free workers at which to claim.
+
+        While jobs are prefetched it is negative: -n means to claim when only n jobs are still waiting for a worker.
+        That is when a third of the prefetched jobs have started.
+        """
         return -(self._ahead * 2 // 3) if self._ahead else 1
 
     def measure(self, completed: int, now: float) -> None:
@@ -82,7 +91,10 @@ class Prefetch:
         return min(max(free, wanted, self._min_claim), MAX_CLAIM, self.max_held - held)
 
     def plan_top_up(self, *, full: bool, has_limits: bool, now: float) -> None:
-        """Top up the next claim only in a backlog without limits: a waiting job would tie up its key, slot or token."""
+        """Allow a top-up of the next claim only if this one was full, and no recent job had a limit.
+
+        A job with a limit would tie up its lock key, slot or token while it waited for a worker.
+        """
         if has_limits:
             self._limits_seen_at = now
         self._may_top_up = full and not self.expects_limits(now)
@@ -93,8 +105,9 @@ class Prefetch:
 
     def claimed(self, *, allowed: int, throttled: int, limited: bool) -> None:
         """Size the next claim by this one. `limited`: all its jobs have a lock key or a concurrency limit."""
-        # Take larger steps through a backlog of rate-limited jobs, to reach the jobs behind it.
+        # If local rates have throttled the whole claim, claim more next time, to reach the jobs behind that backlog.
         self._min_claim = 0 if allowed else THROTTLE_GROWTH * throttled
-        # A claim locks and examines as many jobs as it asks for, however few of them their limits admit.
+        # Keep claims of limited jobs close to what their limits admit. The database locks and checks as many jobs as a
+        # claim asks for, however few of them it can return.
         if allowed:
             self._max_claim = LIMITED_GROWTH * allowed if limited else MAX_CLAIM

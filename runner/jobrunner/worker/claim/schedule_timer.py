@@ -1,4 +1,7 @@
-"""Asks the database to run due schedules and resolve waits, and knows when to ask next."""
+"""Calls `mdm.run_schedules` at the right times, which fires due schedules and resolves the waits that are over.
+
+Each call reports when the next is due. Notifications and running jobs can bring that time forward.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +19,14 @@ from jobrunner.db.session import Session
 from jobrunner.logs import event
 
 MIN_SECONDS: Final = 0.1
-POLL_SECONDS: Final = 0.9  # while jobs run, whose ends may not notify, or notifications do not arrive
-MAX_SECONDS: Final = 10.0  # otherwise a notification announces new schedules, and waits that may be over
+POLL_SECONDS: Final = 0.9  # the longest pause without notifications, or while jobs run: their ends may send none
+MAX_SECONDS: Final = 10.0  # the longest pause otherwise, when notifications announce new schedules and ended waits
 ERROR_SECONDS: Final = 60.0
 TIMED_OUT_SECONDS: Final = 5.0
 
 
 class ScheduleTimer:
-    """Belongs to the fetcher's thread, and uses its connection."""
+    """Used only by the fetcher's thread, on the fetcher's connection."""
 
     def __init__(self, session: Session) -> None:
         self.due_at = 0.0
@@ -36,7 +39,10 @@ class ScheduleTimer:
         self.due_at = 0.0
 
     def run_soon(self) -> None:
-        """Poll, because a job has started or has run since the last call began. Its end may not notify."""
+        """Make the timer due within `POLL_SECONDS`, because a job may end a wait without sending a notification.
+
+        This does not shorten the pause after an error.
+        """
         if not self._is_refused:
             self.due_at = min(self.due_at, monotonic() + POLL_SECONDS)
 
