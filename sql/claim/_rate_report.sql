@@ -21,9 +21,9 @@ begin
   foreach v_kind in array p_rated_kinds loop
     v_bucket := mdm._bucket(v_kind, 'kind', null);
     v_start_seconds := v_bucket.o_start_seconds;
-    -- v_job_at is when the next job can be claimed, or NULL if none is waiting. It is now if a lane still has a due
-    -- job, or else when the next tenant's timer ends. If the kind's own bucket is empty, it is put off until that
-    -- opens.
+    -- v_job_at is when the next job can be claimed, or NULL if none is waiting. It is the current time if a lane still
+    -- has a due job, and otherwise the earliest tenant timer. If the kind's own bucket is empty, it is no earlier than
+    -- the time at which that bucket has tokens available again.
     v_job_at := (
       select v_now
       from unnest(p_lanes) l

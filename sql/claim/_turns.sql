@@ -262,7 +262,8 @@ comment on function mdm._turns_of_lanes(mdm._claim_lane[], uuid) is
 -- Shares p_limit places among the tenants in p_turns, and locks their oldest jobs. If these are all the tenants with
 -- due jobs (p_are_all), each pass of the loop gives every tenant an equal share (v_each), and a remainder goes to the
 -- next tenants in order, one job each. A tenant that cannot fill its share drops out, and the next pass divides what it
--- left. If other tenants may have due jobs too, each of these gets only one job.
+-- left. If p_are_all is false, each tenant in p_turns gets at most one job, because other tenants may have due jobs
+-- too.
 create or replace function mdm._take_turns(
   p_lane mdm._claim_lane,
   p_turns uuid[],
@@ -341,8 +342,8 @@ begin
       end as ids
       from unnest(v_turns[:v_size], v_sinces[:v_size], v_first_ids) with ordinality t (turn, since, first_id, place))
     -- DISTINCT is needed because the first turn takes the lane's oldest jobs of any tenant, and so can lock the same
-    -- job as that tenant's own turn. The last tenant served is the last of those that got the most jobs. The tenants
-    -- that filled their share go to the back of the line.
+    -- job as that tenant's own turn. o_last_turn becomes the last of the tenants that got the most jobs in this pass.
+    -- If p_are_all, the tenants that filled their share move to the end of v_turns, for the next pass.
     select o_ids || array(select distinct unnest(a.ids) from turn a),
       coalesce(v_turns[(max(array[cardinality(t.ids), t.place::int]) filter (where t.ids <> '{}'))[2]], o_last_turn),
       v_turns[v_size + 1:] || array_agg(t.turn) filter (where p_are_all and cardinality(t.ids) = v_each),

@@ -61,7 +61,7 @@ comment on function mdm._first_times(text, int, text, tstzmultirange, int) is
 
 -- Computes one floor of a kind, as the union of:
 --   1. All times from the new horizon on.
---   2. A short range around each of the first c_most jobs within the old floor. If there are fewer, that is all.
+--   2. A short range around each of the first c_most jobs within the old floor. With fewer jobs, skip 3 and 4.
 --   3. The old floor's ranges from the last of those jobs up to the old horizon, unchanged, as they were not searched.
 --   4. The rest of the time up to the new horizon, starting at the first job in it.
 -- The last statement keeps the floor to 2 * c_most ranges, by filling the gaps between any later ones.

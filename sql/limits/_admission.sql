@@ -93,8 +93,8 @@ begin
     from mdm._keys_of_jobs(p_ids) k
     -- offset 0 keeps this a probe for each key instead of a join with all keys.
     where case
-      -- An earlier round has admitted this job, so it needs no second check. It does if the batch now has another job
-      -- with its key, which may have committed since then and come first.
+      -- Skip the check if an earlier round has admitted this job and it is still the batch's only job with the key. A
+      -- second job with the key may have committed since that round, and may come first.
       when cardinality(k.ids) = 1 and k.ids[1] in (select unnest(p_admitted_ids)) then false
       when k.floors is not null then true
       else exists (select from mdm._key_jobs_by_id(k.tenant_id, k.lock_key) o where o.id <> k.ids[1] offset 0)
@@ -104,7 +104,8 @@ begin
   into v_parked
   from shared_key k
   cross join lateral unnest(k.ids) j (id)
-  -- Only the last job of the list may run. Any before it are of kinds that are paused or have no runner.
+  -- Park every job except the last that _next_of_key returned. Any before that one are of kinds that are paused or have
+  -- no runner.
   where j.id is distinct from k.next[cardinality(k.next)];
 
   perform mdm._park_jobs(v_parked, 'key');
@@ -153,7 +154,8 @@ comment on function mdm._admit_by_tenant(bigint[]) is
   'Keeps the locked jobs that get a slot of their tenant limit, or have none, and parks the others. Private.';
 
 -- Computes limited_by for jobs that are about to start: the tenant's concurrency limit if there is one, or else the
--- kind's. A rate alone gives no name, because it counts starts and not running jobs.
+-- kind's. A rate alone gives no name, because it counts starts and not running jobs. A job that waited for a tenant
+-- limit that has since been removed keeps that name, unless the kind has max_rate_per_tenant.
 create or replace function mdm._limits_to_run_under(p_ids bigint[])
 returns jsonb
 language plpgsql

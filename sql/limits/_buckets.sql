@@ -130,8 +130,8 @@ begin
   where b.name = o_name
   order by b.id desc
   limit 1;
-  -- Add the tokens gained since the row's time. Without a row, the bucket is full. So it is with a row that is over a
-  -- second in the future, which means that the clock was set back.
+  -- Add the tokens gained since the row's time. The bucket counts as full if it has no row, or if the row's time is
+  -- over a second in the future, which means that the clock was set back.
   v_tokens := case
     when o_tokens_at <= c_now + interval '1 second'
       then o_tokens + v_rate.o_per_second * date_part('epoch', c_now - o_tokens_at)

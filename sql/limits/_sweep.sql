@@ -119,10 +119,10 @@ $$;
 
 comment on function mdm._sweep_position(bigint) is 'The latest row of aa_job_sweep for a binding. Private.';
 
--- Pauses for 100 times the piece's duration, capped at half a second, but for at least five times its duration. So fast
--- sweeps take about 1% of a session's time, and slow ones at most a sixth. The pause after a slow or large piece is
--- stored in aa_job_sweep, where it applies to all sessions, so that the total cost does not grow with the number of
--- workers.
+-- Starts the pause after a piece. The pause is 100 times the piece's duration up to half a second, or five times the
+-- duration if that is longer, and never exceeds _longest_sweep_pause. So fast sweeps take about 1% of a session's time,
+-- and slow ones about a sixth. The pause after a slow or large piece is stored in aa_job_sweep, where it applies to all
+-- sessions of the binding, so that the total cost does not grow with the number of workers.
 create or replace function mdm._pause_sweeps(
   p_duration interval,
   p_is_large boolean,

@@ -15,7 +15,7 @@ from typing import Final
 from jobrunner.db.queries.worker import Claimed, KindRate
 
 FIRST_RETRY_SECONDS: Final = 0.002  # when another claim had the bucket locked; doubles while claims stay empty
-LONGEST_WAIT_SECONDS: Final = 0.25  # so that a raised rate is noticed
+LONGEST_WAIT_SECONDS: Final = 0.25  # the longest wait for a token, so that a raised rate is noticed soon
 START_SHARE: Final = 0.75  # the part of a job's time to start that it may spend queued; the rest is for waking a worker
 MIN_START_SECONDS: Final = 0.02  # a runner cannot reliably start a job faster than this
 LAG_SAMPLES: Final = 3  # the fastest of this many recent claims is the baseline for claim latency

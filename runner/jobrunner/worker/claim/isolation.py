@@ -52,7 +52,7 @@ class Isolation:
         """Start the suspect once no other job has started recently, and end the isolation when it is due."""
         suspect = self._suspect
         if suspect and suspect.ending and self.only_kind and suspect in self._leases.held:
-            return  # the next claim must find it pending
+            return  # stay active until the release is stored, so that the next claim finds the suspect pending
         if suspect is None or suspect.ending or now > self._ends_at:
             self._suspect = None
             return

@@ -40,7 +40,7 @@ class Listener:
         is_separate = config.listen != config.target or config.target.pooler
         self._outages = (
             OutageTracker() if is_separate else outages
-        )  # its failures say nothing about the server that has the jobs
+        )  # a separate connection's failures say nothing about the server that has the jobs
         self._backoff = Backoff(self._outages)
         self._session = Session(config.listen or config.target, "listener") if is_separate else claims
         self._test = Session(config.target, "listener test")

@@ -37,8 +37,8 @@ class Throughput:
         if seconds <= self._window_seconds:
             return
         runs = completed - self._completed
-        # Count up to one run per worker as no throughput: slow jobs that began together also end together, which would
-        # look like a high rate.
+        # Report a rate of zero unless the window had more runs than there are workers. Slow jobs that began together
+        # also end together, which would look like a high rate.
         self.per_second = runs / seconds if runs > self._concurrency else 0.0
         self._measured_at = now
         self._completed = completed

@@ -47,7 +47,10 @@ class ScheduleTimer:
             self.due_at = min(self.due_at, monotonic() + POLL_SECONDS)
 
     def run(self, *, notified: bool) -> int:
-        """Return how many jobs became due. A permanent error is only logged, so that claims go on."""
+        """Call `mdm.run_schedules`, set `due_at` for the next call, and return how many jobs became due.
+
+        A permanent error is only logged, so that claims go on.
+        """
         try:
             jobs, next_seconds = self._session.run(run_schedules())
         except psycopg.Error as error:
