@@ -44,6 +44,12 @@ begin
     select e.job_id, e.outcome
     into v_next_id, v_outcome
     from mdm.enqueue_jobs(jsonb_build_array(v_next), p_actor_principal_id) e;
+    -- Under ignore_while_unfinished, the key of an earlier job of this workflow leads to this very job.
+    if v_next_id = p_job_id then
+      select e.job_id, e.outcome
+      into v_next_id, v_outcome
+      from mdm.enqueue_jobs(jsonb_build_array(v_next || '{"on_conflict": "update"}'), p_actor_principal_id) e;
+    end if;
     -- An update may have given the key a newer job, with newer arguments. Only the enqueue can tell, because it waits
     -- for one that has not committed.
     if (v_next ->> 'job_kind', v_next ->> 'idempotency_key') = (v_job.job_kind, v_job.idempotency_key)

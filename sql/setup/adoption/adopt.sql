@@ -53,7 +53,7 @@ begin
     select f.name
     from pg_temp.found_part f
     where f.kind = 'view'
-      and (f.name ~ '^(_all_jobs|v_job_)' or f.name = any (current_setting('mdm.views_of_kinds')::name[])));
+      and (f.name ~ '^(_all_jobs|v_job(_|$))' or f.name = any (current_setting('mdm.views_of_kinds')::name[])));
   -- Setting the owner that it has locks a view or sequence alone.
   select string_agg(format('alter %s mdm.%I owner to %I;', f.kind, f.name, f.owner), '' order by f.name)
   into v_locks

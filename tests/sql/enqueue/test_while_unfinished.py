@@ -82,6 +82,18 @@ def test_workflow_is_unfinished_until_its_last_successor_ends(conn, successor):
     assert enqueue(conn, **UNIQUE) > row["continue_job"]
 
 
+def test_workflow_can_continue_under_the_key_of_its_own_first_job(conn):
+    make_kind(conn, "next")
+    current = make_job(conn, "running", **UNIQUE)
+    for kind, key in (("next", "other"), (KIND, "k"), ("next", "other")):
+        successor = Jsonb({**UNIQUE, "job_kind": kind, "idempotency_key": key})
+        with conn.transaction():
+            call(conn, "continue_job", job_id=current["id"], lease_no=current["lease_no"], job=successor)
+            finish(conn, current)
+        current = claim_one(conn, kind)
+    assert enqueue(conn, **UNIQUE) == current["id"]
+
+
 def test_workflow_that_has_stopped_for_a_repair_keeps_its_key(conn):
     jobs = Jobs()
     make_kind(conn, "sync")
