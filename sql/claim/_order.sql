@@ -12,7 +12,7 @@
 --
 -- _lock_next_jobs locks the next due jobs in this order, as far as their kinds have room. _choose_jobs passes these
 -- candidates to _admit_jobs, which parks those that must wait for a lock key or tenant limit, and then asks for more. A
--- paused kind has no lanes, so it never gets here. No other code picks, sorts or cuts a batch. A parked job is woken
+-- paused kind has no lanes, so it never gets here. Only this file and its helpers choose jobs. A parked job is woken
 -- with its original due time, so it keeps its position.
 --
 -- Locks jobs and limits, and writes aa_job to park, retire and expire jobs, and aa_job_bucket to take tokens.
