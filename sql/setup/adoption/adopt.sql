@@ -187,6 +187,15 @@ begin
   loop
     call pg_temp.hand_over('routine', v_part.name, pg_temp.role_for('mdm_owner'));
   end loop;
+
+  -- A dump with owners but no privileges lets everybody call these, and grants.sql resets only those of mdm_owner.
+  for v_part in
+    select p.oid::regprocedure as name
+    from pg_catalog.pg_proc p
+    where p.pronamespace = 'mdm'::regnamespace and p.proacl is null and pg_get_userbyid(p.proowner) = 'mdm_platform'
+  loop
+    execute format('revoke all on routine %s from public', v_part.name);
+  end loop;
 end
 $$;
 
