@@ -27,7 +27,10 @@ returns void
 language plpgsql
 as $$
 begin
-  if mdm.lease_state(p_job_id, p_lease_no) <> 'running' then
+  -- A standby may lag, and would report a lost lease or a missing step. It refuses the lock, so the worker reconnects.
+  if pg_is_in_recovery() then
+    perform mdm.check_lease(p_job_id, p_lease_no);
+  elsif mdm.lease_state(p_job_id, p_lease_no) <> 'running' then
     perform mdm._raise_lease_lost(p_job_id, p_lease_no);
   end if;
 end
