@@ -38,6 +38,8 @@ comment on function mdm._lock_waiters(jsonb) is
 create or replace function mdm._join_latest_jobs(p_child_ids bigint[])
 returns void
 language plpgsql
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   v_old_ids bigint[];
