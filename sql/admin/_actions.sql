@@ -47,7 +47,7 @@ begin
   loop
     select j.status into v_status from mdm.aa_job j where j.id = v_job_id for update;
     v_latest_id := mdm._latest_job(v_job_id);
-    exit when v_status <> 'done' or v_latest_id = v_job_id;
+    exit when v_status <> 'done' or v_latest_id is not distinct from v_job_id;
     v_job_id := v_latest_id;
   end loop;
   return case when v_status is null then p_job_id else v_job_id end;
