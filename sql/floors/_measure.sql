@@ -282,6 +282,9 @@ comment on function mdm._measure_key(uuid, text, text[], int[], mdm._horizon, md
 -- Under an old snapshot, every kind in the sample qualifies. A tenant or lock key does if it occurs more than once, or
 -- if a hash of the job's ID picks it, with a chance of one in c_lot. So a slow tenant or key still gets a new floor
 -- about every c_lot jobs, while few of the keys that are used only once get any.
+--
+-- A claim waits for this, so the kinds share c_most_jobs. If more than c_most_kinds have completed jobs, each survey
+-- picks others.
 create or replace function mdm._busy_lines(p_since timestamptz, p_is_held boolean)
 returns table (line text, tenant_id uuid, lock_key text, job_kind text, priority int)
 language plpgsql
@@ -292,11 +295,28 @@ declare
   c_sample constant int := case when p_is_held then 256 else 32 end;
   c_lot constant int := 16;
   c_few constant int := 4;
+  c_most_jobs constant int := 8192;
+  c_most_kinds constant int := 500;
+  c_seed constant text := clock_timestamp()::text;
+  c_kinds constant text[] := array(
+    select k.job_kind
+    from mdm.aa_job_kind k
+    cross join lateral (
+      select
+      from mdm._all_jobs j
+      where j.status = 'done'
+        and j.job_kind = k.job_kind
+        and j.completed_at >= p_since
+      order by j.completed_at desc
+      limit 1) n
+    order by hashtext(k.job_kind || c_seed)
+    limit c_most_kinds);
+  c_jobs_per_kind constant int := least(c_sample, c_most_jobs / greatest(cardinality(c_kinds), 1));
 begin
   return query
     with job as materialized (
       select n.id, n.tenant_id, n.lock_key, k.job_kind, n.priority, n.completed_at as ended_at
-      from mdm.aa_job_kind k
+      from unnest(c_kinds) k (job_kind)
       cross join lateral (
         select j.id, j.tenant_id, j.lock_key, j.priority, j.completed_at
         from mdm._all_jobs j
@@ -304,7 +324,7 @@ begin
           and j.job_kind = k.job_kind
           and j.completed_at >= p_since
         order by j.completed_at desc
-        limit c_sample) n
+        limit c_jobs_per_kind) n
       union all
       select n.id, n.tenant_id, n.lock_key, n.job_kind, n.priority, a.saved_at
       from (

@@ -1,11 +1,11 @@
-"""A claim does a bounded piece of sweeping and parking, and later claims continue it, also after a cancel."""
+"""A claim does a bounded piece of housekeeping, and later claims continue it, also after a cancel."""
 
 from contextlib import nullcontext
 
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.floors import old_snapshot, survey
+from factories.floors import floors, old_snapshot, survey, take_survey
 from factories.jobs import KIND, call, claim, enqueue, ids, make_kind, make_tenant, refused, rows, value
 from factories.limits import hold_keys, parked
 from factories.waits import resolve
@@ -263,3 +263,21 @@ def test_waits_fit_into_the_statement_timeout(conn):
     assert value(conn, events) == 500
     assert resolve(conn) == 0
     assert value(conn, events) == 0
+
+
+@pytest.mark.slow
+def test_survey_reads_a_bounded_sample_however_many_kinds_have_jobs(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute("insert into mdm.aa_job_kind (job_kind) select 'k' || n from generate_series(0, 599) n")
+    conn.execute(
+        """insert into mdm.aa_job (job_kind, priority, max_attempts, status, claimed_at, completed_at)
+           select 'k' || n % 600, 1, 1, 'done', now(), now() from generate_series(1, 30000) n"""
+    )
+    read = "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relname = 'aa_job'"
+    with old_snapshot(connect(dsn=fresh_dsn)):
+        survey(conn)  # only the next one finds the snapshot old
+        conn.execute("select pg_stat_force_next_flush()")
+        with conn.transaction():
+            take_survey(conn)
+            assert 8_000 < value(conn, read) < 10_000
+    assert len([line for line in floors(conn) if value(conn, "select mdm._limit_scope(%s)", line) == "kind"]) == 500
