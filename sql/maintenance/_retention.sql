@@ -1,7 +1,8 @@
 -- Retention of jobs: what is recorded before they are purged, which must stay, and the purge.
 
 -- Records statistics before the purge deletes the jobs. A tenant-bound login sees only some jobs, so it records
--- nothing.
+-- nothing. One call ends with the minute in which a kind reaches c_most_jobs, because a call that always exceeded a
+-- statement_timeout would stop all maintenance.
 create or replace function mdm._record_statistics()
 returns int
 language plpgsql
@@ -10,34 +11,30 @@ set enable_bitmapscan = off
 set jit = off
 as $$
 declare
-  c_catch_up_jobs constant int := 10000;
+  c_most_jobs constant int := 10000;
   -- A job's transaction may commit a little after its completed_at.
-  v_to timestamptz := date_trunc('minute', clock_timestamp() - interval '5 seconds');
-  v_expired timestamptz := v_to - interval '168 hours';
+  c_latest constant timestamptz := date_trunc('minute', clock_timestamp() - interval '5 seconds');
+  v_to timestamptz := c_latest;
+  v_expired timestamptz := c_latest - interval '168 hours';
   v_from timestamptz := greatest((select max(m.minute) + interval '1 minute' from mdm.aa_job_minute m), v_expired);
-  v_count int;
 begin
   if mdm.bound_tenants() is not null or v_from >= v_to then
     return 0;
   end if;
-  -- After a long gap, a busy queue catches up an hour at a time.
-  if v_from < v_to - interval '1 hour' then
-    select least(v_to, date_trunc('minute', min(n.completed_at)) + interval '1 hour')
-    into v_to
-    from mdm.aa_job_kind k
-    cross join lateral (
-      select j.completed_at
-      from mdm.aa_job j
-      where j.status = 'done' and j.job_kind = k.job_kind and j.completed_at >= v_from
-      order by j.completed_at
-      offset c_catch_up_jobs
-      limit 1) n;
-  end if;
+  select least(v_to, date_trunc('minute', min(n.completed_at)) + interval '1 minute')
+  into v_to
+  from mdm.aa_job_kind k
+  cross join lateral (
+    select j.completed_at
+    from mdm.aa_job j
+    where j.status = 'done' and j.job_kind = k.job_kind and j.completed_at >= v_from
+    order by j.completed_at
+    offset c_most_jobs
+    limit 1) n;
   insert into mdm.aa_job_minute
   select m.*
   from mdm._measure_minutes(v_from, v_to) m
   on conflict (minute, job_kind) do nothing;
-  get diagnostics v_count = row_count;
 
   insert into mdm.aa_job_quarter_hour
   select date_bin('15 minutes', m.minute, 'epoch'), m.job_kind, sum(m.done)::int, sum(m.dead)::int, sum(m.errors)::int,
@@ -50,13 +47,13 @@ begin
 
   delete from mdm.aa_job_minute m where m.minute < v_expired;
   delete from mdm.aa_job_quarter_hour q where q.minute < v_expired;
-  return v_count;
+  return extract(epoch from c_latest - v_to) / 60;
 end
 $$;
 
 comment on function mdm._record_statistics() is
   'Records the statistics of the minutes and quarter hours that ended since the last call, and deletes those older '
-  'than a week. Returns the number of new per-minute rows. Does nothing for a tenant-bound login. Private.';
+  'than a week. Returns how many minutes it has left to the next call. Does nothing for a tenant-bound login. Private.';
 
 -- Returns true for the newest job of an idempotency key if an older one may still run: that one is unfinished, or could
 -- be replayed. The generations in between are not needed, and one dead job must not keep them all.

@@ -15,6 +15,7 @@ declare
   v_since timestamptz;
   v_part record;
   v_count int;
+  v_minutes_left int := 0;  -- without statistics so far
   v_more boolean := false;
 begin
   perform mdm._check_limit(p_limit);
@@ -39,17 +40,20 @@ begin
       where k.cleanup_function is not null) p (place, name, cleanup_function)
     order by p.place, p.name
   loop
+    continue when v_part.name = 'purge' and v_minutes_left > 0;  -- it could delete jobs that are not counted yet
     begin
       if v_part.cleanup_function is not null then
         execute format('select %s(null::bigint[])', mdm._find_hook(v_part.cleanup_function, 'bigint[]', 'int'))
         into v_count;
       elsif v_part.place = c_tables then
         v_count := mdm._purge_table(v_part.name, c_log_rows_per_job * v_limit);
+      elsif v_part.name = 'minutes' then
+        v_minutes_left := mdm._record_statistics();
+        v_count := case when v_minutes_left > 0 then v_limit end;
       else
         v_count := case v_part.name
           when 'recover' then (select count(*) from mdm.recover_stale_jobs(v_limit))
           when 'expire' then (select v_limit from mdm.expire_jobs(v_limit) e where e.has_more)
-          when 'minutes' then mdm._record_statistics()
           when 'purge' then mdm._purge_jobs(v_limit, v_since)
           when 'wake' then mdm._sweep(null, '{}', null, p_is_whole => false)
           when 'buckets' then mdm._drop_full_buckets(c_log_rows_per_job * v_limit)
@@ -62,8 +66,7 @@ begin
           else mdm.watch_invariants()
         end;
       end if;
-      v_more := v_more
-        or (coalesce(v_count, 0) >= v_limit and v_part.name not in ('minutes', 'invariants'));
+      v_more := v_more or (coalesce(v_count, 0) >= v_limit and v_part.name <> 'invariants');
     exception
       when others then
         raise warning 'cleanup: % failed: %', v_part.name, sqlerrm using errcode = sqlstate;

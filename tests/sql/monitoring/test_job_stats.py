@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from psycopg.types.json import Jsonb
+
 from factories.dashboard import bind
 from factories.jobs import Connection, call, claim_one, enqueue, fail, make_job, make_tenant, refused, value
 
@@ -51,6 +53,18 @@ def test_job_stats_leave_a_flood_to_maintenance_and_say_so(fresh_dsn: str, conne
         conn.execute("select mdm._record_statistics()")
         assert value(conn, "select sum(done) from mdm.aa_job_minute") == recorded
         assert totals(conn, "day")[0] == 20_002
+
+
+def test_maintenance_records_busy_minutes_one_at_a_time(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
+    conn = connect(dsn=fresh_dsn)
+    done(conn, "6 min", count=10_001)
+    done(conn, "4 min", count=10_001)
+    done(conn, "2 min")
+    call(conn, "set_job_kind", job_kind="reindex", settings=Jsonb({"retention_done": "1 minute"}))
+    for recorded, kept in ((10_001, 20_003), (20_002, 20_003), (20_003, 19_503)):
+        assert value(conn, "select mdm.cleanup_step()") is True
+        assert value(conn, "select sum(done) from mdm.aa_job_minute") == recorded
+        assert value(conn, "select count(*) from mdm.aa_job") == kept
 
 
 def test_job_stats_hide_other_tenants(conn: Connection, connect: Callable[..., Connection]) -> None:
