@@ -9,6 +9,7 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from celery import states
+from celery.exceptions import Reject, TaskPredicate
 
 from jobrunner.celery import messages
 from jobrunner.celery.backend import forget_failures
@@ -26,6 +27,7 @@ from jobrunner.celery.routing import attribute
 from jobrunner.errors import LeaseLost, PermanentError, RetryLater, Snooze
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import clean
+from jobrunner.execution.standby import release_after_standby
 from jobrunner.job import Context, Job
 from jobrunner.middleware import as_permanent
 
@@ -170,6 +172,8 @@ class _Attempt:
         """Commit what Celery has not reported to its backend, then return or raise the outcome as the job's."""
         if ending.is_requeued and self._retry is None:
             self._journal.commit(State.WAITING, may_fail=False, is_redelivered=True, error="")
+            if release := release_after_standby(ending.error, self._job.releases):
+                raise Snooze(release.after_seconds or 0, release.text)
             raise Snooze(0, "the task was rejected with requeue")
         self._commit(ending, may_fail=self._run.retry is not None)
         if self._retry and self._journal.record.state == State.WAITING:
@@ -189,8 +193,10 @@ class _Attempt:
         self._is_in_call = True
         try:
             yield
-        except Exception:
+        except Exception as error:
             self._raise_if_stopped(has_failed=True)
+            if self._must_wait_for_primary(error):
+                raise Reject(error, requeue=True) from error
             raise
         else:
             self._raise_if_stopped(has_failed=False)
@@ -293,6 +299,15 @@ class _Attempt:
             and len(retry.message.dump()) <= MAX_RETRY_BYTES
             and not (redacts and retry.message.body != current.body)
         )
+
+    def _must_wait_for_primary(self, error: Exception) -> bool:
+        """Whether a standby has refused the task's write, and the task may run again.
+
+        Without acks_late it may not: Celery promises that such a task starts at most once.
+        """
+        if not self._delivery.acks_late or isinstance(error, TaskPredicate):  # a retry is the task's own decision
+            return False
+        return release_after_standby(error, self._job.releases) is not None
 
     def _is_traced(self, task: Any) -> bool:
         """Tell the tracer's call of the task from a direct or eager one."""

@@ -14,6 +14,7 @@ import sqlalchemy
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from celerykit import all_jobs, shop_of
 from devkit import devserver
 from devkit.devserver import Server
 from factories.jobs import Connection, enqueue, job, make_kind, status, value
@@ -23,7 +24,7 @@ from jobrunner.db.session import Session
 from jobrunner.execution.standby import MAX_RELEASES
 from jobrunner.job import Context, Job
 from runnerkit import drain, eventually, jobrunner, said, serving
-from servers.cluster import OPTIONS, running_server
+from servers.cluster import OPTIONS, make_logins, running_server
 
 pytestmark = pytest.mark.any_version
 
@@ -219,6 +220,33 @@ def test_async_sqlalchemy_drops_its_connection_and_the_job_keeps_its_attempt(fai
 
     with serving(failover.primary.dsn(), {KIND: write}):
         failover.check()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("acks_late", "state", "runs"), [(True, "SUCCESS", 2), (False, "FAILURE", 1)])
+def test_celery_task_runs_again_only_with_acks_late(failover: Failover, acks_late: bool, state: str, runs: int) -> None:
+    engine = sqlalchemy.create_engine(**failover.engine_options("psycopg"))
+    make_logins(failover.conn)
+    started, failed = [], []
+    with shop_of(failover.primary.dsn()) as shop:
+
+        @shop.task(name="write", acks_late=acks_late, on_failure=lambda *details: failed.append(details))
+        def write(name: str) -> None:
+            started.append(name)
+            with engine.begin() as connection:
+                point(failover.address, failover.primary)
+                connection.exec_driver_sql(INSERT)
+
+        shop.deploy()
+        first = write.delay("first")
+        shop.work(wait=True)
+        later = write.delay("later")
+        shop.work()
+        assert (first.state, later.state) == (state, "SUCCESS")
+    engine.dispose()
+    assert started == ["first"] * runs + ["later"]
+    assert len(failed) == (state == "FAILURE")
+    assert [each["attempts"] for each in all_jobs(failover.conn)] == [1, 1]
 
 
 @pytest.mark.slow
