@@ -30,18 +30,19 @@ def choose(
     return chosen
 
 
+def queue_of(handler: Handler) -> str:
+    """Return the label by which `--queues` selects the handler."""
+    return traits_of(handler).kind_queue or DEFAULT_QUEUE
+
+
 def _for_undeclared(handlers: Mapping[str, Handler], queues: set[str]) -> dict[str, Handler]:
     """Ask the handlers that have `serve_queues` to serve the queues that no handler is in."""
-    missing = sorted(queues - set(map(_queue_of, handlers.values())))
+    missing = sorted(queues - set(map(queue_of, handlers.values())))
     found: dict[str, Handler] = {}
     for handler in handlers.values() if missing else ():
         if serve := traits_of(handler).serve_queues:
             found |= serve(handler, missing)
     return found
-
-
-def _queue_of(handler: Handler) -> str:
-    return traits_of(handler).kind_queue or DEFAULT_QUEUE
 
 
 def _matching(handlers: Mapping[str, Handler], patterns: Iterable[str]) -> list[str]:
@@ -56,8 +57,8 @@ def _matching(handlers: Mapping[str, Handler], patterns: Iterable[str]) -> list[
 
 def _in_queues(handlers: Mapping[str, Handler], queues: Iterable[str]) -> list[str]:
     wanted = set(queues)
-    queue_of = {kind: _queue_of(handler) for kind, handler in handlers.items()}
-    known = set(queue_of.values())
+    queue_by_kind = {kind: queue_of(handler) for kind, handler in handlers.items()}
+    known = set(queue_by_kind.values())
     if missing := wanted - known:
         raise UsageError(f"no handler in queue {', '.join(sorted(missing))}: the queues are {', '.join(sorted(known))}")
-    return [kind for kind, queue in queue_of.items() if queue in wanted]
+    return [kind for kind, queue in queue_by_kind.items() if queue in wanted]

@@ -7,8 +7,7 @@
 --   - its tenant has a free slot and a token in the kind.
 -- A fair kind wins its places in a batch by this order too, but its tenants then take turns in filling those places, in
 -- the order of their IDs (_turns.sql). On a lock key, jobs that are not due, dead, or of a paused or unserved kind are
--- passed over. But no job of any kind passes an older one with strict_order, until that is done, cancelled or
--- discarded.
+-- skipped. But no job of any kind overtakes an older one with strict_order, until that is done, cancelled or discarded.
 --
 -- _lock_next_jobs locks the next due jobs in this order, as far as their kinds have room. _choose_jobs passes these
 -- candidates to _admit_jobs, which parks those that must wait for a lock key or tenant limit, and then asks for more. A
@@ -400,7 +399,7 @@ declare
   v_most_parked int := c_budget;
   v_most_checks int;
   v_checks int;
-  v_passed int := 0;  -- jobs that look-aheads have admitted beyond p_limit, and so checked in vain
+  v_passed int := 0;  -- jobs that look-aheads have admitted beyond p_limit, which this claim does not take
   v_lanes mdm._claim_lane[] := p_lanes;
   v_ahead_lanes mdm._claim_lane[];
   v_counted int := 0;  -- how many of v_parked_ids have been added to the next two arrays

@@ -125,7 +125,7 @@ comment on function mdm._first_due_by_id(uuid, text, text, bigint, bigint, times
 --   2. Find each kind's candidate, which is normally its first due job in claim order. If the key has a blocker (see
 --      _strict_order.sql), the order is that of the IDs instead, and ends at the blocker. The candidates are then the
 --      blocker, if it is pending and due, and each other kind's first due job before it. Those other kinds are not
---      strict, so their jobs are passed over while they are not due, as on any key.
+--      strict, so their jobs are skipped while they are not due, as on any key.
 --   3. Sort the candidates, and return them up to the first whose kind is "served": not paused, and either in p_kinds
 --      or handled by a live runner. p_kinds are the kinds of the calling claim, whose worker may not be registered.
 --

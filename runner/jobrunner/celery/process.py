@@ -22,7 +22,7 @@ from jobrunner.celery.task_logs import name_task_lines
 from jobrunner.db.connect import Target
 from jobrunner.job import Handler, traits_of
 from jobrunner.logs import event, fields_in_messages, logger
-from jobrunner.selection import DEFAULT_QUEUE
+from jobrunner.selection import queue_of
 from jobrunner.worker.config import RunnerConfig
 
 
@@ -133,11 +133,11 @@ class Process:
 
     def _compare_queues(self, handlers: Mapping[str, Handler], given: Sequence[str]) -> None:
         """Name the queues in which this runner differs from `celery worker` with the same option."""
-        of_tasks = {_queue_of(each) for each in handlers.values() if traits_of(each).lifecycle is self}
+        of_tasks = {queue_of(each) for each in handlers.values() if traits_of(each).lifecycle is self}
         served = set(given) or of_tasks
         expected = self._celerys_queues
         if extra := served - expected:
-            native = {_queue_of(each) for each in handlers.values()} - of_tasks
+            native = {queue_of(each) for each in handlers.values()} - of_tasks
             # Most applications never send a task to a queue that they have not declared.
             level = logging.INFO if extra == {OTHER_QUEUES} else logging.WARNING
             remedy = f"`celery worker` would leave these alone; to do the same, use --queues {_join(expected | native)}"
@@ -145,10 +145,6 @@ class Process:
         if given and (missing := expected - served):
             remedy = "the application selects these for its worker: add them to --queues"
             event(logging.WARNING, "celery_queues_not_served", queues=_join(missing), remedy=remedy)
-
-
-def _queue_of(handler: Handler) -> str:
-    return traits_of(handler).kind_queue or DEFAULT_QUEUE
 
 
 def _join(queues: Iterable[str]) -> str:

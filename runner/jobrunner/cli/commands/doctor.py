@@ -190,7 +190,7 @@ def grants(session: Session) -> Iterator[Finding]:
     routines = routine_names()
     wrong = [what for (what,) in session.run(inspect.wrong_grants(routines))]
     if losses(session.connection()).lacks_privileges:
-        found = "restored without its privileges: whoever may use schema mdm may call every function"
+        found = "restored without its privileges: any role with USAGE on schema mdm may call every function"
         yield Finding("grants", FAIL, found, f"{migrate}, which restores the privileges")
     elif wrong:
         yield Finding("grants", FAIL, "; ".join(wrong), f"{migrate}, which restores the privileges")

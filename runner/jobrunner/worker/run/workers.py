@@ -78,7 +78,7 @@ class Workers:
         self._idle: list[Worker] = []  # a stack, so that a light load uses few threads and connections
         self._stuck: dict[Worker, Lease] = {}  # replaced, but still in their handlers
         self._threadless: deque[Worker] = deque()
-        self._awaiting_loop: dict[Worker, Lease] = {}  # whoever pops a worker decides whether its job begins
+        self._awaiting_loop: dict[Worker, Lease] = {}  # the thread that pops one decides whether its job begins
         self._pace = Pace()
         self._solo: Worker | None = None
         self._monitor: threading.Thread | None = None
