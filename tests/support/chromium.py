@@ -28,8 +28,8 @@ WIDER = "() => document.documentElement.scrollWidth > innerWidth"
 
 @contextmanager
 def chromium(*arguments: str) -> Iterator[Browser]:
-    """Debian's browser."""
-    binary = shutil.which("chromium")
+    """Debian's browser. The headless shell has the same engine, and spends no time on a window of its own."""
+    binary = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     if binary is None:
         missing("chromium", "there is no program of this name")
     root = [] if os.geteuid() else ["--no-sandbox"]
