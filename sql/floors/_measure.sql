@@ -283,8 +283,9 @@ comment on function mdm._measure_key(uuid, text, text[], int[], mdm._horizon, md
 -- if a hash of the job's ID picks it, with a chance of one in c_lot. So a slow tenant or key still gets a new floor
 -- about every c_lot jobs, while few of the keys that are used only once get any.
 --
--- A claim waits for this, so the kinds share c_most_jobs. If more than c_most_kinds have completed jobs, each survey
--- picks others.
+-- The sample is bounded, because it delays the claim that takes the survey: c_most_jobs is divided evenly among the
+-- kinds that have completed a job since p_since. If there are more than c_most_kinds of those, each survey picks that
+-- many at random.
 create or replace function mdm._busy_lines(p_since timestamptz, p_is_held boolean)
 returns table (line text, tenant_id uuid, lock_key text, job_kind text, priority int)
 language plpgsql

@@ -1,8 +1,10 @@
 -- Retention of jobs: what is recorded before they are purged, which must stay, and the purge.
 
 -- Records statistics before the purge deletes the jobs. A tenant-bound login sees only some jobs, so it records
--- nothing. One call ends with the minute in which a kind reaches c_most_jobs, because a call that always exceeded a
--- statement_timeout would stop all maintenance.
+-- nothing.
+--
+-- A call records whole minutes, and stops after the minute in which any kind passes c_most_jobs unrecorded jobs. Later
+-- calls record the rest. Without that bound, every call could exceed a statement_timeout, and so stop all maintenance.
 create or replace function mdm._record_statistics()
 returns int
 language plpgsql
@@ -14,14 +16,14 @@ declare
   c_most_jobs constant int := 10000;
   -- A job's transaction may commit a little after its completed_at.
   c_latest constant timestamptz := date_trunc('minute', clock_timestamp() - interval '5 seconds');
-  v_to timestamptz := c_latest;
   v_expired timestamptz := c_latest - interval '168 hours';
   v_from timestamptz := greatest((select max(m.minute) + interval '1 minute' from mdm.aa_job_minute m), v_expired);
+  v_to timestamptz;
 begin
-  if mdm.bound_tenants() is not null or v_from >= v_to then
+  if mdm.bound_tenants() is not null or v_from >= c_latest then
     return 0;
   end if;
-  select least(v_to, date_trunc('minute', min(n.completed_at)) + interval '1 minute')
+  select least(c_latest, date_trunc('minute', min(n.completed_at)) + interval '1 minute')
   into v_to
   from mdm.aa_job_kind k
   cross join lateral (
@@ -53,7 +55,7 @@ $$;
 
 comment on function mdm._record_statistics() is
   'Records the statistics of the minutes and quarter hours that ended since the last call, and deletes those older '
-  'than a week. Returns how many minutes it has left to the next call. Does nothing for a tenant-bound login. Private.';
+  'than a week. Returns how many minutes remain to be recorded. Does nothing for a tenant-bound login. Private.';
 
 -- Returns true for the newest job of an idempotency key if an older one may still run: that one is unfinished, or could
 -- be replayed. The generations in between are not needed, and one dead job must not keep them all.

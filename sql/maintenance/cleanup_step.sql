@@ -15,7 +15,7 @@ declare
   v_since timestamptz;
   v_part record;
   v_count int;
-  v_minutes_left int := 0;  -- without statistics so far
+  v_minutes_left int := 0;  -- past minutes whose statistics a later round must record
   v_more boolean := false;
 begin
   perform mdm._check_limit(p_limit);
@@ -40,7 +40,8 @@ begin
       where k.cleanup_function is not null) p (place, name, cleanup_function)
     order by p.place, p.name
   loop
-    continue when v_part.name = 'purge' and v_minutes_left > 0;  -- it could delete jobs that are not counted yet
+    -- Skip the purge while the statistics are behind, or it could delete jobs before they are counted.
+    continue when v_part.name = 'purge' and v_minutes_left > 0;
     begin
       if v_part.cleanup_function is not null then
         execute format('select %s(null::bigint[])', mdm._find_hook(v_part.cleanup_function, 'bigint[]', 'int'))
