@@ -29,7 +29,8 @@ COLUMNS = {
         cleanup_function text, max_running integer, max_running_per_tenant integer, tenant_max_running jsonb not null,
         limits_set_at timestamp with time zone, limited boolean not null, fair boolean not null, max_rate text,
         max_rate_per_tenant text, strict_order boolean not null, warn_after interval, queue text,
-        bulk_size integer, expires_after interval, on_death text, react_to_cancel boolean not null""",
+        bulk_size integer, expires_after interval, on_death text, react_to_cancel boolean not null,
+        shared_limit text, burst integer, burst_per_tenant integer, has_cool_downs boolean not null""",
     "aa_job_runner": """
         runner_id text not null, kinds text[] not null, tenant_ids uuid[], hungry boolean not null,
         seen_at timestamp with time zone not null, expires_at timestamp with time zone not null, free integer,
