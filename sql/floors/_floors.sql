@@ -258,8 +258,8 @@ end
 $$;
 
 comment on function mdm._split_at_floors(mdm._floor[], text) is
-  'The scans that cover all jobs of a kind (NULL = the only one) in a lock key or tenant limit, in order: each from a '
-  'priority and time, up to another priority. Private.';
+  'Splits the scan of a lock key''s or tenant limit''s jobs at its floors. Each row is one range, which starts at a '
+  'priority and time and ends before another priority. A tenant limit has one kind, so it passes NULL. Private.';
 
 -- A kind's last floor is that of its running jobs. This returns all the others, and _running_times returns that one.
 create or replace function mdm._kind_floors(p_job_kind text, p_horizon mdm._horizon)

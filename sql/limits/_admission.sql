@@ -48,7 +48,7 @@ comment on function mdm._try_lock_limits(int[]) is
 
 -- A claim calls this before it locks any of the kind's jobs. In the opposite order, one claim could lock the most
 -- urgent job while another gets the limit's lock, and gives the last slot to a less urgent job. p_ahead is the number
--- of extra candidates for a look-ahead (see _choose_jobs), which are only checked and never started.
+-- of extra candidates for a look-ahead (see _plan_next_round), which are only checked and never started.
 create or replace function mdm._try_lock_kind_slots(p_job_kind text, p_taken_ids bigint[], p_ahead int)
 returns bigint
 language plpgsql

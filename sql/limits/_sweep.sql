@@ -62,20 +62,19 @@ comment on function mdm._is_sweep_forced() is 'Whether the caller wants a sweep 
 
 -- A claim that found no job sweeps if the session's pause is over, or the caller has forced a sweep. It also sweeps
 -- during the pause if its caller does not keep polling, unless sweeps are slow. Such a caller may take an empty claim
--- as the end of its work, and leave parked jobs behind. p_has_floor has nothing to do with floors: it means that the
--- caller passed p_floor to claim_job, which says that it keeps polling.
-create or replace function mdm._must_empty_claim_sweep(p_has_floor boolean)
+-- as the end of its work, and leave parked jobs behind.
+create or replace function mdm._should_empty_claim_sweep(p_keeps_polling boolean)
 returns boolean
 language plpgsql
 as $$
 begin
   return mdm._is_sweep_due(interval '0')
     or mdm._is_sweep_forced()
-    or not (p_has_floor or current_setting('mdm.sweep_is_slow', true) is not distinct from 'true');
+    or not (p_keeps_polling or current_setting('mdm.sweep_is_slow', true) is not distinct from 'true');
 end
 $$;
 
-comment on function mdm._must_empty_claim_sweep(boolean) is 'Whether a claim that has found no job sweeps. Private.';
+comment on function mdm._should_empty_claim_sweep(boolean) is 'Whether a claim that has found no job sweeps. Private.';
 
 create or replace function mdm._set_sweep_timer(p_until timestamptz, p_is_slow boolean)
 returns void

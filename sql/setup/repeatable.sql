@@ -78,7 +78,10 @@
 \ir ../claim/_lanes.sql
 \ir ../claim/_locking.sql
 \ir ../claim/_turns.sql
+\ir ../claim/_places.sql
+\ir ../claim/_rooms.sql
 \ir ../claim/_order.sql
+\ir ../claim/_rounds.sql
 \ir ../claim/_rate_report.sql
 \ir ../claim/claim_job.sql
 \ir ../claim/get_due_priorities.sql

@@ -127,6 +127,7 @@ drop function if exists
   mdm._limits_between(text, text),
   mdm._limits_to_check(),
   mdm._needs_no_wake_up(uuid, text, bigint, text[], timestamptz),
+  mdm._must_empty_claim_sweep(boolean),
   mdm._pause_sweeps(interval, int, boolean),
   mdm._sweep(text, text[], uuid[]),
   mdm._try_lock_sweep(boolean),

@@ -1,0 +1,93 @@
+-- Divides the places of a batch among the lanes. A place is room for one job in the batch. _lock_next_jobs then locks
+-- as many jobs in each lane as it has won places.
+
+-- Decides how many of the next p_limit jobs come from each lane. Only the lanes with the lowest priority number
+-- compete. Their jobs are merged by due time, and the result has one lane number for each job: {1,2,1} means two jobs
+-- from the first lane and one from the second. If only one lane competes, it gets all the places, and no job is read.
+--
+-- An isolated job (run_alone) ends the list, and o_is_isolated says that it is the only entry. o_exhausted_priority is
+-- set if the competing lanes have fewer than p_limit jobs in all, so that the caller need not read them again.
+--
+-- This takes no locks, because locking p_limit jobs in every lane would hide the unused ones from other claims.
+create or replace function mdm._divide_places(
+  p_lanes mdm._claim_lane[],
+  p_limit int,
+  p_taken_ids bigint[],
+  p_skipped jsonb,
+  out o_lane_nos int[],
+  out o_is_isolated boolean,
+  out o_exhausted_priority bigint)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_priority bigint := p_lanes[1].priority;
+  v_lane_nos int[] := array[1];
+  v_isolated_at int;
+begin
+  if cardinality(p_lanes) > 1 then
+    select l.priority, array_agg(l.ordinality)
+    into v_priority, v_lane_nos
+    from unnest(p_lanes) with ordinality l
+    group by l.priority
+    order by l.priority
+    limit 1;
+  end if;
+  if cardinality(v_lane_nos) = 1 then
+    o_is_isolated := (p_lanes[v_lane_nos[1]]).starts_alone;
+    o_lane_nos := array_fill(v_lane_nos[1], array[case when o_is_isolated then 1 else p_limit end]);
+    return;
+  end if;
+
+  select coalesce(array_agg(n.lane_no::int), '{}'), array_position(array_agg(n.run_alone), true)
+  into o_lane_nos, v_isolated_at
+  from (
+    select l.ordinality as lane_no, j.run_alone
+    from unnest(p_lanes) with ordinality l
+    cross join lateral (
+      select a.id, a.available_at, a.run_alone
+      from mdm._jobs_of_lane(l.job_kind, l.tenant_id, l.priority, l.times) a
+      where a.id <> all (p_taken_ids)
+        and not mdm._is_skipped(p_skipped, a.tenant_id, l.job_kind, a.lock_key)
+      limit p_limit) j
+    where l.priority = v_priority
+    order by j.available_at, j.id
+    limit p_limit) n;
+  o_is_isolated := v_isolated_at is not distinct from 1;
+  if v_isolated_at is not null then
+    o_lane_nos := o_lane_nos[:v_isolated_at];
+  elsif cardinality(o_lane_nos) < p_limit then
+    o_exhausted_priority := v_priority;
+  end if;
+end
+$$;
+
+comment on function mdm._divide_places(mdm._claim_lane[], int, bigint[], jsonb) is
+  'Gives each of the next p_limit places to a lane, and returns the positions of those lanes in p_lanes. Private.';
+
+-- A claim that names tenants has a separate lane for each tenant. In a fair kind, the places that those lanes have won
+-- are added up, so that the tenants can take turns in them. p_lane_nos is the result of _divide_places.
+create or replace function mdm._pool_fair_lanes(
+  p_lane mdm._claim_lane,
+  p_lanes mdm._claim_lane[],
+  p_lane_nos int[],
+  out o_lanes mdm._claim_lane[],
+  out o_places int)
+returns record
+language plpgsql
+immutable
+parallel safe
+as $$
+begin
+  select array_agg(p_lanes[l.ordinality]), sum(cardinality(array_positions(p_lane_nos, l.ordinality::int)))
+  into o_lanes, o_places
+  from unnest(p_lanes) with ordinality l
+  where l.job_kind = p_lane.job_kind
+    and l.priority = p_lane.priority;
+end
+$$;
+
+comment on function mdm._pool_fair_lanes(mdm._claim_lane, mdm._claim_lane[], int[]) is
+  'The lanes with the kind and priority of p_lane, and how many places they have won together. Private.';

@@ -1,0 +1,337 @@
+-- Builds a claim's batch. Start reading at _choose_jobs, the last function.
+--
+-- Plain jobs are the batch as soon as they are locked. Jobs with a lock key or tenant limit take rounds: each round
+-- locks candidates, and _admit_jobs parks those that are blocked. If the batch is then short, the next round picks from
+-- the front of the lanes again, where the parked jobs no longer are.
+--
+-- Locks jobs and limits, and writes aa_job to park jobs, and aa_job_bucket to take tokens.
+
+-- Finds the kinds with so many due jobs that a claim could not scan past them within its statement_timeout.
+-- _admit_in_rounds leaves those kinds out. Otherwise the claim would time out, its parking would be rolled back, and
+-- every later claim would meet the same backlog and time out too.
+create or replace function mdm._kinds_too_long_to_read(p_job_kinds text[], p_now timestamptz)
+returns text[]
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_jobs_per_second constant int := 100000;
+  c_most_jobs constant bigint := c_jobs_per_second * date_part('epoch', mdm._statement_timeout());
+  c_times constant tstzmultirange := mdm._times_until(p_now);
+begin
+  return array(
+    select k.job_kind
+    from unnest(p_job_kinds) k (job_kind)
+    where c_most_jobs is not null
+      and (select true from mdm._unparked_jobs(k.job_kind, c_times) offset c_most_jobs limit 1));
+end
+$$;
+
+comment on function mdm._kinds_too_long_to_read(text[], timestamptz) is
+  'Those of the kinds that have over 100,000 due jobs for each second of the statement_timeout. Private.';
+
+create or replace function mdm._add_parked_jobs(p_ids bigint[], inout io_limits text[], inout io_kinds text[])
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  select io_limits || array_agg(distinct j.limited_by) filter (where j.is_new),
+    array(select distinct unnest(io_kinds || array_agg(distinct j.job_kind)))
+  into io_limits, io_kinds
+  from (
+    select p.limited_by, p.job_kind, p.limited_by not in (select unnest(io_limits)) as is_new
+    from mdm.aa_job p
+    where p.id = any (p_ids)) j;
+end
+$$;
+
+comment on function mdm._add_parked_jobs(bigint[], text[], text[]) is
+  'Adds the limits that these parked jobs wait for, and their kinds, to two lists without duplicates. Private.';
+
+-- Decides how a claim goes on after a round that has left its batch short. The first step that applies is taken:
+--
+--   stop         The claim has checked many different keys and tenants, each of which costs far more than parking a
+--                job. It returns the jobs that it has, and leaves the rest of the backlog to the next claims.
+--   drop kinds   The same, but it has no job yet. Twice, it drops the kinds whose jobs it parked and tries the others.
+--   skip limits  It has met its share of blocked jobs. It stops parking for the keys and tenants seen so far, and reads
+--                past their remaining jobs instead, which is much cheaper.
+--   pick again   This was the first round. Most claims that park anything are full after the second.
+--   look ahead   The next round locks o_ahead extra candidates, four times as many each time, only to park the blocked
+--                ones. So the claim gets past a blocked backlog in few rounds.
+--
+-- A caller that does not keep polling may take an empty claim as the end of its work. So until there is a job to
+-- return, its claim may check p_budget keys and tenants instead of c_few_checks.
+create or replace function mdm._plan_next_round(
+  p_round int,
+  p_limit int,
+  p_has_jobs boolean,
+  p_keeps_polling boolean,
+  p_budget int,
+  p_blocked_left int,  -- how many more blocked jobs the claim may meet
+  p_parked_jobs int,
+  p_parked_limits int,  -- how many different keys and tenants those jobs wait for
+  p_passed int,  -- jobs that look-aheads have admitted beyond p_limit; each has cost a check
+  p_drops int,  -- how often the step was 'drop kinds'
+  p_last_ahead int,  -- o_ahead of the latest look-ahead, or 0
+  out o_step text,
+  out o_ahead int)
+returns record
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  c_few_checks constant int := 100;
+  c_most_drops constant int := 2;
+  c_most_ahead constant int := 1024;
+  c_checks constant int := case when p_parked_limits > 0 then p_parked_limits + p_passed else 0 end;
+  c_most_checks constant int := least(p_budget, case when p_keeps_polling or p_has_jobs then c_few_checks end);
+  c_checks_left constant int := c_most_checks - c_checks;
+begin
+  o_ahead := 0;
+  if c_checks_left <= 0 then
+    o_step := case when p_has_jobs or p_drops = c_most_drops then 'stop' else 'drop kinds' end;
+  elsif p_blocked_left <= 0 then
+    o_step := 'skip limits';
+  elsif p_round = 1 then
+    o_step := 'pick again';
+  else
+    o_step := 'look ahead';
+    o_ahead := least(4 * greatest(p_last_ahead, p_limit, 4), c_most_ahead, p_blocked_left);
+    if c_checks > 0 then
+      -- No more jobs than would use up the checks, at the number of jobs per check seen so far.
+      o_ahead := least(o_ahead, c_checks_left * (p_parked_jobs + p_passed) / c_checks);
+    end if;
+  end if;
+end
+$$;
+
+comment on function mdm._plan_next_round(int, int, boolean, boolean, int, int, int, int, int, int, int) is
+  'The next step of a claim whose batch is short, and how many extra candidates it locks. Private.';
+
+create or replace function mdm._lanes_without(p_lanes mdm._claim_lane[], p_job_kinds text[])
+returns mdm._claim_lane[]
+language plpgsql
+immutable
+parallel safe
+as $$
+begin
+  return array(select l from unnest(p_lanes) l where l.job_kind <> all (p_job_kinds));
+end
+$$;
+
+comment on function mdm._lanes_without(mdm._claim_lane[], text[]) is 'The lanes of all other kinds. Private.';
+
+-- A look-ahead leaves out a kind with max_running or max_rate, unless some of its jobs were parked. Such a kind can
+-- have a long backlog that needs no parking, and every claim would check those jobs again.
+create or replace function mdm._lanes_to_look_ahead(p_lanes mdm._claim_lane[], p_parked_kinds text[])
+returns mdm._claim_lane[]
+language plpgsql
+immutable
+parallel safe
+as $$
+begin
+  return array(select l from unnest(p_lanes) l where not l.is_capped or l.job_kind = any (p_parked_kinds));
+end
+$$;
+
+comment on function mdm._lanes_to_look_ahead(mdm._claim_lane[], text[]) is
+  'The lanes in which a look-ahead searches for blocked jobs. Private.';
+
+-- io_ids are the candidates of the first round, which the caller has locked, and come back as the batch. p_are_all says
+-- that no other job is due. A look-ahead only parks jobs: it changes neither the batch nor the turns.
+create or replace function mdm._admit_in_rounds(
+  p_lanes mdm._claim_lane[],
+  p_kinds text[],
+  p_limit int,
+  p_now timestamptz,
+  p_keeps_polling boolean,
+  p_are_all boolean,
+  inout io_ids bigint[],
+  inout io_turns jsonb,
+  inout io_may_expire boolean,
+  inout io_has_expired boolean,
+  out o_parked_ids bigint[],
+  out o_is_cut_short boolean)
+returns record
+language plpgsql
+as $$
+declare
+  c_most_rounds constant int := 20;
+  -- The most jobs to park: 4,096, or one for each millisecond of the statement_timeout if that is fewer.
+  c_budget constant int := least(4096, 1000 * date_part('epoch', mdm._statement_timeout()));
+  v_lane mdm._claim_lane;
+  v_has_turns boolean := false;
+  -- What the next round locks: see _lock_next_jobs.
+  v_lanes mdm._claim_lane[] := p_lanes;
+  v_ahead int := 0;
+  v_kept_ids bigint[] := array[]::bigint[];
+  v_kept_turns jsonb;
+  v_skipped jsonb;
+  -- The current round.
+  v_candidate_ids bigint[] := io_ids;
+  v_are_all boolean := p_are_all;
+  v_admitted_ids bigint[] := array[]::bigint[];
+  v_admission record;
+  v_parked record;
+  v_plan record;
+  v_next record;
+  -- What the rounds have cost so far: see _plan_next_round.
+  v_blocked_left int := c_budget;
+  v_parked_jobs int := 0;
+  v_parked_limits text[];
+  v_parked_kinds text[];
+  v_passed int := 0;
+  v_drops int := 0;
+  v_last_ahead int := 0;
+  v_is_skipping boolean := false;
+begin
+  o_parked_ids := array[]::bigint[];
+  foreach v_lane in array p_lanes loop
+    v_has_turns := v_has_turns or (v_lane.is_limited and v_lane.is_fair);
+    -- Park fewer jobs in a fair kind with a rate. A claim does not see the jobs that arrive while it is parking, and
+    -- other tenants' new jobs must not be delayed by the backlog of one rate-limited tenant.
+    v_blocked_left := least(v_blocked_left, case when v_lane.has_rate and v_lane.is_fair then 512 end);
+  end loop;
+
+  for v_round in 1 .. c_most_rounds loop
+    -- 1. Park the blocked candidates. If another claim has locked a key or limit, later rounds skip its jobs.
+    v_admission := mdm._admit_jobs(v_candidate_ids, v_admitted_ids, p_kinds);
+    v_admitted_ids := v_admission.o_ids;
+    o_parked_ids := o_parked_ids || v_admission.o_parked_ids;
+    v_skipped := mdm._add_names(v_skipped, v_admission.o_busy_limits);
+    v_blocked_left := v_blocked_left - (cardinality(v_candidate_ids) - cardinality(v_admitted_ids));
+    if v_has_turns and v_admission.o_parked_ids <> '{}' and not v_are_all and v_blocked_left > 0 then
+      v_blocked_left := v_blocked_left - mdm._park_jobs_behind(v_admission.o_parked_ids, v_blocked_left, p_now);
+    end if;
+
+    -- 2. Plan the next round, unless no candidate was blocked or no other job is due. An ordinary round always follows
+    -- a look-ahead.
+    if v_ahead > 0 then
+      v_passed := v_passed + greatest(cardinality(v_admitted_ids) - p_limit, 0);
+      v_last_ahead := v_ahead;
+      v_ahead := 0;
+    else
+      io_ids := v_admitted_ids;
+      exit when cardinality(io_ids) = cardinality(v_candidate_ids) or v_are_all;
+      v_parked := mdm._add_parked_jobs(o_parked_ids[v_parked_jobs + 1:], v_parked_limits, v_parked_kinds);
+      v_parked_limits := v_parked.io_limits;
+      v_parked_kinds := v_parked.io_kinds;
+      v_parked_jobs := cardinality(o_parked_ids);
+      v_plan := mdm._plan_next_round(v_round, p_limit, io_ids <> '{}', p_keeps_polling, c_budget, v_blocked_left,
+        v_parked_jobs, coalesce(cardinality(v_parked_limits), 0), v_passed, v_drops, v_last_ahead);
+      v_ahead := v_plan.o_ahead;
+      if v_plan.o_step = 'stop' then
+        o_is_cut_short := true;
+        exit;
+      elsif v_plan.o_step = 'drop kinds' then
+        v_lanes := mdm._lanes_without(v_lanes, v_parked_kinds);
+        v_drops := v_drops + 1;
+      elsif v_plan.o_step = 'skip limits' then
+        v_skipped := mdm._add_names(v_skipped, v_parked_limits);
+        v_kept_ids := io_ids;  -- their own limits may be among the skipped ones
+        v_kept_turns := io_turns;
+        if not v_is_skipping then
+          v_lanes := mdm._lanes_without(v_lanes, mdm._kinds_too_long_to_read(v_parked_kinds, p_now));
+          v_is_skipping := true;
+        end if;
+      end if;
+    end if;
+    exit when v_round = c_most_rounds;
+
+    -- 3. Lock the next candidates. If none has a lock key or limit to check, they are the batch.
+    v_next := mdm._lock_next_jobs(
+      case when v_ahead > 0 then mdm._lanes_to_look_ahead(v_lanes, v_parked_kinds) else v_lanes end,
+      p_limit, v_ahead, v_kept_ids, v_skipped, p_now, v_kept_turns);
+    v_candidate_ids := v_next.o_ids;
+    v_are_all := v_next.o_are_all;
+    io_may_expire := io_may_expire or v_next.o_may_expire;
+    io_has_expired := io_has_expired or v_next.o_has_expired;
+    if v_ahead = 0 then
+      io_ids := v_candidate_ids;
+      io_turns := v_next.io_last_turns;
+      exit when io_ids = '{}' or not v_next.o_may_wait;
+    end if;
+  end loop;
+
+  o_is_cut_short := o_is_cut_short is true or v_drops > 0 or (v_blocked_left <= 0 and o_parked_ids <> '{}');
+end
+$$;
+
+comment on function mdm._admit_in_rounds(
+  mdm._claim_lane[], text[], int, timestamptz, boolean, boolean, bigint[], jsonb, boolean, boolean) is
+  'Parks the candidates that must wait for a lock key or tenant limit, and replaces them with the next jobs that may '
+  'run. o_is_cut_short: it has left blocked jobs for the next claim to park. Private.';
+
+create or replace function mdm._choose_jobs(
+  p_lanes mdm._claim_lane[],
+  p_kinds text[],
+  p_limit int,
+  p_now timestamptz,
+  p_keeps_polling boolean,
+  out o_ids bigint[],
+  out o_limits jsonb,
+  out o_may_expire boolean,
+  out o_has_expired boolean,
+  out o_is_cut_short boolean)
+returns record
+language plpgsql
+as $$
+declare
+  v_first record;
+  v_rounds record;
+  v_turns jsonb;
+  v_parked_ids bigint[];
+  v_lane mdm._claim_lane;
+  v_has_rate boolean := false;
+  v_is_limited boolean := false;
+begin
+  -- 1. Lock the next jobs. For plain jobs, that is all.
+  v_first := mdm._lock_next_jobs(p_lanes, p_limit, 0, '{}', null, p_now, null);
+  o_ids := v_first.o_ids;
+  o_may_expire := v_first.o_may_expire;
+  o_has_expired := v_first.o_has_expired;
+  o_is_cut_short := false;
+  v_turns := v_first.io_last_turns;
+
+  -- 2. Check their lock keys and tenant limits, and replace the jobs that must wait.
+  if v_first.o_may_wait and o_ids <> '{}' then
+    v_rounds := mdm._admit_in_rounds(p_lanes, p_kinds, p_limit, p_now, p_keeps_polling, v_first.o_are_all, o_ids,
+      v_turns, o_may_expire, o_has_expired);
+    o_ids := v_rounds.io_ids;
+    o_may_expire := v_rounds.io_may_expire;
+    o_has_expired := v_rounds.io_has_expired;
+    o_is_cut_short := v_rounds.o_is_cut_short;
+    v_turns := v_rounds.io_turns;
+    v_parked_ids := v_rounds.o_parked_ids;
+    if o_is_cut_short then
+      -- Ask this worker and idle runners to claim again at once, so that they park the rest.
+      perform set_config('mdm.claim_again', 'park', true);
+      perform mdm._notify_runners(k.job_kind) from unnest(p_kinds) k (job_kind);
+    end if;
+  end if;
+
+  -- 3. Record what the batch uses: turns, tokens and slots.
+  foreach v_lane in array p_lanes loop
+    v_has_rate := v_has_rate or v_lane.has_rate;
+    v_is_limited := v_is_limited or v_lane.is_limited;
+  end loop;
+  if v_turns is not null then
+    perform mdm._remember_turns(v_turns);
+  end if;
+  if v_has_rate then
+    perform mdm._take_tokens(o_ids || v_parked_ids, o_ids);
+  end if;
+  if v_is_limited and o_ids <> '{}' then
+    o_limits := mdm._limits_to_run_under(o_ids);
+  end if;
+end
+$$;
+
+comment on function mdm._choose_jobs(mdm._claim_lane[], text[], int, timestamptz, boolean) is
+  'Locks the next p_limit jobs that may run, and takes their tokens. Also returns, as {id: name}, the tenant or kind '
+  'limit that each counts against, whether any job that it met can expire or has expired, and whether it left jobs '
+  'to park. Private.';
