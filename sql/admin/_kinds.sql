@@ -8,8 +8,8 @@ language plpgsql
 as $$
 begin
   if mdm.bound_tenants() is not null then
-    perform mdm._raise('MJ007', format('%s may not change a job kind', session_user),
-      'The login is bound to tenants, and kinds are shared by all tenants.',
+    perform mdm._raise('MJ007', format('%s may not change a job kind or shared limit', session_user),
+      'The login is bound to tenants, and these settings apply to all tenants.',
       'Use a login that is not bound to tenants.');
   end if;
 end
@@ -65,6 +65,8 @@ as $$
     when 'aa_job_kind_handler_timeout_check' then 'handler_timeout must be above 0 and at most 10 years'
     when 'aa_job_kind_audit_level_check' then 'audit_level must be "full" or "exceptions"'
     when 'aa_job_kind_max_running_check' then 'max_running and max_running_per_tenant must be at least 1'
+    when 'aa_job_kind_burst_check' then 'burst must be from 1 to 1000000'
+    when 'aa_job_kind_burst_per_tenant_check' then 'burst_per_tenant must be from 1 to 1000000'
     when 'aa_job_kind_warn_after_check' then 'warn_after must be from 1 second to 100 years'
     when 'aa_job_kind_expires_after_check' then 'expires_after must be above 0 and at most 100 years'
     when 'aa_job_kind_on_death_check' then 'on_death must be the name of a kind'
@@ -85,7 +87,8 @@ declare
   c_rates constant text[] := array['max_rate', 'max_rate_per_tenant'];
   c_known constant text[] := c_durations || c_rates || array['description', 'jitter', 'max_attempts', 'priority',
     'audit_level', 'tenant_required', 'redact', 'enabled', 'fair', 'strict_order', 'max_running',
-    'max_running_per_tenant', 'step_function', 'cleanup_function', 'on_death', 'react_to_cancel'];
+    'max_running_per_tenant', 'step_function', 'cleanup_function', 'on_death', 'react_to_cancel',
+    'shared_limit', 'burst', 'burst_per_tenant'];
   v_settings jsonb := coalesce(p_settings, '{}');
   v_unknown text;
   v_key text;
@@ -127,3 +130,23 @@ $$;
 
 comment on function mdm._parse_settings(text, jsonb) is
   'Returns the settings with durations in seconds. Raises MJ005 for an invalid key, duration or rate. Private.';
+
+-- write_audit strips JSON nulls, so a removed setting is recorded as the string "null".
+create or replace function mdm._audit_settings(
+  p_object_type text,
+  p_name text,
+  p_tenant_id uuid,
+  p_settings jsonb,
+  p_actor_principal_id uuid)
+returns void
+language plpgsql
+as $$
+begin
+  perform mdm.write_audit('job_kind_changed', p_actor_principal_id, p_tenant_id, p_object_type, p_name, (
+    select coalesce(jsonb_object_agg(s.key, case when s.value = 'null' then '"null"' else s.value end), '{}')
+    from jsonb_each(p_settings) s));
+end
+$$;
+
+comment on function mdm._audit_settings(text, text, uuid, jsonb, uuid) is
+  'Audits a change to the settings of a kind or shared limit, or to those of a tenant in it. Private.';

@@ -18,6 +18,7 @@ begin
   -- A concurrent registration of the same kind waits here for the first to commit, and then finds the kind.
   insert into mdm.aa_job_kind (job_kind) values (p_job_kind) on conflict (job_kind) do nothing;
   if found then
+    perform mdm._reserve_kind_name(p_job_kind);
     perform mdm.set_job_kind(p_job_kind, p_settings, p_actor_principal_id);
     return null;
   end if;

@@ -20,6 +20,9 @@ begin
   v_settings := mdm._parse_settings(p_job_kind, p_settings);
 
   insert into mdm.aa_job_kind (job_kind) values (p_job_kind) on conflict (job_kind) do nothing;
+  if found then
+    perform mdm._reserve_kind_name(p_job_kind);
+  end if;
   select k.* into v_old from mdm.aa_job_kind k where k.job_kind = p_job_kind for no key update;
   v_new := jsonb_populate_record(v_old, v_settings);
   if (v_new.step_function, v_new.cleanup_function) is distinct from (v_old.step_function, v_old.cleanup_function) then
@@ -33,6 +36,9 @@ begin
     where v_new.step_function <> coalesce(v_old.step_function, '');
     perform mdm._find_hook(v_new.cleanup_function, 'bigint[]', 'int')
     where v_new.cleanup_function <> coalesce(v_old.cleanup_function, '');
+  end if;
+  if v_new.shared_limit is not null and v_new.shared_limit is distinct from v_old.shared_limit then
+    perform mdm._join_shared_limit(p_job_kind, v_new.shared_limit);
   end if;
   update mdm.aa_job_kind k
   set description = v_new.description,
@@ -60,23 +66,29 @@ begin
     strict_order = v_new.strict_order,
     max_rate = v_new.max_rate,
     max_rate_per_tenant = v_new.max_rate_per_tenant,
+    burst = v_new.burst,
+    burst_per_tenant = v_new.burst_per_tenant,
+    shared_limit = v_new.shared_limit,
     max_running = v_new.max_running,
     max_running_per_tenant = v_new.max_running_per_tenant,
     limits_set_at = case
       when (v_new.max_running, v_new.max_running_per_tenant)
           is distinct from (v_old.max_running, v_old.max_running_per_tenant)
         then clock_timestamp()
+      when v_new.shared_limit is distinct from v_old.shared_limit then clock_timestamp()
       else v_old.limits_set_at
     end,
     step_function = v_new.step_function,
     cleanup_function = v_new.cleanup_function
   where k.job_kind = p_job_kind;
-  -- write_audit strips JSON nulls, so a removed setting is recorded as the string "null".
-  perform mdm.write_audit('job_kind_changed', p_actor_principal_id, null, 'job_kind', p_job_kind, (
-    select coalesce(jsonb_object_agg(s.key, case when s.value = 'null' then '"null"' else s.value end), '{}')
-    from jsonb_each(coalesce(p_settings, '{}')) s));
-  if v_settings ?| '{max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order}' then
+  perform mdm._audit_settings('job_kind', p_job_kind, null, p_settings, p_actor_principal_id);
+  if v_settings ?| '{max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order}'
+    or v_settings ?| '{burst, burst_per_tenant, shared_limit}'
+  then
     perform mdm._notify_runners(p_job_kind);
+  end if;
+  if v_old.shared_limit is distinct from v_new.shared_limit then
+    perform mdm._notify_members(v_old.shared_limit);  -- they get the slots of the kind that has left
   end if;
 exception
   when data_exception or check_violation or not_null_violation then
@@ -93,7 +105,7 @@ $$;
 
 comment on function mdm.set_job_kind(text, jsonb, uuid) is
   'Creates a kind if it is missing, and changes the given settings. The keys are the columns of aa_job_kind, except '
-  'the name, the pause, queue, bulk_size and the limits of individual tenants. Changes apply from the next claim or '
-  'failure. Only members of mdm_owner may change step_function and cleanup_function. Audited as job_kind_changed. '
-  'Errors: MJ005 invalid name or setting; MJ007 unusable function, missing membership, or a login that is bound to '
-  'tenants.';
+  'the name, the pause, queue, bulk_size, has_cool_downs and the limits of individual tenants. Changes apply from '
+  'the next claim or failure. Only members of mdm_owner may change step_function and cleanup_function. Audited as '
+  'job_kind_changed. Errors: MJ005 invalid name or setting, or the name of a shared limit; MJ007 unusable function, '
+  'missing membership, or a login that is bound to tenants.';

@@ -9,7 +9,7 @@ select k.job_kind, k.description, k.priority, k.max_attempts, k.base_delay, k.ma
   k.tenant_required, k.redact, k.enabled, k.paused_until,
   case when not (select mdm.is_bound_login()) then k.paused_reason end as paused_reason, k.fair, k.max_running,
   k.max_running_per_tenant, k.max_rate, k.max_rate_per_tenant, k.strict_order, k.warn_after, k.queue, k.bulk_size,
-  k.expires_after, k.on_death, k.react_to_cancel
+  k.expires_after, k.on_death, k.react_to_cancel, k.shared_limit, k.burst, k.burst_per_tenant
 from mdm.aa_job_kind k
 where mdm.require_isolation()
 order by k.job_kind;
@@ -47,3 +47,7 @@ comment on column mdm.v_job_kind.bulk_size is 'Jobs per call, if it has a bulk h
 comment on column mdm.v_job_kind.expires_after is 'A due job is cancelled after waiting this long; NULL means never.';
 comment on column mdm.v_job_kind.on_death is 'The kind of the job that is enqueued when a job dies or expires.';
 comment on column mdm.v_job_kind.react_to_cancel is 'Whether that job is also enqueued when a job is cancelled.';
+comment on column mdm.v_job_kind.shared_limit is 'The shared limit that also counts its jobs; NULL means none.';
+comment on column mdm.v_job_kind.burst is
+  'How many jobs may start together under max_rate; NULL means one second''s worth, and at least one.';
+comment on column mdm.v_job_kind.burst_per_tenant is 'Like burst, for max_rate_per_tenant.';

@@ -133,6 +133,7 @@ grant execute on function
   mdm.set_job_kind(text, jsonb, uuid),
   mdm.register_job_kind(text, jsonb, uuid),
   mdm.declare_job_kind(text, jsonb, jsonb, text, uuid),
+  mdm.set_shared_limit(text, jsonb, uuid),
   mdm.describe_handler(text, text, int),
   mdm.run_job_now(bigint, text, uuid),
   mdm.retry_jobs(jsonb, int, boolean, text, uuid),
@@ -234,6 +235,7 @@ to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_dlq, mdm.v_job_running, mdm.v_job_stale, mdm.v_job_history, mdm.v_job_health, mdm.v_job_kind
 to mdm_monitor, mdm_admin;
 grant select on mdm.v_job, mdm.v_job_audit, mdm.v_job_checks, mdm.v_job_wait to mdm_monitor, mdm_admin;
+grant select on mdm.v_job_shared_limit to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_counts to mdm_monitor, mdm_admin, mdm_worker;
 
 -- The view mdm._all_jobs reads and writes as this role.

@@ -174,6 +174,7 @@
 -- [admin]
 \ir ../admin/_filters.sql
 \ir ../admin/_kinds.sql
+\ir ../admin/_shared_limits.sql
 \ir ../admin/_deletion.sql
 \ir ../admin/_actions.sql
 \ir ../admin/_workflows.sql
@@ -188,6 +189,7 @@
 \ir ../admin/aa_job_kind_stays.sql
 \ir ../admin/stop_jobs.sql
 \ir ../admin/set_job_kind.sql
+\ir ../admin/set_shared_limit.sql
 \ir ../admin/register_job_kind.sql
 \ir ../admin/pause_kind.sql
 \ir ../admin/resume_kind.sql
@@ -258,6 +260,7 @@
 \ir ../monitoring/v_job_history.sql
 \ir ../monitoring/v_job_audit.sql
 \ir ../monitoring/v_job_kind.sql
+\ir ../monitoring/v_job_shared_limit.sql
 \ir ../monitoring/v_job_checks.sql
 \ir ../monitoring/v_job_health.sql
 
