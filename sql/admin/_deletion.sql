@@ -114,7 +114,7 @@ begin
       'idempotency_key', g.idempotency_key,
       'created_at', g.created_at,
       'reason', p_reason))
-      || jsonb_build_object('payload', mdm._redact(g.payload, coalesce(k.redact, '{}'), 0))
+      || mdm._with_person(jsonb_build_object('payload', mdm._redact(g.payload, coalesce(k.redact, '{}'), 0)))
   from mdm.aa_job g
   left join mdm.aa_job_kind k on k.job_kind = g.job_kind
   where g.id = any (p_job_ids)

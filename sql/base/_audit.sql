@@ -19,6 +19,36 @@ $$;
 comment on function mdm._actor(uuid) is
   'Returns the principal to record in an audit row. Private.';
 
+-- An application that acts for many people under one login names the person in the setting mdm.on_behalf_of. Any
+-- session can set it, so it is only recorded beside the login and the actor, and never replaces them.
+create or replace function mdm._with_person(p_payload jsonb)
+returns jsonb
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when current_setting('mdm.on_behalf_of', true) <> '' then coalesce(p_payload, '{}')
+      || jsonb_build_object('on_behalf_of', left(current_setting('mdm.on_behalf_of', true), 200))
+    else p_payload
+  end;
+$$;
+
+comment on function mdm._with_person(jsonb) is
+  'Adds the setting mdm.on_behalf_of, if there is one, to the payload of an audit row. Private.';
+
+create or replace function mdm._audited_login(p_session_role name, p_payload jsonb)
+returns text
+language sql
+stable
+parallel safe
+as $$
+  select p_session_role::text || coalesce(' on behalf of ' || (p_payload ->> 'on_behalf_of'), '');
+$$;
+
+comment on function mdm._audited_login(name, jsonb) is
+  'Returns the login of an audit row, followed by the person for whom it acted, if the row names one. Private.';
+
 -- Hides the values of the keys in aa_job_kind.redact from views and audit snapshots, at any depth and ignoring case.
 -- The search path is pinned, because views call this with the reader's path, where a custom operator could reveal the
 -- values.

@@ -13,10 +13,10 @@ begin
   insert into mdm.aa_audit_log (
     occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
   values (clock_timestamp(), p_action, mdm._actor(p_actor_principal_id), session_user, p_tenant_id, p_object_type,
-    p_object_id, jsonb_strip_nulls(p_payload));
+    p_object_id, mdm._with_person(jsonb_strip_nulls(p_payload)));
 end
 $$;
 
 comment on function mdm.write_audit(mdm.audit_action, uuid, uuid, text, text, jsonb) is
   'Writes an audit row in the current transaction. p_actor_principal_id defaults to the login''s principal. The login '
-  'is always recorded too.';
+  'is always recorded too, and the setting mdm.on_behalf_of is added to the payload.';

@@ -230,7 +230,7 @@ declare
 begin
   return query
     select r.signal, r.at, (
-      select n.session_role::text
+      select mdm._audited_login(n.session_role, n.payload)
       from (
         select a.session_role, a.object_type, a.tenant_id, a.payload
         from mdm.aa_audit_log a

@@ -35,11 +35,11 @@ begin
 
   return query
     with audit as (
-      select e.occurred_at, e.action::text as action, e.session_role::text as actor, e.payload
+      select e.occurred_at, e.action::text as action, mdm._audited_login(e.session_role, e.payload) as actor, e.payload
       from mdm.find_entries(p_job_id) e
       where not v_partial
       union all
-      select a.occurred_at, a.action::text, a.session_role::text, a.payload
+      select a.occurred_at, a.action::text, mdm._audited_login(a.session_role, a.payload), a.payload
       from mdm.aa_audit_log a
       where v_partial
         and a.object_type = 'job'
@@ -105,6 +105,7 @@ comment on function mdm.job_timeline(bigint, boolean) is
   'Returns the events of a job in order: enqueued, updated, made_due, started (latest attempt only), step (detail is '
   'its name), signal (its key), failed (the error), continues and continued (the ID of the previous or next job of '
   'its workflow), done, dead, stopped, replayed, and any other audited action. actor is the '
-  'login or worker. If more than 100,000 audit rows were written during the job''s life, earlier replays and stops may '
+  'worker, or the login and any person on whose behalf it acted. '
+  'If more than 100,000 audit rows were written during the job''s life, earlier replays and stops may '
   'be missing and the last event is "partial"; pass p_full_audit to read them all. Returns no rows if the job does not '
   'exist.';

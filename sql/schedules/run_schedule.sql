@@ -22,10 +22,13 @@ begin
   update mdm.aa_job_schedule s
   set (last_at, last_job_id) = (clock_timestamp(), v_job_id)
   where s.id = v_schedule.id;
+  perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,
+    jsonb_build_object('run_now', true, 'job_id', v_job_id));
   return v_job_id;
 end
 $$;
 
 comment on function mdm.run_schedule(text, uuid, uuid) is
-  'Enqueues a job for the schedule now, even if it is paused, and returns the job id. Errors: MJ003 its kind is '
-  'disabled; MJ004 overlap is false and the previous job is still open; MJ005 no such schedule.';
+  'Enqueues a job for the schedule now, even if it is paused, and returns the job id. Audited as '
+  'job_schedule_changed with run_now. Errors: MJ003 its kind is disabled; MJ004 overlap is false and the previous '
+  'job is still open; MJ005 no such schedule.';

@@ -13,10 +13,12 @@ import psycopg
 import pytest
 
 import browser
+import hosts
 import incli
 from factories.entities import make_type
 from factories.jobs import (
     Connection,
+    audit,
     call,
     enqueue,
     make_job,
@@ -286,6 +288,19 @@ def test_the_dashboard_works_through_a_pooler(conn: Connection, pooled: str) -> 
         user = browser.Browser(address).log_in(browser.ADMIN)
         pages = {path: user.text(path) for path in browser.PAGES}
     assert "broken" in pages["/dead"]
+
+
+def test_the_mounted_dashboard_leaves_no_name_in_the_pool(conn: Connection, pooled: str) -> None:
+    ours, theirs = enqueue(conn), enqueue(conn)
+    dsn = psycopg.conninfo.make_conninfo(pooled, user=browser.ADMIN)
+    with hosts.in_fastapi(dsn) as address:
+        user = hosts.staff(address)
+        user.post(f"{hosts.PREFIX}/act/stop", job_id=ours)
+        pages = {path: user.text(hosts.PREFIX + path) for path in browser.PAGES}
+    with psycopg.connect(dsn, autocommit=True, prepare_threshold=None) as other:
+        call(other, "stop_job", job_id=theirs)
+    assert "1 job stopped" in pages["/"]
+    assert [audit(conn, each)[-1]["payload"].get("on_behalf_of") for each in (ours, theirs)] == ["ada", None]
 
 
 def test_a_pooled_dashboard_login_writes_only_in_actions(conn: Connection, pooled: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from html import unescape
 from typing import Any
@@ -53,21 +53,32 @@ class Browser:
         return self
 
 
+def close_browsers() -> None:
+    """Close their connections, which a server would wait for."""
+    while _clients:
+        _clients.pop().close()
+
+
 @contextmanager
 def serving(dsn: str, *, changes: bool = False, root: str = "", **options: Any) -> Iterator[str]:
     """Serve a dashboard for the time of a with block; gives its address."""
+    with hosting(lambda address: Dashboard(Logins(dsn, **options), [address], changes=changes, root=root).app) as found:
+        yield found
+
+
+@contextmanager
+def hosting(make_app: Callable[[str], Any]) -> Iterator[str]:
+    """Serve the ASGI application that is made for an address; gives that address."""
     with socket.socket(proto=socket.IPPROTO_TCP) as listener:  # only where it is named, asyncio sends answers at once
         listener.bind(("127.0.0.1", 0))
         address = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        dashboard = Dashboard(Logins(dsn, **options), [address], changes=changes, root=root)
-        server = uvicorn.Server(uvicorn.Config(dashboard.app, log_level="warning", access_log=False, ws="none"))
+        server = uvicorn.Server(uvicorn.Config(make_app(address), log_level="warning", access_log=False, ws="none"))
         thread = threading.Thread(target=server.run, kwargs={"sockets": [listener]})
         thread.start()
         try:
             eventually(lambda: server.started)
             yield address
         finally:
-            while _clients:
-                _clients.pop().close()
+            close_browsers()
             server.should_exit = True
             thread.join(30)

@@ -20,7 +20,9 @@ GROUPS: Final = {
 }
 MODULES: Final = {
     "jobrunner.testing": "call run_due enqueued eager clear FakeContext",
-    "jobrunner.django": "jobs handlers Backend",
+    "jobrunner.django": "jobs handlers dashboard Backend",
+    "jobrunner.web": "dashboard",
+    "jobrunner.web.flask": "dashboard",
     "jobrunner.celery": "attach detach",
     "jobrunner.kinds.bulk_import": "import_file ReadOptions StagedImport ImportFileError",
 }

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from jobrunner.django.dashboard_view import dashboard
 from jobrunner.django.discovery import handlers
 from jobrunner.django.project import jobs
 
 if TYPE_CHECKING:
     from jobrunner.django.backend import Backend
 
-__all__ = ["Backend", "handlers", "jobs"]
+__all__ = ["Backend", "dashboard", "handlers", "jobs"]
 
 
 def __getattr__(name: str) -> Any:

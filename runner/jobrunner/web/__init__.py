@@ -1,4 +1,10 @@
-"""The web dashboard.
+"""The web dashboard: one set of pages, and two ways to reach them.
 
-The process has no privileges of its own. Users log in as database roles, and PostgreSQL decides what each may do.
+`pages` turns a visit and a database login into a response, with `views` and `actions`. It blocks, and needs no server.
+In `app`, which is `jobrunner web`, each person has a database login. In `mounted`, an application names the person and
+lends one login to all; `asgi`, `flask` and jobrunner.django connect that to their frameworks.
 """
+
+from jobrunner.web.asgi import dashboard
+
+__all__ = ["dashboard"]

@@ -29,6 +29,7 @@ LEFT_ALONE: Final = {
     "needs_signal": "needs a signal, which it would miss",
 }
 NOT_ALLOWED: Final = "This action needs a dashboard started with --changes and a login that has mdm_admin."
+NOT_ALLOWED_MOUNTED: Final = "The application must allow you changes, and its dashboard login needs mdm_admin."
 PAUSES: Final = {"1": "for an hour", "24": "for a day", "": "until resumed"}
 
 
@@ -106,8 +107,13 @@ LIMIT_FIELDS: Final = {"limit": limits.TENANT_LIMITS, "limit-kind": limits.KIND_
 
 
 def allowed(login: Login) -> set[str]:
-    """Return the verbs that the database permits this login."""
-    return {verb for verb, action in ACTIONS.items() if action.function in login.who.may}
+    """Return the verbs that the dashboard and the database permit this login."""
+    return {verb for verb, action in ACTIONS.items() if login.may_change and action.function in login.who.may}
+
+
+def not_allowed(login: Login) -> str:
+    """Say what an action needs."""
+    return NOT_ALLOWED_MOUNTED if login.user else NOT_ALLOWED
 
 
 def perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:

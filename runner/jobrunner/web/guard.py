@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers, MutableHeaders
-from starlette.responses import PlainTextResponse
+from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from jobrunner.web.visit import Visit
+
 HEADERS: Final = {
+    "cache-control": "no-store",
     "content-security-policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
         "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -20,10 +23,37 @@ HEADERS: Final = {
     "referrer-policy": "same-origin",  # "no-referrer" would make browsers send `Origin: null` with our own forms
     "x-content-type-options": "nosniff",
 }
+FOREIGN_FORM: Final = "This form was sent by another site."
+
+
+def with_headers(answer: Response) -> Response:
+    """Add the headers that every response has."""
+    answer.headers.update(HEADERS)
+    return answer
+
+
+def cross_site_problem(visit: Visit, origin: str | None) -> str | None:
+    """Say why a mounted dashboard refuses a visit: the application's cookies may come with any site's requests.
+
+    The Host and forwarded headers play no part. Without an `origin` there are no actions, only a switch for refreshing.
+    """
+    site = visit.headers.get("sec-fetch-site")
+    if visit.is_post and origin is not None:
+        is_ours = _is_own_form(visit.headers, [origin])
+        return None if is_ours else f"{FOREIGN_FORM} The dashboard accepts forms from {origin} only."
+    if site in (None, "same-origin", "none"):
+        return None
+    is_link = not visit.is_post and visit.headers.get("sec-fetch-dest") == "document"
+    # The preview of an action locks jobs.
+    return None if is_link and not visit.is_action else "Another site sent this request. Start from the overview."
+
+
+def _is_own_form(headers: Mapping[str, str], origins: Collection[str]) -> bool:
+    return headers.get("origin") in origins and headers.get("sec-fetch-site", "same-origin") == "same-origin"
 
 
 class Guard:
-    """ASGI middleware. `origins` and the path prefix `root` are the dashboard's public address."""
+    """The ASGI middleware of `jobrunner web`. `origins` and the path prefix `root` are its public address."""
 
     def __init__(self, app: ASGIApp, origins: Iterable[str], root: str = "") -> None:
         self._root = root
@@ -39,9 +69,7 @@ class Guard:
 
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                headers = MutableHeaders(scope=message)
-                headers.update(HEADERS)
-                headers.setdefault("cache-control", "no-store")
+                MutableHeaders(scope=message).update(HEADERS)
             await send(message)
 
         if f"{scope['path']}/".startswith(f"{self._root}/"):
@@ -60,8 +88,4 @@ class Guard:
                 "Behind a proxy, pass the header on (nginx: proxy_set_header Host $http_host), "
                 "and give the public address as --url."
             )
-        if method in ("GET", "HEAD"):
-            return None
-        if headers.get("origin") not in self._origins or headers.get("sec-fetch-site", "same-origin") != "same-origin":
-            return "This form was sent by another site."
-        return None
+        return None if method in ("GET", "HEAD") or _is_own_form(headers, self._origins) else FOREIGN_FORM

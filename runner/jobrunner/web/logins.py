@@ -1,4 +1,4 @@
-"""Dashboard logins. Each has its own database session, opened with the user's name and password."""
+"""What the pages read and act through, and the sessions of `jobrunner web`, opened with each user's password."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
 
 T = TypeVar("T")
+Readings = dict[str, tuple[float, Any]]  # query -> until when its answer is used again, and the answer
 
 IDLE_SECONDS: Final = 900.0
 LOGINS_MAX: Final = 50  # each has a connection
@@ -31,15 +32,22 @@ KIND_FUNCTIONS: Final = ("pause_kind", "resume_kind", "set_tenant_limit", "set_j
 
 
 class Login:
-    """One person, whose requests use the session one after the other."""
+    """One person, whose requests use the session one after the other.
 
-    def __init__(self, session: Session, who: Person) -> None:
+    `user` is the name that an application has given. Logins of the same database role may share their `readings`.
+    """
+
+    def __init__(
+        self, session: Session, who: Person, *, may_change: bool, user: str = "", readings: Readings | None = None
+    ) -> None:
         self.who = who
+        self.may_change = may_change
+        self.user = user
         self.used_at = monotonic()
         self.said: str | None = None  # what the last act did, for the next page
         self._session = session
         self._lock = threading.Lock()
-        self._kept: dict[str, tuple[float, Any]] = {}
+        self._kept = {} if readings is None else readings
 
     def ask(self, call: Call[T]) -> T:
         """Read something, in a read-only transaction."""
@@ -60,7 +68,7 @@ class Login:
         """Change something, or only try what would happen."""
         with self._lock:
             self._kept.clear()  # the next page must show the change
-            return act(self._session, call, keep=keep)
+            return act(self._session, call, keep=keep, on_behalf_of=self.user)
 
     def close(self) -> None:
         """Close the connection, after the request that uses it."""
@@ -75,20 +83,17 @@ class Logins:
         self._dsn, self._trusting, self._idle_seconds = dsn, trusting, idle_seconds
         self._logins: dict[str, Login] = {}
 
-    def open(self, user: str, password: str) -> str:
+    def open(self, user: str, password: str, may_change: bool = False) -> str:
         """Log in and return the secret. Raises psycopg.Error or JobrunnerError."""
         if not user or not (password or self._trusting):
             raise UsageError("Enter the name and password of your database login.")
         self.expire()
         if len(self._logins) >= LOGINS_MAX:
             raise UsageError(f"{LOGINS_MAX} users are already logged in. Try again in a few minutes.")
-        session = Session(self._target(user, password), "desk")
+        session = Session(read_only_target(detect(Target(self._login_dsn(user, password)))), "desk")
         try:
             schema.require_schema(session.connection())
-            who = session.run(person())
-            if "is_bound_login" in who.may and session.run(is_bound_login()):
-                who = who._replace(may=[function for function in who.may if function not in KIND_FUNCTIONS])
-            login = Login(session, who)
+            login = Login(session, identify(session), may_change=may_change)
         except Exception:
             session.close()
             raise
@@ -122,14 +127,6 @@ class Logins:
         for secret in list(self._logins):
             self.close(secret)
 
-    def _target(self, user: str, password: str) -> Target:
-        """Return where a user connects. A direct session is read-only from its start; a pooler refuses that option."""
-        target = detect(Target(self._login_dsn(user, password)))
-        if target.pooler:
-            return target
-        options = f"{conninfo_to_dict(target.dsn).get('options', '')} {READ_ONLY}".strip()
-        return Target(make_conninfo(target.dsn, options=options))
-
     def _login_dsn(self, user: str, password: str) -> str:
         """Return the connection string of a person: the server is ours, all else is theirs."""
         given = {key: value for key, value in conninfo_to_dict(self._dsn).items() if value is not None}
@@ -137,3 +134,19 @@ class Logins:
         # libpq would take an empty password for a missing one, and use PGPASSWORD
         theirs = {"user": user, "password": password or "-"}
         return make_conninfo("", **(given | NOTHING_OF_OURS | asked | theirs))
+
+
+def identify(session: Session) -> Person:
+    """Ask the database who a session is, and which functions it may use."""
+    who = session.run(person())
+    if "is_bound_login" in who.may and session.run(is_bound_login()):
+        return who._replace(may=[function for function in who.may if function not in KIND_FUNCTIONS])
+    return who
+
+
+def read_only_target(target: Target) -> Target:
+    """Make a direct session read-only from its start. A pooler refuses that option."""
+    if target.pooler:
+        return target
+    options = f"{conninfo_to_dict(target.dsn).get('options', '')} {READ_ONLY}".strip()
+    return Target(make_conninfo(target.dsn, options=options))

@@ -215,7 +215,7 @@ def act(login: Login, fields: Fields) -> Page:
         "runners": actions.runners_to_recover(login, fields) if verb == "recover" and "all" in target else [],
         "waiter": actions.job_of_signal(login, verb, fields) if verb in actions.SIGNAL_STATUSES else None,
         "pauses": actions.PAUSES,
-        "not_allowed": actions.NOT_ALLOWED,
+        "not_allowed": actions.not_allowed(login),
         "back": local_path(fields.get("back")),
     }
 

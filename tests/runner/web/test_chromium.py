@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 from playwright.sync_api import Browser
+from starlette.responses import HTMLResponse
+from starlette.routing import Router
 
-from browser import ADMIN, MONITOR, PAGES
+from browser import ADMIN, MONITOR, PAGES, hosting
 from chromium import WIDER, Person, chromium
 from devkit import devserver
 from devkit.devserver import Server
@@ -32,11 +34,15 @@ from factories.jobs import (
     value,
 )
 from factories.waits import CHILD, finish_with, resume, start_parent, wait
+from hosts import PREFIX, in_fastapi, in_flask, login_dsn
 from servers.cluster import crash
 
 pytestmark = [pytest.mark.any_version, pytest.mark.slow]
 
 ELSEWHERE = "elsewhere.example.org"  # leads here, too
+FETCH = """([url, job_id]) => fetch(
+  url, {method: 'POST', mode: 'no-cors', credentials: 'include', body: new URLSearchParams({job_id})}
+).catch(() => {})"""
 LOOKS: list[dict[str, Any]] = [
     {"color_scheme": scheme, "viewport": {"width": width, "height": 400}}
     for scheme, width in (("light", 1280), ("dark", 390))  # colours and layout are independent
@@ -267,6 +273,41 @@ def test_cross_site_requests_have_no_effect(browser: Browser, dashboard: str, co
     page.wait_for_selector("h1:has-text('reindex')")
     page.goto(dashboard.replace("127.0.0.1", ELSEWHERE))
     assert "Unknown host name" in page.inner_text("body")
+
+
+@pytest.mark.parametrize("host", [in_fastapi, in_flask])
+def test_mounted_dashboard_takes_only_its_own_forms(
+    browser: Browser, guarded: Server, conn: Connection, host: Any
+) -> None:
+    """Another port is the same site, so the browser sends the application's cookie with its requests."""
+    job_id = make_job(conn, "dlq")["id"]
+    with host(login_dsn(guarded)) as address:
+        action, link = f"{address}{PREFIX}/act/discard", f"{address}{PREFIX}/jobs/{job_id}"
+        theirs = HTMLResponse(
+            f'<form action="{action}" method="post"><input name="job_id" value="{job_id}"><button>Win</button></form>'
+            f'<a href="{link}">job</a>'
+        )
+        person = Person(browser, address)
+        page = person.page
+        page.context.add_cookies([{"name": "staff", "value": "ada", "url": address}])
+        with hosting(lambda _: Router(default=theirs)) as neighbour:
+            for site in (neighbour, neighbour.replace("127.0.0.1", ELSEWHERE)):
+                page.goto(site)
+                page.evaluate(FETCH, [action, job_id])
+                page.click("button")
+                person.reads("sent by another site")
+                page.goto(site)
+                page.click("a")
+                person.reads("reindex")
+        assert status(conn, job_id) == "dlq"
+        person.complaints.clear()  # about the blocked responses
+        person.press("Replay")
+        person.submit("fixed")
+        person.reads("1 job replayed")
+        person.reads("on behalf of ada")
+        assert person.findings() == []
+        page.context.close()
+    assert status(conn, job_id) == "pending"
 
 
 def test_pages_come_back_with_the_database(browser: Browser, guarded: Server, dashboard: str, conn: Connection) -> None:

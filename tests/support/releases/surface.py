@@ -44,7 +44,7 @@ SQL_FACTS = """
       aclexplode(o.acl) a
 """
 EVENT = re.compile(r'\b(?:job_)?event\(\s*[\w.]+,\s*"(\w+)"')
-ROUTE = re.compile(r'(?:Route\(|Mount\(|^ +)"(/[^"]*)"', re.MULTILINE)
+ROUTE = re.compile(r'(?:Route\(|Mount\(|\.path == |^ +)"(/[^"]*)"', re.MULTILINE)
 
 
 def surface(version, dsn):
@@ -78,7 +78,8 @@ def _declared(version):
         for name in re.findall(r'"JOBRUNNER_(\w+)"', path.read_text()):
             yield f"also command jobrunner reads variable {name.lower()}"
         if path.parent.name == "web":
-            yield from (f"route {route}" for route in ROUTE.findall(path.read_text()))
+            routes = ROUTE.findall(path.read_text())
+            yield from (f"route {'/static' if route.startswith('/static/') else route}" for route in routes)
 
 
 def _metrics_and_log(version, dsn, conn):

@@ -22,6 +22,7 @@ READ_ONLY: Final = f"-c default_transaction_read_only=on -c statement_timeout={R
 READ: Final = Call(f"set transaction read only; set local statement_timeout = '{READ_SECONDS}s'", nothing)
 ACT_SECONDS: Final = 60
 ACT: Final = Call(f"set transaction read write; set local statement_timeout = '{ACT_SECONDS}s'", nothing)
+ON_BEHALF_OF: Final = "select set_config('mdm.on_behalf_of', %(name)s, true)"
 JSON_CHARACTERS: Final = 50_000  # of a payload or result on a job's page
 
 
@@ -65,10 +66,15 @@ def read_only(session: Session, call: Call[T]) -> T:
         session.rollback()
 
 
-def act(session: Session, call: Call[T], *, keep: bool) -> T:
-    """Run a call that changes something; without `keep` it is undone, and only shows what would happen."""
+def act(session: Session, call: Call[T], *, keep: bool, on_behalf_of: str = "") -> T:
+    """Run a call that changes something; without `keep` it is undone, and only shows what would happen.
+
+    The audit log records the name `on_behalf_of` beside the login.
+    """
     conn = session.begin(ACT_SECONDS, ACT)
     try:
+        if on_behalf_of:
+            send(conn, Call(ON_BEHALF_OF, nothing, {"name": on_behalf_of}))
         found = read(send(conn, call), call)
     except psycopg.Error:
         session.rollback()
