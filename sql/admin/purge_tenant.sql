@@ -39,6 +39,14 @@ begin
   update mdm.aa_job_wait_item i set outcome = null where i.child_id = any (v_ids) and i.outcome is not null;
   delete from mdm.aa_job_value v where v.tenant_id = p_tenant_id;
   delete from mdm.aa_job_signal s where s.tenant_id = p_tenant_id;
+  -- A cool-down for all tenants stays, without the text that one of this tenant's jobs gave it.
+  perform
+  from mdm.aa_job_cool_down c
+  where c.tenant_id = p_tenant_id or c.job_id = any (v_ids)
+  order by c.id
+  for update;
+  delete from mdm.aa_job_cool_down c where c.tenant_id = p_tenant_id;
+  update mdm.aa_job_cool_down c set reason = '' where c.job_id = any (v_ids);
 
   audit_rows := 0;
   if has_column_privilege('mdm.aa_audit_log', 'payload', 'update') then

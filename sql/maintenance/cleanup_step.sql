@@ -30,7 +30,8 @@ begin
     from (
       values (1, 'recover', null), (1, 'wake', null), (1, 'expire', null), (2, 'waits', null), (2, 'minutes', null),
         (3, 'purge', null), (3, 'buckets', null), (3, 'values', null), (3, 'signals', null), (3, 'scans', null),
-        (5, 'invariants', null), (6, 'schedules', null)
+        (5, 'invariants', null), (6, 'schedules', null),
+        (8, 'cool-downs', null)  -- last, because it locks kinds
       union all
       select c_tables, r.table_name, null
       from mdm.aa_job_retention r
@@ -60,6 +61,7 @@ begin
           when 'wake' then mdm._sweep(null, '{}', null, p_is_whole => false)
           when 'buckets' then mdm._drop_full_buckets(c_log_rows_per_job * v_limit)
           when 'scans' then mdm._drop_wake_up_scans(c_log_rows_per_job * v_limit)
+          when 'cool-downs' then mdm._drop_cool_downs(c_log_rows_per_job * v_limit)
           when 'values' then mdm._purge_values(c_log_rows_per_job * v_limit, v_since)
           when 'signals' then mdm._purge_signals(c_log_rows_per_job * v_limit, v_since)
           when 'waits' then mdm._maintain_waits(c_log_rows_per_job * v_limit)

@@ -108,6 +108,8 @@ grant execute on function
   mdm.release_unstarted_jobs(bigint[], bigint[], interval[]),
   mdm.release_claims(text, bigint[]),
   mdm.release_lost_claims(text, bigint[], timestamptz),
+  mdm.start_cool_down(bigint, bigint, interval, text, boolean),
+  mdm.find_cooling_jobs(bigint[]),
   mdm.extend_jobs(bigint[], bigint[]),
   mdm.sync_holds(text, bigint[], bigint[]),
   mdm.announce_runner(text, text[], uuid[], boolean, int, int),
@@ -141,6 +143,7 @@ grant execute on function
   mdm.set_retention(text, interval, uuid),
   mdm.pause_kind(text, timestamptz, text, uuid),
   mdm.resume_kind(text, uuid),
+  mdm.end_cool_down(text, uuid, boolean, uuid),
   mdm.set_default_rate_limits(uuid, text[], double precision, int),
   mdm.set_tenant_limit(uuid, text, jsonb, uuid),
   mdm.job_kind_settings(text[]),
@@ -236,6 +239,7 @@ grant select on mdm.v_job_dlq, mdm.v_job_running, mdm.v_job_stale, mdm.v_job_his
 to mdm_monitor, mdm_admin;
 grant select on mdm.v_job, mdm.v_job_audit, mdm.v_job_checks, mdm.v_job_wait to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_shared_limit to mdm_monitor, mdm_admin;
+grant select on mdm.v_job_cool_down to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_counts to mdm_monitor, mdm_admin, mdm_worker;
 
 -- The view mdm._all_jobs reads and writes as this role.

@@ -93,6 +93,7 @@
 \ir ../execution/_steps.sql
 \ir ../execution/_redaction.sql
 \ir ../execution/_failures.sql
+\ir ../execution/_cool_downs.sql
 \ir ../execution/lease_state.sql
 \ir ../execution/backoff.sql
 \ir ../execution/check_lease.sql
@@ -109,6 +110,8 @@
 \ir ../execution/release_unstarted_jobs.sql
 \ir ../execution/release_claims.sql
 \ir ../execution/release_lost_claims.sql
+\ir ../execution/start_cool_down.sql
+\ir ../execution/find_cooling_jobs.sql
 \ir ../execution/recover_stale_jobs.sql
 \ir ../execution/recover_runner.sql
 \ir ../execution/recover_crash.sql
@@ -193,6 +196,7 @@
 \ir ../admin/register_job_kind.sql
 \ir ../admin/pause_kind.sql
 \ir ../admin/resume_kind.sql
+\ir ../admin/end_cool_down.sql
 \ir ../admin/set_default_rate_limits.sql
 \ir ../admin/set_tenant_limit.sql
 \ir ../admin/run_job_now.sql
@@ -259,6 +263,7 @@
 \ir ../monitoring/v_job_stale.sql
 \ir ../monitoring/v_job_history.sql
 \ir ../monitoring/v_job_audit.sql
+\ir ../monitoring/v_job_cool_down.sql
 \ir ../monitoring/v_job_kind.sql
 \ir ../monitoring/v_job_shared_limit.sql
 \ir ../monitoring/v_job_checks.sql

@@ -87,6 +87,7 @@ CASES = {
     "fail_jobs": {"MJ005": f"{UNEVEN}, array['error']"},
     "release_jobs": {"MJ005": UNEVEN},
     "release_unstarted_jobs": {"MJ005": UNEVEN},
+    "start_cool_down": {"MJ001": LOST},
     "get_step": {"MJ001": f"{LOST}, 'a'"},
     "forget_steps": {"MJ001": f"{LOST}, array['a']"},
     "save_step": {"MJ001": f"{LOST}, 'a', '1'", "MJ005": f"{LEASE}, '', '1'"},
@@ -135,6 +136,7 @@ CASES = {
     },
     "describe_handler": {"MJ007": (BIND, "'plain', 'mail', null")},
     "pause_kind": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain'")},
+    "end_cool_down": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain', '{other}'")},
     "resume_kind": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain'")},
     "set_retention": {"MJ005": "'unknown', '1 day'", "MJ007": (BIND, "'aa_audit_log', '1 year'")},
     "set_tenant_limit": {

@@ -119,7 +119,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | WITHOUT_A_RUNNER
     | SETTINGS
     | {"check_lease", "lease_state", "finish_job", "finish_jobs", "release_job", "release_jobs", "extend_jobs"}
-    | {"get_due_priorities"}
+    | {"get_due_priorities", "start_cool_down", "find_cooling_jobs"}
     | {"get_payload", "release_claims", "save_step", "save_steps", "get_step", "fail_jobs", "finish_jobs_atomically"}
     | {"get_celery_revocations", "inspect_celery"}
     | {"end_job_writes", "wait_for_jobs", "get_waits", "release_unstarted_jobs", "release_lost_claims"}
@@ -151,7 +151,7 @@ MAY_EXECUTE: dict[str, set[str]] = {
     | SETTINGS
     | PRODUCING
     | WATCHING
-    | {"cancel_job", "count_affected_children"}
+    | {"cancel_job", "count_affected_children", "end_cool_down"}
     | {"replay_job", "discard_job", "stop_job", "replay_jobs", "discard_jobs", "stop_jobs", "replay_deliveries"}
     | {"describe_handler", "enable_webhook_endpoint"}
     | {"set_job_kind", "register_job_kind", "pause_kind", "resume_kind", "set_default_rate_limits", "set_tenant_limit"}
@@ -169,6 +169,7 @@ WINDOWS = {
     "v_job_wait",
     "v_job_history",
     "v_job_audit",
+    "v_job_cool_down",
     "v_job_checks",
     "v_job_health",
     "v_job_counts",

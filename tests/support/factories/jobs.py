@@ -102,6 +102,12 @@ def release(conn: Connection, claimed: Row, **parameters: Any) -> None:
     call(conn, "release_job", job_id=claimed["id"], lease_no=claimed["lease_no"], **parameters)
 
 
+def cool_down(conn: Connection, claimed: Row, **parameters: Any) -> Row:
+    """Release a claimed row and start a cool-down; parameters as in mdm.start_cool_down, without p_."""
+    [row] = call(conn, "start_cool_down", job_id=claimed["id"], lease_no=claimed["lease_no"], **parameters)
+    return row["start_cool_down"]
+
+
 def recover(conn: Connection, **parameters: Any) -> dict[int, str]:
     """Recover stale jobs: id -> outcome."""
     return {row["job_id"]: row["outcome"] for row in call(conn, "recover_stale_jobs", **parameters)}

@@ -1,0 +1,137 @@
+-- Recording cool-downs, and deleting old ones. Claims enforce them; see limits/. Writes aa_job_cool_down, and
+-- has_cool_downs in aa_job_kind.
+--
+-- A cool-down has a "scope": a shared limit or a kind, either as a whole or for one tenant. Workers only add rows, and
+-- the latest end in a scope counts. So no worker waits for another, and none can shorten a cool-down.
+
+-- A provider may answer "0", or name a time that is past by our clock. Without a pause, its job would be retried in a
+-- tight loop, since that costs no attempt.
+create or replace function mdm._cool_down_length(p_delay interval)
+returns interval
+language sql
+immutable
+parallel safe
+as $$
+  select case
+    when p_delay is null then interval '1 minute'
+    when p_delay <= interval '0' then interval '1 second'
+    else mdm._clamp_delay(p_delay, interval '24 hours')
+  end;
+$$;
+
+comment on function mdm._cool_down_length(interval) is
+  'Returns how long a cool-down lasts: a minute for NULL, a second for 0 or less, and at most a day. Private.';
+
+-- The key-share lock keeps maintenance from clearing the flag before our row has committed. It does not conflict with
+-- a change of the kind's settings, so only a kind's first cool-down can wait for a deployment.
+create or replace function mdm._lock_kind_for_cool_down(p_job_kind text)
+returns text
+language plpgsql
+as $$
+declare
+  v_kind record;
+begin
+  select k.shared_limit, k.has_cool_downs
+  into v_kind
+  from mdm.aa_job_kind k
+  where k.job_kind = p_job_kind
+  for key share;
+  if v_kind.shared_limit is null and not v_kind.has_cool_downs then
+    update mdm.aa_job_kind k set has_cool_downs = true where k.job_kind = p_job_kind and not k.has_cool_downs;
+  end if;
+  return coalesce(v_kind.shared_limit, p_job_kind);
+end
+$$;
+
+comment on function mdm._lock_kind_for_cool_down(text) is
+  'Returns the name under which a kind cools down: its shared limit, or else its own. Makes claims look for a '
+  'cool-down under its own name. Private.';
+
+create or replace function mdm._add_cool_down(
+  p_name text,
+  p_per_tenant boolean,
+  p_job mdm.aa_job,
+  p_length interval,
+  p_reason text)
+returns mdm.aa_job_cool_down
+language plpgsql
+as $$
+declare
+  c_reason_bytes constant int := 1000;
+  c_now constant timestamptz := clock_timestamp();
+  c_tenant_id constant uuid := case when p_per_tenant then p_job.tenant_id end;
+  v_latest mdm.aa_job_cool_down;
+begin
+  select c.*
+  into v_latest
+  from mdm.aa_job_cool_down c
+  where c.limit_name = p_name
+    and c.per_tenant = p_per_tenant
+    and mdm._tenant_or_nil(c.tenant_id) = mdm._tenant_or_nil(c_tenant_id)
+    and c.ends_at > c_now
+  order by c.ends_at desc
+  limit 1;
+  if v_latest.ends_at >= c_now + p_length then
+    return v_latest;
+  end if;
+
+  delete from mdm.aa_job_cool_down d
+  where d.id = any (array(
+    select c.id
+    from mdm.aa_job_cool_down c
+    where c.limit_name = p_name
+      and c.per_tenant = p_per_tenant
+      and mdm._tenant_or_nil(c.tenant_id) = mdm._tenant_or_nil(c_tenant_id)
+      and c.ends_at < c_now + p_length
+    for update skip locked));
+  insert into mdm.aa_job_cool_down (limit_name, per_tenant, tenant_id, started_at, ends_at, reason, job_kind, job_id)
+  values (p_name, p_per_tenant, c_tenant_id, coalesce(v_latest.started_at, c_now), c_now + p_length,
+    mdm.cut_bytes(coalesce(p_reason, ''), c_reason_bytes), p_job.job_kind, p_job.id)
+  returning * into v_latest;
+  return v_latest;
+end
+$$;
+
+comment on function mdm._add_cool_down(text, boolean, mdm.aa_job, interval, text) is
+  'Starts or extends the cool-down of a scope, unless it lasts longer already. Returns the row that counts. Private.';
+
+-- Maintenance calls this. A row stays for an hour after its end, because buckets restart from that time.
+create or replace function mdm._drop_cool_downs(p_limit int)
+returns int
+language plpgsql
+as $$
+declare
+  v_count int;
+  v_kinds text[];
+begin
+  delete from mdm.aa_job_cool_down d
+  where d.id = any (array(
+    select c.id
+    from mdm.aa_job_cool_down c
+    where c.ends_at < statement_timestamp() - interval '1 hour'
+    limit p_limit
+    for update skip locked));
+  get diagnostics v_count = row_count;
+
+  -- Under an older snapshot, the second look below could miss a new row.
+  if not mdm._is_read_committed() then
+    return v_count;
+  end if;
+  v_kinds := array(
+    select k.job_kind
+    from mdm.aa_job_kind k
+    where k.has_cool_downs
+      and not exists (select from mdm.aa_job_cool_down c where c.limit_name = k.job_kind)
+    for update skip locked);
+  -- Look again: a worker may have committed a row just before the kind was locked.
+  update mdm.aa_job_kind k
+  set has_cool_downs = false
+  where k.job_kind = any (v_kinds)
+    and not exists (select from mdm.aa_job_cool_down c where c.limit_name = k.job_kind);
+  return v_count;
+end
+$$;
+
+comment on function mdm._drop_cool_downs(int) is
+  'Deletes up to p_limit cool-downs that ended over an hour ago, and returns how many. Clears has_cool_downs for the '
+  'kinds that have none left. Private.';

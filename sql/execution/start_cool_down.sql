@@ -1,0 +1,46 @@
+-- Ends an attempt that a provider has refused as one call too many, and holds back the jobs that would be refused too.
+-- The job itself gets no delay: the cool-down holds it, so it is free again if an operator ends that early. It does go
+-- behind the jobs that are due, so that a job that is always refused cannot keep them from starting.
+create or replace function mdm.start_cool_down(
+  p_job_id bigint,
+  p_lease_no bigint,
+  p_delay interval default null,
+  p_reason text default null,
+  p_per_tenant boolean default false)
+returns jsonb
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_name text;
+  v_job mdm.aa_job;
+  v_reason text;
+  v_cool_down mdm.aa_job_cool_down;
+begin
+  perform mdm.require_isolation();
+  perform mdm._require_lease(p_job_id, p_lease_no);
+  -- The kind is locked before the job, as by an operator who pauses a kind and then cancels its jobs.
+  v_name := mdm._lock_kind_for_cool_down((select j.job_kind from mdm.aa_job j where j.id = p_job_id));
+  v_job := mdm._lock_leased(p_job_id, p_lease_no);
+  v_reason := nullif(mdm._redact_error(p_job_id, p_reason), '');
+  v_cool_down := mdm._add_cool_down(
+    v_name, p_per_tenant is true or mdm.bound_tenants() is not null, v_job, mdm._cool_down_length(p_delay), v_reason);
+  perform mdm._release_locked(array[p_job_id], array[interval '0'], coalesce(v_reason, 'rate limited'), false);
+  return jsonb_build_object('limit_name', v_name, 'per_tenant', v_cool_down.per_tenant, 'ends_at', v_cool_down.ends_at,
+    'ends_in', date_part('epoch', v_cool_down.ends_at - clock_timestamp()));
+end
+$$;
+
+comment on function mdm.start_cool_down(bigint, bigint, interval, text, boolean) is
+  'Returns a claimed job to the queue without using an attempt, and starts a cool-down: for p_delay, no job of its '
+  'kind or shared limit is claimed. NULL means a minute, 0 or less a second, and the longest is a day. With '
+  'p_per_tenant, and always for a login that is bound to tenants, it covers only the job''s tenant; jobs without a '
+  'tenant count as one. A longer cool-down stays as it is, and so does a pause. p_reason is shown to operators, and '
+  'stored in last_error. Returns {limit_name, per_tenant, ends_at, ends_in}, the last in seconds. Raises MJ001 if '
+  'the lease is lost.';
