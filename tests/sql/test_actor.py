@@ -165,6 +165,18 @@ def test_audit_works_without_the_unknown_principal(conn: Connection) -> None:
     assert [row["actor_principal_id"] for row in audit(conn, job_id)] == [None, None]
 
 
+def test_named_person_is_recorded_beside_the_login(conn: Connection) -> None:
+    first, second = enqueue(conn), enqueue(conn)
+    with conn.transaction():
+        conn.execute("select set_config('mdm.on_behalf_of', %s, true)", ["a" * 300])
+        call(conn, "stop_job", job_id=first)
+    call(conn, "stop_job", job_id=second)
+    named, plain = audit(conn, first)[-1], audit(conn, second)[-1]
+    assert named["payload"] == plain["payload"] | {"on_behalf_of": "a" * 200}
+    assert "on_behalf_of" not in plain["payload"]
+    assert (named["session_role"], named["actor_principal_id"]) == (plain["session_role"], plain["actor_principal_id"])
+
+
 def test_audit_works_with_two_principals_for_one_login(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     """A platform's own table of principals may have no unique names."""
     conn = connect(dsn=fresh_dsn)

@@ -27,6 +27,7 @@ SLOW_PATHS = (
     # These need a database or a dashboard for each test.
     "runner/cli/commands/test_doctor.py",
     "runner/kinds/index/test_handler.py",
+    "runner/web/test_mounted.py",
     "runner/web/test_remedies.py",
 )
 # Each has a test that takes minutes. If it started last, the other workers would be idle until it ends.

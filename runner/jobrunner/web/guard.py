@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 from urllib.parse import urlsplit
@@ -24,6 +25,16 @@ HEADERS: Final = {
     "x-content-type-options": "nosniff",
 }
 FOREIGN_FORM: Final = "This form was sent by another site."
+PUBLIC_URL: Final = re.compile(r"(?P<origin>https?://[\w.:\[\]-]+)(?P<path>(/[\w~-][\w.~-]*)*)/?", re.ASCII | re.I)
+
+
+def split_url(url: str) -> tuple[str, str] | None:
+    """Split a public URL into the origin, as browsers send it, and the path prefix. Returns None for any other text."""
+    match = PUBLIC_URL.fullmatch(url)
+    if match is None:
+        return None
+    origin = match["origin"].lower()
+    return origin.removesuffix(":443" if origin.startswith("https:") else ":80"), match["path"]
 
 
 def with_headers(answer: Response) -> Response:
@@ -32,13 +43,13 @@ def with_headers(answer: Response) -> Response:
     return answer
 
 
-def cross_site_problem(visit: Visit, origin: str | None) -> str | None:
+def cross_site_problem(visit: Visit, origin: str) -> str | None:
     """Say why a mounted dashboard refuses a visit: the application's cookies may come with any site's requests.
 
     The Host and forwarded headers play no part. Without an `origin` there are no actions, only a switch for refreshing.
     """
     site = visit.headers.get("sec-fetch-site")
-    if visit.is_post and origin is not None:
+    if visit.is_post and origin:
         is_ours = _is_own_form(visit.headers, [origin])
         return None if is_ours else f"{FOREIGN_FORM} The dashboard accepts forms from {origin} only."
     if site in (None, "same-origin", "none"):

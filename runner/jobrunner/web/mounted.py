@@ -7,7 +7,6 @@ application is not told, and nothing goes stale in a fork or a database restart.
 from __future__ import annotations
 
 import logging
-import re
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -32,9 +31,6 @@ from jobrunner.web.visit import Visit
 CONNECTIONS: Final = 3  # at once, in each process
 BUSY_SECONDS: Final = 10.0  # how long a request waits for its turn
 NAME_CHARACTERS: Final = 200
-PUBLIC_URL: Final = re.compile(
-    r"(?P<origin>https?://[\w.:\[\]-]+)(?P<path>(/[\w~-][\w.~-]*)*)/?", re.ASCII | re.IGNORECASE
-)
 
 
 class Refused(Exception):
@@ -70,7 +66,10 @@ class Mounted:
                 "changes needs url, to reject forms from other sites: pass the dashboard's public address,"
                 " such as https://example.org/admin/jobs"
             )
-        self._origin, self._root = (None, "") if url is None else _split(url)
+        address = ("", "") if url is None else guard.split_url(url)
+        if address is None:
+            raise UsageError(f"url must be an origin and a plain path, such as https://example.org/jobs, got {url!r}")
+        self._origin, self._root = address
         self._dsn, self._user, self._changes = dsn, user, changes
         self._refusals, self._run_async = refusals, run_async
         self._turns = threading.BoundedSemaphore(CONNECTIONS)
@@ -81,7 +80,7 @@ class Mounted:
         """Answer a visit, which blocks. `request` is the framework's own, for `user` and `changes`. Raises Refused."""
         # A prefix with parameters comes from the request, and "//" or "/\" would begin another site's address.
         root = self._root or quote(f"/{visit.root.strip('/')}").rstrip("/")
-        visit = replace(visit, root=root, is_secure=(self._origin or "").startswith("https:"))
+        visit = replace(visit, root=root, is_secure=self._origin.startswith("https:"))
         return guard.with_headers(pages.static_file(visit) or self._for_user(visit, request, read_body))
 
     def _for_user(self, visit: Visit, request: object, read_body: Callable[[], bytes]) -> Response:
@@ -89,10 +88,10 @@ class Mounted:
             return pages.trouble(visit, 403, problem)
         user, error = self._ask(self._user, request)
         if not isinstance(user, str) or not user.strip():
-            answer = pages.trouble(visit, 403, "Log in to the application as a user who may see this dashboard.")
+            refusal = pages.trouble(visit, 403, "Log in to the application as a user who may see this dashboard.")
             if "hx-request" in visit.headers:  # a refresh would follow a redirect, and find nothing to show there
-                return answer
-            raise Refused(guard.with_headers(answer)) from error
+                return refusal
+            raise Refused(guard.with_headers(refusal)) from error
         if visit.is_post:
             visit = replace(visit, body=read_body())
         if answer := pages.without_login(visit):
@@ -149,15 +148,6 @@ class Mounted:
 
 async def _awaited(result: Awaitable[object]) -> object:
     return await result
-
-
-def _split(url: str) -> tuple[str, str]:
-    """Return the origin of a URL, as browsers send it, and its path."""
-    match = PUBLIC_URL.fullmatch(url)
-    if match is None:
-        raise UsageError(f"url must be an origin and a plain path, such as https://example.org/admin/jobs, got {url!r}")
-    origin = match["origin"].lower()
-    return origin.removesuffix(":443" if origin.startswith("https:") else ":80"), match["path"]
 
 
 def _printable(name: str) -> str:

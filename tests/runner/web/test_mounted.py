@@ -34,6 +34,7 @@ from factories.jobs import (
     status,
     value,
 )
+from factories.waits import start_parent, wait
 from hosts import PREFIX, in_fastapi, in_flask, login_dsn, staff, staff_name
 from jobrunner.errors import UsageError
 from jobrunner.web import actions, dashboard, messages, mounted
@@ -80,6 +81,7 @@ def test_pages_and_actions_work_under_the_prefix(host, conn):
     assert all(HEADERS.items() <= dict(page.headers).items() for page in (*pages, done))
 
 
+@pytest.mark.smoke
 def test_only_static_files_need_no_user(host, conn):
     job_id = enqueue(conn)
     with host() as address:
@@ -271,6 +273,7 @@ def test_links_include_the_root_path_whether_or_not_a_proxy_strips_it(admin):
 # -- the audit log
 
 
+@pytest.mark.smoke
 def test_actions_are_audited_with_login_and_name(admin, conn):
     tenant = make_tenant(conn)
     running, dead = make_job(conn, "running"), make_job(conn, "dlq")["id"]
@@ -296,6 +299,17 @@ def test_actions_are_audited_with_login_and_name(admin, conn):
             assert answer.status_code == 303, answer.text
             [*_, row] = rows(conn, "select * from mdm.aa_audit_log where id > %s order by id", last)
             assert (row["session_role"], row["payload"].get("on_behalf_of")) == (ADMIN, "ada"), verb
+
+
+@pytest.mark.smoke
+def test_timeline_names_who_sent_a_signal(admin, conn):
+    parent = start_parent(conn)
+    wait(conn, parent, {"signal": "review-7"})
+    with in_fastapi(admin) as address:
+        browser = staff(address)
+        assert browser.post(f"{PREFIX}/act/signal", job_id=parent["id"], signal="review-7").status_code == 303
+        call(conn, "resolve_waits")
+        assert f"sent by {ADMIN} on behalf of ada" in browser.text(f"{PREFIX}/jobs/{parent['id']}")
 
 
 def test_odd_names_stay_text(admin, conn):
@@ -352,7 +366,6 @@ def test_long_message_fits_its_cookie_and_a_damaged_one_is_ignored(admin, monkey
             assert "Skipped" not in answer.raise_for_status().text
 
 
-@pytest.mark.slow
 def test_waiting_pages_hold_few_connections_and_do_not_block_the_application(host, guarded, conn):
     """More of them wait than Starlette has threads."""
     job_id, entered = enqueue(conn), threading.Semaphore(0)
@@ -404,7 +417,6 @@ def test_missing_schema_is_explained(guarded):
     assert (answer.status_code, "jobrunner migrate" in answer.text) == (503, True)
 
 
-@pytest.mark.slow
 def test_it_starts_during_an_outage_and_survives_a_restart(migrated_server):
     with psycopg.connect(migrated_server.dsn(), autocommit=True) as conn:
         make_logins(conn)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Annotated, Final
@@ -15,7 +14,6 @@ from jobrunner.db.dsn import resolve_dsn
 from jobrunner.errors import UsageError
 
 PORT: Final = 8017
-PUBLIC_URL: Final = re.compile(r"(?P<origin>https://[\w.:\[\]-]+)(?P<path>(/[\w~-][\w.~-]*)*)/?", re.ASCII | re.I)
 
 
 def web(
@@ -38,7 +36,6 @@ def web(
 ) -> None:
     """Start the web dashboard. Users log in with a database login and have its privileges."""
     where = resolve_dsn(dsn, os.environ)
-    origins, root = (_local_origins(host, port), "") if url is None else _public_address(url)
     try:
         import uvicorn
 
@@ -46,6 +43,7 @@ def web(
         from jobrunner.web.logins import Logins
     except ImportError as error:
         raise UsageError(f"{error.name} is not installed: install mdm-jobs again as mdm-jobs[web]") from None
+    origins, root = (_local_origins(host, port), "") if url is None else _public_address(url)
     dashboard = Dashboard(Logins(where, trusting=no_passwords), origins, changes=changes, root=root)
     typer.echo(f"{origins[0]}{root} ({'with changes' if changes else 'read only'}), until Ctrl-C")
     config = uvicorn.Config(
@@ -63,12 +61,14 @@ def web(
 
 def _public_address(url: str) -> tuple[list[str], str]:
     """Split --url into the origin, as browsers send it, and the path prefix. Raises UsageError."""
-    match = PUBLIC_URL.fullmatch(url)
-    if match is None:
+    from jobrunner.web.guard import split_url
+
+    origin, root = split_url(url) or ("", "")
+    if not origin.startswith("https:"):
         raise UsageError(
             f"--url must be an https URL with an optional plain path, such as https://example.org/queue, got {url!r}"
         )
-    return [match["origin"].lower().removesuffix(":443")], match["path"]
+    return [origin], root
 
 
 def _local_origins(host: str, port: int) -> list[str]:
