@@ -13,6 +13,7 @@ from jobrunner.errors import (
     PayloadWarning,
     PermanentError,
     RetryLater,
+    ScheduleError,
     Snooze,
     UncommittedJobWarning,
     WaitFailed,
@@ -22,7 +23,7 @@ from jobrunner.job import Job
 from jobrunner.jobs import Jobs, Kind
 from jobrunner.requirements import needs
 from jobrunner.settings import Options, Settings
-from jobrunner.status import DeadJob, JobCounts, JobStatus
+from jobrunner.status import DeadJob, JobCounts, JobStatus, ScheduleStatus
 
 __all__ = [
     "AsyncContext",
@@ -44,6 +45,8 @@ __all__ = [
     "PayloadWarning",
     "PermanentError",
     "RetryLater",
+    "ScheduleError",
+    "ScheduleStatus",
     "Settings",
     "Signal",
     "Snooze",

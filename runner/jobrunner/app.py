@@ -16,8 +16,8 @@ from uuid import UUID
 from weakref import WeakValueDictionary
 
 from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
-from jobrunner.client.default import DefaultConnection
-from jobrunner.client.queries import CANCEL, COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL
+from jobrunner.client.default import DefaultConnection, is_database_handle
+from jobrunner.client.queries import CANCEL, COUNTS, CREATE_TENANT, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
 from jobrunner.durations import parse_duration
@@ -26,11 +26,20 @@ from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule,
 from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
-from jobrunner.settings import Settings, columns, interval_text, schedule, seconds_of, warn_of_idle_settings
+from jobrunner.settings import (
+    Settings,
+    checked_tenant_id,
+    columns,
+    interval_text,
+    schedule,
+    seconds_of,
+    warn_of_idle_settings,
+)
 from jobrunner.status import JobCounts, JobStatus, read_counts
 
 if TYPE_CHECKING:
     from jobrunner.lifespan import Lifespan
+    from jobrunner.schedules import Schedules
 
 HookFunction = TypeVar("HookFunction", bound=Call)
 Item = TypeVar("Item")
@@ -368,7 +377,7 @@ class Jobs(Mapping[str, Handler]):
 
         Raises:
             TypeError: There is no connection or no key, or the value is not JSON.
-            ValueError: The key is not a text of 1 to 255 bytes, or with `to` 1 to 200.
+            ValueError: The key is not a text of 1 to 255 bytes, or with `to` 1 to 200, or `tenant_id` is not a UUID.
 
         Example:
             jobs.signal(session, "review", {"by": "steward"}, to=job_id)
@@ -380,7 +389,7 @@ class Jobs(Mapping[str, Handler]):
             raise TypeError("a Signal with own=True is sent with to=job_id, and any other without")
         key = args[0].key if isinstance(args[0], Signal) else Signal(args[0], own=to is not None).key
         signal = {"key": key, "value": args[1] if len(args) > 1 else value}
-        options: dict[str, Any] = {"tenant_id": tenant_id, "keep": interval_text("keep", keep)}
+        options: dict[str, Any] = {"tenant_id": checked_tenant_id(tenant_id), "keep": interval_text("keep", keep)}
         if to is None and not replace:  # a login may have been granted only mdm.send_signal
             return send_jobs(transaction, SEND_SIGNAL, dump(signal | options), lambda rows: rows[0])
         options |= {"job_id": None if to is None else checked_job_id(to), "replace": bool(replace)}
@@ -443,7 +452,7 @@ class Jobs(Mapping[str, Handler]):
     def cancel(self, transaction: Any = None, job_id: Any = None, *, reason: str | None = None) -> Any:
         """Cancel a job when you commit. Return False if it does not exist, or has finished and needs no repair.
 
-        The job's status becomes `failed`, and a running handler is told to stop. The login must own the schema,
+        The job becomes `cancelled`, and a running handler is told to stop. The login must own the schema,
         have `mdm_admin`, or have been granted `execute` on `mdm.cancel_job`; otherwise your driver raises an error.
 
         Args:
@@ -480,6 +489,46 @@ class Jobs(Mapping[str, Handler]):
         """
         transaction = self._shared.connection.get() if transaction is None else transaction
         return query(transaction, COUNTS, dump({"kinds": [kind] if kind else list(self), "kind": kind}), read_counts)
+
+    @property
+    def schedules(self) -> Schedules:
+        """The `Schedules` that the application creates at run time, such as one for each customer."""
+        from jobrunner.schedules import Schedules
+
+        return Schedules(self._shared.connection)
+
+    @overload
+    def create_tenant(
+        self, transaction: Asynchronous, tenant_id: UUID | str, *, name: str = ""
+    ) -> Coroutine[Any, Any, bool]: ...
+    @overload
+    def create_tenant(self, transaction: object, tenant_id: UUID | str, *, name: str = "") -> bool: ...
+    @overload
+    def create_tenant(self, tenant_id: UUID | str, /, *, name: str = "") -> bool: ...
+    def create_tenant(self, transaction: Any = None, tenant_id: Any = None, *, name: str = "") -> Any:
+        """Create a tenant when you commit. If it exists, change nothing and return False.
+
+        Your driver raises an error if the login is bound to tenants, or a platform owns the table of tenants.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            tenant_id: A UUID. To derive one from another kind of ID, use `uuid.uuid5`.
+            name: What operators see in the dashboard and the command line.
+
+        Raises:
+            PermissionError: The login lacks the grant that the guide on tenants gives.
+            ValueError: `tenant_id` is not a UUID.
+
+        Example:
+            jobs.create_tenant(session, account.id, name=account.name)
+        """
+        from jobrunner.client.granted import query_granted
+
+        if tenant_id is None and (transaction is None or is_database_handle(transaction)):
+            raise ValueError("tenant_id must be a UUID, got None: if it is the key of a new row, flush that first")
+        transaction, tenant_id = self._shared.connection.pair(transaction, tenant_id)
+        arguments = dump({"tenant_id": checked_tenant_id(tenant_id), "name": name})
+        return query_granted(transaction, CREATE_TENANT, arguments, lambda rows: rows[0], writes="tenant created")
 
     def install(self, dsn: Any = None, *, no_roles: bool | None = None) -> None:
         """Install or upgrade the schema, and apply these kinds' settings and schedules. Call it at each deployment.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from jobrunner.durations import parse_duration
 
@@ -156,6 +156,28 @@ class WaitFailed(PermanentError):
         return f"wait {self.name!r}{count}: {what} {ENDINGS.get(first.status, first.status)}{error}"
 
 
+class ScheduleError(ValueError):
+    """A schedule's name, expression or time zone cannot be used. Its text is fit to show to whoever has entered it.
+
+    Args:
+        message: What is wrong, and how to correct it. It may quote the input, so escape it like any other text.
+        field: "name", "cron" or "timezone". It is also an attribute.
+
+    Example:
+        try:
+            jobs.schedules.set(session, form.name, form.cron, report.new())
+        except ScheduleError as error:
+            form.add_error(error.field, str(error))
+    """
+
+    def __init__(self, message: str, field: Literal["name", "cron", "timezone"]) -> None:
+        super().__init__(message, field)
+        self.field = field
+
+    def __str__(self) -> str:
+        return str(self.args[0])
+
+
 class PayloadWarning(UserWarning):
     """A job was enqueued with an argument that contradicts its annotation, or that will arrive as another type.
 
@@ -165,7 +187,7 @@ class PayloadWarning(UserWarning):
 
 
 class UncommittedJobWarning(UserWarning):
-    """A job was lost, because its SQLAlchemy session was closed without a commit or an explicit rollback.
+    """A job, schedule or tenant was lost, because its SQLAlchemy session was closed without a commit or a rollback.
 
     Example:
         warnings.simplefilter("error", UncommittedJobWarning)  # in tests

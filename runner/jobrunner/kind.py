@@ -9,7 +9,6 @@ import copy
 import functools
 import inspect
 import sys
-import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import (
@@ -26,16 +25,14 @@ from typing import (
     overload,
 )
 
-from jobrunner.client.default import DefaultConnection, awaited, is_database_handle, is_django
-from jobrunner.client.server_error import server_error
-from jobrunner.client.transaction import ENQUEUE, ENQUEUE_MANY, query
-from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
+from jobrunner.client.default import DefaultConnection, advise_migration, awaited, is_database_handle, is_django
+from jobrunner.client.transaction import ENQUEUE, ENQUEUE_MANY, on_error, query
 from jobrunner.job import DESCRIBED, PAYLOAD_HANDLERS, Context, Handler, Job
 from jobrunner.middleware import Errors, Hook, retry_only, surround
 from jobrunner.payload.encoding import dump
 from jobrunner.payload.parameters import Parameters
 from jobrunner.selection import DEFAULT_QUEUE
-from jobrunner.settings import Options, columns
+from jobrunner.settings import Options, checked_tenant_id, columns
 
 if TYPE_CHECKING:
     from jobrunner.lifespan import Lifespan
@@ -295,7 +292,7 @@ class Kind(Generic[Q, R]):
 
         Raises:
             TypeError: There is no connection, or an argument is missing, is unknown or would not arrive intact.
-            ValueError: An argument cannot be stored, such as NaN.
+            ValueError: An argument cannot be stored, such as NaN, or the tenant's ID is not a UUID.
 
         Example:
             job_id = ship_order.enqueue(session, order_id=7)
@@ -303,6 +300,8 @@ class Kind(Generic[Q, R]):
         transaction, args = self._shared.connection.split(args)
         job = self.new(*args, **kwargs)
         self._parameters.require(job["payload"])
+        if "tenant_id" in job:
+            checked_tenant_id(job["tenant_id"])
         if job.get("expires_after") or job.get("max_wait"):  # mdm.enqueue_job has no such parameters
             return send_jobs(transaction, ENQUEUE_MANY, f"[{dump(job)}]", lambda ids: ids[0])
         return send_jobs(transaction, ENQUEUE, dump(job), lambda ids: ids[0])
@@ -374,39 +373,9 @@ class Kind(Generic[Q, R]):
 
 def send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callable[[list[Any]], Any]) -> Any:
     """Run a statement that enqueues jobs, as `query` does."""
-    send = functools.partial(_send_jobs, transaction, sql, document, read)
+    run = functools.partial(query, transaction, sql, document, read, writes="job enqueued")
+    send = functools.partial(on_error, run, advise_migration)
     return OBSERVERS[-1].enqueue(transaction, send) if OBSERVERS else send()
-
-
-def _send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callable[[list[Any]], Any]) -> Any:
-    async def later(answer: Awaitable[Any]) -> Any:
-        try:
-            return await answer
-        except Exception as error:
-            _advise_migration(error)
-            raise
-
-    try:
-        answer = query(transaction, sql, document, read, enqueues=True)
-    except Exception as error:
-        _advise_migration(error)
-        raise
-    if not inspect.iscoroutine(answer):
-        return answer
-    pending = later(answer)
-    weakref.finalize(pending, answer.close)  # if the caller never awaits it, only the outer coroutine warns
-    return pending
-
-
-def _advise_migration(error: Exception) -> None:
-    """Add the remedy to the error of an enqueue that came before the installation."""
-    sqlstate = server_error(error).sqlstate
-    if DefaultConnection.of_framework and sqlstate in (NO_SCHEMA, UNKNOWN_KIND):
-        alias = DefaultConnection.of_framework().alias
-        option = "" if alias == "default" else f" --database {alias}"
-        error.add_note(f"Run `manage.py migrate{option}`: it installs the queue and registers new handlers.")
-    elif sqlstate == NO_SCHEMA:
-        error.add_note("Run `jobrunner migrate --handlers MODULE`: it installs the queue and registers your handlers.")
 
 
 def with_trace(job: dict[str, Any]) -> dict[str, Any]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from decimal import Decimal
+from enum import Enum
 from typing import Any, Final, Literal, TypedDict
 from uuid import UUID
 
@@ -36,6 +38,7 @@ DURATIONS: Final = frozenset(
 POSITIVE_DURATIONS: Final = ("expires", "expires_after", "max_wait")
 MAX_POSITIVE_SECONDS: Final = 876_000 * 3600
 MAX_SECONDS: Final = 10**9  # about 32 years; a larger number is probably a Unix time
+UUID_TEXT: Final = r"(\{)?[0-9a-fA-F]{4}(-?[0-9a-fA-F]{4}){7}(?(1)\})"  # the forms that PostgreSQL reads
 RETRY_SETTINGS: Final = ("retry_on", "base_delay", "jitter")
 
 
@@ -114,7 +117,7 @@ class Options(TypedDict, total=False):
         expires: Cancel the job if it has not started this long after its due time. Default: the kind's `expires_after`.
         priority: Lower runs first. Default: the kind's.
         max_attempts: Attempts before the job is dead-lettered. Default: the kind's.
-        tenant_id: The job's tenant. Default: none.
+        tenant_id: The job's tenant, a UUID from `Jobs.create_tenant`. Default: none.
         context: Metadata of up to 64 KiB, which the handler gets as `job.context`.
 
     Example:
@@ -144,9 +147,26 @@ def schedule(
     when: float | str | timedelta, timezone: str = "UTC", missed: str = "once", overlap: bool = True
 ) -> dict[str, Any]:
     """Return a schedule's declaration. `when` is a cron expression or an interval; the database validates it."""
-    if not isinstance(when, str):
-        when = f"{_from_seconds(when).total_seconds():f}".rstrip("0").rstrip(".") + "s"
-    return {"cron": when, "timezone": timezone, "missed": missed, "overlap": overlap}
+    return {"cron": expression_of(when), "timezone": timezone, "missed": missed, "overlap": overlap}
+
+
+def expression_of(when: float | str | timedelta) -> str:
+    """Write a schedule's cron expression or interval as text."""
+    if isinstance(when, str):
+        return when
+    return f"{_from_seconds(when).total_seconds():f}".rstrip("0").rstrip(".") + "s"
+
+
+def checked_tenant_id(tenant_id: object) -> str | None:
+    """Return a tenant's ID as text. Raises ValueError for one that would abort the caller's transaction."""
+    if tenant_id is None:
+        return None
+    text = str(tenant_id.value if isinstance(tenant_id, Enum) else tenant_id)
+    if not re.fullmatch(UUID_TEXT, text):
+        raise ValueError(
+            f"tenant_id must be a UUID, got {tenant_id!r}: derive one from your own ID with uuid.uuid5(NAMESPACE, text)"
+        )
+    return text
 
 
 def warn_of_idle_settings(kind: str, defaults: Mapping[str, Any], own: Mapping[str, Any]) -> None:

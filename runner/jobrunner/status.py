@@ -19,7 +19,8 @@ class JobStatus:
         job_id: The number that `enqueue` returned.
         job_kind: The name of the kind.
         tenant_id: The job's tenant, if it has one.
-        status: `pending` (also between retries), `running`, `done`, `dlq` (dead) or `failed` (cancelled).
+        status: `pending` (also between retries), `running`, `done`, `dlq` (dead) or `failed` (cancelled). To test
+            for the last two, use `dead` and `cancelled`.
         attempts: How many attempts have started.
         max_attempts: How many attempts the job gets.
         available_at: When it is or was due.
@@ -35,6 +36,8 @@ class JobStatus:
         found = jobs.status(session, job_id)
         if found and found.status == "done":
             print(found.result)
+        elif found and found.dead:
+            print(found.last_error)
     """
 
     job_id: int
@@ -56,6 +59,56 @@ class JobStatus:
     def finished(self) -> bool:
         """True when the job is done, dead or cancelled."""
         return self.completed_at is not None
+
+    @property
+    def dead(self) -> bool:
+        """True when the job has failed for good, and is in the dead letter queue. Its status is `dlq`."""
+        return self.status == "dlq"
+
+    @property
+    def cancelled(self) -> bool:
+        """True when the job was cancelled, or has expired before it started. Its status is `failed`."""
+        return self.status == "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleStatus:
+    """A snapshot of a schedule from `jobs.schedules`.
+
+    Attributes:
+        name: Its name, unique for the tenant.
+        tenant_id: The tenant of its jobs, if they have one.
+        job_kind: The name of their kind.
+        payload: Their arguments as JSON values, with "[redacted]" for those that the kind redacts.
+        lock_key: The lock key that you gave them, or None.
+        cron: The cron expression or interval.
+        timezone: The time zone of the cron expression.
+        missed: What it does about missed runs.
+        overlap: Whether it enqueues a job while the previous one is unfinished.
+        paused: Whether it is paused.
+        next_at: Its next run time, or None while it is paused.
+        last_at: The run time of its latest job, or None.
+        last_job_id: That job, for `Jobs.status`.
+        problem: Why the next job cannot be enqueued, such as a disabled kind, or None.
+
+    Example:
+        print(jobs.schedules.get(session, "weekly", tenant_id=tenant).next_at)
+    """
+
+    name: str
+    tenant_id: UUID | None
+    job_kind: str
+    payload: dict[str, Any]
+    lock_key: str | None
+    cron: str
+    timezone: str
+    missed: Literal["once", "all", "skip"]
+    overlap: bool
+    paused: bool
+    next_at: datetime | None
+    last_at: datetime | None
+    last_job_id: int | None
+    problem: str | None
 
 
 @dataclass(frozen=True, slots=True)

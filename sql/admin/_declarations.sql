@@ -74,10 +74,13 @@ declare
     select to_jsonb(s) from mdm.aa_job_schedule s where s.tenant_id is null and s.name = p_job_kind for update);
   v_changes jsonb := mdm._changed_keys(
     case when not p_keep_existing then mdm._changed_keys(p_new, p_old) end, v_stored);
+  v_created mdm.aa_job_schedule;
   v_detail text;
   v_hint text;
 begin
-  if p_new is null then
+  if (v_stored -> 'from_app')::boolean then
+    return query select 'schedule_name_taken', null, null where p_new is not null;
+  elsif p_new is null then
     if p_old is not null and v_stored ->> 'job_kind' = p_job_kind then
       perform mdm.drop_schedule(p_job_kind, null, p_actor_principal_id);
       return query select 'unscheduled', null, null;
@@ -85,8 +88,15 @@ begin
   elsif v_stored is null and p_new = p_old then
     return query select 'schedule_dropped', null, null;
   elsif v_stored is null then
-    perform mdm.set_schedule(p_job_kind, p_new ->> 'cron', p_job_kind, p_timezone => p_new ->> 'timezone',
-      p_missed => p_new ->> 'missed', p_actor_principal_id => p_actor_principal_id);
+    perform mdm._check_scheduled_job(p_job_kind, p_job_kind, '{}', null);
+    v_created := mdm._put_schedule(p_job_kind, null,
+      jsonb_build_object('job_kind', p_job_kind, 'payload', '{}'::jsonb, 'from_app', false,
+        'cron', p_new ->> 'cron', 'timezone', p_new ->> 'timezone', 'missed', p_new ->> 'missed'),
+      p_actor_principal_id);
+    if v_created.from_app then  -- an application has just taken the name
+      return query select 'schedule_name_taken', null, null;
+      return;
+    end if;
     perform mdm.alter_schedule(p_job_kind, p_new, null, p_actor_principal_id);
     return query select 'scheduled', null, null;
   elsif v_stored ->> 'job_kind' <> p_job_kind then

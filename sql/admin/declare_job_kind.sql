@@ -68,6 +68,6 @@ comment on function mdm.declare_job_kind(text, jsonb, jsonb, text, uuid) is
   'alter_schedule, for a schedule named after the kind. A value is applied when its declaration changes; otherwise an '
   'operator''s override stays. The first declaration of an existing kind changes no stored value. p_mode is deploy, '
   'start (ignore a declaration that a later one has replaced) or overwrite (also discard overrides). Returns a row '
-  'for each outcome: registered, scheduled, unscheduled, superseded, schedule_dropped, or changed and overridden with '
-  'the setting and its current value. Errors: MJ003 a new schedule for a disabled kind; MJ005 invalid argument; MJ007 '
-  'as for set_job_kind.';
+  'for each outcome: registered, scheduled, unscheduled, superseded, schedule_dropped, schedule_name_taken (by an '
+  'application''s schedule, which stays), or changed and overridden with the setting and its current value. Errors: '
+  'MJ003 a new schedule for a disabled kind; MJ005 invalid argument; MJ007 as for set_job_kind.';

@@ -15,6 +15,11 @@ begin
   from pg_catalog.pg_class c
   where c.oid = to_regclass('mdm.aa_audit_log')
     and c.relowner = to_regrole('mdm_platform');
+  -- For mdm.create_tenant, which refuses a platform's own table.
+  perform pg_temp.need('mdm_owner', '{"aa_tenant": {"insert": []}}')
+  from pg_catalog.pg_class c
+  where c.oid = to_regclass('mdm.aa_tenant')
+    and c.relowner = to_regrole('mdm_platform');
   -- For restoring the principal "unknown", likewise only in our stand-in.
   perform pg_temp.need('mdm_owner', '{"aa_principal": {"insert": []}}')
   from pg_catalog.pg_class c

@@ -91,8 +91,14 @@ begin
     p_available_at => p_at,
     p_idempotency_key => p_schedule.name || '@' || v_time,
     p_on_conflict => case when v_is_frequent then 'ignore_while_unfinished' else 'ignore' end,
-    -- also keeps a replayed job from running beside a newer one
-    p_lock_key => case when not p_schedule.overlap then 'schedule:' || p_schedule.name end,
+    p_priority => (p_schedule.job_options ->> 'priority')::int,
+    p_max_attempts => (p_schedule.job_options ->> 'max_attempts')::int,
+    p_context => p_schedule.job_options -> 'context',
+    -- The schedule's own key also keeps a replayed job from running beside a newer one.
+    p_lock_key => case
+      when p_schedule.overlap then p_schedule.job_options ->> 'lock_key'
+      else 'schedule:' || p_schedule.name
+    end,
     p_actor_principal_id => p_actor_principal_id);
 end
 $$;

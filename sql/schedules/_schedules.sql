@@ -63,6 +63,43 @@ $$;
 comment on function mdm._check_schedule(text, text, text) is
   'Returns the next run time. Raises MJ005 for an invalid expression, time zone or p_missed. Private.';
 
+create or replace function mdm._check_scheduled_job(p_name text, p_job_kind text, p_payload jsonb, p_tenant_id uuid)
+returns void
+language plpgsql
+as $$
+begin
+  perform mdm._restore_seed(p_may_wait => false);
+  if coalesce(octet_length(p_name), 0) not between 1 and 200 then
+    perform mdm._raise('MJ005',
+      format('the name of a schedule has %s bytes', coalesce(octet_length(p_name), 0)), null,
+      'Use a name of 1 to 200 bytes.');
+  end if;
+  perform mdm._parse_jobs(
+    jsonb_build_array(
+      jsonb_build_object('job_kind', p_job_kind, 'payload', coalesce(p_payload, '{}'), 'tenant_id', p_tenant_id)),
+    '');
+end
+$$;
+
+comment on function mdm._check_scheduled_job(text, text, jsonb, uuid) is
+  'Raises MJ005 for an invalid name of a schedule, and what enqueue_job would raise for its job. Private.';
+
+create or replace function mdm._check_lock_key(p_schedule mdm.aa_job_schedule)
+returns void
+language plpgsql
+as $$
+begin
+  if not p_schedule.overlap and p_schedule.job_options ? 'lock_key' then
+    perform mdm._raise('MJ005', format('schedule %L cannot have both a lock key and overlap false', p_schedule.name),
+      'A schedule without overlap gives its jobs a lock key of its own.',
+      'Allow overlap: the lock key already keeps the jobs from running at the same time.');
+  end if;
+end
+$$;
+
+comment on function mdm._check_lock_key(mdm.aa_job_schedule) is
+  'Raises MJ005 if a schedule has a lock key although it needs its own. Private.';
+
 -- Waits if a runner is enqueueing the schedule's job. Two queries, because no index serves IS NOT DISTINCT FROM.
 create or replace function mdm._lock_schedule_if_exists(p_name text, p_tenant_id uuid)
 returns mdm.aa_job_schedule
@@ -124,6 +161,7 @@ declare
   v_next_at timestamptz := p_old.next_at;
   v_timings jsonb := p_old.former_timings;
 begin
+  perform mdm._check_lock_key(p_new);
   if (p_new.cron, p_new.timezone) = (p_old.cron, p_old.timezone) then
     -- A stored time that is too far ahead came from a wrong clock.
     v_next_at := least(p_old.next_at, c_upcoming_at);
@@ -136,8 +174,8 @@ begin
     v_next_at := mdm._latest_time(p_old, c_now);
   end if;
   update mdm.aa_job_schedule s
-  set (job_kind, payload, cron, timezone, missed, overlap)
-      = (p_new.job_kind, p_new.payload, p_new.cron, p_new.timezone, p_new.missed, p_new.overlap),
+  set (job_kind, payload, job_options) = (p_new.job_kind, p_new.payload, p_new.job_options),
+    (cron, timezone, missed, overlap) = (p_new.cron, p_new.timezone, p_new.missed, p_new.overlap),
     next_at = v_next_at,
     due_at = case when s.paused then s.due_at else greatest(v_next_at, c_now) end,
     planned_at = greatest(s.planned_at, c_now),
@@ -151,3 +189,49 @@ $$;
 
 comment on function mdm._change_schedule(mdm.aa_job_schedule, mdm.aa_job_schedule) is
   'Validates and stores the settings of p_new, and returns the next run time. Errors: MJ005 invalid setting. Private.';
+
+-- Creates a schedule, or changes the columns that p_settings names. If p_settings has from_app and the schedule has
+-- the other value, it stays as it is: applications and deployments never replace each other's schedules.
+create or replace function mdm._put_schedule(p_name text, p_tenant_id uuid, p_settings jsonb, p_actor_principal_id uuid)
+returns mdm.aa_job_schedule
+language plpgsql
+as $$
+declare
+  c_defaults constant jsonb := '{"overlap": true, "from_app": false, "job_options": {}}'::jsonb;
+  v_old mdm.aa_job_schedule;
+  v_new mdm.aa_job_schedule;
+begin
+  -- A second round follows if another session has just created the schedule.
+  loop
+    v_old := mdm._lock_schedule_if_exists(p_name, p_tenant_id);
+    exit when v_old.id is not null;
+    v_new := jsonb_populate_record(v_old, c_defaults || p_settings || jsonb_build_object('name', p_name));
+    perform mdm._check_lock_key(v_new);
+    v_new.next_at := mdm._check_schedule(v_new.cron, v_new.timezone, v_new.missed);
+    insert into mdm.aa_job_schedule (
+      tenant_id, name, job_kind, payload, job_options, cron, timezone, missed, overlap, from_app,
+      next_at, due_at, planned_at)
+    values (p_tenant_id, p_name, v_new.job_kind, v_new.payload, v_new.job_options, v_new.cron, v_new.timezone,
+      v_new.missed, v_new.overlap, v_new.from_app, v_new.next_at, v_new.next_at, clock_timestamp())
+    on conflict (tenant_id, name) do nothing;
+    exit when found;
+  end loop;
+  if v_old.id is null then
+    perform mdm._notify_schedules();
+  else
+    v_new := jsonb_populate_record(v_old, p_settings);
+    if v_new.from_app <> v_old.from_app
+      or (v_new is not distinct from v_old and v_old.next_at <= mdm.next_time(v_old.cron, v_old.timezone))
+    then
+      return v_old;
+    end if;
+    perform mdm._change_schedule(v_old, v_new);
+  end if;
+  perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,
+    p_settings - '{payload, job_options, from_app}'::text[]);
+  return mdm._lock_schedule(p_name, p_tenant_id);
+end
+$$;
+
+comment on function mdm._put_schedule(text, uuid, jsonb, uuid) is
+  'Creates or changes a schedule, audits that, and returns the stored row. Errors: MJ005 invalid setting. Private.';

@@ -69,7 +69,7 @@ begin
       perform mdm._raise('MJ005', format('%L is not a valid %s in a cron expression', p_field, p_what),
         format('The allowed values are %s to %s.', p_first, p_last),
         'Use a number, a range (1-5), a list (1,3,5), a step (*/15) or *. '
-        'Instead of five fields you can use a macro such as @daily, or an interval such as 30s.');
+        'Instead of five fields you can use a macro such as @daily, or an interval such as 15m.');
     end if;
     v_numbers := v_numbers || array(select generate_series(v_from, v_to, coalesce(v_match[3]::int, 1)));
   end loop;
@@ -96,7 +96,7 @@ begin
         case when cardinality(v_fields) > 5 or length(p_cron) > 200 then 'more' else 'fewer' end),
       null,
       'The fields are minute, hour, day of the month, month and weekday. '
-      'You can also use a macro such as @daily, or an interval such as 30s.');
+      'You can also use a macro such as @daily, or an interval such as 15m.');
   end if;
   if v_nth is not null and v_fields[3] in ('*', '?') then
     perform mdm._raise('MJ005', format('%L is not a valid weekday in a cron expression', v_fields[5]), null,
@@ -111,6 +111,74 @@ $$;
 
 comment on function mdm._split_cron(text) is 'Returns the five fields of a cron expression, or raises MJ005. Private.';
 
+create or replace function mdm._expand_macro(p_cron text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case lower(btrim(p_cron, E' \t\r\n'))
+    when '@hourly' then '0 * * * *'
+    when '@daily' then '0 0 * * *'
+    when '@midnight' then '0 0 * * *'
+    when '@weekly' then '0 0 * * 0'
+    when '@monthly' then '0 0 1 * *'
+    when '@yearly' then '0 0 1 1 *'
+    when '@annually' then '0 0 1 1 *'
+    else p_cron
+  end;
+$$;
+
+comment on function mdm._expand_macro(text) is 'Returns the five fields of a macro, or else p_cron. Private.';
+
+create or replace function mdm._parse_cron(
+  p_cron text,
+  out o_minutes int[],
+  out o_hours int[],
+  out o_dates int[],
+  out o_months int[],
+  out o_weekdays int[],
+  out o_needs_both_days boolean)
+returns record
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  v_fields text[] := mdm._split_cron(mdm._expand_macro(p_cron));
+begin
+  o_minutes := mdm._cron_field(v_fields[1], 'minute', 0, 59, '{}');
+  o_hours := mdm._cron_field(v_fields[2], 'hour', 0, 23, '{}');
+  o_dates := mdm._cron_field(v_fields[3], 'day of the month', 1, 31, '{}');
+  o_months := mdm._cron_field(v_fields[4], 'month', 1, 12,
+    '{january,february,march,april,may,june,july,august,september,october,november,december}');
+  o_weekdays := mdm._cron_field(regexp_replace(v_fields[5], '^[+]', ''), 'weekday', 0, 7,
+    '{sunday,monday,tuesday,wednesday,thursday,friday,saturday}');
+  -- as in cron: if both day fields are restricted, either one may match, unless one begins with * or +
+  o_needs_both_days := v_fields[3] ~ '^[*]' or v_fields[5] ~ '^[*+]';
+end
+$$;
+
+comment on function mdm._parse_cron(text) is
+  'Returns the numbers that each field of a cron expression or macro matches. Raises MJ005 if it is invalid. Private.';
+
+-- Inlined. The date -1 is the last day of the month, and Sunday is both 0 and 7.
+create or replace function mdm._is_cron_day(
+  p_day date, p_dates int[], p_months int[], p_weekdays int[], p_needs_both_days boolean)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select extract(month from p_day)::int = any (p_months)
+    and (extract(day from p_day)::int = any (p_dates) or (-1 = any (p_dates) and extract(day from p_day + 1) = 1))::int
+      + (extract(dow from p_day)::int = any (p_weekdays) or extract(isodow from p_day)::int = any (p_weekdays))::int
+      >= case when p_needs_both_days then 2 else 1 end;
+$$;
+
+comment on function mdm._is_cron_day(date, int[], int[], int[], boolean) is
+  'Returns whether a day matches the fields that _parse_cron has returned. Private.';
+
 -- Walks the calendar day by day, and evaluates all times of a matching day at once.
 create or replace function mdm._next_cron_time(p_cron text, p_timezone text, p_after timestamptz)
 returns timestamptz
@@ -119,33 +187,16 @@ stable
 parallel safe
 as $$
 declare
-  c_last_day constant int := -1;  -- as _cron_field returns it
-  v_fields text[] := mdm._split_cron(p_cron);
-  v_minutes int[] := mdm._cron_field(v_fields[1], 'minute', 0, 59, '{}');
-  v_hours int[] := mdm._cron_field(v_fields[2], 'hour', 0, 23, '{}');
-  v_dates int[] := mdm._cron_field(v_fields[3], 'day of the month', 1, 31, '{}');
-  v_months int[] := mdm._cron_field(v_fields[4], 'month', 1, 12,
-    '{january,february,march,april,may,june,july,august,september,october,november,december}');
-  v_weekdays int[] := mdm._cron_field(regexp_replace(v_fields[5], '^[+]', ''), 'weekday', 0, 7,
-    '{sunday,monday,tuesday,wednesday,thursday,friday,saturday}');
+  v_cron record := mdm._parse_cron(p_cron);
+  v_minutes int[] := v_cron.o_minutes;
+  v_hours int[] := v_cron.o_hours;
   v_wall timestamp := p_after at time zone p_timezone;
   v_day date := v_wall;
-  v_on_date boolean;
-  v_on_weekday boolean;
   v_next timestamptz;
 begin
-  -- leap days are at most eight years apart
-  for i in 0 .. 3000 loop
-    v_on_date := extract(day from v_day) = any (v_dates)
-      or (c_last_day = any (v_dates) and extract(day from v_day + 1) = 1);
-    v_on_weekday := extract(dow from v_day) = any (v_weekdays) or extract(isodow from v_day) = any (v_weekdays);
-    -- as in cron: if both day fields are restricted, either one may match, unless one begins with * or +
-    if extract(month from v_day) = any (v_months)
-      and (case
-        when v_fields[3] ~ '^\*' or v_fields[5] ~ '^[*+]' then v_on_date and v_on_weekday
-        else v_on_date or v_on_weekday
-      end)
-    then
+  -- leap days on the same weekday are at most 40 years apart
+  for i in 0 .. 41 * 366 loop
+    if mdm._is_cron_day(v_day, v_cron.o_dates, v_cron.o_months, v_cron.o_weekdays, v_cron.o_needs_both_days) then
       select min(t.at)
       into v_next
       from (
@@ -171,15 +222,14 @@ begin
     end if;
     v_day := v_day + 1;
   end loop;
-  perform mdm._raise('MJ005', format('the cron expression %L never matches', p_cron),
-    format('No day in the eight years after %s matches it.', coalesce(p_after::text, 'NULL')),
+  perform mdm._raise('MJ005', format('the cron expression %L never matches', p_cron), null,
     'Correct the day or the month. For the last day of the month, use L.');
   return null;
 end
 $$;
 
 comment on function mdm._next_cron_time(text, text, timestamptz) is
-  'Returns the next match of a five-field cron expression. Raises MJ005 if it is invalid or never matches. Private.';
+  'Returns the next match of a cron expression or macro. Raises MJ005 if it is invalid or never matches. Private.';
 
 -- Tells an interval schedule from a cron expression.
 create or replace function mdm._schedule_interval(p_cron text)
@@ -196,7 +246,7 @@ begin
     v_every < interval '1 second' or extract(epoch from v_every) % 1 <> 0 or p_cron ~* ':|mon|[0-9 ]y|p[^t]*m')
   then
     perform mdm._raise('MJ005', format('%L is not a valid interval for a schedule', p_cron), null,
-      'Use a whole number of seconds, such as 30s or 1h30m. '
+      'Use a whole number of seconds, such as 90s or 1h30m. '
       'For a time of day, months or years, use a cron expression.');
   end if;
   return v_every;
@@ -205,6 +255,49 @@ $$;
 
 comment on function mdm._schedule_interval(text) is
   'Returns the interval of a schedule, or NULL for a cron expression. Raises MJ005 for an unusable one. Private.';
+
+-- Gaps are measured on the wall clock, so that daylight saving does not make a daily schedule too frequent. Sampling
+-- the next runs would miss a short gap that comes only once a month or year.
+create or replace function mdm._gap_below(p_cron text, p_limit interval)
+returns interval
+language plpgsql
+immutable
+parallel safe
+as $$
+declare
+  -- The calendar repeats after 28 years. One more covers the gap between two such cycles.
+  c_first_day constant date := date '2001-01-01';
+  c_days constant int := 29 * 366;
+  v_gap interval := mdm._schedule_interval(p_cron);
+  v_cron record;
+  v_first_to_last interval;
+begin
+  if v_gap is null then
+    v_cron := mdm._parse_cron(p_cron);
+    select min(t.gap), max(t.at) - min(t.at)
+    into v_gap, v_first_to_last
+    from (
+      select w.at, w.at - lag(w.at) over (order by w.at)
+      from unnest(v_cron.o_hours) h (hour)
+      cross join unnest(v_cron.o_minutes) m (minute)
+      cross join lateral make_interval(hours => h.hour, mins => m.minute) w (at)) t (at, gap);
+  end if;
+  -- The days matter only if the last run of one can be too close to the first run of the next.
+  if interval '1 day' - v_first_to_last < p_limit then
+    select least(v_gap, make_interval(days => min(g.days)) - v_first_to_last)
+    into v_gap
+    from (
+      select d.day - lag(d.day) over (order by d.day)
+      from generate_series(0, c_days) d (day)
+      where mdm._is_cron_day(
+        c_first_day + d.day, v_cron.o_dates, v_cron.o_months, v_cron.o_weekdays, v_cron.o_needs_both_days)) g (days);
+  end if;
+  return case when v_gap < p_limit then v_gap end;
+end
+$$;
+
+comment on function mdm._gap_below(text, interval) is
+  'Returns the shortest time between two runs of an expression if that is below p_limit, and otherwise NULL. Private.';
 
 -- Four zones with daylight saving time share their name with a fixed-offset abbreviation, which AT TIME ZONE prefers.
 create or replace function mdm._time_zone(p_name text)

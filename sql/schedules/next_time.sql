@@ -12,16 +12,6 @@ declare
   -- Intervals count from a fixed Monday, so that their run times do not depend on who asks, or when.
   c_origin constant timestamptz := timestamptz '2001-01-01 00:00:00+00';
   v_every interval := mdm._schedule_interval(p_cron);
-  v_cron text := case lower(btrim(p_cron, E' \t\r\n'))
-    when '@hourly' then '0 * * * *'
-    when '@daily' then '0 0 * * *'
-    when '@midnight' then '0 0 * * *'
-    when '@weekly' then '0 0 * * 0'
-    when '@monthly' then '0 0 1 * *'
-    when '@yearly' then '0 0 1 1 *'
-    when '@annually' then '0 0 1 1 *'
-    else p_cron
-  end;
 begin
   if p_timezone ~* '^[a-z ]*[+-]?[0-9:]*[1-9][0-9:]*$' then
     perform mdm._raise('MJ005', format('%L is an offset, not a time zone', left(p_timezone, 50)),
@@ -30,7 +20,7 @@ begin
   if v_every is not null then
     return date_bin(v_every, p_after, c_origin) + v_every;
   end if;
-  return mdm._next_cron_time(v_cron, mdm._time_zone(p_timezone), p_after);
+  return mdm._next_cron_time(p_cron, mdm._time_zone(p_timezone), p_after);
 end
 $$;
 

@@ -3,7 +3,7 @@ create or replace view mdm.v_job_schedule with (security_barrier) as
 select s.name, s.tenant_id, s.job_kind, s.cron, s.timezone, s.missed,
   case when not s.paused then s.next_at end as next_at, s.last_at, l.last_job_id, j.status as last_status,
   coalesce(s.problem, j.last_error) as problem, s.overlap, s.paused,
-  (select t.name from mdm.aa_tenant t where t.id = s.tenant_id) as tenant_name
+  (select t.name from mdm.aa_tenant t where t.id = s.tenant_id) as tenant_name, s.from_app
 from mdm.aa_job_schedule s
 -- As _latest_job, which the reader may not call.
 cross join lateral (
@@ -32,3 +32,4 @@ comment on column mdm.v_job_schedule.problem is
 comment on column mdm.v_job_schedule.overlap is 'Whether a job is enqueued while the previous one is unfinished.';
 comment on column mdm.v_job_schedule.paused is 'Whether the schedule is paused.';
 comment on column mdm.v_job_schedule.tenant_name is 'Name of the tenant.';
+comment on column mdm.v_job_schedule.from_app is 'Whether an application created it at run time.';

@@ -163,6 +163,15 @@ grant execute on function mdm.next_time(text, text, timestamptz) to mdm_producer
 grant execute on function mdm.run_schedules(), mdm.resolve_waits(), mdm.close_batches() to mdm_worker, mdm_admin;
 grant select on mdm.v_job_schedule to mdm_monitor, mdm_admin;
 
+-- Tenants and schedules at run time. The installer can grant these to an application's login.
+grant execute on function
+  mdm.create_tenant(uuid, text),
+  mdm.set_app_schedule(text, text, jsonb, jsonb),
+  mdm.get_app_schedules(uuid, text),
+  mdm.change_app_schedule(text, text, uuid),
+  mdm.preview_schedule(text, jsonb)
+to mdm_admin;
+
 -- Maintenance
 grant execute on function
   mdm.recover_stale_jobs(int),

@@ -48,3 +48,4 @@
 \ir ../migrations/0046_wake_up_requests.sql
 \ir ../migrations/0047_minute_parts.sql
 \ir ../migrations/0048_shared_limits.sql
+\ir ../migrations/0049_app_schedules.sql

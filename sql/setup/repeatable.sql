@@ -24,6 +24,7 @@
 \ir ../base/bound_tenants.sql
 \ir ../base/require_isolation.sql
 \ir ../base/find_tenant.sql
+\ir ../base/create_tenant.sql
 \ir ../base/_audit.sql
 \ir ../base/write_audit.sql
 \ir ../base/_advisory_locks.sql
@@ -164,6 +165,7 @@
 \ir ../schedules/_timing.sql
 \ir ../schedules/_schedules.sql
 \ir ../schedules/_runs.sql
+\ir ../schedules/_app_schedules.sql
 \ir ../schedules/next_time.sql
 \ir ../schedules/set_schedule.sql
 \ir ../schedules/alter_schedule.sql
@@ -172,6 +174,10 @@
 \ir ../schedules/drop_schedule.sql
 \ir ../schedules/run_schedule.sql
 \ir ../schedules/run_schedules.sql
+\ir ../schedules/set_app_schedule.sql
+\ir ../schedules/get_app_schedules.sql
+\ir ../schedules/change_app_schedule.sql
+\ir ../schedules/preview_schedule.sql
 \ir ../schedules/v_job_schedule.sql
 
 -- [admin]

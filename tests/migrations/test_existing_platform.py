@@ -63,6 +63,16 @@ def test_migrate_uses_the_tables_of_a_platform(acme: Connection) -> None:
     assert schema.migrate(dsn(acme)).migrations == ()
 
 
+def test_create_tenant_leaves_the_table_of_a_platform_alone(acme: Connection) -> None:
+    schema.migrate(dsn(acme))
+    assert not value(acme, "select has_table_privilege('mdm_owner', 'mdm.aa_tenant', 'insert')")
+    acme.execute("grant insert on mdm.aa_tenant to mdm_owner")
+    with pytest.raises(psycopg.Error, match=r"mdm\.aa_tenant belongs to the platform") as raised:
+        acme.execute("select mdm.create_tenant(gen_random_uuid())")
+    assert raised.value.sqlstate == "MJ007"
+    assert value(acme, "select count(*) from mdm.aa_tenant") == 0
+
+
 def test_plain_sql_extends_the_enum_of_a_platform_in_one_transaction(acme: Connection) -> None:
     with acme.transaction():
         acme.execute(schema.plain_sql().encode())

@@ -13,7 +13,7 @@ import psycopg
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 from sqlalchemy.orm import Session
 
-from jobrunner import AsyncContext, BulkContext, Context, Job, Jobs, JobStatus, Signal
+from jobrunner import AsyncContext, BulkContext, Context, Job, Jobs, JobStatus, ScheduleStatus, Signal
 
 jobs = Jobs()
 
@@ -141,3 +141,24 @@ async def workflow_async(ctx: AsyncContext, order_id: int) -> None:
     workflow_async.new(order_id="8")  # wrong
     ctx.wait("approval", Signal("go"))  # wrong
     ctx.step("charge", print)  # wrong
+
+
+async def schedules(session: Session, async_session: AsyncSession, tenant: str) -> None:
+    job = ship_order.options(tenant_id=tenant, lock_key="order:7").new(order_id=7)
+    assert_type(jobs.create_tenant(session, tenant, name="Acme"), bool)
+    assert_type(await jobs.create_tenant(async_session, tenant), bool)
+    assert_type(jobs.schedules.set(session, "weekly", "@weekly", job, timezone="Europe/Berlin"), ScheduleStatus)
+    assert_type(await jobs.schedules.set(async_session, "often", timedelta(hours=1), job), ScheduleStatus)
+    assert_type(jobs.schedules.set("weekly", "@weekly", job, min_interval="1h"), ScheduleStatus)
+    assert_type(await jobs.schedules.get(async_session, "weekly", tenant_id=tenant), ScheduleStatus | None)
+    assert_type(await jobs.schedules.list(async_session, tenant_id=tenant), list[ScheduleStatus])
+    assert_type(jobs.schedules.list(), list[ScheduleStatus])
+    assert_type(await jobs.schedules.pause(async_session, "weekly"), bool)
+    assert_type(jobs.schedules.resume(session, "weekly"), bool)
+    assert_type(jobs.schedules.drop("weekly", tenant_id=tenant), bool)
+    assert_type(await jobs.schedules.preview(async_session, "@daily", count=3), list[datetime])
+    jobs.schedules.set(session, "weekly", "@weekly", ship_order.new(order_id="7"))  # wrong
+    jobs.schedules.set(session, "weekly", "@weekly", ship_order)  # wrong
+    jobs.schedules.set(session, "weekly", "@weekly", job, missed="never")  # wrong
+    jobs.schedules.preview(session, "@daily", zone="UTC")  # wrong
+    jobs.create_tenant(session, 7)  # wrong

@@ -15,19 +15,21 @@ GROUPS: Final = {
     "Retry, postpone or give up": "RetryLater Snooze PermanentError DeadJob",
     "Wait for jobs and signals": "Signal WaitFailed WaitOutcome",
     "Look up jobs": "JobStatus JobCounts",
+    "Look up schedules": "ScheduleStatus ScheduleError",
     "Handle jobs in bulk": "BulkContext BulkKind",
     "Errors and warnings": "Cancelled LeaseLost PayloadError PayloadWarning UncommittedJobWarning",
 }
 MODULES: Final = {
-    "jobrunner.testing": "call run_due enqueued eager clear FakeContext",
+    "jobrunner.schedules": "Schedules",
+    "jobrunner.testing": "call run_due run_schedule enqueued eager clear FakeContext",
     "jobrunner.django": "jobs handlers dashboard Backend",
     "jobrunner.web": "dashboard",
     "jobrunner.web.flask": "dashboard",
     "jobrunner.celery": "attach detach",
     "jobrunner.kinds.bulk_import": "import_file ReadOptions StagedImport ImportFileError",
 }
-# Decorators return these, so their constructors are not for users.
-NOT_CONSTRUCTED: Final = ("Kind", "BulkKind")
+# Decorators and properties return these, so their constructors are not for users.
+NOT_CONSTRUCTED: Final = ("Kind", "BulkKind", "Schedules")
 MAX_SIGNATURE_WIDTH: Final = 100
 Member = griffe.Object | griffe.Alias
 

@@ -37,6 +37,9 @@ ENGINE: Final = {
         "register_job_kind end_cool_down"
     ),
     "Schedule jobs": "set_schedule alter_schedule pause_schedule resume_schedule run_schedule drop_schedule next_time",
+    "Create tenants and schedules in an application": (
+        "create_tenant set_app_schedule get_app_schedules change_app_schedule preview_schedule"
+    ),
     "Cancel, replay and delete jobs": (
         "cancel_job stop_job stop_jobs replay_job replay_jobs run_job_now retry_jobs discard_job discard_jobs "
         "count_affected_children explain_replay purge_tenant clear_jobs"

@@ -7,6 +7,9 @@ from dataclasses import dataclass
 from inspect import isawaitable
 from typing import Any, ClassVar, Final
 
+from jobrunner.client.server_error import server_error
+from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND
+
 LIBRARIES: Final = frozenset({"asyncpg", "pg8000", "psycopg", "psycopg2", "psycopg_pool", "sqlalchemy"})
 NO_TRANSACTION: Final = (
     "holds no transaction: pass the connection or session that writes your data, or set Jobs(connection=...)"
@@ -59,3 +62,14 @@ def is_database_handle(value: Any) -> bool:
         return True
     from_library = any(base.__module__.partition(".")[0] in LIBRARIES for base in type(value).__mro__)
     return from_library and any(hasattr(value, name) for name in ("close", "dispose"))
+
+
+def advise_migration(error: Exception) -> None:
+    """Add the remedy to the error of a call that came before the installation."""
+    sqlstate = server_error(error).sqlstate
+    if DefaultConnection.of_framework and sqlstate in (NO_SCHEMA, UNKNOWN_KIND):
+        alias = DefaultConnection.of_framework().alias
+        option = "" if alias == "default" else f" --database {alias}"
+        error.add_note(f"Run `manage.py migrate{option}`: it installs the queue and registers new handlers.")
+    elif sqlstate == NO_SCHEMA:
+        error.add_note("Run `jobrunner migrate --handlers MODULE`: it installs the queue and registers your handlers.")

@@ -42,6 +42,21 @@ PUT_SIGNAL: Final = """
     select mdm.put_signal(a.key, a.value, a.options)
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (key text, value jsonb, options jsonb)"""
 GET_SIGNAL: Final = "select s.value::text from mdm.get_signal(cast(cast({} as text) as jsonb) ->> 0) s"
+CREATE_TENANT: Final = """
+    select mdm.create_tenant(a.tenant_id, a.name)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (tenant_id uuid, name text)"""
+SET_SCHEDULE: Final = """
+    select mdm.set_app_schedule(a.name, a.cron, a.job, a.options)::text
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (name text, cron text, job jsonb, options jsonb)"""
+GET_SCHEDULES: Final = """
+    select mdm.get_app_schedules(a.tenant_id, a.name)::text
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (tenant_id uuid, name text)"""
+CHANGE_SCHEDULE: Final = """
+    select mdm.change_app_schedule(a.name, a.action, a.tenant_id)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (name text, action text, tenant_id uuid)"""
+PREVIEW_SCHEDULE: Final = """
+    select mdm.preview_schedule(a.cron, a.options)::text
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (cron text, options jsonb)"""
 CONTINUE: Final = "select mdm.continue_job(%s, %s, %s::text::jsonb)"  # for ctx.write
 HAS_WRITTEN: Final = "select pg_current_xact_id_if_assigned() is not null"
 MAY_USE_ROLES: Final = """

@@ -96,6 +96,9 @@ RELEASE: Final = f"""
     select mdm.release_job(j.id, j.lease_no, make_interval(secs => j.seconds), j.message)::text {ENDED_JOB}"""
 WAIT: Final = f"select mdm.open_waits(cast(j.waits as jsonb))::text {ENDED_JOB}"
 CLEAR: Final = "select cast({} as text) from mdm.clear_jobs()"
+RUN_SCHEDULE: Final = """
+    select mdm.run_schedule(a.name, a.tenant_id)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (name text, tenant_id uuid)"""
 NOTHING: Final = "select cast({} as text)"
 
 READ_SETTING: Final = "select current_setting(cast({} as text))"

@@ -10,13 +10,14 @@ from jobrunner.errors import UncommittedJobWarning
 
 INFO_KEY: Final = "jobrunner.uncommitted"
 MESSAGE: Final = (
-    "the job enqueued here was lost, because its session was closed without a commit:"
+    "the {} here was lost, because its session was closed without a commit:"
     " call session.commit(), or session.rollback() to discard it"
 )
 
 
 class _Enqueue(NamedTuple):
     site: CallSite
+    what: str  # such as "job enqueued"
     root: Any  # the connection's outermost transaction
 
 
@@ -48,22 +49,22 @@ class _Watcher:
         # A session that has joined its connection's transaction leaves that open, with the jobs in it.
         has_savepoint = getattr(session, "join_transaction_mode", None) == "create_savepoint"  # since SQLAlchemy 2.0
         enqueues = set().union(*self.enqueues.values())
-        lost = {each.site for each in enqueues if has_savepoint or not each.root.is_active}
+        lost = {(each.site, each.what) for each in enqueues if has_savepoint or not each.root.is_active}
         self.enqueues.clear()
         if sys.exception() is None:  # an exception that skips the commit speaks for itself
-            for site in lost:
-                site.warn(MESSAGE, UncommittedJobWarning)
+            for site, what in lost:
+                site.warn(MESSAGE.format(what), UncommittedJobWarning)
 
 
-def expect_commit(transaction: Any, result: Any, site: CallSite) -> None:
-    """Note the enqueue that returned this SQLAlchemy result, if closing its session could lose it."""
+def expect_commit(transaction: Any, result: Any, site: CallSite, what: str) -> None:
+    """Note the write that returned this SQLAlchemy result, if closing its session could lose it."""
     session = _session_of(transaction)
     connection = getattr(result, "connection", None)  # the merged result of a sharded session has none
     if session is None or connection is None or getattr(connection.connection.dbapi_connection, "autocommit", False):
         return
     if INFO_KEY not in session.info:
         session.info[INFO_KEY] = _Watcher(session)
-    enqueue = _Enqueue(site, connection.get_transaction())
+    enqueue = _Enqueue(site, what, connection.get_transaction())
     session.info[INFO_KEY].enqueues.setdefault(_innermost(session), set()).add(enqueue)
 
 

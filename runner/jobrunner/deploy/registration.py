@@ -30,8 +30,11 @@ MESSAGES: Final = {
     "changed": "{setting} changed to {value}",
     "overridden": "{setting} is {value}, not {declared}",
     "schedule_dropped": "its schedule was dropped: `jobrunner kinds --register --overwrite` restores it",
+    "schedule_name_taken": "not scheduled, because a schedule of jobs.schedules has its name: drop that one, and run"
+    " `jobrunner kinds --register --overwrite`",
     "superseded": "not applied, because newer code has registered it: to roll back, run `jobrunner kinds --register`",
 }
+WARNINGS: Final = ("superseded", "schedule_name_taken")
 
 
 class Registered(NamedTuple):
@@ -77,7 +80,7 @@ def register_at_start(
         raise
     for kind, outcome in declared:
         if outcome != "unchanged":
-            level = logging.WARNING if outcome == MESSAGES["superseded"] else logging.INFO
+            level = logging.WARNING if any(MESSAGES[each] in outcome for each in WARNINGS) else logging.INFO
             event(level, "kind_settings", job_kind=kind, outcome=reworded(outcome))
     if declared:
         for kind, outcome in _refused(session, handlers):
@@ -117,5 +120,7 @@ def _refused(session: Session, kinds: Iterable[str]) -> list[Registered]:
 def _orphans(session: Session, handled: Iterable[str]) -> list[Registered]:
     return [
         Registered(kind, f"schedule {name} has no handler here: if it is obsolete, call mdm.drop_schedule")
+        if name
+        else Registered(kind, "its schedules have no handler here: if they are obsolete, call jobs.schedules.drop")
         for kind, name in session.run(orphaned_schedules(handled=handled))
     ]

@@ -9,21 +9,23 @@ import json
 from collections.abc import Coroutine, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, overload
+from uuid import UUID
 
-from jobrunner.client.testing_queries import CLEAR, WAITING
+from jobrunner.client.testing_queries import CLEAR, RUN_SCHEDULE, WAITING
 from jobrunner.client.transaction import query
 from jobrunner.client.uncommitted import expect_no_commit
 from jobrunner.execution.bulk import bulk_of
 from jobrunner.execution.fake_context import FakeContext, run_attempt
 from jobrunner.job import Handler, Job
-from jobrunner.kind import Asynchronous, Kind
+from jobrunner.kind import Asynchronous, Kind, send_jobs
 from jobrunner.payload.encoding import dump
+from jobrunner.settings import checked_tenant_id
 from jobrunner.testing.bulk_call import call_in_bulk
 from jobrunner.testing.draining import Drain
 from jobrunner.testing.eager_mode import eager
 from jobrunner.testing.lifespans import call_within
 
-__all__ = ["FakeContext", "call", "clear", "eager", "enqueued", "run_due"]
+__all__ = ["FakeContext", "call", "clear", "eager", "enqueued", "run_due", "run_schedule"]
 
 _THEN: Final = datetime(2030, 1, 31, 12, tzinfo=UTC)
 _JOB: Final = Job(1, 1, "test", None, 100, _THEN, {}, None, 1, 10, None, 0, "test", _THEN, _THEN, 0, 0, None)
@@ -86,7 +88,7 @@ def enqueued(transaction: Any, kind: str | Kind[..., Any]) -> Any:
 
 
 def clear(transaction: Any) -> Any:
-    """Delete every job and signal in the database, for tests that commit. Kinds and schedules stay.
+    """Delete every job and signal, and the schedules of `jobs.schedules`, for tests that commit. The rest stays.
 
     Args:
         transaction: A connection or session of the login that installed the schema. Await the call if it is
@@ -150,3 +152,25 @@ def run_due(
     """
     expect_no_commit(transaction)
     return Drain(transaction, handlers, raise_errors=raise_errors, delayed=delayed, end_wait=end_wait).run()
+
+
+@overload
+def run_schedule(
+    transaction: Asynchronous, name: str, *, tenant_id: UUID | str | None = None
+) -> Coroutine[Any, Any, int]: ...
+@overload
+def run_schedule(transaction: object, name: str, *, tenant_id: UUID | str | None = None) -> int: ...
+def run_schedule(transaction: Any, name: str, *, tenant_id: UUID | str | None = None) -> Any:
+    """Enqueue a schedule's job now, even if the schedule is paused, and return its ID. `run_due` then runs it.
+
+    Args:
+        transaction: The test's connection or session. Await the call if it is asynchronous.
+        name: The name of the schedule. That of `@jobs.every` is the name of its kind.
+        tenant_id: The schedule's tenant.
+
+    Example:
+        run_schedule(session, "weekly", tenant_id=tenant)
+        run_due(session, jobs)
+    """
+    wanted = dump({"name": name, "tenant_id": checked_tenant_id(tenant_id)})
+    return send_jobs(transaction, RUN_SCHEDULE, wanted, lambda ids: ids[0])

@@ -53,14 +53,16 @@ def orphaned_schedules(*, handled: Iterable[str]) -> Call[Rows]:
     """Return the kind and name of active schedules that none of these kinds, no SQL function and no runner serves.
 
     A live runner does not count for a schedule named after its kind, as declared ones are: it may have the old code.
+    An application may have thousands of its own, so those have one row for each kind, without a name.
     """
     return Call(
-        """select distinct s.job_kind, s.name
+        """select distinct s.job_kind, case when not s.from_app then s.name end
            from mdm.v_job_schedule s
            where not s.paused
              and s.job_kind <> all (%(handled)s::text[])
              and s.job_kind not in (select mdm.sql_job_kinds())
-             and (s.name = s.job_kind or not exists (select from mdm.job_runners() r where s.job_kind = any (r.kinds)))
+             and ((s.name = s.job_kind and not s.from_app)
+               or not exists (select from mdm.job_runners() r where s.job_kind = any (r.kinds)))
            order by 1, 2""",
         list,
         {"handled": list(handled)},

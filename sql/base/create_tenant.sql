@@ -1,0 +1,30 @@
+-- Adds a row to our stand-in for aa_tenant. It changes no existing row, so it is fit to be granted to an application.
+create or replace function mdm.create_tenant(p_tenant_id uuid, p_name text default '')
+returns boolean
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+begin
+  if mdm.bound_tenants() is not null then
+    perform mdm._raise('MJ007', format('%I is bound to tenants, and may not create one', session_user), null,
+      'Use a login that is bound to no tenant.');
+  end if;
+  if not mdm._is_stand_in('aa_tenant') then
+    perform mdm._raise('MJ007', 'mdm.aa_tenant belongs to the platform', null, 'Create the tenant in the platform.');
+  end if;
+  -- The nil UUID stands for "no tenant" in bindings and limits.
+  if mdm._tenant_or_nil(p_tenant_id) = mdm._tenant_or_nil(null) then
+    perform mdm._raise('MJ005', format('%L cannot be the ID of a tenant', p_tenant_id), null, 'Pass any other UUID.');
+  end if;
+  insert into mdm.aa_tenant (id, name)
+  values (p_tenant_id, coalesce(p_name, ''))
+  on conflict (id) do nothing;
+  return found;
+end
+$$;
+
+comment on function mdm.create_tenant(uuid, text) is
+  'Creates a tenant and returns true. If the ID exists, it changes nothing and returns false. p_name is shown to '
+  'operators. Errors: MJ005 the ID is NULL or the nil UUID; MJ007 the login is bound to tenants, or a platform owns '
+  'mdm.aa_tenant.';

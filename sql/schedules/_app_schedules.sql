@@ -1,0 +1,127 @@
+-- Checking and describing the schedules that an application keeps at run time. Their names and times often come from a
+-- customer's form. So a mistake in those is returned instead of raised, which would abort the caller's transaction.
+
+create or replace function mdm._form_problem(p_field text, p_cause text, p_remedy text)
+returns jsonb
+language sql
+stable
+parallel safe
+as $$
+  select jsonb_build_object('problem', jsonb_build_object('field', p_field, 'message', p_cause || ' ' || p_remedy));
+$$;
+
+comment on function mdm._form_problem(text, text, text) is
+  'Returns the answer for a mistake in a field. Private.';
+
+create or replace function mdm._interval_in_words(p_interval interval)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select (s.seconds / u.seconds)::bigint::text || ' ' || u.name || case when s.seconds = u.seconds then '' else 's' end
+  from (select ceil(extract(epoch from p_interval))) s (seconds)
+  join (values ('day', 86400), ('hour', 3600), ('minute', 60), ('second', 1)) u (name, seconds)
+    on s.seconds % u.seconds = 0
+  order by u.seconds desc
+  limit 1;
+$$;
+
+comment on function mdm._interval_in_words(interval) is 'Returns a text such as 90 minutes or 1 day. Private.';
+
+-- Fills in the defaults. The options come from the program, so a mistake in them is raised.
+create or replace function mdm._schedule_options(p_options jsonb, p_own_defaults jsonb)
+returns jsonb
+language plpgsql
+as $$
+declare
+  c_defaults constant jsonb := '{"timezone": "UTC", "min_interval": "1m"}' || p_own_defaults;
+  c_hint constant text := format('Pass any of %s.', c_defaults);
+  v_invalid text;
+begin
+  if jsonb_typeof(p_options) <> 'object' then
+    perform mdm._raise('MJ005', 'p_options is not a JSON object', null, mdm._json_hint(p_options, c_hint));
+  end if;
+  select min(o.key)
+  into v_invalid
+  from jsonb_each(p_options) o
+  where jsonb_typeof(o.value) is distinct from jsonb_typeof(c_defaults -> o.key)
+    or (o.key = 'min_interval' and mdm._parse_duration(o.value #>> '{}') is null);
+  if v_invalid is not null then
+    perform mdm._raise('MJ005', format('the option %L is unknown or invalid', v_invalid), null, c_hint);
+  end if;
+  return c_defaults || coalesce(p_options, '{}');
+end
+$$;
+
+comment on function mdm._schedule_options(jsonb, jsonb) is
+  'Returns p_options with timezone, min_interval and the keys of p_own_defaults. Raises MJ005 for others. Private.';
+
+create or replace function mdm._timing_problem(p_cron text, p_options jsonb)
+returns jsonb
+language plpgsql
+as $$
+declare
+  c_longest constant interval := interval '3660 days';
+  c_timezone constant text := p_options ->> 'timezone';
+  c_shortest constant interval := mdm._parse_duration(p_options ->> 'min_interval');
+  v_gap interval;
+  v_detail text;
+  v_hint text;
+begin
+  if not mdm._is_time_zone(c_timezone) then
+    return mdm._form_problem('timezone', format('There is no time zone %L.', left(c_timezone, 50)),
+      'Use a zone name such as Europe/Berlin.');
+  end if;
+  if length(p_cron) > 200 then
+    return mdm._form_problem('cron', 'The expression is too long.', 'Use at most 200 characters.');
+  end if;
+  if mdm._schedule_interval(p_cron) > c_longest then
+    return mdm._form_problem('cron', format('The interval %L is too long.', p_cron), 'Use at most ten years.');
+  end if;
+  perform mdm.next_time(coalesce(p_cron, ''), c_timezone);
+  v_gap := mdm._gap_below(p_cron, c_shortest);
+  if v_gap is not null then
+    return mdm._form_problem('cron', format('%L has runs only %s apart.', p_cron, mdm._interval_in_words(v_gap)),
+      format('Leave at least %s between runs.', mdm._interval_in_words(c_shortest)));
+  end if;
+  return null;
+exception
+  when sqlstate 'MJ005' then
+    get stacked diagnostics v_detail = pg_exception_detail, v_hint = pg_exception_hint;
+    return mdm._form_problem('cron', upper(left(sqlerrm, 1)) || substr(sqlerrm, 2) || '.',
+      concat_ws(' ', nullif(v_detail, ''), v_hint));
+end
+$$;
+
+comment on function mdm._timing_problem(text, jsonb) is
+  'Returns the answer for an invalid zone, or an expression that is invalid or too frequent; otherwise NULL. Private.';
+
+create or replace function mdm._describe_schedule(p_schedule mdm.aa_job_schedule)
+returns jsonb
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return jsonb_build_object(
+    'name', p_schedule.name,
+    'tenant_id', p_schedule.tenant_id,
+    'job_kind', p_schedule.job_kind,
+    'payload', mdm._redact(p_schedule.payload,
+      (select k.redact from mdm.aa_job_kind k where k.job_kind = p_schedule.job_kind), 0),
+    'lock_key', p_schedule.job_options -> 'lock_key',
+    'cron', p_schedule.cron,
+    'timezone', p_schedule.timezone,
+    'missed', p_schedule.missed,
+    'overlap', p_schedule.overlap,
+    'paused', p_schedule.paused,
+    'next_at', case when not p_schedule.paused then p_schedule.next_at end,
+    'last_at', p_schedule.last_at,
+    'last_job_id', p_schedule.last_job_id,
+    'problem', p_schedule.problem);
+end
+$$;
+
+comment on function mdm._describe_schedule(mdm.aa_job_schedule) is
+  'Returns what an application sees of its schedule. Private.';

@@ -1,0 +1,60 @@
+-- Creates or replaces a schedule for an application. Unlike set_schedule it replaces only what it has created, and
+-- takes no actor. That makes it fit to be granted to an application's login.
+create or replace function mdm.set_app_schedule(p_name text, p_cron text, p_job jsonb, p_options jsonb default '{}')
+returns jsonb
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  c_job_keys constant text[] := '{job_kind, payload, tenant_id}'::text[];
+  c_option_keys constant text[] := '{lock_key, priority, max_attempts, context}'::text[];
+  v_options jsonb;
+  v_job mdm._job_request;
+  v_unfit_key text;
+  v_problem jsonb;
+  v_schedule mdm.aa_job_schedule;
+begin
+  perform mdm.require_isolation();
+  perform mdm._restore_seed(p_may_wait => false);
+  v_options := mdm._schedule_options(p_options, '{"missed": "once", "overlap": true}');
+  v_job := (mdm._parse_jobs(jsonb_build_array(p_job), '')).o_jobs[1];
+  v_unfit_key := (select min(k.key) from jsonb_object_keys(p_job - c_job_keys - c_option_keys) k (key));
+  if v_unfit_key is not null then
+    perform mdm._raise('MJ005', format('the job of a schedule cannot have %s', v_unfit_key), null,
+      format('Its keys are %s.', array_to_string(c_job_keys || c_option_keys, ', ')));
+  end if;
+
+  if coalesce(p_name, '') = '' then
+    return mdm._form_problem('name', 'The name is empty.', 'Enter one.');
+  elsif octet_length(p_name) > 200 then
+    return mdm._form_problem('name', 'The name is too long.', 'Choose a shorter one.');
+  end if;
+  v_problem := mdm._timing_problem(p_cron, v_options);
+  if v_problem is not null then
+    return v_problem;
+  end if;
+
+  v_schedule := mdm._put_schedule(p_name, v_job.tenant_id, v_options - 'min_interval' || jsonb_build_object(
+    'job_kind', v_job.job_kind, 'payload', coalesce(v_job.payload, '{}'), 'cron', p_cron, 'from_app', true,
+    'job_options', (
+      select coalesce(jsonb_object_agg(o.key, o.value), '{}')
+      from jsonb_each(p_job - c_job_keys) o
+      where o.value <> 'null')), null);
+  if not v_schedule.from_app then
+    return mdm._form_problem('name', format('The name %L is reserved.', p_name), 'Choose another one.');
+  end if;
+  return jsonb_build_object('schedule', mdm._describe_schedule(v_schedule));
+end
+$$;
+
+comment on function mdm.set_app_schedule(text, text, jsonb, jsonb) is
+  'Creates or replaces an application''s own schedule, and returns {"schedule": ...} as in mdm.get_app_schedules. '
+  'p_name is unique for the job''s tenant. p_cron is as in mdm.next_time. p_job is a job as in mdm.enqueue_jobs, with '
+  'only job_kind, payload, tenant_id, lock_key, priority, max_attempts and context. p_options has any of timezone, '
+  'missed and overlap as in mdm.alter_schedule, and min_interval, the shortest time between runs (default 1m). A '
+  'paused schedule stays paused. If the name, expression or zone cannot be used, it changes nothing and returns '
+  '{"problem": {"field", "message"}}, with a message that is fit to show. Audited as job_schedule_changed. Errors: '
+  'MJ003 unknown or disabled kind; MJ005 invalid job or option; MJ007 the login is bound to other tenants.';

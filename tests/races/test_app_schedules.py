@@ -1,0 +1,77 @@
+"""Two requests of an application at once, and a request beside a runner or a deployment."""
+
+from uuid import uuid4
+
+import pytest
+
+from factories.jobs import call, make_kind, rows, value
+from jobrunner import Jobs, ScheduleError
+
+jobs = Jobs()
+schedules = jobs.schedules
+CRONS = "select cron, from_app from mdm.aa_job_schedule"
+
+
+@jobs.handler
+def report():
+    """Nothing."""
+
+
+@pytest.fixture(autouse=True)
+def kinds(conn):
+    make_kind(conn, "report")
+
+
+def setting(cron):
+    return lambda session: schedules.set(session, "report", cron, report.new())
+
+
+def deploy(session):
+    return [row["outcome"] for row in call(session, "declare_job_kind", job_kind="report", schedule={"cron": "1h"})]
+
+
+def test_one_of_two_sign_ups_creates_the_tenant(conn, overlap):
+    tenant = uuid4()
+    created = overlap(
+        lambda session: jobs.create_tenant(session, tenant, name="first"),
+        lambda session: jobs.create_tenant(session, tenant, name="second"),
+    )
+    assert created is False
+    assert value(conn, "select name from mdm.aa_tenant") == "first"
+
+
+def test_later_of_two_requests_wins(conn, overlap):
+    assert overlap(setting("@daily"), setting("@hourly")).cron == "@hourly"
+    assert rows(conn, CRONS) == [{"cron": "@hourly", "from_app": True}]
+
+
+def test_pause_after_a_drop_finds_nothing(conn, overlap):
+    setting("@daily")(conn)
+    assert overlap(lambda first: schedules.drop(first, "report"), lambda then: schedules.pause(then, "report")) is False
+
+
+def test_set_after_a_drop_creates_the_schedule_again(conn, overlap):
+    setting("@daily")(conn)
+    overlap(lambda session: schedules.drop(session, "report"), setting("@hourly"))
+    assert rows(conn, CRONS) == [{"cron": "@hourly", "from_app": True}]
+
+
+def test_request_leaves_the_schedule_that_a_deployment_is_creating(conn, overlap):
+    with pytest.raises(ScheduleError, match="is reserved"):
+        overlap(deploy, setting("@daily"))
+    assert rows(conn, CRONS) == [{"cron": "1h", "from_app": False}]
+
+
+def test_deployment_leaves_the_schedule_that_a_request_is_creating(conn, overlap):
+    assert overlap(setting("@daily"), deploy) == ["schedule_name_taken"]
+    assert rows(conn, CRONS) == [{"cron": "@daily", "from_app": True}]
+
+
+def test_open_request_holds_up_no_other_schedule(conn, other, impatient):
+    for name in ("report", "other"):
+        schedules.set(conn, name, "@daily", report.new())
+    conn.execute("update mdm.aa_job_schedule set next_at = '2026-01-01Z', due_at = '2026-01-01Z'")
+    setting("@hourly")(other)
+    assert call(impatient, "run_schedules")[0]["jobs"] == 1
+    other.commit()
+    assert call(impatient, "run_schedules")[0]["jobs"] == 1
