@@ -1,6 +1,7 @@
 """The package works outside the checkout, however it was installed."""
 
 import socket
+import subprocess
 import sys
 import tomllib
 
@@ -21,8 +22,13 @@ DEVELOPMENT_EXTRAS = {"dev", "demo", "embedded"}
 IMPORT_EVERYTHING = """
 import importlib, pkgutil, jobrunner
 for module in pkgutil.walk_packages(jobrunner.__path__, "jobrunner."):
-    if not {"django", "pytest_plugin"} & set(module.name.split(".")):  # these need the application's framework
+    if not {"django", "flask", "pytest_plugin"} & set(module.name.split(".")):  # these need the application's framework
         importlib.import_module(module.name)
+"""
+MOUNTED_DASHBOARD = """
+import asyncio, sys, uvicorn
+from jobrunner.web import dashboard
+uvicorn.run(dashboard(sys.argv[1], user=lambda request: asyncio.sleep(0, "ada")), port=int(sys.argv[2]))
 """
 
 
@@ -82,3 +88,10 @@ def test_lowest_declared_versions_work(wheel, tmp_path, empty_dsn, connect):
     with lowest.start(empty_dsn, "web", f"--port={port}"):
         eventually(lambda: socket.create_connection(("127.0.0.1", port))).close()
         assert "<html" in get(port, "/")[1]
+    port = free_port()
+    with subprocess.Popen([lowest.bin / "python", "-I", "-c", MOUNTED_DASHBOARD, empty_dsn, str(port)]) as process:
+        try:
+            eventually(lambda: socket.create_connection(("127.0.0.1", port))).close()
+            assert "<h1>Overview" in get(port, "/")[1]
+        finally:
+            process.terminate()
