@@ -210,7 +210,7 @@ def job_tenants() -> Call[list[Any]]:
     return Call(
         """select tenant_id, coalesce(t.tenant_name, l.tenant_name) as tenant_name, job_kind,
              coalesce(pending, 0) as pending, coalesce(running, 0) as running, coalesce(dlq, 0) as dlq,
-             l.max_running, rps, burst, max_running_per_tenant, max_rate_per_tenant
+             l.max_running, rps, l.burst, max_running_per_tenant, max_rate_per_tenant
            from mdm.job_tenants() t
            full join mdm.tenant_limits() l using (tenant_id, job_kind)
            left join mdm.v_job_kind using (job_kind)
