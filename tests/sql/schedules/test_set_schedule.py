@@ -97,7 +97,7 @@ def test_drop_schedule_keeps_the_jobs(conn: Connection) -> None:
     call(conn, "run_schedule", name="nightly")
     call(conn, "drop_schedule", name="nightly")
     assert (shown(conn), statuses(conn)) == ([], {"pending": 1})
-    assert actions(conn, "nightly") == ["job_schedule_changed"] * 2
+    assert actions(conn, "nightly") == ["job_schedule_changed"] * 3  # set, run and dropped
     for function in ("drop_schedule", "run_schedule"):
         with refused("MJ005", match="no schedule 'nightly' of the platform"):
             call(conn, function, name="nightly")
