@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import importlib
 import json
+import math
 import os
 import random
 import socket
@@ -56,25 +58,29 @@ def test_bench_measures_and_reports(tmp_path: Path) -> None:
             assert figure["ratio"] == pytest.approx(figure["value"] / figure["of"], rel=0.01, abs=0.001)
     values = {figure["measure"]: figure["value"] for figure in figures}
     for measure in ("audit full", "audit full: CPU of the machine", "audit full: memory of the process"):
-        assert values[f"5,000 no-op jobs, {measure}"] > 0
+        assert values[f"no-op jobs, {measure}"] > 0
     for load in ("one kind", "100 kinds", "100 kinds with delayed jobs"):
         assert values[f"{load}: the server's CPU per job"] > 0
         assert values[f"{load}: the worker's CPU per job"] > 0
     assert values["2 short retries, due to start, p50"] > 0
     assert values["100/s for 3 s: left 5 s after the end"] == 0
     assert values["all features, 100/s for 3 s: left 5 s after the end"] == 0
-    assert f"{values['5,000 no-op jobs, audit full']:,.0f}" in ElementTree.parse(chart).getroot().itertext()
+    assert f"{values['no-op jobs, audit full']:,.0f}" in ElementTree.parse(chart).getroot().itertext()
 
 
 @pytest.mark.slow
-def test_bench_reports_a_workload_as_median_and_range_beside_its_baseline() -> None:
+def test_bench_reports_a_workload_with_intervals_against_its_baseline_and_a_commit() -> None:
     if not (devserver.find_bin() / "pgbench").exists():
         missing("pgbench", f"{devserver.find_bin()} comes without it")
-    done = bench("--quick", "--json", "--runs=2", "--workload=result", "workloads")
+    done = bench("--quick", "--json", "--against=HEAD", "--workload=result", "workloads")
     assert done.returncode == 0, done.stderr
-    plain, result = map(json.loads, done.stdout.splitlines())
-    assert (result["measure"], result["runs"], result["of"]) == ("result", 2, plain["value"])
-    assert result["value"] == pytest.approx((result["min"] + result["max"]) / 2)
+    figures = {(each["measure"], each.get("limit")): each for each in map(json.loads, done.stdout.splitlines())}
+    plain, result, against = figures["plain", None], figures["result", "plain"], figures["result", "HEAD"]
+    assert (result["runs"], result["of"]) == (2, plain["value"])
+    assert result["value"] == pytest.approx(math.sqrt(result["min"] * result["max"]))
+    assert against["value"] == result["value"] != against["of"]
+    for figure in (result, against):
+        assert figure["ratio_low"] <= figure["ratio"] <= figure["ratio_high"]
     assert "bench: PostgreSQL " in done.stderr
 
 
@@ -94,8 +100,8 @@ def test_bench_names_and_skips_peers_that_fail_to_start(tmp_path: Path) -> None:
     done = bench(*arguments, BENCH_NODE=str(node), BENCH_NODE22=str(node))
     assert done.returncode == 0, done.stderr
     assert [line for line in done.stderr.splitlines() if "left out" in line] == [
-        "bench: pg-boss is left out: setup failed: Node.js is too old",
         "bench: graphile-worker is left out: its worker started no job: unknown option",
+        "bench: pg-boss is left out: setup failed: Node.js is too old",
     ]
     assert [json.loads(line)["measure"] for line in done.stdout.splitlines()] == ["plain"]
 
@@ -165,6 +171,35 @@ def test_bench_refuses_a_run_with_missing_or_repeated_rows() -> None:
         f"bench: jobrunner completed 3 jobs, but wrote {rows} rows for {jobs} jobs (check)"
         for rows, jobs in ((0, 0), (4, 3), (3, 2))
     ]
+
+
+@pytest.mark.parametrize(("rounds", "student_t"), [(2, 12.706), (6, 2.571), (10, 2.262), (30, 2.045)])
+def test_interval_of_a_ratio_ignores_the_speed_of_each_round(monkeypatch, rounds: int, student_t: float) -> None:
+    monkeypatch.syspath_prepend(RUN.parent)
+    speeds = [1000.0 * (1 + n) for n in range(rounds)]
+    ours = [speed * 1.5 * math.exp(0.1 if n % 2 else -0.1) for n, speed in enumerate(speeds)]
+    margin = student_t * 0.1 / math.sqrt(rounds - 1)
+    expected = (1.5 * math.exp(-margin), 1.5 * math.exp(margin))
+    assert importlib.import_module("figures").ratio_interval(ours, speeds) == pytest.approx(expected, rel=0.001)
+
+
+def test_stolen_time_counts_neither_as_time_nor_as_cpu(monkeypatch, tmp_path: Path) -> None:
+    monkeypatch.syspath_prepend(RUN.parent)
+    machine = importlib.import_module("machine")
+    stat = tmp_path / "stat"
+    for name, value in {"STAT": stat, "CORES": 2, "TICKS": 100, "monotonic": lambda: 50.0}.items():
+        monkeypatch.setattr(machine, name, value)
+    stat.write_text("cpu  10 10 10 10 10 10 10 10 0 0\n")
+    stopwatch = machine.Stopwatch()
+    stat.write_text("cpu  110 10 30 40 20 10 10 50 0 0\n")
+    monkeypatch.setattr(machine, "monotonic", lambda: 51.0)
+    assert stopwatch.read() == pytest.approx((0.8, 1.2))
+
+
+def test_bench_refuses_an_unknown_commit() -> None:
+    done = bench("--against=nosuch", "drain")
+    assert done.returncode == 2
+    assert "this repository has no commit nosuch" in done.stderr
 
 
 def test_delay_proxy_delivers_all_data_in_order_to_a_late_reader(monkeypatch, tmp_path: Path) -> None:

@@ -69,6 +69,24 @@ def rarely_slow(n: int) -> None:
         sleep(0.1)
 
 
+def _render() -> str:
+    """Compute in Python, and so hold the GIL, for a few milliseconds."""
+    return "".join([f"<td>{number * number % 7}</td>" for number in range(20_000)])
+
+
+@jobs.handler
+def compute() -> None:
+    while True:
+        _render()
+
+
+@jobs.handler
+def compute_and_write(ctx: Context, n: int) -> None:
+    record()
+    _render()
+    ctx.write(INSERT, (n,))
+
+
 @jobs.handler
 async def wait_async(n: int) -> None:
     record()

@@ -46,16 +46,34 @@ class Case:
         return ", ".join(words)
 
 
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """What happened during one fan-out."""
+
+    waits: list[float]  # of the urgent jobs
+    share_of_rate: float
+    parked_seconds: float
+
+
 def fan_out(bench: Bench) -> None:
     """Enqueue urgent jobs of an unrelated kind, from the start of the fan-out until well after it is parked."""
     keys = 500 if bench.quick else 10_000
     for case in (Case(keys), Case(10 * keys), Case(2 * keys, runners=3, statement_timeout_seconds=1)):
-        _measure(bench, case)
+        now = _measure(bench, case)
+        for commit in bench.options.against or [""]:
+            _report(bench, case, now, _measure(bench, case, commit) if commit else None, commit)
 
 
-def _measure(bench: Bench, case: Case) -> None:
+def _report(bench: Bench, case: Case, now: Observed, then: Observed | None, commit: str) -> None:
+    waits, share, seconds = (then.waits, then.share_of_rate, then.parked_seconds) if then else ([], None, None)
+    bench.times("fan-out", f"{case}: wait of an urgent job", now.waits, 50, 100, of=waits, limit=commit)
+    bench.report("fan-out", f"{case}: share of the rate used", now.share_of_rate, "of max_rate", share, commit)
+    bench.report("fan-out", f"{case}: until all jobs are parked", now.parked_seconds, "s", seconds, commit)
+
+
+def _measure(bench: Bench, case: Case, commit: str = "") -> Observed:
     with ExitStack() as stack:
-        dsn = stack.enter_context(bench.database())
+        dsn = stack.enter_context(bench.database(commit))
         conn = stack.enter_context(psycopg.connect(dsn, autocommit=True))
         conn.execute(KINDS)
         runner_dsn = make_conninfo(dsn, options=f"-c statement_timeout={case.statement_timeout_seconds}s")
@@ -64,7 +82,8 @@ def _measure(bench: Bench, case: Case) -> None:
         last_id = number_of(conn, "select max(id) from mdm.aa_job")
         settle(conn)
         for _ in range(case.runners):
-            stack.enter_context(bench.runner(runner_dsn, kinds="fetch,store,urgent", handlers="fanouthandlers"))
+            runner = bench.runner(runner_dsn, kinds="fetch,store,urgent", handlers="fanouthandlers", commit=commit)
+            stack.enter_context(runner)
         wait_until(lambda: number_of(conn, "select count(*) from mdm.aa_job_runner") == case.runners, 60, "the runners")
 
         conn.execute("select mdm.resume_kind('fetch'), mdm.resume_kind('store')")
@@ -73,11 +92,10 @@ def _measure(bench: Bench, case: Case) -> None:
         ended = time()
         wait_until(lambda: sum(t != FETCHED for t, _ in bench.starts()) >= enqueued, 60, "the urgent jobs")
         starts = bench.starts()
-    bench.times("fan-out", f"{case}: wait of an urgent job", [at - t for t, at in starts if t != FETCHED], 50, 100)
     counted_from = began + 1  # after the first burst
     fetches = sum(t == FETCHED and counted_from <= at <= ended for t, at in starts)
-    bench.report("fan-out", f"{case}: share of the rate used", fetches / RATE / (ended - counted_from), "of max_rate")
-    bench.report("fan-out", f"{case}: until all jobs are parked", parked_at - began, "s")
+    waits = [at - t for t, at in starts if t != FETCHED]
+    return Observed(waits, fetches / RATE / (ended - counted_from), parked_at - began)
 
 
 def _enqueue_urgent_jobs(conn: Connection, last_id: int, parked_seconds: float) -> tuple[int, float]:

@@ -5,7 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
-from statistics import median
+from math import exp, log, sqrt
+from statistics import fmean, geometric_mean, median, stdev
+from typing import Final
+
+# Student's t for a two-sided 95% interval, by degrees of freedom. Beyond these, a short series is exact to 0.01.
+STUDENT_T: Final = {1: 12.71, 2: 4.30, 3: 3.18, 4: 2.78}
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +23,8 @@ class Figure:
     unit: str
     of: float | None = None
     limit: str = ""
-    runs: Sequence[float] = ()  # the measurements, if `value` is the median of several
+    runs: Sequence[float] = ()  # the measurements, if `value` is the median or mean of several
+    interval: tuple[float, float] | None = None  # of the ratio, at 95%
 
     @property
     def ratio(self) -> float | None:
@@ -35,6 +41,8 @@ class Figure:
         }
         if self.of is not None and self.ratio is not None:
             fields |= {"of": round(self.of, 4), "ratio": round(self.ratio, 4), "limit": self.limit}
+        if self.interval:
+            fields |= {"ratio_low": round(self.interval[0], 4), "ratio_high": round(self.interval[1], 4)}
         if len(self.runs) > 1:
             fields |= {"runs": len(self.runs), "min": round(min(self.runs), 4), "max": round(max(self.runs), 4)}
         return json.dumps(fields, ensure_ascii=False)
@@ -46,7 +54,8 @@ class Figure:
             row += f" ({number(min(self.runs))} to {number(max(self.runs))})".ljust(22)
         if self.of is None or self.ratio is None:
             return row.rstrip()
-        return f"{row} {self.ratio:>7.2f} x {number(self.of)}, {self.limit}"
+        interval = f" ({self.interval[0]:.2f} to {self.interval[1]:.2f})" if self.interval else ""
+        return f"{row} {self.ratio:>7.2f}{interval} x {number(self.of)}, {self.limit}"
 
 
 def number(value: float) -> str:
@@ -65,10 +74,31 @@ def ratio_spread(runs: Sequence[float], baseline: Sequence[float] | None) -> str
     """Format the ratio of two medians, with the range of the ratios within each round. Empty without a baseline."""
     if not baseline or runs is baseline:
         return ""
-    baseline = baseline[: len(runs)]  # a slow peer misses the later rounds
     middle = f"{median(runs) / median(baseline):.2f}"
     ratios = [run / other for run, other in zip(runs, baseline, strict=True)]
     return f"{middle} ({min(ratios):.2f} to {max(ratios):.2f})" if len(runs) > 1 else middle
+
+
+def ratio_interval(values: Sequence[float], baseline: Sequence[float]) -> tuple[float, float]:
+    """Return the 95% confidence interval of the geometric mean of the ratios within each round. Needs two rounds."""
+    logs = [log(value / other) for value, other in zip(values, baseline, strict=True)]
+    degrees = len(logs) - 1
+    t = STUDENT_T.get(degrees, 1.96 + 2.37 / degrees + 3.3 / degrees**2)
+    margin = t * stdev(logs) / sqrt(len(logs))
+    return exp(fmean(logs) - margin), exp(fmean(logs) + margin)
+
+
+def mean_text(values: Sequence[float]) -> str:
+    """Format the geometric mean of some slices as a whole number."""
+    return number(round(geometric_mean(values)))
+
+
+def ratio_text(values: Sequence[float], baseline: Sequence[float] | None) -> str:
+    """Format the ratio of some slices to those of a baseline, with its interval. Empty without a baseline."""
+    if not baseline:
+        return ""
+    low, high = ratio_interval(values, baseline)
+    return f"{geometric_mean(values) / geometric_mean(baseline):.2f} ({low:.2f} to {high:.2f})"
 
 
 def percentile(values: Sequence[float], percent: float) -> float:

@@ -10,28 +10,27 @@ import struct
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
-from statistics import median
+from statistics import geometric_mean, median
 from typing import IO, Final, NamedTuple, TypeVar
 
 import psycopg
-from figures import Figure, percentile
-from psycopg.conninfo import conninfo_to_dict
+from commits import export
+from figures import Figure, percentile, ratio_interval
 from tables import settle, wait_until
 
 from devkit import devserver
 from devkit.devserver import Server
 from devkit.leftovers import prefix
-from jobrunner import schema
 
 RECORD: Final = struct.Struct("<dd")  # what benchhandlers and the drivers of the peers write
 HERE: Final = Path(__file__).resolve().parent
 RUNNER: Final = HERE.parents[1]
-SLOW_RUNS: Final = 3
+MIGRATE: Final = "import sys; from jobrunner import schema; schema.migrate(sys.argv[1])"
 _numbers = count(1)
 
 K = TypeVar("K")
@@ -52,6 +51,8 @@ class Options:
     workloads: Sequence[str] = ()
     chart: Path | None = None
     markdown: bool = False
+    slices: int = 2
+    against: Sequence[str] = ()  # earlier commits
 
 
 class Turns(NamedTuple):
@@ -70,7 +71,7 @@ class Bench:
     log: Path
     figures: list[Figure] = field(default_factory=list)
     versions: dict[str, str] = field(default_factory=dict)
-    templates: dict[Hashable, str] = field(default_factory=dict)  # databases that later rounds copy
+    templates: dict[str, str] = field(default_factory=dict)  # migrated databases, by commit
     usable_peers: dict[str, bool] = field(default_factory=dict)  # of those that were tried
 
     @property
@@ -78,17 +79,13 @@ class Bench:
         """Whether it is only to be seen that it works."""
         return self.options.quick
 
-    def alternate(self, systems: Mapping[K, Callable[[], T]], slow: Container[K] = ()) -> dict[K, list[T]]:
-        """Measure each system once per round. Every other round is reversed, so a drifting machine favours none.
-
-        The `slow` ones stop after SLOW_RUNS rounds: they are too far behind for more rounds to change the result.
-        """
+    def alternate(self, systems: Mapping[K, Callable[[], T]]) -> dict[K, list[T]]:
+        """Measure each system once per round. Every other round is reversed, so a drifting machine favours none."""
         results: dict[K, list[T]] = {name: [] for name in systems}
         order = list(systems)
-        for finished in range(self.options.runs):
+        for _ in range(self.options.runs):
             for name in order:
-                if finished < SLOW_RUNS or name not in slow:
-                    results[name].append(systems[name]())
+                results[name].append(systems[name]())
             order.reverse()
         return results
 
@@ -107,7 +104,22 @@ class Bench:
         """
         runs = value if isinstance(value, Sequence) else [value]
         baseline = median(of) if isinstance(of, Sequence) else of
-        figure = Figure(scenario, measure, median(runs), unit, baseline, limit, runs)
+        self._print(Figure(scenario, measure, median(runs), unit, baseline, limit, runs))
+
+    def compare(
+        self,
+        scenario: str,
+        measure: str,
+        slices: Sequence[float],
+        unit: str,
+        of: Sequence[float] | None = None,
+        limit: str = "",
+    ) -> None:
+        """Like `report`, for slices: their geometric mean, and its ratio to the baseline with an interval."""
+        baseline, interval = (geometric_mean(of), ratio_interval(slices, of)) if of else (None, None)
+        self._print(Figure(scenario, measure, geometric_mean(slices), unit, baseline, limit, slices, interval))
+
+    def _print(self, figure: Figure) -> None:
         self.figures.append(figure)
         print(figure.json() if self.options.json else figure.text(), flush=True)
 
@@ -148,21 +160,20 @@ class Bench:
             with psycopg.connect(self.server.dsn("postgres"), autocommit=True) as admin:
                 admin.execute(f"drop database {name} with (force)".encode())
 
-    def keep_template(self, key: Hashable, dsn: str) -> None:
-        """Keep a copy of a database, to which nobody is connected, in `templates`."""
-        name = f"template_{next(_numbers)}"
-        with psycopg.connect(self.server.dsn("postgres"), autocommit=True) as admin:
-            admin.execute(f"create database {name} template {conninfo_to_dict(dsn)['dbname']}".encode())
-        self.templates[key] = name
+    def sources(self, commit: str) -> Path:
+        """Return the directory with the package `jobrunner` of a commit, or of the working tree for an empty string."""
+        return export(commit, self.server.base / "commits") / "runner" if commit else RUNNER
 
     @contextmanager
-    def database(self) -> Iterator[str]:
+    def database(self, commit: str = "") -> Iterator[str]:
         """A fresh migrated database with the kinds noop and write; the server is quiet when it starts."""
-        with psycopg.connect(self.server.dsn("postgres"), autocommit=True) as admin:
-            if not admin.execute("select 1 from pg_database where datname = 'migrated'").fetchone():
-                admin.execute("create database migrated")
-                schema.migrate(self.server.dsn("migrated"))
-        with self.empty_database("migrated") as dsn:
+        if commit not in self.templates:
+            name = self.templates[commit] = f"migrated_{next(_numbers)}"
+            with psycopg.connect(self.server.dsn("postgres"), autocommit=True) as admin:
+                admin.execute(f"create database {name}".encode())
+            environ = {**os.environ, "PYTHONPATH": str(self.sources(commit))}
+            subprocess.run([sys.executable, "-c", MIGRATE, self.server.dsn(name)], env=environ, check=True)
+        with self.empty_database(self.templates[commit]) as dsn:
             with psycopg.connect(dsn, autocommit=True) as conn:
                 conn.execute("create table bench_effect (job_id bigint)")
                 conn.execute("select mdm.set_job_kind('noop'), mdm.set_job_kind('write')")
@@ -177,11 +188,12 @@ class Bench:
         kinds: str = "noop",
         handlers: str = "benchhandlers",
         environ: Mapping[str, str] | None = None,
+        commit: str = "",
     ) -> Iterator[subprocess.Popen[bytes]]:
         """A real jobrunner process, with metrics and heartbeats as in production; ended at the end."""
         command = [str(Path(sys.executable).with_name("jobrunner")), "--kinds", kinds, "--handlers", handlers]
         command += ["--metrics-port", "0"]
-        env = {"JOBRUNNER_DSN": dsn, "PYTHONPATH": f"{RUNNER}:{HERE}", **(environ or {})}
+        env = {"JOBRUNNER_DSN": dsn, "PYTHONPATH": f"{self.sources(commit)}:{HERE}", **(environ or {})}
         with self.process([*command, *arguments], env) as process:
             yield process
 
@@ -255,6 +267,11 @@ class Bench:
         for file in self.log.iterdir():
             file.unlink()
 
+    def rewind(self) -> None:
+        """Let the handlers' records begin anew, while workers have their files open."""
+        for file in self.log.iterdir():
+            os.truncate(file, 0)
+
     def started(self) -> int:
         """How many handlers have started."""
         return sum(file.stat().st_size for file in self.log.iterdir()) // RECORD.size
@@ -280,7 +297,7 @@ def durable_server(options: Options) -> Iterator[Bench]:
             "fsync": "on",
             "shared_buffers": "512MB",
             "max_wal_size": "4GB",
-            "max_connections": "200",
+            "max_connections": "400",
             "jit": "off",
             "log_line_prefix": "%a: ",  # pickups.py counts the statements of an application
         },

@@ -3,20 +3,47 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
-from time import clock_gettime
+from time import clock_gettime, monotonic
 from typing import Any, Final
 
 import psycopg
 
 CORES: Final = os.cpu_count() or 1
 TICKS: Final = os.sysconf("SC_CLK_TCK")
+STAT: Final = Path("/proc/stat")
+STATES: Final = ("user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal")  # its first columns
+
+
+class Stopwatch:
+    """Measures from its creation. It leaves out stolen time, in which a virtual machine's host ran something else."""
+
+    def __init__(self) -> None:
+        self._began = monotonic()
+        self._busy = busy_seconds()
+        self._stolen = _core_seconds()["steal"]
+
+    def own_share(self) -> float:
+        """Return the share of the time so far that was not stolen."""
+        stolen = (_core_seconds()["steal"] - self._stolen) / CORES
+        seconds = monotonic() - self._began
+        return 1 - stolen / seconds if stolen < seconds else 1.0  # a very short time can be less than one tick
+
+    def read(self) -> tuple[float, float]:
+        """Return the seconds that have passed, and the seconds of CPU that the machine has used, at least one tick."""
+        return (monotonic() - self._began) * self.own_share(), max(busy_seconds() - self._busy, 1 / TICKS)
 
 
 def busy_seconds() -> float:
-    """Seconds that all cores together have worked since the start of the machine, whoever they worked for."""
-    counts = [int(word) for word in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
-    return (sum(counts) - counts[3] - counts[4]) / TICKS  # less idle and waiting for the disk
+    """Seconds that all cores together have worked since the start of the machine, for any of its processes."""
+    return sum(seconds for state, seconds in _core_seconds().items() if state not in ("idle", "iowait", "steal"))
+
+
+def _core_seconds() -> dict[str, float]:
+    """Return how long all cores together have been in each state."""
+    counts = STAT.read_text().split("\n", 1)[0].split()[1:]
+    return {state: int(ticks) / TICKS for state, ticks in zip(STATES, counts, strict=False)}
 
 
 def process_seconds(pid: int) -> float:
@@ -48,13 +75,24 @@ def resident_mb(pid: int) -> float:
 
 def family_mb(pid: int) -> float:
     """Resident memory of a process and its children in MB. Pages that they share count for each."""
+    return sum(map(resident_mb, _family(pid)))
+
+
+def signal_family(pid: int, signal: int) -> None:
+    """Send a signal to a process and its children."""
+    for member in _family(pid):
+        with suppress(ProcessLookupError):
+            os.kill(member, signal)
+
+
+def _family(pid: int) -> list[int]:
     try:
         children = [
             child for file in Path(f"/proc/{pid}/task").glob("*/children") for child in file.read_text().split()
         ]
     except OSError:
         children = []
-    return resident_mb(pid) + sum(family_mb(int(child)) for child in children)
+    return [pid, *(member for child in children for member in _family(int(child)))]
 
 
 def wal_bytes(conn: psycopg.Connection[Any]) -> int:

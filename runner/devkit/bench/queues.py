@@ -47,18 +47,20 @@ class Queue:
 
     name: str  # for a peer, the name of its package
     left: str  # SQL or Lua that counts unfinished jobs; ours counts running ones, which is all once each has started
+    table: str = ""  # of its jobs
+    finished: str = "true"  # the rows of that table to delete between two slices
     single: str = ""  # SQL that enqueues one job with {payload}, a jsonb expression
     title: str = ""  # if the project does not spell its name as its package does
     driver: str = ""
     variable: str = ""  # environment variable that names the interpreter
     needs: str = ""  # the modules that a Python driver imports
     workloads: tuple[str, ...] = ()  # those that the driver implements
-    max_jobs: int = sys.maxsize  # keeps the drain of a slower peer to a few seconds
-    slow: bool = False  # drains in fewer rounds
+    max_jobs: int = sys.maxsize  # keeps a slice of a slower peer to about a second
     on_redis: bool = False
     work: Work = field(default_factory=Work)
     processes: int = 1
     worker_port: int | None = None  # of a proxy between the worker and the server
+    commit: str = ""  # for ours: an earlier one, instead of the working tree
 
     def enqueue(self, payload: str = NOW) -> str:
         """Return the statement that enqueues one job."""
@@ -77,30 +79,35 @@ class PeerError(SystemExit):
 OURS: Final = Queue(
     "jobrunner",
     left="select count(*) from mdm.aa_job where status = 'running'",
+    table="mdm.aa_job",
+    finished="status <> 'running'",
     single="select mdm.enqueue_job('noop', {payload})",
 )
 # the limit of what any worker can reach on our tables
 BARE: Final = Queue("a bare loop", left=OURS.left, single=OURS.single)
 PEERS: Final = (
     Queue(
-        "pg-boss",
-        left="select count(*) from pgboss.job where name = 'noop' and state < 'completed'",
-        single="",  # its own statement, which the driver prints
-        driver="pgboss.cjs",
-        variable="BENCH_NODE22",
-        workloads=(*BASIC, "async", "result", "distinct-lock-keys", *TRANSACTIONAL, "write-separately"),
-    ),
-    Queue(
         "graphile-worker",
         left="select count(*) from graphile_worker._private_jobs where last_error is null",
+        table="graphile_worker._private_jobs",
         single="select graphile_worker.add_job('noop', ({payload})::json)",
         driver="graphile.cjs",
         variable="BENCH_NODE",
         workloads=(*BASIC, *LOCK_KEYS, "async", "write-separately", "wait", "idempotency-keys"),
     ),
     Queue(
+        "pg-boss",
+        left="select count(*) from pgboss.job where name = 'noop' and state < 'completed'",
+        table="pgboss.job_common",
+        single="",  # its own statement, which the driver prints
+        driver="pgboss.cjs",
+        variable="BENCH_NODE22",
+        workloads=(*BASIC, "async", "result", "distinct-lock-keys", *TRANSACTIONAL, "write-separately"),
+    ),
+    Queue(
         "pgqueuer",
         left="select count(*) from pgqueuer where status in ('queued', 'picked')",
+        table="pgqueuer",
         single="""
             with i as (
               insert into pgqueuer (priority, entrypoint, payload, execute_after, status, headers)
@@ -112,11 +119,12 @@ PEERS: Final = (
         variable="BENCH_PYTHON",
         needs="pgqueuer, asyncpg, uvloop",
         workloads=(*BASIC, "async", "write-separately", "wait-max-running"),
-        slow=True,
+        max_jobs=3_000,
     ),
     Queue(
         "procrastinate",
         left="select count(*) from procrastinate_jobs where status in ('todo', 'doing')",
+        table="procrastinate_jobs",
         single="""
             select procrastinate_defer_jobs_v1(array[row('default', 'noop', 0, null, null, {payload}, null)]
               ::procrastinate_job_to_defer_v1[])""",
@@ -125,8 +133,7 @@ PEERS: Final = (
         variable="BENCH_PYTHON",
         needs="procrastinate, psycopg_pool, uvloop",
         workloads=(*BASIC, *LOCK_KEYS, "async", "write-separately", "wait"),
-        max_jobs=3_200,
-        slow=True,
+        max_jobs=600,
     ),
     Queue(
         "celery",
@@ -136,8 +143,7 @@ PEERS: Final = (
         variable="BENCH_PYTHON",
         needs="celery, redis",
         workloads=(*BASIC, "result", "wait"),
-        max_jobs=3_200,
-        slow=True,
+        max_jobs=600,
         on_redis=True,
     ),
     Queue(
@@ -148,8 +154,7 @@ PEERS: Final = (
         variable="BENCH_PYTHON",
         needs="dramatiq, redis",
         workloads=(*BASIC, "async", "result", "wait"),
-        max_jobs=10_000,
-        slow=True,
+        max_jobs=1_500,
         on_redis=True,
     ),
 )
@@ -237,7 +242,7 @@ def database(bench: Bench, queue: Queue) -> Iterator[str]:
             yield url
         return
     if not queue.driver:
-        with bench.database() as dsn:
+        with bench.database(queue.commit) as dsn:
             yield dsn
         return
     with bench.empty_database() as dsn:
@@ -268,7 +273,8 @@ def worker(bench: Bench, queue: Queue, dsn: str, errors: IO[bytes] | None = None
     else:
         flags = [f"--concurrency={queue.work.concurrency}"] if queue.work.concurrency else []
         flags += [f"--processes={queue.processes}"] if queue.processes > 1 else []
-        with bench.runner(dsn, *flags, kinds=queue.work.handler) as process:
+        kinds = f"{queue.work.handler},compute" if queue.work.beside_computing else queue.work.handler
+        with bench.runner(dsn, *flags, kinds=kinds, commit=queue.commit) as process:
             yield process
 
 

@@ -12,11 +12,11 @@ from typing import Final
 from uuid import UUID
 
 import psycopg
-from drains import measure_in_turn
 from kit import Bench
 from machine import busy_seconds
 from psycopg.types.json import Jsonb
 from queues import OURS
+from slices import measure_in_turn
 from tables import Connection, number_of, settle, together, wait_until
 from work import Work
 
@@ -81,18 +81,17 @@ def _neighbour(bench: Bench, jobs: int, seconds: int) -> None:
 
 
 def _unreached(bench: Bench) -> None:
-    plain = Work(jobs=10_000 if bench.quick else 50_000)
-    works = {
-        "no rate": plain,
-        "max_rate": replace(plain, max_rate=UNREACHED),
-        "max_rate_per_tenant": replace(plain, max_rate_per_tenant=UNREACHED, jobs_per_tenant=plain.jobs // 10),
-    }
-    queues = {name: replace(OURS, work=work) for name, work in works.items()}
-    runs = measure_in_turn(bench, list(queues.values()))
-    speeds = {name: [run.rate for run in runs[queue]] for name, queue in queues.items()}
+    plain = Work(name="no rate")
+    works = (
+        replace(plain, name="max_rate", max_rate=UNREACHED),
+        plain,
+        replace(plain, name="max_rate_per_tenant", max_rate_per_tenant=UNREACHED, jobs_per_tenant=plain.jobs // 10),
+    )
+    queues = {work.name: replace(OURS, work=work) for work in works}
+    results = measure_in_turn(bench, "rates", list(queues.values()))
+    speeds = {name: results[queue].rates for name, queue in queues.items()}
     for name in ("max_rate", "max_rate_per_tenant"):
-        what = f"{plain.jobs:,} no-op jobs, {name} not reached"
-        bench.report("rates", what, speeds[name], "jobs/s", speeds["no rate"], "no rate")
+        bench.compare("rates", f"no-op jobs, {name} not reached", speeds[name], "jobs/s", speeds["no rate"], "no rate")
 
 
 def _largest_burst(starts: Sequence[float], per_second: float) -> float:

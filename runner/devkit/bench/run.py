@@ -11,10 +11,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
+from commits import resolve
 from kit import Options, durable_server
 from queues import DBOS, PEERS
 from scenarios import SCENARIOS
-from work import WORKLOADS, WRITES
+from work import COMPUTING, WORKLOADS, WRITES
 from workflows import PARTS
 
 from devkit.aging import TRAFFIC
@@ -50,14 +51,22 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("--large", action="store_true", help="scale: also beside 10,000,000 done rows")
     parser.add_argument("--minutes", type=float, help="length of a stream (default: 1 for steady, otherwise 2)")
-    parser.add_argument("--runs", type=int, help="rounds per comparison (default: 3, or 1 with --quick)")
+    parser.add_argument("--runs", type=int, help="rounds of scenarios without slices (default: 3, or 1 with --quick)")
+    parser.add_argument("--slices", type=int, help="slices per system (default: 15, or 2 with --quick)")
+    parser.add_argument(
+        "--against",
+        action="append",
+        default=[],
+        metavar="COMMIT",
+        help="scenarios with slices, and fan-out: compare with this commit too (repeatable)",
+    )
     parser.add_argument(
         "--workload",
         action="append",
         default=[],
-        choices=[*WORKLOADS, *WRITES, *TRAFFIC, *PARTS],
+        choices=[*WORKLOADS, *WRITES, *COMPUTING, *TRAFFIC, *PARTS],
         metavar="NAME",
-        help="workloads, write, network, held-snapshot and workflows: only this one (repeatable)",
+        help="workloads, write, computing, network, held-snapshot and workflows: only this one (repeatable)",
     )
     parser.add_argument("--chart", type=Path, metavar="FILE", help="drain: draw the result as an SVG file")
     options = parser.parse_args(arguments)
@@ -68,6 +77,11 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error("--minutes must be more than 0")
     if options.runs is not None and options.runs < 1:
         parser.error("--runs must be at least 1")
+    if options.slices is not None and options.slices < 2:
+        parser.error("--slices must be at least 2, or a ratio has no interval")
+    for commit in options.against:
+        if resolve(commit) is None:
+            parser.error(f"--against: this repository has no commit {commit}")
     if options.chart and not (options.chart.parent.is_dir() and "drain" in (options.scenarios or SCENARIOS)):
         parser.error("--chart needs the scenario drain and a file in an existing directory")
     begin_run()
@@ -82,6 +96,8 @@ def main(arguments: list[str] | None = None) -> int:
         options.workload,
         options.chart,
         options.markdown,
+        options.slices or (2 if options.quick else 15),
+        options.against,
     )
     with durable_server(asked) as bench:
         if not (bench.server.bin / "pgbench").exists():

@@ -7,12 +7,12 @@ from typing import Final
 
 from backlogs import backlog
 from celery_tasks import celery
-from drains import drain
 from enqueueing import enqueue
 from fair import fair
 from fanouts import fan_out
 from imports import import_rows
 from kit import Bench
+from noops import drain
 from pages import dashboard
 from pickups import pickup
 from rates import rates
@@ -30,7 +30,7 @@ from trickles import trickle
 from webhooks import webhooks
 from workflows import workflows
 from workloads import waiting, workloads
-from writes import distant, network, write
+from writes import computing, distant, network, write
 
 SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "enqueue": enqueue,
@@ -38,6 +38,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "workloads": workloads,
     "waiting": waiting,
     "write": write,
+    "computing": computing,
     "network": network,
     "distant": distant,
     "pickup": pickup,

@@ -13,6 +13,13 @@ from psycopg.types.json import Jsonb
 from work import Work
 
 WAITING: Final = "select count(*) from pg_locks where relation = 'mdm.aa_job'::regclass and not granted"
+ADD_TENANTS: Final = """
+    insert into mdm.aa_tenant (id, name) select t::uuid, t from unnest(%s::text[]) t on conflict do nothing
+"""
+ENSURE_COMPUTING: Final = """
+    select mdm.enqueue_job('compute', '{}', p_priority => 1)
+    where not exists (select from mdm.aa_job where job_kind = 'compute')
+"""
 Connection = psycopg.Connection[Any]
 
 
@@ -50,7 +57,10 @@ def fill_with(dsn: str, work: Work, jobs: int) -> None:
     tenants = list({request["tenant_id"] for request in requests} - {None})
     with psycopg.connect(dsn, autocommit=True) as conn:
         conn.execute("select mdm.set_job_kind(%s, %s)", (work.handler, Jsonb(settings)))
-        conn.execute("insert into mdm.aa_tenant (id, name) select t::uuid, t from unnest(%s::text[]) t", (tenants,))
+        conn.execute(ADD_TENANTS, (tenants,))
+        if work.beside_computing:
+            conn.execute("select mdm.set_job_kind('compute')")
+            conn.execute(ENSURE_COMPUTING)
         for first in range(0, jobs, 1000):
             conn.execute("select count(*) from mdm.enqueue_jobs(%s)", (Jsonb(requests[first : first + 1000]),))
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from statistics import median
 
-from drains import measure_in_turn
-from figures import number, ratio_spread, spread
+from figures import mean_text, ratio_text
 from kit import Bench
 from machine import resident_mb
 from queues import OURS, database, load, peers, worker
+from slices import measure_in_turn
 from tables import wait_until
 from work import WORKLOADS, Work
 
@@ -19,27 +18,27 @@ def workloads(bench: Bench) -> None:
     names = set(bench.options.workloads or WORKLOADS) & set(WORKLOADS)
     names |= {WORKLOADS[name].baseline for name in names}
     queues = [
-        replace(queue, work=replace(work, jobs=work.jobs // 10) if bench.quick else work)
+        replace(queue, work=work)
         for name, work in WORKLOADS.items()
         for queue in (OURS, *peers(bench, on_redis=True))
         if name in names and (queue is OURS or name in queue.workloads)
     ]
-    runs = measure_in_turn(bench, queues)
-    rates = {(queue.name, queue.work.name): [run.rate for run in drains] for queue, drains in runs.items()}
+    results = measure_in_turn(bench, "workloads", queues)
+    rates = {(queue.name, queue.work.name): results[queue].rates for queue in queues}
+    baselines = {name: rates[OURS.name, WORKLOADS[name].baseline] for name in names if name != WORKLOADS[name].baseline}
     for (system, name), rate in rates.items():
-        baseline = WORKLOADS[name].baseline
         if system != OURS.name:
-            bench.report("workloads", f"{name}, {system}", rate, "jobs/s", rates[OURS.name, name], OURS.name)
+            bench.compare("workloads", f"{name}, {system}", rate, "jobs/s", rates[OURS.name, name], OURS.name)
         else:
-            bench.report("workloads", name, rate, "jobs/s", rates[system, baseline], baseline)
+            bench.compare("workloads", name, rate, "jobs/s", baselines.get(name), WORKLOADS[name].baseline)
     theirs = [peer.name for peer in peers(bench, on_redis=True)]
     rows = [
         [
             f"`{name}`",
             WORKLOADS[name].about,
-            spread(rate),
-            ratio_spread(rate, rates[system, WORKLOADS[name].baseline]),
-            *(number(median(rates[peer, name])) if (peer, name) in rates else "" for peer in theirs),
+            mean_text(rate),
+            ratio_text(rate, baselines.get(name)),
+            *(mean_text(rates[peer, name]) if (peer, name) in rates else "" for peer in theirs),
         ]
         for (system, name), rate in rates.items()
         if system == OURS.name

@@ -1,4 +1,4 @@
-"""The scenarios write, network and distant: jobs that insert one row, in each way that a queue offers."""
+"""The scenarios write, computing, network and distant: jobs that insert one row, in each way that a queue offers."""
 
 from __future__ import annotations
 
@@ -7,22 +7,23 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from statistics import median
+from statistics import geometric_mean, median
 from time import perf_counter
 from typing import Final
 
 import psycopg
-from drains import measure_in_turn
-from figures import number, ratio_spread, spread
+from figures import mean_text, ratio_text
 from kit import HERE, Bench
 from queues import OURS, REFERENCE, Queue, label, peers
+from slices import measure_in_turn
 from tables import wait_until
-from work import PLAIN, WRITES, Work
+from work import COMPUTING, PLAIN, WRITES, Work
 
 from devkit.devserver import Server
 
 ROUND_TRIP_SECONDS: Final = 0.001
 DISTANT_ROUND_TRIP_SECONDS: Final = 0.04
+RIVAL: Final = "pg-boss"  # the only peer that can write exactly once too
 # The ways that commit the row together with the completion, by queue and workload.
 EXACTLY_ONCE: Final = {
     (OURS.name, "write"): "`ctx.write`",
@@ -40,26 +41,42 @@ def write(bench: Bench) -> None:
     _compare(bench, "write", _queues(bench, [*WRITES.values()]))
 
 
+def computing(bench: Bench) -> None:
+    """Measure `ctx.write` and no-op jobs while handlers of the same process compute in Python."""
+    asked = [work for work in COMPUTING.values() if work.name in bench.options.workloads or not bench.options.workloads]
+    queues = [replace(OURS, work=work) for work in asked]
+    results = measure_in_turn(bench, "computing", queues)
+    rates = {queue.work.name: results[queue].rates for queue in queues}
+    rows = []
+    for queue in queues:
+        work = queue.work
+        baseline = rates.get(work.baseline)
+        bench.compare("computing", work.name, rates[work.name], "jobs/s", baseline, work.baseline)
+        earlier = [results[replace(queue, commit=commit)].rates for commit in bench.options.against]
+        ratios = [ratio_text(rates[work.name], each) for each in (baseline, *earlier)]
+        rows.append([work.about, mean_text(rates[work.name]), *ratios])
+    against = [f"Against {name}" for name in ("no-op jobs", *bench.options.against)]
+    bench.table(["Jobs", "Jobs per second", *against], rows)
+
+
 def network(bench: Bench) -> None:
     """Compare the same ways, and no-op jobs, with a network's round trip between each worker and the server."""
     with _delay_proxy(bench, ROUND_TRIP_SECONDS) as proxy:
         added = _round_trip_seconds(proxy) - _round_trip_seconds(bench.server)
         bench.report("network", "time added to each round trip, when idle", added * 1000, "ms")
-        queues = _queues(bench, [*WRITES.values(), replace(PLAIN, jobs=50_000)])
+        queues = _queues(bench, [*WRITES.values(), PLAIN])
         _compare(bench, "network", [replace(queue, worker_port=proxy.port) for queue in queues])
 
 
 def distant(bench: Bench) -> None:
     """Compare `ctx.write` with `ctx.connection()` when the server is in another region."""
-    sizes = {"write": 6_000, "write-connection": 600}
+    sizes = {"write": 3_000, "write-connection": 320}
     with _delay_proxy(bench, DISTANT_ROUND_TRIP_SECONDS) as proxy:
-        works = [
-            replace(WRITES[name], jobs=jobs // 10 if bench.quick else jobs, concurrency=32)
-            for name, jobs in sizes.items()
-        ]
-        runs = measure_in_turn(bench, [replace(OURS, work=work, worker_port=proxy.port) for work in works])
-    shared, own = ([run.rate for run in drains] for drains in runs.values())
-    bench.report("distant", "`ctx.write` at a round trip of 40 ms", shared, "jobs/s", own, "`ctx.connection()`")
+        works = [replace(WRITES[name], jobs=jobs, concurrency=32) for name, jobs in sizes.items()]
+        queues = [replace(OURS, work=work, worker_port=proxy.port) for work in works]
+        results = measure_in_turn(bench, "distant", queues)
+    shared, own = (results[queue].rates for queue in queues)
+    bench.compare("distant", "`ctx.write` at a round trip of 40 ms", shared, "jobs/s", own, "`ctx.connection()`")
 
 
 def _queues(bench: Bench, workloads: Sequence[Work]) -> list[Queue]:
@@ -67,7 +84,7 @@ def _queues(bench: Bench, workloads: Sequence[Work]) -> list[Queue]:
     asked = [work for work in workloads if work.name in bench.options.workloads or not bench.options.workloads]
     baselines = {work.baseline for work in asked}
     return [
-        replace(queue, work=replace(work, jobs=work.jobs // 10) if bench.quick else work)
+        replace(queue, work=work)
         for work in workloads
         for queue in (OURS, *peers(bench))
         if (work in asked and (queue is OURS or work.name in queue.workloads))
@@ -76,21 +93,27 @@ def _queues(bench: Bench, workloads: Sequence[Work]) -> list[Queue]:
 
 
 def _compare(bench: Bench, scenario: str, queues: Sequence[Queue]) -> None:
-    runs = measure_in_turn(bench, queues)
-    rates = {(queue.name, queue.work.name): [run.rate for run in runs[queue]] for queue in queues}
+    results = measure_in_turn(bench, scenario, queues)
+    rates = {(queue.name, queue.work.name): results[queue].rates for queue in queues}
     rows = []
-    for queue in sorted(queues, key=lambda each: (not each.work.writes, -median(rates[each.name, each.work.name]))):
+    for queue in sorted(queues, key=lambda each: (not each.work.writes, -geometric_mean(results[each].rates))):
         key = queue.name, queue.work.name
-        baseline = rates.get((REFERENCE, queue.work.baseline))
-        cpu = [run.cpu_microseconds for run in runs[queue]]
+        reference = REFERENCE, queue.work.baseline
+        baseline = None if key == reference else rates.get(reference)
+        rival = None if queue.driver else rates.get((RIVAL, queue.work.name))
+        cpu = results[queue].cpu_microseconds
         what = f"{queue.work.name}, {queue.name}"
-        bench.report(scenario, what, rates[key], "jobs/s", baseline, f"{queue.work.baseline}, {REFERENCE}")
-        bench.report(scenario, f"{what}: CPU of the machine", cpu, "µs/job")
+        bench.compare(scenario, what, rates[key], "jobs/s", baseline, f"{queue.work.baseline}, {REFERENCE}")
+        if rival:
+            bench.compare(scenario, what, rates[key], "jobs/s", rival, f"{queue.work.name}, {RIVAL}")
+        bench.compare(scenario, f"{what}: CPU of the machine", cpu, "µs/job")
         method = EXACTLY_ONCE.get(key, "separate commits" if queue.work.writes else "no-op jobs")
         guarantee = "exactly once" if key in EXACTLY_ONCE else "at least once"
-        figures = [spread(rates[key]), ratio_spread(rates[key], baseline), number(round(median(cpu)))]
+        ratios = [ratio_text(rates[key], baseline), ratio_text(rates[key], rival)]
+        figures = [mean_text(rates[key]), *ratios, mean_text(cpu)]
         rows.append([f"{label(bench, queue)}, {method}", guarantee if queue.work.writes else "", *figures])
-    bench.table(["System", "Row is written", "Jobs per second", f"Against {REFERENCE}", "CPU per job, µs"], rows)
+    against = [f"Against {REFERENCE}", f"Against the same in {RIVAL}"]
+    bench.table(["System", "Row is written", "Jobs per second", *against, "CPU per job, µs"], rows)
 
 
 @contextmanager

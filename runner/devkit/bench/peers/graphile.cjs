@@ -1,5 +1,5 @@
 // graphile-worker: setup | bulk N | send N | worker. NODE_PATH leads to graphile-worker and pg, BENCH_DSN to the database.
-const { INSERT, WORK, batches, handle, printSeconds } = require("./peerwork.cjs");
+const { INSERT, KEEP_CONNECTIONS, WORK, batches, handle, printSeconds } = require("./peerwork.cjs");
 const { Logger, makeWorkerUtils, run, runMigrations } = require("graphile-worker");
 
 const connectionString = process.env.BENCH_DSN;
@@ -29,18 +29,17 @@ async function bulk(utils, jobs) {
 }
 
 async function work() {
+  const pgPool = new (require("pg").Pool)({ connectionString, max: CONCURRENT_JOBS + 1, ...KEEP_CONNECTIONS });
   const worker = {
-    connectionString,
     logger,
     concurrentJobs: CONCURRENT_JOBS,
-    maxPoolSize: CONCURRENT_JOBS + 1,
     pollInterval: SERIAL ? 20 : 2000,
     localQueue: { size: LOCAL_QUEUE, refetchDelay: { durationMs: 10 } },
     completeJobBatchDelay: SERIAL ? -1 : 0,
     failJobBatchDelay: 0,
   };
   const noop = (payload, helpers) => handle(payload, (n) => helpers.withPgClient((client) => client.query({ ...INSERT, values: [n] })));
-  const runner = await run({ preset: { worker }, taskList: { noop } });
+  const runner = await run({ pgPool, preset: { worker }, taskList: { noop } });
   await runner.promise;
 }
 

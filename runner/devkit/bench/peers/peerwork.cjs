@@ -5,6 +5,8 @@ const { setTimeout } = require("timers/promises");
 const WORK = JSON.parse(process.env.BENCH_WORK);
 // With a name, node-postgres prepares it once per connection, as psycopg and asyncpg do by themselves.
 const INSERT = { name: "bench_insert", text: "insert into bench_effect values ($1)" };
+// A worker is suspended between its slices. Its pool would take that for idleness, and close its connections.
+const KEEP_CONNECTIONS = { idleTimeoutMillis: 0 };
 const record = Buffer.alloc(16);
 let file;
 
@@ -37,4 +39,4 @@ async function printSeconds(action) {
   console.log((performance.now() - began) / 1000);
 }
 
-module.exports = { INSERT, WORK, batches, handle, printSeconds };
+module.exports = { INSERT, KEEP_CONNECTIONS, WORK, batches, handle, printSeconds };

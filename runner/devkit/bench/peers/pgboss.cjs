@@ -1,5 +1,5 @@
 // pg-boss 12: setup | bulk N | send N | single | worker. NODE_PATH leads to pg-boss and pg, BENCH_DSN to the database.
-const { INSERT, WORK, batches, handle, printSeconds } = require("./peerwork.cjs");
+const { INSERT, KEEP_CONNECTIONS, WORK, batches, handle, printSeconds } = require("./peerwork.cjs");
 const path = require("path");
 
 // The fastest of the settings tried. Batches above 1,000 save no more CPU. A transaction runs one statement at a time,
@@ -13,6 +13,7 @@ async function open(worker) {
   const boss = new PgBoss({
     connectionString: process.env.BENCH_DSN,
     max: WORKERS + 8,
+    ...KEEP_CONNECTIONS,
     useListenNotify: worker,
     schedule: false,
     supervise: worker,
@@ -54,7 +55,7 @@ async function single() {
 
 async function work() {
   const boss = await open(true);
-  const pool = new (require("pg").Pool)({ connectionString: process.env.BENCH_DSN, max: 24 });
+  const pool = new (require("pg").Pool)({ connectionString: process.env.BENCH_DSN, max: 24, ...KEEP_CONNECTIONS });
   const outcome = ({ id, data }) => {
     try {
       return { id, status: "completed", output: handle(data) };
