@@ -22,7 +22,7 @@ from jobrunner.errors import (
 from jobrunner.job import Job
 from jobrunner.jobs import Jobs, Kind
 from jobrunner.requirements import needs
-from jobrunner.settings import Options, Settings
+from jobrunner.settings import LimitSettings, Options, Settings, SharedLimit
 from jobrunner.status import DeadJob, JobCounts, JobStatus, ScheduleStatus
 
 __all__ = [
@@ -40,6 +40,7 @@ __all__ = [
     "Jobs",
     "Kind",
     "LeaseLost",
+    "LimitSettings",
     "Options",
     "PayloadError",
     "PayloadWarning",
@@ -48,6 +49,7 @@ __all__ = [
     "ScheduleError",
     "ScheduleStatus",
     "Settings",
+    "SharedLimit",
     "Signal",
     "Snooze",
     "UncommittedJobWarning",

@@ -27,7 +27,10 @@ from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
 from jobrunner.settings import (
+    LimitSettings,
     Settings,
+    SharedLimit,
+    check_bursts,
     checked_tenant_id,
     columns,
     interval_text,
@@ -244,6 +247,32 @@ class Jobs(Mapping[str, Handler]):
             return kind
 
         return BulkDecorator(register)
+
+    def limit(self, name: str, /, **settings: Unpack[LimitSettings]) -> SharedLimit:
+        """Declare a limit that several kinds share, such as that of a provider. It is registered with the handlers.
+
+        Args:
+            name: The name of the limit, which no kind may have. `prefix` does not apply to it.
+            **settings: See `LimitSettings`. Without any, the kinds share only their cool-downs.
+
+        Raises:
+            TypeError: The name is missing, or a setting is unknown.
+            ValueError: A burst lacks its rate, or the name is already declared with other settings.
+
+        Example:
+            stripe = jobs.limit("stripe", max_rate="90/s", burst=10)
+
+            @jobs.handler(shared_limit=stripe)
+            def charge(order_id: int): ...
+        """
+        if not isinstance(name, str):
+            raise TypeError(
+                'jobs.limit needs a name, and is no decorator: stripe = jobs.limit("stripe", max_running=5)'
+            )
+        check_bursts(f"shared limit {name}", {}, settings)
+        limit = SharedLimit(name, columns(settings, LimitSettings))
+        self._declare_limit(limit, "jobs.limit")
+        return limit
 
     def around(self, function: HookFunction, /) -> HookFunction:
         """Register middleware that runs around every handler of this object, in the handler's thread or task.
@@ -610,10 +639,23 @@ class Jobs(Mapping[str, Handler]):
     ) -> Kind[Q, R]:
         return Kind(name, function, schedule=schedule, **self._kind_options(name, settings))
 
+    def _declare_limit(self, limit: SharedLimit, source: str) -> None:
+        known = next((each for each in self._shared.limits if each.name == limit.name), None)
+        if known is None:
+            self._shared.limits.append(limit)
+        elif known != limit:
+            raise ValueError(
+                f"{source}: shared limit {limit.name} is declared as both {known.settings} and {limit.settings}:"
+                " declare it once, and import it where you need it"
+            )
+
     def _kind_options(self, name: str, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Return the arguments of a `Kind` that depend on its settings and on this object."""
         warn_of_idle_settings(name, self._defaults, settings)
+        check_bursts(name, self._defaults, settings)
         stored = {**self._defaults, **settings}
+        if isinstance(limit := stored.get("shared_limit"), SharedLimit):  # it may come from another `Jobs`
+            self._declare_limit(limit, name)
         queue = stored.pop("queue", DEFAULT_QUEUE)
         retry_on = stored.pop("retry_on", None)
         return {"settings": columns(stored, Settings), "queue": queue, "retry_on": retry_on, "shared": self._shared}

@@ -116,6 +116,9 @@ class BulkKind(Kind[P, Any], Generic[P, Q, R]):
         untyped: Callable[..., Any] = function
         super().__init__(name, untyped, settings, None, retry_on=retry_on, **others)
         _check_limits(name, bulk, settings)
+        for limit in self.kind_limits:
+            if limit.name == settings.get("shared_limit"):
+                _check_limits(f"{name}, in shared limit {limit.name}", bulk, limit.settings)
         self.kind_bulk = bulk
         self._item: Callable[..., object] = item
         self._retry_on = retry_on

@@ -206,6 +206,7 @@ class Traits:
     kind_queue: str | None = None  # the label that --queues selects
     kind_bulk: Bulk | None = None
     kind_lifespans: Sequence[Any] = ()  # each a `lifespan.Lifespan`
+    kind_limits: Sequence[Any] = ()  # each a `settings.SharedLimit` that its `Jobs` declares, joined or not
     needs: Need | None = None
     cleanup_seconds: float | None = None  # how long it may take to stop after a cancellation
 

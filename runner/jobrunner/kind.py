@@ -32,7 +32,7 @@ from jobrunner.middleware import Errors, Hook, retry_only, surround
 from jobrunner.payload.encoding import dump
 from jobrunner.payload.parameters import Parameters
 from jobrunner.selection import DEFAULT_QUEUE
-from jobrunner.settings import Options, checked_tenant_id, columns
+from jobrunner.settings import Options, SharedLimit, checked_tenant_id, columns
 
 if TYPE_CHECKING:
     from jobrunner.lifespan import Lifespan
@@ -66,6 +66,7 @@ class Shared:
     lifespans: list[Lifespan] = field(default_factory=list)
     kinds: dict[str, Kind[..., Any]] = field(default_factory=dict)
     register: Callable[..., Kind[..., Any]] | None = None  # `Jobs.handler`
+    limits: list[SharedLimit] = field(default_factory=list)
 
 
 class Observer(Protocol):
@@ -117,6 +118,7 @@ class Kind(Generic[Q, R]):
         self._reactions: dict[str, Kind[..., Any]] = {}  # that of `on_death`, which may belong to another `Jobs`
         self._shared = shared or Shared()
         self.kind_lifespans = self._shared.lifespans  # the same list, so it also gets hooks that are added later
+        self.kind_limits = self._shared.limits  # likewise
         self._own_hooks = [] if retry_on is None else [retry_only(retry_on)]
         if schedule:
             self._parameters.require({})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -40,6 +41,47 @@ MAX_POSITIVE_SECONDS: Final = 876_000 * 3600
 MAX_SECONDS: Final = 10**9  # about 32 years; a larger number is probably a Unix time
 UUID_TEXT: Final = r"(\{)?[0-9a-fA-F]{4}(-?[0-9a-fA-F]{4}){7}(?(1)\})"  # the forms that PostgreSQL reads
 RETRY_SETTINGS: Final = ("retry_on", "base_delay", "jitter")
+RATE_OF_BURST: Final = {"burst": "max_rate", "burst_per_tenant": "max_rate_per_tenant"}
+
+
+class LimitSettings(TypedDict, total=False):
+    """The settings of a shared limit. Each counts the jobs of all its kinds together, and by default is not set.
+
+    Attributes:
+        max_running: Concurrency limit across all runners.
+        max_rate: Rate limit across all runners, such as "14/s", "100/m" or "0.5/h".
+        burst: How many jobs may start together under `max_rate`. Default: one second's worth, and at least one.
+        max_running_per_tenant: Concurrency limit for each tenant.
+        max_rate_per_tenant: Rate limit for each tenant.
+        burst_per_tenant: Like `burst`, for `max_rate_per_tenant`.
+
+    Example:
+        shopify = jobs.limit("shopify", max_rate_per_tenant="2/s", burst_per_tenant=40)
+    """
+
+    max_running: int | None
+    max_rate: str | None
+    burst: int | None
+    max_running_per_tenant: int | None
+    max_rate_per_tenant: str | None
+    burst_per_tenant: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class SharedLimit:
+    """A limit that several kinds share, as `Jobs.limit` returns it. Handlers of any `Jobs` can join it.
+
+    Attributes:
+        name: The name under which operators see it.
+        settings: The declared `LimitSettings`.
+
+    Example:
+        @jobs.handler(shared_limit=shopify)
+        def sync_product(product_id: int): ...
+    """
+
+    name: str
+    settings: Mapping[str, Any]
 
 
 class Settings(TypedDict, total=False):
@@ -65,6 +107,9 @@ class Settings(TypedDict, total=False):
         max_running_per_tenant: Concurrency limit for each tenant. Default: none.
         max_rate: Rate limit across all runners, such as "14/s", "100/m" or "0.5/h". Default: none.
         max_rate_per_tenant: Rate limit for each tenant. Default: none.
+        burst: How many jobs may start together under `max_rate`. Default: one second's worth, and at least one.
+        burst_per_tenant: Like `burst`, for `max_rate_per_tenant`.
+        shared_limit: A limit from `Jobs.limit`, or its name. It applies as well as the kind's own. Default: none.
         strict_order: Whether a job keeps the later jobs of its lock key waiting until it is done, cancelled or
             discarded. Default: False.
         warn_after: How long a due job may wait before there is a warning; None is never. Default: 15 minutes.
@@ -101,6 +146,9 @@ class Settings(TypedDict, total=False):
     expires_after: float | str | timedelta | None
     on_death: str | None
     react_to_cancel: bool
+    burst: int | None
+    burst_per_tenant: int | None
+    shared_limit: SharedLimit | str | None
 
 
 class Options(TypedDict, total=False):
@@ -136,7 +184,7 @@ class Options(TypedDict, total=False):
     context: Mapping[str, Any]
 
 
-def columns(given: Mapping[str, Any], known: type[Settings] | type[Options]) -> dict[str, Any]:
+def columns(given: Mapping[str, Any], known: type[Settings | Options | LimitSettings]) -> dict[str, Any]:
     """Convert settings or options to the database's names and values. Raises TypeError or ValueError."""
     if unknown := given.keys() - known.__annotations__.keys():
         raise TypeError(f"{min(unknown)} is unknown: use {', '.join(known.__annotations__)}")
@@ -179,6 +227,13 @@ def warn_of_idle_settings(kind: str, defaults: Mapping[str, Any], own: Mapping[s
         call_site().warn(message, UserWarning)
 
 
+def check_bursts(name: str, defaults: Mapping[str, Any], own: Mapping[str, Any]) -> None:
+    """Raise ValueError for a burst without its rate. A default burst is for those handlers that have a rate."""
+    for burst, rate in RATE_OF_BURST.items():
+        if own.get(burst) is not None and {**defaults, **own}.get(rate) is None:
+            raise ValueError(f"{name}: {burst} has no effect without {rate}: set both in the same place")
+
+
 def interval_text(name: str, value: Any) -> str | None:
     """Write seconds or a duration for the database. A time that has already passed counts as 0."""
     seconds = seconds_of(name, value)
@@ -213,6 +268,10 @@ def _convert(name: str, value: Any) -> Any:
         return None
     if name == "on_death" and not isinstance(value, str):
         raise TypeError("on_death must be the name of a kind: for a function, use the decorator @your_kind.on_death")
+    if name == "shared_limit":
+        if not isinstance(value, SharedLimit | str):
+            raise TypeError(f"shared_limit must be one limit from jobs.limit(), or its name, got {value!r}")
+        return value if isinstance(value, str) else value.name
     try:
         if name in DURATIONS:
             seconds = parse_duration(_from_seconds(value)).total_seconds()

@@ -1,4 +1,4 @@
--- Merging the declaration of a kind in application code with its stored settings and schedule.
+-- Merging the declaration of a kind or shared limit in application code with its stored settings and schedule.
 
 -- Compares two JSON objects by their top-level keys.
 create or replace function mdm._changed_keys(p_new jsonb, p_old jsonb)
@@ -18,21 +18,36 @@ $$;
 comment on function mdm._changed_keys(jsonb, jsonb) is
   'Returns the members of p_new that are missing or different in p_old. Private.';
 
--- Applies the settings that differ between two declarations of a locked kind.
-create or replace function mdm._declare_settings(
-  p_kind mdm.aa_job_kind,
-  p_old jsonb,
-  p_new jsonb,
-  p_actor_principal_id uuid)
+-- Going through the row's type makes equal values compare equal, such as "60 seconds" and "00:01:00".
+create or replace function mdm._settings_with(p_name text, p_changes jsonb)
+returns jsonb
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return coalesce(
+    (select to_jsonb(jsonb_populate_record(k, p_changes)) from mdm.aa_job_kind k where k.job_kind = p_name),
+    (select to_jsonb(jsonb_populate_record(l, p_changes)) from mdm.aa_job_shared_limit l where l.name = p_name));
+end
+$$;
+
+comment on function mdm._settings_with(text, jsonb) is
+  'Returns the row that a kind or shared limit would have after some changes. Private.';
+
+-- Applies the settings that differ between two declarations of a locked kind or shared limit.
+create or replace function mdm._declare_settings(p_name text, p_old jsonb, p_new jsonb, p_actor_principal_id uuid)
 returns table (outcome text, setting text, value text)
 language plpgsql
 as $$
 declare
+  c_stored constant jsonb := mdm._settings_with(p_name, '{}');
   v_changes jsonb := mdm._changed_keys(p_new, p_old);
-  v_after mdm.aa_job_kind;
+  v_after jsonb;
+  v_declared jsonb;
 begin
   -- A setting that the code no longer mentions returns to its column default, unless an operator has changed it.
-  -- The defaults are constants, such as 10 or '00:00:30'::interval.
+  -- The defaults are constants, such as 10 or '00:00:30'::interval. A shared limit has those of a kind.
   select v_changes || coalesce(
     jsonb_object_agg(a.attname, btrim(split_part(pg_get_expr(d.adbin, d.adrelid), '::', 1), '''')), '{}')
   into v_changes
@@ -41,23 +56,26 @@ begin
   where a.attrelid = 'mdm.aa_job_kind'::regclass
     and p_old ? a.attname
     and not p_new ? a.attname
-    and to_jsonb(jsonb_populate_record(p_kind, p_old)) -> a.attname = to_jsonb(p_kind) -> a.attname;
+    and mdm._settings_with(p_name, p_old) -> a.attname = c_stored -> a.attname;
 
-  v_after := jsonb_populate_record(p_kind, v_changes);
-  if v_after is distinct from p_kind then
-    perform mdm.set_job_kind(p_kind.job_kind, v_changes, p_actor_principal_id);
+  v_after := mdm._settings_with(p_name, v_changes);
+  v_declared := mdm._settings_with(p_name, v_changes || p_new);
+  if v_after <> c_stored and c_stored ? 'job_kind' then
+    perform mdm.set_job_kind(p_name, v_changes, p_actor_principal_id);
+  elsif v_after <> c_stored then
+    perform mdm.set_shared_limit(p_name, v_changes, p_actor_principal_id);
   end if;
   return query
     select 'changed', c.key, c.value
-    from jsonb_each_text(mdm._changed_keys(to_jsonb(v_after), to_jsonb(p_kind))) c
+    from jsonb_each_text(mdm._changed_keys(v_after, c_stored)) c
     union all
     select 'overridden', c.key, c.value
-    from jsonb_each_text(mdm._changed_keys(to_jsonb(v_after), to_jsonb(jsonb_populate_record(v_after, p_new)))) c;
+    from jsonb_each_text(mdm._changed_keys(v_after, v_declared)) c;
 end
 $$;
 
-comment on function mdm._declare_settings(mdm.aa_job_kind, jsonb, jsonb, uuid) is
-  'Applies the declared settings for mdm.declare_job_kind, and returns the outcomes. Private.';
+comment on function mdm._declare_settings(text, jsonb, jsonb, uuid) is
+  'Applies the declared settings for _merge_declaration, and returns the outcomes. Private.';
 
 -- Applies the difference between two declarations of the schedule that is named after a kind.
 create or replace function mdm._declare_schedule(
@@ -120,4 +138,53 @@ end
 $$;
 
 comment on function mdm._declare_schedule(text, jsonb, jsonb, boolean, uuid) is
-  'Applies the declared schedule for mdm.declare_job_kind, and returns the outcomes. Private.';
+  'Applies the declared schedule for _merge_declaration, and returns the outcomes. Private.';
+
+-- The caller has locked the kind or shared limit.
+create or replace function mdm._merge_declaration(
+  p_name text,
+  p_settings jsonb,
+  p_schedule jsonb,
+  p_mode text,
+  p_actor_principal_id uuid)
+returns table (outcome text, setting text, value text)
+language plpgsql
+as $$
+declare
+  c_declaration constant jsonb := jsonb_build_array(p_settings, p_schedule);
+  v_old mdm.aa_job_declaration;
+begin
+  if coalesce(p_mode, '') not in ('deploy', 'start', 'overwrite') then
+    perform mdm._raise('MJ005', format('p_mode is %L', left(p_mode, 50)), null, 'Use deploy, start or overwrite.');
+  end if;
+  select d.* into v_old from mdm.aa_job_declaration d where d.job_kind = p_name;
+  if p_mode = 'start' and c_declaration = any (v_old.superseded) then
+    return query select 'superseded', null, null;
+    return;
+  end if;
+
+  if p_mode = 'overwrite' then
+    -- Forget the previous declaration, so that everything counts as changed.
+    v_old.settings := coalesce(v_old.settings, '{}') - array(select jsonb_object_keys(p_settings));
+    v_old.schedule := case when p_schedule is null then v_old.schedule end;
+  end if;
+  -- Without a previous declaration, any stored value may be an operator's, and stays.
+  return query
+    select d.*
+    from mdm._declare_settings(p_name, coalesce(v_old.settings, p_settings), p_settings, p_actor_principal_id) d;
+  return query
+    select d.*
+    from mdm._declare_schedule(p_name, v_old.schedule, p_schedule, v_old.settings is null, p_actor_principal_id) d;
+
+  insert into mdm.aa_job_declaration as d (job_kind, settings, schedule)
+  values (p_name, p_settings, p_schedule)
+  on conflict (job_kind) do update
+  set settings = excluded.settings,
+    schedule = excluded.schedule,
+    superseded = array_append(array_remove(d.superseded, c_declaration), jsonb_build_array(d.settings, d.schedule))
+  where jsonb_build_array(d.settings, d.schedule) <> c_declaration;
+end
+$$;
+
+comment on function mdm._merge_declaration(text, jsonb, jsonb, text, uuid) is
+  'Applies what differs from the previous declaration, stores the new one, and returns the outcomes. Private.';

@@ -1,7 +1,7 @@
 -- Creating and joining shared limits. Kinds and shared limits have one namespace, because tenants' rates, cool-downs
 -- and declarations refer to either by name.
 
--- Called after inserting a kind. The primary key of aa_job_shared_limit serializes this with _create_shared_limit:
+-- Called after inserting a kind. The primary key of aa_job_shared_limit serializes this with _lock_shared_limit:
 -- whichever of the two inserts second waits for the other's transaction, even though this row is deleted at once.
 create or replace function mdm._reserve_kind_name(p_job_kind text)
 returns void
@@ -20,7 +20,8 @@ $$;
 comment on function mdm._reserve_kind_name(text) is
   'Raises MJ005 if a shared limit has the name of a new kind, and keeps others from creating one. Private.';
 
-create or replace function mdm._create_shared_limit(p_name text)
+-- The lock serializes deployments, starting runners and operators.
+create or replace function mdm._lock_shared_limit(p_name text)
 returns boolean
 language plpgsql
 as $$
@@ -29,10 +30,15 @@ begin
     perform mdm._raise('MJ005', format('%L is not a valid name for a shared limit', left(p_name, 250)), null,
       'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_".');
   end if;
-  insert into mdm.aa_job_shared_limit (name) values (p_name) on conflict (name) do nothing;
-  if not found then
-    return false;
-  elsif current_setting('transaction_isolation') <> 'read committed' then
+  loop  -- another session may create or drop the limit between these statements
+    perform from mdm.aa_job_shared_limit l where l.name = p_name for no key update;
+    if found then
+      return false;
+    end if;
+    insert into mdm.aa_job_shared_limit (name) values (p_name) on conflict (name) do nothing;
+    exit when found;
+  end loop;
+  if current_setting('transaction_isolation') <> 'read committed' then
     perform mdm._raise('MJ007', 'creating a shared limit needs READ COMMITTED',
       'An older snapshot could miss a new kind of the same name.', 'Run: begin isolation level read committed;');
   elsif exists (select from mdm.aa_job_kind k where k.job_kind = p_name) then
@@ -45,9 +51,9 @@ begin
 end
 $$;
 
-comment on function mdm._create_shared_limit(text) is
-  'Creates a shared limit without settings, and returns whether it was missing. Raises MJ005 for an invalid name or '
-  'that of a kind, and MJ007 outside READ COMMITTED. Private.';
+comment on function mdm._lock_shared_limit(text) is
+  'Locks a shared limit, or creates it without settings and returns true. Raises MJ005 for an invalid name or that '
+  'of a kind, and MJ007 outside READ COMMITTED. Private.';
 
 create or replace function mdm._parse_limit_settings(p_name text, p_settings jsonb)
 returns jsonb
@@ -115,3 +121,63 @@ end
 $$;
 
 comment on function mdm._notify_members(text) is 'Notifies the waiting runners of a shared limit''s kinds. Private.';
+
+-- A tenant's own values for a kind still apply after the kind has joined a shared limit, but cannot lift that limit.
+create or replace function mdm._capped_tenants(p_job_kind text, p_tenant_id uuid default null)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_named constant int := 5;
+  v_kind mdm.aa_job_kind;
+  v_limit mdm.aa_job_shared_limit;
+  v_names text[];
+begin
+  select k.* into v_kind from mdm.aa_job_kind k where k.job_kind = p_job_kind;
+  select l.* into v_limit from mdm.aa_job_shared_limit l where l.name = v_kind.shared_limit;
+  if not found then
+    return null;
+  end if;
+  select array_agg(coalesce(t.name::text, t.id::text) order by t.name, t.id)
+  into v_names
+  from mdm.aa_tenant t
+  cross join lateral (
+    select t.metadata -> 'rate_limit' -> p_job_kind, t.metadata -> 'rate_limit' -> v_limit.name) r (of_kind, of_limit)
+  where t.id = coalesce(p_tenant_id, t.id)
+    and ((v_kind.tenant_max_running ->> t.id::text)::numeric > least(v_limit.max_running,
+        coalesce((v_limit.tenant_max_running ->> t.id::text)::numeric, v_limit.max_running_per_tenant))
+      or case when mdm._rate_problem(r.of_kind) is null then (r.of_kind ->> 'rps')::numeric end > round(least(
+        mdm._per_second(v_limit.max_rate)::numeric,
+        case
+          when mdm._rate_problem(r.of_limit) is null then (r.of_limit ->> 'rps')::numeric
+          else mdm._per_second(v_limit.max_rate_per_tenant)::numeric
+        end), 9));
+  return case when v_names is not null then
+    format('shared limit %s is lower than the own limits for %s of %s%s', v_limit.name, p_job_kind,
+      array_to_string(v_names[:c_named], ', '),
+      case when cardinality(v_names) > c_named then format(' and %s more', cardinality(v_names) - c_named) end)
+  end;
+end
+$$;
+
+comment on function mdm._capped_tenants(text, uuid) is
+  'Says which tenants, of all or of the one given, have an own rate or max_running for a kind that its shared limit '
+  'keeps them from reaching; NULL = none. Private.';
+
+create or replace function mdm._warn_of_capped_tenants(p_job_kind text, p_tenant_id uuid default null)
+returns void
+language plpgsql
+as $$
+declare
+  c_message constant text := mdm._capped_tenants(p_job_kind, p_tenant_id);
+begin
+  if c_message is not null then
+    raise notice '%', c_message
+    using hint = 'Both apply. To allow a tenant more, give it its own value for the shared limit.';
+  end if;
+end
+$$;
+
+comment on function mdm._warn_of_capped_tenants(text, uuid) is 'Raises _capped_tenants as a notice. Private.';

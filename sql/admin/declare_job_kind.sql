@@ -14,15 +14,9 @@ as $$
 declare
   v_settings jsonb := mdm._parse_settings(p_job_kind, p_settings);
   v_schedule jsonb := '{"timezone": "UTC", "missed": "once", "overlap": true}' || nullif(p_schedule, 'null');
-  v_declaration jsonb := jsonb_build_array(v_settings, v_schedule);
   v_is_new boolean;
-  v_kind mdm.aa_job_kind;
-  v_old mdm.aa_job_declaration;
 begin
   perform mdm.require_isolation();
-  if coalesce(p_mode, '') not in ('deploy', 'start', 'overwrite') then
-    perform mdm._raise('MJ005', format('p_mode is %L', left(p_mode, 50)), null, 'Use deploy, start or overwrite.');
-  end if;
   if v_schedule is not null and v_schedule ->> 'cron' is null then
     perform mdm._raise('MJ005', 'p_schedule has no cron', null, 'Pass {"cron": "@daily"}, or NULL for no schedule.');
   end if;
@@ -33,33 +27,10 @@ begin
     return query select 'registered', null, null;
   end if;
   -- This lock serializes deployments, starting runners and operators.
-  select k.* into v_kind from mdm.aa_job_kind k where k.job_kind = p_job_kind for no key update;
-  select d.* into v_old from mdm.aa_job_declaration d where d.job_kind = p_job_kind;
-  if p_mode = 'start' and v_declaration = any (v_old.superseded) then
-    return query select 'superseded', null, null;
-    return;
-  end if;
-
-  if p_mode = 'overwrite' then
-    -- Forget the previous declaration, so that everything counts as changed.
-    v_old.settings := coalesce(v_old.settings, '{}') - array(select jsonb_object_keys(v_settings));
-    v_old.schedule := case when v_schedule is null then v_old.schedule end;
-  end if;
-  -- Without a previous declaration, any stored value may be an operator's, and stays.
+  perform from mdm.aa_job_kind k where k.job_kind = p_job_kind for no key update;
   return query
-    select d.*
-    from mdm._declare_settings(v_kind, coalesce(v_old.settings, v_settings), v_settings, p_actor_principal_id) d;
-  return query
-    select d.*
-    from mdm._declare_schedule(p_job_kind, v_old.schedule, v_schedule, v_old.settings is null, p_actor_principal_id) d;
-
-  insert into mdm.aa_job_declaration as d (job_kind, settings, schedule)
-  values (p_job_kind, v_settings, v_schedule)
-  on conflict (job_kind) do update
-  set settings = excluded.settings,
-    schedule = excluded.schedule,
-    superseded = array_append(array_remove(d.superseded, v_declaration), jsonb_build_array(d.settings, d.schedule))
-  where jsonb_build_array(d.settings, d.schedule) <> v_declaration;
+    select d.* from mdm._merge_declaration(p_job_kind, v_settings, v_schedule, p_mode, p_actor_principal_id) d;
+  return query select 'capped', null, c.message from mdm._capped_tenants(p_job_kind) c (message) where c.message <> '';
 end
 $$;
 
@@ -69,5 +40,6 @@ comment on function mdm.declare_job_kind(text, jsonb, jsonb, text, uuid) is
   'operator''s override stays. The first declaration of an existing kind changes no stored value. p_mode is deploy, '
   'start (ignore a declaration that a later one has replaced) or overwrite (also discard overrides). Returns a row '
   'for each outcome: registered, scheduled, unscheduled, superseded, schedule_dropped, schedule_name_taken (by an '
-  'application''s schedule, which stays), or changed and overridden with the setting and its current value. Errors: '
-  'MJ003 a new schedule for a disabled kind; MJ005 invalid argument; MJ007 as for set_job_kind.';
+  'application''s schedule, which stays), changed and overridden with the setting and its current value, or capped '
+  'with a value that names the tenants whose own limits exceed the kind''s shared limit. Errors: MJ003 a new schedule '
+  'for a disabled kind; MJ005 invalid argument; MJ007 as for set_job_kind.';

@@ -13,7 +13,10 @@ declare
   v_rps numeric := round(coalesce(p_rps, 10)::numeric, 9);
   v_burst int := coalesce(p_burst, 20);
   v_kinds text[] := coalesce(p_kinds, array(
-    select k.job_kind from mdm.aa_job_kind k where k.tenant_required and k.enabled and k.max_rate_per_tenant is null));
+    select k.job_kind
+    from mdm.aa_job_kind k
+    left join mdm.aa_job_shared_limit l on l.name = k.shared_limit
+    where k.tenant_required and k.enabled and coalesce(k.max_rate_per_tenant, l.max_rate_per_tenant) is null));
   v_metadata jsonb;
   v_unknown text;
   v_set jsonb;
@@ -27,7 +30,7 @@ begin
   select string_agg(quote_nullable(u.kind), ', ' order by u.kind)
   into v_unknown
   from unnest(v_kinds) u (kind)
-  where not exists (select from mdm.aa_job_kind k where k.job_kind = u.kind);
+  where mdm._settings_with(u.kind, '{}') is null;
   if v_unknown is not null then
     perform mdm._raise('MJ003', format('unknown job kind %s', v_unknown), null, 'Register it with mdm.set_job_kind.');
   end if;
@@ -58,6 +61,6 @@ $$;
 
 comment on function mdm.set_default_rate_limits(uuid, text[], double precision, int) is
   'Gives a new tenant default rate limits in aa_tenant.metadata.rate_limit, and returns how many were added. Existing '
-  'limits stay. p_kinds defaults to the kinds that require a tenant and have no max_rate_per_tenant. p_rps is jobs '
-  'per second, and p_burst the burst size. Errors: MJ003 unknown kind; MJ005 invalid number or unknown tenant; MJ007 '
-  'the login is bound to other tenants.';
+  'limits stay. p_kinds names kinds or shared limits, and defaults to the kinds that require a tenant and have no '
+  'max_rate_per_tenant, of their own or shared. p_rps is jobs per second, and p_burst the burst size. Errors: MJ003 '
+  'unknown kind; MJ005 invalid number or unknown tenant; MJ007 the login is bound to other tenants.';

@@ -89,6 +89,7 @@ begin
   end if;
   if v_old.shared_limit is distinct from v_new.shared_limit then
     perform mdm._notify_members(v_old.shared_limit);  -- they get the slots of the kind that has left
+    perform mdm._warn_of_capped_tenants(p_job_kind);
   end if;
 exception
   when data_exception or check_violation or not_null_violation then

@@ -15,8 +15,8 @@ begin
   perform mdm.require_isolation();
   perform mdm._refuse_bound_login();
   v_settings := mdm._parse_limit_settings(p_name, p_settings);
-  perform mdm._create_shared_limit(p_name);
-  select l.* into v_new from mdm.aa_job_shared_limit l where l.name = p_name for no key update;
+  perform mdm._lock_shared_limit(p_name);
+  select l.* into v_new from mdm.aa_job_shared_limit l where l.name = p_name;
   v_new := jsonb_populate_record(v_new, v_settings);
   update mdm.aa_job_shared_limit l
   set max_running = v_new.max_running,
@@ -33,6 +33,7 @@ begin
   where l.name = p_name;
   perform mdm._audit_settings('shared_limit', p_name, null, p_settings, p_actor_principal_id);
   perform mdm._notify_members(p_name);
+  perform mdm._warn_of_capped_tenants(k.job_kind) from mdm.aa_job_kind k where k.shared_limit = p_name;
 end
 $$;
 

@@ -1,5 +1,5 @@
--- Sets a tenant's concurrency and rate limits for a kind. An administrator can throttle a tenant this way without
--- privileges on the platform's aa_tenant.
+-- Sets a tenant's concurrency and rate limits for a kind or shared limit. An administrator can throttle a tenant this
+-- way without privileges on the platform's aa_tenant.
 create or replace function mdm.set_tenant_limit(
   p_tenant_id uuid,
   p_job_kind text,
@@ -14,10 +14,12 @@ declare
   v_metadata jsonb;
   v_rate jsonb;
   v_bad text;
-  v_kind_rps numeric := (
-    select round(mdm._per_second(k.max_rate_per_tenant)::numeric, 9)
-    from mdm.aa_job_kind k
-    where k.job_kind = p_job_kind);
+  c_stored constant jsonb := mdm._settings_with(p_job_kind, '{}');
+  c_is_kind constant boolean := c_stored ? 'job_kind';
+  c_defaults constant jsonb := jsonb_build_object(
+    'rps', coalesce(round(mdm._per_second(c_stored ->> 'max_rate_per_tenant')::numeric, 9), 10),
+    'burst', coalesce((c_stored ->> 'burst_per_tenant')::int, 20));
+  v_limit jsonb;
 begin
   perform mdm.require_isolation();
   perform mdm._refuse_bound_login();
@@ -43,18 +45,19 @@ begin
       'Check the id in mdm.aa_tenant.');
   end if;
 
-  if p_settings ? 'max_running' then
-    update mdm.aa_job_kind k
-    set tenant_max_running = jsonb_strip_nulls(
-        k.tenant_max_running || jsonb_build_object(p_tenant_id, p_settings -> 'max_running')),
-      limits_set_at = clock_timestamp()
-    where k.job_kind = p_job_kind;
-  else
-    perform from mdm.aa_job_kind k where k.job_kind = p_job_kind;
-  end if;
-  if not found then
+  if c_stored is null then
     perform mdm._raise('MJ003', format('unknown job kind %s', coalesce(quote_literal(p_job_kind), 'NULL')), null,
-      'Check the name in mdm.v_job_kind.');
+      'Check the name in mdm.v_job_kind or mdm.v_job_shared_limit.');
+  end if;
+
+  if p_settings ? 'max_running' then
+    v_limit := jsonb_build_object(p_tenant_id, p_settings -> 'max_running');
+    update mdm.aa_job_kind k
+    set tenant_max_running = jsonb_strip_nulls(k.tenant_max_running || v_limit), limits_set_at = clock_timestamp()
+    where k.job_kind = p_job_kind;
+    update mdm.aa_job_shared_limit l
+    set tenant_max_running = jsonb_strip_nulls(l.tenant_max_running || v_limit), limits_set_at = clock_timestamp()
+    where l.name = p_job_kind;
   end if;
 
   if p_settings ?| array['rps', 'burst'] then
@@ -65,30 +68,36 @@ begin
     end;
     v_rate := case
       when p_settings -> 'rps' = 'null' then v_rate - p_job_kind
-      else v_rate || jsonb_build_object(p_job_kind, jsonb_build_object('rps', coalesce(v_kind_rps, 10), 'burst', 20)
+      else v_rate || jsonb_build_object(p_job_kind, c_defaults
         || case when jsonb_typeof(v_rate -> p_job_kind) = 'object' then v_rate -> p_job_kind else '{}' end
         || jsonb_strip_nulls(p_settings - 'max_running'))
     end;
     update mdm.aa_tenant t
     set metadata = v_metadata || jsonb_build_object('rate_limit', v_rate)
     where t.id = p_tenant_id;
-    if v_rate ? p_job_kind and v_kind_rps is null then
+    if v_rate ? p_job_kind and c_is_kind and c_stored @> '{"max_rate_per_tenant": null, "shared_limit": null}' then
       raise notice 'only Python runners enforce this rate, each by itself, because % has no max_rate_per_tenant',
         p_job_kind
       using hint = 'Give the kind a max_rate_per_tenant, and the rate holds for all workers together.';
     end if;
   end if;
-  perform mdm.write_audit('job_kind_changed', p_actor_principal_id, p_tenant_id, 'job_kind', p_job_kind, (
-    select jsonb_object_agg(s.key, case when s.value = 'null' then '"null"' else s.value end)
-    from jsonb_each(p_settings) s));
-  perform mdm._notify_runners(p_job_kind);
+  perform mdm._audit_settings(
+    case when c_is_kind then 'job_kind' else 'shared_limit' end, p_job_kind, p_tenant_id, p_settings,
+    p_actor_principal_id);
+  if c_is_kind then
+    perform mdm._notify_runners(p_job_kind);
+    perform mdm._warn_of_capped_tenants(p_job_kind, p_tenant_id);
+  else
+    perform mdm._notify_members(p_job_kind);
+  end if;
 end
 $$;
 
 comment on function mdm.set_tenant_limit(uuid, text, jsonb, uuid) is
-  'Limits one tenant''s jobs of a kind. max_running caps concurrent jobs across all runners and overrides the kind''s '
-  'max_running_per_tenant; 0 holds all of them. rps and burst set a rate limit in aa_tenant.metadata.rate_limit. rps '
-  'defaults to the kind''s max_rate_per_tenant or else 10, and burst to 20. Omitted settings stay, and null removes a '
-  'limit. Unless the kind has a max_rate_per_tenant, only Python runners enforce the rate, and a notice says so. '
-  'Audited as job_kind_changed. Errors: MJ003 unknown kind; MJ005 invalid setting or unknown tenant; MJ007 the '
-  'login is bound to tenants.';
+  'Limits one tenant''s jobs of a kind, or of the shared limit that p_job_kind names. max_running caps concurrent '
+  'jobs across all runners and overrides max_running_per_tenant; 0 holds all of them. rps and burst set a rate limit '
+  'in aa_tenant.metadata.rate_limit. rps defaults to max_rate_per_tenant or else 10, and burst to burst_per_tenant or '
+  'else 20. Omitted settings stay, and null removes a limit. A notice says if only Python runners enforce the rate, '
+  'because the kind has neither max_rate_per_tenant nor a shared limit, or if its shared limit is lower. Audited as '
+  'job_kind_changed. Errors: MJ003 unknown name; MJ005 invalid setting or unknown tenant; MJ007 the login is bound to '
+  'tenants.';

@@ -136,6 +136,8 @@ grant execute on function
   mdm.register_job_kind(text, jsonb, uuid),
   mdm.declare_job_kind(text, jsonb, jsonb, text, uuid),
   mdm.set_shared_limit(text, jsonb, uuid),
+  mdm.declare_shared_limit(text, jsonb, text, uuid),
+  mdm.drop_shared_limit(text, uuid),
   mdm.describe_handler(text, text, int),
   mdm.run_job_now(bigint, text, uuid),
   mdm.retry_jobs(jsonb, int, boolean, text, uuid),

@@ -211,6 +211,8 @@
 \ir ../admin/clear_jobs.sql
 \ir ../admin/set_retention.sql
 \ir ../admin/declare_job_kind.sql
+\ir ../admin/declare_shared_limit.sql
+\ir ../admin/drop_shared_limit.sql
 \ir ../admin/describe_handler.sql
 \ir ../admin/cancel_job.sql
 

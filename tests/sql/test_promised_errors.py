@@ -134,6 +134,13 @@ CASES = {
         "MJ005": f"'plain', {TYPO}",
         "MJ007": (BIND, "'new'"),
     },
+    "set_shared_limit": {"MJ005": "'plain'", "MJ007": (BIND, "'api'")},
+    "declare_shared_limit": {"MJ005": f"'api', {TYPO}", "MJ007": (BIND, "'api'")},
+    "drop_shared_limit": {
+        "MJ003": "'unknown'",
+        "MJ004": ("select mdm.set_shared_limit('api'); update mdm.aa_job_kind set shared_limit = 'api'", "'api'"),
+        "MJ007": (BIND, "'api'"),
+    },
     "describe_handler": {"MJ007": (BIND, "'plain', 'mail', null")},
     "pause_kind": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain'")},
     "end_cool_down": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain', '{other}'")},

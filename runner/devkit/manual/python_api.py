@@ -10,7 +10,7 @@ import griffe
 
 # The names that `jobrunner` exports, by task, with what most people need first.
 GROUPS: Final = {
-    "Define and enqueue jobs": "Jobs Kind Options HandlerSettings Settings needs",
+    "Define and enqueue jobs": "Jobs Kind Options HandlerSettings Settings SharedLimit LimitSettings needs",
     "Write a handler": "Context AsyncContext Job Chunk",
     "Retry, postpone or give up": "RetryLater Snooze PermanentError DeadJob",
     "Wait for jobs and signals": "Signal WaitFailed WaitOutcome",

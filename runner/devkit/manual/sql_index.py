@@ -34,7 +34,7 @@ ENGINE: Final = {
     ),
     "Configure kinds and limits": (
         "set_job_kind pause_kind resume_kind set_tenant_limit set_default_rate_limits declare_job_kind "
-        "register_job_kind set_shared_limit end_cool_down"
+        "register_job_kind set_shared_limit declare_shared_limit drop_shared_limit end_cool_down"
     ),
     "Schedule jobs": "set_schedule alter_schedule pause_schedule resume_schedule run_schedule drop_schedule next_time",
     "Create tenants and schedules in an application": (

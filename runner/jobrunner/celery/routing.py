@@ -137,6 +137,8 @@ class Routing:
         for name in settings.keys() & DECIDED_BY_CELERY.keys():
             raise UsageError(f"job_settings of {task.name} cannot have {name}: use Celery's {DECIDED_BY_CELERY[name]}")
         per_second = 0 if self._app.conf.worker_disable_rate_limits else rate(task.rate_limit)
+        if rate(task.rate_limit) and not per_second and "max_rate" not in settings:  # the burst goes with its rate
+            settings = {name: value for name, value in settings.items() if name != "burst"}
         return ({"max_rate": _rate(task.rate_limit)} if per_second else {}) | dict(settings)
 
 

@@ -26,7 +26,7 @@ from jobrunner.db.dsn import checked_dsn, connect_error, resolve_dsn
 from jobrunner.db.session import Session
 from jobrunner.deploy.django_setup import is_set_up, with_fresh_connections
 from jobrunner.deploy.installation import find_installation
-from jobrunner.deploy.registration import Registered, register, register_at_start
+from jobrunner.deploy.registration import Registered, log_outcome, register, register_at_start
 from jobrunner.errors import SchemaError, UsageError
 from jobrunner.execution.environment import able
 from jobrunner.job import Handler
@@ -78,9 +78,8 @@ def install(dsn: str, handlers: Mapping[str, Handler], *, no_roles: bool | None)
     except psycopg.Error as error:
         raise (UsageError(explain(error)) if error.sqlstate else connect_error(error)) from error
     with fields_in_messages():
-        for kind, outcome in registered:
-            if outcome != "unchanged":
-                event(logging.INFO, "kind_settings", job_kind=kind, outcome=outcome)
+        for entry in registered:
+            log_outcome(entry)
     return registered
 
 

@@ -1,32 +1,36 @@
-"""Apply the settings and schedules that handlers declare in code to the database."""
+"""Apply the settings, schedules and shared limits that handlers declare in code to the database."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
 from contextlib import closing
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 import psycopg
 
+from jobrunner.db.call import Rows
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import checked_dsn
 from jobrunner.db.queries.registration import (
     declare_job_kind,
+    declare_shared_limit,
     describe_handler,
     may_register,
     orphaned_schedules,
     refused_reactions,
 )
 from jobrunner.db.session import Session
-from jobrunner.errors import NOT_ALLOWED
+from jobrunner.errors import NOT_ALLOWED, UsageError
 from jobrunner.job import traits_of
 from jobrunner.launcher import reworded
 from jobrunner.logs import event
+from jobrunner.settings import SharedLimit
 
 Mode = Literal["deploy", "start", "overwrite"]
 
 MESSAGES: Final = {
+    "capped": "{value}: both apply",
     "changed": "{setting} changed to {value}",
     "overridden": "{setting} is {value}, not {declared}",
     "schedule_dropped": "its schedule was dropped: `jobrunner kinds --register --overwrite` restores it",
@@ -44,6 +48,20 @@ class Registered(NamedTuple):
     outcome: str
 
 
+class RegisteredLimit(Registered):
+    """What registration did to a shared limit, whose name is in `kind`."""
+
+
+def log_outcome(entry: Registered, level: int = logging.INFO) -> None:
+    """Log what registration did, unless that was nothing."""
+    if entry.outcome == "unchanged":
+        return
+    if isinstance(entry, RegisteredLimit):
+        event(level, "shared_limit_settings", shared_limit=entry.kind, outcome=reworded(entry.outcome))
+    else:
+        event(level, "kind_settings", job_kind=entry.kind, outcome=reworded(entry.outcome))
+
+
 def register(
     database: str | Session, handlers: Mapping[str, object], *, mode: Mode = "deploy", known: Iterable[str] = ()
 ) -> list[Registered]:
@@ -56,8 +74,9 @@ def register(
             reverts nothing. "overwrite" also discards operators' overrides of declared values.
         known: Other kinds that have a handler, so that their schedules are not reported.
 
-    Returns one entry per declared kind, then one per `on_death` that cannot work, and one per schedule without a
-    handler. Each kind is a transaction of its own. Raises psycopg.Error for an invalid declaration.
+    Returns one entry per declared shared limit and kind, then one per `on_death` that cannot work, and one per schedule
+    without a handler. Each is a transaction of its own. Raises psycopg.Error for an invalid declaration, and UsageError
+    for two that contradict each other.
     """
     if isinstance(database, str):
         with closing(Session(detect(Target(checked_dsn(database, "the DSN"))), "register")) as session:
@@ -78,10 +97,9 @@ def register_at_start(
         if error.sqlstate == NOT_ALLOWED:  # the login is bound to tenants; the runner warns of missing kinds
             return
         raise
-    for kind, outcome in declared:
-        if outcome != "unchanged":
-            level = logging.WARNING if any(MESSAGES[each] in outcome for each in WARNINGS) else logging.INFO
-            event(level, "kind_settings", job_kind=kind, outcome=reworded(outcome))
+    for entry in declared:
+        is_warning = any(MESSAGES[each] in entry.outcome for each in WARNINGS)
+        log_outcome(entry, logging.WARNING if is_warning else logging.INFO)
     if declared:
         for kind, outcome in _refused(session, handlers):
             event(logging.WARNING, "kind_settings", job_kind=kind, outcome=outcome)
@@ -90,7 +108,10 @@ def register_at_start(
 
 
 def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> list[Registered]:
-    found = []
+    found: list[Registered] = []
+    for limit in _shared_limits(handlers):
+        rows = session.run(declare_shared_limit(name=limit.name, settings=limit.settings, mode=mode))
+        found.append(RegisteredLimit(limit.name, _in_words(rows, limit.settings)))
     for kind, handler in handlers.items():
         traits = traits_of(handler)
         settings = traits.kind_settings
@@ -102,12 +123,32 @@ def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> li
         if all(outcome != "superseded" for outcome, _, _ in rows):
             bulk_size = traits.kind_bulk.size if traits.kind_bulk else None
             session.run(describe_handler(job_kind=kind, queue=traits.kind_queue, bulk_size=bulk_size))
-        messages = [
-            MESSAGES.get(outcome, str(outcome)).format(setting=setting, value=value, declared=declared.get(setting))
-            for outcome, setting, value in rows
-        ]
-        found.append(Registered(kind, "; ".join(messages) or "unchanged"))
+        found.append(Registered(kind, _in_words(rows, declared)))
     return found
+
+
+def _shared_limits(handlers: Mapping[str, object]) -> list[SharedLimit]:
+    """Return the limits that the handlers' `Jobs` declare. Raises UsageError if a name has two meanings."""
+    found: dict[str, tuple[SharedLimit, str]] = {}
+    for kind, handler in handlers.items():
+        for limit in traits_of(handler).kind_limits:
+            first, first_kind = found.setdefault(limit.name, (limit, kind))
+            if limit.name in handlers:
+                raise UsageError(f"{limit.name} is the name of both a handler and a shared limit: rename the limit")
+            if limit != first:
+                raise UsageError(
+                    f"shared limit {limit.name} is declared as {first.settings} beside the handler {first_kind}, and as"
+                    f" {limit.settings} beside {kind}: declare it once, and import it where you need it"
+                )
+    return [limit for limit, _ in found.values()]
+
+
+def _in_words(rows: Rows, declared: Mapping[str, Any]) -> str:
+    messages = [
+        MESSAGES.get(outcome, str(outcome)).format(setting=setting, value=value, declared=declared.get(setting))
+        for outcome, setting, value in rows
+    ]
+    return "; ".join(messages) or "unchanged"
 
 
 def _refused(session: Session, kinds: Iterable[str]) -> list[Registered]:

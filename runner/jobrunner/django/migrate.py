@@ -68,12 +68,15 @@ def _install(*, may_defer: bool, **signal: Any) -> bool:
 def _register(handlers: Mapping[str, Handler], *, complete: bool, **signal: Any) -> None:
     from jobrunner.deploy.api import install
     from jobrunner.deploy.installation import find_installation
+    from jobrunner.deploy.registration import RegisteredLimit
 
     if find_spec("psycopg2") and not find_installation(dsn()).exists:
         _say(DRIVER_NOTE, **signal)
-    for kind, outcome in install(dsn(), handlers, no_roles=config().no_roles):
-        if complete or kind in handlers:  # a schedule's handler may be in a deferred module
-            _say(f"Job kind {kind}: {reworded(outcome)}", level=2 if outcome == "unchanged" else 1, **signal)
+    for entry in install(dsn(), handlers, no_roles=config().no_roles):
+        is_limit = isinstance(entry, RegisteredLimit)
+        if complete or is_limit or entry.kind in handlers:  # a schedule's handler may be in a deferred module
+            message = f"{'Shared limit' if is_limit else 'Job kind'} {entry.kind}: {reworded(entry.outcome)}"
+            _say(message, level=2 if entry.outcome == "unchanged" else 1, **signal)
 
 
 def _say(message: str, *, level: int = 1, verbosity: int = 1, stdout: Any = None, **signal: Any) -> None:

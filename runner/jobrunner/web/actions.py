@@ -78,10 +78,9 @@ ACTIONS: Final = {
     ),
     "pause": Action("Pause", "pause_kind", "No more jobs of this kind will start. Running jobs will finish."),
     "resume": Action("Resume", "resume_kind", "Runners will start jobs of this kind again."),
-    "limit": Action(
-        "Limit", "set_tenant_limit", "Applies to this tenant's jobs of this kind. Empty means the default."
-    ),
+    "limit": Action("Limit", "set_tenant_limit", "Applies to this tenant's jobs only. Empty means the default."),
     "limit-kind": Action("Limit", "set_job_kind", "Applies across all runners, at once. Empty means no limit."),
+    "limit-shared": Action("Limit", "set_shared_limit", "Applies to all its kinds together. Empty means no limit."),
     "pause-schedule": Action("Pause", "pause_schedule", "The schedule enqueues no jobs until you resume it."),
     "resume-schedule": Action("Resume", "resume_schedule", "The schedule continues with its next run."),
     "run-schedule": Action("Run", "run_schedule", "Enqueues one job now. The next regular run is not affected."),
@@ -103,7 +102,7 @@ ON_SCHEDULES: Final = {
     "run-schedule": "Schedule {name} enqueued job {result}.",
 }
 SIGNAL_STATUSES: Final = {"signal": "waiting", "correct-signal": "done"}  # what the signal has in the job's workflow
-LIMIT_FIELDS: Final = {"limit": limits.TENANT_LIMITS, "limit-kind": limits.KIND_LIMITS}
+LIMIT_FIELDS: Final = {"limit": limits.TENANT_LIMITS, "limit-kind": limits.KIND_LIMITS, "limit-shared": limits.LIMITS}
 
 
 def allowed(login: Login) -> set[str]:
@@ -173,15 +172,26 @@ def missed_wait(login: Login, verb: str, fields: Mapping[str, str]) -> str | Non
 
 
 def current_limits(login: Login, verb: str, fields: Mapping[str, str]) -> dict[str, str]:
-    """Return the fields of a limit form with their present values. Raises UsageError for an unknown kind."""
-    kind = fields["job_kind"]
-    values: Iterable[object] = next(iter(login.ask(limits.kind_limits(kind))), ())
-    if not values:
-        raise UsageError(f"There is no kind named {kind}.")
+    """Return the fields of a limit form with their present values. Raises UsageError for an unknown name."""
+    stored = _stored_limits(login, verb, fields)
+    values: Iterable[object]
     if verb == "limit":
-        own = [each for each in login.ask(limits.tenant_limits(kind)) if each.tenant_id == UUID(fields["tenant"])]
+        tenant_id = UUID(fields["tenant"])
+        own = [each for each in login.ask(limits.tenant_limits(stored.name)) if each.tenant_id == tenant_id]
         values = (own[0].max_running, limits.format_rate(own[0].rps), own[0].burst) if own else (None, None, None)
+    else:
+        values = [getattr(stored, name) for name in LIMIT_FIELDS[verb]]
     return {name: "" if value is None else str(value) for name, value in zip(LIMIT_FIELDS[verb], values, strict=True)}
+
+
+def _stored_limits(login: Login, verb: str, fields: Mapping[str, str]) -> Any:
+    """Return the limits of the kind or shared limit that a form is about."""
+    is_shared = verb == "limit-shared" or (verb == "limit" and "limit_name" in fields)
+    name = fields["limit_name" if is_shared else "job_kind"]
+    stored = login.ask(limits.limits_of(name))
+    if stored is None or stored.is_shared != is_shared:
+        raise UsageError(f"There is no {'shared limit' if is_shared else 'kind'} named {name}.")
+    return stored
 
 
 def change_jobs(login: Login, verb: str, fields: Mapping[str, str], *, keep: bool) -> Result:
@@ -271,15 +281,20 @@ def _change_kind(login: Login, verb: str, fields: Mapping[str, str]) -> str:
 
 
 def _change_limits(login: Login, verb: str, fields: Mapping[str, str]) -> str:
-    kind = fields["job_kind"]
+    stored = _stored_limits(login, verb, fields)
     current = current_limits(login, verb, fields)
     changes = {name: fields[name] for name in current if fields.get(name, current[name]).strip() != current[name]}
     if not changes:
         return "Nothing was changed."
-    if verb == "limit":
-        login.act(limits.set_tenant_limits(UUID(fields["tenant"]), kind, changes))
-        if changes.keys() == {"max_running"}:
-            return f"This tenant's limit for {kind} is now {changes['max_running'] or 'the default'}."
-        return f"This tenant's limits for {kind} were changed."
-    login.act(limits.set_kind_limits(kind, changes))
-    return f"The limits of {kind} were changed."
+    if verb != "limit":
+        login.act(limits.set_limits(stored.name, stored, changes))
+        said = f"The limits of {stored.name} were changed."
+        if joined := changes.get("shared_limit"):
+            said += f" Its own limits and those of its tenants still apply, but cannot exceed {joined}."
+        return said
+    login.act(limits.set_tenant_limits(UUID(fields["tenant"]), stored.name, changes))
+    if changes.keys() == {"max_running"}:
+        said = f"This tenant's limit for {stored.name} is now {changes['max_running'] or 'the default'}."
+    else:
+        said = f"This tenant's limits for {stored.name} were changed."
+    return f"{said} The shared limit {stored.shared_limit} applies as well." if stored.shared_limit else said

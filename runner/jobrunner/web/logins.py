@@ -28,7 +28,7 @@ NOTHING_OF_OURS: Final = {"passfile": os.devnull, "sslcertmode": "disable", "gss
 ASKED: Final = "password,md5,scram-sha-256"
 
 # All tenants share the kinds, so these refuse a tenant-bound login although it may call them.
-KIND_FUNCTIONS: Final = ("pause_kind", "resume_kind", "set_tenant_limit", "set_job_kind")
+KIND_FUNCTIONS: Final = ("pause_kind", "resume_kind", "set_tenant_limit", "set_job_kind", "set_shared_limit")
 
 
 class Login:

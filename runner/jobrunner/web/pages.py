@@ -26,6 +26,7 @@ VIEWS: Final[dict[str, views.View]] = {
     "/dead": views.dead,
     "/kinds": views.kinds,
     "/kinds/{job_kind}": views.kind,
+    "/limits/{limit_name}": views.shared_limit,
     "/tenants": views.tenants,
     "/schedules": views.schedules,
     "/runners": views.runners,

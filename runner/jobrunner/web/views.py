@@ -10,7 +10,7 @@ from uuid import UUID
 
 from psycopg.errors import DatabaseError, QueryCanceled
 
-from jobrunner.db.queries import dashboard, operator, webhooks
+from jobrunner.db.queries import dashboard, limits, operator, webhooks
 from jobrunner.errors import JobrunnerError
 from jobrunner.web import actions, search, workflows
 from jobrunner.web.alerts import alerts, unfolded
@@ -21,6 +21,7 @@ from jobrunner.web.stats import PERIODS, Stats
 
 JOB_ID: Final = re.compile(r"(#?)([0-9]{1,18})")
 OVERVIEW_KINDS: Final = 12
+TENANT_ROWS: Final = 300
 WEBHOOK_ROWS: Final = 100
 ROUTINE_REASONS: Final = (
     "expires",
@@ -32,7 +33,7 @@ ROUTINE_REASONS: Final = (
     "behind others",
     "next in line",
 )  # nothing to do with a kind
-TARGET_KEYS: Final = ("job_id", "schedule", "runner", "all", "endpoint", "event", "signal")
+TARGET_KEYS: Final = ("job_id", "limit_name", "schedule", "runner", "all", "endpoint", "event", "signal")
 
 Fields = Mapping[str, Any]
 Page = tuple[str, dict[str, Any]]
@@ -136,6 +137,7 @@ def kinds(login: Login, fields: Fields) -> Page:
         "backlog": backlog,
         "stats": _stats(login, fields, backlog),
         "queue": queue,
+        "shared_limits": login.ask(limits.shared_limits()),
         "queues": sorted({kind.queue for kind in every if kind.queue}),
     }
 
@@ -160,6 +162,15 @@ def kind(login: Login, fields: Fields) -> Page:
         "reasons": reasons,
         "alerts": alerts((check for check in checks if check.item != "state"), backlog),
     }
+
+
+def shared_limit(login: Login, fields: Fields) -> Page:
+    """The settings and kinds of a shared limit, and the tenants that have values of their own."""
+    name = fields["limit_name"]
+    limit = login.ask(limits.limits_of(name))
+    if limit is None or not limit.is_shared:
+        raise Missing(f"There is no shared limit named {name}.")
+    return "limit.html", {"limit": limit, "tenants": login.ask_seldom(limits.tenant_limits(name)), "rows": TENANT_ROWS}
 
 
 def tenants(login: Login, fields: Fields) -> Page:
@@ -212,6 +223,7 @@ def act(login: Login, fields: Fields) -> Page:
         "fields": target,
         "preview": actions.change_jobs(login, verb, fields, keep=False) if verb in actions.ON_JOBS else None,
         "limits": actions.current_limits(login, verb, fields) if verb in actions.LIMIT_FIELDS else {},
+        "shared_limits": login.ask(limits.shared_limits()) if verb == "limit-kind" else [],
         "runners": actions.runners_to_recover(login, fields) if verb == "recover" and "all" in target else [],
         "waiter": actions.job_of_signal(login, verb, fields) if verb in actions.SIGNAL_STATUSES else None,
         "pauses": actions.PAUSES,

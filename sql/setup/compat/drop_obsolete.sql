@@ -136,3 +136,4 @@ drop function if exists
 drop function if exists
   mdm._enqueue_scheduled(mdm.aa_job_schedule, timestamptz, uuid),
   mdm._purge_jobs(int, timestamptz);
+drop function if exists mdm._declare_settings(mdm.aa_job_kind, jsonb, jsonb, uuid);

@@ -440,6 +440,19 @@ def test_priorities_mean_what_they_meant_on_the_broker(shop, noted, maximum, ord
     assert [priority for (priority,) in noted] == order
 
 
+@pytest.mark.parametrize("has_rates", [True, False])
+def test_tasks_join_a_shared_limit_and_have_a_burst(shop, conn, has_rates):
+    shop.conf.worker_disable_rate_limits = not has_rates
+    api = shop.jobs.limit("api", max_running=2)
+    shop.task(name="a", job_settings={"shared_limit": api})(lambda: None)
+    shop.task(name="b", rate_limit="5/s", job_settings={"shared_limit": "api", "burst": 1})(lambda: None)
+    shop.deploy()
+    members = rows(conn, "select job_kind, burst from mdm.v_job_kind where shared_limit = 'api'")
+    burst = 1 if has_rates else None
+    expected = {"a": None, "a:celery.other": None, "b": burst, "b:celery.other": burst}  # in whichever queue they are
+    assert {row["job_kind"]: row["burst"] for row in members} == expected
+
+
 def test_limits_and_lock_keys_come_from_annotations(shop, conn, tenant):
     options = {"job_settings": {"max_running": 2}, "job_options": lambda account: {"lock_key": f"account-{account}"}}
     shop.conf.task_annotations = {"sync": {"rate_limit": "10/m", **options}}

@@ -279,6 +279,7 @@ def test_actions_are_audited_with_login_and_name(admin, conn):
     running, dead = make_job(conn, "running"), make_job(conn, "dlq")["id"]
     later = enqueue(conn, available_at=value(conn, "select now() + interval '1 day'"))
     call(conn, "set_schedule", name="nightly", job_kind="reindex", cron="0 3 * * *")
+    call(conn, "set_shared_limit", name="api")
     forms = {
         "replay": {"job_id": dead},
         "stop": {"job_id": dead},
@@ -288,6 +289,7 @@ def test_actions_are_audited_with_login_and_name(admin, conn):
         "resume": {"job_kind": "reindex"},
         "limit": {"job_kind": "reindex", "tenant": tenant, "max_running": 2},
         "limit-kind": {"job_kind": "reindex", "max_running": 2},
+        "limit-shared": {"limit_name": "api", "max_running": 2},
         **{verb: {"schedule": "nightly"} for verb in actions.ON_SCHEDULES},
         "recover": {"runner": running["claimed_by"]},
     }

@@ -161,3 +161,31 @@ def test_pages_show_queues_bulk_kinds_strict_order_and_retries(dashboard, guarde
     retries = browser.text("/jobs?status=pending&retrying=1")
     assert "failing" in retries
     assert "planned" not in retries
+
+
+def test_shared_limit_is_shown_changed_and_overridden_but_never_as_a_kind(dashboard, conn):
+    acme = make_tenant(conn, "acme")
+    call(conn, "set_shared_limit", name="twilio", settings={"max_rate_per_tenant": "2/s", "burst_per_tenant": 40})
+    enqueue(conn, make_kind(conn, "sms"), tenant_id=acme)
+    browser = Browser(dashboard).log_in(ADMIN)
+    browser.post("/act/limit-kind", job_kind="sms", shared_limit="twilio", max_rate="5/s", burst="1")
+    assert "Shared limit twilio Concurrency limit none Limit per tenant none Rate limit 5/s, burst 1" in browser.text(
+        "/kinds/sms"
+    )
+    assert "<option selected>twilio<" in browser.get("/act/limit-kind?job_kind=sms").text
+    assert 'name="burst_per_tenant" value="40"' in browser.get("/act/limit-shared?limit_name=twilio").text
+    browser.post("/act/limit-shared", limit_name="twilio", max_running="7")
+    assert "twilio sms 7 - - 2/s, burst 40" in browser.text("/kinds")
+
+    assert f"/act/limit?tenant={acme}&amp;limit_name=twilio" in browser.get("/tenants").text
+    browser.post("/act/limit", limit_name="twilio", tenant=acme, max_rate="4/s")
+    assert "acme - 4/s, burst 40" in browser.text("/limits/twilio")
+    assert "acme twilio shared limit - 4/s, burst 40" in browser.text("/tenants")
+    assert "/kinds/twilio" not in browser.get("/tenants").text
+    assert [browser.get(path).status_code for path in ("/kinds/twilio", "/limits/sms")] == [404, 404]
+    assert browser.post("/act/limit-kind", job_kind="twilio", max_running="1").status_code == 400
+    assert browser.post("/act/limit-shared", limit_name="typo", max_running="1").status_code == 400
+    assert browser.post("/act/limit-shared", limit_name="twilio", burst="5").status_code == 400
+
+    bind(conn, MONITOR, make_tenant(conn))
+    assert "acme" not in Browser(dashboard).log_in(MONITOR).text("/limits/twilio")

@@ -82,6 +82,8 @@ def test_every_setting_can_be_removed(conn: Connection) -> None:
     special = {"jitter": 0, "audit_level": "exceptions", "redact": ["pin"], "fair": True, "tenant_required": True}
     special |= {"max_rate": "7/s", "max_rate_per_tenant": "7/m", "strict_order": True, "on_death": "other"}
     special |= {"react_to_cancel": True}
+    call(conn, "set_shared_limit", name="api")
+    special |= {"shared_limit": "api"}
     assert len(declare(conn, **dict.fromkeys(names, "77") | special)) >= len(names)
     declare(conn)
     assert stored(conn, *names) == defaults

@@ -59,6 +59,10 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
         "expires_after": None,
         "on_death": None,
         "react_to_cancel": False,
+        "shared_limit": None,
+        "burst": None,
+        "burst_per_tenant": None,
+        "has_cool_downs": False,
     }
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from typing import Annotated
 
 import typer
@@ -10,7 +11,7 @@ from psycopg.errors import InsufficientPrivilege
 
 from jobrunner.cli.common import AsJson, Dsn, Modules, names
 from jobrunner.cli.discovery import handlers_here, load_handlers
-from jobrunner.cli.output import show
+from jobrunner.cli.output import show, show_json
 from jobrunner.cli.session import open_session
 from jobrunner.db.queries.dashboard import job_kinds
 from jobrunner.db.queries.limits import KIND_LIMITS
@@ -41,7 +42,7 @@ def kinds(
             found = registration.register(session, known, mode="overwrite" if overwrite else "deploy")
         if not found:
             raise UsageError("there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`")
-        show(registration.Registered._fields, found, as_json=as_json)
+        show_registered(found, as_json=as_json)
         return
     with open_session(dsn, "mdm_worker") as session:
         states = session.run(kind_states())
@@ -60,6 +61,19 @@ def kinds(
     if as_json or sys.stdout.isatty():  # scripts know the piped columns by their place
         head += ["queue", "settings"]
     show(head, [row[: len(head)] for row in rows], as_json=as_json)
+
+
+def show_registered(found: Sequence[registration.Registered], *, as_json: bool) -> None:
+    """Print what registration did to the kinds, and then to the shared limits."""
+    limits = [each for each in found if isinstance(each, registration.RegisteredLimit)]
+    others = [each for each in found if not isinstance(each, registration.RegisteredLimit)]
+    if as_json:
+        show_json([each._asdict() for each in others] + [{"shared_limit": a, "outcome": b} for a, b in limits])
+        return
+    show(registration.Registered._fields, others)
+    if limits:
+        print()
+        show(("shared limit", "outcome"), limits)
 
 
 def _traits(session: Session) -> dict[str, tuple[str, str]]:

@@ -2,71 +2,123 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from collections.abc import Sequence
+from typing import Annotated, Any, Final
+from uuid import UUID
 
 import typer
+from psycopg.errors import Diagnostic
 
 from jobrunner.cli.common import Actor, AsJson, Dsn, principal
-from jobrunner.cli.output import show
+from jobrunner.cli.output import say, show
 from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
 from jobrunner.db.queries import limits
+from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
 
 HEAD: Final = ("scope", "tenant", "max_running", "max_rate", "burst")
 
 
 def limit(
-    kind: str,
+    kind: Annotated[
+        str | None, typer.Argument(help="A kind or shared limit. Without one, the shared limits are listed.")
+    ] = None,
     tenant: Annotated[str | None, typer.Option(help="Only this tenant's own limits, by name or id.")] = None,
     max_running: Annotated[str | None, typer.Option(help="Jobs at once. 0 holds a tenant's jobs.")] = None,
     max_rate: Annotated[str | None, typer.Option(help="Starts per unit of time, such as 14/s or 100/min.")] = None,
     max_running_per_tenant: Annotated[str | None, typer.Option(help="Jobs at once for each tenant.")] = None,
     max_rate_per_tenant: Annotated[str | None, typer.Option(help="The rate for each tenant.")] = None,
-    burst: Annotated[str | None, typer.Option(help="With --tenant: how many jobs may start together.")] = None,
+    burst: Annotated[str | None, typer.Option(help="How many jobs may start together under --max-rate.")] = None,
+    burst_per_tenant: Annotated[str | None, typer.Option(help="The burst for each tenant.")] = None,
+    shared_limit: Annotated[str | None, typer.Option(help="Let the kind join this shared limit.")] = None,
+    create: Annotated[bool, typer.Option("--create", help="Create a shared limit of this name if missing.")] = False,
+    drop: Annotated[bool, typer.Option("--drop", help="Delete this shared limit, which must have no kinds.")] = False,
     actor: Actor = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Show or change the concurrency limits and rates of a kind, or of one tenant. The value "none" removes one."""
+    """Show or change the limits of a kind or shared limit, or of one tenant in it. The value "none" removes one."""
     options = {
         "max_running": max_running,
         "max_rate": max_rate,
         "max_running_per_tenant": max_running_per_tenant,
         "max_rate_per_tenant": max_rate_per_tenant,
         "burst": burst,
+        "burst_per_tenant": burst_per_tenant,
+        "shared_limit": shared_limit,
     }
     changes = {name: text for name, text in options.items() if text is not None}
-    misplaced = changes.keys() - set(limits.KIND_LIMITS if tenant is None else limits.TENANT_LIMITS)
-    if misplaced:
-        remedy = "add --tenant" if tenant is None else "leave out --tenant"
-        raise UsageError(f"--{min(misplaced).replace('_', '-')} does not apply here: {remedy}")
-    with open_session(dsn, "mdm_admin" if changes else "mdm_monitor") as session:
-        if not session.run(limits.kind_limits(kind)):
-            raise UsageError(f"there is no kind named {kind}: `jobrunner kinds` lists them")
+    writes = bool(changes) or create or drop
+    if kind is None and (writes or tenant is not None):
+        raise UsageError("the name of a kind or shared limit is missing: write `jobrunner limit NAME ...`")
+    if drop and (changes or create or tenant is not None):
+        raise UsageError("--drop deletes the whole shared limit: leave out the other options")
+    if tenant is not None and (
+        misplaced := [*sorted(changes.keys() - set(limits.TENANT_LIMITS)), *["create"] * create]
+    ):
+        raise UsageError(f"--{misplaced[0].replace('_', '-')} does not apply here: leave out --tenant")
+    with open_session(dsn, "mdm_admin" if writes else "mdm_monitor") as session:
+        if kind is None:
+            _list_shared_limits(session, as_json=as_json)
+            return
+        if drop:
+            session.run(limits.drop_shared_limit(kind, principal(actor)))
+            say(f"dropped shared limit {kind}", {"dropped": kind}, as_json=as_json)
+            return
+        stored = session.run(limits.limits_of(kind))
+        if stored is None and not create:
+            raise UsageError(
+                f"there is no kind named {kind}, and no shared limit: `jobrunner kinds` and `jobrunner limit` list them"
+            )
         chosen = [] if tenant is None else tenant_ids(session, [tenant])
+        session.connection().add_notice_handler(_print_note)
         if changes and chosen:
             session.run(limits.set_tenant_limits(chosen[0], kind, changes, principal(actor)))
-        elif changes:
-            session.run(limits.set_kind_limits(kind, changes, principal(actor)))
-        [shared] = session.run(limits.kind_limits(kind))
-        own = [each for each in session.run(limits.tenant_limits(kind)) if not chosen or each.tenant_id in chosen]
-    if (
-        chosen
-        and changes.keys() - {"max_running"}
-        and not shared.max_rate_per_tenant
-        and any(one.rps is not None for one in own)
-    ):
-        note = (
-            "only Python runners enforce this rate, each by itself: set --max-rate-per-tenant for all workers together"
-        )
-        typer.echo(f"note: {note}", err=True)
+        elif writes:
+            session.run(limits.set_limits(kind, stored, changes, principal(actor), is_shared=create))
+        _show_limits(session, kind, chosen, as_json=as_json)
+
+
+def _print_note(notice: Diagnostic) -> None:
+    if notice.severity_nonlocalized == "NOTICE":
+        typer.echo(f"note: {notice.message_primary}. {notice.message_hint}", err=True)
+
+
+def _list_shared_limits(session: Session, *, as_json: bool) -> None:
     rows = [
-        ("kind", None, shared.max_running, shared.max_rate, None),
-        ("each tenant", None, shared.max_running_per_tenant, shared.max_rate_per_tenant, None),
+        (each.name, _kinds(each, as_json=as_json), *(getattr(each, name) for name in limits.LIMITS))
+        for each in session.run(limits.shared_limits())
+    ]
+    show(("shared_limit", "kinds", *limits.LIMITS), rows, as_json=as_json)
+
+
+def _show_limits(session: Session, name: str, tenants: Sequence[UUID], *, as_json: bool) -> None:
+    """Show a shared limit with its kinds, or a kind's own limits and then those that it shares."""
+    stored = session.run(limits.limits_of(name))
+    if stored.is_shared:
+        first, *others = _rows(session, stored, tenants, "shared limit")
+        rows = [(*first, _kinds(stored, as_json=as_json)), *((*row, None) for row in others)]
+        show((*HEAD, "kinds"), rows, as_json=as_json)
+        return
+    rows = _rows(session, stored, tenants, "kind")
+    if stored.shared_limit:
+        shared = session.run(limits.limits_of(stored.shared_limit))
+        rows += _rows(session, shared, tenants, f"shared limit {shared.name}", f" of {shared.name}")
+    show(HEAD, rows, as_json=as_json)
+
+
+def _rows(session: Session, stored: Any, tenants: Sequence[UUID], scope: str, of: str = "") -> list[tuple[Any, ...]]:
+    return [
+        (scope, None, stored.max_running, stored.max_rate, stored.burst),
+        (f"each tenant{of}", None, stored.max_running_per_tenant, stored.max_rate_per_tenant, stored.burst_per_tenant),
         *(
-            ("tenant", each.tenant_name or each.tenant_id, each.max_running, limits.format_rate(each.rps), each.burst)
-            for each in own
+            (f"tenant{of}", own.tenant_name or own.tenant_id, own.max_running, limits.format_rate(own.rps), own.burst)
+            for own in session.run(limits.tenant_limits(stored.name))
+            if not tenants or own.tenant_id in tenants
         ),
     ]
-    show(HEAD, rows, as_json=as_json)
+
+
+def _kinds(shared: Any, *, as_json: bool) -> object:
+    return shared.job_kinds if as_json else ", ".join(shared.job_kinds) or None

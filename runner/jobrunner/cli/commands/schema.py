@@ -13,12 +13,13 @@ import typer
 
 from jobrunner import schema
 from jobrunner.cli.actions import confirmed
+from jobrunner.cli.commands.kinds import show_registered
 from jobrunner.cli.common import AsJson, Dsn, names
 from jobrunner.cli.discovery import load_handlers
-from jobrunner.cli.output import show, show_json
+from jobrunner.cli.output import show_json
 from jobrunner.db.dsn import resolve_dsn
 from jobrunner.deploy.installation import find_installation
-from jobrunner.deploy.registration import Registered, register
+from jobrunner.deploy.registration import RegisteredLimit, register
 from jobrunner.errors import JobrunnerError, SchemaError, UsageError
 from jobrunner.job import Handler, traits_of
 from jobrunner.schema.objects import describe_loss
@@ -86,9 +87,12 @@ def migrate(
         typer.echo(f"warning: {describe_loss(report.lost)}", err=True)
     registered = register(where, declared) if modules else []
     if as_json:
-        show_json(_as_json(report) | ({"kinds": dict(registered)} if modules else {}))
+        limits = dict(each for each in registered if isinstance(each, RegisteredLimit))
+        kinds = {name: outcome for name, outcome in registered if name not in limits}
+        outcomes = ({"kinds": kinds} if modules else {}) | ({"shared_limits": limits} if limits else {})
+        show_json(_as_json(report) | outcomes)
     elif registered:
-        show(Registered._fields, registered, as_json=False)
+        show_registered(registered, as_json=False)
 
 
 def _print_utf8(text: str) -> None:

@@ -210,10 +210,13 @@ def job_tenants() -> Call[list[Any]]:
     return Call(
         """select tenant_id, coalesce(t.tenant_name, l.tenant_name) as tenant_name, job_kind,
              coalesce(pending, 0) as pending, coalesce(running, 0) as running, coalesce(dlq, 0) as dlq,
-             l.max_running, rps, l.burst, max_running_per_tenant, max_rate_per_tenant
+             l.max_running, rps, l.burst, shared_limit, s.name is not null as is_shared,
+             coalesce(k.max_running_per_tenant, s.max_running_per_tenant) as max_running_per_tenant,
+             coalesce(k.max_rate_per_tenant, s.max_rate_per_tenant) as max_rate_per_tenant
            from mdm.job_tenants() t
            full join mdm.tenant_limits() l using (tenant_id, job_kind)
-           left join mdm.v_job_kind using (job_kind)
+           left join mdm.v_job_kind k using (job_kind)
+           left join mdm.v_job_shared_limit s on s.name = job_kind
            order by t.pending desc nulls last, t.dlq desc, 2, job_kind
            limit 300""",
         list,
@@ -239,7 +242,8 @@ def job_kinds() -> Call[list[Any]]:
              coalesce(paused_until > clock_timestamp(), false) as paused, paused_reason, priority, max_attempts, delays,
              stale_ttl, handler_timeout, retention_done, retention_dlq, retention_failed, audit_level, tenant_required,
              redact, fair, max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order,
-             warn_after, queue, bulk_size, expires_after, on_death, react_to_cancel
+             warn_after, queue, bulk_size, expires_after, on_death, react_to_cancel,
+             shared_limit, burst, burst_per_tenant
            from mdm.v_job_kind
            order by job_kind""",
         list,

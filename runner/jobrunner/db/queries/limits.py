@@ -1,4 +1,4 @@
-"""Reads and changes the concurrency limits and rates of kinds and tenants, from the text that an operator types."""
+"""Reads and changes the limits of kinds, shared limits and tenants, from the text that an operator types."""
 
 from __future__ import annotations
 
@@ -13,8 +13,17 @@ from psycopg.types.json import Jsonb
 from jobrunner.db.call import Call, function_call, nothing
 from jobrunner.durations import parse_duration
 from jobrunner.errors import UsageError
+from jobrunner.settings import RATE_OF_BURST
 
-KIND_LIMITS: Final = ("max_running", "max_rate", "max_running_per_tenant", "max_rate_per_tenant")
+LIMITS: Final = (
+    "max_running",
+    "max_rate",
+    "burst",
+    "max_running_per_tenant",
+    "max_rate_per_tenant",
+    "burst_per_tenant",
+)
+KIND_LIMITS: Final = (*LIMITS, "shared_limit")
 TENANT_LIMITS: Final = ("max_running", "max_rate", "burst")
 NO_LIMIT: Final = ("", "none")
 # A point before exactly three digits that end in 0 may separate thousands.
@@ -23,34 +32,66 @@ RATE: Final = re.compile(
 )
 
 
-def kind_limits(job_kind: str) -> Call[list[Any]]:
-    """Return a kind's KIND_LIMITS, or no row if it does not exist."""
-    sql = """select max_running, max_rate, max_running_per_tenant, max_rate_per_tenant
+def limits_of(name: str) -> Call[Any]:
+    """Return the KIND_LIMITS of a kind or shared limit, with `is_shared` and `job_kinds`, or None if there is none."""
+    sql = """select job_kind as name, false as is_shared, array[job_kind] as job_kinds, shared_limit,
+               max_running, max_rate, burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
              from mdm.v_job_kind
-             where job_kind = %(job_kind)s"""
-    return Call(sql, list, {"job_kind": job_kind}, named=True)
+             where job_kind = %(name)s
+             union all
+             select name, true, job_kinds, null,
+               max_running, max_rate, burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
+             from mdm.v_job_shared_limit
+             where name = %(name)s"""
+    return Call(sql, lambda rows: rows[0] if rows else None, {"name": name}, named=True)
+
+
+def shared_limits() -> Call[list[Any]]:
+    """Return the shared limits, with their LIMITS and `job_kinds`."""
+    sql = """select name, job_kinds,
+               max_running, max_rate, burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
+             from mdm.v_job_shared_limit"""
+    return Call(sql, list, named=True)
 
 
 def tenant_limits(job_kind: str) -> Call[list[Any]]:
-    """Return the tenants that have limits of their own for a kind."""
+    """Return the tenants that have limits of their own for a kind or shared limit."""
     sql = """select tenant_id, tenant_name, max_running, rps, burst
              from mdm.tenant_limits()
              where job_kind = %(job_kind)s"""
     return Call(sql, list, {"job_kind": job_kind}, named=True)
 
 
-def set_kind_limits(job_kind: str, texts: Mapping[str, str], actor_principal_id: UUID | None = None) -> Call[None]:
-    """Change some of an existing kind's KIND_LIMITS; an empty text removes one. Raises UsageError."""
-    settings = {name: _rate_text(text) if "rate" in name else _count(name, text) for name, text in texts.items()}
-    return function_call(
-        "set_job_kind", nothing, job_kind=job_kind, settings=Jsonb(settings), actor_principal_id=actor_principal_id
-    )
+def set_limits(
+    name: str, stored: Any, texts: Mapping[str, str], actor_principal_id: UUID | None = None, *, is_shared: bool = False
+) -> Call[None]:
+    """Change some limits of a kind or shared limit; an empty text removes one. Raises UsageError.
+
+    `stored` is the result of `limits_of`. With `is_shared`, a missing shared limit is created.
+    """
+    settings = {
+        key: _text(text) if "rate" in key or key == "shared_limit" else _count(key, text) for key, text in texts.items()
+    }
+    for burst, rate in RATE_OF_BURST.items():
+        if settings.get(burst) is not None and settings.get(rate, getattr(stored, rate, None)) is None:
+            raise UsageError(f"{burst} has no effect without {rate}: set both, or remove both")
+    arguments = {"settings": Jsonb(settings), "actor_principal_id": actor_principal_id}
+    if not is_shared and not stored.is_shared:
+        return function_call("set_job_kind", nothing, job_kind=name, **arguments)
+    if "shared_limit" in settings:
+        raise UsageError(f"{name} is a shared limit, and only a kind can join one: name the kind instead")
+    return function_call("set_shared_limit", nothing, name=name, **arguments)
+
+
+def drop_shared_limit(name: str, actor_principal_id: UUID | None = None) -> Call[None]:
+    """Delete a shared limit. MJ003 unknown name, MJ004 it has members."""
+    return function_call("drop_shared_limit", nothing, name=name, actor_principal_id=actor_principal_id)
 
 
 def set_tenant_limits(
     tenant_id: UUID, job_kind: str, texts: Mapping[str, str], actor_principal_id: UUID | None = None
 ) -> Call[None]:
-    """Change some of TENANT_LIMITS; an empty text restores the kind's setting. Raises UsageError."""
+    """Change some of TENANT_LIMITS; an empty text restores the common setting. Raises UsageError."""
     settings: dict[str, float | None] = {name: _count(name, texts[name]) for name in texts.keys() - {"max_rate"}}
     if "max_rate" in texts:
         settings["rps"] = _per_second(texts["max_rate"])
@@ -87,12 +128,12 @@ def _count(name: str, text: str) -> int | None:
     return int(text)
 
 
-def _rate_text(text: str) -> str | None:
-    return None if text.strip().lower() in NO_LIMIT else text
+def _text(text: str) -> str | None:
+    return None if text.strip().lower() in NO_LIMIT else text.strip()
 
 
 def _per_second(text: str) -> float | None:
-    if _rate_text(text) is None:
+    if _text(text) is None:
         return None
     rate = RATE.fullmatch(text.strip().lower())
     try:

@@ -30,6 +30,13 @@ def declare_job_kind(
     )
 
 
+def declare_shared_limit(*, name: str, settings: Mapping[str, Any], mode: str) -> Call[Rows]:
+    """Apply the declaration of a shared limit. Returns rows as `declare_job_kind` does."""
+    return function_call(
+        "declare_shared_limit", list, "outcome, setting, value", name=name, settings=Jsonb(settings), mode=mode
+    )
+
+
 def describe_handler(*, job_kind: str, queue: str | None, bulk_size: int | None) -> Call[None]:
     """Record what operators see of a kind's handler."""
     return function_call("describe_handler", nothing, job_kind=job_kind, queue=queue, bulk_size=bulk_size)
