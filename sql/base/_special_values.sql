@@ -123,14 +123,30 @@ $$;
 comment on function mdm._tenant_or_nil(uuid) is
   'Returns the tenant, or the nil UUID for NULL. Private.';
 
+create or replace function mdm._has_shared_tenant_rate(p_shared_limit text)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return exists (
+    select from mdm.aa_job_shared_limit s where s.name = p_shared_limit and s.max_rate_per_tenant is not null);
+end
+$$;
+
+comment on function mdm._has_shared_tenant_rate(text) is
+  'Returns whether a shared limit has max_rate_per_tenant. Private.';
+
 -- A rate per tenant implies turns. Otherwise other tenants would wait until a large backlog has been parked.
 create or replace function mdm._is_fair(p_kind mdm.aa_job_kind)
 returns boolean
 language sql
-immutable
+stable
 parallel safe
 as $$
-  select p_kind.fair or p_kind.max_rate_per_tenant is not null;
+  select p_kind.fair or p_kind.max_rate_per_tenant is not null
+    or (p_kind.shared_limit is not null and mdm._has_shared_tenant_rate(p_kind.shared_limit));
 $$;
 
 comment on function mdm._is_fair(mdm.aa_job_kind) is

@@ -2,12 +2,14 @@
 --
 -- The order: of the jobs that may run, the next is the one with the lowest priority number, then the earliest due time,
 -- then the lowest id. A job may run if it is due and has not expired, its kind is not paused, and:
---   - its kind has a free slot and a token (max_running, max_rate),
+--   - its kind and its shared limit have a free slot and a token (max_running, max_rate), and are not cooling down,
 --   - its lock key is free and it is the key's first job: in this order, or by id under strict_order (_next_of_key),
---   - its tenant has a free slot and a token in the kind.
+--   - its tenant has a free slot and a token in both of those, and is not cooling down.
 -- A fair kind wins its places in a batch by this order too, but its tenants then take turns in filling those places, in
 -- the order of their IDs (_turns.sql). On a lock key, jobs that are not due, dead, or of a paused or unserved kind are
 -- skipped. But no job of any kind overtakes an older one with strict_order, until that is done, cancelled or discarded.
+-- The members of a shared limit take turns where other workers compete for its slots (_member_turns.sql), and in the
+-- slots of a tenant (limits/_members.sql).
 --
 -- _lock_next_jobs locks the next due jobs in this order, as far as their kinds have room. They are only candidates:
 -- _rounds.sql parks those that must wait for a lock key or tenant limit, and then asks for more jobs. A paused kind has

@@ -13,42 +13,50 @@ as $$
 declare
   v_now timestamptz := clock_timestamp();
   v_kind mdm.aa_job_kind;
+  v_limit mdm._limit;
   v_bucket record;
+  v_is_due boolean;
   v_job_at timestamptz;
+  v_opens_at timestamptz;
   v_start_seconds float8;
   v_report jsonb := '{}'::jsonb;
 begin
   foreach v_kind in array p_rated_kinds loop
-    v_bucket := mdm._bucket(v_kind, 'kind', null);
-    v_start_seconds := v_bucket.o_start_seconds;
     -- v_job_at is when the next job can be claimed, or NULL if none is waiting. It is the current time if a lane still
-    -- has a due job, and otherwise the earliest tenant timer. If the kind's own bucket is empty, it is no earlier than
-    -- the time at which that bucket has tokens available again.
-    v_job_at := (
-      select v_now
+    -- has a due job, and otherwise the earliest tenant timer. If a bucket of the whole kind is empty, it is no earlier
+    -- than the time at which that bucket has tokens available again.
+    v_is_due := exists (
+      select
       from unnest(p_lanes) l
       where case
         when l.job_kind <> v_kind.job_kind then false
         when l.is_floored then exists (select from mdm._jobs_of_lane(l.job_kind, l.tenant_id, l.priority, l.times))
         else mdm._first_due_lane(l, v_now) is not null
-      end
-      limit 1);
-    if v_kind.max_rate_per_tenant is not null then
-      v_job_at := coalesce(v_job_at, mdm._next_timer(v_kind.job_kind, p_tenant_ids));
-      -- The claimed jobs must start within the shortest time that the kind's rate or any of their tenants' rates
-      -- allows.
-      select least(v_start_seconds, min((mdm._rate_of(v_kind, 'tenant', t.tenant_id)).o_start_seconds))
+      end);
+    v_job_at := case when v_is_due then v_now end;
+    v_opens_at := null;
+    v_start_seconds := null;
+    for v_limit in select l.* from mdm._limits_of_kinds(array[v_kind.job_kind]) l loop
+      v_bucket := mdm._bucket(v_limit, 'kind', null);
+      v_opens_at := greatest(v_opens_at, case when v_bucket.o_available = 0 then v_bucket.o_ready_at end);
+      v_start_seconds := least(v_start_seconds, v_bucket.o_start_seconds);
+      continue when not v_limit.has_tenant_rates and v_limit.cool_down_names is null;
+      if not v_is_due then
+        v_job_at := least(v_job_at, mdm._next_timer(v_limit, p_tenant_ids));
+      end if;
+      -- The claimed jobs must start within the shortest time that any of their rates allows.
+      select least(v_start_seconds, min((mdm._rate_of(v_limit, 'tenant', t.tenant_id)).o_start_seconds))
       into v_start_seconds
       from (select distinct j.tenant_id, j.job_kind from mdm.aa_job j where j.id = any (p_claimed_ids) offset 0) t
       where t.job_kind = v_kind.job_kind;
-    end if;
-    if v_job_at is not null and v_bucket.o_available = 0 then
-      v_job_at := greatest(v_job_at, v_bucket.o_ready_at);
+    end loop;
+    if v_job_at is not null then
+      v_job_at := greatest(v_job_at, v_opens_at);
     end if;
     v_report := v_report || jsonb_build_object(v_kind.job_kind, jsonb_build_object(
       'claim_in', case when v_job_at < v_now then 0 else date_part('epoch', v_job_at - v_now) end,
       'start_within', v_start_seconds,
-      'per_tenant', v_kind.max_rate_per_tenant is not null));
+      'per_tenant', v_kind.max_rate_per_tenant is not null or v_kind.shared_limit is not null));
   end loop;
   perform set_config('mdm.claim_rates', v_report::text, true);
 end

@@ -1,15 +1,62 @@
--- The room of a kind: how many more of its jobs the batch may have. A kind with max_running or max_rate (its lanes are
--- is_capped) has room for its free slots and tokens. Any other kind has unlimited room, unless the claim closes it.
+-- The room of a kind: how many more of its jobs the batch may have. A kind that is limited as a whole (its lanes are
+-- is_capped) has room for its free slots and tokens, as far as its shared limit has room too. Any other kind has
+-- unlimited room, unless the claim closes it.
 --
--- _lock_next_jobs passes the rooms from call to call, starting with '{}', and only this file looks inside. They are
--- {kind: number of jobs}, and a kind without an entry is not capped or has not won a place yet.
+-- _lock_next_jobs passes the rooms from call to call, starting with '{}', and only this file looks inside. For a kind,
+-- they have the room that is left, and a kind without an entry is not capped or has not won a place yet. For a shared
+-- limit, they have the room that it had for the whole batch.
 --
--- Locks the rows of aa_job_lock for the limits of those kinds.
+-- Locks the rows of aa_job_lock for the limits of those kinds, and writes aa_job_member_turn.
+
+create or replace function mdm._count_jobs_of(p_ids bigint[], p_job_kinds text[])
+returns bigint
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  if p_ids = '{}' then
+    return 0;
+  end if;
+  return (select count(*) filter (where j.job_kind = any (p_job_kinds)) from mdm._all_jobs j where j.id = any (p_ids));
+end
+$$;
+
+comment on function mdm._count_jobs_of(bigint[], text[]) is 'How many of the jobs have one of these kinds. Private.';
+
+-- p_lane_nos is a result of _divide_places. Also returns the kinds that have lost a place, NULL = none.
+create or replace function mdm._cut_places(
+  p_lanes mdm._claim_lane[],
+  p_lane_nos int[],
+  p_job_kinds text[],
+  p_room bigint,
+  out o_lane_nos int[],
+  out o_cut_kinds text[])
+returns record
+language plpgsql
+immutable
+parallel safe
+as $$
+begin
+  select coalesce(array_agg(r.lane_no) filter (where not r.is_own or r.own_places <= p_room), '{}'),
+    array_agg(distinct (p_lanes[r.lane_no]).job_kind) filter (where r.is_own and r.own_places > p_room)
+  into o_lane_nos, o_cut_kinds
+  from (
+    select n.lane_no, n.is_own, count(*) filter (where n.is_own) over (rows unbounded preceding) as own_places
+    from (select u.lane_no, (p_lanes[u.lane_no]).job_kind = any (p_job_kinds) from unnest(p_lane_nos) u (lane_no))
+      n (lane_no, is_own)) r;
+end
+$$;
+
+comment on function mdm._cut_places(mdm._claim_lane[], int[], text[], bigint) is
+  'Leaves these kinds only the first p_room of the places that they have won together. Private.';
 
 -- Applies max_running and max_rate to the result of _divide_places: a kind keeps only as many places as it has free
--- slots and tokens. The first time that a kind wins a place, this locks the kind's limit and counts its room, which
--- io_rooms remembers for later passes. Locking the limit any earlier would let a claim that fills up with other kinds
--- keep other workers from claiming this kind.
+-- slots and tokens, and then the members of a shared limit keep only as many as that has. The first time that a kind
+-- wins a place, this locks its limits and counts their room, which io_rooms remembers for later passes. Locking any
+-- earlier would let a claim that fills up with other kinds keep other workers from claiming this kind.
+--
+-- p_ahead is the number of extra candidates for a look-ahead. They are never started, so they need no room.
 create or replace function mdm._fit_places(
   p_lanes mdm._claim_lane[],
   p_taken_ids bigint[],
@@ -21,37 +68,52 @@ returns record
 language plpgsql
 as $$
 declare
-  v_kind record;
-  v_room bigint;
-begin
-  for v_kind in
-    select (p_lanes[n.lane_no]).job_kind, count(*) as places
+  c_kinds constant text[] := array(
+    select distinct (p_lanes[n.lane_no]).job_kind
     from unnest(io_lane_nos) n (lane_no)
-    where (p_lanes[n.lane_no]).is_capped
-    group by 1
-  loop
-    v_room := (io_rooms -> v_kind.job_kind)::bigint;
+    where (p_lanes[n.lane_no]).is_capped);
+  c_priority constant bigint := (p_lanes[io_lane_nos[1]]).priority;
+  v_limit mdm._limit;
+  v_is_shared boolean;
+  v_room bigint;
+  v_cut record;
+begin
+  if c_kinds = '{}' then
+    return;
+  end if;
+  for v_limit in select l.* from mdm._limits_of_kinds(c_kinds) l order by l.name <> all (c_kinds) loop
+    v_is_shared := v_limit.name <> all (c_kinds);
+    v_room := (io_rooms -> v_limit.name)::bigint;
     if v_room is null then
-      v_room := mdm._try_lock_kind_slots(v_kind.job_kind, p_taken_ids, p_ahead);
-      io_rooms := io_rooms || jsonb_build_object(v_kind.job_kind, v_room);
+      v_room := mdm._try_lock_kind_slots(v_limit);
+      if v_room > 0 and v_is_shared and mdm._is_another_members_turn(v_limit, p_lanes, c_priority) then
+        v_room := 0;
+      elsif v_room > 0 then
+        v_room := v_room + p_ahead
+          - case when v_is_shared then 0 else mdm._count_jobs_of(p_taken_ids, v_limit.job_kinds) end;
+      end if;
+      io_rooms := io_rooms || jsonb_build_object(v_limit.name, v_room);
     end if;
-    continue when v_kind.places <= v_room;
-    o_cut_kinds := o_cut_kinds || v_kind.job_kind;
-    io_lane_nos := array(
-      select r.lane_no
-      from (
-        select n.lane_no, n.is_own, count(*) filter (where n.is_own) over (rows unbounded preceding) as own_places
-        from (select u.lane_no, (p_lanes[u.lane_no]).job_kind = v_kind.job_kind from unnest(io_lane_nos) u (lane_no))
-          n (lane_no, is_own)) r
-      where not r.is_own
-        or r.own_places <= v_room);
+    if v_is_shared then
+      v_room := v_room - mdm._count_jobs_of(p_taken_ids, v_limit.job_kinds);
+    end if;
+    continue when cardinality(io_lane_nos) <= v_room;
+
+    v_cut := mdm._cut_places(p_lanes, io_lane_nos, v_limit.job_kinds, v_room);
+    io_lane_nos := v_cut.o_lane_nos;
+    o_cut_kinds := o_cut_kinds || v_cut.o_cut_kinds;
+    if v_is_shared and v_room <= 0 and v_cut.o_cut_kinds is not null then
+      io_rooms := io_rooms || (select jsonb_object_agg(k.job_kind, 0) from unnest(v_cut.o_cut_kinds) k (job_kind));
+      perform mdm._store_member_turn(k.job_kind, p_had_turn => false, p_waits => true)
+      from unnest(v_cut.o_cut_kinds) k (job_kind)
+      where mdm._count_jobs_of(p_taken_ids, array[k.job_kind]) = 0;
+    end if;
   end loop;
 end
 $$;
 
 comment on function mdm._fit_places(mdm._claim_lane[], bigint[], int, int[], jsonb) is
-  'Takes away the places for which a kind with max_running or max_rate has no room, and names those kinds. io_rooms is '
-  '{kind: how many more jobs it may have}. Private.';
+  'Takes away the places for which a limit with max_running or max_rate has no room, and names their kinds. Private.';
 
 -- Inlined, like the next two.
 create or replace function mdm._use_room(p_rooms jsonb, p_lane mdm._claim_lane, p_jobs int)

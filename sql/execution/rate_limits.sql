@@ -21,12 +21,13 @@ as $$
   where l.job_kind = any (p_kinds)
     and coalesce(t.id = any ((select mdm.bound_tenants())::uuid[]), true)
     and (c.problem is not null
-      or l.job_kind not in (select k.job_kind from mdm.aa_job_kind k where k.max_rate_per_tenant is not null))
+      or l.job_kind not in (
+        select k.job_kind from mdm.aa_job_kind k where k.max_rate_per_tenant is not null or k.shared_limit is not null))
   order by t.id, l.job_kind;
 $$;
 
 comment on function mdm.rate_limits(text[]) is
   'Returns the rate limits stored as {"rps", "burst"} in aa_tenant.metadata.rate_limit.<job_kind>. rps is jobs per '
   'second (0 allows none), and burst is how many may start at once. For an invalid setting both are NULL, and '
-  'problem says why. Valid settings of a kind with max_rate_per_tenant are left out, because claim_job enforces them. '
-  'A login that is bound to tenants sees only theirs.';
+  'problem says why. Valid settings of a kind with max_rate_per_tenant or a shared limit are left out, because '
+  'claim_job enforces them. A login that is bound to tenants sees only theirs.';

@@ -46,37 +46,27 @@ $$;
 comment on function mdm._try_lock_limits(int[]) is
   'Locks these rows of mdm.aa_job_lock until the transaction ends, and returns those that it got. Private.';
 
--- A claim calls this before it locks any of the kind's jobs. In the opposite order, one claim could lock the most
--- urgent job while another gets the limit's lock, and gives the last slot to a less urgent job. p_ahead is the number
--- of extra candidates for a look-ahead (see _plan_next_round), which are only checked and never started.
-create or replace function mdm._try_lock_kind_slots(p_job_kind text, p_taken_ids bigint[], p_ahead int)
+-- A claim calls this before it locks any of the limit's jobs. In the opposite order, one claim could lock the most
+-- urgent job while another gets the limit's lock, and gives the last slot to a less urgent job.
+create or replace function mdm._try_lock_kind_slots(p_limit mdm._limit)
 returns bigint
 language plpgsql
 as $$
 declare
   v_locked int[];
-  v_free bigint;
 begin
-  v_locked := mdm._try_lock_limits(array[mdm._lock_no(mdm._kind_limit(p_job_kind))]);
+  v_locked := mdm._try_lock_limits(array[mdm._lock_no(mdm._kind_limit(p_limit.lock_name))]);
   if v_locked = '{}' then
     return 0;
   end if;
   -- Count in a separate statement, whose new snapshot includes what the previous holder of the lock has claimed.
-  v_free := coalesce(
-    (select mdm._free_kind_slots(k) from mdm.aa_job_kind k where k.job_kind = p_job_kind), mdm._unlimited());
-  if v_free <= 0 then
-    return 0;
-  elsif p_taken_ids <> '{}' then
-    v_free := v_free - (
-      select count(*) filter (where j.job_kind = p_job_kind) from mdm._all_jobs j where j.id = any (p_taken_ids));
-  end if;
-  return v_free + p_ahead;
+  return (select greatest(coalesce(mdm._free_kind_slots(p_limit), mdm._unlimited()), 0));
 end
 $$;
 
-comment on function mdm._try_lock_kind_slots(text, bigint[], int) is
-  'Locks the max_running and max_rate of a kind. Returns how many jobs they allow besides p_taken_ids, plus p_ahead; 0 '
-  'if either is reached, or another claim has the lock. Private.';
+comment on function mdm._try_lock_kind_slots(mdm._limit) is
+  'Locks the max_running and max_rate of a limit. Returns how many more jobs they allow; 0 if another claim has the '
+  'lock. Private.';
 
 -- Groups the jobs by lock key, asks _next_of_key which job may take each key, and parks all the others. The WHERE
 -- clause avoids that call in the common case: a job that is alone on its key, with no hold on it, is admitted after one
@@ -118,21 +108,25 @@ comment on function mdm._admit_by_key(bigint[], bigint[], text[]) is
 
 -- For each tenant limit with n free slots, merges this batch's jobs with those that already wait for the limit, and
 -- takes the first n in claim order. The batch's jobs among those are admitted, and its others are parked. So a new job
--- cannot take a slot from a parked job that is ahead of it.
-create or replace function mdm._admit_by_tenant(p_ids bigint[])
+-- cannot take a slot from a parked job that is ahead of it. The members of a shared limit must then also fit together.
+create or replace function mdm._admit_by_tenant(p_ids bigint[], p_kinds text[])
 returns bigint[]
 language plpgsql
 as $$
 declare
   v_limited bigint[];
   v_next bigint[];
+  v_shared_ids bigint[];
+  v_shared_frees int[];
   v_parked bigint[];
 begin
   with slots as materialized (
-    select t.name, t.free, t.ids
-    from mdm._free_tenant_slots(p_ids) t)
-  select array(select unnest(t.ids) from slots t), array_agg(n.id)
-  into v_limited, v_next
+    select t.name, t.free, t.ids, t.shared_free
+    from mdm._free_slots_of_queues(p_ids) t)
+  select array(select unnest(t.ids) from slots t), array_agg(n.id),
+    array_agg(n.id) filter (where s.shared_free is not null and n.id = any (s.ids)),
+    array_agg(s.shared_free) filter (where s.shared_free is not null and n.id = any (s.ids))
+  into v_limited, v_next, v_shared_ids, v_shared_frees
   from slots s
   cross join lateral (
     select w.id, w.priority, w.due_at
@@ -145,17 +139,21 @@ begin
     limit s.free) n;
 
   v_parked := mdm._array_except(v_limited, v_next);
+  if v_shared_ids is not null then
+    v_parked := v_parked || mdm._beyond_shared_slots(v_shared_ids, v_shared_frees, p_kinds);
+  end if;
   perform mdm._park_jobs(v_parked, 'tenant');
   return mdm._array_except(p_ids, v_parked);
 end
 $$;
 
-comment on function mdm._admit_by_tenant(bigint[]) is
+comment on function mdm._admit_by_tenant(bigint[], text[]) is
   'Keeps the locked jobs that get a slot of their tenant limit, or have none, and parks the others. Private.';
 
 -- Computes limited_by for jobs that are about to start: the tenant's concurrency limit if there is one, or else the
--- kind's. A rate alone gives no name, because it counts starts and not running jobs. A job that waited for a tenant
--- limit that has since been removed keeps that name, unless the kind has max_rate_per_tenant.
+-- kind's. Under a shared limit, the name is still that of the job's own kind. A rate alone gives no name, because it
+-- counts starts and not running jobs. A job that waited for a tenant limit that has since been removed keeps that name,
+-- unless its tenants have a rate.
 create or replace function mdm._limits_to_run_under(p_ids bigint[])
 returns jsonb
 language plpgsql
@@ -166,12 +164,16 @@ begin
   return (
     select jsonb_object_agg(j.id, case
       when mdm._tenant_max_running(k, j.tenant_id, j.limited_by) < mdm._unlimited()
-        or (mdm._limit_scope(j.limited_by) = 'tenant' and k.max_rate_per_tenant is null)
+        or s.max_running_per_tenant is not null
+        or s.tenant_max_running ? j.tenant_id::text
+        or (mdm._limit_scope(j.limited_by) = 'tenant'
+          and coalesce(k.max_rate_per_tenant, s.max_rate_per_tenant) is null)
         then mdm._tenant_limit(j.tenant_id, j.job_kind)
-      when k.max_running is not null then mdm._kind_limit(j.job_kind)
+      when coalesce(k.max_running, s.max_running) is not null then mdm._kind_limit(j.job_kind)
     end)
     from mdm._all_jobs j
     left join mdm.aa_job_kind k on k.job_kind = j.job_kind and (k.limited or mdm._has_rate(k))
+    left join mdm.aa_job_shared_limit s on s.name = k.shared_limit
     where j.id = any (p_ids));
 end
 $$;
@@ -192,7 +194,7 @@ returns record
 language plpgsql
 as $$
 declare
-  v_limits record := mdm._limits_of_jobs(p_ids);
+  v_limits record := mdm._limits_to_lock(p_ids);
   v_locked int[];
   v_busy_ids bigint[];
   v_checked_ids bigint[];
@@ -214,7 +216,7 @@ begin
     o_ids := mdm._admit_by_key(o_ids, p_admitted_ids, p_kinds);
   end if;
   if v_limits.o_has_tenant_limit then
-    o_ids := mdm._admit_by_tenant(o_ids);
+    o_ids := mdm._admit_by_tenant(o_ids, p_kinds);
   end if;
   o_parked_ids := mdm._array_except(v_checked_ids, o_ids);
 end

@@ -3,20 +3,10 @@
 -- released unstarted. A row of aa_job_bucket has the balance at one time, from which the current balance is computed. A
 -- bucket without a row is full. These functions only read; _tokens.sql writes.
 --
+-- Each limit (_settings.sql) has its own buckets, so a job of a shared limit's member can need up to four tokens.
+--
 -- A tenant's jobs are parked while its bucket is empty. The bucket's "timer", the column wake_at, says when to wake
 -- them.
-
--- Inlined.
-create or replace function mdm._has_rate(p_kind mdm.aa_job_kind)
-returns boolean
-language sql
-immutable
-parallel safe
-as $$
-  select p_kind.max_rate is not null or p_kind.max_rate_per_tenant is not null;
-$$;
-
-comment on function mdm._has_rate(mdm.aa_job_kind) is 'Whether a kind has max_rate or max_rate_per_tenant. Private.';
 
 -- Validates a tenant's own rate. That comes from aa_tenant.metadata, where the application can write any JSON. Inlined.
 create or replace function mdm._rate_problem(p_setting jsonb)
@@ -42,7 +32,7 @@ comment on function mdm._rate_problem(jsonb) is
 -- they would be closer together than the rate allows. So each job gets a deadline, and _bucket books its token at that
 -- deadline. The deadline is as late as it can be without wasting more than 5% of the rate, and at most half a second.
 create or replace function mdm._rate_of(
-  p_kind mdm.aa_job_kind,
+  p_limit mdm._limit,
   p_scope text,
   p_tenant_id uuid,
   out o_per_second double precision,
@@ -57,28 +47,60 @@ as $$
 declare
   v_own jsonb;
 begin
-  o_text := case p_scope when 'kind' then p_kind.max_rate else p_kind.max_rate_per_tenant end;
-  if o_text is null then
+  o_text := case p_scope when 'kind' then p_limit.max_rate else p_limit.max_rate_per_tenant end;
+  if p_scope = 'tenant' and p_limit.has_tenant_rates then
+    v_own := (select t.metadata -> 'rate_limit' -> p_limit.name from mdm.aa_tenant t where t.id = p_tenant_id);
+  end if;
+  if o_text is null and v_own is null then
     return;
-  elsif p_scope = 'tenant' then
-    v_own := (select t.metadata -> 'rate_limit' -> p_kind.job_kind from mdm.aa_tenant t where t.id = p_tenant_id);
   end if;
   if mdm._rate_problem(v_own) is null then
     -- Rounded, because a number too small for a double would raise an error and stop all tenants.
     o_per_second := round((v_own ->> 'rps')::numeric, 9);
     o_burst := round((v_own ->> 'burst')::numeric);
     o_text := o_per_second::text || '/s';
-  else
+  elsif o_text is not null then
     o_per_second := mdm._per_second(o_text);
-    o_burst := greatest(o_per_second, 1);
+    o_burst := coalesce(case p_scope when 'kind' then p_limit.burst else p_limit.burst_per_tenant end,
+      greatest(o_per_second, 1));
+  else
+    return;
   end if;
   o_start_seconds := least(greatest((o_burst - 1) / 2, 0.05) / nullif(o_per_second, 0), 0.5);
 end
 $$;
 
-comment on function mdm._rate_of(mdm.aa_job_kind, text, uuid) is
-  'The rate of a kind, or of a tenant in it, with its burst, its time to start and as text; NULL = none. A tenant''s '
-  'own valid setting overrides max_rate_per_tenant. Private.';
+comment on function mdm._rate_of(mdm._limit, text, uuid) is
+  'The rate of a limit, or of a tenant in it, with its burst, its time to start and as text; NULL = none. A '
+  'tenant''s own valid setting overrides max_rate_per_tenant. Private.';
+
+-- A cool-down of the whole limit does not close its tenants' buckets, because no claim gets as far as those. Once it
+-- has ended it counts for them too, so that they also resume without a burst.
+create or replace function mdm._cool_down_end(p_limit mdm._limit, p_scope text, p_tenant_id uuid)
+returns timestamptz
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set jit = off
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+  c_since constant timestamptz := mdm._cool_downs_since();
+begin
+  return (
+    select max(greatest(
+      (select c.ends_at from mdm._cool_down_ends(l.name, false, null, c_since) c
+        where p_scope = 'kind' or c.ends_at <= c_now),
+      (select c.ends_at from mdm._cool_down_ends(l.name, true, p_tenant_id, c_since) c where p_scope = 'tenant')))
+    from unnest(p_limit.cool_down_names) l (name));
+end
+$$;
+
+comment on function mdm._cool_down_end(mdm._limit, text, uuid) is
+  'When the latest cool-down of a bucket ends, or has ended; NULL if it has had none lately. Private.';
 
 -- Computes a bucket's current balance from its latest row. With p_taken > 0, it also computes the row to store after
 -- taking that many tokens. It differs from a textbook token bucket in two ways:
@@ -88,8 +110,10 @@ comment on function mdm._rate_of(mdm.aa_job_kind, text, uuid) is
 --   - An empty bucket opens again only when it has v_opens_with tokens: a tenth of a second's worth, but at most a
 --     quarter of the burst and at least one. Otherwise, at a high rate, every claim would find a token or two. It would
 --     return a tiny batch, and neither go on to other kinds nor park the backlog.
+--
+-- During a cool-down a bucket is closed, with or without a rate. It then starts again from one token.
 create or replace function mdm._bucket(
-  p_kind mdm.aa_job_kind,
+  p_limit mdm._limit,
   p_scope text,
   p_tenant_id uuid,
   p_taken int default 0,
@@ -109,20 +133,25 @@ parallel safe
 as $$
 declare
   c_now constant timestamptz := clock_timestamp();
-  v_rate record := mdm._rate_of(p_kind, p_scope, p_tenant_id);
+  v_rate record := mdm._rate_of(p_limit, p_scope, p_tenant_id);
   v_opens_with float8 := greatest(floor(least(v_rate.o_per_second / 10, v_rate.o_burst / 4)), 1);
+  v_cool_down_end timestamptz;
   v_tokens float8;
+  v_regained float8;
 begin
+  if p_limit.cool_down_names is not null then
+    v_cool_down_end := mdm._cool_down_end(p_limit, p_scope, p_tenant_id);
+  end if;
   -- Without a rate, o_available is NULL, which means no limit. With a rate of zero, it is 0.
-  if coalesce(v_rate.o_per_second, 0) = 0 then
+  if v_rate.o_per_second = 0 or (v_rate.o_per_second is null and (v_cool_down_end > c_now) is not true) then
     o_available := v_rate.o_per_second;
     return;
   end if;
   o_start_seconds := v_rate.o_start_seconds;
 
   o_name := case p_scope
-    when 'kind' then mdm._kind_limit(p_kind.job_kind)
-    else mdm._tenant_limit(p_tenant_id, p_kind.job_kind)
+    when 'kind' then mdm._kind_limit(p_limit.name)
+    else mdm._tenant_limit(p_tenant_id, p_limit.name)
   end;
   select b.id, b.spare, b.tokens, b.tokens_at, b.wake_at
   into o_id, o_spare, o_tokens, o_tokens_at, o_wake_at
@@ -130,30 +159,51 @@ begin
   where b.name = o_name
   order by b.id desc
   limit 1;
-  -- Add the tokens gained since the row's time. The bucket counts as full if it has no row, or if the row's time is
-  -- over a second in the future, which means that the clock was set back.
-  v_tokens := case
-    when o_tokens_at <= c_now + interval '1 second'
-      then o_tokens + v_rate.o_per_second * date_part('epoch', c_now - o_tokens_at)
-    else v_rate.o_burst
-  end;
-  o_available := floor(
-    least(greatest(o_spare, case when v_tokens >= v_opens_with then v_tokens end, 0), v_rate.o_burst));
 
-  if p_taken > 0 then
-    o_available := greatest(o_available - p_taken, 0);
-    o_spare := o_available;
-    o_tokens := least(v_tokens + v_rate.o_per_second * o_start_seconds, v_rate.o_burst) - p_taken;
-    o_tokens_at := c_now + make_interval(secs => o_start_seconds);
+  if v_rate.o_per_second is not null then
+    -- Add the tokens gained since the row's time. The bucket counts as full if it has no row, or if the row's time is
+    -- over a second in the future, which means that the clock was set back.
+    v_tokens := case
+      when o_tokens_at <= c_now + interval '1 second'
+        then o_tokens + v_rate.o_per_second * date_part('epoch', c_now - o_tokens_at)
+      else v_rate.o_burst
+    end;
+    if v_cool_down_end <= c_now then
+      v_regained := 1 + v_rate.o_per_second * date_part('epoch', c_now - v_cool_down_end);
+      o_spare := least(coalesce(o_spare, 0), floor(v_regained));
+      if v_regained < v_tokens then
+        v_tokens := v_regained;
+        o_tokens := 1;
+        o_tokens_at := v_cool_down_end;
+      end if;
+    end if;
+    o_available := floor(
+      least(greatest(o_spare, case when v_tokens >= v_opens_with then v_tokens end, 0), v_rate.o_burst));
+
+    if p_taken > 0 then
+      o_available := greatest(o_available - p_taken, 0);
+      o_spare := o_available;
+      o_tokens := least(v_tokens + v_rate.o_per_second * o_start_seconds, v_rate.o_burst) - p_taken;
+      o_tokens_at := c_now + make_interval(secs => o_start_seconds);
+    end if;
+    o_ready_at := case
+      when o_available > 0 then c_now
+      else o_tokens_at + make_interval(secs => (v_opens_with - o_tokens) / v_rate.o_per_second)
+    end;
   end if;
-  o_ready_at := case
-    when o_available > 0 then c_now
-    else o_tokens_at + make_interval(secs => (v_opens_with - o_tokens) / v_rate.o_per_second)
-  end;
+
+  if v_cool_down_end > c_now then
+    o_available := 0;
+    o_ready_at := greatest(o_ready_at, v_cool_down_end);
+    -- A tenant's timer needs a row, even if the bucket has had none.
+    o_spare := 0;
+    o_tokens := coalesce(o_tokens, 1);
+    o_tokens_at := coalesce(o_tokens_at, c_now);
+  end if;
 end
 $$;
 
-comment on function mdm._bucket(mdm.aa_job_kind, text, uuid, int) is
+comment on function mdm._bucket(mdm._limit, text, uuid, int) is
   'A bucket as it is now, less p_taken tokens: how many jobs may be claimed, NULL without a rate; when the next may '
   'be, NULL = never; within how many seconds a claimed job has to start; and the columns of its row. Private.';
 
@@ -175,7 +225,7 @@ comment on function mdm._timers_since() is 'The earliest timer that still wakes 
 -- Returns the earliest timer whose tenant still has a waiting job, because a timer stays set when its jobs are
 -- cancelled or deleted. That check is subject to row-level security, so it also hides other tenants' timers from a
 -- bound login.
-create or replace function mdm._next_timer(p_job_kind text, p_tenant_ids uuid[])
+create or replace function mdm._next_timer(p_limit mdm._limit, p_tenant_ids uuid[])
 returns timestamptz
 language plpgsql
 stable
@@ -187,14 +237,14 @@ begin
   return (
     select b.wake_at
     from mdm.aa_job_bucket b
-    where b.job_kind = p_job_kind
+    where b.job_kind = p_limit.name
       and b.wake_at >= c_since
       and (p_tenant_ids is null or b.tenant_id = any (p_tenant_ids))
-      and exists (select from mdm._waiting_jobs(b.name, 1))
+      and exists (select from mdm._first_waiting_jobs(b.tenant_id, p_limit.job_kinds))
     order by b.wake_at
     limit 1);
 end
 $$;
 
-comment on function mdm._next_timer(text, uuid[]) is
-  'When the next of these tenants (NULL = all) gets a token for a parked job of the kind; NULL = none waits. Private.';
+comment on function mdm._next_timer(mdm._limit, uuid[]) is
+  'When the next of these tenants (NULL = all) gets a token of a limit for a parked job; NULL = none waits. Private.';

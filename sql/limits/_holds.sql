@@ -21,7 +21,7 @@ begin
     and (j.lock_key is not null
       or j.limited_by is not null
       -- The limit may have been set after the claim.
-      or (select k.limited from mdm.aa_job_kind k where k.job_kind = j.job_kind))
+      or (select k.limited or k.shared_limit is not null from mdm.aa_job_kind k where k.job_kind = j.job_kind))
     and exists (select from mdm._live_runners() r where r.runner_id = p_runner_id)
     and exists (select from mdm.aa_job_hold_runner h where h.runner_id = p_runner_id)
   on conflict (lease_no) do nothing;
@@ -61,7 +61,11 @@ begin
     select l.name, d.tenant_id
     from dropped d
     cross join lateral (
-      values (mdm._key_limit(d.tenant_id, d.lock_key)), (mdm._tenant_limit(d.tenant_id, d.job_kind))) l (name)
+      values (mdm._key_limit(d.tenant_id, d.lock_key)), (mdm._tenant_limit(d.tenant_id, d.job_kind))
+      union
+      select mdm._tenant_limit(d.tenant_id, m.job_kind)
+      from mdm.aa_job_kind m
+      where m.shared_limit = (select k.shared_limit from mdm.aa_job_kind k where k.job_kind = d.job_kind)) l (name)
     where l.name is not null)
   select array_agg(distinct d.job_id)
   into v_job_ids

@@ -7,6 +7,7 @@
 
 -- Whatever can make another job the next on a lock key or tenant limit must call this, while the job still has that
 -- key. It takes no lock. A job without a lock key that has neither waited nor run under a limit holds up no other.
+-- Under a shared limit, the tenant's queue in each member gets a request.
 create or replace function mdm._request_wake_ups(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -25,6 +26,10 @@ begin
     from mdm.aa_job_kind k
     where k.job_kind = j.job_kind
       and mdm._tenant_max_running(k, j.tenant_id, j.limited_by) is not null
+    union all
+    select mdm._tenant_limit(j.tenant_id, m.job_kind)
+    from mdm.aa_job_kind m
+    where m.shared_limit = (select k.shared_limit from mdm.aa_job_kind k where k.job_kind = j.job_kind)
     offset 0) l (name)
   where j.id = any (p_job_ids)
     and (j.lock_key is not null or j.limited_by is not null) is true  -- IS TRUE keeps the planner to the primary key
@@ -196,7 +201,10 @@ comment on function mdm._wake_keys(bigint[], text[], uuid[]) is
 --
 -- Removing a limit can free millions of jobs. So one call lists about c_most_jobs at most, shared equally among the
 -- limits that have a free slot, and the rest is woken later.
-create or replace function mdm._next_for_tenants(p_job_ids bigint[])
+--
+-- The members of a shared limit draw for their tenant's slots. With p_wakes_all they do not, so that one call is sure
+-- to wake a job that the caller can claim.
+create or replace function mdm._next_for_tenants(p_job_ids bigint[], p_wakes_all boolean)
 returns bigint[]
 language plpgsql
 as $$
@@ -204,12 +212,16 @@ declare
   c_most_jobs constant int := least(2000, 1000 * date_part('epoch', mdm._statement_timeout()));
   c_least_share constant int := 8;
   v_ids bigint[];
+  v_shared_ids bigint[];
+  v_shared_frees int[];
 begin
-  select array_agg(w.id)
-  into v_ids
+  select array_agg(w.id) filter (where not t.must_draw), array_agg(w.id) filter (where t.must_draw),
+    array_agg(t.shared_free) filter (where t.must_draw)
+  into v_ids, v_shared_ids, v_shared_frees
   from (
-    select s.name, s.free, greatest(c_most_jobs / count(*) over (), c_least_share)::int as share
-    from mdm._free_tenant_slots(p_job_ids) s
+    select s.name, s.free, s.shared_free, s.shared_free is not null and not p_wakes_all as must_draw,
+      greatest(c_most_jobs / count(*) over (), c_least_share)::int as share
+    from mdm._free_slots_of_queues(p_job_ids) s
     where s.free > 0) t
   left join lateral (
     select o.place::int
@@ -223,23 +235,26 @@ begin
     offset greatest(t.free - 1, 0)
     limit 1) last_to_run on true
   cross join lateral mdm._waiting_jobs(t.name, coalesce(last_to_run.place, t.share)) w;
+  if v_shared_ids is not null then
+    v_ids := v_ids || mdm._draw_members(v_shared_ids, v_shared_frees);
+  end if;
   return v_ids;
 end
 $$;
 
-comment on function mdm._next_for_tenants(bigint[]) is
+comment on function mdm._next_for_tenants(bigint[], boolean) is
   'A waiting job for each free slot in the tenant limits of these jobs; NULL = none. Private.';
 
-create or replace function mdm._wake_tenants(p_job_ids bigint[])
+create or replace function mdm._wake_tenants(p_job_ids bigint[], p_wakes_all boolean)
 returns int
 language plpgsql
 as $$
 begin
-  return mdm._unpark_jobs(mdm._next_for_tenants(p_job_ids), 'tenant');
+  return mdm._unpark_jobs(mdm._next_for_tenants(p_job_ids, p_wakes_all), 'tenant');
 end
 $$;
 
-comment on function mdm._wake_tenants(bigint[]) is
+comment on function mdm._wake_tenants(bigint[], boolean) is
   'Wakes a waiting job for each free slot in the tenant limits of these jobs, and returns how many. Private.';
 
 -- Called when attempts end, to pass their lock keys and slots on to the next jobs in the same transaction. It does
@@ -255,11 +270,18 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  v_limits record := mdm._limits_of_jobs(p_job_ids);
+  v_limits record := mdm._limits_to_lock(p_job_ids);
 begin
   if v_limits.o_capped_kinds is not null then
     -- A kind's max_running parks no jobs, because claims just skip a full kind. So it is enough to notify the runners.
     perform mdm._notify_runners(k.job_kind) from unnest(v_limits.o_capped_kinds) k (job_kind);
+  end if;
+  if v_limits.o_shared_limits is not null then
+    perform mdm._notify_runners(k.job_kind)
+    from mdm.aa_job_shared_limit s
+    cross join lateral unnest(mdm._members_of(s.name)) k (job_kind)
+    where s.name = any (v_limits.o_shared_limits)
+      and s.max_running is not null;
   end if;
   if v_limits.o_ids is not null then
     perform mdm._request_wake_ups(p_job_ids);
@@ -271,7 +293,9 @@ begin
     perform mdm._wake_keys(p_job_ids, '{}', null);
   end if;
   if v_limits.o_has_tenant_limit then
-    perform mdm._wake_tenants(p_job_ids);
+    perform mdm._wake_tenants(
+      p_job_ids || case when v_limits.o_shared_limits is not null then mdm._first_waiters_of_members(p_job_ids) end,
+      p_wakes_all => false);
   end if;
 end
 $$;

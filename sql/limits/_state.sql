@@ -31,6 +31,21 @@ $$;
 comment on function mdm._waiting_jobs(text, int) is
   'The first p_count jobs that wait for a tenant limit, in claim order. Private.';
 
+-- Inlined.
+create or replace function mdm._first_waiting_jobs(p_tenant_id uuid, p_job_kinds text[])
+returns table (id bigint)
+language sql
+stable
+parallel safe
+as $$
+  select w.id
+  from unnest(p_job_kinds) k (job_kind)
+  cross join lateral mdm._waiting_jobs(mdm._tenant_limit(p_tenant_id, k.job_kind), 1) w;
+$$;
+
+comment on function mdm._first_waiting_jobs(uuid, text[]) is
+  'The first job in a tenant''s queue of each of these kinds. Private.';
+
 -- Includes the jobs that a tenant-bound login cannot see, because they count against the kind's limit too.
 create or replace function mdm._running_jobs(p_job_kind text)
 returns table (tenant_id uuid)
@@ -66,65 +81,103 @@ comment on function mdm._running_jobs(text) is
 -- tenant at all. In two cases without a concurrency limit they still must, so the result is "unlimited" instead of
 -- NULL:
 --   - The job still waits for a tenant limit that has since been removed, and has to be woken.
---   - The kind has max_rate_per_tenant, whose jobs are parked under the same limit name.
+--   - The tenant may have a rate, a shared limit or a cool-down, whose jobs are parked under the same limit name.
 create or replace function mdm._tenant_max_running(p_kind mdm.aa_job_kind, p_tenant_id uuid, p_limited_by text)
 returns int
 language sql
-immutable
+stable
 parallel safe
 as $$
   select coalesce(
     (p_kind.tenant_max_running ->> p_tenant_id::text)::int,
     p_kind.max_running_per_tenant,
     case
-      when mdm._limit_scope(p_limited_by) = 'tenant' or p_kind.max_rate_per_tenant is not null then mdm._unlimited()
+      when mdm._limit_scope(p_limited_by) = 'tenant' or mdm._checks_tenant_buckets(p_kind) then mdm._unlimited()
     end);
 $$;
 
 comment on function mdm._tenant_max_running(mdm.aa_job_kind, uuid, text) is
   'How many jobs of this kind a tenant may run at once; NULL = no limit. Private.';
 
--- A tenant's free slots are its limit minus its running jobs, but no more than its tokens if it has a rate. Jobs
--- without a tenant limit are left out of the result. The running jobs of each kind are read once, and counted for all
--- its tenants together.
-create or replace function mdm._free_tenant_slots(p_ids bigint[])
-returns table (name text, free int, ids bigint[])
+-- Inlined.
+create or replace function mdm._max_running_of_tenant(p_limit mdm._limit, p_tenant_id uuid)
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select coalesce((p_limit.tenant_max_running ->> p_tenant_id::text)::int, p_limit.max_running_per_tenant);
+$$;
+
+comment on function mdm._max_running_of_tenant(mdm._limit, uuid) is
+  'How many of a tenant''s jobs a limit lets run at once; NULL = any number. Private.';
+
+-- Groups jobs by their queue, which is that of their tenant and kind, and counts the free slots of each. In one limit,
+-- a tenant's free slots are its size minus its running jobs, but no more than its tokens. A queue has as many as the
+-- tighter of its kind's two limits allows. A tenant's queues in one shared limit have shared_free slots among them.
+--
+-- Jobs without a tenant limit are left out of the result. The running jobs of each limit are read once, and counted for
+-- all its tenants together.
+create or replace function mdm._free_slots_of_queues(p_ids bigint[])
+returns table (
+  name text,
+  job_kind text,
+  tenant_id uuid,
+  free int,
+  ids bigint[],
+  shared_limit text,
+  shared_free int)
 language plpgsql
 stable
 parallel safe
 as $$
 begin
   return query
-    with tenant_limit as materialized (
-      select mdm._tenant_limit(j.tenant_id, j.job_kind) as name, j.job_kind, array_agg(j.id) as ids,
-        min(mdm._tenant_max_running(k, j.tenant_id, j.limited_by)) as max_running,
-        case when count(k.max_rate_per_tenant) > 0 then (
-          select (mdm._bucket(r, 'tenant', j.tenant_id)).o_available
-          from mdm.aa_job_kind r
-          where r.job_kind = j.job_kind)
-        end as tokens
+    with queue as materialized (
+      select j.job_kind, j.tenant_id, min(k.shared_limit) as shared_limit, array_agg(j.id) as ids
       from mdm.aa_job j
       left join mdm.aa_job_kind k on k.job_kind = j.job_kind
       where j.id = any (p_ids)
-      group by j.job_kind, j.tenant_id),
+      group by j.job_kind, j.tenant_id
+      having count(mdm._tenant_max_running(k, j.tenant_id, j.limited_by)) > 0),
+    tenant as materialized (
+      select l.name, l.job_kinds, mdm._tenant_limit(t.id, l.name) as tenant_limit,
+        mdm._max_running_of_tenant(l, t.id) as max_running,
+        case
+          when l.has_tenant_rates or l.cool_down_names is not null then (mdm._bucket(l, 'tenant', t.id)).o_available
+        end as tokens
+      from mdm._limits_of_kinds(array(select distinct q.job_kind from queue q)) l
+      cross join lateral (select distinct q.tenant_id from queue q where q.job_kind = any (l.job_kinds)) t (id)),
     running as materialized (
-      select jsonb_object_agg(r.name, r.jobs) as by_name
-      from (select distinct t.job_kind from tenant_limit t where t.max_running < mdm._unlimited()) k
+      select jsonb_object_agg(r.tenant_limit, r.jobs) as by_name
+      from (select distinct t.name, t.job_kinds from tenant t where t.max_running is not null) l
       cross join lateral (
-        select mdm._tenant_limit(j.tenant_id, k.job_kind) as name, count(*) as jobs
-        from mdm._running_jobs(k.job_kind) j
-        group by 1) r)
-    select t.name, least(greatest(t.max_running - coalesce((r.by_name ->> t.name)::int, 0), 0), t.tokens), t.ids
-    from tenant_limit t
-    cross join running r
-    where t.max_running is not null;
+        select mdm._tenant_limit(j.tenant_id, l.name) as tenant_limit, count(*) as jobs
+        from unnest(l.job_kinds) k (job_kind)
+        cross join lateral mdm._running_jobs(k.job_kind) j
+        group by 1) r),
+    slots as materialized (
+      select jsonb_object_agg(t.tenant_limit, least(t.tokens, case
+        when t.max_running is not null
+          then greatest(t.max_running - coalesce((r.by_name ->> t.tenant_limit)::int, 0), 0)
+      end)) as by_name
+      from tenant t
+      cross join running r)
+    select n.name, q.job_kind, q.tenant_id, least((s.by_name ->> n.name)::int, n.shared_free, mdm._unlimited()), q.ids,
+      q.shared_limit, n.shared_free
+    from queue q
+    cross join slots s
+    cross join lateral (
+      select mdm._tenant_limit(q.tenant_id, q.job_kind),
+        (s.by_name ->> mdm._tenant_limit(q.tenant_id, q.shared_limit))::int) n (name, shared_free);
 end
 $$;
 
-comment on function mdm._free_tenant_slots(bigint[]) is
-  'Groups these jobs by their tenant limit, and counts the free slots of each. Private.';
+comment on function mdm._free_slots_of_queues(bigint[]) is
+  'Groups these jobs by tenant and kind, and counts the free slots of each group. shared_free is NULL unless a shared '
+  'limit restricts the tenant. Private.';
 
-create or replace function mdm._free_kind_slots(p_kind mdm.aa_job_kind)
+create or replace function mdm._free_kind_slots(p_limit mdm._limit)
 returns bigint
 language plpgsql
 stable
@@ -133,29 +186,31 @@ as $$
 declare
   v_free bigint;
 begin
-  if p_kind.max_running is not null then
-    v_free := p_kind.max_running - (select count(*) from mdm._running_jobs(p_kind.job_kind));
+  if p_limit.max_running is not null then
+    v_free := p_limit.max_running - (
+      select count(*) from unnest(p_limit.job_kinds) k (job_kind) cross join lateral mdm._running_jobs(k.job_kind));
   end if;
-  if p_kind.max_rate is not null then
-    v_free := least(v_free, (mdm._bucket(p_kind, 'kind', null)).o_available);
+  if p_limit.max_rate is not null or p_limit.cool_down_names is not null then
+    v_free := least(v_free, (mdm._bucket(p_limit, 'kind', null)).o_available);
   end if;
   return v_free;
 end
 $$;
 
-comment on function mdm._free_kind_slots(mdm.aa_job_kind) is
-  'How many more jobs a kind''s max_running and max_rate allow now; NULL if it has neither. Private.';
+comment on function mdm._free_kind_slots(mdm._limit) is
+  'How many more jobs a limit''s max_running, max_rate and cool-down allow now; NULL = any number. Private.';
 
 -- Lists the limits of a batch in one statement, so that callers can take all the locks at once and skip the checks that
 -- no job needs. A job that has both a lock key and a tenant limit appears twice in the arrays.
-create or replace function mdm._limits_of_jobs(
+create or replace function mdm._limits_to_lock(
   p_ids bigint[],
   out o_ids bigint[],
   out o_names text[],
   out o_lock_nos int[],
   out o_has_lock_key boolean,
   out o_has_tenant_limit boolean,
-  out o_capped_kinds text[])
+  out o_capped_kinds text[],
+  out o_shared_limits text[])
 returns record
 language plpgsql
 stable
@@ -163,26 +218,29 @@ parallel safe
 as $$
 begin
   with job as materialized (
-    select j.id, j.job_kind, k.max_running, mdm._key_limit(j.tenant_id, j.lock_key) as key_limit,
+    select j.id, j.job_kind, k.max_running, k.shared_limit, mdm._key_limit(j.tenant_id, j.lock_key) as key_limit,
       case
         when mdm._tenant_max_running(k, j.tenant_id, j.limited_by) is not null
           then mdm._tenant_limit(j.tenant_id, j.job_kind)
-      end as tenant_limit
+      end as tenant_limit,
+      mdm._lock_no(mdm._tenant_limit(j.tenant_id, coalesce(mdm._lock_name(k), j.job_kind))) as tenant_lock_no
     from mdm.aa_job j
     left join mdm.aa_job_kind k on k.job_kind = j.job_kind and (k.limited or mdm._has_rate(k))
     where j.id = any (p_ids))
   select
     array_agg(j.id) filter (where j.key_limit is not null) || array_agg(j.id) filter (where j.tenant_limit is not null),
     array_remove(array_agg(j.key_limit) || array_agg(j.tenant_limit), null),
-    array_remove(array_agg(mdm._lock_no(j.key_limit)) || array_agg(mdm._lock_no(j.tenant_limit)), null),
+    array_agg(mdm._lock_no(j.key_limit)) filter (where j.key_limit is not null)
+      || array_agg(j.tenant_lock_no) filter (where j.tenant_limit is not null),
     count(j.key_limit) > 0,
     count(j.tenant_limit) > 0,
-    array_agg(distinct j.job_kind) filter (where j.max_running is not null)
-  into o_ids, o_names, o_lock_nos, o_has_lock_key, o_has_tenant_limit, o_capped_kinds
+    array_agg(distinct j.job_kind) filter (where j.max_running is not null),
+    array_agg(distinct j.shared_limit) filter (where j.shared_limit is not null)
+  into o_ids, o_names, o_lock_nos, o_has_lock_key, o_has_tenant_limit, o_capped_kinds, o_shared_limits
   from job j;
 end
 $$;
 
-comment on function mdm._limits_of_jobs(bigint[]) is
+comment on function mdm._limits_to_lock(bigint[]) is
   'The lock keys and tenant limits of these jobs and their rows of aa_job_lock, as parallel arrays; whether any job '
-  'has either; and their kinds with max_running, NULL = none. Private.';
+  'has either; their kinds with max_running; and their shared limits. NULL = none. Private.';

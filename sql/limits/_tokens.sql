@@ -1,87 +1,118 @@
 -- Writes the token buckets of rate limits, whose arithmetic is in _buckets.sql. It takes tokens for the jobs of a
 -- claim, refunds those of jobs that never started, and wakes the jobs that were parked for lack of a token. A bucket's
--- balance may be changed only under the row of aa_job_lock that also guards the concurrency limit of the same kind or
+-- balance may be changed only under the row of aa_job_lock that also guards the concurrency limit of the same limit or
 -- tenant. Writes aa_job_bucket, and aa_job to wake jobs.
 --
 -- Rejected: updating a bucket in place. A claim could have to wait for the row, and under an old snapshot each read
 -- would walk through all its versions. So a claim inserts a new row, and deletes the old one unless that is locked.
 -- Readers take the newest row.
 
+create or replace function mdm._replace_bucket(p_old_id bigint, p_new mdm.aa_job_bucket)
+returns void
+language plpgsql
+as $$
+begin
+  with replaced as (
+    delete from mdm.aa_job_bucket d
+    where d.name = p_new.name
+      and d.id = (
+        select b.id
+        from mdm.aa_job_bucket b
+        where b.name = p_new.name
+          and b.id = p_old_id
+        for update skip locked))
+  insert into mdm.aa_job_bucket (name, job_kind, tenant_id, spare, tokens, tokens_at, wake_at)
+  values (p_new.name, p_new.job_kind, p_new.tenant_id, p_new.spare, p_new.tokens, p_new.tokens_at, p_new.wake_at);
+end
+$$;
+
+comment on function mdm._replace_bucket(bigint, mdm.aa_job_bucket) is
+  'Inserts a bucket''s new row, which gets the next ID, and deletes the old one unless that is locked. Private.';
+
+-- Groups jobs by the buckets that they use. ROLLUP gives one group for each tenant of a limit, and one for the whole
+-- limit. A group may turn out to have no rate, which _bucket decides.
+create or replace function mdm._buckets_of_jobs(p_job_ids bigint[])
+returns table (of_limit mdm._limit, scope text, tenant_id uuid, job_ids bigint[])
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    with job as materialized (select j.id, j.job_kind, j.tenant_id from mdm.aa_job j where j.id = any (p_job_ids))
+    select l, b.scope, b.tenant_id, b.ids
+    from mdm._limits_of_kinds(array(select distinct j.job_kind from job j)) l
+    cross join lateral (
+      select case grouping(j.tenant_id) when 1 then 'kind' else 'tenant' end as scope, j.tenant_id,
+        array_agg(j.id) as ids
+      from job j
+      where j.job_kind = any (l.job_kinds)
+      group by rollup (j.tenant_id)) b
+    where case b.scope
+      when 'kind' then l.max_rate is not null
+      else l.has_tenant_rates or l.cool_down_names is not null
+    end;
+end
+$$;
+
+comment on function mdm._buckets_of_jobs(bigint[]) is 'The buckets of these jobs, each with its jobs. Private.';
+
 -- Stores a bucket's new row after taking a token for each of p_ids. For a tenant, it also sets the timer (wake_at) to
--- when the next token is available, if the tenant's next waiting job is parked. If that job is not parked, a claim will
--- reach it anyway, and sets the timer then. Timers are rounded up by at most 20 ms, so that those of many tenants end
--- together and one claim serves them all.
-create or replace function mdm._take_from_bucket(
-  p_kind mdm.aa_job_kind,
-  p_scope text,
-  p_tenant_id uuid,
-  p_ids bigint[])
+-- when the next token is available, if the tenant's next waiting job in any member is parked. If that job is not
+-- parked, a claim will reach it anyway, and sets the timer then. Timers are rounded up by at most 20 ms, so that those
+-- of many tenants end together and one claim serves them all.
+create or replace function mdm._take_from_bucket(p_limit mdm._limit, p_scope text, p_tenant_id uuid, p_ids bigint[])
 returns void
 language plpgsql
 as $$
 declare
   c_taken constant int := coalesce(cardinality(p_ids), 0);
-  v_bucket record := mdm._bucket(p_kind, p_scope, p_tenant_id, c_taken);
+  v_bucket record := mdm._bucket(p_limit, p_scope, p_tenant_id, c_taken);
   v_rounding interval := make_interval(secs => least(greatest(v_bucket.o_start_seconds / 5, 0.001), 0.02));
   v_wake_at timestamptz;
 begin
   -- There is nothing to write if the rate is absent or zero. If no token is taken, a row is written only to set a
-  -- timer, which is not needed while the bucket has tokens or already has a timer.
+  -- timer, which is not needed while the bucket has tokens or already has a timer that is not too late.
   if v_bucket.o_ready_at is null
-    or (c_taken = 0 and (v_bucket.o_available > 0 or v_bucket.o_wake_at >= mdm._timers_since()))
+    or (c_taken = 0 and (v_bucket.o_available > 0
+      or v_bucket.o_wake_at between mdm._timers_since() and v_bucket.o_ready_at + 2 * v_rounding))
   then
     return;
   end if;
   if p_scope = 'tenant' then
-    select case
-        when (select j.available_at from mdm.aa_job j where j.id = w.id) = mdm._parked()
-          then date_bin(v_rounding, v_bucket.o_ready_at + v_rounding, 'epoch')
-      end
+    select date_bin(v_rounding, v_bucket.o_ready_at + v_rounding, 'epoch')
     into v_wake_at
-    from mdm._waiting_jobs(v_bucket.o_name, c_taken + 1) w
-    where (w.id = any (p_ids)) is not true
+    from unnest(p_limit.job_kinds) k (job_kind)
+    cross join lateral (
+      select w.id
+      from mdm._waiting_jobs(mdm._tenant_limit(p_tenant_id, k.job_kind), c_taken + 1) w
+      where (w.id = any (p_ids)) is not true
+      limit 1) n
+    where (select j.available_at from mdm.aa_job j where j.id = n.id) = mdm._parked()
     limit 1;
   end if;
-
-  with replaced as (
-    delete from mdm.aa_job_bucket d
-    where d.name = v_bucket.o_name
-      and d.id = (
-        select b.id
-        from mdm.aa_job_bucket b
-        where b.name = v_bucket.o_name
-          and b.id = v_bucket.o_id
-        for update skip locked))
-  insert into mdm.aa_job_bucket (name, job_kind, tenant_id, spare, tokens, tokens_at, wake_at)
-  values (v_bucket.o_name, p_kind.job_kind, p_tenant_id, v_bucket.o_spare, v_bucket.o_tokens, v_bucket.o_tokens_at,
-    v_wake_at);
+  perform mdm._replace_bucket(v_bucket.o_id, row(v_bucket.o_name, null, p_limit.name, p_tenant_id, v_bucket.o_spare,
+    v_bucket.o_tokens, v_bucket.o_tokens_at, v_wake_at)::mdm.aa_job_bucket);
 end
 $$;
 
-comment on function mdm._take_from_bucket(mdm.aa_job_kind, text, uuid, bigint[]) is
+comment on function mdm._take_from_bucket(mdm._limit, text, uuid, bigint[]) is
   'Takes a token for each of these jobs (NULL = none), and sets a tenant''s timer if its next job is parked. Private.';
 
--- Calls _take_from_bucket once for each bucket that the claim has touched. ROLLUP gives one group for each tenant of a
--- kind, and one for the whole kind. p_checked_ids also includes the jobs that the claim has parked, so that a tenant
--- with no admitted job still gets its timer.
+-- Calls _take_from_bucket once for each bucket that the claim has touched. p_checked_ids also includes the jobs that
+-- the claim has parked, so that a tenant with no admitted job still gets its timer.
 create or replace function mdm._take_tokens(p_checked_ids bigint[], p_admitted_ids bigint[])
 returns void
 language plpgsql
 as $$
+declare
+  c_admitted constant jsonb := jsonb_object(p_admitted_ids::text[], p_admitted_ids::text[]);  -- a set
 begin
-  perform mdm._take_from_bucket(b.kind, b.scope, b.tenant_id, b.ids)
-  from (
-    select (select k from mdm.aa_job_kind k where k.job_kind = j.job_kind) as kind,
-      case grouping(j.tenant_id) when 1 then 'kind' else 'tenant' end as scope, j.tenant_id,
-      array_agg(j.id) filter (where j.id in (select unnest(p_admitted_ids))) as ids
-    from mdm.aa_job j
-    where j.id = any (p_checked_ids)
-    group by j.job_kind, rollup (j.tenant_id)
-    offset 0) b
-  where case b.scope
-    when 'kind' then (b.kind).max_rate is not null and b.ids is not null
-    else (b.kind).max_rate_per_tenant is not null
-  end;
+  perform mdm._take_from_bucket(b.of_limit, b.scope, b.tenant_id, a.ids)
+  from mdm._buckets_of_jobs(p_checked_ids) b
+  cross join lateral (select array_agg(j.id) from unnest(b.job_ids) j (id) where c_admitted ? j.id::text) a (ids)
+  where b.scope = 'tenant'
+    or a.ids is not null;
 end
 $$;
 
@@ -94,7 +125,7 @@ comment on function mdm._take_tokens(bigint[], bigint[]) is
 --
 -- A tenant's timer is set to now, so that a parked job is woken if the released job does not take the token again.
 create or replace function mdm._refund_to_bucket(
-  p_kind mdm.aa_job_kind,
+  p_limit mdm._limit,
   p_scope text,
   p_tenant_id uuid,
   p_claimed_ats timestamptz[])
@@ -102,8 +133,8 @@ returns void
 language plpgsql
 as $$
 declare
-  v_rate record := mdm._rate_of(p_kind, p_scope, p_tenant_id);
-  v_bucket record := mdm._bucket(p_kind, p_scope, p_tenant_id);
+  v_rate record := mdm._rate_of(p_limit, p_scope, p_tenant_id);
+  v_bucket record := mdm._bucket(p_limit, p_scope, p_tenant_id);
   v_spare float8;
   v_tokens float8;
 begin
@@ -115,32 +146,21 @@ begin
         as grown
     from unnest(p_claimed_ats) a (at)
     group by a.at) c;
-  if v_bucket.o_id is null or v_spare = 0 then
+  if v_bucket.o_id is null or v_rate.o_per_second is null or v_spare = 0 then
     return;
   end if;
-
-  with replaced as (
-    delete from mdm.aa_job_bucket d
-    where d.name = v_bucket.o_name
-      and d.id = (
-        select b.id
-        from mdm.aa_job_bucket b
-        where b.name = v_bucket.o_name
-          and b.id = v_bucket.o_id
-        for update skip locked))
-  insert into mdm.aa_job_bucket (name, job_kind, tenant_id, spare, tokens, tokens_at, wake_at)
-  values (v_bucket.o_name, p_kind.job_kind, p_tenant_id, least(v_bucket.o_spare + v_spare, floor(v_rate.o_burst)),
-    least(v_bucket.o_tokens + v_tokens, v_rate.o_burst), v_bucket.o_tokens_at,
-    case when p_scope = 'tenant' then clock_timestamp() end);
+  perform mdm._replace_bucket(v_bucket.o_id, row(v_bucket.o_name, null, p_limit.name, p_tenant_id,
+    least(v_bucket.o_spare + v_spare, floor(v_rate.o_burst)), least(v_bucket.o_tokens + v_tokens, v_rate.o_burst),
+    v_bucket.o_tokens_at, case when p_scope = 'tenant' then clock_timestamp() end)::mdm.aa_job_bucket);
 end
 $$;
 
-comment on function mdm._refund_to_bucket(mdm.aa_job_kind, text, uuid, timestamptz[]) is
+comment on function mdm._refund_to_bucket(mdm._limit, text, uuid, timestamptz[]) is
   'Returns a token for each job that was claimed at one of these times. The caller has locked the limit. Private.';
 
--- Groups the jobs by bucket, as _take_tokens does, and refunds each bucket under its limit's lock. Unlike a claim, this
--- waits for the lock. Claims wait for no row, and refunds lock in the order of lock_no, so they cannot deadlock with
--- each other. Above READ COMMITTED it could read an outdated balance, so it refunds nothing.
+-- Refunds each bucket of the jobs under its limit's lock. Unlike a claim, this waits for the lock. Claims wait for no
+-- row, and refunds lock in the order of lock_no, so they cannot deadlock with each other. Above READ COMMITTED it could
+-- read an outdated balance, so it refunds nothing.
 create or replace function mdm._refund_tokens(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -152,25 +172,19 @@ begin
     return;
   end if;
   for v_bucket in
-    select b.kind, b.scope, b.tenant_id, b.claimed_ats,
+    select b.of_limit, b.scope, b.tenant_id,
+      array(select j.claimed_at from mdm.aa_job j where j.id = any (b.job_ids)) as claimed_ats,
       mdm._lock_no(case b.scope
-        when 'kind' then mdm._kind_limit((b.kind).job_kind)
-        else mdm._tenant_limit(b.tenant_id, (b.kind).job_kind)
+        when 'kind' then mdm._kind_limit((b.of_limit).lock_name)
+        else mdm._tenant_limit(b.tenant_id, (b.of_limit).lock_name)
       end) as lock_no
-    from (
-      select (select k from mdm.aa_job_kind k where k.job_kind = j.job_kind) as kind,
-        case grouping(j.tenant_id) when 1 then 'kind' else 'tenant' end as scope, j.tenant_id,
-        array_agg(j.claimed_at) as claimed_ats
-      from mdm.aa_job j
-      where j.id = any (p_job_ids)
-      group by j.job_kind, rollup (j.tenant_id)
-      offset 0) b
-    where case b.scope when 'kind' then (b.kind).max_rate else (b.kind).max_rate_per_tenant end is not null
+    from mdm._buckets_of_jobs(p_job_ids) b
+    where (mdm._rate_of(b.of_limit, b.scope, b.tenant_id)).o_per_second is not null
     order by lock_no
   loop
     perform from mdm.aa_job_lock l where l.lock_no = v_bucket.lock_no for update;
     if found then
-      perform mdm._refund_to_bucket(v_bucket.kind, v_bucket.scope, v_bucket.tenant_id, v_bucket.claimed_ats);
+      perform mdm._refund_to_bucket(v_bucket.of_limit, v_bucket.scope, v_bucket.tenant_id, v_bucket.claimed_ats);
     end if;
   end loop;
 end
@@ -179,89 +193,101 @@ $$;
 comment on function mdm._refund_tokens(bigint[]) is
   'Returns the tokens of locked running jobs that are about to be released unstarted. Private.';
 
--- Sets a timer again if it has ended but the tenant's job is still parked for lack of a token, which happens after a
--- rate has been lowered. This updates the bucket's row in place. The caller does not have the limit's lock, so a newly
--- inserted row could supersede that of a concurrent claim, and give back the tokens that it took.
-create or replace function mdm._reset_early_timers(p_bucket_ids bigint[], p_job_ids bigint[])
+-- Clears the timers that have ended, once their jobs have been woken. A timer is set again if a job of its tenant is
+-- still parked and:
+--   - the bucket has no token, because its rate was lowered or a cool-down has begun; or
+--   - another member's job has won the token. If no worker comes for that job, the others draw again a second later.
+--
+-- This updates the rows in place. The caller does not have the limit's lock, so a newly inserted row could supersede
+-- that of a concurrent claim, and give back the tokens that it took.
+create or replace function mdm._reset_timers(p_timers mdm.aa_job_bucket[], p_kinds text[], p_woken_ids bigint[])
 returns void
 language plpgsql
 as $$
 declare
-  v_job mdm.aa_job;
-  v_bucket record;
+  c_draw_again constant timestamptz := clock_timestamp() + interval '1 second';
+  v_timer record;
 begin
-  for v_job in
-    select j.*
-    from mdm.aa_job j
-    where j.id = any (p_job_ids)
-      and (j.available_at = mdm._parked()) is true  -- IS TRUE keeps the planner to the primary key
+  for v_timer in
+    select l as of_limit, t.name, t.id, t.tenant_id, w.has_parked, w.has_woken
+    from mdm._limits_of_kinds(p_kinds) l
+    join unnest(p_timers) t on t.job_kind = l.name
+    cross join lateral (
+      select bool_or((select j.available_at = mdm._parked() from mdm.aa_job j where j.id = f.id)) as has_parked,
+        bool_or(f.id = any (p_woken_ids)) as has_woken
+      from mdm._first_waiting_jobs(t.tenant_id, l.job_kinds) f) w
   loop
-    v_bucket := mdm._bucket(
-      (select k from mdm.aa_job_kind k where k.job_kind = v_job.job_kind), 'tenant', v_job.tenant_id);
-    if v_bucket.o_available = 0 and v_bucket.o_id = any (p_bucket_ids) then
-      update mdm.aa_job_bucket b
-      set wake_at = v_bucket.o_ready_at
-      where b.name = v_bucket.o_name
-        and b.id = v_bucket.o_id;
-    end if;
+    update mdm.aa_job_bucket b
+    set wake_at = case
+      when v_timer.has_parked is not true then null
+      when v_timer.has_woken then c_draw_again
+      else (
+        select n.o_ready_at
+        from mdm._bucket(v_timer.of_limit, 'tenant', v_timer.tenant_id) n
+        where n.o_available = 0
+          and n.o_id = v_timer.id)
+    end
+    where b.name = v_timer.name
+      and b.id = v_timer.id;
   end loop;
 end
 $$;
 
-comment on function mdm._reset_early_timers(bigint[], bigint[]) is
-  'Sets the timers of these locked buckets again, for those of the jobs that still lack a token. Private.';
+comment on function mdm._reset_timers(mdm.aa_job_bucket[], text[], bigint[]) is
+  'Clears the timers of these locked buckets, or sets them again if a job still waits for them. Private.';
 
--- Clears the timers that have ended, and wakes the waiting jobs of their tenants. Each claim of a kind with
--- max_rate_per_tenant calls this before it looks for lanes. It is a shortcut like _wake_next: without it, a parked job
--- would get its token only at the next sweep. Notifications are turned off for these wake-ups, because other runners
--- already know from their own claims when the timers end.
+-- Wakes the waiting jobs of the tenants whose timers have ended. Each claim of a kind whose tenants may have buckets
+-- calls this before it looks for lanes. It is a shortcut like _wake_next: without it, a parked job would get its token
+-- only at the next sweep. Other runners of these kinds know from their own claims when the timers end, so notifications
+-- are turned off, unless the jobs of other members may be woken.
 create or replace function mdm._wake_by_timers(p_kinds text[], p_tenant_ids uuid[])
 returns void
 language plpgsql
 as $$
 declare
-  c_most_timers constant int := 200;  -- for each kind; if more have ended, mdm.claim_rates says to claim again at once
+  c_most_timers constant int := 200;  -- for each limit; if more have ended, mdm.claim_rates says to claim again at once
   c_notify constant text := coalesce(current_setting('mdm.notify', true), '');
   c_since constant timestamptz := mdm._timers_since();
   v_now timestamptz := clock_timestamp();
   v_bound uuid[] := mdm.bound_tenants();
-  v_timer record;
+  v_timers mdm.aa_job_bucket[];
   v_job_ids bigint[];
-  v_bucket_ids bigint[];
+  v_serves_all boolean;
 begin
   if not mdm._is_read_committed() then
     return;
   end if;
-  for v_timer in
-    select t.name, t.id, (select w.id from mdm._waiting_jobs(t.name, 1) w) as job_id
-    from unnest(p_kinds) k (job_kind)
+  with timer as materialized (
+    select t.bucket, l.job_kinds
+    from mdm._limits_of_kinds(p_kinds) l
     cross join lateral (
-      select b.name, b.id
+      select b as bucket
       from mdm.aa_job_bucket b
-      where b.job_kind = k.job_kind
+      where b.job_kind = l.name
         and b.wake_at between c_since and v_now
         and (p_tenant_ids is null or b.tenant_id = any (p_tenant_ids))
         and (v_bound is null or b.tenant_id = any (v_bound))
       order by b.wake_at
       limit c_most_timers
-      for update skip locked) t
-  loop
-    update mdm.aa_job_bucket b set wake_at = null where b.name = v_timer.name and b.id = v_timer.id;
-    v_job_ids := v_job_ids || v_timer.job_id;
-    v_bucket_ids := v_bucket_ids || v_timer.id;
-  end loop;
-
-  if v_job_ids is not null then
-    perform set_config('mdm.notify', 'off', true);
-    perform mdm._wake_tenants(v_job_ids);
-    perform set_config('mdm.notify', c_notify, true);
-    perform mdm._reset_early_timers(v_bucket_ids, v_job_ids);
+      for update skip locked) t)
+  select array_agg(t.bucket), bool_and(t.job_kinds <@ p_kinds),
+    array(select w.id from timer a cross join lateral mdm._first_waiting_jobs((a.bucket).tenant_id, a.job_kinds) w)
+  into v_timers, v_serves_all, v_job_ids
+  from timer t;
+  if v_timers is null then
+    return;
   end if;
+
+  v_job_ids := mdm._next_for_tenants(v_job_ids, p_wakes_all => false);
+  perform set_config('mdm.notify', case when v_serves_all then 'off' else c_notify end, true);
+  perform mdm._unpark_jobs(v_job_ids, 'tenant');
+  perform set_config('mdm.notify', c_notify, true);
+  perform mdm._reset_timers(v_timers, p_kinds, v_job_ids);
 end
 $$;
 
 comment on function mdm._wake_by_timers(text[], uuid[]) is
-  'Wakes the parked jobs of those of the tenants (NULL = all) whose timer in one of these kinds has ended. Private.';
+  'Wakes the parked jobs of the tenants (NULL = all) whose timer in a limit of these kinds has ended. Private.';
 
 -- Refills a kind's buckets by deleting their rows. This is for jobrunner.testing, which does not wait for rates.
 create or replace function mdm._refill_buckets(p_job_kind text)
@@ -273,13 +299,17 @@ declare
 begin
   delete from mdm.aa_job_bucket d
   where d.ctid = any (array(
-    select b.ctid from mdm.aa_job_bucket b where b.job_kind = p_job_kind for update skip locked));
+    select b.ctid
+    from mdm.aa_job_bucket b
+    where b.job_kind in (p_job_kind, (select k.shared_limit from mdm.aa_job_kind k where k.job_kind = p_job_kind))
+    for update skip locked));
   get diagnostics v_count = row_count;
   return v_count;
 end
 $$;
 
-comment on function mdm._refill_buckets(text) is 'Deletes the buckets of a kind, and returns how many. Private.';
+comment on function mdm._refill_buckets(text) is
+  'Deletes the buckets of a kind and of its shared limit, and returns how many. Private.';
 
 -- A bucket without a row counts as full, so maintenance can delete the rows of full buckets. It considers only those
 -- that have been unused for an hour, so that few balances have to be computed.
@@ -297,11 +327,12 @@ begin
     select b.ctid
     from mdm.aa_job_bucket b
     where b.tokens_at < v_unused_since
+      and (b.wake_at > clock_timestamp()) is not true  -- the end of a long cool-down
       and not exists (
         select
-        from mdm.aa_job_kind k
-        cross join lateral mdm._rate_of(k, mdm._limit_scope(b.name), b.tenant_id) r
-        where k.job_kind = b.job_kind
+        from mdm._limits_of_kinds((mdm._members_of(b.job_kind))[:1]) l
+        cross join lateral mdm._rate_of(l, mdm._limit_scope(b.name), b.tenant_id) r
+        where l.name = b.job_kind
           and b.tokens + r.o_per_second * date_part('epoch', clock_timestamp() - b.tokens_at) < r.o_burst)
     limit p_limit
     for update skip locked));

@@ -41,7 +41,8 @@ create unlogged table mdm.aa_job_member_turn (
   job_kind text not null,
   id bigint generated always as identity,
   waits_since timestamptz not null,
-  refused_at timestamptz,
+  asked_at timestamptz not null,
+  expires_at timestamptz not null,
   primary key (job_kind, id))
 with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, vacuum_truncate = false);
 
@@ -51,8 +52,8 @@ comment on column mdm.aa_job_member_turn.job_kind is 'The member.';
 comment on column mdm.aa_job_member_turn.id is 'Orders the rows of a member.';
 comment on column mdm.aa_job_member_turn.waits_since is
   'The member with the earliest time goes first. Before this time, nobody waits for the member.';
-comment on column mdm.aa_job_member_turn.refused_at is
-  'When a claim last wanted more of its jobs than the limit allowed; NULL = the last claim got all that it wanted.';
+comment on column mdm.aa_job_member_turn.asked_at is 'When a claim last asked the limit for its jobs.';
+comment on column mdm.aa_job_member_turn.expires_at is 'From this time on, nobody waits for the member.';
 
 -- No policy, for the same reason.
 create table mdm.aa_job_cool_down (
@@ -89,6 +90,7 @@ comment on index mdm.ix_aa_job_cool_down_tenants is 'Tells whether any tenant of
 
 create type mdm._limit as (
   name text,
+  lock_name text,
   job_kinds text[],
   max_running int,
   max_rate text,

@@ -231,9 +231,10 @@ begin
     or exists (
       select
       from unnest(array['kind', 'tenant']) s (scope)
-      cross join lateral mdm._rate_of(p_kind, s.scope, p_job.tenant_id) r
-      cross join lateral mdm._bucket(p_kind, s.scope, p_job.tenant_id) b
-      where mdm._is_rate_reached(p_kind, s.scope, p_job.tenant_id)
+      cross join mdm._limits_of_kinds(array[p_kind.job_kind]) m
+      cross join lateral mdm._rate_of(m, s.scope, p_job.tenant_id) r
+      cross join lateral mdm._bucket(m, s.scope, p_job.tenant_id) b
+      where mdm._is_rate_reached(m, s.scope, p_job.tenant_id)
         -- The last claim emptied the bucket, and the next token has not been waiting for long.
         or (b.o_tokens <= r.o_burst / 4
           and date_part('epoch', c_now - b.o_tokens_at) - (1 - b.o_tokens) / nullif(r.o_per_second, 0)

@@ -134,10 +134,11 @@ begin
       case when r.o_per_second > 0 then clock_timestamp() end
     from (values ('tenant', 'the rate of its tenant and kind is %s'), ('kind', 'max_rate of its kind is %s'))
       s (scope, sentence)
-    cross join lateral mdm._rate_of(p_kind, s.scope, p_job.tenant_id) r
-    cross join lateral mdm._bucket(p_kind, s.scope, p_job.tenant_id) b
+    cross join mdm._limits_of_kinds(array[p_kind.job_kind]) m
+    cross join lateral mdm._rate_of(m, s.scope, p_job.tenant_id) r
+    cross join lateral mdm._bucket(m, s.scope, p_job.tenant_id) b
     where coalesce(p_job.due_at, p_job.available_at) <= clock_timestamp()
-      and mdm._is_rate_reached(p_kind, s.scope, p_job.tenant_id);
+      and mdm._is_rate_reached(m, s.scope, p_job.tenant_id);
 end
 $$;
 

@@ -1,15 +1,15 @@
 -- Rates as operators see them.
 
 -- A bucket that is in full use still has a few tokens for moments, so this is not the same as being empty.
-create or replace function mdm._is_rate_reached(p_kind mdm.aa_job_kind, p_scope text, p_tenant_id uuid)
+create or replace function mdm._is_rate_reached(p_limit mdm._limit, p_scope text, p_tenant_id uuid)
 returns boolean
 language plpgsql
 stable
 parallel safe
 as $$
 declare
-  v_rate record := mdm._rate_of(p_kind, p_scope, p_tenant_id);
-  v_bucket record := mdm._bucket(p_kind, p_scope, p_tenant_id);
+  v_rate record := mdm._rate_of(p_limit, p_scope, p_tenant_id);
+  v_bucket record := mdm._bucket(p_limit, p_scope, p_tenant_id);
 begin
   return (v_bucket.o_available <= v_rate.o_burst / 4
     or (v_bucket.o_spare = 0 and clock_timestamp() < v_bucket.o_tokens_at + interval '1 second'
@@ -17,8 +17,8 @@ begin
 end
 $$;
 
-comment on function mdm._is_rate_reached(mdm.aa_job_kind, text, uuid) is
-  'Returns whether claims are taking the tokens of a kind, or of a tenant in it, as fast as they come. Private.';
+comment on function mdm._is_rate_reached(mdm._limit, text, uuid) is
+  'Returns whether claims are taking the tokens of a limit, or of a tenant in it, as fast as they come. Private.';
 
 -- The slowest tenant decides, so the due jobs are divided by tenant, from a sample of the table's pages.
 create or replace function mdm._seconds_at_rate(p_kind mdm.aa_job_kind, p_due bigint, p_sample_share float8)
@@ -29,10 +29,11 @@ parallel safe
 as $$
 declare
   v_now timestamptz := clock_timestamp();
+  v_limit mdm._limit := (select l from mdm._limits_of_kinds(array[p_kind.job_kind]) l where l.name = p_kind.job_kind);
   v_tenant_seconds float8;
 begin
   if p_kind.max_rate_per_tenant is not null then
-    select max(t.jobs / nullif((mdm._rate_of(p_kind, 'tenant', t.tenant_id)).o_per_second, 0))
+    select max(t.jobs / nullif((mdm._rate_of(v_limit, 'tenant', t.tenant_id)).o_per_second, 0))
     into v_tenant_seconds
     from (
       select j.tenant_id, p_due * count(*) / sum(count(*)) over () as jobs

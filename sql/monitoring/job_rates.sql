@@ -11,10 +11,11 @@ set enable_bitmapscan = off
 set jit = off
 as $$
   select mdm.require_isolation();
-  select k.job_kind, mdm._is_rate_reached(k, 'kind', null),
-    k.max_rate_per_tenant is not null and mdm._next_timer(k.job_kind, null) is not null
+  select k.job_kind, bool_or(mdm._is_rate_reached(l, 'kind', null)), bool_or(mdm._next_timer(l, null) is not null)
   from mdm.aa_job_kind k
+  cross join lateral mdm._limits_of_kinds(array[k.job_kind]) l
   where mdm._has_rate(k)
+  group by k.job_kind
   order by k.job_kind;
 $$;
 

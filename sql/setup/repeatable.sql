@@ -53,10 +53,12 @@
 \ir ../floors/_survey.sql
 
 -- [limits]
+\ir ../limits/_settings.sql
 \ir ../limits/_strict_order.sql
 \ir ../limits/_keys.sql
 \ir ../limits/_state.sql
 \ir ../limits/_buckets.sql
+\ir ../limits/_members.sql
 \ir ../limits/_holds.sql
 \ir ../limits/_parking.sql
 \ir ../limits/_tokens.sql
@@ -80,6 +82,7 @@
 \ir ../claim/_locking.sql
 \ir ../claim/_turns.sql
 \ir ../claim/_places.sql
+\ir ../claim/_member_turns.sql
 \ir ../claim/_rooms.sql
 \ir ../claim/_order.sql
 \ir ../claim/_rounds.sql

@@ -137,3 +137,18 @@ drop function if exists
   mdm._enqueue_scheduled(mdm.aa_job_schedule, timestamptz, uuid),
   mdm._purge_jobs(int, timestamptz);
 drop function if exists mdm._declare_settings(mdm.aa_job_kind, jsonb, jsonb, uuid);
+drop function if exists
+  mdm._admit_by_tenant(bigint[]),
+  mdm._bucket(mdm.aa_job_kind, text, uuid, int),
+  mdm._free_kind_slots(mdm.aa_job_kind),
+  mdm._free_tenant_slots(bigint[]),
+  mdm._is_rate_reached(mdm.aa_job_kind, text, uuid),
+  mdm._limits_of_jobs(bigint[]),
+  mdm._next_for_tenants(bigint[]),
+  mdm._next_timer(text, uuid[]),
+  mdm._rate_of(mdm.aa_job_kind, text, uuid),
+  mdm._refund_to_bucket(mdm.aa_job_kind, text, uuid, timestamptz[]),
+  mdm._reset_early_timers(bigint[], bigint[]),
+  mdm._take_from_bucket(mdm.aa_job_kind, text, uuid, bigint[]),
+  mdm._try_lock_kind_slots(text, bigint[], int),
+  mdm._wake_tenants(bigint[]);

@@ -58,6 +58,18 @@ def test_burst_is_one_second_of_the_rate_and_at_least_one_job(conn, setting, rat
     assert len(claim(conn, limit=100)) == burst
 
 
+@pytest.mark.parametrize("suffix", ["", "_per_tenant"])
+@pytest.mark.parametrize(
+    ("rate", "burst", "starts"), [("1/h", 7, 7), ("0.000001/h", 1_000_000, 40), ("999999999/s", 1, 1), ("500/s", 3, 3)]
+)
+def test_burst_can_be_set(conn, suffix, rate, burst, starts):
+    make_kind(conn, KIND, **{f"max_rate{suffix}": rate, f"burst{suffix}": burst})
+    for _ in range(2):
+        enqueue_many(conn, KIND, 40)
+        assert len(claim(conn, limit=100)) == starts
+        pass_time(conn, 10**6)
+
+
 @pytest.mark.parametrize("setting", SETTINGS)
 def test_jobs_start_in_order_one_per_token_and_lose_no_attempt(conn, setting):
     make_kind(conn, KIND, **{setting: "1/h"})
@@ -113,7 +125,7 @@ def test_empty_bucket_opens_with_a_tenth_of_a_second_of_tokens(conn):
     claim(conn, limit=1000)
     wait = """
         select date_part('epoch', b.o_ready_at - b.o_tokens_at) * 100 + b.o_tokens
-        from mdm.aa_job_kind k, mdm._bucket(k, 'kind', null, 100) b where k.job_kind = %s"""
+        from mdm._limits_of_kinds(array[%s]) l, mdm._bucket(l, 'kind', null, 100) b"""
     assert value(conn, wait, KIND) == pytest.approx(10, abs=0.01)
 
 

@@ -6,7 +6,9 @@ from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Any
 
-from factories.jobs import Connection, Row, age, call, claim, fail, finish, recover, release, rows
+from psycopg.types.json import Jsonb
+
+from factories.jobs import Connection, Row, age, call, claim, fail, finish, make_kind, recover, release, rows
 
 # The manual's rule, as a subquery on a job j: the job of its lock key that no later one may pass under strict_order.
 BLOCKER = """
@@ -25,6 +27,13 @@ def parked(conn: Connection) -> list[int]:
     """Return the ids of the jobs that are parked."""
     found = rows(conn, "select id from mdm.aa_job where status = 'pending' and available_at = 'infinity' order by id")
     return [row["id"] for row in found]
+
+
+def share_limit(conn: Connection, name: str, *kinds: str, **settings: Any) -> None:
+    """Create or change a shared limit, and let these kinds join it."""
+    call(conn, "set_shared_limit", name=name, settings=Jsonb(settings))
+    for kind in kinds:
+        make_kind(conn, kind, shared_limit=name)
 
 
 def lose_wake_ups(conn: Connection) -> None:
@@ -53,9 +62,14 @@ def hold_keys(conn: Connection, job_kind: str, count: int, tenant_id: object = N
 
 
 def pass_time(conn: Connection, seconds: float) -> None:
-    """Let the token buckets be as they would be after this long."""
+    """Let the token buckets, cool-downs and members' turns be as they would be after this long."""
     conn.execute(
-        "update mdm.aa_job_bucket set tokens_at = tokens_at - %(by)s, wake_at = wake_at - %(by)s",
+        """with cool_downs as (
+             update mdm.aa_job_cool_down set started_at = started_at - %(by)s, ends_at = ends_at - %(by)s),
+           turns as (
+             update mdm.aa_job_member_turn
+             set waits_since = waits_since - %(by)s, asked_at = asked_at - %(by)s, expires_at = expires_at - %(by)s)
+           update mdm.aa_job_bucket set tokens_at = tokens_at - %(by)s, wake_at = wake_at - %(by)s""",
         {"by": timedelta(seconds=seconds)},
     )
 

@@ -1,0 +1,134 @@
+-- Lets the members of a full shared limit take turns, when different workers serve them. Without turns, the worker that
+-- has just freed a slot would always be the first to ask for it again. Writes aa_job_member_turn.
+--
+-- A claim that is refused enters its member in a queue. A claim of other members gets no room while one is ahead of it.
+-- When a member has had its turn, it goes to the back. Among the kinds of one claim, the claim order decides instead.
+--
+-- An entry shows that a worker has just asked, so it needs no registry, and it expires unless the worker asks again. A
+-- slot stays idle until that worker comes back. So after its turn, a member lets the others go first for as long as it
+-- took to come back, and a slow worker costs them at most half of the time.
+--
+-- The entries only order the claims: the limit's lock and count keep them within it. So they are written without that
+-- lock, and replaced like the rows of a bucket, without waiting.
+
+-- Inlined.
+create or replace function mdm._turn_of_member(p_job_kind text)
+returns setof mdm.aa_job_member_turn
+language sql
+stable
+parallel safe
+as $$
+  select t.* from mdm.aa_job_member_turn t where t.job_kind = p_job_kind order by t.id desc limit 1;
+$$;
+
+comment on function mdm._turn_of_member(text) is 'The latest row of aa_job_member_turn for a kind, if any. Private.';
+
+-- An entry lasts twice as long as the worker took to ask again, within bounds. p_waits is false for a member that has
+-- got all the jobs that it wanted.
+create or replace function mdm._store_member_turn(p_job_kind text, p_had_turn boolean, p_waits boolean)
+returns void
+language plpgsql
+as $$
+declare
+  c_shortest constant interval := interval '1.5 seconds';
+  c_longest constant interval := interval '10 seconds';
+  c_now constant timestamptz := clock_timestamp();
+  c_old constant mdm.aa_job_member_turn := (select t from mdm._turn_of_member(p_job_kind) t);
+  -- Both are NULL if the row is old, or the clock was set back.
+  c_absence constant interval := case
+    when c_old.asked_at between c_now - c_longest and c_now then c_now - c_old.asked_at
+  end;
+  c_waits_since constant timestamptz := case when c_absence is not null then c_old.waits_since end;
+  c_was_waiting constant boolean := c_absence is not null and c_old.expires_at > c_now;
+begin
+  if p_had_turn and not c_was_waiting then
+    return;
+  end if;
+  with replaced as (
+    delete from mdm.aa_job_member_turn d
+    where d.job_kind = p_job_kind
+      and d.id = (
+        select t.id
+        from mdm.aa_job_member_turn t
+        where t.job_kind = p_job_kind
+          and t.id = c_old.id
+        for update skip locked))
+  insert into mdm.aa_job_member_turn (job_kind, waits_since, asked_at, expires_at)
+  values (p_job_kind,
+    case
+      when p_had_turn then c_now + c_absence
+      when c_was_waiting then c_waits_since
+      else greatest(c_waits_since, c_now)
+    end,
+    c_now,
+    c_now + case when p_waits then least(greatest(2 * c_absence, c_shortest), c_longest) else interval '0' end);
+end
+$$;
+
+comment on function mdm._store_member_turn(text, boolean, boolean) is
+  'Enters a member in the queue of its shared limit or renews its entry. After a turn, moves it to the back. Private.';
+
+-- Another member is ahead if its next job has a better priority, or the same priority and it has waited longer. It
+-- counts only while it has a due job that it could start.
+create or replace function mdm._is_another_members_turn(
+  p_limit mdm._limit,
+  p_lanes mdm._claim_lane[],
+  p_priority bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+  c_own_kinds constant text[] := array(
+    select distinct l.job_kind from unnest(p_lanes) l where l.job_kind = any (p_limit.job_kinds));
+begin
+  if p_limit.job_kinds <@ c_own_kinds then
+    return false;
+  end if;
+  return exists (
+    select
+    from mdm._unhindered_members(p_limit.name, c_now) m
+    cross join lateral mdm._turn_of_member(m.job_kind) t
+    where case
+      when m.job_kind = any (c_own_kinds) or c_now not between t.asked_at and t.expires_at then false
+      else (
+        select min(l.priority) < p_priority
+          or min(l.priority) = p_priority and t.waits_since < least(c_now, (
+            select min(o.waits_since)
+            from unnest(c_own_kinds) k (job_kind)
+            cross join lateral mdm._turn_of_member(k.job_kind) o
+            where o.expires_at > c_now))
+        from unnest(mdm._due_lanes(array[m.job_kind], null, c_now)) l)
+    end);
+end
+$$;
+
+comment on function mdm._is_another_members_turn(mdm._limit, mdm._claim_lane[], bigint) is
+  'Whether a claim with these lanes must leave a shared limit to a member that it does not serve. Private.';
+
+-- p_wants_more: the batch is short, so the worker would have taken more jobs.
+create or replace function mdm._pass_member_turns(
+  p_kinds mdm.aa_job_kind[],
+  p_claimed_ids bigint[],
+  p_wants_more boolean)
+returns void
+language plpgsql
+as $$
+declare
+  v_kind mdm.aa_job_kind;
+begin
+  foreach v_kind in array p_kinds loop
+    if v_kind.shared_limit is not null and p_claimed_ids <> '{}' then
+      perform mdm._store_member_turn(v_kind.job_kind, p_had_turn => true, p_waits => p_wants_more)
+      from (select j.job_kind from mdm.aa_job j where j.id = any (p_claimed_ids) offset 0) j
+      where j.job_kind = v_kind.job_kind
+      limit 1;
+    end if;
+  end loop;
+end
+$$;
+
+comment on function mdm._pass_member_turns(mdm.aa_job_kind[], bigint[], boolean) is
+  'At the end of a claim, moves the members whose jobs it has started to the back of their queues. Private.';

@@ -1,0 +1,165 @@
+-- Divides a tenant's slots in a shared limit among the members, each of which has its own queue of waiting jobs. These
+-- functions only read. claim/_member_turns.sql does the same for the slots of a whole shared limit.
+--
+-- When a slot becomes free, one of the members with a parked job at the best priority is drawn, and that job is woken.
+-- The slot is kept for it only against jobs that have not waited at all. So if its worker is busy, the next request,
+-- timer or sweep wakes another member's job, and that takes the slot.
+--
+-- Rejected: waking a job of every member, most of which would only be parked again. One queue for all members, in
+-- which a member without a free worker would stop the others, and a large backlog would delay them for hours.
+
+create or replace function mdm._has_own_room(p_job_kind text)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select (mdm._free_kind_slots(l) <= 0) is not true
+    from mdm._limits_of_kinds(array[p_job_kind]) l
+    where l.name = p_job_kind);
+end
+$$;
+
+comment on function mdm._has_own_room(text) is
+  'Whether a kind''s own max_running and max_rate let another job start. Private.';
+
+-- Inlined.
+create or replace function mdm._unhindered_members(p_shared_limit text, p_now timestamptz)
+returns table (job_kind text)
+language sql
+stable
+parallel safe
+as $$
+  select k.job_kind
+  from mdm.aa_job_kind k
+  where k.shared_limit = p_shared_limit
+    and (k.paused_until is null or k.paused_until <= p_now)
+    and ((k.max_running is null and k.max_rate is null and not k.has_cool_downs) or mdm._has_own_room(k.job_kind));
+$$;
+
+comment on function mdm._unhindered_members(text, timestamptz) is
+  'The members of a shared limit that are neither paused nor stopped by a limit of their own. Private.';
+
+create or replace function mdm._served_members(p_shared_limits text[])
+returns table (shared_limit text, job_kind text, tenant_ids uuid[])
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+begin
+  return query
+    with runner as materialized (select r.kinds, r.tenant_ids from mdm._live_runners() r)
+    select distinct s.name, m.job_kind, r.tenant_ids
+    from (select distinct unnest(p_shared_limits)) s (name)
+    cross join lateral mdm._unhindered_members(s.name, c_now) m
+    cross join lateral (select a.tenant_ids from runner a where m.job_kind = any (a.kinds) offset 0) r;
+end
+$$;
+
+comment on function mdm._served_members(text[]) is
+  'The members of these shared limits that a runner could start now, and for which tenants; NULL = all. Private.';
+
+-- The end of a job frees a slot for the other members too. The result is for _next_for_tenants.
+create or replace function mdm._first_waiters_of_members(p_job_ids bigint[])
+returns bigint[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return array(
+    select w.id
+    from (
+      select distinct j.tenant_id, k.shared_limit
+      from mdm.aa_job j
+      join mdm.aa_job_kind k on k.job_kind = j.job_kind
+      where j.id = any (p_job_ids)
+        and k.shared_limit is not null) t
+    cross join lateral mdm._first_waiting_jobs(t.tenant_id, mdm._members_of(t.shared_limit)) w);
+end
+$$;
+
+comment on function mdm._first_waiters_of_members(bigint[]) is
+  'For the tenants and shared limits of these jobs, the first waiting job of each member. Private.';
+
+-- Narrows the jobs that could be woken down to one for each free slot of their tenant. p_shared_frees is parallel to
+-- p_ids. The jobs of a member that nobody can start now do not count, and are all woken, so that they hold up no other.
+create or replace function mdm._draw_members(p_ids bigint[], p_shared_frees int[])
+returns bigint[]
+language plpgsql
+as $$
+begin
+  return array(
+    with parked as materialized (
+      select j.id, j.job_kind, j.tenant_id, j.priority, j.due_at, c.shared_free,
+        (select k.shared_limit from mdm.aa_job_kind k where k.job_kind = j.job_kind)
+      from unnest(p_ids, p_shared_frees) c (id, shared_free)
+      cross join lateral (select a.* from mdm.aa_job a where a.id = c.id offset 0) j
+      where j.available_at = mdm._parked()),
+    served as materialized (
+      select s.* from mdm._served_members(array(select p.shared_limit from parked p)) s),
+    placed as (
+      select p.*, row_number() over (partition by p.tenant_id, p.job_kind order by p.priority, p.due_at, p.id) as place,
+        (select true from served s
+          where s.job_kind = p.job_kind and (s.tenant_ids is null or p.tenant_id = any (s.tenant_ids))
+          limit 1) as is_served
+      from parked p)
+    select d.id
+    from (
+      select p.id, p.is_served, p.shared_free,
+        row_number() over (partition by p.tenant_id, p.shared_limit, p.is_served order by p.priority, p.place, random())
+      from placed p) d (id, is_served, shared_free, slot_no)
+    where d.is_served is null
+      or d.slot_no <= d.shared_free);
+end
+$$;
+
+comment on function mdm._draw_members(bigint[], int[]) is
+  'Those of the parked jobs that get the free slots of their tenants in their shared limits. Private.';
+
+-- p_ids are jobs that their own queues admit, and p_shared_frees is parallel to them. A tenant's jobs get its slots in
+-- claim order. A job that has not waited in its queue leaves a slot to each woken job of a member that only other
+-- runners serve. Otherwise a runner that claims right after each of its completions would keep the slot for ever.
+create or replace function mdm._beyond_shared_slots(p_ids bigint[], p_shared_frees int[], p_kinds text[])
+returns bigint[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return array(
+    with job as materialized (
+      select j.id, j.tenant_id, k.shared_limit, c.shared_free,
+        (j.due_at is not null and mdm._limit_scope(j.limited_by) = 'tenant') is true as has_waited,
+        row_number() over (
+          partition by j.tenant_id, k.shared_limit order by j.priority, coalesce(j.due_at, j.available_at), j.id)
+          as slot_no
+      from unnest(p_ids, p_shared_frees) c (id, shared_free)
+      cross join lateral (select a.* from mdm.aa_job a where a.id = c.id offset 0) j
+      cross join lateral (select a.shared_limit from mdm.aa_job_kind a where a.job_kind = j.job_kind offset 0) k),
+    rival as materialized (
+      select s.*
+      from mdm._served_members(array(select j.shared_limit from job j)) s
+      where s.job_kind <> all (p_kinds))
+    select j.id
+    from job j
+    where j.slot_no > j.shared_free - case
+      when j.has_waited then 0
+      else (
+        select count(distinct w.id)
+        from rival r
+        cross join lateral mdm._first_waiting_jobs(j.tenant_id, array[r.job_kind]) w
+        where r.shared_limit = j.shared_limit
+          and (r.tenant_ids is null or j.tenant_id = any (r.tenant_ids))
+          and (select a.available_at <> mdm._parked() from mdm.aa_job a where a.id = w.id))
+    end);
+end
+$$;
+
+comment on function mdm._beyond_shared_slots(bigint[], int[], text[]) is
+  'Those of a claim''s jobs for which their tenant has no slot left in their shared limit. p_kinds are the kinds that '
+  'the claim serves. Private.';

@@ -1,0 +1,237 @@
+-- Says which limits apply to a kind. A limit (the type _limit) counts the jobs of its members, as a whole (scope
+-- "kind") and for each tenant (scope "tenant"). A kind's own settings are a limit with one member. A kind that has
+-- joined a shared limit is under both. Kinds and shared limits never have the same name, so _kind_limit and
+-- _tenant_limit can name the buckets of either. These functions only read.
+--
+-- The members of a shared limit have only three things in common: the count of running jobs, the buckets, and the rows
+-- of aa_job_lock, which also guard each member's own limit. Parked jobs stay in the queue of their own kind and tenant.
+--
+-- A cool-down closes the bucket of its limit or tenant, even if that has no rate: see _bucket.
+
+-- The two conditions below are inlined, and read only the kind's row. They keep the lookups away from other kinds.
+create or replace function mdm._has_outer_limit(p_kind mdm.aa_job_kind)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_kind.shared_limit is not null or p_kind.has_cool_downs;
+$$;
+
+comment on function mdm._has_outer_limit(mdm.aa_job_kind) is
+  'Whether anything outside a kind''s row can limit it: a shared limit or a cool-down. Private.';
+
+create or replace function mdm._has_rate(p_kind mdm.aa_job_kind)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_kind.max_rate is not null or p_kind.max_rate_per_tenant is not null or mdm._has_outer_limit(p_kind);
+$$;
+
+comment on function mdm._has_rate(mdm.aa_job_kind) is
+  'Whether a kind''s jobs may need tokens: it has a rate, a shared limit or cool-downs. Private.';
+
+create or replace function mdm._lock_name(p_kind mdm.aa_job_kind)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select coalesce(p_kind.shared_limit, p_kind.job_kind);
+$$;
+
+comment on function mdm._lock_name(mdm.aa_job_kind) is
+  'The limit whose rows of aa_job_lock guard a kind: its shared limit, or else its own. Private.';
+
+create or replace function mdm._members_of(p_name text)
+returns text[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return array(
+    select k.job_kind from mdm.aa_job_kind k where k.shared_limit = p_name
+    union all
+    select k.job_kind from mdm.aa_job_kind k where k.job_kind = p_name);
+end
+$$;
+
+comment on function mdm._members_of(text) is
+  'The kinds that a limit counts: the members of a shared limit, or the kind with this name. Private.';
+
+-- Scans start at the latest end, so that they meet no dead entries of the cool-downs that were replaced. Inlined, like
+-- the next.
+create or replace function mdm._cool_down_ends(p_name text, p_per_tenant boolean, p_tenant_id uuid, p_after timestamptz)
+returns table (ends_at timestamptz)
+language sql
+stable
+parallel safe
+as $$
+  select c.ends_at
+  from mdm.aa_job_cool_down c
+  where c.limit_name = p_name
+    and c.per_tenant = p_per_tenant
+    and mdm._tenant_or_nil(c.tenant_id) = mdm._tenant_or_nil(p_tenant_id)
+    and c.ends_at > p_after
+  order by c.ends_at desc
+  limit 1;
+$$;
+
+comment on function mdm._cool_down_ends(text, boolean, uuid, timestamptz) is
+  'The latest end of a cool-down of a whole limit, or of one tenant in it, if that is after p_after. Private.';
+
+create or replace function mdm._tenant_cool_down_ends(p_name text, p_after timestamptz)
+returns table (ends_at timestamptz)
+language sql
+stable
+parallel safe
+as $$
+  select c.ends_at
+  from mdm.aa_job_cool_down c
+  where c.limit_name = p_name
+    and c.per_tenant
+    and c.ends_at > p_after
+  order by c.ends_at desc
+  limit 1;
+$$;
+
+comment on function mdm._tenant_cool_down_ends(text, timestamptz) is
+  'The latest end of a cool-down of any tenant in a limit, if that is after p_after. Private.';
+
+create or replace function mdm._cool_downs_since()
+returns timestamptz
+language sql
+stable
+parallel safe
+as $$
+  select statement_timestamp() - interval '1 hour';
+$$;
+
+comment on function mdm._cool_downs_since() is 'A cool-down that ended before this time has no effect. Private.';
+
+create or replace function mdm._is_cooling_down(p_kind mdm.aa_job_kind, p_scope text)
+returns boolean
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set jit = off
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+begin
+  return exists (
+    select
+    from (values (case when p_kind.has_cool_downs then p_kind.job_kind end), (p_kind.shared_limit)) l (name)
+    where case
+      when l.name is null then false
+      when p_scope = 'kind' then (select true from mdm._cool_down_ends(l.name, false, null, c_now))
+      else (select true from mdm._tenant_cool_down_ends(l.name, c_now))
+    end);
+end
+$$;
+
+comment on function mdm._is_cooling_down(mdm.aa_job_kind, text) is
+  'Whether a kind is cooling down as a whole (p_scope kind), or any of its tenants is (p_scope tenant). Private.';
+
+-- Builds the limits of some kinds: the own limit of each, and each of their shared limits once.
+--
+--   has_tenant_rates  Claims enforce the tenants' own rates. Otherwise that is left to Python runners.
+--   cool_down_names   The limits whose cool-downs apply, if they have had any lately; otherwise NULL.
+create or replace function mdm._limits_of_kinds(p_job_kinds text[])
+returns setof mdm._limit
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_since constant timestamptz := mdm._cool_downs_since();
+  v_kind mdm.aa_job_kind;
+  v_shared_names text[] := array[]::text[];
+  v_cooled_names text[] := array[]::text[];
+  v_shared mdm._limit;
+begin
+  for v_kind in select k.* from mdm.aa_job_kind k where k.job_kind = any (p_job_kinds) loop
+    if v_kind.shared_limit is not null and v_kind.shared_limit <> all (v_shared_names) then
+      select s.name, s.name, mdm._members_of(s.name), s.max_running, s.max_rate, s.burst, s.max_running_per_tenant,
+        s.max_rate_per_tenant, s.burst_per_tenant, s.tenant_max_running, true,
+        case
+          when (select true from mdm._cool_down_ends(s.name, false, null, c_since))
+            or (select true from mdm._tenant_cool_down_ends(s.name, c_since))
+            then array[s.name]
+        end
+      into v_shared
+      from mdm.aa_job_shared_limit s
+      where s.name = v_kind.shared_limit;
+      v_shared_names := v_shared_names || v_shared.name;
+      v_cooled_names := v_cooled_names || v_shared.cool_down_names;
+      return next v_shared;
+    end if;
+    return next row(v_kind.job_kind, mdm._lock_name(v_kind), array[v_kind.job_kind], v_kind.max_running,
+      v_kind.max_rate, v_kind.burst, v_kind.max_running_per_tenant, v_kind.max_rate_per_tenant, v_kind.burst_per_tenant,
+      v_kind.tenant_max_running, v_kind.max_rate_per_tenant is not null or v_kind.shared_limit is not null,
+      case when v_kind.has_cool_downs then array[v_kind.job_kind] end
+        || case when v_kind.shared_limit = any (v_cooled_names) then array[v_kind.shared_limit] end)::mdm._limit;
+  end loop;
+end
+$$;
+
+comment on function mdm._limits_of_kinds(text[]) is
+  'The own limit of each of these kinds, and their shared limits. A kind that is not registered has none. Private.';
+
+create or replace function mdm._has_outer_cap(p_kind mdm.aa_job_kind)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return mdm._is_cooling_down(p_kind, 'kind')
+    or exists (
+      select
+      from mdm.aa_job_shared_limit s
+      where s.name = p_kind.shared_limit
+        and (s.max_running is not null or s.max_rate is not null));
+end
+$$;
+
+comment on function mdm._has_outer_cap(mdm.aa_job_kind) is
+  'Whether a shared limit or a cool-down limits a kind as a whole. Private.';
+
+-- Inlined, like the next.
+create or replace function mdm._is_capped(p_kind mdm.aa_job_kind)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select p_kind.max_running is not null or p_kind.max_rate is not null
+    or (mdm._has_outer_limit(p_kind) and mdm._has_outer_cap(p_kind));
+$$;
+
+comment on function mdm._is_capped(mdm.aa_job_kind) is
+  'Whether a claim has to count the free slots and tokens of a whole kind. Private.';
+
+-- This is true for every member of a shared limit, because any tenant can have a limit of its own in that.
+create or replace function mdm._checks_tenant_buckets(p_kind mdm.aa_job_kind)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select p_kind.max_rate_per_tenant is not null or p_kind.shared_limit is not null
+    or (p_kind.has_cool_downs and mdm._is_cooling_down(p_kind, 'tenant'));
+$$;
+
+comment on function mdm._checks_tenant_buckets(mdm.aa_job_kind) is
+  'Whether a claim has to check the tenant of each of a kind''s jobs, even if the kind has no limit for it. Private.';
