@@ -23,6 +23,7 @@ JOB_ID: Final = re.compile(r"(#?)([0-9]{1,18})")
 OVERVIEW_KINDS: Final = 12
 TENANT_ROWS: Final = 300
 WEBHOOK_ROWS: Final = 100
+SCHEDULE_ROWS: Final = 200
 ROUTINE_REASONS: Final = (
     "expires",
     "not due",
@@ -180,7 +181,9 @@ def tenants(login: Login, fields: Fields) -> Page:
 
 def schedules(login: Login, fields: Fields) -> Page:
     """Schedules with their next and last runs."""
-    return "schedules.html", {"schedules": login.ask(dashboard.job_schedules())}
+    text = fields.get("q", "").strip()
+    found = login.ask(dashboard.job_schedules(text, SCHEDULE_ROWS + 1))
+    return "schedules.html", {"schedules": found[:SCHEDULE_ROWS], "has_more": len(found) > SCHEDULE_ROWS, "q": text}
 
 
 def runners(login: Login, fields: Fields) -> Page:

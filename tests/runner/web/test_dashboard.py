@@ -289,6 +289,24 @@ def test_dashboard_limits_a_tenant_and_shows_schedules(dashboard: str, conn: Con
     assert "nightly cleanup_jobs 0 2 * * *" in browser.text("/schedules")
 
 
+def test_dashboard_searches_the_schedules_that_do_not_fit_its_page(dashboard: str, conn: Connection) -> None:
+    acme = make_tenant(conn, "Acme")
+    call(conn, "set_schedule", name="nightly", cron="@yearly", job_kind="cleanup_jobs")
+    call(conn, "set_app_schedule", name="rare", cron="@yearly", job={"job_kind": "reindex", "tenant_id": str(acme)})
+    conn.execute(
+        """select mdm.set_app_schedule('own ' || n, '1m', '{"job_kind": "reindex"}') from generate_series(1, 200) n"""
+    )
+    browser = Browser(dashboard).log_in(ADMIN)
+    page = browser.text("/schedules")
+    assert "nightly" in page
+    assert "Shows the first 200 schedules" in page
+    assert "rare" not in page
+    found = browser.text("/schedules?q=acme")
+    assert "rare Tenant Acme" in found
+    assert "own 1" not in found
+    assert "No schedule matches" in browser.text("/schedules?q=%25")
+
+
 def test_dashboard_enforces_database_privileges(guarded: Server, dashboard: str, conn: Connection) -> None:
     """A monitor has no buttons, and a form that it makes itself does nothing; without --changes nobody has any."""
     job_id = dead(conn, "broken")

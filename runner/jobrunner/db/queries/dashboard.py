@@ -251,13 +251,17 @@ def job_kinds() -> Call[list[Any]]:
     )
 
 
-def job_schedules() -> Call[list[Any]]:
-    """Return the schedules, the next one first (view v_job_schedule)."""
+def job_schedules(text: str = "", limit: int | None = None) -> Call[list[Any]]:
+    """Return the schedules with this text in their name, kind or tenant. An application's own may be many: last."""
     return Call(
         """select name, job_kind, cron, timezone, nullif(next_at, 'infinity') as next_at, last_at, last_job_id,
              last_status, problem, tenant_id, tenant_name, paused
            from mdm.v_job_schedule
-           order by next_at, name""",
+           where %(text)s = ''
+             or strpos(lower(concat_ws(' ', name, job_kind, tenant_id, tenant_name)), lower(%(text)s)) > 0
+           order by from_app, next_at, name
+           limit %(limit)s""",
         list,
+        {"text": text, "limit": limit},
         named=True,
     )
