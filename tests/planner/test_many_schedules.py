@@ -18,12 +18,16 @@ CALLS = [
     "alter_schedule('{name}', jsonb_build_object('cron', '@daily'), {tenant})",
     *(f"{verb}_schedule('{{name}}', {{tenant}})" for verb in ("pause", "resume", "run", "drop")),
     "run_schedules()",
+    "set_app_schedule('new', '@daily', jsonb_build_object('job_kind', 'report', 'tenant_id', {tenant}))",
+    "get_app_schedules({tenant}, '{name}')",
+    "get_app_schedules(gen_random_uuid())",
+    "change_app_schedule('{name}', 'drop', {tenant})",
 ]
 
 
 def costs(conn, tenant):
     found = {}
-    for name, tenant_id in (("99", "null"), ("100", f"'{tenant}'")):
+    for name, tenant_id in (("99", "null::uuid"), ("100", f"'{tenant}'")):
         for call in CALLS:
             query = "select mdm." + call.format(name=name, tenant=tenant_id)
             for _ in range(7):  # until the plans are cached
