@@ -1,4 +1,5 @@
--- The settings of every kind, and the retry delays that they produce.
+-- The settings of every kind, and the retry delays that they produce. No column may be called burst: released
+-- dashboards join this view with tenant_limits(), and do not qualify that name.
 create or replace view mdm.v_job_kind with (security_barrier) as
 select k.job_kind, k.description, k.priority, k.max_attempts, k.base_delay, k.max_delay,
   array(
@@ -9,7 +10,7 @@ select k.job_kind, k.description, k.priority, k.max_attempts, k.base_delay, k.ma
   k.tenant_required, k.redact, k.enabled, k.paused_until,
   case when not (select mdm.is_bound_login()) then k.paused_reason end as paused_reason, k.fair, k.max_running,
   k.max_running_per_tenant, k.max_rate, k.max_rate_per_tenant, k.strict_order, k.warn_after, k.queue, k.bulk_size,
-  k.expires_after, k.on_death, k.react_to_cancel, k.shared_limit, k.burst, k.burst_per_tenant
+  k.expires_after, k.on_death, k.react_to_cancel, k.shared_limit, k.burst as kind_burst, k.burst_per_tenant
 from mdm.aa_job_kind k
 where mdm.require_isolation()
 order by k.job_kind;
@@ -48,6 +49,6 @@ comment on column mdm.v_job_kind.expires_after is 'A due job is cancelled after 
 comment on column mdm.v_job_kind.on_death is 'The kind of the job that is enqueued when a job dies or expires.';
 comment on column mdm.v_job_kind.react_to_cancel is 'Whether that job is also enqueued when a job is cancelled.';
 comment on column mdm.v_job_kind.shared_limit is 'The shared limit that also counts its jobs; NULL means none.';
-comment on column mdm.v_job_kind.burst is
-  'How many jobs may start together under max_rate; NULL means one second''s worth, and at least one.';
+comment on column mdm.v_job_kind.kind_burst is
+  'The setting burst: how many jobs may start together under max_rate; NULL means one second''s worth.';
 comment on column mdm.v_job_kind.burst_per_tenant is 'Like burst, for max_rate_per_tenant.';

@@ -447,7 +447,7 @@ def test_tasks_join_a_shared_limit_and_have_a_burst(shop, conn, has_rates):
     shop.task(name="a", job_settings={"shared_limit": api})(lambda: None)
     shop.task(name="b", rate_limit="5/s", job_settings={"shared_limit": "api", "burst": 1})(lambda: None)
     shop.deploy()
-    members = rows(conn, "select job_kind, burst from mdm.v_job_kind where shared_limit = 'api'")
+    members = rows(conn, "select job_kind, burst from mdm.aa_job_kind where shared_limit = 'api'")
     burst = 1 if has_rates else None
     expected = {"a": None, "a:celery.other": None, "b": burst, "b:celery.other": burst}  # in whichever queue they are
     assert {row["job_kind"]: row["burst"] for row in members} == expected

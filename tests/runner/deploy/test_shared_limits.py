@@ -53,7 +53,7 @@ def test_kinds_join_by_object_name_and_default_across_jobs(conn, dsn):
     by_default.handler("free", shared_limit=None)(work)
     assert register(dsn, {**named, **first, **by_default})[:2] == [("api", "registered"), ("unused", "registered")]
     assert members(conn) == {"api": ["a.own", "early", "poll", "visits"], "unused": []}
-    assert value(conn, "select burst from mdm.v_job_kind where job_kind = 'a.own'") == 2
+    assert value(conn, "select kind_burst from mdm.v_job_kind where job_kind = 'a.own'") == 2
 
 
 def test_imported_limit_is_registered_without_the_jobs_that_declared_it(conn, dsn):

@@ -35,7 +35,7 @@ RATE: Final = re.compile(
 def limits_of(name: str) -> Call[Any]:
     """Return the KIND_LIMITS of a kind or shared limit, with `is_shared` and `job_kinds`, or None if there is none."""
     sql = """select job_kind as name, false as is_shared, array[job_kind] as job_kinds, shared_limit,
-               max_running, max_rate, burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
+               max_running, max_rate, kind_burst as burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
              from mdm.v_job_kind
              where job_kind = %(name)s
              union all
