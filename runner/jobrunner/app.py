@@ -31,6 +31,7 @@ from jobrunner.settings import (
     Settings,
     SharedLimit,
     check_bursts,
+    check_lock_key_limit,
     checked_tenant_id,
     columns,
     interval_text,
@@ -654,6 +655,7 @@ class Jobs(Mapping[str, Handler]):
         warn_of_idle_settings(name, self._defaults, settings)
         check_bursts(name, self._defaults, settings)
         stored = {**self._defaults, **settings}
+        check_lock_key_limit(name, stored)
         if isinstance(limit := stored.get("shared_limit"), SharedLimit):  # it may come from another `Jobs`
             self._declare_limit(limit, name)
         queue = stored.pop("queue", DEFAULT_QUEUE)

@@ -40,6 +40,7 @@ POSITIVE_DURATIONS: Final = ("expires", "expires_after", "max_wait")
 MAX_POSITIVE_SECONDS: Final = 876_000 * 3600
 MAX_SECONDS: Final = 10**9  # about 32 years; a larger number is probably a Unix time
 UUID_TEXT: Final = r"(\{)?[0-9a-fA-F]{4}(-?[0-9a-fA-F]{4}){7}(?(1)\})"  # the forms that PostgreSQL reads
+MAX_RUNNING_PER_LOCK_KEY: Final = 1000
 RETRY_SETTINGS: Final = ("retry_on", "base_delay", "jitter")
 RATE_OF_BURST: Final = {"burst": "max_rate", "burst_per_tenant": "max_rate_per_tenant"}
 
@@ -116,6 +117,8 @@ class Settings(TypedDict, total=False):
         expires_after: A job that has not started this long after its due time is cancelled. Default: never.
         on_death: The kind of the job to enqueue when a job dies or expires. `Kind.on_death` sets it. Default: none.
         react_to_cancel: Whether `on_death` also runs when an unfinished job is cancelled or discarded. Default: False.
+        max_running_per_lock_key: How many jobs may run at once with the same lock key, up to 1,000. If kinds share a
+            key, the lowest number among its running jobs applies. Default: 1.
 
     Example:
         @jobs.handler(max_attempts=5, base_delay="10s", timeout="5m")
@@ -149,6 +152,7 @@ class Settings(TypedDict, total=False):
     burst: int | None
     burst_per_tenant: int | None
     shared_limit: SharedLimit | str | None
+    max_running_per_lock_key: int
 
 
 class Options(TypedDict, total=False):
@@ -156,7 +160,8 @@ class Options(TypedDict, total=False):
 
     Attributes:
         key: Idempotency key of up to 255 bytes, unique per tenant and kind until the job is deleted.
-        lock_key: A tenant's jobs with the same lock key run one at a time, across all kinds.
+        lock_key: A tenant's jobs with the same lock key run one at a time across all kinds, or up to their
+            `max_running_per_lock_key`.
         on_conflict: What happens if `key` exists. "ignore" (default) returns that job. "ignore_while_unfinished"
             returns it until it or its workflow has ended, and then enqueues a new one. "update" changes it while it is
             pending, and otherwise enqueues a new one.
@@ -232,6 +237,20 @@ def check_bursts(name: str, defaults: Mapping[str, Any], own: Mapping[str, Any])
     for burst, rate in RATE_OF_BURST.items():
         if own.get(burst) is not None and {**defaults, **own}.get(rate) is None:
             raise ValueError(f"{name}: {burst} has no effect without {rate}: set both in the same place")
+
+
+def check_lock_key_limit(kind: str, settings: Mapping[str, Any]) -> None:
+    """Raise ValueError for a `max_running_per_lock_key` that the database would refuse."""
+    most = settings.get("max_running_per_lock_key", 1)
+    if isinstance(most, bool) or not isinstance(most, int) or not 1 <= most <= MAX_RUNNING_PER_LOCK_KEY:
+        raise ValueError(
+            f"{kind}: max_running_per_lock_key must be a whole number from 1 to {MAX_RUNNING_PER_LOCK_KEY}, "
+            f"got {most!r}"
+        )
+    if most > 1 and settings.get("strict_order"):
+        raise ValueError(
+            f"{kind}: strict_order runs one job of a lock key at a time: remove it, or set max_running_per_lock_key=1"
+        )
 
 
 def interval_text(name: str, value: Any) -> str | None:

@@ -67,6 +67,9 @@ as $$
     when 'aa_job_kind_max_running_check' then 'max_running and max_running_per_tenant must be at least 1'
     when 'aa_job_kind_burst_check' then 'burst must be from 1 to 1000000'
     when 'aa_job_kind_burst_per_tenant_check' then 'burst_per_tenant must be from 1 to 1000000'
+    when 'aa_job_kind_max_running_per_lock_key_check' then 'max_running_per_lock_key must be from 1 to 1000'
+    when 'aa_job_kind_strict_order_check'
+      then 'strict_order runs one job of a lock key at a time, so max_running_per_lock_key must be 1'
     when 'aa_job_kind_warn_after_check' then 'warn_after must be from 1 second to 100 years'
     when 'aa_job_kind_expires_after_check' then 'expires_after must be above 0 and at most 100 years'
     when 'aa_job_kind_on_death_check' then 'on_death must be the name of a kind'
@@ -88,7 +91,7 @@ declare
   c_known constant text[] := c_durations || c_rates || array['description', 'jitter', 'max_attempts', 'priority',
     'audit_level', 'tenant_required', 'redact', 'enabled', 'fair', 'strict_order', 'max_running',
     'max_running_per_tenant', 'step_function', 'cleanup_function', 'on_death', 'react_to_cancel',
-    'shared_limit', 'burst', 'burst_per_tenant'];
+    'shared_limit', 'burst', 'burst_per_tenant', 'max_running_per_lock_key'];
   v_settings jsonb := coalesce(p_settings, '{}');
   v_unknown text;
   v_key text;

@@ -78,12 +78,17 @@ begin
       when v_new.shared_limit is distinct from v_old.shared_limit then clock_timestamp()
       else v_old.limits_set_at
     end,
+    max_running_per_lock_key = v_new.max_running_per_lock_key,
+    key_limit_lowered_at = case
+      when v_new.max_running_per_lock_key < v_old.max_running_per_lock_key then clock_timestamp()
+      else v_old.key_limit_lowered_at
+    end,
     step_function = v_new.step_function,
     cleanup_function = v_new.cleanup_function
   where k.job_kind = p_job_kind;
   perform mdm._audit_settings('job_kind', p_job_kind, null, p_settings, p_actor_principal_id);
   if v_settings ?| '{max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order}'
-    or v_settings ?| '{burst, burst_per_tenant, shared_limit}'
+    or v_settings ?| '{burst, burst_per_tenant, shared_limit, max_running_per_lock_key}'
   then
     perform mdm._notify_runners(p_job_kind);
   end if;

@@ -3,7 +3,7 @@
 -- The order: of the jobs that may run, the next is the one with the lowest priority number, then the earliest due time,
 -- then the lowest id. A job may run if it is due and has not expired, its kind is not paused, and:
 --   - its kind and its shared limit have a free slot and a token (max_running, max_rate), and are not cooling down,
---   - its lock key is free and it is the key's first job: in this order, or by id under strict_order (_next_of_key),
+--   - its lock key has room for it and the jobs before it: in this order, or by id under strict_order (_keys.sql),
 --   - its tenant has a free slot and a token in both of those, and is not cooling down.
 -- A fair kind wins its places in a batch by this order too, but its tenants then take turns in filling those places, in
 -- the order of their IDs (_turns.sql). On a lock key, jobs that are not due, dead, or of a paused or unserved kind are

@@ -107,6 +107,7 @@ comment on function mdm.enqueue_job(text, jsonb, uuid, text, text, int, timestam
   'it is pending, and enqueues a new one otherwise or if it is a workflow that has waited. A changed payload deletes '
   'the job''s steps. A lower p_priority runs first. p_priority and p_max_attempts default to the kind''s. '
   'p_available_at delays the job; a time without an offset uses the session''s time zone. p_context is opaque '
-  'metadata of up to 64 KiB. A tenant''s jobs with the same p_lock_key run one at a time, across all kinds; the key '
-  'is free between a job''s attempts, unless its kind has strict_order. Errors: MJ003 unknown or disabled kind; MJ005 '
-  'invalid argument; MJ007 the login is bound to other tenants.';
+  'metadata of up to 64 KiB. A tenant''s jobs with the same p_lock_key run one at a time, or up to '
+  'max_running_per_lock_key, across all kinds; the key is free between a job''s attempts, unless its kind has '
+  'strict_order. Errors: MJ003 unknown or disabled kind; MJ005 invalid argument; MJ007 the login is bound to '
+  'other tenants.';

@@ -227,8 +227,7 @@ end
 $$;
 
 comment on function mdm._floor_since(mdm._floor[], bigint) is
-  'The earliest time of a tenant''s jobs at a priority. With a NULL priority, that of a lock key''s running job. '
-  'Private.';
+  'The earliest time of a tenant''s jobs at a priority. Private.';
 
 -- Splits a scan in the order of (priority, time) into one scan for each floor, and one for the priorities before the
 -- first floor. An index scan can start at a given priority and time, but it then reads every later priority from its

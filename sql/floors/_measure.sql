@@ -226,7 +226,8 @@ comment on function mdm._measure_tenant(uuid, text, text[], int[], mdm._horizon,
 
 -- A lock key's floor is a single range for each kind and priority. It starts at the earliest due time of a pending job,
 -- parked or not, or at the new horizon if that is earlier. first_id is the same kind of bound for scans in the order of
--- ID, which also include running and dead jobs. The last row, without kind or priority, is for the running job.
+-- ID, which also include running and dead jobs. The last row, without kind or priority, is for the running jobs, and
+-- has a short range around each.
 create or replace function mdm._measure_key(
   p_tenant_id uuid,
   p_lock_key text,
@@ -241,7 +242,6 @@ parallel safe
 as $$
 declare
   c_floors constant mdm._floor[] := mdm._floors_of(mdm._key_limit(p_tenant_id, p_lock_key), p_old);
-  c_running_since constant timestamptz := mdm._floor_since(c_floors, null);
 begin
   return query
     select l.job_kind, l.priority,
@@ -260,18 +260,15 @@ begin
     from mdm._with_lanes(c_floors, p_job_kinds, p_priorities) l
     union all
     select null, null,
-      mdm._times_since(least(p_new.at, (
-        select j.claimed_at
-        from mdm._key_jobs_by_time(p_tenant_id, p_lock_key) j
-        where j.claimed_at between c_running_since and p_new.at
-        order by j.tenant, j.claimed_at
-        limit 1))),
+      mdm._times_since(p_new.at) + coalesce((
+        select range_agg(mdm._range_around(j.claimed_at))
+        from mdm._running_key_jobs(p_tenant_id, p_lock_key, c_floors) j), '{}'),
       null, null;
 end
 $$;
 
 comment on function mdm._measure_key(uuid, text, text[], int[], mdm._horizon, mdm._horizon) is
-  'The floors of a lock key: for its running job, the kinds and priorities that had one, and these. Private.';
+  'The floors of a lock key: for its running jobs, the kinds and priorities that had one, and these. Private.';
 
 -- Decides which lines are worth a floor, from a sample of each kind's latest completed jobs, of the latest failed
 -- attempts, and of the latest notes of _note_activity.

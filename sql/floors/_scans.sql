@@ -212,6 +212,27 @@ $$;
 comment on function mdm._key_jobs_by_time(uuid, text) is
   'The unfinished jobs of a tenant with this lock key, with the columns of ix_aa_job_lock_key. Private.';
 
+-- A key's last floor is that of its running jobs. It has a range for each, so one long job does not make a scan read
+-- the dead entries of the short ones that have shared the key with it. Inlined.
+create or replace function mdm._running_key_jobs(p_tenant_id uuid, p_lock_key text, p_floors mdm._floor[])
+returns table (id bigint, job_kind text, claimed_at timestamptz)
+language sql
+stable
+parallel safe
+as $$
+  select n.id, n.job_kind, n.claimed_at
+  from mdm._ranges(coalesce((p_floors[cardinality(p_floors)]).times, '{[-infinity,infinity)}')) r
+  cross join lateral (
+    select j.id, j.job_kind, j.claimed_at
+    from mdm._key_jobs_by_time(p_tenant_id, p_lock_key) j
+    where j.claimed_at >= r.since
+      and j.claimed_at < r.before
+    offset 0) n;
+$$;
+
+comment on function mdm._running_key_jobs(uuid, text, mdm._floor[]) is
+  'The jobs of a tenant that run with this lock key. p_floors are the key''s; NULL = none. Private.';
+
 -- Callers must use job_kind and id together in their bounds and ORDER BY. With id alone, the planner could scan the
 -- primary key instead.
 create or replace function mdm._key_jobs_by_id(p_tenant_id uuid, p_lock_key text)

@@ -4,7 +4,7 @@
 --
 -- Before it counts a limit's running jobs, a claim locks the row of aa_job_lock that the limit's name hashes to, and
 -- keeps it until it commits. So two claims cannot both take the last slot. A claim never waits for that row: if it is
--- locked, the limit's jobs are left for a later claim. Writes aa_job, to park jobs.
+-- locked, the limit's jobs are left for a later claim. Writes aa_job, to park and wake jobs.
 
 -- A worker claims many times a second, so each session warns once a minute.
 create or replace function mdm._warn_of_isolation()
@@ -68,18 +68,23 @@ comment on function mdm._try_lock_kind_slots(mdm._limit) is
   'Locks the max_running and max_rate of a limit. Returns how many more jobs they allow; 0 if another claim has the '
   'lock. Private.';
 
--- Groups the jobs by lock key, asks _next_of_key which job may take each key, and parks all the others. The WHERE
--- clause avoids that call in the common case: a job that is alone on its key, with no hold on it, is admitted after one
--- index probe.
+-- Groups the jobs by lock key, asks _next_jobs_of_key which may start, and parks all the others. The WHERE clause
+-- avoids that call in the common case: a job that is alone on its key, with no hold on it, is admitted after one index
+-- probe.
+--
+-- If a key has room for more jobs than the batch takes, this passes the next one on to another worker. Two completions
+-- may have woken the same job, or another claim may have given up on the key while this one has its lock.
 create or replace function mdm._admit_by_key(p_ids bigint[], p_admitted_ids bigint[], p_kinds text[])
 returns bigint[]
 language plpgsql
 as $$
 declare
   v_parked bigint[];
+  v_passed_on bigint[];
 begin
   with shared_key as materialized (
-    select k.ids, mdm._next_of_key(k.tenant_id, k.lock_key, p_kinds, (select mdm._strict_kinds()), k.floors) as next
+    select k.ids, (mdm._next_jobs_of_key(
+      k.tenant_id, k.lock_key, p_kinds, (select mdm._current_key_rules()), k.floors)).o_starting_ids as starting_ids
     from mdm._keys_of_jobs(p_ids) k
     -- offset 0 keeps this a probe for each key instead of a join with all keys.
     where case
@@ -90,21 +95,24 @@ begin
       else exists (select from mdm._key_jobs_by_id(k.tenant_id, k.lock_key) o where o.id <> k.ids[1] offset 0)
         or k.lock_key = any (array(select h.lock_key from mdm.aa_job_hold h where h.lock_key is not null))
     end)
-  select array_agg(j.id)
-  into v_parked
+  select array_agg(j.id) filter (where j.id <> all (k.starting_ids)),
+    array_agg((mdm._array_except(k.starting_ids, k.ids))[1])
+      filter (where j.ordinality = 1 and k.starting_ids && k.ids and not k.starting_ids <@ k.ids)
+  into v_parked, v_passed_on
   from shared_key k
-  cross join lateral unnest(k.ids) j (id)
-  -- Park every job except the last that _next_of_key returned. Any before that one are of kinds that are paused or have
-  -- no runner.
-  where j.id is distinct from k.next[cardinality(k.next)];
+  cross join lateral unnest(k.ids) with ordinality j (id);
 
   perform mdm._park_jobs(v_parked, 'key');
+  if v_passed_on is not null then
+    perform mdm._unpark_jobs(v_passed_on, 'key');
+    perform mdm._notify_runners(j.job_kind) from mdm.aa_job j where j.id = any (v_passed_on);
+  end if;
   return mdm._array_except(p_ids, v_parked);
 end
 $$;
 
 comment on function mdm._admit_by_key(bigint[], bigint[], text[]) is
-  'Keeps the locked jobs that are next for a free lock key, or have none, and parks the others. Private.';
+  'Keeps the locked jobs that get a slot of their lock key, or have none, and parks the others. Private.';
 
 -- For each tenant limit with n free slots, merges this batch's jobs with those that already wait for the limit, and
 -- takes the first n in claim order. The batch's jobs among those are admitted, and its others are parked. So a new job

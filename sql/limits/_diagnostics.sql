@@ -9,7 +9,10 @@ parallel safe
 as $$
 begin
   if p_job.lock_key is not null then
-    return query select mdm._key_limit(p_job.tenant_id, p_job.lock_key), 1;
+    return query
+      select mdm._key_limit(p_job.tenant_id, p_job.lock_key), coalesce(min(k.max_running_per_lock_key), 1)
+      from mdm.aa_job_kind k
+      where k.job_kind = any (p_job.job_kind || array(select h.job_kind from mdm._holders_of_lock_key(p_job) h));
   end if;
   return query
     select l.name, coalesce(l.max_running, mdm._unlimited())
@@ -25,21 +28,20 @@ $$;
 comment on function mdm._limits_of(mdm.aa_job) is
   'The lock key and limits of a job, in the order in which a claim checks them, and the size of each. Private.';
 
-create or replace function mdm._holders_of_job_key(p_job mdm.aa_job)
-returns table (id bigint)
+create or replace function mdm._holders_of_lock_key(p_job mdm.aa_job)
+returns table (id bigint, job_kind text)
 language plpgsql
 stable
 parallel safe
 as $$
 declare
-  c_since constant timestamptz := mdm._floor_since(
-    mdm._floors_of_limit(mdm._key_limit(p_job.tenant_id, p_job.lock_key)), null);
+  c_floors constant mdm._floor[] := mdm._floors_of_limit(mdm._key_limit(p_job.tenant_id, p_job.lock_key));
 begin
-  return query select h.id from mdm._holders_of_key(p_job.tenant_id, p_job.lock_key, c_since) h;
+  return query select h.id, h.job_kind from mdm._key_holders(p_job.tenant_id, p_job.lock_key, c_floors) h;
 end
 $$;
 
-comment on function mdm._holders_of_job_key(mdm.aa_job) is 'The jobs that have this job''s lock key now. Private.';
+comment on function mdm._holders_of_lock_key(mdm.aa_job) is 'The jobs that have this job''s lock key now. Private.';
 
 create or replace function mdm._count_running(p_job mdm.aa_job, p_limit text)
 returns int
@@ -49,7 +51,7 @@ parallel safe
 as $$
 begin
   if mdm._limit_scope(p_limit) = 'key' then
-    return (select count(*) from mdm._holders_of_job_key(p_job));
+    return (select count(*) from mdm._holders_of_lock_key(p_job));
   end if;
   return (
     select count(*)
@@ -62,7 +64,7 @@ $$;
 comment on function mdm._count_running(mdm.aa_job, text) is
   'How many running jobs count against a limit of this job (a name from _limits_of). Private.';
 
--- Finds lock keys with more than one running job, and concurrency limits with too many. For the limits, it checks each
+-- Finds the lock keys and concurrency limits that have too many running jobs. For the limits, it checks each
 -- tenant's most recently claimed job in each kind. A job that is parked although it could run is not reported, because
 -- the next sweep wakes it.
 create or replace function mdm._limit_violations()
@@ -79,11 +81,13 @@ begin
   return query
     select 'lock_key_held_twice', max(j.id)
     from mdm.aa_job j
+    left join mdm.aa_job_kind k on k.job_kind = j.job_kind
     where j.lock_key is not null
       and j.completed_at is null
       and j.claimed_at is not null
     group by j.tenant_id, j.lock_key
-    having count(*) > 1;
+    having count(*) > min(coalesce(k.max_running_per_lock_key, 1))
+      and (max(j.claimed_at) <= max(k.key_limit_lowered_at) + interval '1 second') is not true;  -- as below
   return query
     select 'limit_exceeded', r.id
     from mdm.aa_job_kind k

@@ -1,36 +1,63 @@
--- Answers two questions about a lock key: which job has it now, and which job may take it next. Only one job of a
--- tenant can run with a given key, whatever its kind. Start reading at _next_of_key, the last function, which both
--- claims and wake-ups rely on. These functions only read.
+-- Answers two questions about a lock key: which jobs have it now, and which may take it next. Start reading at
+-- _next_jobs_of_key, the last function, which both claims and wake-ups rely on. These functions only read.
+--
+-- A key belongs to a tenant, and spans kinds. Each job brings its kind's max_running_per_lock_key, and the smallest of
+-- those among the key's running jobs is the key's limit. So a job with the default of 1 runs alone. Due jobs take the
+-- key in order, and none passes a job that does not fit yet, which would otherwise starve.
+
+-- A statement about many keys calls this once.
+create or replace function mdm._current_key_rules()
+returns mdm._key_rules
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_rules mdm._key_rules;
+begin
+  select array_agg(k.job_kind) filter (where k.strict_order),
+    jsonb_object_agg(k.job_kind, k.max_running_per_lock_key) filter (where k.max_running_per_lock_key > 1)
+  into v_rules
+  from mdm.aa_job_kind k
+  where k.strict_order
+    or k.max_running_per_lock_key > 1;
+  return v_rules;
+end
+$$;
+
+comment on function mdm._current_key_rules() is 'The settings of all kinds that concern lock keys. Private.';
 
 -- Inlined.
-create or replace function mdm._holds_of_key(p_tenant_id uuid, p_lock_key text)
-returns table (id bigint)
+create or replace function mdm._max_running_on_key(p_rules mdm._key_rules, p_job_kind text)
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select coalesce((p_rules.max_running -> p_job_kind)::int, 1);
+$$;
+
+comment on function mdm._max_running_on_key(mdm._key_rules, text) is 'A kind''s max_running_per_lock_key. Private.';
+
+-- A job whose handler is stuck gets a hold while it still runs, and counts once. Inlined.
+create or replace function mdm._key_holders(p_tenant_id uuid, p_lock_key text, p_floors mdm._floor[])
+returns table (id bigint, job_kind text)
 language sql
 stable
 parallel safe
 as $$
-  select h.job_id
+  select j.id, j.job_kind from mdm._running_key_jobs(p_tenant_id, p_lock_key, p_floors) j
+  union all
+  select h.job_id, h.job_kind
   from mdm.aa_job_hold h
   where h.lock_key = p_lock_key
-    and h.tenant_id is not distinct from p_tenant_id;
+    and h.tenant_id is not distinct from p_tenant_id
+    and (select j.status = 'running' and j.lease_no = h.lease_no from mdm._all_jobs j where j.id = h.job_id)
+      is not true;
 $$;
 
-comment on function mdm._holds_of_key(uuid, text) is 'The jobs that have a hold on a tenant''s lock key. Private.';
-
--- Inlined.
-create or replace function mdm._holders_of_key(p_tenant_id uuid, p_lock_key text, p_since timestamptz)
-returns table (id bigint)
-language sql
-stable
-parallel safe
-as $$
-  select j.id from mdm._key_jobs_by_time(p_tenant_id, p_lock_key) j where j.claimed_at >= p_since
-  union all
-  select h.id from mdm._holds_of_key(p_tenant_id, p_lock_key) h;
-$$;
-
-comment on function mdm._holders_of_key(uuid, text, timestamptz) is
-  'The jobs that run with a lock key or have a hold on it. None was claimed before p_since. Private.';
+comment on function mdm._key_holders(uuid, text, mdm._floor[]) is
+  'One row for each job that runs with a lock key, and for each hold on it that has outlasted its lease. Private.';
 
 -- Groups jobs by tenant and lock key, and adds each key's floors, or NULL if it has none. A key has floors because it
 -- has many dead index entries, so callers must use them in any scan of that key. Inlined.
@@ -53,146 +80,199 @@ $$;
 
 comment on function mdm._keys_of_jobs(bigint[]) is 'The lock keys of these jobs, with their jobs and floors. Private.';
 
-create or replace function mdm._first_due_by_time(
+create or replace function mdm._due_jobs_by_time(
   p_tenant_id uuid,
   p_lock_key text,
   p_job_kind text,
   p_floors mdm._floor[],
+  p_count int,
   p_now timestamptz)
-returns bigint
+returns bigint[]
 language plpgsql
 stable
 parallel safe
 as $$
-declare
-  v_id bigint;
 begin
-  select n.id
-  into v_id
-  from mdm._split_at_floors(p_floors, p_job_kind) s
-  cross join lateral (
-    select j.id
-    from mdm._key_jobs_by_time(p_tenant_id, p_lock_key) j
-    where j.claimed_at is null
-      and j.job_kind = p_job_kind
-      and (j.priority, j.due_at) >= (s.priority, s.since)
-      and j.priority < s.before_priority
-      and j.due_at <= p_now
-    order by j.tenant, j.claimed_at, j.priority, j.due_at, j.id
-    limit 1) n
-  limit 1;
-  return v_id;
+  return array(
+    select n.id
+    from mdm._split_at_floors(p_floors, p_job_kind) s
+    cross join lateral (
+      select j.id
+      from mdm._key_jobs_by_time(p_tenant_id, p_lock_key) j
+      where j.claimed_at is null
+        and j.job_kind = p_job_kind
+        and (j.priority, j.due_at) >= (s.priority, s.since)
+        and j.priority < s.before_priority
+        and j.due_at <= p_now
+      order by j.tenant, j.claimed_at, j.priority, j.due_at, j.id
+      limit p_count) n
+    limit p_count);
 end
 $$;
 
-comment on function mdm._first_due_by_time(uuid, text, text, mdm._floor[], timestamptz) is
-  'The first due job of one kind on a lock key, in claim order; NULL = none. Private.';
+comment on function mdm._due_jobs_by_time(uuid, text, text, mdm._floor[], int, timestamptz) is
+  'The first p_count due jobs of one kind on a lock key, in claim order. Private.';
 
--- Reads the kind's jobs in the order of ID, and stops at the first that is due or has reached p_last_id. Stopping there
--- keeps the scan from reading all the jobs behind the blocker.
-create or replace function mdm._first_due_by_id(
+-- Jobs beyond p_last_id count towards p_count, due or not. That keeps the scan from reading all the jobs behind the
+-- blocker.
+create or replace function mdm._due_jobs_by_id(
   p_tenant_id uuid,
   p_lock_key text,
   p_job_kind text,
   p_first_id bigint,
   p_last_id bigint,
+  p_count int,
   p_now timestamptz)
-returns bigint
+returns bigint[]
 language plpgsql
 stable
 parallel safe
 as $$
-declare
-  v_id bigint;
 begin
-  select case when j.is_due and j.id <= p_last_id then j.id end
-  into v_id
-  from (
-    select k.id, (k.job).status = 'pending' and coalesce((k.job).due_at, (k.job).available_at) <= p_now as is_due
-    from mdm._key_jobs_of_kind(p_tenant_id, p_lock_key, p_job_kind, p_first_id) k) j
-  where j.is_due
-    or j.id >= p_last_id
-  limit 1;
-  return v_id;
+  return array(
+    select n.id
+    from (
+      select k.id
+      from mdm._key_jobs_of_kind(p_tenant_id, p_lock_key, p_job_kind, p_first_id) k
+      where ((k.job).status = 'pending' and coalesce((k.job).due_at, (k.job).available_at) <= p_now)
+        or k.id > p_last_id
+      limit p_count) n
+    where n.id <= p_last_id);
 end
 $$;
 
-comment on function mdm._first_due_by_id(uuid, text, text, bigint, bigint, timestamptz) is
-  'The due job of one kind on a lock key with the lowest ID in a range; NULL = none. Private.';
+comment on function mdm._due_jobs_by_id(uuid, text, text, bigint, bigint, int, timestamptz) is
+  'The p_count due jobs of one kind on a lock key that have the lowest IDs in a range. Private.';
 
--- Finds the job that may take a lock key next:
---   1. If a running job or a hold has the key, there is none.
---   2. Find each kind's candidate, which is normally its first due job in claim order. If the key has a blocker (see
---      _strict_order.sql), the order is that of the IDs instead, and ends at the blocker. The candidates are then the
---      blocker, if it is pending and due, and each other kind's first due job before it. Those other kinds are not
---      strict, so their jobs are skipped while they are not due, as on any key.
---   3. Sort the candidates, and return them up to the first whose kind is "served": not paused, and either in p_kinds
---      or handled by a live runner. p_kinds are the kinds of the calling claim, whose worker may not be registered.
+-- p_kinds are the kinds of the calling claim, whose worker may not be registered.
+create or replace function mdm._is_kind_served(p_job_kind text, p_tenant_id uuid, p_kinds text[], p_now timestamptz)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  if exists (select from mdm.aa_job_kind k where k.job_kind = p_job_kind and k.paused_until > p_now) then
+    return false;
+  elsif p_job_kind = any (p_kinds) then
+    return true;
+  end if;
+  return exists (
+    select
+    from mdm._live_runners() r
+    where p_job_kind = any (r.kinds)
+      and (r.tenant_ids is null or p_tenant_id = any (r.tenant_ids)));
+end
+$$;
+
+comment on function mdm._is_kind_served(text, uuid, text[], timestamptz) is
+  'Whether a kind is not paused, and is either in p_kinds or has a live runner for this tenant. Private.';
+
+-- Finds the jobs that may take a lock key next:
+--   1. If the running jobs and holds fill the key, there are none.
+--   2. Find each kind's candidates: as many of its first due jobs in claim order as could fit, and at least one. If the
+--      key has a blocker (see _strict_order.sql), the order is that of the IDs instead, and ends at the blocker. The
+--      candidates are then the blocker, if it is pending and due, and each other kind's first due jobs before it. Those
+--      other kinds are not strict, so their jobs are skipped while they are not due, as on any key.
+--   3. Go through the candidates in order, and let each start until one does not fit. A kind that is paused or has no
+--      runner must not block the key, so its jobs are passed over.
 --
--- So the result is usually one job. It has more when the first candidates are of kinds that are paused or have no
--- runner, which must not block the key. A wake-up wakes all jobs in the result, but a claim may start only the last.
-create or replace function mdm._next_of_key(
+--   o_starting_ids  may start now, all together
+--   o_ids           should be awake: those, and the jobs that were passed over, in case a worker comes for them
+--   o_waiting_id    has to wait for more room than the key has, and keeps the remaining slots from later jobs
+create or replace function mdm._next_jobs_of_key(
   p_tenant_id uuid,
   p_lock_key text,
   p_kinds text[],
-  p_strict_kinds text[],
-  p_floors mdm._floor[])
-returns bigint[]
+  p_rules mdm._key_rules,
+  p_floors mdm._floor[],
+  out o_ids bigint[],
+  out o_starting_ids bigint[],
+  out o_waiting_id bigint)
+returns record
 language plpgsql
 stable
 parallel safe
 as $$
 declare
   c_now constant timestamptz := clock_timestamp();
-  c_running_since constant timestamptz := mdm._floor_since(p_floors, null);
+  v_taken int;
+  v_limit int;  -- the smallest among the jobs that v_taken counts; NULL if there are none
   v_line record;
   v_blocker record;
   v_blocker_id bigint;
+  v_room int;
+  v_found bigint[];
   v_ids bigint[] := array[]::bigint[];
-  v_first record;
-  v_next_ids bigint[];
+  v_all_fit boolean := true;  -- the candidates are of one kind, and there is room for them
+  v_job record;
+  v_kind text;
+  v_is_served boolean;
 begin
-  if exists (select from mdm._holders_of_key(p_tenant_id, p_lock_key, c_running_since)) then
-    return v_ids;
+  o_ids := v_ids;
+  o_starting_ids := v_ids;
+  select count(*), min(mdm._max_running_on_key(p_rules, h.job_kind))
+  into v_taken, v_limit
+  from mdm._key_holders(p_tenant_id, p_lock_key, p_floors) h;
+  if v_taken >= v_limit then
+    return;
   end if;
 
   v_line := mdm._kinds_of_key(p_tenant_id, p_lock_key, p_floors);
-  if v_line.o_kinds && p_strict_kinds then
-    v_blocker := mdm._first_strict_job(p_tenant_id, p_lock_key, v_line.o_kinds, v_line.o_first_ids, p_strict_kinds);
+  if v_line.o_kinds && p_rules.strict_kinds then
+    v_blocker := mdm._first_strict_job(p_tenant_id, p_lock_key, v_line.o_kinds, v_line.o_first_ids,
+      p_rules.strict_kinds);
     v_blocker_id := v_blocker.o_id;
-    v_ids := array[case when v_blocker.o_due_at <= c_now then v_blocker_id end];
+    if v_blocker.o_due_at <= c_now then
+      v_ids := array[v_blocker_id];
+      v_all_fit := v_taken = 0;
+    end if;
   end if;
   for i in 1 .. coalesce(cardinality(v_line.o_kinds), 0) loop
-    continue when v_line.o_kinds[i] = any (p_strict_kinds);
-    v_ids := v_ids || case
-      when v_blocker_id is null then mdm._first_due_by_time(p_tenant_id, p_lock_key, v_line.o_kinds[i], p_floors, c_now)
-      else mdm._first_due_by_id(p_tenant_id, p_lock_key, v_line.o_kinds[i], v_line.o_first_ids[i], v_blocker_id, c_now)
-    end;
+    continue when v_line.o_kinds[i] = any (p_rules.strict_kinds);
+    v_room := least(v_limit, mdm._max_running_on_key(p_rules, v_line.o_kinds[i])) - v_taken;
+    if v_blocker_id is null then
+      v_found := mdm._due_jobs_by_time(p_tenant_id, p_lock_key, v_line.o_kinds[i], p_floors, greatest(v_room, 1),
+        c_now);
+    else
+      v_found := mdm._due_jobs_by_id(p_tenant_id, p_lock_key, v_line.o_kinds[i], v_line.o_first_ids[i], v_blocker_id,
+        greatest(v_room, 1), c_now);
+    end if;
+    continue when v_found = '{}';
+    v_all_fit := v_ids = '{}' and v_room > 0;
+    v_ids := v_ids || v_found;
   end loop;
-  v_ids := array_remove(v_ids, null);
-  if cardinality(v_ids) <= 1 then
-    return v_ids;
+  if v_all_fit then
+    o_ids := v_ids;
+    o_starting_ids := v_ids;
+    return;
   end if;
 
-  for v_first in
-    select j.id, j.job_kind
+  for v_job in
+    select j.id, j.job_kind, mdm._max_running_on_key(p_rules, j.job_kind) as max_running
     from mdm._all_jobs j
     where j.id = any (v_ids)
     order by case when v_blocker_id is not null then j.id end, j.priority, coalesce(j.due_at, j.available_at), j.id
   loop
-    v_next_ids := v_next_ids || v_first.id;
-    continue when exists (select from mdm.aa_job_kind k where k.job_kind = v_first.job_kind and k.paused_until > c_now);
-    exit when v_first.job_kind = any (p_kinds);
-    exit when exists (
-      select
-      from mdm._live_runners() r
-      where v_first.job_kind = any (r.kinds)
-        and (r.tenant_ids is null or p_tenant_id = any (r.tenant_ids)));
+    if v_job.job_kind is distinct from v_kind then
+      v_kind := v_job.job_kind;
+      v_is_served := mdm._is_kind_served(v_kind, p_tenant_id, p_kinds, c_now);
+    end if;
+    if v_taken >= v_job.max_running then
+      continue when not v_is_served;
+      o_waiting_id := v_job.id;
+      return;
+    end if;
+    o_ids := o_ids || v_job.id;
+    continue when not v_is_served;
+    o_starting_ids := o_starting_ids || v_job.id;
+    v_taken := v_taken + 1;
+    v_limit := least(v_limit, v_job.max_running);
+    exit when v_taken >= v_limit;
   end loop;
-  return v_next_ids;
 end
 $$;
 
-comment on function mdm._next_of_key(uuid, text, text[], text[], mdm._floor[]) is
-  'The jobs that may take a lock key next, in order; empty while the key is held or blocked. p_strict_kinds is '
-  '_strict_kinds(), and p_floors are the key''s, read in the same snapshot. Private.';
+comment on function mdm._next_jobs_of_key(uuid, text, text[], mdm._key_rules, mdm._floor[]) is
+  'The jobs that are next for a lock key, in order; none while the key is full or blocked. p_rules is '
+  '_current_key_rules(), and p_floors are the key''s, read in the same snapshot. Private.';

@@ -141,9 +141,9 @@ $$;
 comment on function mdm._unpark_jobs(bigint[], text) is
   'Makes those of the jobs claimable that are parked for a limit of this scope, and returns how many. Private.';
 
--- Lists the jobs that _next_of_key names for each key. A key that no job waits for is ruled out first, with one index
--- probe. That probe is omitted for a key with floors, where it would read many dead entries. p_kinds and p_tenant_ids
--- are what the calling claim serves; see _next_of_key.
+-- Lists the jobs that _next_jobs_of_key names for each key. A key that no job waits for is ruled out first, with one
+-- index probe. That probe is omitted for a key with floors, where it would read many dead entries. p_kinds and
+-- p_tenant_ids are what the calling claim serves; see _is_kind_served.
 create or replace function mdm._next_for_keys(p_job_ids bigint[], p_kinds text[], p_tenant_ids uuid[])
 returns bigint[]
 language plpgsql
@@ -173,9 +173,9 @@ begin
           limit 1) f)
     end
     offset 0) k
-  cross join lateral unnest(mdm._next_of_key(k.tenant_id, k.lock_key,
+  cross join lateral unnest((mdm._next_jobs_of_key(k.tenant_id, k.lock_key,
     case when p_tenant_ids is null or k.tenant_id = any (p_tenant_ids) then p_kinds else '{}' end,
-    (select mdm._strict_kinds()), k.floors)) n (id);
+    (select mdm._current_key_rules()), k.floors)).o_ids) n (id);
   return v_ids;
 end
 $$;
@@ -196,7 +196,7 @@ comment on function mdm._wake_keys(bigint[], text[], uuid[]) is
   'Wakes the jobs that are next for the lock keys of these jobs, and returns how many. Private.';
 
 -- For each tenant limit with n free slots, lists the waiting jobs in claim order, up to the nth that can really run
--- (last_to_run). A job cannot run if another has taken its lock key while it waited. Such a job does not count towards
+-- (last_to_run). A job cannot run if others have filled its lock key while it waited. Such a job does not count towards
 -- n, but it is woken too, so that a claim parks it for the key instead.
 --
 -- Removing a limit can free millions of jobs. So one call lists about c_most_jobs at most, shared equally among the
@@ -228,8 +228,8 @@ begin
     from (select a.id, row_number() over () as place from mdm._waiting_jobs(t.name, t.share) a) o
     where t.free <= t.share
       and (select j.lock_key is null
-          or j.id = any (mdm._next_of_key(j.tenant_id, j.lock_key, '{}', (select mdm._strict_kinds()),
-            mdm._floors_of_limit(mdm._key_limit(j.tenant_id, j.lock_key))))
+          or j.id = any ((mdm._next_jobs_of_key(j.tenant_id, j.lock_key, '{}', (select mdm._current_key_rules()),
+            mdm._floors_of_limit(mdm._key_limit(j.tenant_id, j.lock_key)))).o_ids)
         from mdm.aa_job j
         where j.id = o.id)
     offset greatest(t.free - 1, 0)

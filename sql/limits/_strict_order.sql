@@ -1,6 +1,6 @@
 -- Finds the job that blocks a lock key under strict_order, where jobs must run in the order of their IDs even if one
 -- fails. Among the key's jobs of strict kinds, the oldest that is pending, running or dead is the "blocker". No job on
--- the key with a higher ID may start, whatever its kind. _next_of_key applies this rule.
+-- the key with a higher ID may start, whatever its kind. _next_jobs_of_key applies this rule.
 --
 -- These functions only read. The blocker is looked up each time and is never stored, so a new way to end a job needs no
 -- code here, and turning the setting on also affects existing jobs.

@@ -15,7 +15,7 @@ begin
   if p_scope = 'key' then
     return query
       select h.id, (select coalesce(j.completed_at, j.claimed_at) from mdm.aa_job j where j.id = h.id)
-      from mdm._holders_of_job_key(p_job) h;
+      from mdm._holders_of_lock_key(p_job) h;
     return;
   end if;
   return query
@@ -50,7 +50,11 @@ begin
       case
         when l.running < l.max_running
           then concat('jobs that wait for the same lock key or limit go first', ', starting with job ' || n.id)
-        when l.scope = 'key' then format('job %s runs with the lock key %s', h.longest_id, p_job.lock_key)
+        when l.scope = 'key' and l.running = 1
+          then format('job %s runs with the lock key %s', h.longest_id, p_job.lock_key)
+        when l.scope = 'key'
+          then format('%s jobs run with the lock key %s, the longest being job %s; max_running_per_lock_key allows %s',
+            l.running, p_job.lock_key, h.longest_id, l.max_running)
         when l.scope = 'kind' then format('max_running of its kind is %s', l.max_running)
         else format('max_running of its tenant and kind is %s', l.max_running)
       end,
@@ -64,15 +68,17 @@ begin
       select (array_agg(s.id order by s.since, s.id))[1] as longest_id, max(s.since) as newest_at
       from mdm._slot_holders(p_job, l.scope) s
       where l.running >= l.max_running and l.max_running > 0) h
-    -- A key is reserved for its next job, even if that waits for a limit or rate of another kind.
+    -- A key is reserved for its next jobs, even if they wait for a limit or rate of another kind.
     left join lateral (
-      select nullif(k.ids[cardinality(k.ids)], p_job.id)
-      from mdm._next_of_key(p_job.tenant_id, p_job.lock_key, '{}', mdm._strict_kinds(),
-        mdm._floors_of_limit(l.name)) k (ids)
-      where l.scope = 'key' and l.running = 0
+      select coalesce(nullif(k.o_waiting_id, p_job.id), k.o_ids[cardinality(k.o_ids)])
+      from mdm._next_jobs_of_key(p_job.tenant_id, p_job.lock_key, '{}', mdm._current_key_rules(),
+        mdm._floors_of_limit(l.name)) k
+      where l.scope = 'key' and l.running < l.max_running and p_job.id <> all (k.o_ids)
       offset 0) n (id) on true
     where l.running >= l.max_running
-      or (p_job.due_at is not null and p_job.limited_by = l.name);
+      or (p_job.due_at is not null and p_job.limited_by = l.name)
+      -- A key with free slots can be closed to this job before any claim has parked it.
+      or (l.running > 0 and n.id is not null and p_job.available_at <= clock_timestamp());
 end
 $$;
 

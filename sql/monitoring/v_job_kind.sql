@@ -10,7 +10,8 @@ select k.job_kind, k.description, k.priority, k.max_attempts, k.base_delay, k.ma
   k.tenant_required, k.redact, k.enabled, k.paused_until,
   case when not (select mdm.is_bound_login()) then k.paused_reason end as paused_reason, k.fair, k.max_running,
   k.max_running_per_tenant, k.max_rate, k.max_rate_per_tenant, k.strict_order, k.warn_after, k.queue, k.bulk_size,
-  k.expires_after, k.on_death, k.react_to_cancel, k.shared_limit, k.burst as kind_burst, k.burst_per_tenant
+  k.expires_after, k.on_death, k.react_to_cancel, k.shared_limit, k.burst as kind_burst, k.burst_per_tenant,
+  k.max_running_per_lock_key
 from mdm.aa_job_kind k
 where mdm.require_isolation()
 order by k.job_kind;
@@ -52,3 +53,4 @@ comment on column mdm.v_job_kind.shared_limit is 'The shared limit that also cou
 comment on column mdm.v_job_kind.kind_burst is
   'The setting burst: how many jobs may start together under max_rate; NULL means one second''s worth.';
 comment on column mdm.v_job_kind.burst_per_tenant is 'Like burst, for max_rate_per_tenant.';
+comment on column mdm.v_job_kind.max_running_per_lock_key is 'How many jobs may run at once with the same lock key.';

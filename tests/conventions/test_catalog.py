@@ -113,7 +113,7 @@ RULES: dict[str, LiteralString] = {
             '_take_turns',
             -- These get jobs, or a tenant, that the caller may see.
             '_lock_round_robin', '_try_lock_kind_slots', '_limits_to_run_under',
-            '_key_jobs_by_time', '_key_jobs_by_id', '_next_of_key', '_has_unfinished_members',
+            '_key_jobs_by_time', '_key_jobs_by_id', '_key_holders', '_next_jobs_of_key', '_has_unfinished_members',
             -- This only looks up the view's owner.
             'force_row_security',
             -- Floors serve all tenants, and no caller reads them.

@@ -27,10 +27,10 @@ ENFORCED = {
     "_tenant_max_running": "max_running_per_tenant tenant_max_running",
     "_has_rate": "max_rate max_rate_per_tenant",
     "_is_fair": "fair",
-    "_strict_kinds": "strict_order",
+    "_current_key_rules": "strict_order max_running_per_lock_key",
     "_overdue_jobs": "warn_after",
 }
-NOT_RULES = {"job_kind", "description", "paused_reason", "limits_set_at", "limited"}
+NOT_RULES = {"job_kind", "description", "paused_reason", "limits_set_at", "key_limit_lowered_at", "limited"}
 COLUMNS = """
     select array_agg(attname::text)
     from pg_attribute

@@ -82,6 +82,15 @@ def test_cost_stays_flat_beside_a_long_job_and_a_delayed_one(held, traffic, boun
     assert_flat(held, traffic)
 
 
+def test_long_job_costs_the_jobs_that_share_its_key_nothing(held):
+    traffic = Traffic("shared_key", {"max_running_per_lock_key": 20}, tenants=1, lock_keys=1)
+    traffic.register(held)
+    held.execute(f"select {traffic.enqueue('0')}")
+    assert claim(held, traffic.kind, worker_id="long")
+    held.execute("update mdm.aa_job set claimed_at = claimed_at - interval '1 s'")  # apart from the others
+    assert_flat(held, traffic)
+
+
 def test_quiet_kind_costs_the_others_nothing(held):
     quiet = Traffic("quiet")
     for traffic in (quiet, TRAFFIC["plain"]):

@@ -41,13 +41,20 @@ KINDS = ("limited", "limited_too")
 LIMITS = ("max_running", "max_running_per_tenant")
 RATES = ("max_rate", "max_rate_per_tenant")
 TENANTS = ("00000000-0000-0000-0000-00000000000a", None)
+# The jobs that may start on their lock keys: none of those that would then run allows fewer.
 FIRST = f"""
-    select distinct on (lock_key, tenant_id) id
-    from (select j.*, ({BLOCKER}) as blocker from mdm.aa_job j) j
-    where status = 'pending' and lock_key is not null and coalesce(due_at, available_at) <= clock_timestamp()
-      and job_kind = any(%s) and (id > blocker) is not true
-    order by lock_key, tenant_id, case when blocker is not null then id end,
-      priority, coalesce(due_at, available_at), id
+    select id
+    from (
+      select id, status, count(*) over so_far <= min(max_running_per_lock_key) over so_far as fits
+      from (select j.*, ({BLOCKER}) as blocker from mdm.aa_job j) j
+      join (select job_kind, max_running_per_lock_key from mdm.aa_job_kind) k using (job_kind)
+      where lock_key is not null and (status = 'running' or status = 'pending'
+        and coalesce(due_at, available_at) <= clock_timestamp() and job_kind = any(%s) and (id > blocker) is not true)
+      window so_far as (
+        partition by lock_key, tenant_id
+        order by status = 'pending', case when blocker is not null then id end,
+          priority, coalesce(due_at, available_at), id)) line
+    where status = 'pending' and fits
 """
 
 kinds = st.sampled_from(KINDS)
@@ -156,7 +163,11 @@ class Limited(RuleBasedStateMachine):
 
     @rule(kind=kinds, strict=st.booleans())
     def order(self, kind: str, strict: bool) -> None:
-        make_kind(self.conn, kind, strict_order=strict)
+        make_kind(self.conn, kind, strict_order=strict, max_running_per_lock_key=1)
+
+    @rule(kind=kinds, n=st.sampled_from([2, 3]))
+    def share_keys(self, kind: str, n: int) -> None:
+        make_kind(self.conn, kind, strict_order=False, max_running_per_lock_key=n)
 
     @rule(kind=kinds, setting=st.sampled_from(RATES), rate=st.sampled_from([None, "1/h", "1/h"]))
     def rate(self, kind: str, setting: str, rate: str | None) -> None:

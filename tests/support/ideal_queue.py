@@ -18,6 +18,7 @@ LAST_TURN = UUID(int=2**128 - 1)  # of the jobs without a tenant
 class Kind:
     fair: bool = False
     strict_order: bool = False
+    max_running_per_lock_key: int = 1
     paused: bool = False
     max_running: float = inf
     max_running_of: dict = field(default_factory=dict)  # by tenant
@@ -54,14 +55,18 @@ class IdealQueue:
         return [job for job in self.jobs.values() if job.status == status]
 
     def is_next_for_its_key(self, job, now):
+        """A key's jobs start in order, for as long as none of those that would then run allows fewer."""
         line = [other for other in self.jobs.values() if (other.tenant, other.key) == (job.tenant, job.key)]
-        if any(other.status == "running" for other in line):
-            return False
         ready = [o for o in line if o.status == "pending" and o.due_at <= now and not self.kinds[o.kind].paused]
         blocker = min((other.id for other in line if self.kinds[other.kind].strict_order), default=None)
         if blocker is None:
-            return job is min(ready, key=lambda other: other.place)
-        return job.id == min(other.id for other in ready) <= blocker
+            ahead = [other for other in ready if other.place < job.place]
+        elif job.id <= blocker:
+            ahead = [other for other in ready if other.id < job.id]
+        else:
+            return False
+        together = [job, *ahead, *(other for other in line if other.status == "running")]
+        return all(len(together) <= self.kinds[other.kind].max_running_per_lock_key for other in together)
 
     def runnable(self, name, tenants, now):
         """Return the jobs of a kind that their lock keys and their tenants' limits let run now, in order."""

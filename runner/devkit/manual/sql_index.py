@@ -112,7 +112,7 @@ PARAMETERS: Final = {
     "p_lease_no": "The `lease_no` that `claim_job` returned.",
     "p_lease_nos": "Their lease numbers, in the same order.",
     "p_limit": "The maximum for this call.",
-    "p_lock_key": "Jobs with the same key run one at a time.",
+    "p_lock_key": "Jobs with the same key run one at a time, or up to `max_running_per_lock_key`.",
     "p_max_attempts": "Attempts before the job is dead-lettered.",
     "p_on_conflict": "`ignore`, `ignore_while_unfinished` or `update`, if the key exists.",
     "p_payload": "The job's arguments.",

@@ -212,7 +212,8 @@ class CeleryJobs(Jobs):
         try:
             kind = CeleryKind(name, celery_task, schedule=schedule, **self._kind_options(name, settings))
         except (TypeError, ValueError) as error:
-            raise UsageError(f"job_settings of {name}: {error}") from None
+            problem = str(error).removeprefix(f"{name}: ")
+            raise UsageError(f"job_settings of {name}: {problem}") from None
         self._kinds[name] = kind
         self._celery_kinds.add(name)
         return kind

@@ -152,3 +152,11 @@ drop function if exists
   mdm._take_from_bucket(mdm.aa_job_kind, text, uuid, bigint[]),
   mdm._try_lock_kind_slots(text, bigint[], int),
   mdm._wake_tenants(bigint[]);
+drop function if exists
+  mdm._first_due_by_id(uuid, text, text, bigint, bigint, timestamptz),
+  mdm._first_due_by_time(uuid, text, text, mdm._floor[], timestamptz),
+  mdm._holders_of_job_key(mdm.aa_job),
+  mdm._holders_of_key(uuid, text, timestamptz),
+  mdm._holds_of_key(uuid, text),
+  mdm._needs_no_wake_up(uuid, text, bigint, int, timestamptz, bigint, text[], text[], timestamptz),
+  mdm._next_of_key(uuid, text, text[], text[], mdm._floor[]);

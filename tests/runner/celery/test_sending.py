@@ -454,7 +454,8 @@ def test_tasks_join_a_shared_limit_and_have_a_burst(shop, conn, has_rates):
 
 
 def test_limits_and_lock_keys_come_from_annotations(shop, conn, tenant):
-    options = {"job_settings": {"max_running": 2}, "job_options": lambda account: {"lock_key": f"account-{account}"}}
+    limits = {"max_running": 2, "max_running_per_lock_key": 3}
+    options = {"job_settings": limits, "job_options": lambda account: {"lock_key": f"account-{account}"}}
     shop.conf.task_annotations = {"sync": {"rate_limit": "10/m", **options}}
     sync = shop.task(name="sync")(lambda account: None)
     shop.deploy()
@@ -464,8 +465,8 @@ def test_limits_and_lock_keys_come_from_annotations(shop, conn, tenant):
         ("account-7", None),
         ("account-8", tenant),
     ]
-    settings = rows(conn, "select max_rate, max_running from mdm.aa_job_kind where job_kind = 'sync'")
-    assert settings == [{"max_rate": "10/m", "max_running": 2}]
+    settings = rows(conn, f"select max_rate, {', '.join(limits)} from mdm.aa_job_kind where job_kind = 'sync'")
+    assert settings == [{"max_rate": "10/m", **limits}]
     with pytest.raises(TypeError, match="lock_key, tenant_id"):
         sync.apply_async([8], job_options={"key": "once"})
 
@@ -484,6 +485,7 @@ def test_any_task_name_gets_a_kind(shop):
         (lambda shop: shop.task(name="t", job_settings={"max_attempts": 2})(lambda: None), "max_retries"),
         (lambda shop: shop.task(name="t", job_settings={"expires_after": 9})(lambda: None), "Celery's expires"),
         (lambda shop: shop.task(name="t", job_settings={"colour": 2})(lambda: None), "colour is unknown"),
+        (lambda shop: shop.task(name="t", job_settings={"max_running_per_lock_key": 0})(lambda: None), "of t: max_r"),
         (lambda shop: [shop.task(name="t")(lambda: None), shop.jobs.handler("t")(lambda: None)], "native handler"),
         (lambda shop: shop.conf.update(imports=["absent_tasks"]), "absent_tasks"),
     ],

@@ -84,9 +84,12 @@ def test_every_setting_can_be_removed(conn: Connection) -> None:
     special |= {"react_to_cancel": True}
     call(conn, "set_shared_limit", name="api")
     special |= {"shared_limit": "api"}
-    assert len(declare(conn, **dict.fromkeys(names, "77") | special)) >= len(names)
-    declare(conn)
-    assert stored(conn, *names) == defaults
+    for left_out in ("strict_order", "max_running_per_lock_key"):  # they exclude each other
+        settings = dict.fromkeys(names, "77") | special
+        del settings[left_out]
+        assert len(declare(conn, **settings)) >= len(settings)
+        declare(conn)
+        assert stored(conn, *names) == defaults
 
 
 def test_values_from_before_the_first_declaration_stay_until_overwritten(conn: Connection) -> None:

@@ -63,6 +63,8 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
         "burst": None,
         "burst_per_tenant": None,
         "has_cool_downs": False,
+        "max_running_per_lock_key": 1,
+        "key_limit_lowered_at": None,
     }
 
 

@@ -45,10 +45,12 @@ class Scenario:
             "max_rate": choose([None, None, None, None, "1/h", "100000/s"]),
             "max_rate_per_tenant": choose([None, None, None, None, "1/h"]),
         }
+        settings["max_running_per_lock_key"] = 1 if settings["strict_order"] else choose([1, 1, 2, 3, 5])
         make_kind(self.conn, name, max_attempts=1000, max_delay="6 hours", **settings)
         kind = Kind(
             fair=settings["fair"] or bool(settings["max_rate_per_tenant"]),
             strict_order=settings["strict_order"],
+            max_running_per_lock_key=settings["max_running_per_lock_key"],
             max_running=settings["max_running"] or inf,
             max_running_of=dict.fromkeys(EVERYBODY, settings["max_running_per_tenant"] or inf),
             tokens=1 if settings["max_rate"] == "1/h" else inf,
@@ -132,6 +134,13 @@ class Scenario:
         self.ideal.kinds[name].paused = not paused
         self.sweep_soon()
 
+    def resize_keys(self):
+        name, kind = self.random.choice(list(self.ideal.kinds.items()))
+        if not kind.strict_order:
+            kind.max_running_per_lock_key = self.random.choice([1, 2, 4])
+            make_kind(self.conn, name, max_running_per_lock_key=kind.max_running_per_lock_key)
+            self.sweep_soon()
+
     def refill(self):
         pass_time(self.conn, 4 * 3600)
         for name, (tokens, tokens_of) in self.bursts.items():
@@ -182,7 +191,8 @@ class Scenario:
 
     def play(self, *extra_steps):
         steps = [self.enqueue] * 6 + [self.claim] * 8 + [self.end_attempts] * 4
-        steps += [self.intervene, self.intervene, self.refill, self.refill, self.pause_or_resume, *extra_steps]
+        steps += [self.intervene, self.intervene, self.refill, self.refill, self.pause_or_resume]
+        steps += [self.resize_keys, *extra_steps]
         for step in [self.enqueue] * 8 + self.random.choices(steps, k=STEPS):
             step()
         assert self.started

@@ -81,6 +81,14 @@ def cancelled_key_holder(conn, tenant):
     return {"lock_key": "k"}, f"job {holder['id']} was cancelled, but its handler still holds the lock key k"
 
 
+def hung_sharer_of_a_key(conn, tenant):
+    """The key has free slots, but the job that is next must run alone."""
+    make_kind(conn, KIND, max_running_per_lock_key=3)
+    holder = start(conn, lock_key="k", tenant_id=tenant)
+    enqueue(conn, OTHER, lock_key="k", tenant_id=tenant, priority=0)
+    return {"lock_key": "k"}, f"job {holder['id']} (export) has held the lock key k for 16 min"
+
+
 def hung_tenant_slot(conn, tenant):
     make_kind(conn, KIND, max_running_per_tenant=1)
     return {}, f"job {start(conn, tenant_id=tenant)['id']} (export) has held a slot of tenant acme"
@@ -209,6 +217,7 @@ def read_only_database(conn, tenant):
 WAYS = {
     hung_key_holder: "lock key taken",
     cancelled_key_holder: "lock key taken",
+    hung_sharer_of_a_key: "lock key taken",
     hung_tenant_slot: "limit reached",
     hung_kind_slot: "limit reached",
     hung_workers: "workers busy",
@@ -276,9 +285,10 @@ def test_every_way_to_wait_is_tried(conn):
     harmless = """job_kind description priority max_attempts base_delay max_delay jitter stale_ttl handler_timeout
         retention_done retention_dlq retention_failed audit_level tenant_required redact enabled fair step_function
         cleanup_function limited limits_set_at paused_reason warn_after queue bulk_size expires_after on_death
-        react_to_cancel"""
+        react_to_cancel key_limit_lowered_at"""
     tried = (
         "paused_until max_running max_running_per_tenant tenant_max_running max_rate max_rate_per_tenant strict_order"
+        " max_running_per_lock_key"
     )
     columns = value(conn, "select to_jsonb(k) from mdm.aa_job_kind k limit 1").keys()
     assert columns - set(harmless.split()) == set(tried.split())
@@ -290,7 +300,8 @@ def test_explain_job_knows_why_a_claim_passes_over_a_due_job(conn, seed):
     chance, tenants = random.Random(seed), [make_tenant(conn), make_tenant(conn)]
     choices = {"max_running": 2, "max_running_per_tenant": 1, "max_rate": "1/h", "max_rate_per_tenant": "1/h"}
     for kind in (KIND, OTHER):
-        make_kind(conn, kind, strict_order=chance.random() < 0.5, **dict(chance.sample(list(choices.items()), 1)))
+        on_keys = chance.choice([{}, {"strict_order": True}, {"strict_order": True}, {"max_running_per_lock_key": 2}])
+        make_kind(conn, kind, **on_keys, **dict(chance.sample(list(choices.items()), 1)))
     for _ in range(12):
         options = {"tenant_id": chance.choice(tenants), "lock_key": chance.choice([None, "a", "b"])}
         enqueue(conn, chance.choice([KIND, OTHER]), **options)
