@@ -44,7 +44,7 @@ class BulkContext(Protocol):
 
         Args:
             item: An object from the handler's list.
-            error: Any exception. `PermanentError`, `RetryLater` and `Snooze` have their usual meanings.
+            error: Any exception. `PermanentError`, `RetryLater`, `Snooze` and `RateLimited` have their usual meanings.
 
         Raises:
             ValueError: The item is not from this call.

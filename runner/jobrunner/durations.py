@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from fractions import Fraction
-from typing import Final
+from math import isnan
+from typing import Any, Final
 
 DAY_SECONDS: Final = 86_400
 # As in PostgreSQL: a month is 30 days, and every 12 months are a year of 365.25 days.
@@ -13,6 +15,9 @@ MONTH_SECONDS: Final = 30 * DAY_SECONDS
 YEAR_SECONDS: Final = 31_557_600
 MAX_YEARS: Final = 1000
 MAX_CHARACTERS: Final = 100
+# No delay is 31 years long, so a larger number is a Unix time, as in GitHub's x-ratelimit-reset.
+MIN_UNIX_SECONDS: Final = 1e9
+MIN_UNIX_MILLISECONDS: Final = 1e12
 
 SECONDS_PER_UNIT: Final[dict[str, Fraction | int]] = {
     **dict.fromkeys(("us", "usec", "usecs", "microsecond", "microseconds"), Fraction("0.000001")),
@@ -76,6 +81,33 @@ def parse_time(value: str | datetime | timedelta, *, past: bool = False, now: da
     if isinstance(value, datetime):
         raise ValueError(f"{value} has no offset from UTC: use datetime.now(UTC), or another time zone")
     raise ValueError(f"{_shown(value)} has no offset from UTC: use {time.isoformat()}+00:00, or your own offset")
+
+
+def parse_retry_after(value: Any, *, now: datetime | None = None) -> float | None:
+    """Return the seconds that a provider asks to wait, or None if the value is unreadable. They may be negative.
+
+    It takes what `parse_time` does, an HTTP date, and seconds or a Unix time as a number or text.
+    """
+    now = now or datetime.now(UTC)
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    if isinstance(value, bytes | bytearray):
+        value = value.decode("latin-1")
+    if value is None or isinstance(value, bool):
+        return None
+    with suppress(TypeError, ValueError, OverflowError):
+        number = float(value)
+        if number >= MIN_UNIX_SECONDS:
+            return (number / 1000 if number >= MIN_UNIX_MILLISECONDS else number) - now.timestamp()
+        return None if isnan(number) else number
+    with suppress(ValueError, OverflowError):
+        return (parse_time(value, now=now) - now).total_seconds()
+    with suppress(ValueError, OverflowError):
+        from email.utils import parsedate_to_datetime  # a program that only enqueues does not load it
+
+        time = parsedate_to_datetime(str(value))
+        return (time.replace(tzinfo=time.tzinfo or UTC) - now).total_seconds()  # an HTTP date is always in UTC
+    return None
 
 
 def _duration(text: str) -> timedelta | None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final, Literal, NamedTuple
 
-from jobrunner.durations import parse_duration
+from jobrunner.durations import DAY_SECONDS, parse_duration, parse_retry_after
 
 # SQLSTATEs of the functions in schema mdm (docs/reference has what each of them means).
 LEASE_LOST: Final = "MJ001"
@@ -17,6 +17,10 @@ REFUSED: Final = "MJ006"
 NOT_ALLOWED: Final = "MJ007"
 
 NO_SCHEMA: Final = "3F000"  # PostgreSQL's own
+
+# As in mdm._cool_down_length.
+DEFAULT_COOL_DOWN_SECONDS: Final = 60.0
+OVERDUE_COOL_DOWN_SECONDS: Final = 1.0
 
 ENDINGS: Final = {
     "dlq": "is dead",
@@ -225,6 +229,37 @@ class Snooze(Exception):
         super().__init__(reason)
         self.seconds = _seconds(seconds)
         self.reason = reason
+
+
+class RateLimited(Snooze):
+    """Raise this in a handler when a provider refuses a call as one too many, such as with HTTP status 429.
+
+    It postpones the job without using an attempt, and starts a cool-down: no job of the kind or its shared limit starts
+    on any runner until the delay is over. The attribute `seconds` has the delay as it was understood.
+
+    Args:
+        delay: Seconds, a duration, a time with its zone, a Unix time, or the value of a `Retry-After` header. A missing
+            or unreadable delay means a minute, and one that is over already means a second. The longest is a day.
+        reason: Shown to operators, and stored as the job's last error.
+        per_tenant: Hold back only the jobs of this job's tenant.
+
+    Example:
+        if response.status_code == 429:
+            raise RateLimited(response.headers.get("Retry-After"), "Shopify answered 429", per_tenant=True)
+    """
+
+    def __init__(
+        self,
+        delay: float | str | bytes | timedelta | datetime | None = None,
+        reason: str = "",
+        *,
+        per_tenant: bool = False,
+    ) -> None:
+        seconds = parse_retry_after(delay)
+        if seconds is None:
+            seconds = DEFAULT_COOL_DOWN_SECONDS
+        super().__init__(min(seconds, DAY_SECONDS) if seconds > 0 else OVERDUE_COOL_DOWN_SECONDS, reason)
+        self.per_tenant = bool(per_tenant)
 
 
 class Cancelled(Exception):

@@ -1,6 +1,6 @@
 -- Empties the queue between tests. It is granted to no role and runs with its caller's privileges, so that only the
--- installer can use it, even in a copy without privileges. Writes aa_job_signal, aa_job_schedule, and what
--- _delete_jobs writes.
+-- installer can use it, even in a copy without privileges. Writes aa_job_signal, aa_job_schedule, aa_job_cool_down,
+-- and what _delete_jobs writes.
 create or replace function mdm.clear_jobs()
 returns bigint
 language plpgsql
@@ -12,12 +12,13 @@ begin
   perform mdm._delete_jobs(c_job_ids, 'cleared by a test', null);
   delete from mdm.aa_job_signal s where true;  -- some hosts refuse a DELETE without WHERE
   delete from mdm.aa_job_schedule s where s.from_app;
+  delete from mdm.aa_job_cool_down c where true;
   return cardinality(c_job_ids);
 end
 $$;
 
 comment on function mdm.clear_jobs() is
-  'Deletes every job and signal, and the schedules from mdm.set_app_schedule, for tests that commit. Returns the '
-  'number of jobs. Kinds and other schedules stay. '
+  'Deletes every job, signal and cool-down, and the schedules from mdm.set_app_schedule, for tests that commit. '
+  'Returns the number of jobs. Kinds and other schedules stay. '
   'Only the login that installed or loaded the schema may call it. Jobs that are not done are audited as '
   'job_discard. Errors: MJ007 a kind''s cleanup function is unusable.';

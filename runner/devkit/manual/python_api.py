@@ -12,7 +12,7 @@ import griffe
 GROUPS: Final = {
     "Define and enqueue jobs": "Jobs Kind Options HandlerSettings Settings SharedLimit LimitSettings needs",
     "Write a handler": "Context AsyncContext Job Chunk",
-    "Retry, postpone or give up": "RetryLater Snooze PermanentError DeadJob",
+    "Retry, postpone or give up": "RetryLater Snooze RateLimited PermanentError DeadJob",
     "Wait for jobs and signals": "Signal WaitFailed WaitOutcome",
     "Look up jobs": "JobStatus JobCounts",
     "Look up schedules": "ScheduleStatus ScheduleError",

@@ -42,6 +42,9 @@ class Observer(Protocol):
     def around_body(self, task: Any) -> AbstractContextManager[None]:
         """Its own function."""
 
+    def around_autoretried(self, task: Any) -> AbstractContextManager[None]:
+        """The part of that function whose errors `autoretry_for` catches."""
+
     def around_replace(self) -> AbstractContextManager[None]:
         """The sending of its replacement."""
 
@@ -221,6 +224,8 @@ def _tracer(app: Any, task: Any) -> Any:
     if "_jobrunner_tracer" not in vars(task):
         trace._install_stack_protection()  # or a custom __call__ would hide the request from its task
         task.run = _within(lambda observer, *_: observer.around_body(task), task.run)
+        if hasattr(task, "_orig_run"):
+            task._orig_run = _within(lambda observer, *_: observer.around_autoretried(task), task._orig_run)
         task.on_replace = _within(lambda observer, *_: observer.around_replace(), task.on_replace)
         if trace.task_has_custom(task, "__call__"):
             call = _within(lambda observer, called, *_: observer.around_call(called), type(task).__call__)

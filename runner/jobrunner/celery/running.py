@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import asdict
 from typing import Any, Final
 
 from celery import states
-from celery.exceptions import Reject, TaskPredicate
+from celery.exceptions import Ignore, Reject, TaskPredicate
 
 from jobrunner.celery import messages
 from jobrunner.celery.backend import forget_failures
@@ -24,7 +24,7 @@ from jobrunner.celery.journal import Journal, State
 from jobrunner.celery.messages import Outgoing, is_built_in, task_ids
 from jobrunner.celery.publishing import Publisher
 from jobrunner.celery.routing import attribute
-from jobrunner.errors import LeaseLost, PermanentError, RetryLater, Snooze
+from jobrunner.errors import LeaseLost, PermanentError, RateLimited, RetryLater, Snooze
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import clean
 from jobrunner.execution.standby import release_after_standby
@@ -86,6 +86,7 @@ class _Attempt:
         self._settled: Ending | None = None  # the outcome that has been committed
         self._retry: Outgoing | None = None  # the retry that has been committed
         self._is_revoked = False
+        self._rate_limited: RateLimited | None = None
 
     def perform(self) -> Any:
         record = self._journal.record
@@ -174,6 +175,9 @@ class _Attempt:
 
     def _conclude(self, ending: Ending) -> Any:
         """Commit what Celery has not reported to its backend, then return or raise the outcome as the job's."""
+        if self._rate_limited and self._settled is None and ending.error is None:
+            self._journal.commit(State.WAITING, may_fail=False, error="")
+            raise self._rate_limited
         if ending.is_requeued and self._retry is None:
             self._journal.commit(State.WAITING, may_fail=False, is_redelivered=True, error="")
             if release := release_after_standby(ending.error, self._job.last_error):
@@ -196,7 +200,8 @@ class _Attempt:
             return
         self._is_in_call = True
         try:
-            yield
+            with self._hiding_rate_limits():
+                yield
         except Exception as error:
             self._raise_if_stopped(has_failed=True)
             if self._must_wait_for_primary(error):
@@ -207,6 +212,19 @@ class _Attempt:
         finally:
             self._is_in_call = False
             self._run.phase = Phase.COLLECTING
+
+    def around_autoretried(self, task: Any) -> AbstractContextManager[None]:
+        is_ours = task.name == self._run.message.task and not (task.request.is_eager or task.request.called_directly)
+        return self._hiding_rate_limits() if is_ours else nullcontext()
+
+    @contextmanager
+    def _hiding_rate_limits(self) -> Iterator[None]:
+        """Hide `RateLimited` from Celery, which would store a failure or use up a retry. `_conclude` raises it."""
+        try:
+            yield
+        except RateLimited as error:
+            self._rate_limited = error
+            raise Ignore from error
 
     @contextmanager
     def around_body(self, task: Any) -> Iterator[None]:

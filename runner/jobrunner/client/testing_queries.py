@@ -48,6 +48,16 @@ SKIP_DELAYS: Final = """
       where p.status = 'pending'
       order by p.available_at, p.id
       offset 0) j"""
+# Deletes the cool-downs of some kinds. One that had only ended would let their jobs resume at the rate.
+SKIP_COOL_DOWNS: Final = """
+    delete from mdm.aa_job_cool_down d
+    where d.id in (
+      select c.id
+      from jsonb_array_elements_text(cast(cast({} as text) as jsonb)) n (job_kind)
+      join mdm.aa_job_kind k on k.job_kind = n.job_kind
+      join mdm.aa_job_cool_down c on c.limit_name in (k.job_kind, k.shared_limit)
+      for update of c skip locked)
+    returning d.limit_name"""
 # Ends the sleep or timeout of the oldest open wait with a name. The next claim closes that wait.
 END_WAIT: Final = """
     with ended as (
@@ -85,7 +95,8 @@ LEFT_BEHIND: Final = """
     limit 1"""
 ENDED_JOB: Final = """
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (
-      id bigint, lease_no bigint, steps jsonb, message text, retryable boolean, seconds float, waits text)"""
+      id bigint, lease_no bigint, steps jsonb, message text, retryable boolean, seconds float, waits text,
+      job_kind text, per_tenant boolean)"""
 SAVE_STEPS: Final = f"""
     select count(mdm.save_step_text(j.id, j.lease_no, s.step ->> 0, s.step ->> 1)) {ENDED_JOB}
     cross join lateral jsonb_array_elements(j.steps) s (step)"""
@@ -94,6 +105,14 @@ FAIL: Final = f"""
     select mdm.fail_job(j.id, j.lease_no, j.message, j.retryable, make_interval(secs => j.seconds))::text {ENDED_JOB}"""
 RELEASE: Final = f"""
     select mdm.release_job(j.id, j.lease_no, make_interval(secs => j.seconds), j.message)::text {ENDED_JOB}"""
+# A kind's first cool-down would wait for any other test's open transaction that has changed the kind. If there is one,
+# only the job is postponed.
+COOL_DOWN: Final = f"""
+    select case
+      when exists (select from mdm.aa_job_kind k where k.job_kind = j.job_kind for no key update skip locked)
+        then mdm.start_cool_down(j.id, j.lease_no, make_interval(secs => j.seconds), j.message, j.per_tenant)::text
+      else mdm.release_job(j.id, j.lease_no, make_interval(secs => j.seconds), j.message)::text
+    end {ENDED_JOB}"""
 WAIT: Final = f"select mdm.open_waits(cast(j.waits as jsonb))::text {ENDED_JOB}"
 CLEAR: Final = "select cast({} as text) from mdm.clear_jobs()"
 RUN_SCHEDULE: Final = """

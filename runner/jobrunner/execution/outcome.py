@@ -10,9 +10,10 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
+from time import monotonic
 from typing import Any, Final, TypeVar
 
-from jobrunner.errors import Contradiction, PayloadError, PermanentError, RetryLater, Snooze
+from jobrunner.errors import Contradiction, PayloadError, PermanentError, RateLimited, RetryLater, Snooze
 from jobrunner.execution.tracebacks import clear_locals, describe
 from jobrunner.execution.unfinished import raise_if_unfinished
 from jobrunner.job import Context, Handler, Job
@@ -42,6 +43,18 @@ class Verdict(Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class CoolDown:
+    """The cool-down that a release starts. It has a fixed end, however long the release takes to be stored."""
+
+    ends_at: float  # on the monotonic clock
+    per_tenant: bool
+
+    @property
+    def seconds_left(self) -> float:
+        return max(self.ends_at - monotonic(), 0.001)  # to the database, 0 means a second
+
+
+@dataclass(frozen=True, slots=True)
 class Outcome:
     """How a run ended, with the details that are stored and logged."""
 
@@ -56,6 +69,7 @@ class Outcome:
     waits: Sequence[str] | None = None  # for mdm.open_waits, the members of each JSON object but the job and lease
     committed_writes: str | None = None  # the new value of that step, if writes commit with the wait
     needs_repair: bool = False
+    cool_down: CoolDown | None = None
 
     def in_attempt(self, attempts: int, max_attempts: int) -> Outcome:
         """Add the reason why a retry that the handler asked for does not happen."""
@@ -164,7 +178,8 @@ def outcome_of(error: BaseException) -> Outcome:
     if isinstance(error, Suspended):
         return error.outcome
     if isinstance(error, Snooze):
-        return replace(released(error.reason, error.seconds), error=error)
+        cool_down = CoolDown(monotonic() + error.seconds, error.per_tenant) if isinstance(error, RateLimited) else None
+        return replace(released(error.reason, error.seconds), error=error, cool_down=cool_down)
     message, traceback, where = describe(error)
     # An error that was raised on purpose needs no traceback, unless another error caused it.
     on_purpose = isinstance(error, PermanentError | RetryLater) and not (error.__cause__ or error.__context__)

@@ -17,7 +17,7 @@ from time import monotonic
 from typing import IO, Any, Final
 
 from jobrunner.anonymous_file import anonymous_file
-from jobrunner.errors import PermanentError, Snooze
+from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.execution.outcome import VALUE_BYTES
 from jobrunner.job import Context, Handler, Job, Traits, set_traits
 from jobrunner.logs import event
@@ -98,7 +98,7 @@ def program(argv: Sequence[str]) -> Handler:
         if code in TERMINATED and await _is_runner_stopping(ctx):
             raise Snooze(0, "the program was stopped together with the runner")
         if code == LATER:
-            raise Snooze(LATER_SECONDS, stderr.text)
+            raise _postponement(stdout, stderr.text)
         if code == NEVER:
             raise PermanentError(stderr.text)
         if code:
@@ -180,6 +180,15 @@ async def _is_runner_stopping(ctx: Context) -> bool:
 def _tied() -> Sequence[str]:
     works = shutil.which(TIED[0]) and subprocess.run([*TIED, "true"], capture_output=True).returncode == 0
     return TIED if works else ()
+
+
+def _postponement(stdout: Tail, reason: str) -> Snooze:
+    """A last line of output such as {"rate_limited": "30", "per_tenant": true} also starts a cool-down."""
+    with suppress(ValueError, RecursionError):
+        answer = json.loads(stdout.text.rpartition("\n")[2])
+        if isinstance(answer, dict) and answer.get("rate_limited", False) is not False:
+            return RateLimited(answer["rate_limited"], reason, per_tenant=answer.get("per_tenant") is True)
+    return Snooze(LATER_SECONDS, reason)
 
 
 def _result(stdout: Tail, ctx: Context) -> object:

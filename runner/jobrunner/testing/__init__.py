@@ -88,7 +88,7 @@ def enqueued(transaction: Any, kind: str | Kind[..., Any]) -> Any:
 
 
 def clear(transaction: Any) -> Any:
-    """Delete every job and signal, and the schedules of `jobs.schedules`, for tests that commit. The rest stays.
+    """Delete every job, signal and cool-down, and the schedules of `jobs.schedules`, for tests that commit.
 
     Args:
         transaction: A connection or session of the login that installed the schema. Await the call if it is
@@ -137,7 +137,8 @@ def run_due(
             run on the test's event loop.
         handlers: Your `Jobs`, or `jobrunner.django.handlers()`.
         raise_errors: If false, an exception retries, snoozes or dead-letters its job, as in a runner.
-        delayed: If true, delayed, retried, snoozed and sleeping jobs run too. The login needs `mdm_admin`.
+        delayed: If true, delayed, retried, snoozed and sleeping jobs run too, and cool-downs are skipped. The login
+            needs `mdm_admin`.
         end_wait: The name of a sleep, or of a wait with a timeout or a time. Its time is up as soon as a job is waiting
             there, and that happens once.
 

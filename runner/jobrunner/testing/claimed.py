@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final, get_type_hints
 
-from jobrunner.client.testing_queries import FAIL, FINISH, RELEASE, SAVE_STEPS, WAIT
+from jobrunner.client.testing_queries import COOL_DOWN, FAIL, FINISH, RELEASE, SAVE_STEPS, WAIT
 from jobrunner.client.transaction import query
 from jobrunner.execution.atomic_blocks import open_blocks
 from jobrunner.execution.bulk import Bisection, BulkCall
@@ -142,11 +142,15 @@ class ClaimedCall:
             "message": outcome.text,
             "retryable": outcome.retryable,
             "seconds": outcome.after_seconds,
+            "job_kind": claimed.job.job_kind,
+            "per_tenant": outcome.cool_down is not None and outcome.cool_down.per_tenant,
             "waits": "[" + ",".join(f"{{{lease},{text}}}" for text in outcome.waits or ()) + "]",
         }
         if steps:
             yield query(self._transaction, SAVE_STEPS, dump(ending), list)
-        yield query(self._transaction, _ENDINGS[outcome.verdict], dump(ending), list)
+        yield query(
+            self._transaction, COOL_DOWN if outcome.cool_down else _ENDINGS[outcome.verdict], dump(ending), list
+        )
 
 
 def _interrupts_test(error: BaseException) -> bool:

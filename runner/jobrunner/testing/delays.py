@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from typing import Final
 
 MAX_SKIPPED_DELAYS: Final = 200  # of one job and its ancestors; far more than the retries of a job
@@ -14,6 +15,7 @@ class SkippedDelays:
     def __init__(self) -> None:
         self._counts: dict[int, int] = {}
         self._inherited = 0
+        self._cool_downs: Counter[int] = Counter()
 
     def count(self, pending: list[str]) -> None:
         """Take the rows of SKIP_DELAYS. Raises RuntimeError if a job has been delayed too often."""
@@ -27,3 +29,12 @@ class SkippedDelays:
             if is_delayed:
                 highest = max(highest, count)
         self._inherited = highest
+
+    def count_cool_down(self, job_id: int, job_kind: str) -> None:
+        """Note that a job has raised `RateLimited`. Raises RuntimeError if it has done so too often."""
+        self._cool_downs[job_id] += 1
+        if self._cool_downs[job_id] > MAX_SKIPPED_DELAYS:
+            raise RuntimeError(
+                f"{job_kind} still raises RateLimited after {MAX_SKIPPED_DELAYS} cool-downs: "
+                "let the provider accept a call in the end, or pass delayed=False"
+            )

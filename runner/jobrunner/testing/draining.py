@@ -10,7 +10,7 @@ from inspect import isawaitable
 from typing import Any, Final, LiteralString
 
 from jobrunner.client.default import awaited, is_django
-from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, END_WAIT, SKIP_DELAYS
+from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, END_WAIT, SKIP_COOL_DOWNS, SKIP_DELAYS
 from jobrunner.client.transaction import execute, query
 from jobrunner.execution.bulk import Bisection, bulk_of
 from jobrunner.execution.coroutines import run_blocking
@@ -163,14 +163,19 @@ class Drain:
     def _claim_delayed(self) -> Any:
         if not self._delayed:
             return []
+        self._skip_cool_downs()
         self._skip_delays()
         return self._claim()
 
     async def _claim_delayed_async(self) -> Any:
         if not self._delayed:
             return []
+        await self._skip_cool_downs()
         await self._skip_delays()
         return await self._claim()
+
+    def _skip_cool_downs(self) -> Any:
+        return query(self._transaction, SKIP_COOL_DOWNS, dump([*self._handlers]), list)
 
     def _skip_delays(self) -> Any:
         wanted = {"kinds": [*self._handlers], "stops_at_signals": self._stops_at_signals}
@@ -204,6 +209,8 @@ class Drain:
                 self._forget_errors(call.failed_children)
             yield from call.end(claimed, outcome)
             self._ran.append(claimed.job)
+            if outcome.cool_down is not None:
+                self._skipped_delays.count_cool_down(claimed.job.id, claimed.job.job_kind)
 
     def _forget_errors(self, job_ids: frozenset[int]) -> None:
         for job_id in job_ids:

@@ -40,6 +40,7 @@ class Lease:
     dispatched: bool = False  # it has been offered to the workers
     in_bisection: bool = False  # a worker has its bulk call, and will get to it
     started_at: float = 0.0  # when a worker took it
+    is_cooling: bool = False  # a cool-down has begun since its claim, so it gets no further bulk call
     was_called: bool = False  # it has been in a bulk call, although it may be waiting for another
     cancelled_at: float = 0.0  # when its handler was told to stop
     session: Session | None = None  # its worker's
@@ -157,7 +158,7 @@ class Leases:
         with self._lock:
             now = monotonic()
             waiting = [job for job in jobs if not job.ending]
-            running = [job for job in waiting if job.was_called or now <= job.expires_at]
+            running = [job for job in waiting if not job.is_cooling and (job.was_called or now <= job.expires_at)]
             self._late += set(waiting).difference(running)
             if not running:
                 return False

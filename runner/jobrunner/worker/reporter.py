@@ -118,6 +118,13 @@ class Reporter(Totals):
         self.meter.ended([row.job_kind], "released")
         job_event(logging.INFO, "job_released", row, reason=reason, retry_after_seconds=seconds)
 
+    def note_rate_limited(self, row: ClaimedRow, reason: str, cool_down: Mapping[str, Any]) -> None:
+        """Report a job that has started a cool-down, as mdm.start_cool_down describes it."""
+        seconds = round(cool_down["ends_in"], 3)
+        scope = {"limit": cool_down["limit_name"], "per_tenant": cool_down["per_tenant"]}
+        job_event(logging.WARNING, "cool_down_started", row, **scope, seconds=seconds, reason=reason)
+        self.note_released(row, reason, seconds)
+
     def note_ended(self, row: ClaimedRow, state: str, outcome: Outcome, *, expected: bool = False) -> None:
         """Report a job that had already ended: through its handler, a call whose answer was lost, or another session.
 

@@ -28,6 +28,7 @@ from psycopg.types.json import Jsonb
 
 from celerykit import all_jobs, fates, shop_of
 from factories.jobs import age, call, claim_one, enqueue, make_due, recover, rows, value
+from jobrunner import RateLimited
 from jobrunner.worker.config import Mode
 from runnerkit import eventually, serving
 from servers.pgbouncer import pgbouncer, through
@@ -129,6 +130,27 @@ def test_ignore_and_reject(shop, conn):
     shop.work(wait=True)
     assert [status for _, status in fates(conn)] == ["done", "dlq", "done"]
     assert (results[0].state, results[2].get()) == ("PENDING", "second time")
+
+
+@pytest.mark.parametrize("options", [{}, {"acks_late": True}, {"autoretry_for": (Exception,), "max_retries": 0}])
+def test_rate_limited_task_cools_down_without_a_failure_or_a_retry(shop, noted, conn, options):
+    refusals = [RateLimited("3600", "429")]
+
+    @shop.task(name="polite", bind=True, **options)
+    def polite(self):
+        if refusals:
+            raise refusals.pop()
+        return self.request.retries
+
+    shop.deploy()
+    note = shop.app.tasks["note"]
+    result = (polite.s().on_error(note.si("failed")) | note.s()).delay()
+    shop.work()
+    assert [(row["status"], row["attempts"]) for row in all_jobs(conn)] == [("pending", 0)]
+    assert result.parent.state == "PENDING"
+    assert value(conn, "select mdm.end_cool_down(limit_name) from mdm.v_job_cool_down where reason = '429'") == 1
+    shop.work()
+    assert noted == [(0,)]
 
 
 def test_expired_and_revoked_tasks_do_not_run(shop, noted):

@@ -247,3 +247,21 @@ def test_program_that_is_cancelled_while_it_starts_leaves_no_child(tmp_path: Pat
 
     asyncio.run(cancel_at_once())
     assert script.with_suffix(".clean").exists()
+
+
+@pytest.mark.parametrize(
+    ("output", "expected"),
+    [
+        ('{"rate_limited": "3600", "per_tenant": true}', [(True, 60)]),
+        ('{"rate_limited": null}', [(False, 1)]),
+        ('{"rate_limited": true}', [(False, 1)]),
+        ('{"rate_limited": false}', []),
+        ("rate_limited", []),
+    ],
+)
+def test_program_starts_a_cool_down_with_exit_code_75_and_a_last_line(conn, dsn, output, expected):
+    job_id = enqueue(conn, KIND)
+    drain(dsn, {KIND: shell('echo working; echo "$0"; echo busy >&2; exit 75', output)})
+    minutes = "select per_tenant, ceil(date_part('epoch', ends_at - now()) / 60) from mdm.v_job_cool_down"
+    assert conn.execute(minutes).fetchall() == expected
+    assert (job(conn, job_id)["attempts"], job(conn, job_id)["last_error"]) == (0, "released: busy")

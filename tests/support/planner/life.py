@@ -22,6 +22,7 @@ from factories.jobs import (
     fail,
     finish,
     ids,
+    make_job,
     make_kind,
     recover,
     release,
@@ -352,6 +353,13 @@ def expiring(conn: Connection) -> Iterator[Step]:
     enqueue(conn, kind)
     unstarted = {**leases(claim(conn, kind)), "retry_afters": [timedelta(0)]}
     yield "release_unstarted_jobs", {PKEY}, lambda by: call(by, "release_unstarted_jobs", **unstarted)
+    cooled = make_job(conn, "running", make_kind(conn, "planned_cool_down"))
+    yield "find_cooling_jobs", {PKEY}, lambda by: call(by, "find_cooling_jobs", job_ids=[cooled["id"]])
+    yield (
+        "start_cool_down",
+        {PKEY},
+        lambda by: call(by, "start_cool_down", job_id=cooled["id"], lease_no=cooled["lease_no"]),
+    )
     make_kind(conn, "planned_reaction", enabled=False)
     doomed = claim_one(conn, kind)
     yield "fail_job, refused reaction", {PKEY}, lambda by: fail(by, doomed, retryable=False)

@@ -294,6 +294,32 @@ def release_job(
     )
 
 
+def start_cool_down(
+    job_id: int, lease_no: int, *, seconds: float, reason: str, per_tenant: bool, steps: str | None = None
+) -> Call[dict[str, Any] | None]:
+    """Like `release_job`, and start a cool-down. Returns the one that is in force, or None if the lease is lost."""
+    return Call(
+        f"""select mdm.start_cool_down(saved.ids[1], %(lease_no)s, %(delay)s, %(reason)s, %(per_tenant)s)::text
+            from {SAVED}
+            where saved.jobs > 0""",
+        lambda rows: json.loads(rows[0][0]) if rows else None,
+        {
+            "job_ids": _array([job_id]),
+            "lease_nos": _array([lease_no]),
+            "lease_no": lease_no,
+            "steps": steps,
+            "delay": _interval(seconds),
+            "reason": reason,
+            "per_tenant": per_tenant,
+        },
+    )
+
+
+def find_cooling_jobs(job_ids: Sequence[int]) -> Call[set[int]]:
+    """Return the IDs of those jobs that a cool-down covers."""
+    return function_call("find_cooling_jobs", ids, job_ids=_array(job_ids))
+
+
 def release_jobs(
     job_ids: Sequence[int], lease_nos: Sequence[int], *, retry_after_seconds: Sequence[float | None], unstarted: bool
 ) -> Call[set[int]]:

@@ -8,11 +8,19 @@ from datetime import UTC, datetime
 from email.utils import format_datetime
 from typing import Final
 
-from jobrunner.errors import PermanentError, Snooze
+from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.email.db import EmailMark, mark_email, record_email, record_email_sent
 from jobrunner.kinds.email.headers import Header
-from jobrunner.kinds.email.mail import Mail, MailRefused, MailSession, MailUnavailable, ProviderRefused
+from jobrunner.kinds.email.mail import (
+    LoginRefused,
+    Mail,
+    MailRefused,
+    MailSession,
+    MailUnavailable,
+    NoSession,
+    ProviderRefused,
+)
 from jobrunner.kinds.email.message import compose
 from jobrunner.kinds.email.settings import HOST, HOST_VALUE, SmtpSettings, check_smtp
 from jobrunner.kinds.email.smtp import smtp_session
@@ -21,6 +29,9 @@ from jobrunner.kinds.environ import read_settings
 PROVIDER: Final = "smtp"
 # How often a job on its last attempt checks whether the provider works again.
 OUTAGE_SNOOZE_SECONDS: Final = 3600.0
+# How long all mail waits after a session could not be opened. A server may be back in a moment, but a password is not.
+CONNECT_COOL_DOWN_SECONDS: Final = 10.0
+LOGIN_COOL_DOWN_SECONDS: Final = 60.0
 
 
 @dataclass(slots=True)
@@ -61,6 +72,9 @@ def email_send(job: Job, ctx: Context) -> None:
                 while mails:
                     _one(job, ctx, session, mails[0], settings.sender.domain, tally, is_last=len(mails) == 1)
                     mails.popleft()
+        except NoSession as error:
+            seconds = LOGIN_COOL_DOWN_SECONDS if isinstance(error, LoginRefused) else CONNECT_COOL_DOWN_SECONDS
+            raise RateLimited(seconds, str(error)) from error
         except MailUnavailable as error:
             # Servers limit the mails per connection, so reconnect as long as each connection makes progress.
             if tally.answered == answered_before:

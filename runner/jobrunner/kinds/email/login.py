@@ -5,7 +5,7 @@ from __future__ import annotations
 import smtplib
 from base64 import b64encode
 
-from jobrunner.kinds.email.mail import MailUnavailable
+from jobrunner.kinds.email.mail import LoginRefused, MailUnavailable
 from jobrunner.kinds.email.settings import PASSWORD, TLS, TOKEN_FILE, USER, SmtpSettings
 
 
@@ -26,7 +26,7 @@ def log_in(smtp: smtplib.SMTP, settings: SmtpSettings) -> None:
         if not 200 <= error.smtp_code <= 299:
             secret = PASSWORD if settings.token is None else TOKEN_FILE
             encrypt = f", and whether the server needs {TLS}=starttls" if settings.tls == "none" else ""
-            raise MailUnavailable(f"{type(error).__name__}: {error}: check {USER} and {secret}{encrypt}") from error
+            raise LoginRefused(f"{type(error).__name__}: {error}: check {USER} and {secret}{encrypt}") from error
 
 
 def _send_token(smtp: smtplib.SMTP, user: str, token: str) -> None:

@@ -41,5 +41,13 @@ class MailUnavailable(Exception):
     """The provider is unreachable, hung up, or accepts no mail from us. The mail was not sent. End the session."""
 
 
+class NoSession(MailUnavailable):
+    """Connecting, TLS or the login has failed. No mail was named, so every other mail would fail too."""
+
+
+class LoginRefused(NoSession):
+    """The provider has refused the credentials. Trying them often may lock the account."""
+
+
 class MailUnknown(Exception):
     """The mail was handed over and the answer was lost: the mail may have been sent. End the session."""

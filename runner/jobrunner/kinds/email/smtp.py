@@ -14,7 +14,7 @@ from typing import Final
 
 from jobrunner.errors import UsageError
 from jobrunner.kinds.email.login import log_in
-from jobrunner.kinds.email.mail import Mail, MailRefused, MailUnavailable, MailUnknown
+from jobrunner.kinds.email.mail import Mail, MailRefused, MailUnavailable, MailUnknown, NoSession
 from jobrunner.kinds.email.replies import AUTHENTICATION, Stage, refusal
 from jobrunner.kinds.email.settings import CA_FILE, FROM, HOST, PASSWORD, PORT, TLS, USER, SmtpSettings
 
@@ -74,9 +74,14 @@ class SmtpSession:
 
 @contextmanager
 def smtp_session(settings: SmtpSettings) -> Iterator[SmtpSession]:
-    """Connect, start TLS, log in. Raises MailUnavailable, also for a refused login: an operator can correct it."""
-    with _reached():
-        smtp = _connect(settings)
+    """Connect, start TLS, log in. Raises NoSession, also for a refused login: an operator can correct it."""
+    try:
+        with _reached():
+            smtp = _connect(settings)
+    except NoSession:
+        raise
+    except MailUnavailable as error:
+        raise NoSession(str(error)) from error
     try:
         yield SmtpSession(smtp, settings)
         with suppress(OSError, smtplib.SMTPException):  # every mail has its answer already

@@ -21,10 +21,18 @@ import psycopg
 
 from jobrunner.db.backoff import OutageTracker, is_transient
 from jobrunner.db.call import first_line
-from jobrunner.db.queries.worker import fail_jobs, finish_jobs, lease_state, read_json, release_job, release_jobs
+from jobrunner.db.queries.worker import (
+    fail_jobs,
+    finish_jobs,
+    lease_state,
+    read_json,
+    release_job,
+    release_jobs,
+    start_cool_down,
+)
 from jobrunner.db.session import Session
 from jobrunner.execution.excused import release_after_hook
-from jobrunner.execution.outcome import DONE, DroppedResult, Outcome, Verdict, failed, released
+from jobrunner.execution.outcome import DONE, CoolDown, DroppedResult, Outcome, Verdict, failed, released
 from jobrunner.execution.refusals import Refusals
 from jobrunner.execution.steps import outcome_steps
 from jobrunner.logs import job_event
@@ -68,12 +76,30 @@ class Completer(Service):
         self._fresh: Batch = {}
         self._retries: dict[Lease, Retry] = {}
         self._hurried = threading.Event()
+        self._last_cool_down: CoolDown | None = None
 
     def end(self, lease: Lease, outcome: Outcome) -> None:
         """Take over the outcome of a job."""
         if outcome is not DONE and outcome.verdict is Verdict.FAILED:  # in whatever way, including a timeout
             outcome = release_after_hook(outcome, self._handlers.get(lease.row.job_kind), lease.row.last_error)
         self._inbox.put((lease, outcome))
+        if outcome.cool_down is not None:
+            self._hold_back_like(lease, outcome.cool_down)
+
+    def hold_back(self, leases: Sequence[Lease]) -> None:
+        """Keep jobs that a cool-down covers from starting. Those that are running go on."""
+        for lease in leases:
+            lease.is_cooling = True
+        self.release_unstarted(leases, "cool-down")
+
+    def _hold_back_like(self, refused: Lease, cool_down: CoolDown) -> None:
+        """Stop the prefetched jobs of the same kind at once, or each would call the provider within milliseconds."""
+        if cool_down is self._last_cool_down:  # all jobs of a bulk call share one
+            return
+        self._last_cool_down = cool_down
+        row = refused.row
+        same_kind = [lease for lease in self._leases.held if lease.row.job_kind == row.job_kind and not lease.ending]
+        self.hold_back([each for each in same_kind if not cool_down.per_tenant or each.row.tenant_id == row.tenant_id])
 
     def release_unstarted(self, leases: Iterable[Lease], reason: str, after_seconds: float | None = None) -> None:
         """Release those of the jobs that no worker has started."""
@@ -112,14 +138,18 @@ class Completer(Service):
         leases = {lease.row.id: lease for lease in islice(self._fresh, MAX_BATCH)}
         done: Batch = {}
         batches: dict[Send, Batch] = {self._finish: done}
+        has_cool_down = False
         for lease in leases.values():
             outcome = self._fresh[lease]
             if outcome is DONE:
                 done[lease] = outcome
             elif outcome.verdict is Verdict.RELEASED and lease.started_at:  # only release_job stores a reason
                 self._report_alone(lease, self._fresh.pop(lease))
+                has_cool_down = has_cool_down or outcome.cool_down is not None
             else:
                 batches.setdefault(self._sender(lease, outcome), {})[lease] = outcome
+        if has_cool_down:  # it goes first, or the jobs that it has held back could be claimed again
+            self._report_retries()
         for send, batch in batches.items():
             error = self._attempt(send, batch) if batch else None
             if error is not None:  # one bad row must not hold up the others
@@ -221,6 +251,9 @@ class Completer(Service):
 
     def _release_started(self, batch: Batch) -> None:
         [(lease, outcome)] = batch.items()
+        if outcome.cool_down is not None:
+            self._start_cool_down(lease, outcome, outcome.cool_down)
+            return
         call = release_job(
             *lease.key, retry_after_seconds=outcome.after_seconds, reason=outcome.text, steps=steps_of(batch)
         )
@@ -228,6 +261,21 @@ class Completer(Service):
             self._reporter.note_released(lease.row, outcome.text, outcome.after_seconds)
         else:
             self._note_skipped(batch, [lease])
+
+    def _start_cool_down(self, lease: Lease, outcome: Outcome, cool_down: CoolDown) -> None:
+        batch = {lease: outcome}
+        call = start_cool_down(
+            *lease.key,
+            seconds=cool_down.seconds_left,
+            reason=outcome.text,
+            per_tenant=cool_down.per_tenant,
+            steps=steps_of(batch),
+        )
+        in_force = self.session.run(call)
+        if in_force is None:
+            self._note_skipped(batch, [lease])
+        else:
+            self._reporter.note_rate_limited(lease.row, outcome.text, in_force)
 
     def _note_skipped(self, batch: Batch, leases: Sequence[Lease]) -> None:
         """Account for jobs that had already ended. All are looked up first, so that a repeat counts none twice."""

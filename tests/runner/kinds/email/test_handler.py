@@ -9,7 +9,7 @@ from uuid import UUID
 
 import psycopg
 import pytest
-from aiosmtpd.smtp import SMTP
+from aiosmtpd.smtp import SMTP, AuthResult
 
 from devkit.demo.postbox import Postbox, postbox
 from factories.jobs import (
@@ -25,12 +25,14 @@ from factories.jobs import (
     make_tenant,
     recover,
     rows,
+    statuses,
 )
 from handlers.context import LeaseLost, run
-from jobrunner.errors import PermanentError, Snooze
+from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.kinds.email import smtp
 from jobrunner.kinds.email.handler import email_send
 from jobrunner.kinds.email.mail import MailUnavailable, MailUnknown
+from runnerkit import drain
 from servers.stalling_smtp import staller
 
 pytestmark = pytest.mark.any_version
@@ -239,11 +241,11 @@ def test_email_send_gives_up_on_a_stalled_server_at_any_stage(
     claimed = claimed_email(conn, tenant, text=("x" * 70 + "\n") * (100_000 if stage == "in DATA" else 10))
     # Only the limit that has to fire is short.
     seconds = 30 if how == "hang up" or stage == "dot" else TIMEOUT_SECONDS
+    before_mark = stage in ("connect", "banner", "EHLO")
     with staller(stage, how) as (_, port):
         use(port, TIMEOUT_SECONDS=seconds, DATA_TIMEOUT_SECONDS=TIMEOUT_SECONDS)
-        with pytest.raises(MailUnknown if stage == "dot" else MailUnavailable):
+        with pytest.raises(RateLimited if before_mark else MailUnknown if stage == "dot" else MailUnavailable):
             run(email_send, conn, claimed)
-    before_mark = stage in ("connect", "banner", "EHLO")
     expected = {} if before_mark else {"a@example.org": "sending" if stage == "dot" else "failed"}
     assert states(conn, claimed["id"]) == expected
 
@@ -386,8 +388,9 @@ def test_email_send_outlasts_a_problem_of_the_provider(
         run(email_send, conn, claimed)
     conn.execute("update mdm.aa_job set max_attempts = 2")
     last = again(conn, claimed)
-    with pytest.raises(Snooze, match=reply):
+    with pytest.raises(Snooze, match=reply) as caught:
         run(email_send, conn, last)
+    assert not isinstance(caught.value, RateLimited)
     setattr(box, at, lambda address: None)
     run(email_send, conn, last)
     assert box.addressees == ["a@example.org"]
@@ -449,3 +452,49 @@ def test_email_send_reconnects_when_a_server_limits_mails_per_connection(
         use(port)
         assert run(email_send, conn, claimed_email(conn, tenant, *recipients)).finished
     assert box.addressees == recipients
+
+
+def enqueue_mails(conn: Connection, tenant: UUID, addresses: list[str]) -> None:
+    for address in addresses:
+        enqueue(conn, "email_send", {"to": [address], "subject": "Hello", "text": "Text"}, tenant_id=tenant)
+
+
+@pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS:UserWarning")
+def test_wrong_password_holds_all_mail_back_and_says_why(
+    conn: Connection, dsn: str, tenant: UUID, use: Callable[..., None]
+) -> None:
+    logins = []
+
+    def check(server: Any, session: Any, envelope: Any, mechanism: str, data: Any) -> AuthResult:
+        logins.append(data.password)
+        return AuthResult(success=data.password == b"right", handled=False)
+
+    options = {"authenticator": check, "auth_require_tls": False, "auth_exclude_mechanism": ["LOGIN"]}
+    with postbox(auth_required=True, **options) as (box, port):
+        use(port, USER="shop", PASSWORD="wrong")
+        enqueue_mails(conn, tenant, [f"{n}@example.org" for n in range(20)])
+        drain(dsn, {"email_send": email_send})
+        assert len(logins) <= 2  # a claim may overlap with the start of the cool-down
+        [shown] = rows(conn, "select reason, ends_at - now() <= '1 minute' as is_short from mdm.v_job_cool_down")
+        assert "JOBRUNNER_SMTP_PASSWORD" in shown["reason"]
+        assert shown["is_short"]
+        assert rows(conn, "select distinct attempts from mdm.aa_job") == [{"attempts": 0}]
+
+        use(port, USER="shop", PASSWORD="right")
+        conn.execute("select mdm.end_cool_down('email_send')")
+        drain(dsn, {"email_send": email_send}, concurrency=4)
+        assert len(box.addressees) == 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("reply", "state"), [("550 5.1.1 no such user", "dlq"), ("554 5.7.1 spam", "pending")])
+def test_one_rejected_mail_holds_up_no_other(
+    conn: Connection, dsn: str, tenant: UUID, box: Postbox, reply: str, state: str
+) -> None:
+    box.on_rcpt = lambda address: reply if address == "bad@example.org" else None
+    good = [f"{n}@example.org" for n in range(200)]
+    enqueue_mails(conn, tenant, [*good[:10], "bad@example.org", *good[10:]])
+    drain(dsn, {"email_send": email_send}, concurrency=8)
+    assert sorted(box.addressees) == sorted(good)
+    assert statuses(conn) == {"done": 200, state: 1}
+    assert rows(conn, "select * from mdm.aa_job_cool_down") == []

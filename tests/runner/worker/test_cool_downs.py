@@ -1,0 +1,196 @@
+"""RateLimited in a runner: in each form of handler, and for jobs that have been claimed already."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import dataclass
+from datetime import timedelta
+
+import pytest
+
+from factories.jobs import (
+    call,
+    claim_one,
+    cool_down,
+    enqueue,
+    job,
+    make_kind,
+    make_tenant,
+    rows,
+    status,
+    statuses,
+    value,
+    violations,
+)
+from jobrunner import BulkContext, Context, Jobs, RateLimited
+from jobrunner.worker.claim import fetcher, prefetch
+from runnerkit import drain, eventually, said, serving
+
+pytestmark = pytest.mark.any_version
+
+KIND = "sync"
+INSERT = "insert into public.synced values (1)"
+HOUR = timedelta(hours=1)
+
+
+@dataclass
+class Item:
+    n: int = 0
+
+
+@pytest.fixture(autouse=True)
+def kind(conn):
+    make_kind(conn, KIND, max_attempts=1)
+    conn.execute("create table public.synced (n int)")
+    yield
+    assert violations(conn) == {}
+
+
+@pytest.fixture
+def prefetching(monkeypatch):
+    """Has runners claim jobs in advance, and keep them however long their workers take."""
+    monkeypatch.setattr(prefetch.Prefetch, "claim_size", lambda self, free, held: 10 if free > 0 else 0)
+    monkeypatch.setattr(fetcher, "UNSTARTED_SECONDS", 3600)
+
+
+def claimed_elsewhere(conn, **parameters):
+    enqueue(conn, KIND, **parameters)
+    return claim_one(conn, KIND, worker_id="another runner")
+
+
+def handlers_of(form, provider):
+    jobs = Jobs()
+
+    def plain(ctx: Context):
+        ctx.write(INSERT)
+        provider()
+
+    def in_transaction(ctx: Context):
+        ctx.connection().execute(INSERT)
+        provider()
+
+    async def asynchronous(ctx: Context):
+        ctx.write(INSERT)
+        provider()
+
+    def workflow(ctx: Context):
+        ctx.step("before", lambda: ctx.connection().execute(INSERT).rowcount)
+        ctx.sleep("first", 0)
+        ctx.step("call", provider)
+        ctx.sleep("second", 0)
+
+    def bulk(ctx: BulkContext, items: list[Item]):
+        ctx.write(INSERT)
+        provider()
+
+    def bulk_item(ctx: BulkContext, items: list[Item]):
+        ctx.write(INSERT)
+        try:
+            provider()
+        except RateLimited as error:
+            ctx.fail(items[0], error)
+
+    handler = locals()[form]
+    (jobs.bulk(Item, name=KIND) if form.startswith("bulk") else jobs.handler(name=KIND, retry_on=OSError))(handler)
+    return jobs
+
+
+@pytest.mark.parametrize("form", ["plain", "in_transaction", "asynchronous", "workflow", "bulk", "bulk_item"])
+def test_refused_job_waits_at_no_attempt_and_writes_once(conn, dsn, lines, form):
+    refusals = [RateLimited("3600", "429 from the shop")]
+
+    def provider():
+        if refusals:
+            raise refusals.pop()
+
+    jobs = handlers_of(form, provider)
+    job_id = enqueue(conn, KIND)
+    drain(dsn, jobs)
+    assert (status(conn, job_id), job(conn, job_id)["attempts"]) == ("pending", 0)
+    assert value(conn, "select reason from mdm.v_job_cool_down where ends_at > now() + '50 min'") == "429 from the shop"
+    [started] = said(lines, "cool_down_started")
+    assert (started["limit"], started["reason"]) == (KIND, "429 from the shop")
+    assert [each["job_kind"] for each in said(lines, "cool_down_left")] == [KIND]
+
+    call(conn, "end_cool_down", name=KIND)
+    drain(dsn, jobs)
+    assert status(conn, job_id) == "done"
+    assert value(conn, "select count(*) from public.synced") == 1
+
+
+@pytest.mark.parametrize("per_tenant", [False, True])
+def test_drain_waits_for_a_short_cool_down(conn, dsn, per_tenant):
+    cool_down(conn, claimed_elsewhere(conn), delay=timedelta(seconds=0.7), per_tenant=per_tenant)
+    assert drain(dsn, {KIND: lambda job, ctx: None}).done == 1
+
+
+def test_drain_leaves_the_tenant_that_cools_down_for_long_and_serves_the_others(conn, dsn, lines):
+    slow, quick = (claimed_elsewhere(conn, tenant_id=make_tenant(conn)) for _ in range(2))
+    cool_down(conn, slow, delay=HOUR, per_tenant=True)
+    cool_down(conn, quick, delay=timedelta(seconds=0.7), per_tenant=True)
+    drain(dsn, {KIND: lambda job, ctx: None})
+    assert (status(conn, slow["id"]), status(conn, quick["id"])) == ("pending", "done")
+    assert len(said(lines, "cool_down_left")) == 1
+
+
+def test_own_refusal_stops_prefetched_jobs_of_its_tenant_at_once(conn, dsn, prefetching):
+    ours, theirs = make_tenant(conn), make_tenant(conn)
+    for tenant in [ours] * 5 + [theirs] * 5:
+        enqueue(conn, KIND, tenant_id=tenant)
+    calls = []
+
+    def handler(job, ctx):
+        calls.append(job.tenant_id)
+        if job.tenant_id == ours:
+            raise RateLimited(HOUR, per_tenant=True)
+
+    drain(dsn, {KIND: handler})
+    assert calls == [ours] + [theirs] * 5
+
+
+def test_prefetched_jobs_do_not_start_in_the_cool_down_of_another_runner(conn, dsn, prefetching):
+    refused = claimed_elsewhere(conn)
+    for _ in range(5):
+        enqueue(conn, KIND)
+    may_end = threading.Event()
+    with serving(dsn, {KIND: lambda job, ctx: may_end.wait(90)}, listen=None) as runner:
+        eventually(lambda: statuses(conn) == {"running": 6})
+        cool_down(conn, refused, delay=HOUR)
+        eventually(lambda: statuses(conn) == {"running": 1, "pending": 5})
+        may_end.set()
+        eventually(lambda: runner.tally.done)
+    assert statuses(conn) == {"done": 1, "pending": 5}
+
+
+def test_jobs_that_wait_for_their_bulk_call_are_released(conn, dsn):
+    jobs = Jobs()
+
+    @jobs.bulk(Item, name=KIND, wait=60)
+    def sync(items: list[Item]):
+        raise AssertionError("called in a cool-down")
+
+    refused = claimed_elsewhere(conn)
+    enqueue(conn, KIND)
+    with serving(dsn, jobs):
+        eventually(lambda: statuses(conn) == {"running": 2})
+        cool_down(conn, refused, delay=HOUR)
+        eventually(lambda: statuses(conn) == {"pending": 2})
+    assert rows(conn, "select distinct attempts from mdm.aa_job") == [{"attempts": 0}]
+
+
+def test_split_bulk_call_goes_no_further_after_a_refusal(conn, dsn):
+    jobs = Jobs()
+    sizes = []
+
+    @jobs.bulk(Item, name=KIND)
+    def sync(items: list[Item]):
+        sizes.append(len(items))
+        raise ValueError("one is bad") if len(sizes) == 1 else RateLimited(HOUR)
+
+    for _ in range(8):
+        enqueue(conn, KIND)
+    drain(dsn, jobs)
+    assert sizes == [8, 4]
+    assert rows(conn, "select distinct status::text, attempts from mdm.aa_job") == [
+        {"status": "pending", "attempts": 0}
+    ]
