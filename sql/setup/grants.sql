@@ -250,7 +250,7 @@ grant select on mdm.v_job_dlq, mdm.v_job_running, mdm.v_job_stale, mdm.v_job_his
 to mdm_monitor, mdm_admin;
 grant select on mdm.v_job, mdm.v_job_audit, mdm.v_job_checks, mdm.v_job_wait to mdm_monitor, mdm_admin;
 grant select on mdm.v_job_shared_limit to mdm_monitor, mdm_admin;
-grant select on mdm.v_job_cool_down to mdm_monitor, mdm_admin;
+grant select on mdm.v_job_cool_down to mdm_monitor, mdm_admin, mdm_worker;
 grant select on mdm.v_job_counts to mdm_monitor, mdm_admin, mdm_worker;
 
 -- The view mdm._all_jobs reads and writes as this role.

@@ -181,7 +181,7 @@ WINDOWS = {
     "v_webhook_dlq",
     "v_reindex_progress",
 }
-MAY_READ = {"mdm_monitor": WINDOWS, "mdm_admin": WINDOWS, "mdm_worker": {"v_job_counts"}}
+MAY_READ = {"mdm_monitor": WINDOWS, "mdm_admin": WINDOWS, "mdm_worker": {"v_job_counts", "v_job_cool_down"}}
 roles = pytest.mark.parametrize("role", MAY_EXECUTE)
 
 

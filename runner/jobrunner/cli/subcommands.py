@@ -29,6 +29,9 @@ SUBCOMMANDS: Final = {
     "pause": Subcommand("admin.pause", "Pause a kind."),
     "resume": Subcommand("admin.resume", "Resume a paused kind."),
     "limit": Subcommand("limit.limit", "Show or change the concurrency limits and rates of a kind, or of one tenant."),
+    "cool-downs": Subcommand(
+        "cool_downs.cool_downs", "List or end the cool-downs that handlers have started with RateLimited."
+    ),
     "explain": Subcommand("admin.explain", "Show every reason why a job is not running."),
     "stop": Subcommand("admin.stop", "Cancel jobs by id."),
     "signal": Subcommand("admin.signal", "Send a signal to the jobs that wait for it, now or within 30 days."),

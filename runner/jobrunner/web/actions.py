@@ -12,7 +12,7 @@ from uuid import UUID
 import psycopg
 
 from jobrunner.db.call import Call, first_line
-from jobrunner.db.queries import dashboard, limits, operator, webhooks
+from jobrunner.db.queries import cool_downs, dashboard, limits, operator, webhooks
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
 from jobrunner.formatting import CASCADING, replay_warnings, signal_value
@@ -81,6 +81,9 @@ ACTIONS: Final = {
     "limit": Action("Limit", "set_tenant_limit", "Applies to this tenant's jobs only. Empty means the default."),
     "limit-kind": Action("Limit", "set_job_kind", "Applies across all runners, at once. Empty means no limit."),
     "limit-shared": Action("Limit", "set_shared_limit", "Applies to all its kinds together. Empty means no limit."),
+    "end-cool-down": Action(
+        "End", "end_cool_down", "Its jobs start again now. If the provider still refuses them, a new cool-down begins."
+    ),
     "pause-schedule": Action("Pause", "pause_schedule", "The schedule enqueues no jobs until you resume it."),
     "resume-schedule": Action("Resume", "resume_schedule", "The schedule continues with its next run."),
     "run-schedule": Action("Run", "run_schedule", "Enqueues one job now. The next regular run is not affected."),
@@ -133,6 +136,8 @@ def perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
         runners = runners_to_recover(login, fields)
         jobs = sum(len(login.act(recover_runner(runner.runner_id, crashed=True))) for runner in runners)
         return f"{plural(jobs, 'job')} recovered."
+    if verb == "end-cool-down":
+        return _end_cool_down(login, fields["cool_down"], fields["tenant"])
     if verb == "enable-endpoint":
         enabling = webhooks.enable_endpoint(UUID(fields["endpoint"]), fields.get("reason") or None)
         return webhooks.describe_enabling(login.act(enabling))
@@ -266,6 +271,13 @@ def _send_signal(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     if options["replace"]:
         return f"Signal {key} was corrected. If the job is dead, replay it."
     return f"Signal {key} was sent." if is_first else f"Signal {key} had been sent already, and keeps its first value."
+
+
+def _end_cool_down(login: Login, name: str, tenant: str) -> str:
+    """`tenant` is an ID, "none" for the jobs without a tenant, or "all" for the cool-down that covers every tenant."""
+    tenant_id = None if tenant in ("all", "none") else UUID(tenant)
+    ended = login.act(cool_downs.end_cool_down(name, tenant_id=tenant_id, per_tenant=tenant != "all"))
+    return f"The cool-down of {name} was ended." if ended else f"The cool-down of {name} was already over."
 
 
 def _change_kind(login: Login, verb: str, fields: Mapping[str, str]) -> str:

@@ -11,6 +11,7 @@ from uuid import UUID
 from psycopg.errors import DatabaseError, QueryCanceled
 
 from jobrunner.db.queries import dashboard, limits, operator, webhooks
+from jobrunner.db.queries.cool_downs import list_cool_downs
 from jobrunner.errors import JobrunnerError
 from jobrunner.web import actions, search, workflows
 from jobrunner.web.alerts import alerts, unfolded
@@ -20,6 +21,8 @@ from jobrunner.web.render import local_path
 from jobrunner.web.stats import PERIODS, Stats
 
 JOB_ID: Final = re.compile(r"(#?)([0-9]{1,18})")
+OVERVIEW_COOL_DOWNS: Final = 5
+KIND_COOL_DOWNS: Final = 50
 OVERVIEW_KINDS: Final = 12
 TENANT_ROWS: Final = 300
 WEBHOOK_ROWS: Final = 100
@@ -34,7 +37,7 @@ ROUTINE_REASONS: Final = (
     "behind others",
     "next in line",
 )  # nothing to do with a kind
-TARGET_KEYS: Final = ("job_id", "limit_name", "schedule", "runner", "all", "endpoint", "event", "signal")
+TARGET_KEYS: Final = ("job_id", "limit_name", "cool_down", "schedule", "runner", "all", "endpoint", "event", "signal")
 
 Fields = Mapping[str, Any]
 Page = tuple[str, dict[str, Any]]
@@ -63,6 +66,7 @@ def overview(login: Login, fields: Fields) -> Page:
     warnings = alerts(login.ask_seldom(dashboard.job_checks()), backlog)
     return "overview.html", {
         "alerts": warnings,
+        "cool_downs": login.ask(list_cool_downs(limit=OVERVIEW_COOL_DOWNS)),
         "unfolded": unfolded(warnings),
         "backlog": backlog,
         "busiest": active[:OVERVIEW_KINDS],
@@ -156,6 +160,7 @@ def kind(login: Login, fields: Fields) -> Page:
     reasons = [reason for job in first for reason in _reasons(login, job) if reason.reason not in ROUTINE_REASONS]
     return "kind.html", {
         "kind": settings[0],
+        "cool_downs": login.ask(list_cool_downs([name], limit=KIND_COOL_DOWNS)),
         "backlog": backlog,
         "stats": stats,
         "charts": charts(stats),

@@ -23,7 +23,8 @@ from factories.jobs import (
     violations,
 )
 from jobrunner import BulkContext, Context, Jobs, RateLimited
-from jobrunner.worker.claim import fetcher, prefetch
+from jobrunner.worker.claim import drain_patience, fetcher, prefetch
+from jobrunner.worker.config import Mode
 from runnerkit import drain, eventually, said, serving
 
 pytestmark = pytest.mark.any_version
@@ -131,6 +132,26 @@ def test_drain_leaves_the_tenant_that_cools_down_for_long_and_serves_the_others(
     drain(dsn, {KIND: lambda job, ctx: None})
     assert (status(conn, slow["id"]), status(conn, quick["id"])) == ("pending", "done")
     assert len(said(lines, "cool_down_left")) == 1
+
+
+def test_drain_gives_up_on_a_provider_that_keeps_refusing(conn, dsn, monkeypatch):
+    def handler(job, ctx):
+        raise RateLimited(0.2)
+
+    monkeypatch.setattr(drain_patience, "PATIENCE_SECONDS", 0.5)
+    monkeypatch.setattr(drain_patience, "LOOK_SECONDS", 0)
+    enqueue(conn, KIND)
+    assert drain(dsn, {KIND: handler}).released >= 1
+    assert statuses(conn) == {"pending": 1}
+
+
+def test_drain_all_waits_and_says_so(conn, dsn, lines):
+    cool_down(conn, claimed_elsewhere(conn), delay=HOUR, reason="429")
+    with serving(dsn, {KIND: lambda job, ctx: None}, mode=Mode.DRAIN_ALL) as runner:
+        assert eventually(lambda: said(lines, "cool_down_awaited"))[0]["reason"] == "429"
+        call(conn, "end_cool_down", name=KIND)
+        runner.end()
+    assert statuses(conn) == {"done": 1}
 
 
 def test_own_refusal_stops_prefetched_jobs_of_its_tenant_at_once(conn, dsn, prefetching):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import Annotated
@@ -16,6 +17,7 @@ from jobrunner.cli.output import cell, say
 from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
 from jobrunner.cli.workflows import successors
+from jobrunner.db.queries.cool_downs import list_cool_downs
 from jobrunner.db.queries.operator import (
     explain_job,
     find_signal_waiters,
@@ -53,6 +55,9 @@ def resume(kind: str, actor: Actor = None, dsn: Dsn = None, as_json: AsJson = Fa
     """Resume a paused kind."""
     with open_session(dsn, "mdm_admin") as session:
         session.run(resume_kind(job_kind=kind, actor_principal_id=principal(actor)))
+        with suppress(InsufficientPrivilege):  # the login may have been granted only the function
+            if session.run(list_cool_downs([kind], limit=1)):
+                typer.echo(f"{kind} still has a cool-down: see `jobrunner cool-downs {kind}`", err=True)
     say(f"{kind} is open", {"kind": kind, "state": "open"}, as_json=as_json)
 
 

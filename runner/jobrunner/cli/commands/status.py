@@ -12,6 +12,7 @@ import typer
 from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.output import show, show_json
 from jobrunner.cli.session import open_session
+from jobrunner.db.queries.cool_downs import list_cool_downs
 from jobrunner.db.queries.operator import job_health
 from jobrunner.db.queries.producer import job_counts
 
@@ -27,8 +28,10 @@ def status(
     head = ["kind", "due", "later", "running", "done", "failed", "dlq", "state"]
     with open_session(dsn, "mdm_monitor") as session:
         counts, health = session.run(job_counts(limit=None if as_json else COUNTED)), None
+        cooling = []
         with suppress(psycopg.errors.InsufficientPrivilege):  # a login that may count need not be a monitor
             health = session.run(job_health())
+            cooling = session.run(list_cool_downs(limit=1))
     if as_json:
         kinds = [dict(zip(head, count, strict=True)) for count in counts]
         show_json({"kinds": kinds, "health": None if health is None else [line._asdict() for line in health]})
@@ -46,6 +49,8 @@ def status(
     for line in health or ():
         if line.item == "workers":
             typer.echo(f"workers: {line.value}")
+    if cooling:
+        typer.echo(f"cool-downs: {cooling[0].total}, see `jobrunner cool-downs`")
     if warnings:
         show(["subject", "item", "value", "warning"], warnings)
     else:

@@ -191,6 +191,15 @@ class WithARunner(Workflows, TransactionTestCase):
         assert self.signals == ["READY", "RUNNING", "SUCCESSFUL"]
         assert int(result.id) in tasks.wrapped
 
+    def test_rate_limited_task_has_not_failed(self):
+        result = tasks.refused.enqueue()
+        drain("--fail-on-dead")
+        result.refresh()
+        assert (result.status, result.errors) == ("READY", [])
+        with connection.cursor() as cursor:
+            cursor.execute("select reason from mdm.v_job_cool_down")
+            assert cursor.fetchall() == [("429",)]
+
     def test_failure_is_not_retried(self):
         result = tasks.parse.enqueue("{")
         with self.assertRaises(CommandError):

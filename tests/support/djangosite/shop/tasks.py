@@ -3,6 +3,7 @@ import json
 import os
 from importlib import import_module
 
+from jobrunner import RateLimited
 from jobrunner.django import jobs
 
 from .models import Order
@@ -39,6 +40,11 @@ def third_time_lucky(context):
     if context.attempt < 3:
         raise (KeyError, OSError)[context.attempt - 1]("not yet")
     return len(context.task_result.errors)
+
+
+@api.task
+def refused():
+    raise RateLimited("3600", "429")
 
 
 def plain():

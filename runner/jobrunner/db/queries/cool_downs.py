@@ -1,0 +1,31 @@
+"""Lists and ends cool-downs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+from uuid import UUID
+
+from jobrunner.db.call import Call, function_call, value
+
+
+def list_cool_downs(
+    names: Sequence[str] | None = None, *, tenant_id: UUID | None = None, limit: int | None = None
+) -> Call[list[Any]]:
+    """Return the cool-downs in force, or those of some kinds or shared limits. Those for all tenants come first."""
+    sql = """select limit_name, job_kinds, per_tenant, tenant_id, tenant_name, started_at, ends_at, reason, job_id,
+               date_part('epoch', ends_at - clock_timestamp()) as seconds_left, count(*) over () as total
+             from mdm.v_job_cool_down
+             where (%(names)s::text[] is null or job_kinds || limit_name && %(names)s)
+               and (%(tenant_id)s::uuid is null or tenant_id = %(tenant_id)s or not per_tenant)
+             order by per_tenant, ends_at desc, limit_name
+             limit %(limit)s"""
+    return Call(sql, list, {"names": None if names is None else list(names), "tenant_id": tenant_id, "limit": limit})
+
+
+def end_cool_down(
+    name: str, *, tenant_id: UUID | None, per_tenant: bool | None = None, actor_principal_id: UUID | None = None
+) -> Call[int]:
+    """End all cool-downs of a kind or shared limit, or one, and return how many. MJ003 unknown name."""
+    scope = {"tenant_id": tenant_id, "per_tenant": per_tenant}
+    return function_call("end_cool_down", value, name=name, **scope, actor_principal_id=actor_principal_id)

@@ -1,0 +1,80 @@
+"""Seeing and ending cool-downs, in the dashboard and on the command line."""
+
+from __future__ import annotations
+
+import html
+import json
+import re
+from datetime import timedelta
+from urllib.parse import parse_qsl
+
+import pytest
+
+from browser import ADMIN, MONITOR, Browser
+from factories.dashboard import bind
+from factories.jobs import claim_one, cool_down, enqueue, make_tenant, value
+from incli import run
+
+REASON = "429 <b>slow down</b>"
+
+
+@pytest.fixture
+def acme(conn):
+    """Starts a cool-down for this tenant, for the jobs without one, and for all."""
+    acme = make_tenant(conn, "acme")
+    scopes = [(acme, True), (None, True), (None, False)]
+    jobs = [enqueue(conn, tenant_id=tenant) and claim_one(conn) for tenant, _ in scopes]
+    for claimed, (_, per_tenant) in zip(jobs, scopes, strict=True):
+        cool_down(conn, claimed, delay=timedelta(hours=1), reason=REASON, per_tenant=per_tenant)
+    return acme
+
+
+def left(conn):
+    return value(conn, "select count(*) from mdm.v_job_cool_down")
+
+
+def buttons(browser, path):
+    return [html.unescape(each) for each in re.findall(r'/act/end-cool-down\?([^"]+)', browser.get(path).text)]
+
+
+@pytest.mark.parametrize("path", ["/", "/kinds/reindex"])
+def test_dashboard_shows_each_cool_down_and_ends_one_at_a_time(dashboard, conn, acme, path):
+    browser = Browser(dashboard).log_in(ADMIN)
+    page = browser.get(path).text
+    assert all(text in page for text in ("All tenants", "acme", "No tenant", html.escape(REASON)))
+    for query, expected in zip(buttons(browser, path), (2, 1, 0), strict=True):
+        form = browser.get(f"/act/end-cool-down?{query}").text
+        assert "End this cool-down?" in form
+        assert 'name="cool_down"' in form
+        assert browser.post("/act/end-cool-down", **dict(parse_qsl(query))).status_code == 303
+        assert left(conn) == expected
+    assert "Cool-downs" not in browser.text(path)
+
+
+def test_only_those_who_may_end_a_cool_down_get_its_button(dashboard, conn, acme):
+    monitor = Browser(dashboard).log_in(MONITOR)
+    assert "Cool-downs" in monitor.text("/")
+    assert buttons(monitor, "/") == []
+    bind(conn, ADMIN, acme)
+    [query] = buttons(Browser(dashboard).log_in(ADMIN), "/")
+    assert str(acme) in query
+
+
+def test_command_lists_and_ends_cool_downs(guarded, conn, acme):
+    def command(*arguments):
+        code, out, log = run(guarded.dsn(), *arguments)
+        assert code == 0, log
+        return out + log
+
+    assert all(text in command("cool-downs") for text in ("(all)", "acme", "(none)", REASON))
+    assert [each["tenant_name"] for each in json.loads(command("cool-downs", "--tenant=acme", "--json"))] == [
+        None,
+        "acme",
+    ]
+    assert "cool-downs: 3" in command("status")
+    assert "still has a cool-down" in command("resume", "reindex")
+    assert "ended: 1; one for all tenants" in command("cool-downs", "reindex", "--end", "--tenant", "acme")
+    assert "ended: 2\n" in command("cool-downs", "reindex", "--end")
+    assert command("cool-downs") == "there are no cool-downs\n"
+    assert run(guarded.dsn(), "cool-downs", "--end")[0] == 2
+    assert "unknown job kind or shared limit" in run(guarded.dsn(), "cool-downs", "typo", "--end")[2]
