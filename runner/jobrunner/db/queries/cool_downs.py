@@ -20,7 +20,8 @@ def list_cool_downs(
                and (%(tenant_id)s::uuid is null or tenant_id = %(tenant_id)s or not per_tenant)
              order by per_tenant, ends_at desc, limit_name
              limit %(limit)s"""
-    return Call(sql, list, {"names": None if names is None else list(names), "tenant_id": tenant_id, "limit": limit})
+    params = {"names": None if names is None else list(names), "tenant_id": tenant_id, "limit": limit}
+    return Call(sql, list, params, named=True)
 
 
 def end_cool_down(
