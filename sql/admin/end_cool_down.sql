@@ -66,7 +66,7 @@ begin
     end loop;
     perform mdm.write_audit('job_kind_changed', p_actor_principal_id, v_ended.tenant_id,
       case when exists (select from mdm.aa_job_kind k where k.job_kind = v_ended.limit_name)
-        then 'job_kind' else 'job_shared_limit' end,
+        then 'job_kind' else 'shared_limit' end,
       v_ended.limit_name,
       jsonb_build_object('cool_down', 'ended', 'per_tenant', v_ended.per_tenant, 'planned_end', v_ended.ends_at));
   end loop;

@@ -304,6 +304,15 @@ begin
     where b.job_kind in (p_job_kind, (select k.shared_limit from mdm.aa_job_kind k where k.job_kind = p_job_kind))
     for update skip locked));
   get diagnostics v_count = row_count;
+  -- A cool-down that is over would make the buckets restart from one token.
+  delete from mdm.aa_job_cool_down d
+  where d.id = any (array(
+    select c.id
+    from mdm.aa_job_kind k
+    join mdm.aa_job_cool_down c on c.limit_name in (k.job_kind, k.shared_limit)
+    where k.job_kind = p_job_kind
+      and c.ends_at <= clock_timestamp()
+    for update of c skip locked));
   return v_count;
 end
 $$;

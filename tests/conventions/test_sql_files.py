@@ -219,7 +219,8 @@ def test_what_all_tenants_share_is_not_changed_by_a_bound_login() -> None:
     """The settings of kinds. What else an administrator writes belongs to a tenant, which row-level security checks."""
     writes = re.compile(r"\b(insert into|update|delete from) mdm\.aa_job_kind\b")
     seeds = {"base/_seed.sql", "kinds/common/_seed.sql"}  # these take no input, and only restore the defaults
-    writers = {path for path in ROUTINES if writes.search(code_of(path))} - seeds
+    flags = {"execution/_cool_downs.sql"}  # has_cool_downs is no setting: it only says where claims must look
+    writers = {path for path in ROUTINES if writes.search(code_of(path))} - seeds - flags
     assert writers == {
         "admin/set_job_kind.sql",
         "admin/register_job_kind.sql",

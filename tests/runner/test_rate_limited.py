@@ -98,15 +98,26 @@ def test_run_due_leaves_jobs_in_their_cool_down_unless_it_skips_delays(conn, ses
     shop = Shop(refusals=1, per_tenant=per_tenant)
     first = make_tenant(session)
     for n in range(2):
-        shop.sync.using(tenant_id=first).enqueue(session, n=n)
+        shop.sync.options(tenant_id=first).enqueue(session, n=n)
     run_due(session, shop.jobs, raise_errors=False)
-    shop.sync.using(tenant_id=make_tenant(session)).enqueue(session, n=2)
+    shop.sync.options(tenant_id=make_tenant(session)).enqueue(session, n=2)
     run_due(session, shop.jobs, raise_errors=False)
     assert shop.calls == calls
     assert value(session, "select reason from mdm.v_job_cool_down") == "429"
     run_due(session, shop.jobs, raise_errors=False, delayed=True)
     assert statuses(session) == {"done": 3}
     assert value(session, "select max(attempts) from mdm.aa_job") == 1
+
+
+def test_run_due_ignores_the_rate_after_a_cool_down_too(conn, session):
+    make_kind(conn, "sync", max_rate="1/h")
+    shop = Shop(refusals=1)
+    for n in range(3):
+        shop.sync.enqueue(session, n=n)
+    run_due(session, shop.jobs, raise_errors=False)
+    session.execute("select mdm.end_cool_down('sync')")
+    run_due(session, shop.jobs)
+    assert shop.calls == [0, 1, 2, 0]
 
 
 def test_async_driver_skips_a_cool_down_too(dsn, session):

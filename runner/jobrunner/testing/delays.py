@@ -16,6 +16,7 @@ class SkippedDelays:
         self._counts: dict[int, int] = {}
         self._inherited = 0
         self._cool_downs: Counter[int] = Counter()
+        self._always_refused: str | None = None  # the kind of such a job
 
     def count(self, pending: list[str]) -> None:
         """Take the rows of SKIP_DELAYS. Raises RuntimeError if a job has been delayed too often."""
@@ -30,11 +31,16 @@ class SkippedDelays:
                 highest = max(highest, count)
         self._inherited = highest
 
-    def count_cool_down(self, job_id: int, job_kind: str) -> None:
-        """Note that a job has raised `RateLimited`. Raises RuntimeError if it has done so too often."""
+    def note_cool_down(self, job_id: int, job_kind: str) -> None:
+        """Note that a job has raised `RateLimited`."""
         self._cool_downs[job_id] += 1
         if self._cool_downs[job_id] > MAX_SKIPPED_DELAYS:
+            self._always_refused = job_kind
+
+    def check_cool_downs(self) -> None:
+        """Raise RuntimeError if a job has raised `RateLimited` too often."""
+        if self._always_refused is not None:
             raise RuntimeError(
-                f"{job_kind} still raises RateLimited after {MAX_SKIPPED_DELAYS} cool-downs: "
+                f"{self._always_refused} still raises RateLimited after {MAX_SKIPPED_DELAYS} cool-downs: "
                 "let the provider accept a call in the end, or pass delayed=False"
             )

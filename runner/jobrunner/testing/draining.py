@@ -125,6 +125,7 @@ class Drain:
 
     def _claim(self) -> Any:
         """Claim a job. The wait ends first, or its children would always be in time."""
+        self._skipped_delays.check_cool_downs()
         ending = self._end_wait()
 
         async def claim_later() -> Any:
@@ -210,7 +211,7 @@ class Drain:
             yield from call.end(claimed, outcome)
             self._ran.append(claimed.job)
             if outcome.cool_down is not None:
-                self._skipped_delays.count_cool_down(claimed.job.id, claimed.job.job_kind)
+                self._skipped_delays.note_cool_down(claimed.job.id, claimed.job.job_kind)
 
     def _forget_errors(self, job_ids: frozenset[int]) -> None:
         for job_id in job_ids:

@@ -176,7 +176,12 @@ def shared_limit(login: Login, fields: Fields) -> Page:
     limit = login.ask(limits.limits_of(name))
     if limit is None or not limit.is_shared:
         raise Missing(f"There is no shared limit named {name}.")
-    return "limit.html", {"limit": limit, "tenants": login.ask_seldom(limits.tenant_limits(name)), "rows": TENANT_ROWS}
+    return "limit.html", {
+        "limit": limit,
+        "cool_downs": login.ask(list_cool_downs([name], limit=KIND_COOL_DOWNS)),
+        "tenants": login.ask_seldom(limits.tenant_limits(name)),
+        "rows": TENANT_ROWS,
+    }
 
 
 def tenants(login: Login, fields: Fields) -> Page:

@@ -264,4 +264,4 @@ def test_program_starts_a_cool_down_with_exit_code_75_and_a_last_line(conn, dsn,
     drain(dsn, {KIND: shell('echo working; echo "$0"; echo busy >&2; exit 75', output)})
     minutes = "select per_tenant, ceil(date_part('epoch', ends_at - now()) / 60) from mdm.v_job_cool_down"
     assert conn.execute(minutes).fetchall() == expected
-    assert (job(conn, job_id)["attempts"], job(conn, job_id)["last_error"]) == (0, "released: busy")
+    assert conn.execute("select id, attempts, last_error from mdm.aa_job").fetchall() == [(job_id, 0, "released: busy")]

@@ -24,6 +24,7 @@ from factories.jobs import (
 )
 from jobrunner import BulkContext, Context, Jobs, RateLimited
 from jobrunner.worker.claim import drain_patience, fetcher, prefetch
+from jobrunner.worker.commit import completer
 from jobrunner.worker.config import Mode
 from runnerkit import drain, eventually, said, serving
 
@@ -52,6 +53,7 @@ def prefetching(monkeypatch):
     """Has runners claim jobs in advance, and keep them however long their workers take."""
     monkeypatch.setattr(prefetch.Prefetch, "claim_size", lambda self, free, held: 10 if free > 0 else 0)
     monkeypatch.setattr(fetcher, "UNSTARTED_SECONDS", 3600)
+    monkeypatch.setattr(completer, "COOL_DOWN_REPORT_SECONDS", 3600)
 
 
 def claimed_elsewhere(conn, **parameters):
@@ -75,9 +77,9 @@ def handlers_of(form, provider):
         provider()
 
     def workflow(ctx: Context):
-        ctx.step("before", lambda: ctx.connection().execute(INSERT).rowcount)
         ctx.sleep("first", 0)
         ctx.step("call", provider)
+        ctx.write(INSERT)
         ctx.sleep("second", 0)
 
     def bulk(ctx: BulkContext, items: list[Item]):
@@ -199,7 +201,8 @@ def test_jobs_that_wait_for_their_bulk_call_are_released(conn, dsn):
     assert rows(conn, "select distinct attempts from mdm.aa_job") == [{"attempts": 0}]
 
 
-def test_split_bulk_call_goes_no_further_after_a_refusal(conn, dsn):
+def test_split_bulk_call_goes_no_further_after_a_refusal(conn, dsn, monkeypatch):
+    monkeypatch.setattr(completer, "COOL_DOWN_REPORT_SECONDS", 3600)
     jobs = Jobs()
     sizes = []
 

@@ -46,6 +46,7 @@ LIMITED_GATHER_SECONDS: Final = 0.001  # shorter, because another job may be wai
 GATHERED_ENOUGH: Final = 100  # waiting for more outcomes than this saves little
 MAX_BATCH: Final = 1000  # keeps a batch of the largest results well below the size limit of jsonb
 LOCK_SECONDS: Final = 0.2  # how long a report waits for a locked row, and so holds up the others
+COOL_DOWN_REPORT_SECONDS: Final = 0.2  # the longest that claims wait for a cool-down to be stored
 RETRY_SECONDS: Final = 1.0
 SLOW: Final = ("55P03", "57014")  # a lock, or a statement_timeout that is too short for the batch
 BAD_VALUE: Final = ("22", "54")  # such as text outside the database's encoding, or JSON that is nested too deeply
@@ -69,6 +70,7 @@ class Completer(Service):
 
     def __init__(self, config: RunnerConfig, leases: Leases, reporter: Reporter, outages: OutageTracker) -> None:
         super().__init__("completer", config, outages, lock_seconds=LOCK_SECONDS)
+        self.no_claim_before = 0.0  # until a cool-down is stored, a claim would get the jobs that it is to hold back
         self._handlers = config.handlers
         self._leases = leases
         self._reporter = reporter
@@ -82,9 +84,12 @@ class Completer(Service):
         """Take over the outcome of a job."""
         if outcome is not DONE and outcome.verdict is Verdict.FAILED:  # in whatever way, including a timeout
             outcome = release_after_hook(outcome, self._handlers.get(lease.row.job_kind), lease.row.last_error)
+        if outcome.cool_down is None:
+            self._inbox.put((lease, outcome))
+            return
+        self.no_claim_before = monotonic() + COOL_DOWN_REPORT_SECONDS
         self._inbox.put((lease, outcome))
-        if outcome.cool_down is not None:
-            self._hold_back_like(lease, outcome.cool_down)
+        self._hold_back_like(lease, outcome.cool_down)
 
     def hold_back(self, leases: Sequence[Lease]) -> None:
         """Keep jobs that a cool-down covers from starting. Those that are running go on."""
@@ -272,6 +277,7 @@ class Completer(Service):
             steps=steps_of(batch),
         )
         in_force = self.session.run(call)
+        self.no_claim_before = 0.0
         if in_force is None:
             self._note_skipped(batch, [lease])
         else:

@@ -32,6 +32,7 @@ from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.kinds.email import smtp
 from jobrunner.kinds.email.handler import email_send
 from jobrunner.kinds.email.mail import MailUnavailable, MailUnknown
+from jobrunner.worker.commit import completer
 from runnerkit import drain
 from servers.stalling_smtp import staller
 
@@ -454,12 +455,19 @@ def test_email_send_reconnects_when_a_server_limits_mails_per_connection(
     assert box.addressees == recipients
 
 
+@pytest.fixture
+def patient_claims(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a loaded machine, storing a cool-down can take longer than claims wait for it."""
+    monkeypatch.setattr(completer, "COOL_DOWN_REPORT_SECONDS", 60)
+
+
 def enqueue_mails(conn: Connection, tenant: UUID, addresses: list[str]) -> None:
     for address in addresses:
         enqueue(conn, "email_send", {"to": [address], "subject": "Hello", "text": "Text"}, tenant_id=tenant)
 
 
 @pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS:UserWarning")
+@pytest.mark.usefixtures("patient_claims")
 def test_wrong_password_holds_all_mail_back_and_says_why(
     conn: Connection, dsn: str, tenant: UUID, use: Callable[..., None]
 ) -> None:
@@ -474,7 +482,7 @@ def test_wrong_password_holds_all_mail_back_and_says_why(
         use(port, USER="shop", PASSWORD="wrong")
         enqueue_mails(conn, tenant, [f"{n}@example.org" for n in range(20)])
         drain(dsn, {"email_send": email_send})
-        assert len(logins) <= 2  # a claim may overlap with the start of the cool-down
+        assert logins == [b"wrong"]
         [shown] = rows(conn, "select reason, ends_at - now() <= '1 minute' as is_short from mdm.v_job_cool_down")
         assert "JOBRUNNER_SMTP_PASSWORD" in shown["reason"]
         assert shown["is_short"]
