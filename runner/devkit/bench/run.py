@@ -13,6 +13,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from commits import resolve
 from kit import Options, durable_server
+from limits import PARTS as LIMIT_PARTS
 from queues import DBOS, PEERS
 from scenarios import SCENARIOS
 from work import COMPUTING, WORKLOADS, WRITES
@@ -64,9 +65,9 @@ def main(arguments: list[str] | None = None) -> int:
         "--workload",
         action="append",
         default=[],
-        choices=[*WORKLOADS, *WRITES, *COMPUTING, *TRAFFIC, *PARTS],
+        choices=[*WORKLOADS, *WRITES, *COMPUTING, *TRAFFIC, *PARTS, *LIMIT_PARTS],
         metavar="NAME",
-        help="workloads, write, computing, network, held-snapshot and workflows: only this one (repeatable)",
+        help="workloads, write, computing, network, held-snapshot, workflows and limits: only this one (repeatable)",
     )
     parser.add_argument("--chart", type=Path, metavar="FILE", help="drain: draw the result as an SVG file")
     options = parser.parse_args(arguments)

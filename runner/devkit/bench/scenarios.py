@@ -12,6 +12,7 @@ from fair import fair
 from fanouts import fan_out
 from imports import import_rows
 from kit import Bench
+from limits import limits
 from noops import drain
 from pages import dashboard
 from pickups import pickup
@@ -53,6 +54,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "scale": scale,
     "throttled": throttled,
     "rates": rates,
+    "limits": limits,
     "fair": fair,
     "sweep": sweep,
     "fan-out": fan_out,

@@ -1,0 +1,184 @@
+"""Shared limits, several jobs per lock key and cool-downs, by the handlers' clocks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from time import sleep, time
+from typing import Final
+from uuid import UUID
+
+import psycopg
+from kit import Bench
+from machine import busy_seconds
+from psycopg.types.json import Jsonb
+from tables import Connection, number_of, settle, together, wait_until
+
+MEMBERS: Final = ("a", "b", "c")
+FOUR_RUNNERS: Final = ["a,b,c"] * 4
+TENANTS: Final = [UUID(int=1 + number) for number in range(1000)]
+COOL_DOWNS: Final = "select count(*) from mdm.aa_job_cool_down"
+
+
+def limits(bench: Bench) -> None:
+    """A provider's window, members on separate runners, many tenants, a lock key for three, and cool-downs."""
+    parts = [part for part in PARTS if part in bench.options.workloads] or PARTS
+    for part in parts:
+        PARTS[part](bench)
+
+
+def _provider(bench: Bench) -> None:
+    """The provider accepts 10 calls in any second. The settings are those of the guide."""
+    allowed, calls = 10, 20 if bench.quick else 120
+    with _database(bench, shared={"max_rate": "9/s", "burst": 1}) as (dsn, conn):
+        _enqueue(conn, (_job(MEMBERS[number % 3]) for number in range(calls)))
+        with _runners(bench, dsn, FOUR_RUNNERS):
+            wait_until(lambda: bench.started() >= calls, 60, "the last call")
+    starts = sorted(at for _, at in bench.starts())
+    accepted: list[float] = []
+    for at in starts:
+        if len(accepted) < allowed or at - accepted[-allowed] >= 1:
+            accepted.append(at)
+    what = f"three kinds, a provider that accepts {allowed} in any second"
+    bench.report("limits", f"{what}: refusals in {calls} calls", calls - len(accepted), "calls")
+    bench.report("limits", what, (calls - 1) / (starts[-1] - starts[0]), "jobs/s", allowed, "the provider's limit")
+
+
+def _members(bench: Bench) -> None:
+    """Three runners serve the member with the older backlog, and one the other. Every limit allows 20 jobs a second."""
+    per_second, seconds = 20, 2 if bench.quick else 6
+    forms: list[tuple[dict[str, object], float]] = [
+        ({"max_rate": "20/s"}, 0),
+        ({"max_running": 2}, 0.1),
+        ({"max_rate_per_tenant": "20/s"}, 0),
+        ({"max_running_per_tenant": 2}, 0.1),
+    ]
+    for settings, job_seconds in forms[: 1 if bench.quick else None]:
+        with _database(bench, shared=settings) as (dsn, conn):
+            _enqueue(conn, (_job(kind, t=t, seconds=job_seconds) for t, kind in enumerate("ab") for _ in range(500)))
+            with _runners(bench, dsn, ["a", "a", "a", "b"]):
+                began, ended, _ = _watch(bench, seconds)
+        for t, runners in enumerate(("three runners", "one runner")):
+            rate = sum(member == t and began <= at < ended for member, at in bench.starts()) / (ended - began)
+            what = f"two members under {next(iter(settings))}, the one on {runners}"
+            bench.report("limits", what, rate, "jobs/s", per_second, "the limit")
+
+
+def _tenants(bench: Bench) -> None:
+    tenants, seconds = (TENANTS[:100], 2) if bench.quick else (TENANTS, 10)
+    rate = {"max_rate_per_tenant": "1/s"}
+
+    def measure(kinds: Sequence[str]) -> tuple[float, float]:
+        with _database(bench, **{"shared" if len(kinds) > 1 else "own": rate}) as (dsn, conn):
+            _enqueue(conn, (_job(kinds[n % len(kinds)], tenant) for n in range(seconds + 11) for tenant in tenants))
+            with _runners(bench, dsn, FOUR_RUNNERS):
+                began, ended, cpu = _watch(bench, seconds, warm_up_seconds=1 if bench.quick else 5)
+        return sum(began <= at < ended for _, at in bench.starts()) / (ended - began), cpu / (ended - began)
+
+    results = bench.alternate({"one": lambda: measure(MEMBERS[:1]), "three": lambda: measure(MEMBERS)})
+    (rates, cpus), (one_rates, one_cpus) = (zip(*results[kinds], strict=True) for kinds in ("three", "one"))
+    what = f"{len(tenants):,} tenants at 1/s over three kinds"
+    bench.report("limits", what, rates, "jobs/s", one_rates, "one kind")
+    bench.report("limits", f"{what}: CPU of the machine", cpus, "cores", one_cpus, "one kind")
+
+
+def _lock_key(bench: Bench) -> None:
+    long, short = (1, 0.05) if bench.quick else (8, 0.5)
+    with _database(bench, own={"max_running_per_lock_key": 3}) as (dsn, conn):
+        _enqueue(conn, (_job("a", lock_key="k", t=length, seconds=length) for length in [long, *[short] * 29]))
+        with _runners(bench, dsn, FOUR_RUNNERS):
+            wait_until(
+                lambda: number_of(conn, "select count(completed_at) from mdm.aa_job where job_kind = 'a'") == 30,
+                60,
+                "the end",
+            )
+    took = max(at + length for length, at in bench.starts()) - min(at for _, at in bench.starts())
+    bench.report(
+        "limits", f"three at a time on a key: a job of {long} s, then 29 of {short} s", took, "s", long, "ideal"
+    )
+
+
+def _last_start(bench: Bench) -> None:
+    """A refusal in the middle of a backlog, when the runners have prefetched jobs."""
+    for job_seconds, backlog in [(0.2, 2_000), (0, 60_000)][: 1 if bench.quick else None]:
+        with _database(bench, shared={}) as (dsn, conn):
+            _enqueue(conn, (_job(MEMBERS[number % 3], seconds=job_seconds) for number in range(backlog)))
+            with _runners(bench, dsn, FOUR_RUNNERS):
+                _watch(bench, 1, warm_up_seconds=0)
+                _enqueue(conn, [{**_job("a", t=1, refusal="kind"), "priority": 0}], settles=False)
+                wait_until(lambda: number_of(conn, COOL_DOWNS) > 0, 60, "the cool-down")
+                sleep(3)
+        if bench.started() > backlog:
+            raise SystemExit("bench: the backlog ended before the cool-down began")
+        [refused_at] = [at for t, at in bench.starts() if t]
+        last = max(at for _, at in bench.starts()) - refused_at
+        bench.report("limits", f"jobs of {job_seconds} s: last start after a refusal", last, "s")
+
+
+def _neighbour(bench: Bench) -> None:
+    """A kind without any limit. The other tenant's jobs arrive from the moment when the cool-down begins."""
+    backlog, others = (5_000, 20) if bench.quick else (100_000, 200)
+    with _database(bench) as (dsn, conn):
+        _enqueue(conn, (_job("a", TENANTS[0], refusal="tenant") for _ in range(backlog)))
+        with _runners(bench, dsn, FOUR_RUNNERS):
+            wait_until(lambda: number_of(conn, COOL_DOWNS) > 0, 60, "the cool-down")
+            for _ in range(others):
+                _enqueue(conn, [_job("a", TENANTS[1], t=time())], settles=False)
+                sleep(0.05)
+            wait_until(lambda: sum(asked > 0 for asked, _ in bench.starts()) >= others, 60, "the last start")
+    waits = [at - asked for asked, at in bench.starts() if asked]
+    bench.times("limits", f"a tenant beside {backlog:,} jobs that cool down, enqueue to start", waits, 50, 100)
+
+
+def _watch(bench: Bench, seconds: float, warm_up_seconds: float = 1) -> tuple[float, float, float]:
+    """Let the runners work. Return the start and end of the period after the first burst, and its CPU seconds."""
+    wait_until(lambda: bench.started() > 0, 60, "the start of the first job")
+    sleep(warm_up_seconds)
+    began, cpu = time(), busy_seconds()
+    sleep(seconds)
+    return began, time(), busy_seconds() - cpu
+
+
+@contextmanager
+def _database(
+    bench: Bench, shared: Mapping[str, object] | None = None, own: Mapping[str, object] | None = None
+) -> Iterator[tuple[str, Connection]]:
+    """A database whose three kinds have these settings of their own, and share a limit unless that is None."""
+    with bench.database() as dsn, psycopg.connect(dsn, autocommit=True) as conn:
+        settings = dict(own or {})
+        if shared is not None:
+            conn.execute("select mdm.set_shared_limit('provider', %s)", (Jsonb(shared),))
+            settings["shared_limit"] = "provider"
+        for kind in MEMBERS:
+            conn.execute("select mdm.set_job_kind(%s, %s)", (kind, Jsonb(settings)))
+        conn.execute("insert into mdm.aa_tenant (id) select unnest(%s)", (TENANTS,))
+        yield dsn, conn
+
+
+@contextmanager
+def _runners(bench: Bench, dsn: str, kinds_of_each: Sequence[str]) -> Iterator[None]:
+    with ExitStack() as stack:
+        with together(dsn, len(kinds_of_each)):
+            for kinds in kinds_of_each:
+                stack.enter_context(bench.runner(dsn, kinds=kinds, handlers="limithandlers"))
+        yield
+
+
+def _job(kind: str, tenant: UUID = TENANTS[0], lock_key: str | None = None, **payload: object) -> dict[str, object]:
+    return {"job_kind": kind, "tenant_id": str(tenant), "lock_key": lock_key, "payload": payload}
+
+
+def _enqueue(conn: Connection, jobs: Iterable[Mapping[str, object]], *, settles: bool = True) -> None:
+    conn.execute("select count(*) from mdm.enqueue_jobs(%s)", (Jsonb(list(jobs)),))
+    if settles:
+        settle(conn)
+
+
+PARTS: Final = {
+    "provider": _provider,
+    "members": _members,
+    "tenants": _tenants,
+    "lock-key": _lock_key,
+    "last-start": _last_start,
+    "neighbour": _neighbour,
+}
