@@ -56,7 +56,8 @@ comment on function mdm._cut_places(mdm._claim_lane[], int[], text[], bigint) is
 -- wins a place, this locks its limits and counts their room, which io_rooms remembers for later passes. Locking any
 -- earlier would let a claim that fills up with other kinds keep other workers from claiming this kind.
 --
--- p_ahead is the number of extra candidates for a look-ahead. They are never started, so they need no room.
+-- p_ahead is the number of extra candidates for a look-ahead. They are never started, so they need no room, and no
+-- turn.
 create or replace function mdm._fit_places(
   p_lanes mdm._claim_lane[],
   p_taken_ids bigint[],
@@ -86,7 +87,7 @@ begin
     v_room := (io_rooms -> v_limit.name)::bigint;
     if v_room is null then
       v_room := mdm._try_lock_kind_slots(v_limit);
-      if v_room > 0 and v_is_shared and mdm._is_another_members_turn(v_limit, p_lanes, c_priority) then
+      if v_room > 0 and v_is_shared and p_ahead = 0 and mdm._is_another_members_turn(v_limit, p_lanes, c_priority) then
         v_room := 0;
       elsif v_room > 0 then
         v_room := v_room + p_ahead

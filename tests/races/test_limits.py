@@ -32,7 +32,7 @@ from factories.jobs import (
     value,
     violations,
 )
-from factories.limits import ENDS, parked
+from factories.limits import ENDS, parked, share_limit
 from runnerkit import eventually
 from sessions import Connection, assert_running, background, result
 
@@ -53,12 +53,12 @@ LOOK: LiteralString = """
 """
 
 
-def work(conn: Connection, over: Event, seed: int) -> None:
+def work(conn: Connection, over: Event, seed: int, kinds: tuple[str, ...] = (KIND, OTHER)) -> None:
     """Claim and end jobs in every way, also in transactions that are rolled back."""
     random = Random(seed)
     while not over.is_set():
         with conn.transaction(force_rollback=random.random() < 0.05):
-            batch = claim(conn, KIND, OTHER, limit=random.choice((1, 1, 2, 20)))
+            batch = claim(conn, *kinds, limit=random.choice((1, 1, 2, 20)))
         for claimed in batch:
             try:
                 dice = random.random()
@@ -121,6 +121,40 @@ def test_limits_always_hold_and_every_job_runs(conn: Connection, session: Sessio
     assert most[1] <= 3
     assert most[2] <= 2
     assert looks > 100
+    assert violations(conn) == {}
+
+
+@pytest.mark.slow
+def test_shared_limit_holds_for_members_on_separate_workers(conn: Connection, session: Session) -> None:
+    share_limit(conn, "provider", KIND, OTHER, max_running=4, max_running_per_tenant=2)
+    tenants = [make_tenant(conn) for _ in range(3)]
+    for kind in (KIND, OTHER):
+        make_kind(conn, kind, max_attempts=1000)
+        call(conn, "announce_runner", runner_id=kind, kinds=[kind])
+    for n in range(200):
+        enqueue(conn, (KIND, OTHER)[n % 2], tenant_id=tenants[n % 3], lock_key=None if n % 5 else "k")
+    over = Event()
+    served = [(KIND,), (OTHER,), (KIND, OTHER)] * 2
+    workers = [background(work, session(), over, seed, kinds) for seed, kinds in enumerate(served)]
+    seen = set()
+    look: LiteralString = """
+        select sum(t.jobs), max(t.jobs)
+        from (select count(*) as jobs from mdm.aa_job where status = 'running' group by tenant_id) t"""
+
+    def all_ended() -> bool:
+        seen.update(conn.execute(look).fetchall()[0] for _ in range(50))
+        assert_running(workers)
+        recover(conn)
+        return not {"pending", "running"} & set(statuses(conn))
+
+    try:
+        eventually(all_ended, seconds=300, every=0)
+    finally:
+        over.set()
+    for worker in workers:
+        result(worker)
+    assert max(total or 0 for total, _ in seen) == 4
+    assert max(of_tenant or 0 for _, of_tenant in seen) == 2
     assert violations(conn) == {}
 
 

@@ -1,10 +1,10 @@
 """The rule for who runs next, as a queue in memory that needs no lanes, parking, sweeps or floors.
 
 Of the jobs that may run, the one with the lowest priority number and then the earliest due time runs next. The tenants
-of a fair kind take turns, and a strict lock key goes by ID.
+of a fair kind take turns, and a strict lock key goes by ID. One worker serves all kinds, so the members of a shared
+limit need no turns.
 """
 
-from collections import Counter
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import groupby
@@ -14,16 +14,27 @@ from uuid import UUID
 LAST_TURN = UUID(int=2**128 - 1)  # of the jobs without a tenant
 
 
-@dataclass
-class Kind:
-    fair: bool = False
-    strict_order: bool = False
-    max_running_per_lock_key: int = 1
-    paused: bool = False
+@dataclass(eq=False)
+class Limit:
     max_running: float = inf
     max_running_of: dict = field(default_factory=dict)  # by tenant
     tokens: float = inf
     tokens_of: dict = field(default_factory=dict)  # by tenant
+    cools_down: bool = False
+    cooling_tenants: set = field(default_factory=set)
+
+
+@dataclass(eq=False)
+class Kind(Limit):
+    fair: bool = False
+    strict_order: bool = False
+    max_running_per_lock_key: int = 1
+    paused: bool = False
+    shared_limit: Limit | None = None
+
+    @property
+    def limits(self):
+        return [self, self.shared_limit] if self.shared_limit else [self]
 
 
 @dataclass
@@ -68,41 +79,49 @@ class IdealQueue:
         together = [job, *ahead, *(other for other in line if other.status == "running")]
         return all(len(together) <= self.kinds[other.kind].max_running_per_lock_key for other in together)
 
-    def runnable(self, name, tenants, now):
-        """Return the jobs of a kind that their lock keys and their tenants' limits let run now, in order."""
-        kind = self.kinds[name]
-        running = Counter(job.tenant for job in self.having("running") if job.kind == name)
-        found, taken = [], Counter()
+    def has_room(self, limit, job, taken, *, per_tenant):
+        """Whether a limit, or the job's tenant in it, lets the job start besides those that are taken."""
+
+        def count(jobs):
+            return sum(limit in self.kinds[o.kind].limits and (not per_tenant or o.tenant == job.tenant) for o in jobs)
+
+        if per_tenant:
+            size, tokens = limit.max_running_of.get(job.tenant, inf), limit.tokens_of.get(job.tenant, inf)
+            cools_down = job.tenant in limit.cooling_tenants
+        else:
+            size, tokens, cools_down = limit.max_running, limit.tokens, limit.cools_down
+        return not cools_down and count(taken) < min(size - count(self.having("running")), tokens)
+
+    def runnable(self, names, tenants, now, *, only_per_tenant=False):
+        """Return the jobs of these kinds that can start together, in order, as if no kind were fair.
+
+        That also gives the places which a fair kind wins. `only_per_tenant` gives the jobs that can fill them.
+        """
+        taken = []
         for job in sorted(self.having("pending"), key=lambda job: job.place):
-            if job.kind != name or kind.paused or job.due_at > now or job.tenant not in tenants:
+            kind = self.kinds[job.kind]
+            if job.kind not in names or kind.paused or job.due_at > now or job.tenant not in tenants:
                 continue
-            slots = kind.max_running_of.get(job.tenant, inf) - running[job.tenant]
-            has_room = taken[job.tenant] < min(slots, kind.tokens_of.get(job.tenant, inf))
-            if has_room and (job.key is None or self.is_next_for_its_key(job, now)):
-                found.append(job)
-                taken[job.tenant] += 1
-        return found
-
-    def room(self, name):
-        kind = self.kinds[name]
-        return max(min(kind.max_running - sum(job.kind == name for job in self.having("running")), kind.tokens), 0)
-
-    def next_jobs(self, names, tenants, limit, now):
-        """Return the next jobs as if no kind were fair. That also gives the places which a fair kind wins."""
-        jobs = [job for name in names for job in first(self.runnable(name, tenants, now), self.room(name))]
-        return sorted(jobs, key=lambda job: job.place)[:limit]
+            scopes = [True] if only_per_tenant else [True, False]
+            fits = all(self.has_room(limit, job, taken, per_tenant=scope) for limit in kind.limits for scope in scopes)
+            if fits and (job.key is None or self.is_next_for_its_key(job, now)):
+                taken.append(job)
+        return taken
 
     def start(self, job):
-        kind = self.kinds[job.kind]
         job.status = "running"
         job.has_started = True
-        kind.tokens -= 1
-        if job.tenant in kind.tokens_of:
-            kind.tokens_of[job.tenant] -= 1
+        for limit in self.kinds[job.kind].limits:
+            limit.tokens -= 1
+            if job.tenant in limit.tokens_of:
+                limit.tokens_of[job.tenant] -= 1
 
-
-def first(jobs, count):
-    return jobs if count == inf else jobs[:count]
+    def cool_down(self, job, *, per_tenant):
+        limit = self.kinds[job.kind].limits[-1]
+        if per_tenant:
+            limit.cooling_tenants.add(job.tenant)
+        else:
+            limit.cools_down = True
 
 
 def in_turns(jobs, last_turn):

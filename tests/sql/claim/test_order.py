@@ -10,9 +10,9 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from factories.floors import old_snapshot, survey
-from factories.jobs import call, claim, enqueue, fail, finish, job, make_kind, release, value
-from factories.limits import pass_time
-from ideal_queue import LAST_TURN, IdealQueue, Job, Kind, in_turns
+from factories.jobs import call, claim, cool_down, enqueue, fail, finish, job, make_kind, release, value
+from factories.limits import pass_time, share_limit
+from ideal_queue import LAST_TURN, IdealQueue, Job, Kind, Limit, in_turns
 
 TENANTS = [UUID(int=number << 120) for number in (3, 60, 130, 200)]
 EVERYBODY = [*TENANTS, None]
@@ -63,8 +63,40 @@ class Scenario:
         elif self.random.random() < 0.2:
             size = kind.max_running_of[tenant] = choose([0, 3])
             call(self.conn, "set_tenant_limit", tenant_id=tenant, job_kind=name, settings={"max_running": size})
-        self.bursts[name] = kind.tokens, dict(kind.tokens_of)
+        self.bursts[kind] = kind.tokens, dict(kind.tokens_of)
         return kind
+
+    def share_limit(self):
+        """Let the kinds share a limit, except the fair ones, whose turns `check_turns` follows kind by kind."""
+        choose = self.random.choice
+        settings = {
+            "max_running": choose([None, 2, 5]),
+            "max_running_per_tenant": choose([None, 1, 3]),
+            "max_rate": choose([None, None, "2/h"]),
+            "burst": 6,
+        }
+        members = {name: kind for name, kind in self.ideal.kinds.items() if not kind.fair}
+        share_limit(self.conn, "provider", *members, **settings)
+        limit = Limit(
+            max_running=settings["max_running"] or inf,
+            max_running_of=dict.fromkeys(EVERYBODY, settings["max_running_per_tenant"] or inf),
+            tokens=6 if settings["max_rate"] else inf,
+        )
+        for tenant in self.random.sample(TENANTS, 2):
+            own = {"rps": 0.001, "burst": 2, "max_running": choose([1, 4])}
+            call(self.conn, "set_tenant_limit", tenant_id=tenant, job_kind="provider", settings=own)
+            limit.tokens_of[tenant], limit.max_running_of[tenant] = own["burst"], own["max_running"]
+        self.bursts[limit] = limit.tokens, dict(limit.tokens_of)
+        for kind in members.values():
+            kind.shared_limit = limit
+
+    def cool_down(self):
+        if running := self.ideal.having("running"):
+            refused, per_tenant = self.random.choice(running), self.random.random() < 0.8
+            cool_down(self.worker, self.claimed.pop(refused.id), delay="1 hour", per_tenant=per_tenant)
+            refused.status = "pending"
+            refused.due_at = job(self.conn, refused.id)["available_at"]
+            self.ideal.cool_down(refused, per_tenant=per_tenant or self.served != EVERYBODY)
 
     def sweep_soon(self):
         """Only a completion wakes the next job at once. After anything else, let the two seconds pass."""
@@ -143,8 +175,9 @@ class Scenario:
 
     def refill(self):
         pass_time(self.conn, 4 * 3600)
-        for name, (tokens, tokens_of) in self.bursts.items():
-            self.ideal.kinds[name].tokens, self.ideal.kinds[name].tokens_of = tokens, dict(tokens_of)
+        for limit, (tokens, tokens_of) in self.bursts.items():
+            limit.tokens, limit.tokens_of = tokens, dict(tokens_of)
+            limit.cools_down, limit.cooling_tenants = False, set()
         self.sweep_soon()
 
     def now(self):
@@ -152,8 +185,8 @@ class Scenario:
 
     def claim(self):
         limit, now, names = self.random.choice([1, 1, 2, 5, 30]), self.now(), list(self.ideal.kinds)
-        runnable = {name: self.ideal.runnable(name, self.served, now) for name in names}
-        expected = self.ideal.next_jobs(names, self.served, limit, now)
+        runnable = {name: self.ideal.runnable([name], self.served, now, only_per_tenant=True) for name in names}
+        expected = self.ideal.runnable(names, self.served, now)[:limit]
         rows = claim(self.worker, *names, limit=limit)
         got = [self.ideal.jobs[row["id"]] for row in rows]
 
@@ -207,7 +240,7 @@ def add_crowd(conn, kind, crowd):
         conn.execute("delete from mdm.aa_job where tenant_id = any (%s)", [CROWD])
 
 
-def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False, crowd=None):
+def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False, has_provider=False, crowd=None):
     conn.execute("insert into mdm.aa_tenant (id) select unnest(%s)", [TENANTS + (CROWD if crowd else [])])
     served = TENANTS[:3] if is_bound else EVERYBODY
     if is_bound:
@@ -218,11 +251,14 @@ def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False, crowd=N
         )
     scenario = Scenario(conn, connect(role="mdm_worker"), served, seed, is_fair=bool(crowd))
     expiries = [scenario.expire] * (4 if has_expiry else 0)
+    refusals = [scenario.cool_down] * (2 if has_provider else 0)
+    if has_provider:
+        scenario.share_limit()
     surveys = [lambda: survey(conn, every_line=True)] * (4 if has_floors else 0)
     with old_snapshot(connect()) if has_floors else nullcontext():
         for kind in scenario.ideal.kinds if crowd else ():
             add_crowd(conn, kind, crowd)
-        scenario.play(*surveys, *expiries)
+        scenario.play(*surveys, *expiries, *refusals)
 
 
 @pytest.mark.sampled(3)
@@ -236,6 +272,11 @@ def test_claims_follow_the_ideal_queue(conn, connect, seed, is_bound, has_floors
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 30))])
 def test_expired_jobs_do_not_disturb_the_order(conn, connect, seed):
     play(conn, connect, f"expiry {seed}", is_bound=seed % 3 == 0, has_floors=seed % 2 == 0, has_expiry=True)
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 20))])
+def test_shared_limits_and_cool_downs_follow_the_ideal_queue(conn, connect, seed):
+    play(conn, connect, f"provider {seed}", is_bound=seed % 3 == 0, has_floors=seed % 2 == 0, has_provider=True)
 
 
 @pytest.mark.slow
