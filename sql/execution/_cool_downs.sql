@@ -47,6 +47,18 @@ comment on function mdm._lock_kind_for_cool_down(text) is
   'Returns the name under which a kind cools down: its shared limit, or else its own. Makes claims look for a '
   'cool-down under its own name. Private.';
 
+-- Long enough for a connection to time out, and for pg_cron to come round.
+create or replace function mdm._series_gap()
+returns interval
+language sql
+immutable
+parallel safe
+as $$
+  select interval '3 minutes';
+$$;
+
+comment on function mdm._series_gap() is 'A cool-down that begins this soon after another is a repetition. Private.';
+
 create or replace function mdm._add_cool_down(
   p_name text,
   p_per_tenant boolean,
@@ -68,11 +80,14 @@ begin
   where c.limit_name = p_name
     and c.per_tenant = p_per_tenant
     and mdm._tenant_or_nil(c.tenant_id) = mdm._tenant_or_nil(c_tenant_id)
-    and c.ends_at > c_now
+    and c.ends_at > c_now - mdm._series_gap()
   order by c.ends_at desc
   limit 1;
   if v_latest.ends_at >= c_now + p_length then
     return v_latest;
+  elsif v_latest.ends_at <= c_now then
+    v_latest.repeats_since := coalesce(v_latest.repeats_since, v_latest.started_at);
+    v_latest.started_at := c_now;
   end if;
 
   delete from mdm.aa_job_cool_down d
@@ -84,9 +99,10 @@ begin
       and mdm._tenant_or_nil(c.tenant_id) = mdm._tenant_or_nil(c_tenant_id)
       and c.ends_at < c_now + p_length
     for update skip locked));
-  insert into mdm.aa_job_cool_down (limit_name, per_tenant, tenant_id, started_at, ends_at, reason, job_kind, job_id)
+  insert into mdm.aa_job_cool_down (
+    limit_name, per_tenant, tenant_id, started_at, ends_at, reason, job_kind, job_id, repeats_since)
   values (p_name, p_per_tenant, c_tenant_id, coalesce(v_latest.started_at, c_now), c_now + p_length,
-    mdm.cut_bytes(coalesce(p_reason, ''), c_reason_bytes), p_job.job_kind, p_job.id)
+    mdm.cut_bytes(coalesce(p_reason, ''), c_reason_bytes), p_job.job_kind, p_job.id, v_latest.repeats_since)
   returning * into v_latest;
   return v_latest;
 end

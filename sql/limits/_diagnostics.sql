@@ -16,17 +16,29 @@ begin
   end if;
   return query
     select l.name, coalesce(l.max_running, mdm._unlimited())
-    from mdm.aa_job_kind k
+    from mdm._limits_of_kinds(array[p_job.job_kind]) m
     cross join lateral (values
-      (mdm._tenant_limit(p_job.tenant_id, k.job_kind), mdm._tenant_max_running(k, p_job.tenant_id, p_job.limited_by)),
-      (mdm._kind_limit(k.job_kind), k.max_running)) l (name, max_running)
-    where k.job_kind = p_job.job_kind
-      and (l.max_running is not null or l.name = p_job.limited_by);
+      (mdm._tenant_limit(p_job.tenant_id, m.name), mdm._max_running_of_tenant(m, p_job.tenant_id)),
+      (mdm._kind_limit(m.name), m.max_running)) l (name, max_running)
+    where l.max_running is not null or l.name = p_job.limited_by
+    order by mdm._limit_scope(l.name) = 'kind', m.name <> p_job.job_kind;
 end
 $$;
 
 comment on function mdm._limits_of(mdm.aa_job) is
   'The lock key and limits of a job, in the order in which a claim checks them, and the size of each. Private.';
+
+create or replace function mdm._limit_owner(p_job mdm.aa_job, p_limit text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case mdm._limit_scope(p_limit) when 'key' then p_job.job_kind else split_part(p_limit, ' ', -1) end;
+$$;
+
+comment on function mdm._limit_owner(mdm.aa_job, text) is
+  'The kind or shared limit that has set a limit of this job (a name from _limits_of). Private.';
 
 create or replace function mdm._holders_of_lock_key(p_job mdm.aa_job)
 returns table (id bigint, job_kind text)
@@ -55,7 +67,8 @@ begin
   end if;
   return (
     select count(*)
-    from mdm._running_jobs(p_job.job_kind) r
+    from unnest(mdm._members_of(mdm._limit_owner(p_job, p_limit))) k (job_kind)
+    cross join lateral mdm._running_jobs(k.job_kind) r
     where mdm._limit_scope(p_limit) = 'kind'
       or r.tenant_id is not distinct from p_job.tenant_id);
 end
@@ -97,9 +110,10 @@ begin
       where j.status = 'running'
         and j.job_kind = k.job_kind
       order by j.tenant_id, j.claimed_at desc) r
-    where k.limited
+    where (k.limited or k.shared_limit is not null)
       -- Jobs that started before the limit was lowered may exceed it, and so may a claim that was in flight then.
-      and r.claimed_at > k.limits_set_at + interval '1 second'
+      and r.claimed_at > interval '1 second' + greatest(k.limits_set_at,
+        (select s.limits_set_at from mdm.aa_job_shared_limit s where s.name = k.shared_limit))
       and exists (
         select
         from mdm._limits_of(r.job) l

@@ -66,6 +66,7 @@ create table mdm.aa_job_cool_down (
   reason text not null,
   job_kind text not null,
   job_id bigint not null,
+  repeats_since timestamptz,
   constraint aa_job_cool_down_tenant_check check (per_tenant or tenant_id is null))
 with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, vacuum_truncate = false);
 
@@ -85,6 +86,8 @@ comment on column mdm.aa_job_cool_down.ends_at is 'When jobs may start again.';
 comment on column mdm.aa_job_cool_down.reason is 'The reason that the worker gave.';
 comment on column mdm.aa_job_cool_down.job_kind is 'The kind of the job that started it.';
 comment on column mdm.aa_job_cool_down.job_id is 'The job that started it.';
+comment on column mdm.aa_job_cool_down.repeats_since is
+  'If it began shortly after another had ended: when the first of that series began. Only monitoring reads it.';
 comment on index mdm.ix_aa_job_cool_down_scope is 'Finds the latest end for a whole limit, or for one tenant.';
 comment on index mdm.ix_aa_job_cool_down_tenants is 'Tells whether any tenant of a limit is cooling down.';
 

@@ -51,7 +51,8 @@ begin
       limit c_lines)
       union
       (select mdm._tenant_limit(t.key::uuid, p_kind.job_kind)
-      from jsonb_each(p_kind.tenant_max_running) t
+      from mdm._limits_of_kinds(array[p_kind.job_kind]) m
+      cross join lateral jsonb_each(m.tenant_max_running) t
       where t.value = '0'
       limit c_lines)) l (name)
     cross join lateral mdm._waiting_jobs(l.name, 1) w
@@ -82,8 +83,8 @@ declare
   c_most_steps constant int := 40;
   c_order constant text[] := array['lock key blocked', 'waits for its batch', 'waits for jobs',
     'waits for a signal', 'sleeping', 'not due', 'kind paused', 'read only', 'table locked', 'no connections',
-    'lock key taken', 'limit reached', 'no live runner', 'rate limited', 'workers busy', 'row locked',
-    'behind others'];
+    'lock key taken', 'limit reached', 'no live runner', 'cooling down', 'rate limited', 'workers busy',
+    'row locked', 'behind others'];
   v_job mdm.aa_job := p_job;
   v_walked bigint[] := array[]::bigint[];
   v_cycle bigint[];
@@ -175,7 +176,7 @@ comment on function mdm._diagnose_repair(bigint, bigint) is
   'Says that a workflow waits for a job that needs a repair. Private.';
 
 -- A limit also counts the jobs of tenants that the login may not see.
-create or replace function mdm._peak_running(p_job mdm.aa_job, p_scope text, p_since timestamptz)
+create or replace function mdm._peak_running(p_job mdm.aa_job, p_scope text, p_job_kinds text[], p_since timestamptz)
 returns bigint
 language plpgsql
 stable
@@ -186,18 +187,22 @@ declare
 begin
   return (
     with run as (
-      (select j.tenant_id, j.lock_key, j.claimed_at, j.completed_at
-      from mdm._all_jobs j
-      where j.status = 'done' and j.job_kind = p_job.job_kind and j.completed_at > p_since
-      order by j.completed_at desc
-      limit c_done_jobs)
+      select d.*
+      from unnest(p_job_kinds) k (job_kind)
+      cross join lateral (
+        select j.tenant_id, j.lock_key, j.claimed_at, j.completed_at
+        from mdm._all_jobs j
+        where j.status = 'done' and j.job_kind = k.job_kind and j.completed_at > p_since
+        order by j.completed_at desc
+        limit c_done_jobs) d
       union all
       select n.tenant_id, n.lock_key, n.claimed_at, 'infinity'
-      from mdm._ranges(mdm._running_times(p_job.job_kind)) r
+      from unnest(p_job_kinds) k (job_kind)
+      cross join lateral mdm._ranges(mdm._running_times(k.job_kind)) r
       cross join lateral (
         select j.tenant_id, j.lock_key, j.claimed_at
         from mdm._all_jobs j
-        where j.status = 'running' and j.job_kind = p_job.job_kind
+        where j.status = 'running' and j.job_kind = k.job_kind
           and j.claimed_at >= r.since and j.claimed_at < r.before
         offset 0) n)
     select coalesce(max(c.running), 0)
@@ -210,8 +215,8 @@ begin
 end
 $$;
 
-comment on function mdm._peak_running(mdm.aa_job, text, timestamptz) is
-  'Returns the most jobs of this job''s kind that have run at once with its lock key, for its tenant or in all, among '
+comment on function mdm._peak_running(mdm.aa_job, text, text[], timestamptz) is
+  'Returns the most jobs of these kinds that have run at once with this job''s lock key, for its tenant or in all, of '
   'those that are running or were done after p_since. Private.';
 
 -- Between two jobs, a lock key, slot or token is free for a moment, which for pg_cron can be a minute or two. That
@@ -242,14 +247,50 @@ begin
     or exists (
       select
       from mdm._limits_of(p_job) l
-      where mdm._peak_running(p_job, mdm._limit_scope(l.name), c_now - c_longest_gap) >= l.max_running);
+      where mdm._peak_running(p_job, mdm._limit_scope(l.name), mdm._members_of(mdm._limit_owner(p_job, l.name)),
+        c_now - c_longest_gap) >= l.max_running);
 end
 $$;
 
 comment on function mdm._was_at_limit(mdm.aa_job, mdm.aa_job_kind) is
   'Returns whether a lock key, limit or rate of a job was in full use a moment ago. Private.';
 
--- o_is_moving says that the job waits at a lock key, limit or rate which still lets jobs pass.
+-- Of several, this prefers the limit in which p_holder_id has a slot, and then the tightest.
+create or replace function mdm._reached_limit(p_job mdm.aa_job, p_reason text, p_holder_id bigint)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  if p_reason = 'rate limited' then
+    return (
+      select case s.scope when 'kind' then mdm._kind_limit(m.name) else mdm._tenant_limit(p_job.tenant_id, m.name) end
+      from unnest(array['kind', 'tenant']) s (scope)
+      cross join mdm._limits_of_kinds(array[p_job.job_kind]) m
+      order by not mdm._is_rate_reached(m, s.scope, p_job.tenant_id),
+        (mdm._rate_of(m, s.scope, p_job.tenant_id)).o_per_second
+      limit 1);
+  end if;
+  return (
+    select l.name
+    from mdm._limits_of(p_job) l
+    where mdm._limit_scope(l.name) <> 'key'
+    order by mdm._count_running(p_job, l.name) < l.max_running,
+      not exists (
+        select
+        from mdm._slot_holders(p_job, mdm._limit_scope(l.name), mdm._members_of(mdm._limit_owner(p_job, l.name))) h
+        where h.id = p_holder_id),
+      l.max_running
+    limit 1);
+end
+$$;
+
+comment on function mdm._reached_limit(mdm.aa_job, text, bigint) is
+  'Returns the name of the limit behind the obstacle "limit reached" or "rate limited". Private.';
+
+-- o_is_moving says that the job waits at a lock key, limit or rate which still lets jobs pass. o_cause is NULL if a
+-- cool-down explains the wait, because _check_cool_downs judges those.
 create or replace function mdm._diagnose(
   p_job mdm.aa_job,
   p_kind mdm.aa_job_kind,
@@ -266,15 +307,27 @@ declare
   c_end_it constant text := 'End that transaction, if need be with pg_terminate_backend or "rollback prepared".';
   v_root record := mdm._root_obstacle(p_job, c_moved_since);
   v_waiter mdm.aa_job := (select j from mdm.aa_job j where j.id = v_root.o_waiter_id);
-  v_tenant text := ' of tenant ' || mdm._tenant_name(v_waiter.tenant_id);
   v_key text := 'the lock key ' || left(v_waiter.lock_key, 100);
-  v_limit_command text := format('"jobrunner limit %s%s"', v_waiter.job_kind, ' --tenant ' || v_waiter.tenant_id::text);
+  v_limit text := case
+    when v_root.o_reason in ('limit reached', 'rate limited')
+      then mdm._reached_limit(v_waiter, v_root.o_reason, v_root.o_blocker_id)
+  end;
+  v_limit_owner text := mdm._limit_owner(v_waiter, v_limit);
+  v_limit_tenant_id uuid := case mdm._limit_scope(v_limit) when 'tenant' then v_waiter.tenant_id end;
+  v_whose_limit text := concat(' of tenant ' || mdm._tenant_name(v_limit_tenant_id),
+    ' in the shared limit ' || nullif(v_limit_owner, v_waiter.job_kind));
   v_is_direct boolean := v_waiter.id = p_job.id;
 begin
   o_cause := v_root.o_reason;
   o_job_id := coalesce(v_root.o_blocker_id, nullif(v_waiter.id, p_job.id));
   o_is_moving := (v_root.o_moved_at > c_moved_since) is true;
   case
+    when (o_is_moving and o_cause <> 'not due'
+        or coalesce(o_cause, 'behind others') in ('behind others', 'no live runner', 'row locked'))
+      and mdm._has_waited_for_cool_down(v_waiter, p_kind.warn_after)
+    then
+      o_cause := null;
+      return;
     when o_cause = 'deadlock' then
       o_problem := format('there is a deadlock: the jobs %s wait for each other and for each other''s lock keys',
         v_root.o_detail);
@@ -314,7 +367,8 @@ begin
       o_problem := format('the kind %s is paused', v_waiter.job_kind);
       o_remedy := format('Run "jobrunner resume %s".', v_waiter.job_kind);
     when o_cause = 'no live runner' then
-      o_problem := format('no runner serves %s%s', v_waiter.job_kind, v_tenant);
+      o_problem := format('no runner serves %s%s', v_waiter.job_kind,
+        ' of tenant ' || mdm._tenant_name(v_waiter.tenant_id));
       o_remedy := 'Start one.';
     when o_cause = 'no connections' then
       o_problem := 'the runners cannot get connections';
@@ -343,11 +397,7 @@ begin
       into o_cause, o_problem, o_remedy
       from mdm._diagnose_holder(v_root.o_blocker_id, case v_root.o_reason
         when 'lock key taken' then v_key
-        when 'limit reached' then concat('a slot', (
-          select v_tenant
-          from mdm.aa_job_kind k
-          where k.job_kind = v_waiter.job_kind
-            and mdm._tenant_max_running(k, v_waiter.tenant_id, null) < mdm._unlimited()))
+        when 'limit reached' then 'a slot' || v_whose_limit
         when 'workers busy' then 'one'
         when 'waits for jobs' then format('up the workflow of job %s', v_waiter.id)
         else format('up the batch of job %s', v_waiter.id)
@@ -355,9 +405,10 @@ begin
     when o_cause in ('limit reached', 'rate limited') then
       o_problem := case
         when o_is_moving then v_root.o_detail
-        else format('the %s%s is 0', case o_cause when 'rate limited' then 'rate' else 'limit' end, v_tenant)
+        else format('the %s%s is 0', case o_cause when 'rate limited' then 'rate' else 'limit' end, v_whose_limit)
       end;
-      o_remedy := format('Raise it with %s.', v_limit_command);
+      o_remedy := format('Raise it with "jobrunner limit %s%s".', v_limit_owner,
+        ' --tenant ' || v_limit_tenant_id::text);
     when o_cause = 'workers busy' then
       o_problem := 'all workers are busy with handlers that were cancelled';
       o_remedy := 'Restart the runners.';
@@ -434,6 +485,7 @@ begin
         and (k.paused_until > clock_timestamp()) is not true
         and j.status = 'pending'
         and j.job_kind = k.job_kind
+        and d.o_cause is not null
         -- A job can be enqueued with a time in the past, which is no time spent at its lock key or limit.
         and (j.due_at is null or j.created_at <= clock_timestamp() - k.warn_after)
       union all
@@ -443,7 +495,7 @@ begin
       cross join lateral mdm._diagnose_repair(r.job_id, r.parent_id) w),
     forecast as materialized (
       -- The forecast looks back 15 minutes, in which a kind with long jobs may finish none.
-      select f.job_kind, f.due, f.is_growing, coalesce(f.drain_seconds,
+      select f.job_kind, k.shared_limit, f.due, f.is_growing, coalesce(f.drain_seconds,
         f.due / nullif(mdm._completion_rate(f.job_kind, clock_timestamp() - k.warn_after), 0)) as drain_seconds
       from mdm.job_forecast() f
       join mdm.aa_job_kind k on k.job_kind = f.job_kind and f.due > 0
@@ -454,20 +506,22 @@ begin
         case when not t.is_slow then l.o_cause when f.is_growing then 'growing' else 'slow' end as cause,
         case
           when not t.is_slow then l.o_problem
-          when f.is_growing then 'jobs arrive faster than its rate, limit or lock key lets them finish'
-          when f.drain_seconds = 'infinity' then 'the backlog is not shrinking at its rate, limit or lock key'
-          else format('the backlog needs %s at its rate, limit or lock key',
-            mdm._spoken(make_interval(secs => least(f.drain_seconds, 1e11))))
+          when f.is_growing then format('jobs arrive faster than %s lets them finish', t.brake)
+          when f.drain_seconds = 'infinity' then format('the backlog is not shrinking at %s', t.brake)
+          else format('the backlog needs %s at %s',
+            mdm._spoken(make_interval(secs => least(f.drain_seconds, 1e11))), t.brake)
         end as problem,
         case
-          when t.is_slow then format('Raise the rate or limit with "jobrunner limit %s", or speed up the handler.',
-            l.job_kind)
+          when t.is_slow then format('Raise the rate or limit with "jobrunner limit %s"%s, or speed up the handler.',
+            l.job_kind, ' or "jobrunner limit ' || f.shared_limit || '"')
           else l.o_remedy
         end as remedy
       from line l
       left join forecast f on f.job_kind = l.job_kind
       -- Without a forecast nothing has finished lately, so the line only seems to move.
-      cross join lateral (select l.o_is_moving and f.drain_seconds is not null) t (is_slow)
+      cross join lateral (
+        select l.o_is_moving and f.drain_seconds is not null,
+          concat('its rate, limit or lock key', ' (in the shared limit ' || f.shared_limit || ')')) t (is_slow, brake)
       where not t.is_slow or f.drain_seconds > c_day_seconds),
     merged as (
       select j.job_kind, j.cause, j.job_id, j.is_slow, min(j.since) as since,

@@ -5,7 +5,7 @@
 -- NULL means that it never does by itself.
 
 -- Unlike _running_jobs, this hides the jobs of other tenants.
-create or replace function mdm._slot_holders(p_job mdm.aa_job, p_scope text)
+create or replace function mdm._slot_holders(p_job mdm.aa_job, p_scope text, p_job_kinds text[])
 returns table (id bigint, since timestamptz)
 language plpgsql
 stable
@@ -20,18 +20,19 @@ begin
   end if;
   return query
     select j.id, j.claimed_at
-    from mdm._claimed_jobs(p_job.job_kind) j
+    from unnest(p_job_kinds) k (job_kind)
+    cross join lateral mdm._claimed_jobs(k.job_kind) j
     where p_scope = 'kind' or j.tenant_id is not distinct from p_job.tenant_id
     union all
     select h.job_id, (select coalesce(j.completed_at, j.claimed_at) from mdm.aa_job j where j.id = h.job_id)
     from mdm.aa_job_hold h
-    where h.job_kind = p_job.job_kind
+    where h.job_kind = any (p_job_kinds)
       and (h.tenant_id is not distinct from p_job.tenant_id or (p_scope = 'kind' and mdm.bound_tenants() is null));
 end
 $$;
 
-comment on function mdm._slot_holders(mdm.aa_job, text) is
-  'The jobs that occupy this job''s lock key, tenant limit or kind limit, and since when. Private.';
+comment on function mdm._slot_holders(mdm.aa_job, text, text[]) is
+  'The jobs that occupy this job''s lock key, or a limit on these kinds in this scope, and since when. Private.';
 
 create or replace function mdm._limit_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
@@ -55,18 +56,21 @@ begin
         when l.scope = 'key'
           then format('%s jobs run with the lock key %s, the longest being job %s; max_running_per_lock_key allows %s',
             l.running, p_job.lock_key, h.longest_id, l.max_running)
+        when l.owner <> p_job.job_kind then format('max_running of %sthe shared limit %s is %s',
+          case l.scope when 'tenant' then 'its tenant in ' end, l.owner, l.max_running)
         when l.scope = 'kind' then format('max_running of its kind is %s', l.max_running)
         else format('max_running of its tenant and kind is %s', l.max_running)
       end,
       coalesce(h.longest_id, n.id),
       case when l.max_running > 0 and h.longest_id is null then clock_timestamp() else h.newest_at end
     from (
-      select o.name, mdm._limit_scope(o.name) as scope, o.max_running, mdm._count_running(p_job, o.name) as running
+      select o.name, mdm._limit_scope(o.name) as scope, mdm._limit_owner(p_job, o.name) as owner, o.max_running,
+        mdm._count_running(p_job, o.name) as running
       from mdm._limits_of(p_job) o
       offset 0) l
     cross join lateral (
       select (array_agg(s.id order by s.since, s.id))[1] as longest_id, max(s.since) as newest_at
-      from mdm._slot_holders(p_job, l.scope) s
+      from mdm._slot_holders(p_job, l.scope, mdm._members_of(l.owner)) s
       where l.running >= l.max_running and l.max_running > 0) h
     -- A key is reserved for its next jobs, even if they wait for a limit or rate of another kind.
     left join lateral (
@@ -134,22 +138,68 @@ as $$
 begin
   return query
     select 'rate limited',
-      format(s.sentence, r.o_text)
+      case m.name when p_kind.job_kind then format(s.own, r.o_text) else format(s.shared, m.name, r.o_text) end
         || case when b.o_ready_at > clock_timestamp() + interval '1 second'
           then format(', so the next job can start at %s', date_trunc('second', b.o_ready_at)) else '' end,
       case when r.o_per_second > 0 then clock_timestamp() end
-    from (values ('tenant', 'the rate of its tenant and kind is %s'), ('kind', 'max_rate of its kind is %s'))
-      s (scope, sentence)
+    from (values
+      ('tenant', 'the rate of its tenant and kind is %s', 'the rate of its tenant in the shared limit %s is %s'),
+      ('kind', 'max_rate of its kind is %s', 'max_rate of the shared limit %s is %s')) s (scope, own, shared)
     cross join mdm._limits_of_kinds(array[p_kind.job_kind]) m
     cross join lateral mdm._rate_of(m, s.scope, p_job.tenant_id) r
     cross join lateral mdm._bucket(m, s.scope, p_job.tenant_id) b
     where coalesce(p_job.due_at, p_job.available_at) <= clock_timestamp()
-      and mdm._is_rate_reached(m, s.scope, p_job.tenant_id);
+      and mdm._is_rate_reached(m, s.scope, p_job.tenant_id)
+      -- A cool-down closes the bucket, but is an obstacle of its own.
+      and (r.o_per_second = 0 or (mdm._cool_down_end(m, s.scope, p_job.tenant_id) > clock_timestamp()) is not true);
 end
 $$;
 
 comment on function mdm._rate_obstacles(mdm.aa_job, mdm.aa_job_kind) is
   'The rates that a pending job waits for. Private.';
+
+create or replace function mdm._cool_down_obstacles(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
+returns table (reason text, detail text, until timestamptz)
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select 'cooling down', mdm._describe_cool_down(c, p_kind, 'is cooling down'), c.ends_at
+    from mdm._latest_cool_down(p_kind, p_job.tenant_id,
+      greatest(coalesce(p_job.due_at, p_job.available_at), clock_timestamp())) c;
+end
+$$;
+
+comment on function mdm._cool_down_obstacles(mdm.aa_job, mdm.aa_job_kind) is
+  'The cool-down that holds a pending job back, or will do so once the job is due. Private.';
+
+-- The turns are in an unlogged table, which a standby cannot read.
+create or replace function mdm._turn_obstacles(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
+returns table (reason text, detail text)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+begin
+  if pg_is_in_recovery() or p_job.available_at > c_now then
+    return;
+  end if;
+  return query
+    select 'behind others', format('it is the turn of another kind in the shared limit %s', l.name)
+    from mdm._limits_of_kinds(array[p_kind.job_kind]) l
+    where case
+      when l.name = p_kind.shared_limit and (l.max_running is not null or l.max_rate is not null)
+        then mdm._is_another_members_turn(l, mdm._due_lanes(array[p_kind.job_kind], null, c_now), p_job.priority)
+    end;
+end
+$$;
+
+comment on function mdm._turn_obstacles(mdm.aa_job, mdm.aa_job_kind) is
+  'Whether a due job must leave the next slot or token of its shared limit to another member. Private.';
 
 create or replace function mdm._signal_command(p_key text, p_tenant_id uuid)
 returns text
@@ -424,6 +474,10 @@ begin
     where not (v_is_blocked and o.reason = 'behind others');
   if mdm._has_rate(v_kind) then
     return query select o.reason, o.detail, c_none, null::bigint, o.moved_at from mdm._rate_obstacles(p_job, v_kind) o;
+  end if;
+  if mdm._has_outer_limit(v_kind) then
+    return query select o.*, null::bigint, clock_timestamp() from mdm._cool_down_obstacles(p_job, v_kind) o;
+    return query select o.*, c_none, null::bigint, clock_timestamp() from mdm._turn_obstacles(p_job, v_kind) o;
   end if;
   return query select o.* from mdm._time_obstacles(p_job) o;
   if v_kind.paused_until > clock_timestamp() then

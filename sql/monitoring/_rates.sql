@@ -11,45 +11,122 @@ declare
   v_rate record := mdm._rate_of(p_limit, p_scope, p_tenant_id);
   v_bucket record := mdm._bucket(p_limit, p_scope, p_tenant_id);
 begin
-  return (v_bucket.o_available <= v_rate.o_burst / 4
+  return (v_bucket.o_available <= coalesce(v_rate.o_burst, 0) / 4
     or (v_bucket.o_spare = 0 and clock_timestamp() < v_bucket.o_tokens_at + interval '1 second'
       + make_interval(secs => greatest(1 - v_bucket.o_tokens, 0) / nullif(v_rate.o_per_second, 0)))) is true;
 end
 $$;
 
 comment on function mdm._is_rate_reached(mdm._limit, text, uuid) is
-  'Returns whether claims are taking the tokens of a limit, or of a tenant in it, as fast as they come. Private.';
+  'Returns whether claims are taking the tokens of a limit, or of a tenant in it, as fast as they come, or a '
+  'cool-down has closed its bucket. Private.';
 
--- The slowest tenant decides, so the due jobs are divided by tenant, from a sample of the table's pages.
-create or replace function mdm._seconds_at_rate(p_kind mdm.aa_job_kind, p_due bigint, p_sample_share float8)
+create or replace function mdm._seconds_in_bucket(p_limit mdm._limit, p_scope text, p_tenant_id uuid, p_jobs float8)
 returns double precision
 language plpgsql
 stable
 parallel safe
 as $$
 declare
-  v_now timestamptz := clock_timestamp();
-  v_limit mdm._limit := (select l from mdm._limits_of_kinds(array[p_kind.job_kind]) l where l.name = p_kind.job_kind);
-  v_tenant_seconds float8;
+  c_per_second constant float8 := (mdm._rate_of(p_limit, p_scope, p_tenant_id)).o_per_second;
+  c_tokens constant int := (mdm._bucket(p_limit, p_scope, p_tenant_id)).o_available;
+  c_closed_seconds constant float8 := date_part('epoch',
+    mdm._cool_down_end(p_limit, p_scope, p_tenant_id) - clock_timestamp());
 begin
-  if p_kind.max_rate_per_tenant is not null then
-    select max(t.jobs / nullif((mdm._rate_of(v_limit, 'tenant', t.tenant_id)).o_per_second, 0))
-    into v_tenant_seconds
-    from (
-      select j.tenant_id, p_due * count(*) / sum(count(*)) over () as jobs
-      from mdm.aa_job j tablesample system (100 * p_sample_share) repeatable (0)
-      where j.status = 'pending'
-        and j.job_kind = p_kind.job_kind
-        and coalesce(j.due_at, j.available_at) <= v_now
-      group by j.tenant_id) t;
-    -- A small backlog in a large table can escape the sample.
-    v_tenant_seconds := coalesce(v_tenant_seconds,
-      case when p_sample_share < 1 then p_due / mdm._per_second(p_kind.max_rate_per_tenant) end);
-  end if;
-  return greatest(p_due / mdm._per_second(p_kind.max_rate), v_tenant_seconds);
+  return case
+    when c_per_second > 0 then greatest(c_closed_seconds, 0) + greatest(p_jobs - c_tokens, 0) / c_per_second
+    when c_per_second is null and c_closed_seconds > 0 then c_closed_seconds
+  end;
 end
 $$;
 
-comment on function mdm._seconds_at_rate(mdm.aa_job_kind, bigint, float8) is
-  'Returns how long a kind''s p_due jobs take at least under its rates, NULL without one. Tenants whose rate is 0 are '
-  'left out. Private.';
+comment on function mdm._seconds_in_bucket(mdm._limit, text, uuid, float8) is
+  'Returns how long a bucket needs to let this many jobs start, with its cool-down and the tokens that it has. NULL if '
+  'it has neither a rate nor a cool-down, or a rate of 0. Private.';
+
+-- The slowest tenant decides, so the due jobs are divided by tenant, from a sample of the table's pages.
+create or replace function mdm._seconds_at_tenant_rates(
+  p_limit mdm._limit,
+  p_job_kind text,
+  p_dues jsonb,
+  p_sample_share float8,
+  out o_seconds double precision,
+  out o_has_rate boolean)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_slowest constant int := 20;
+  c_now constant timestamptz := clock_timestamp();
+begin
+  select max(mdm._seconds_in_bucket(p_limit, 'tenant', s.tenant_id, s.jobs)), count(s.per_second) > 0
+  into o_seconds, o_has_rate
+  from (
+    select t.tenant_id, t.jobs, r.per_second
+    from (
+      select g.tenant_id, sum(g.jobs) as jobs
+      from (
+        select j.tenant_id, j.job_kind,
+          (p_dues -> j.job_kind)::float8 * count(*) / sum(count(*)) over (partition by j.job_kind) as jobs
+        from mdm.aa_job j tablesample system (100 * p_sample_share) repeatable (0)
+        where j.status = 'pending'
+          and j.job_kind = any (p_limit.job_kinds)
+          and coalesce(j.due_at, j.available_at) <= c_now
+        group by j.tenant_id, j.job_kind) g
+      group by g.tenant_id
+      having bool_or(g.job_kind = p_job_kind)) t
+    cross join lateral (select nullif((mdm._rate_of(p_limit, 'tenant', t.tenant_id)).o_per_second, 0) offset 0)
+      r (per_second)
+    order by coalesce(t.jobs / r.per_second, 0) + case
+      when p_limit.cool_down_names is null then 0
+      else greatest(date_part('epoch', mdm._cool_down_end(p_limit, 'tenant', t.tenant_id) - c_now), 0)
+    end desc, r.per_second
+    limit c_slowest) s;
+  -- A small backlog in a large table can escape the sample.
+  if o_seconds is null and p_sample_share < 1 then
+    o_seconds := (p_dues -> p_job_kind)::float8 / mdm._per_second(p_limit.max_rate_per_tenant);
+    o_has_rate := o_seconds is not null;
+  end if;
+end
+$$;
+
+comment on function mdm._seconds_at_tenant_rates(mdm._limit, text, jsonb, float8) is
+  'Like _seconds_at_rate, for the tenants'' buckets in one limit. Private.';
+
+-- p_dues has the number of due jobs of each kind that is not paused.
+create or replace function mdm._seconds_at_rate(
+  p_job_kind text,
+  p_dues jsonb,
+  p_sample_share float8,
+  out o_seconds double precision,
+  out o_has_rate boolean)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_limit mdm._limit;
+  v_tenants record;
+  v_closed_seconds float8;
+begin
+  o_has_rate := false;
+  for v_limit in select l.* from mdm._limits_of_kinds(array[p_job_kind]) l loop
+    o_seconds := greatest(o_seconds, mdm._seconds_in_bucket(v_limit, 'kind', null,
+      (select sum((p_dues -> k.job_kind)::float8) from unnest(v_limit.job_kinds) k (job_kind))));
+    o_has_rate := o_has_rate or v_limit.max_rate is not null;
+    continue when not v_limit.has_tenant_rates and v_limit.cool_down_names is null;
+    v_tenants := mdm._seconds_at_tenant_rates(v_limit, p_job_kind, p_dues, p_sample_share);
+    v_closed_seconds := greatest(date_part('epoch', mdm._cool_down_end(v_limit, 'kind', null) - clock_timestamp()), 0);
+    o_seconds := greatest(o_seconds, v_closed_seconds + v_tenants.o_seconds);
+    o_has_rate := o_has_rate or v_tenants.o_has_rate;
+  end loop;
+end
+$$;
+
+comment on function mdm._seconds_at_rate(text, jsonb, float8) is
+  'Returns how long a kind''s due jobs take at least under its rates and cool-downs, NULL without any, and whether it '
+  'has a rate. The rates of a shared limit count the jobs of all members. Tenants with a rate of 0 are left out. '
+  'Private.';

@@ -125,7 +125,8 @@ declare
   v_known text[] := v_registered || array(select k.runner_id from mdm.aa_job_known_runner k);
   -- Under a low rate, a worker shows itself only once for each token.
   v_since timestamptz := p_since - make_interval(secs => coalesce(
-    1 / least(mdm._per_second(p_kind.max_rate), mdm._per_second(p_kind.max_rate_per_tenant)), 0));
+    (select 1 / min(least(mdm._per_second(l.max_rate), mdm._per_second(l.max_rate_per_tenant)))
+    from mdm._limits_of_kinds(array[p_kind.job_kind]) l), 0));
 begin
   return exists (
       select
@@ -192,7 +193,10 @@ begin
     where w.due_at <= v_since
     limit c_counted) due
   where (due.tenant_id = any (v_served)) is not true
-    and due.created_at <= v_since;  -- a job can be enqueued with a time in the past
+    and due.created_at <= v_since  -- a job can be enqueued with a time in the past
+    -- During a cool-down, a worker outside the registry cannot show itself.
+    and not (mdm._has_outer_limit(p_kind)
+      and exists (select from mdm._latest_cool_down(p_kind, due.tenant_id, v_since)));
   if v_jobs = 0 or mdm._has_unregistered_worker(p_kind, v_since) then
     return;
   end if;

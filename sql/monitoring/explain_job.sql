@@ -83,10 +83,10 @@ $$;
 
 comment on function mdm.explain_job(bigint) is
   'Returns every reason why a job is not running. For a pending job, reason is "waits for jobs", "waits for a signal", '
-  '"sleeping", "waits for its batch", "not due", "lock key taken", "limit reached", "rate limited", "kind paused", '
-  '"no live runner", "no connections", "workers busy", "row locked", "table locked", "read only", "behind others" or '
-  '"next in line". For other jobs it is "running", "finished", "stopped" or "dead". detail explains the reason, and '
-  'until is the time at which it ends or times out, if known. Under strict_order, "lock key blocked" names the job '
-  'that must finish first; a dead job that blocks its key has that reason too. The warnings of explain_replay follow, '
-  'or "superseded" if a replay would be refused. A job with an expiry also has a last row, "expires" or "expired". '
-  'Raises MJ002 if the job does not exist.';
+  '"sleeping", "waits for its batch", "not due", "lock key taken", "limit reached", "rate limited", "cooling down", '
+  '"kind paused", "no live runner", "no connections", "workers busy", "row locked", "table locked", "read only", '
+  '"behind others" or "next in line". For other jobs it is "running", "finished", "stopped" or "dead". detail explains '
+  'the reason, and until is the time at which it ends or times out, if known. Under strict_order, "lock key blocked" '
+  'names the job that must finish first; a dead job that blocks its key has that reason too. The warnings of '
+  'explain_replay follow, or "superseded" if a replay would be refused. A job with an expiry also has a last row, '
+  '"expires" or "expired". Raises MJ002 if the job does not exist.';

@@ -71,28 +71,43 @@ begin
           case when r.counted < r.cap then r.counted else greatest(r.jobs, r.counted) end) as jobs,
         array_agg(r.place order by r.place) filter (where v_share < 1 and (r.counted < r.cap) is not true) as estimated
       from recount r
-      group by r.job_kind)
+      group by r.job_kind),
+    active as materialized (
+      -- Idle time before the backlog began says nothing about capacity.
+      select o.job_kind, k.shared_limit, coalesce((l.jobs -> 'due')::bigint, o.due) as due,
+        mdm._completion_rate(o.job_kind,
+          least(greatest(o.oldest_due, v_now - interval '15 minutes'), v_now - interval '10 seconds')) as per_second
+      from overview o
+      left join large l on l.job_kind = o.job_kind
+      left join mdm.aa_job_kind k on k.job_kind = o.job_kind
+      where o.due > 0 and o.state <> 'paused')
     select o.job_kind, d.due, coalesce((l.jobs -> 'later')::bigint, o.later),
       coalesce((l.jobs -> 'running')::bigint, o.running), coalesce((l.jobs -> 'dlq')::bigint, o.dlq),
       coalesce(l.estimated, '{}'), o.oldest_due,
       case
         -- Only a rate holds these jobs back, so estimate from the rate, and not from recent throughput.
-        when r.kind_limited or (r.tenants_limited and (o.oldest_due < v_now - interval '10 seconds') is not true)
-          then s.at_rate
-        when s.at_throughput is not null then greatest(s.at_throughput, s.at_rate)
+        when s.o_has_rate and w.is_limited then s.o_seconds
+        when w.is_limited or w.at_throughput is not null then greatest(w.at_throughput, s.o_seconds)
       end,
       o.state, o.paused_until, o.paused_reason
     from overview o
     left join large l on l.job_kind = o.job_kind
     cross join lateral (select coalesce((l.jobs -> 'due')::bigint, o.due)) d (due)
     left join mdm.job_rates() r on r.job_kind = o.job_kind
+    left join active a on a.job_kind = o.job_kind
     left join lateral (
-      -- Idle time before the backlog began says nothing about capacity.
-      select d.due / nullif(mdm._completion_rate(o.job_kind,
-          least(greatest(o.oldest_due, v_now - interval '15 minutes'), v_now - interval '10 seconds')), 0),
-        (select mdm._seconds_at_rate(k, d.due, v_share) from mdm.aa_job_kind k where k.job_kind = r.job_kind)
-      where d.due > 0 and o.state <> 'paused'
-      offset 0) s (at_throughput, at_rate) on true
+      select t.*
+      from mdm._seconds_at_rate(o.job_kind, (select jsonb_object_agg(m.job_kind, m.due) from active m), v_share) t
+      where a.job_kind = r.job_kind
+      offset 0) s on true
+    cross join lateral (
+      select r.kind_limited or (r.tenants_limited and (o.oldest_due < v_now - interval '10 seconds') is not true),
+        case
+          when a.per_second > 0 then a.due / a.per_second
+          -- The backlogs of the other members are ahead of it.
+          when a.shared_limit is not null and mdm.count_runners(o.job_kind) > 0 then (
+            select sum(m.due) / nullif(sum(m.per_second), 0) from active m where m.shared_limit = a.shared_limit)
+        end) w (is_limited, at_throughput)
     order by o.job_kind;
 end
 $$;
@@ -100,5 +115,6 @@ $$;
 comment on function mdm.job_backlog() is
   'Like job_overview, but large counts are estimated from a sample instead of capped; "estimated" names those columns. '
   'drain_seconds is how long the jobs that are due now will take at the recent throughput (at most the last 15 '
-  'minutes) and within the kind''s rates, ignoring new arrivals. It is NULL if nothing is due, the kind is paused, or '
-  'no job was done in that time although no rate is reached.';
+  'minutes) and within the kind''s rates, bursts and cool-downs, ignoring new arrivals. The rates of a shared limit '
+  'count the due jobs of all its kinds. It is NULL if nothing is due, the kind is paused, or no job was done in that '
+  'time although no rate is reached.';

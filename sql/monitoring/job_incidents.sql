@@ -44,6 +44,12 @@ begin
         cross join lateral mdm._attempts_of(r.job_id) a
         where a.saved_at > clock_timestamp() - interval '5 seconds')
       union all
+      select c.*
+      from active k
+      cross join lateral mdm._check_cool_downs(k.kind) c
+      where mdm._has_outer_limit(k.kind)
+        and (k.kind).warn_after is not null
+      union all
       select c.* from mdm._check_blocked_keys() c
       union all
       select c.* from mdm._check_retrying() c

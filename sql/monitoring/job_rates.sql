@@ -11,7 +11,10 @@ set enable_bitmapscan = off
 set jit = off
 as $$
   select mdm.require_isolation();
-  select k.job_kind, bool_or(mdm._is_rate_reached(l, 'kind', null)), bool_or(mdm._next_timer(l, null) is not null)
+  select k.job_kind, bool_or(mdm._is_rate_reached(l, 'kind', null)),
+    -- The timer of a shared limit counts only if the tenant has jobs of this kind.
+    bool_or(mdm._next_timer(jsonb_populate_record(l, jsonb_build_object('job_kinds', array[k.job_kind])), null)
+      is not null)
   from mdm.aa_job_kind k
   cross join lateral mdm._limits_of_kinds(array[k.job_kind]) l
   where mdm._has_rate(k)
@@ -20,5 +23,6 @@ as $$
 $$;
 
 comment on function mdm.job_rates() is
-  'Returns a row for each kind with max_rate or max_rate_per_tenant: whether its max_rate is in full use, and whether '
-  'any tenant has jobs that wait for its own rate.';
+  'Returns a row for each kind with a rate, a shared limit or a recent cool-down: whether the max_rate of the kind or '
+  'its shared limit is in full use, and whether any tenant has jobs that wait for its own rate. A cool-down counts as '
+  'a rate in full use.';

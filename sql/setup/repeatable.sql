@@ -226,6 +226,7 @@
 \ir ../monitoring/_backlog.sql
 \ir ../monitoring/_search.sql
 \ir ../monitoring/_statistics.sql
+\ir ../monitoring/_cool_down_checks.sql
 \ir ../monitoring/_warnings.sql
 \ir ../monitoring/_obstacles.sql
 \ir ../monitoring/_long_waits.sql

@@ -43,7 +43,7 @@ HELP: Final = {
     "mdm_jobs_waiting": "Due jobs that wait for a lock key or limit.",
     "mdm_jobs_resumable": "Waiting jobs whose wait may be over, until a runner has checked it.",
     "mdm_jobs_paused": "Whether the kind is paused.",
-    "mdm_jobs_at_max_rate": "Whether the kind's max_rate is in full use.",
+    "mdm_jobs_at_max_rate": "Whether the kind's own or shared max_rate is in full use, or it is cooling down.",
     "mdm_jobs_recently_dead": "Jobs that entered the dead letter queue in the last 15 minutes.",
     "mdm_jobs_oldest_due_seconds": "How long the oldest due job has waited; 0 if none is due.",
     "mdm_jobs_live_runners": "Active runner processes that serve the kind.",

@@ -160,3 +160,7 @@ drop function if exists
   mdm._holds_of_key(uuid, text),
   mdm._needs_no_wake_up(uuid, text, bigint, int, timestamptz, bigint, text[], text[], timestamptz),
   mdm._next_of_key(uuid, text, text[], text[], mdm._floor[]);
+drop function if exists
+  mdm._peak_running(mdm.aa_job, text, timestamptz),
+  mdm._seconds_at_rate(mdm.aa_job_kind, bigint, float8),
+  mdm._slot_holders(mdm.aa_job, text);

@@ -11,8 +11,21 @@ import pytest
 
 from factories import waits
 from factories.dashboard import bind
-from factories.jobs import call, claim, claim_one, enqueue, fail, finish, make_kind, make_tenant, refused, rows, value
-from factories.limits import pass_time
+from factories.jobs import (
+    call,
+    claim,
+    claim_one,
+    cool_down,
+    enqueue,
+    fail,
+    finish,
+    make_kind,
+    make_tenant,
+    refused,
+    rows,
+    value,
+)
+from factories.limits import pass_time, share_limit
 
 KIND, OTHER = "export", "other"
 # Reasons of explain_job for a job that is not waiting, or that has nothing in its way but the queue.
@@ -114,6 +127,33 @@ def rate_of_zero(conn, tenant):
     make_kind(conn, KIND, max_rate_per_tenant="5/s")
     call(conn, "set_tenant_limit", tenant_id=tenant, job_kind=KIND, settings={"rps": 0})
     return {}, "the rate of tenant acme is 0"
+
+
+def hung_shared_slot(conn, tenant):
+    share_limit(conn, "api", KIND, OTHER, max_running=1)
+    return {}, f"job {start(conn, OTHER, tenant_id=tenant)['id']} (other) has held a slot in the shared limit api"
+
+
+def hung_shared_tenant_slot(conn, tenant):
+    share_limit(conn, "api", KIND, OTHER, max_running_per_tenant=1)
+    holder = start(conn, OTHER, tenant_id=tenant)
+    return {}, f"job {holder['id']} (other) has held a slot of tenant acme in the shared limit api"
+
+
+def shared_limit_of_zero(conn, tenant, setting="max_running", word="limit"):
+    share_limit(conn, "api", KIND, OTHER)
+    call(conn, "set_tenant_limit", tenant_id=tenant, job_kind="api", settings={setting: 0})
+    return {}, f'{word} of tenant acme in the shared limit api is 0. Raise it with "jobrunner limit api --tenant '
+
+
+def shared_rate_of_zero(conn, tenant):
+    return shared_limit_of_zero(conn, tenant, "rps", "rate")
+
+
+def long_cool_down(conn, tenant):
+    share_limit(conn, "api", KIND, OTHER)
+    cool_down(conn, start(conn, OTHER, tenant_id=tenant), delay="1 day", reason="daily quota", per_tenant=True)
+    return {}, "the shared limit api has been cooling down over the last 3 h for tenant acme: daily quota"
 
 
 def strict_head(conn, tenant, **options):
@@ -223,6 +263,11 @@ WAYS = {
     hung_workers: "workers busy",
     limit_of_zero: "limit reached",
     rate_of_zero: "rate limited",
+    hung_shared_slot: "limit reached",
+    hung_shared_tenant_slot: "limit reached",
+    shared_limit_of_zero: "limit reached",
+    shared_rate_of_zero: "rate limited",
+    long_cool_down: "cooling down",
     retrying_head: "not due",
     delayed_head: "not due",
     dead_head: "lock key blocked",
@@ -256,6 +301,8 @@ def test_job_that_is_blocked_in_any_way_gets_a_warning_that_names_the_blocker(co
     wait(conn, 14)
     assert "long_wait" not in [each["name"] for each in incidents(monitor)]
     wait(conn, 2)
+    if way is long_cool_down:
+        pass_time(conn, 3 * 3600)
     if way is locked_rows:
         connect(autocommit=False).execute("select from mdm.aa_job for update")
     if way is locked_table:
@@ -288,7 +335,7 @@ def test_every_way_to_wait_is_tried(conn):
         react_to_cancel key_limit_lowered_at"""
     tried = (
         "paused_until max_running max_running_per_tenant tenant_max_running max_rate max_rate_per_tenant strict_order"
-        " max_running_per_lock_key"
+        " max_running_per_lock_key shared_limit has_cool_downs burst burst_per_tenant"
     )
     columns = value(conn, "select to_jsonb(k) from mdm.aa_job_kind k limit 1").keys()
     assert columns - set(harmless.split()) == set(tried.split())
@@ -302,12 +349,16 @@ def test_explain_job_knows_why_a_claim_passes_over_a_due_job(conn, seed):
     for kind in (KIND, OTHER):
         on_keys = chance.choice([{}, {"strict_order": True}, {"strict_order": True}, {"max_running_per_lock_key": 2}])
         make_kind(conn, kind, **on_keys, **dict(chance.sample(list(choices.items()), 1)))
+    if seed % 2:
+        share_limit(conn, "api", KIND, OTHER, **dict(chance.sample(list(choices.items()), 2)), burst=2)
     for _ in range(12):
         options = {"tenant_id": chance.choice(tenants), "lock_key": chance.choice([None, "a", "b"])}
         enqueue(conn, chance.choice([KIND, OTHER]), **options)
     while claimed := claim(conn, KIND, OTHER):
         if chance.random() < 0.5:
             fail(conn, claimed[0], retryable=chance.random() < 0.5)
+        elif chance.random() < 0.2:
+            cool_down(conn, claimed[0], delay="1 hour", per_tenant=chance.random() < 0.5)
     wait(conn)
     found = incidents(conn)
     assert "unknown" not in [each["cause"] for each in found], found

@@ -65,7 +65,8 @@ def pass_time(conn: Connection, seconds: float) -> None:
     """Let the token buckets, cool-downs and members' turns be as they would be after this long."""
     conn.execute(
         """with cool_downs as (
-             update mdm.aa_job_cool_down set started_at = started_at - %(by)s, ends_at = ends_at - %(by)s),
+             update mdm.aa_job_cool_down
+             set started_at = started_at - %(by)s, ends_at = ends_at - %(by)s, repeats_since = repeats_since - %(by)s),
            turns as (
              update mdm.aa_job_member_turn
              set waits_since = waits_since - %(by)s, asked_at = asked_at - %(by)s, expires_at = expires_at - %(by)s)

@@ -1,0 +1,200 @@
+-- Cool-downs as operators see them. A provider has asked for the wait, so it is no incident by itself. It becomes one
+-- if it goes on for hours, or if every try only starts the next cool-down.
+--
+-- A "series" is one or more cool-downs of a scope, each of which began shortly after the previous one had ended.
+
+create or replace function mdm._series_start(p_cool_down mdm.aa_job_cool_down)
+returns timestamptz
+language sql
+immutable
+parallel safe
+as $$
+  select coalesce(p_cool_down.repeats_since, p_cool_down.started_at);
+$$;
+
+comment on function mdm._series_start(mdm.aa_job_cool_down) is 'When the series of a cool-down began. Private.';
+
+create or replace function mdm._latest_cool_down(p_kind mdm.aa_job_kind, p_tenant_id uuid, p_after timestamptz)
+returns setof mdm.aa_job_cool_down
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select c.*
+    from (values (p_kind.shared_limit), (case when p_kind.has_cool_downs then p_kind.job_kind end)) n (name)
+    cross join (values (false, null), (true, p_tenant_id)) s (per_tenant, tenant_id)
+    cross join lateral (
+      select a.*
+      from mdm.aa_job_cool_down a
+      where a.limit_name = n.name
+        and a.per_tenant = s.per_tenant
+        and mdm._tenant_or_nil(a.tenant_id) = mdm._tenant_or_nil(s.tenant_id)
+        and a.ends_at > p_after
+      order by a.ends_at desc
+      limit 1) c
+    order by c.ends_at desc
+    limit 1;
+end
+$$;
+
+comment on function mdm._latest_cool_down(mdm.aa_job_kind, uuid, timestamptz) is
+  'Of the cool-downs that cover a tenant''s jobs of a kind, the one that ends last, if after p_after. Private.';
+
+-- A cool-down for all tenants may come from the job of a tenant that a bound login must not see.
+create or replace function mdm._describe_cool_down(
+  p_cool_down mdm.aa_job_cool_down,
+  p_kind mdm.aa_job_kind,
+  p_state text)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return concat(
+    case when p_cool_down.limit_name = p_kind.job_kind then 'the kind ' else 'the shared limit ' end,
+    p_cool_down.limit_name, ' ', p_state,
+    case
+      when p_cool_down.per_tenant
+        then coalesce(' for tenant ' || mdm._tenant_name(p_cool_down.tenant_id), ' for the jobs without a tenant')
+    end,
+    case
+      when p_cool_down.per_tenant or mdm.bound_tenants() is null
+        then ': ' || nullif(left(p_cool_down.reason, 300), '')
+    end);
+end
+$$;
+
+comment on function mdm._describe_cool_down(mdm.aa_job_cool_down, mdm.aa_job_kind, text) is
+  'A sentence with the scope of a cool-down, p_state, and its reason if the login may see that. Private.';
+
+-- The jobs that have piled up need a while to drain, so the excuse outlasts the series by its own length.
+create or replace function mdm._has_waited_for_cool_down(p_job mdm.aa_job, p_warn_after interval)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+begin
+  return exists (
+    select
+    from mdm.aa_job_kind k
+    cross join lateral mdm._latest_cool_down(k, p_job.tenant_id, c_now - p_warn_after) c
+    where k.job_kind = p_job.job_kind
+      and mdm._has_outer_limit(k)
+      and c.ends_at + (c.ends_at - mdm._series_start(c)) > c_now);
+end
+$$;
+
+comment on function mdm._has_waited_for_cool_down(mdm.aa_job, interval) is
+  'Whether a cool-down covers a job now, or did so recently enough to explain its wait. Private.';
+
+-- If other tenants' jobs fill the sample, nothing is known, and the answer is yes.
+create or replace function mdm._may_have_finished_jobs(p_cool_down mdm.aa_job_cool_down, p_since timestamptz)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_sampled constant int := 1000;
+begin
+  return exists (
+    select
+    from unnest(mdm._members_of(p_cool_down.limit_name)) k (job_kind)
+    cross join lateral (
+      select j.tenant_id, row_number() over (order by j.completed_at desc) as place
+      from mdm._all_jobs j
+      where j.status = 'done' and j.job_kind = k.job_kind and j.completed_at > p_since
+      order by j.completed_at desc
+      limit c_sampled) d
+    where not p_cool_down.per_tenant
+      or d.tenant_id is not distinct from p_cool_down.tenant_id
+      or d.place = c_sampled);
+end
+$$;
+
+comment on function mdm._may_have_finished_jobs(mdm.aa_job_cool_down, timestamptz) is
+  'Whether a job in the scope of a cool-down may have been done after p_since. Private.';
+
+-- This starts from the cool-downs, and not from overdue jobs. A refused job goes to the back of its queue, so in a
+-- short queue none ever becomes overdue.
+create or replace function mdm._check_cool_downs(p_kind mdm.aa_job_kind)
+returns setof mdm._incident
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_counted constant int := 1000;
+  c_scopes constant int := 20;
+  c_reported constant int := 3;
+  c_now constant timestamptz := clock_timestamp();
+  c_since constant timestamptz := c_now - mdm._series_gap();
+  c_long constant interval := greatest(p_kind.warn_after, '2 hours');
+  c_bound constant uuid[] := mdm.bound_tenants();
+begin
+  return query
+    with latest as (
+      select distinct on (c.limit_name, c.per_tenant, c.tenant_id) c as cool_down, c.*, mdm._series_start(c) as since
+      from (values (p_kind.shared_limit), (case when p_kind.has_cool_downs then p_kind.job_kind end)) n (name)
+      cross join lateral (
+        select a.id from mdm.aa_job_cool_down a
+        where a.limit_name = n.name and not a.per_tenant and mdm._tenant_or_nil(a.tenant_id) = mdm._tenant_or_nil(null)
+          and a.ends_at > c_since
+        union all
+        select a.id from mdm.aa_job_cool_down a
+        where a.limit_name = n.name and a.per_tenant and a.ends_at > c_since
+          and (c_bound is null or mdm._tenant_or_nil(a.tenant_id) = any (c_bound))) r
+      join mdm.aa_job_cool_down c on c.id = r.id
+      order by c.limit_name, c.per_tenant, c.tenant_id, c.ends_at desc),
+    suspect as materialized (
+      select l.*
+      from latest l
+      where (l.ends_at > c_now or l.repeats_since is not null)
+        and (l.since <= c_now - c_long or l.since <= l.started_at - p_kind.warn_after)
+      order by l.since
+      limit c_scopes),
+    judged as materialized (
+      select s.*,
+        s.since <= s.started_at - p_kind.warn_after
+          and not mdm._may_have_finished_jobs(s.cool_down, s.started_at - p_kind.warn_after) as is_futile,
+        -- The job that started it may be having its next try.
+        greatest((s.job_kind = p_kind.job_kind and exists (
+            select from mdm.aa_job j where j.id = s.job_id and (j.completed_at is null) is true))::int,
+          case
+            when s.per_tenant
+              then (select count(*) from mdm._waiting_jobs(mdm._tenant_limit(s.tenant_id, p_kind.job_kind), c_counted))
+            else mdm.count_jobs(p_kind.job_kind, 'due', c_counted)
+          end) as jobs
+      from suspect s)
+    select p_kind.job_kind, 'long_wait', j.tenant_id, j.jobs, date_trunc('second', c_now - j.since)::text,
+      format('Jobs are waiting too long: %s. %s', p.problem, case
+        when j.is_futile then 'No job gets through. Fix the cause.'
+        when j.repeats_since is null then format('It ends at %s. See "jobrunner cool-downs" to end it sooner.',
+          date_trunc('second', j.ends_at))
+        else format('Set a rate that the provider accepts with "jobrunner limit %s%s".', j.limit_name,
+          ' --tenant ' || j.tenant_id::text)
+      end),
+      format('%s waits: %s', p_kind.job_kind, p.problem), j.since, null::bigint, 'cooling down', j.is_futile
+    from judged j
+    cross join lateral mdm._describe_cool_down(j.cool_down, p_kind, format('has been cooling down%s over the last %s',
+      case when j.repeats_since is not null then ' repeatedly' end, mdm._spoken(c_now - j.since))) p (problem)
+    where j.jobs > 0
+      and (j.is_futile or j.since <= c_now - c_long)
+    order by j.is_futile desc, j.since
+    limit c_reported;
+end
+$$;
+
+comment on function mdm._check_cool_downs(mdm.aa_job_kind) is
+  'Reports the cool-downs that have held back a kind''s jobs for two hours, or have followed each other for its '
+  'warn_after without a job being done. Private.';
