@@ -5,8 +5,11 @@ from threading import Barrier
 
 import pytest
 
-from factories.jobs import make_kind, statuses
+from factories.jobs import make_kind, statuses, value
 from jobrunner import Jobs
+from jobrunner.cli.session import open_session
+from jobrunner.db.queries import limits
+from jobrunner.errors import UsageError
 from runnerkit import eventually, run
 
 
@@ -44,8 +47,19 @@ def test_runner_fills_the_slots_of_a_key(dsn, conn):
     asyncio.run(main())
 
 
-def test_kinds_command_shows_the_limit(dsn, conn):
+def test_commands_change_and_show_the_limit(dsn, conn):
+    make_kind(conn, "sync")
+    _, out, log = run(dsn, "limit", "sync", "--max-running-per-lock-key", "3")
+    assert "each lock key" in out, log
+    _, out, log = run(dsn, "kinds", "--json")
+    assert out.count("max_running_per_lock_key") == out.count("max_running_per_lock_key=3") == 1, log
+
+
+def test_operator_can_restore_the_default_and_gets_no_limit_on_a_shared_one(dsn, conn):
     make_kind(conn, "sync", max_running_per_lock_key=3)
-    code, out, log = run(dsn, "kinds", "--json")
-    assert code == 0, log
-    assert out.count("max_running_per_lock_key") == out.count("max_running_per_lock_key=3") == 1
+    with open_session(dsn, "mdm_admin") as session:
+        stored = session.run(limits.limits_of("sync"))
+        session.run(limits.set_limits("sync", stored, {"max_running_per_lock_key": "none"}))
+    assert value(conn, "select max_running_per_lock_key from mdm.v_job_kind where job_kind = 'sync'") == 1
+    with pytest.raises(UsageError, match="belongs to a kind"):
+        limits.set_limits("api", None, {"max_running_per_lock_key": "2"}, is_shared=True)

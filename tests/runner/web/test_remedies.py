@@ -108,6 +108,8 @@ def test_limit_forms_start_from_the_current_values(dashboard, conn):
     make_kind(conn, "sms", max_rate="14/s")
     browser = Browser(dashboard).log_in(ADMIN)
     assert 'name="max_rate" value="14/s"' in browser.get("/act/limit-kind?job_kind=sms").text
+    browser.post("/act/limit-kind", job_kind="sms", max_running_per_lock_key="4")
+    assert "Limit per lock key<dd>4" in browser.get("/kinds/sms").text
     browser.post("/act/limit-kind", job_kind="sms", max_rate="100/min", max_running="3", max_rate_per_tenant="")
     assert "Concurrency limit 3 Limit per tenant none Rate limit 100/m" in browser.text("/kinds/sms")
     browser.post("/act/limit", job_kind="sms", tenant=acme, max_running="2", max_rate="10/min", burst="")

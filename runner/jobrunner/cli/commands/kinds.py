@@ -85,8 +85,6 @@ def _traits(session: Session) -> dict[str, tuple[str, str]]:
     traits = {}
     for kind in found:
         settings = [f"{name}={getattr(kind, name)}" for name in ("bulk_size", *KIND_LIMITS) if getattr(kind, name)]
-        if kind.max_running_per_lock_key > 1:
-            settings.append(f"max_running_per_lock_key={kind.max_running_per_lock_key}")
         settings += ["strict_order"] if kind.strict_order else []
         settings += [f"expires_after={kind.expires_after.total_seconds():.15g}s"] if kind.expires_after else []
         settings += [f"on_death={kind.on_death}"] if kind.on_death else []

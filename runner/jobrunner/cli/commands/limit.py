@@ -31,6 +31,9 @@ def limit(
     max_rate_per_tenant: Annotated[str | None, typer.Option(help="The rate for each tenant.")] = None,
     burst: Annotated[str | None, typer.Option(help="How many jobs may start together under --max-rate.")] = None,
     burst_per_tenant: Annotated[str | None, typer.Option(help="The burst for each tenant.")] = None,
+    max_running_per_lock_key: Annotated[
+        str | None, typer.Option(help='Jobs at once with the same lock key. "none" restores the default of 1.')
+    ] = None,
     shared_limit: Annotated[str | None, typer.Option(help="Let the kind join this shared limit.")] = None,
     create: Annotated[bool, typer.Option("--create", help="Create a shared limit of this name if missing.")] = False,
     drop: Annotated[bool, typer.Option("--drop", help="Delete this shared limit, which must have no kinds.")] = False,
@@ -46,6 +49,7 @@ def limit(
         "max_rate_per_tenant": max_rate_per_tenant,
         "burst": burst,
         "burst_per_tenant": burst_per_tenant,
+        "max_running_per_lock_key": max_running_per_lock_key,
         "shared_limit": shared_limit,
     }
     changes = {name: text for name, text in options.items() if text is not None}
@@ -102,6 +106,8 @@ def _show_limits(session: Session, name: str, tenants: Sequence[UUID], *, as_jso
         show((*HEAD, "kinds"), rows, as_json=as_json)
         return
     rows = _rows(session, stored, tenants, "kind")
+    if stored.max_running_per_lock_key:
+        rows.append(("each lock key", None, stored.max_running_per_lock_key, None, None))
     if stored.shared_limit:
         shared = session.run(limits.limits_of(stored.shared_limit))
         rows += _rows(session, shared, tenants, f"shared limit {shared.name}", f" of {shared.name}")

@@ -23,7 +23,7 @@ LIMITS: Final = (
     "max_rate_per_tenant",
     "burst_per_tenant",
 )
-KIND_LIMITS: Final = (*LIMITS, "shared_limit")
+KIND_LIMITS: Final = (*LIMITS, "max_running_per_lock_key", "shared_limit")
 TENANT_LIMITS: Final = ("max_running", "max_rate", "burst")
 NO_LIMIT: Final = ("", "none")
 # A point before exactly three digits that end in 0 may separate thousands.
@@ -35,11 +35,12 @@ RATE: Final = re.compile(
 def limits_of(name: str) -> Call[Any]:
     """Return the KIND_LIMITS of a kind or shared limit, with `is_shared` and `job_kinds`, or None if there is none."""
     sql = """select job_kind as name, false as is_shared, array[job_kind] as job_kinds, shared_limit,
+               nullif(max_running_per_lock_key, 1) as max_running_per_lock_key,
                max_running, max_rate, kind_burst as burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
              from mdm.v_job_kind
              where job_kind = %(name)s
              union all
-             select name, true, job_kinds, null,
+             select name, true, job_kinds, null, null,
                max_running, max_rate, burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
              from mdm.v_job_shared_limit
              where name = %(name)s"""
@@ -75,11 +76,15 @@ def set_limits(
     for burst, rate in RATE_OF_BURST.items():
         if settings.get(burst) is not None and settings.get(rate, getattr(stored, rate, None)) is None:
             raise UsageError(f"{burst} has no effect without {rate}: set both, or remove both")
+    if settings.get("max_running_per_lock_key", 1) is None:
+        settings["max_running_per_lock_key"] = 1
     arguments = {"settings": Jsonb(settings), "actor_principal_id": actor_principal_id}
     if not is_shared and not stored.is_shared:
         return function_call("set_job_kind", nothing, job_kind=name, **arguments)
     if "shared_limit" in settings:
         raise UsageError(f"{name} is a shared limit, and only a kind can join one: name the kind instead")
+    if "max_running_per_lock_key" in settings:
+        raise UsageError(f"{name} is a shared limit, and max_running_per_lock_key belongs to a kind: name the kind")
     return function_call("set_shared_limit", nothing, name=name, **arguments)
 
 
