@@ -78,7 +78,12 @@ class Runner:
             config, kinds, leases, self.reporter, outages, event_loop, shared_sessions, Backoff(outages)
         )
         self._completer = Completer(config, leases, self.reporter, outages)
-        self._committer = Committer(self._runtime, self._completer, lambda: self._workers.notify_if_free())
+        self._committer = Committer(
+            self._runtime,
+            self._completer,
+            lambda: self._workers.notify_if_free(),
+            lambda: self._workers.longest_run_seconds,
+        )
         executor = Executor(self._runtime, self._completer, self._committer)
         self._workers: Workers = Workers(config, leases, executor, event_loop, self._committer)
         self._watchdog = Watchdog(config, kinds, leases, self._workers, self._completer, event_loop)

@@ -2,9 +2,10 @@
 
 import asyncio
 import re
+import sys
 import threading
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 
 import psycopg
 import pytest
@@ -13,7 +14,7 @@ from psycopg.conninfo import make_conninfo
 from chaos.proxy import Gate, Proxy
 from factories.jobs import actions, call, enqueue, enqueue_many, job, make_kind, statuses, value, violations
 from jobrunner import Jobs, Snooze
-from jobrunner.worker.commit import committer, lone_commits
+from jobrunner.worker.commit import committer, lone_commits, switch_interval
 from runnerkit import Mode, drain, eventually, said, serving
 from sessions import background
 
@@ -99,6 +100,73 @@ def test_jobs_share_one_commit_with_their_completions(conn, dsn, one_group, hand
     assert len(conn.execute(transactions).fetchall()) == 1
     assert {actions(conn, job_id).count("job_done") for job_id in ids} == {1}
     assert violations(conn) == {}
+
+
+@pytest.mark.parametrize(
+    ("count", "seconds", "has_long_job", "embedded", "is_short"),
+    [
+        (8, 0, True, False, True),
+        (7, 0, True, False, False),
+        (8, 0.001, True, False, False),
+        (8, 0, False, False, False),
+        (8, 0, True, True, False),
+    ],
+)
+def test_switch_interval_is_short_only_while_the_command_commits_quick_jobs_beside_a_long_one(
+    conn, dsn, one_group, monkeypatch, count, seconds, has_long_job, embedded, is_short
+):
+    make_kind(conn, "long")
+    one_group(count)
+    usual = sys.getswitchinterval()
+    intervals = []
+    committed = threading.Event()
+    submit, commit, gather = committer.Committer.submit, committer.commit, committer.sleep
+
+    def submit_after_seconds(self, uncommitted):
+        assert 0 < uncommitted.returned_at - uncommitted.lease.started_at < 60
+        uncommitted.returned_at = uncommitted.lease.started_at + seconds  # however slow the machine is
+        submit(self, uncommitted)
+
+    def note_interval(*arguments, **options):
+        intervals.append(sys.getswitchinterval())
+        committed.set()
+        return commit(*arguments, **options)
+
+    monkeypatch.setattr(committer.Committer, "submit", submit_after_seconds)
+    monkeypatch.setattr(committer, "commit", note_interval)
+    handlers = {KIND: insert, "long": lambda job, ctx: committed.wait(30) and None}
+    with serving(dsn, handlers, concurrency=count + 1, embedded=embedded) as served:
+        workers = served.pool._workers
+
+        def wait_for_quick_jobs(_):
+            gather(0)
+            eventually(lambda: len(workers.busy) == has_long_job)
+
+        monkeypatch.setattr(committer, "sleep", wait_for_quick_jobs)
+        if has_long_job:
+            enqueue(conn, "long")
+            eventually(lambda: workers.longest_run_seconds > switch_interval.LONG_SECONDS)
+        jobs_of(conn, count)
+        eventually(lambda: statuses(conn) == {"done": count + has_long_job})
+    assert intervals == [pytest.approx(0.0005 if is_short else usual)]
+    assert sys.getswitchinterval() == usual
+
+
+def test_switch_interval_of_the_application_is_kept():
+    usual = sys.getswitchinterval()
+    try:
+        for microseconds in range(400, 1100):  # some of them do not survive Python's rounding
+            sys.setswitchinterval((microseconds + 0.5) / 1e6)
+            own = sys.getswitchinterval()
+            with suppress(psycopg.Error), switch_interval.short_interval():
+                assert sys.getswitchinterval() == pytest.approx(min(own, 0.0005))
+                raise psycopg.OperationalError
+            assert sys.getswitchinterval() == own
+        with switch_interval.short_interval():
+            sys.setswitchinterval(0.25)
+        assert sys.getswitchinterval() == pytest.approx(0.25)
+    finally:
+        sys.setswitchinterval(usual)
 
 
 def test_result_and_progress_are_stored_with_the_writes(conn, dsn):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from math import inf
 from queue import Empty, SimpleQueue
 from time import monotonic, sleep
@@ -21,6 +21,7 @@ from jobrunner.db.connect_failures import is_login_refused
 from jobrunner.db.queries.worker import extend_jobs
 from jobrunner.worker.commit.completer import GATHER_SECONDS, GATHERED_ENOUGH, SLOW, Completer
 from jobrunner.worker.commit.lone_commits import IDLE_SECONDS, PATIENCE_SECONDS, LoneCommits, Uncommitted
+from jobrunner.worker.commit.switch_interval import needs_short_interval, short_interval
 from jobrunner.worker.commit.transaction import Cause, CommitFailure, Committed, commit
 from jobrunner.worker.leases import Finish, keys
 from jobrunner.worker.runtime import Runtime
@@ -45,11 +46,18 @@ Group = list[Uncommitted]  # jobs of one kind
 class Committer(Service):
     """Commits the writes of all threads. The caller must hold the right to end the job (`Leases.end`)."""
 
-    def __init__(self, runtime: Runtime, completer: Completer, on_progress: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        completer: Completer,
+        on_progress: Callable[[], None],
+        longest_run_seconds: Callable[[], float],
+    ) -> None:
         """`on_progress` is called when `backlog` has shrunk."""
         super().__init__("committer", runtime.config, runtime.outages)
         self._runtime = runtime
         self._on_progress = on_progress
+        self._longest_run_seconds = longest_run_seconds
         self._alone = LoneCommits(runtime, completer, on_progress)
         self._inbox: SimpleQueue[Uncommitted | None] = SimpleQueue()
         self._groups: deque[Group] = deque()
@@ -145,7 +153,10 @@ class Committer(Service):
             return self._separate(group)
         if any(job.lease.finish is Finish.SENT for job in group):  # the answer to their commit was lost
             return [self._without_lost(group)]
-        result = self._try(group)
+        may_hurry = len(group) > 1 and not self._runtime.config.embedded  # the interval is the application's to set
+        is_hurried = may_hurry and needs_short_interval(group, self._longest_run_seconds)
+        with short_interval() if is_hurried else nullcontext():
+            result = self._try(group)
         if isinstance(result, CommitFailure):
             if result.error.sqlstate in SLOW:
                 self._note_slow(kind)

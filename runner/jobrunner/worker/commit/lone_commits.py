@@ -56,6 +56,7 @@ class Uncommitted:
     lease: Lease
     outcome: Outcome
     writes: Writes
+    returned_at: float = field(default_factory=monotonic)
 
 
 @dataclass(slots=True, order=True)

@@ -112,6 +112,13 @@ class Workers:
             return dict(self._busy)
 
     @property
+    def longest_run_seconds(self) -> float:
+        """How long the oldest of the current runs has lasted; 0 without any."""
+        with self._lock:
+            starts = [lease.started_at for lease in self._busy.values()]
+        return monotonic() - min(starts) if starts else 0.0
+
+    @property
     def stuck(self) -> dict[Worker, Lease]:
         with self._lock:
             return dict(self._stuck)
