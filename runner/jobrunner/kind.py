@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")  # the parameters that the payload fills
 Q = ParamSpec("Q")  # all parameters of the function
-C = TypeVar("C", bound=Context)  # or AsyncContext
+C = TypeVar("C", bound=Context | Job)  # a parameter that the runner fills; AsyncContext is a Context
 R = TypeVar("R")
 T = TypeVar("T")
 

@@ -43,6 +43,19 @@ def old(job: Job, ctx: Context) -> None:
     ctx.logger.info("%s", job.payload)
 
 
+@jobs.handler
+def weigh(job: Job, parcel_id: int) -> int:
+    return job.attempts + parcel_id
+
+
+async def enqueue_for_handler_without_ctx(session: Session, connection: AsyncConnection) -> None:
+    assert_type(weigh.enqueue(session, 7), int)
+    await weigh.options(key="7").enqueue(connection, parcel_id=7)
+    weigh.run(parcel_id=7)
+    weigh.new(parcel_id=7)
+    weigh.new(parcel_id="7")  # wrong
+
+
 @dataclass
 class Visit:
     page: str
