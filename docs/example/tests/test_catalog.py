@@ -1,0 +1,73 @@
+import time
+
+import pytest
+from httpx import AsyncClient
+from jobrunner.testing import run_due, run_schedule
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from catalog.jobs import jobs
+from provider import stores
+
+pytestmark = pytest.mark.anyio
+
+
+async def sign_up(api: AsyncClient, name: str) -> str:
+    """Create an account with one product, and send the next requests as that account. Return its ID."""
+    account = (await api.post("/accounts", json={"name": name})).json()
+    api.headers["Authorization"] = f"Bearer {account['token']}"
+    await api.put("/products/tea", json={"cents": 450})
+    return account["id"]
+
+
+async def test_several_edits_make_one_call(api: AsyncClient, db: AsyncConnection) -> None:
+    acme = await sign_up(api, "Acme")
+    await api.put("/products/tea", json={"cents": 500})
+    ran = await run_due(db, jobs, delayed=True)
+    assert [job.job_kind for job in ran] == ["open_store", "push_product"]
+    assert stores[acme].products["tea"]["cents"] == 500
+
+
+async def test_refusal_holds_back_only_that_customer(api: AsyncClient, db: AsyncConnection) -> None:
+    acme = await sign_up(api, "Acme")
+    await api.put("/schedule", json={"cron": "@daily"})
+    await run_schedule(db, "stock", tenant_id=acme)
+    stores[acme].calls.extend([time.monotonic() + 600] * 30)
+    globex = await sign_up(api, "Globex")
+
+    ran = await run_due(db, jobs, raise_errors=False)
+    assert [job.job_kind for job in ran if str(job.tenant_id) == acme] == ["open_store"]
+    assert stores[acme].name == ""
+    assert stores[globex].name == "Globex"
+
+
+async def test_scheduled_stock_appears_in_the_export(api: AsyncClient, db: AsyncConnection) -> None:
+    acme = await sign_up(api, "Acme")
+    await run_due(db, jobs, delayed=True)
+    await api.put("/schedule", json={"cron": "0 6 * * *", "timezone": "Europe/Berlin"})
+    await run_schedule(db, "stock", tenant_id=acme)
+    await run_due(db, jobs)
+
+    export = f"/exports/{(await api.post('/exports')).json()['id']}"
+    assert (await api.get(export)).json()["status"] == "pending"
+    await run_due(db, jobs)
+    assert (await api.get(export)).json() == {"status": "done", "progress": {"done": 1, "total": 1, "note": None}}
+    assert (await api.get(f"{export}/csv")).text.splitlines() == ["sku,cents,stock", "tea,450,100"]
+
+
+async def test_bad_schedule_names_its_field(api: AsyncClient) -> None:
+    await sign_up(api, "Acme")
+    response = await api.put("/schedule", json={"cron": "0 6 * * *", "timezone": "Mars"})
+    assert response.status_code == 422
+    assert response.json()["detail"]["field"] == "timezone"
+
+
+async def test_customer_reaches_nothing_of_another(api: AsyncClient, db: AsyncConnection) -> None:
+    await sign_up(api, "Acme")
+    await api.put("/schedule", json={"cron": "@daily"})
+    export = f"/exports/{(await api.post('/exports')).json()['id']}"
+    await run_due(db, jobs)
+
+    await sign_up(api, "Globex")
+    for path in (export, f"{export}/csv", "/schedule"):
+        assert (await api.get(path)).status_code == 404
+    assert (await api.get("/admin/jobs/")).status_code == 401
