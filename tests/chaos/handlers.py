@@ -16,7 +16,7 @@ import psycopg
 
 from chaos.kinds import BRANCHES, CHUNKS, STORM, WINDOWS, WORKFLOWS
 from jobrunner import BulkContext, Jobs, Signal
-from jobrunner.errors import PermanentError, Snooze
+from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.job import Context, Handler, Job
 
 MARKS = Path(os.environ["CHAOS_MARKS"])
@@ -79,6 +79,18 @@ def timed(job: Job, ctx: Context) -> None:
     line = f"{job.tenant_id} {time()}\n"
     with (MARKS / "starts").open("a") as file:
         file.write(line)
+
+
+def provider(job: Job, ctx: Context) -> None:
+    """Note the tenant, start and end of a call. The first call is refused if the payload has a delay."""
+    began = time()
+    sleep(0.05)
+    with (MARKS / "calls").open("a") as file:
+        file.write(f"{job.tenant_id} {began} {time()}\n")
+    seen = MARKS / f"refused-{job.id}"
+    if "retry_after" in job.payload and not seen.exists():
+        seen.touch()
+        raise RateLimited(job.payload["retry_after"], per_tenant=job.payload["per_tenant"])
 
 
 def result(job: Job, ctx: Context) -> int:
@@ -221,6 +233,7 @@ BASES: dict[str, Handler] = {
     "busy": busy,
     "noop": noop,
     "timed": timed,
+    "provider": provider,
     "result": result,
     "chunks": chunks,
     "flaky": flaky,

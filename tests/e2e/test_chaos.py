@@ -32,7 +32,7 @@ def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
         ("silent", "returns", "failover"),
         ("order", "disk", "storm"),
         ("rates", "supervisor"),
-        ("workflows",),
+        ("workflows", "limits"),
         ("patroni",),
     ],
     ids="-".join,
