@@ -28,6 +28,7 @@ class Group:
 
     leases: list[Lease] = field(default_factory=list)
     due_at: float = inf
+    start_by: float = inf  # the earliest of its leases
 
 
 class Gatherer:
@@ -67,6 +68,7 @@ class Gatherer:
             key = (row.job_kind, row.tenant_id)
             group = self._groups.get(key) or self._groups.setdefault(key, Group())
             group.leases.append(lease)
+            group.start_by = min(group.start_by, lease.start_by)
             if len(group.leases) == bulk.size:
                 ready.append(BulkLease.of(self._groups.pop(key).leases))
             elif group.due_at > now:
@@ -79,6 +81,11 @@ class Gatherer:
         """Return the calls that have waited long enough by this time."""
         due = [key for key, group in self._groups.items() if group.due_at <= now]
         return [BulkLease.of(self._groups.pop(key).leases) for key in due]
+
+    def take_urgent(self, before: float) -> list[Lease]:
+        """Return the calls whose rates require them to start before this time."""
+        urgent = [key for key, group in self._groups.items() if group.start_by < before]
+        return [BulkLease.of(self._groups.pop(key).leases) for key in urgent]
 
     def take_fullest(self, calls: int) -> list[Lease]:
         """Return up to this many calls before they are due, the largest first."""
