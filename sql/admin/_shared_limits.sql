@@ -30,6 +30,7 @@ begin
     perform mdm._raise('MJ005', format('%L is not a valid name for a shared limit', left(p_name, 250)), null,
       'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_".');
   end if;
+  perform mdm._restore_seed(p_may_wait => false);  -- a limit must not take the name of a lost kind
   loop  -- another session may create or drop the limit between these statements
     perform from mdm.aa_job_shared_limit l where l.name = p_name for no key update;
     if found then

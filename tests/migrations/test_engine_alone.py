@@ -148,6 +148,12 @@ def test_check_keeps_to_the_engine_and_adding_the_kinds_is_announced(engine_dsn:
     assert run(engine_dsn, "migrate", "--check")[0] == 0
 
 
+def test_built_in_kind_does_not_take_the_name_of_a_shared_limit(engine, engine_dsn):
+    call(engine, "set_shared_limit", name="email_send")
+    with pytest.raises(SchemaError, match="shared limit email_send has the name of a built-in kind"):
+        schema.migrate(engine_dsn)
+
+
 def test_adding_the_kinds_later_equals_a_full_install(
     pg_server: PgServer, engine: psycopg.Connection[Any], engine_dsn: str, fresh_dsn: str
 ) -> None:

@@ -1,2 +1,12 @@
 -- Inserts the rows that the built-in kinds start with.
 call mdm._seed_kinds();
+
+-- Beside the engine alone, the names of the built-in kinds were free.
+do $check$
+begin
+  perform mdm._refuse('MJ005', format('the shared limit %s has the name of a built-in kind', l.name), null,
+    'Move its kinds to a limit with another name, and drop it.')
+  from mdm.aa_job_shared_limit l
+  join mdm.aa_job_kind k on k.job_kind = l.name;
+end
+$check$;

@@ -6,11 +6,12 @@ from dataclasses import dataclass
 import psycopg
 import pytest
 
-from factories.jobs import call, make_kind, make_tenant, rows, value
+from factories.jobs import call, make_kind, make_tenant, rows, statuses, value
 from incli import run
 from jobrunner import Jobs
 from jobrunner.deploy.registration import register
 from jobrunner.errors import UsageError
+from jobrunner.testing import eager, run_due
 
 pytestmark = pytest.mark.any_version
 
@@ -172,3 +173,18 @@ def test_bad_command_says_why(conn, dsn, arguments, message):
     assert code != 0
     assert message in err
     assert members(conn) == {"api": ["sms"]}
+
+
+def test_test_helpers_do_not_wait_for_a_shared_rate(conn, dsn):
+    jobs, tenant = Jobs(), make_tenant(conn)
+    api = jobs.limit("api", max_rate="1/h", max_rate_per_tenant="1/h", max_running=1, max_running_per_tenant=1)
+    kinds = [jobs.handler(name, shared_limit=api)(work).options(tenant_id=tenant) for name in ("a", "b")]
+    register(dsn, jobs)
+    with conn.transaction():
+        for kind in kinds * 2:
+            kind.enqueue(conn)
+        run_due(conn, jobs)
+        with eager():
+            for kind in kinds * 2:
+                kind.enqueue(conn)
+    assert statuses(conn) == {"done": 8}

@@ -2,6 +2,8 @@ import os
 
 from psycopg.conninfo import conninfo_to_dict
 
+from jobrunner import Jobs
+
 where = conninfo_to_dict(os.environ["SITE_DSN"])
 DATABASES = {
     "default": {
@@ -20,5 +22,8 @@ BACKEND = "jobrunner.django.Backend"
 TASKS = {
     "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"]},
     "patient": {"BACKEND": BACKEND, "QUEUES": [], "OPTIONS": {"max_attempts": 3, "base_delay": "0.01s"}},
-    "hasty": {"BACKEND": BACKEND, "OPTIONS": {"timeout": "1s"}},
+    "hasty": {
+        "BACKEND": BACKEND,
+        "OPTIONS": {"timeout": "1s", "shared_limit": Jobs().limit("hasty_api", max_running=9)},
+    },
 }

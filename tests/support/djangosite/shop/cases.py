@@ -165,6 +165,8 @@ class InOneTransaction(Workflows, TestCase):
             handlers()
         with self.assertRaisesRegex(ImproperlyConfigured, "retries is unknown"):
             Backend("other", {"OPTIONS": {"retries": 3}})
+        with self.assertRaisesRegex(ImproperlyConfigured, "django.other:default: burst has no effect"):
+            Backend("other", {"OPTIONS": {"burst": 3}})
 
 
 class WithARunner(Workflows, TransactionTestCase):
