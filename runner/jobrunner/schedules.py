@@ -54,9 +54,9 @@ class Schedules:
     """The schedules that the application has created at run time, as `jobs.schedules` returns them.
 
     Each method first takes the connection or session, as `Kind.enqueue` does, and works in its transaction. Await the
-    call if it is asynchronous, and leave it out to use the default. Names are per tenant. The methods neither see nor
-    change the schedules of `@jobs.every` and of operators. Without the grant that the guide on tenants gives, they
-    raise `PermissionError`.
+    call if it is asynchronous, and leave it out to use the default. The schedule's name comes next, and is per tenant.
+    The methods neither see nor change the schedules of `@jobs.every` and of operators. Without the grant that the guide
+    on tenants gives, they raise `PermissionError`.
 
     Example:
         jobs.schedules.set(session, "weekly", "0 9 * * mon", report.options(tenant_id=tenant).new(account_id=7))
