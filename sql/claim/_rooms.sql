@@ -86,10 +86,13 @@ begin
     v_is_shared := v_limit.name <> all (c_kinds);
     v_room := (io_rooms -> v_limit.name)::bigint;
     if v_room is null then
-      v_room := mdm._try_lock_kind_slots(v_limit);
-      if v_room > 0 and v_is_shared and p_ahead = 0 and mdm._is_another_members_turn(v_limit, p_lanes, c_priority) then
+      -- Ask before locking, or the claims that give way would keep the lock from the one whose turn it is.
+      if v_is_shared and p_ahead = 0 and mdm._is_another_members_turn(v_limit, p_lanes, c_priority) then
         v_room := 0;
-      elsif v_room > 0 then
+      else
+        v_room := mdm._try_lock_kind_slots(v_limit);
+      end if;
+      if v_room > 0 then
         v_room := v_room + p_ahead
           - case when v_is_shared then 0 else mdm._count_jobs_of(p_taken_ids, v_limit.job_kinds) end;
       end if;

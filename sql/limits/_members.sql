@@ -87,39 +87,49 @@ comment on function mdm._first_waiters_of_members(bigint[]) is
   'For the tenants and shared limits of these jobs, the first waiting job of each member. Private.';
 
 -- Narrows the jobs that could be woken down to one for each free slot of their tenant. p_shared_frees is parallel to
--- p_ids. The jobs of a member that nobody can start now do not count, and are all woken, so that they hold up no other.
-create or replace function mdm._draw_members(p_ids bigint[], p_shared_frees int[])
+-- p_ids, and p_kinds are the kinds of the calling claim, if any.
+--
+--   - A job that is already woken keeps its slot if the claim serves its kind. Otherwise nothing shows that a worker
+--     will come for it, and it is left out.
+--   - The jobs of a member that nobody can start now are all woken, and use up no slot, so that they hold up no other.
+--   - A sweep treats all kinds but the claim's that way, so that it is sure to wake a job that the claim can take.
+create or replace function mdm._draw_members(p_ids bigint[], p_shared_frees int[], p_kinds text[], p_is_sweep boolean)
 returns bigint[]
 language plpgsql
 as $$
 begin
   return array(
-    with parked as materialized (
-      select j.id, j.job_kind, j.tenant_id, j.priority, j.due_at, c.shared_free,
-        (select k.shared_limit from mdm.aa_job_kind k where k.job_kind = j.job_kind)
+    with job as materialized (
+      select j.id, j.job_kind, j.tenant_id, j.priority, j.due_at, j.available_at = mdm._parked() as is_parked,
+        c.shared_free
       from unnest(p_ids, p_shared_frees) c (id, shared_free)
       cross join lateral (select a.* from mdm.aa_job a where a.id = c.id offset 0) j
-      where j.available_at = mdm._parked()),
+      where j.available_at = mdm._parked()
+        or j.job_kind = any (p_kinds)),
     served as materialized (
-      select s.* from mdm._served_members(array(select p.shared_limit from parked p)) s),
+      select s.*
+      from mdm._served_members(array(
+        select k.shared_limit from mdm.aa_job_kind k where k.job_kind = any (array(select j.job_kind from job j)))) s
+      where not p_is_sweep
+        or s.job_kind = any (p_kinds)),
     placed as (
-      select p.*, row_number() over (partition by p.tenant_id, p.job_kind order by p.priority, p.due_at, p.id) as place,
-        (select true from served s
-          where s.job_kind = p.job_kind and (s.tenant_ids is null or p.tenant_id = any (s.tenant_ids))
-          limit 1) as is_served
-      from parked p)
+      select j.*, row_number() over (partition by j.tenant_id, j.job_kind order by j.priority, j.due_at, j.id) as place,
+        (select s.shared_limit from served s
+          where s.job_kind = j.job_kind and (s.tenant_ids is null or j.tenant_id = any (s.tenant_ids))
+          limit 1) as served_in
+      from job j)
     select d.id
     from (
-      select p.id, p.is_served, p.shared_free,
-        row_number() over (partition by p.tenant_id, p.shared_limit, p.is_served order by p.priority, p.place, random())
-      from placed p) d (id, is_served, shared_free, slot_no)
-    where d.is_served is null
+      select p.id, p.served_in, p.shared_free,
+        row_number() over (partition by p.tenant_id, p.served_in order by p.priority, p.is_parked, p.place, random())
+      from placed p) d (id, served_in, shared_free, slot_no)
+    where d.served_in is null
       or d.slot_no <= d.shared_free);
 end
 $$;
 
-comment on function mdm._draw_members(bigint[], int[]) is
-  'Those of the parked jobs that get the free slots of their tenants in their shared limits. Private.';
+comment on function mdm._draw_members(bigint[], int[], text[], boolean) is
+  'Those of the waiting jobs that get the free slots of their tenants in their shared limits. Private.';
 
 -- p_ids are jobs that their own queues admit, and p_shared_frees is parallel to them. A tenant's jobs get its slots in
 -- claim order. A job that has not waited in its queue leaves a slot to each woken job of a member that only other
@@ -143,7 +153,7 @@ begin
       cross join lateral (select a.shared_limit from mdm.aa_job_kind a where a.job_kind = j.job_kind offset 0) k),
     rival as materialized (
       select s.*
-      from mdm._served_members(array(select j.shared_limit from job j)) s
+      from mdm._served_members(array(select j.shared_limit from job j where not j.has_waited)) s
       where s.job_kind <> all (p_kinds))
     select j.id
     from job j

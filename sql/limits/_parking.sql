@@ -202,9 +202,8 @@ comment on function mdm._wake_keys(bigint[], text[], uuid[]) is
 -- Removing a limit can free millions of jobs. So one call lists about c_most_jobs at most, shared equally among the
 -- limits that have a free slot, and the rest is woken later.
 --
--- The members of a shared limit draw for their tenant's slots. With p_wakes_all they do not, so that one call is sure
--- to wake a job that the caller can claim.
-create or replace function mdm._next_for_tenants(p_job_ids bigint[], p_wakes_all boolean)
+-- The members of a shared limit draw for their tenant's slots. p_kinds and p_is_sweep are for _draw_members.
+create or replace function mdm._next_for_tenants(p_job_ids bigint[], p_kinds text[], p_is_sweep boolean)
 returns bigint[]
 language plpgsql
 as $$
@@ -215,12 +214,11 @@ declare
   v_shared_ids bigint[];
   v_shared_frees int[];
 begin
-  select array_agg(w.id) filter (where not t.must_draw), array_agg(w.id) filter (where t.must_draw),
-    array_agg(t.shared_free) filter (where t.must_draw)
+  select array_agg(w.id) filter (where t.shared_free is null), array_agg(w.id) filter (where t.shared_free is not null),
+    array_agg(t.shared_free) filter (where t.shared_free is not null)
   into v_ids, v_shared_ids, v_shared_frees
   from (
-    select s.name, s.free, s.shared_free, s.shared_free is not null and not p_wakes_all as must_draw,
-      greatest(c_most_jobs / count(*) over (), c_least_share)::int as share
+    select s.name, s.free, s.shared_free, greatest(c_most_jobs / count(*) over (), c_least_share)::int as share
     from mdm._free_slots_of_queues(p_job_ids) s
     where s.free > 0) t
   left join lateral (
@@ -236,25 +234,25 @@ begin
     limit 1) last_to_run on true
   cross join lateral mdm._waiting_jobs(t.name, coalesce(last_to_run.place, t.share)) w;
   if v_shared_ids is not null then
-    v_ids := v_ids || mdm._draw_members(v_shared_ids, v_shared_frees);
+    v_ids := v_ids || mdm._draw_members(v_shared_ids, v_shared_frees, p_kinds, p_is_sweep);
   end if;
   return v_ids;
 end
 $$;
 
-comment on function mdm._next_for_tenants(bigint[], boolean) is
+comment on function mdm._next_for_tenants(bigint[], text[], boolean) is
   'A waiting job for each free slot in the tenant limits of these jobs; NULL = none. Private.';
 
-create or replace function mdm._wake_tenants(p_job_ids bigint[], p_wakes_all boolean)
+create or replace function mdm._wake_tenants(p_job_ids bigint[], p_kinds text[], p_is_sweep boolean)
 returns int
 language plpgsql
 as $$
 begin
-  return mdm._unpark_jobs(mdm._next_for_tenants(p_job_ids, p_wakes_all), 'tenant');
+  return mdm._unpark_jobs(mdm._next_for_tenants(p_job_ids, p_kinds, p_is_sweep), 'tenant');
 end
 $$;
 
-comment on function mdm._wake_tenants(bigint[], boolean) is
+comment on function mdm._wake_tenants(bigint[], text[], boolean) is
   'Wakes a waiting job for each free slot in the tenant limits of these jobs, and returns how many. Private.';
 
 -- Called when attempts end, to pass their lock keys and slots on to the next jobs in the same transaction. It does
@@ -295,7 +293,7 @@ begin
   if v_limits.o_has_tenant_limit then
     perform mdm._wake_tenants(
       p_job_ids || case when v_limits.o_shared_limits is not null then mdm._first_waiters_of_members(p_job_ids) end,
-      p_wakes_all => false);
+      p_kinds => '{}', p_is_sweep => false);
   end if;
 end
 $$;

@@ -189,6 +189,21 @@ $$;
 comment on function mdm._limits_of_kinds(text[]) is
   'The own limit of each of these kinds, and their shared limits. A kind that is not registered has none. Private.';
 
+-- Few tenants have a rate of their own in a member, and this probe is much cheaper than asking _bucket. Inlined.
+create or replace function mdm._may_have_tenant_bucket(p_limit mdm._limit, p_tenant_id uuid)
+returns table (is_possible boolean)
+language sql
+stable
+parallel safe
+as $$
+  select p_limit.max_rate_per_tenant is not null or p_limit.cool_down_names is not null
+    or (p_limit.has_tenant_rates
+      and (select t.metadata -> 'rate_limit' ? p_limit.name from mdm.aa_tenant t where t.id = p_tenant_id) is true);
+$$;
+
+comment on function mdm._may_have_tenant_bucket(mdm._limit, uuid) is
+  'False if a tenant certainly has neither a rate nor a cool-down in a limit. Private.';
+
 create or replace function mdm._has_outer_cap(p_kind mdm.aa_job_kind)
 returns boolean
 language plpgsql

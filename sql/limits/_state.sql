@@ -143,9 +143,8 @@ begin
     tenant as materialized (
       select l.name, l.job_kinds, mdm._tenant_limit(t.id, l.name) as tenant_limit,
         mdm._max_running_of_tenant(l, t.id) as max_running,
-        case
-          when l.has_tenant_rates or l.cool_down_names is not null then (mdm._bucket(l, 'tenant', t.id)).o_available
-        end as tokens
+        (select (mdm._bucket(l, 'tenant', t.id)).o_available from mdm._may_have_tenant_bucket(l, t.id) b
+          where b.is_possible) as tokens
       from mdm._limits_of_kinds(array(select distinct q.job_kind from queue q)) l
       cross join lateral (select distinct q.tenant_id from queue q where q.job_kind = any (l.job_kinds)) t (id)),
     running as materialized (

@@ -235,7 +235,7 @@ begin
       o_changes := o_changes + mdm._wake_keys(v_batch.o_key_jobs, p_kinds, p_tenant_ids);
     end if;
     if v_batch.o_tenant_jobs is not null then
-      o_changes := o_changes + mdm._wake_tenants(v_batch.o_tenant_jobs, p_wakes_all => true);
+      o_changes := o_changes + mdm._wake_tenants(v_batch.o_tenant_jobs, p_kinds, p_is_sweep => true);
     end if;
     o_visited := o_visited + v_batch.o_visited;
     o_resume_after := v_batch.o_resume_after;

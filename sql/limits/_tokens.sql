@@ -50,7 +50,7 @@ begin
       group by rollup (j.tenant_id)) b
     where case b.scope
       when 'kind' then l.max_rate is not null
-      else l.has_tenant_rates or l.cool_down_names is not null
+      else (select m.is_possible from mdm._may_have_tenant_bucket(l, b.tenant_id) m)
     end;
 end
 $$;
@@ -193,10 +193,10 @@ $$;
 comment on function mdm._refund_tokens(bigint[]) is
   'Returns the tokens of locked running jobs that are about to be released unstarted. Private.';
 
--- Clears the timers that have ended, once their jobs have been woken. A timer is set again if a job of its tenant is
--- still parked and:
---   - the bucket has no token, because its rate was lowered or a cool-down has begun; or
---   - another member's job has won the token. If no worker comes for that job, the others draw again a second later.
+-- Clears the timers that have ended, once their jobs have been woken. A timer is set again in two cases:
+--   - A job was woken, but the claim does not serve all members. If no worker comes for that job, the others get their
+--     chance a second later.
+--   - A job is still parked for lack of a token, because its rate was lowered or a cool-down has begun.
 --
 -- This updates the rows in place. The caller does not have the limit's lock, so a newly inserted row could supersede
 -- that of a concurrent claim, and give back the tokens that it took.
@@ -206,29 +206,25 @@ language plpgsql
 as $$
 declare
   c_draw_again constant timestamptz := clock_timestamp() + interval '1 second';
+  c_woken_queues constant jsonb := (
+    select jsonb_object_agg(j.limited_by, true)
+    from mdm.aa_job j
+    where j.id = any (p_woken_ids)
+      and (j.limited_by is not null and j.available_at <> mdm._parked()) is true);  -- IS TRUE keeps to the primary key
   v_timer record;
 begin
   for v_timer in
-    select l as of_limit, t.name, t.id, t.tenant_id, w.has_parked, w.has_woken
+    select t.name, t.id, case
+      when exists (select from unnest(l.job_kinds) k where c_woken_queues ? mdm._tenant_limit(t.tenant_id, k))
+        then case when not l.job_kinds <@ p_kinds then c_draw_again end
+      when exists (select from mdm._first_waiting_jobs(t.tenant_id, l.job_kinds))
+        then (
+          select n.o_ready_at from mdm._bucket(l, 'tenant', t.tenant_id) n where n.o_available = 0 and n.o_id = t.id)
+    end as wake_at
     from mdm._limits_of_kinds(p_kinds) l
     join unnest(p_timers) t on t.job_kind = l.name
-    cross join lateral (
-      select bool_or((select j.available_at = mdm._parked() from mdm.aa_job j where j.id = f.id)) as has_parked,
-        bool_or(f.id = any (p_woken_ids)) as has_woken
-      from mdm._first_waiting_jobs(t.tenant_id, l.job_kinds) f) w
   loop
-    update mdm.aa_job_bucket b
-    set wake_at = case
-      when v_timer.has_parked is not true then null
-      when v_timer.has_woken then c_draw_again
-      else (
-        select n.o_ready_at
-        from mdm._bucket(v_timer.of_limit, 'tenant', v_timer.tenant_id) n
-        where n.o_available = 0
-          and n.o_id = v_timer.id)
-    end
-    where b.name = v_timer.name
-      and b.id = v_timer.id;
+    update mdm.aa_job_bucket b set wake_at = v_timer.wake_at where b.name = v_timer.name and b.id = v_timer.id;
   end loop;
 end
 $$;
@@ -278,7 +274,7 @@ begin
     return;
   end if;
 
-  v_job_ids := mdm._next_for_tenants(v_job_ids, p_wakes_all => false);
+  v_job_ids := mdm._next_for_tenants(v_job_ids, p_kinds, p_is_sweep => false);
   perform set_config('mdm.notify', case when v_serves_all then 'off' else c_notify end, true);
   perform mdm._unpark_jobs(v_job_ids, 'tenant');
   perform set_config('mdm.notify', c_notify, true);

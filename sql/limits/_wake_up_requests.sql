@@ -208,7 +208,7 @@ begin
       v_locked_ids := v_locked_ids || mdm._still_parked(v_ids, 'key');
     end if;
     if v_batch.o_tenant_jobs is not null then
-      v_ids := mdm._next_for_tenants(v_batch.o_tenant_jobs, p_wakes_all => false);
+      v_ids := mdm._next_for_tenants(v_batch.o_tenant_jobs, p_kinds, p_is_sweep => false);
       o_woken := o_woken + mdm._unpark_jobs(v_ids, 'tenant');
       v_locked_ids := v_locked_ids || mdm._still_parked(v_ids, 'tenant');
     end if;
