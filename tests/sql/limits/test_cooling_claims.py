@@ -5,7 +5,19 @@ import json
 import pytest
 
 from factories.floors import old_snapshot, survey
-from factories.jobs import call, claim, claim_one, cool_down, enqueue, ids, make_kind, make_tenant, value, violations
+from factories.jobs import (
+    call,
+    claim,
+    claim_one,
+    cool_down,
+    enqueue,
+    enqueue_many,
+    ids,
+    make_kind,
+    make_tenant,
+    value,
+    violations,
+)
 from factories.limits import parked, pass_time, share_limit
 from installed import bind_to_tenant
 
@@ -123,3 +135,17 @@ def test_bound_worker_obeys_it_under_an_old_snapshot(conn, connect):
         survey(conn, every_line=True)
         pass_time(conn, HOUR / 2)
         assert ids(claim(bound, "a")) == [waiting]
+
+
+@pytest.mark.slow
+def test_claims_do_not_read_a_long_backlog_that_is_still_to_be_parked(conn):
+    make_kind(conn, "a")
+    other = make_tenant(conn)
+    refuse(conn, "a", per_tenant=True)
+    enqueue_many(conn, "a", 3000)
+    buried = enqueue(conn, "a", tenant_id=other)
+    enqueue_many(conn, "a", 2500)
+    newest = enqueue(conn, "a", tenant_id=other)
+    assert poll(conn, "a")[0] == [newest]
+    assert len(parked(conn)) < 1000
+    assert [job_id for _ in range(5) for job_id in poll(conn, "a")[0]] == [buried]
