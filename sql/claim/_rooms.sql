@@ -51,13 +51,51 @@ $$;
 comment on function mdm._cut_places(mdm._claim_lane[], int[], text[], bigint) is
   'Leaves these kinds only the first p_room of the places that they have won together. Private.';
 
--- Applies max_running and max_rate to the result of _divide_places: a kind keeps only as many places as it has free
--- slots and tokens, and then the members of a shared limit keep only as many as that has. The first time that a kind
--- wins a place, this locks its limits and counts their room, which io_rooms remembers for later passes. Locking any
--- earlier would let a claim that fills up with other kinds keep other workers from claiming this kind.
+-- Locks the limits that have no entry in p_rooms yet, and counts their room. Shared limits go first. A claim that must
+-- give way to another member takes no lock at all, or it could keep that member from its turn.
 --
--- p_ahead is the number of extra candidates for a look-ahead. They are never started, so they need no room, and no
--- turn.
+-- p_ahead is the number of extra candidates for a look-ahead. They are never started, so they need no room and no turn.
+create or replace function mdm._lock_rooms(
+  p_job_kinds text[],
+  p_lanes mdm._claim_lane[],
+  p_priority bigint,
+  p_taken_ids bigint[],
+  p_ahead int,
+  inout io_rooms jsonb,
+  out o_limits mdm._limit[])
+returns record
+language plpgsql
+as $$
+declare
+  v_limit mdm._limit;
+  v_is_shared boolean;
+  v_room bigint;
+begin
+  -- _limits_of_kinds lists a shared limit before its members. The result has the opposite order.
+  for v_limit in select l.* from mdm._limits_of_kinds(p_job_kinds) l loop
+    o_limits := v_limit || o_limits;
+    continue when io_rooms ? v_limit.name or io_rooms -> v_limit.lock_name = '0';
+    v_is_shared := v_limit.name <> all (p_job_kinds);
+    v_room := 0;
+    if not (v_is_shared and p_ahead = 0 and mdm._is_another_members_turn(v_limit, p_lanes, p_priority)) then
+      v_room := mdm._try_lock_kind_slots(v_limit);
+    end if;
+    if v_room > 0 then
+      v_room := v_room + p_ahead
+        - case when v_is_shared then 0 else mdm._count_jobs_of(p_taken_ids, v_limit.job_kinds) end;
+    end if;
+    io_rooms := io_rooms || jsonb_build_object(v_limit.name, v_room);
+  end loop;
+end
+$$;
+
+comment on function mdm._lock_rooms(text[], mdm._claim_lane[], bigint, bigint[], int, jsonb) is
+  'Adds the limits of these kinds to the rooms, and returns those limits, each shared one after its members. Private.';
+
+-- Applies max_running and max_rate to the result of _divide_places: a kind keeps only as many places as it has free
+-- slots and tokens, and then the members of a shared limit keep only as many as that has. A kind's limits are locked
+-- the first time that it wins a place. Locking any earlier would let a claim that fills up with other kinds keep other
+-- workers from claiming this kind.
 create or replace function mdm._fit_places(
   p_lanes mdm._claim_lane[],
   p_taken_ids bigint[],
@@ -73,7 +111,7 @@ declare
     select distinct (p_lanes[n.lane_no]).job_kind
     from unnest(io_lane_nos) n (lane_no)
     where (p_lanes[n.lane_no]).is_capped);
-  c_priority constant bigint := (p_lanes[io_lane_nos[1]]).priority;
+  v_locked record;
   v_limit mdm._limit;
   v_is_shared boolean;
   v_room bigint;
@@ -82,31 +120,21 @@ begin
   if c_kinds = '{}' then
     return;
   end if;
-  for v_limit in select l.* from mdm._limits_of_kinds(c_kinds) l order by l.name <> all (c_kinds) loop
+  v_locked := mdm._lock_rooms(c_kinds, p_lanes, (p_lanes[io_lane_nos[1]]).priority, p_taken_ids, p_ahead, io_rooms);
+  io_rooms := v_locked.io_rooms;
+  foreach v_limit in array coalesce(v_locked.o_limits, '{}') loop
     v_is_shared := v_limit.name <> all (c_kinds);
     v_room := (io_rooms -> v_limit.name)::bigint;
-    if v_room is null then
-      -- Ask before locking, or the claims that give way would keep the lock from the one whose turn it is.
-      if v_is_shared and p_ahead = 0 and mdm._is_another_members_turn(v_limit, p_lanes, c_priority) then
-        v_room := 0;
-      else
-        v_room := mdm._try_lock_kind_slots(v_limit);
-      end if;
-      if v_room > 0 then
-        v_room := v_room + p_ahead
-          - case when v_is_shared then 0 else mdm._count_jobs_of(p_taken_ids, v_limit.job_kinds) end;
-      end if;
-      io_rooms := io_rooms || jsonb_build_object(v_limit.name, v_room);
-    end if;
     if v_is_shared then
       v_room := v_room - mdm._count_jobs_of(p_taken_ids, v_limit.job_kinds);
     end if;
-    continue when cardinality(io_lane_nos) <= v_room;
+    continue when v_room is null or cardinality(io_lane_nos) <= v_room;
 
     v_cut := mdm._cut_places(p_lanes, io_lane_nos, v_limit.job_kinds, v_room);
     io_lane_nos := v_cut.o_lane_nos;
     o_cut_kinds := o_cut_kinds || v_cut.o_cut_kinds;
     if v_is_shared and v_room <= 0 and v_cut.o_cut_kinds is not null then
+      -- These members have been refused. Close their rooms, and let those without a job in the batch wait for a turn.
       io_rooms := io_rooms || (select jsonb_object_agg(k.job_kind, 0) from unnest(v_cut.o_cut_kinds) k (job_kind));
       perform mdm._store_member_turn(k.job_kind, p_had_turn => false, p_waits => true)
       from unnest(v_cut.o_cut_kinds) k (job_kind)
@@ -126,7 +154,8 @@ language sql
 stable
 parallel safe
 as $$
-  select p_rooms || jsonb_build_object(p_lane.job_kind, (p_rooms -> p_lane.job_kind)::bigint - p_jobs);
+  select p_rooms
+    || jsonb_build_object(p_lane.job_kind, coalesce((p_rooms -> p_lane.job_kind)::bigint, mdm._unlimited()) - p_jobs);
 $$;
 
 comment on function mdm._use_room(jsonb, mdm._claim_lane, int) is

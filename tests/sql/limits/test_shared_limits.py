@@ -222,6 +222,19 @@ def test_member_that_cannot_start_holds_up_nobody(conn, settings, obstacle):
         assert running["id"] == job_id
 
 
+def test_claim_that_gives_way_does_not_lock_the_limit(conn, connect):
+    share(conn, max_running=1)
+    make_kind(conn, "a", max_running=5)
+    enqueue_many(conn, "a", 2)
+    enqueue(conn, "b")
+    running = claim_one(conn, "a")
+    assert ask(conn, "b") == []
+    finish(conn, running)
+    still_open = connect(autocommit=False)
+    assert claim(still_open, "a") == []
+    assert kinds_of(claim(conn, "b")) == ["b"]
+
+
 def test_entry_of_a_worker_that_has_gone_expires_soon(conn):
     share(conn, max_running=1)
     enqueue_many(conn, "a", 2)
