@@ -263,6 +263,7 @@ class Jobs(Mapping[str, Handler]):
         Example:
             stripe = jobs.limit("stripe", max_rate="90/s", burst=10)
 
+
             @jobs.handler(shared_limit=stripe)
             def charge(order_id: int): ...
         """
