@@ -53,7 +53,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--large", action="store_true", help="scale: also beside 10,000,000 done rows")
     parser.add_argument("--minutes", type=float, help="length of a stream (default: 1 for steady, otherwise 2)")
     parser.add_argument("--runs", type=int, help="rounds of scenarios without slices (default: 3, or 1 with --quick)")
-    parser.add_argument("--slices", type=int, help="slices per system (default: 15, or 2 with --quick)")
+    parser.add_argument("--slices", type=int, help="slices per system (default: 12, or 2 with --quick)")
     parser.add_argument(
         "--against",
         action="append",
@@ -97,7 +97,7 @@ def main(arguments: list[str] | None = None) -> int:
         options.workload,
         options.chart,
         options.markdown,
-        options.slices or (2 if options.quick else 15),
+        options.slices or (2 if options.quick else 12),
         options.against,
     )
     with durable_server(asked) as bench:
