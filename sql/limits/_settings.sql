@@ -73,7 +73,8 @@ as $$
   select c.ends_at
   from mdm.aa_job_cool_down c
   where c.limit_name = p_name
-    and c.per_tenant = p_per_tenant
+    -- With a constant, the planner could choose the index of all tenants' cool-downs, and read them all.
+    and c.per_tenant = (select p_per_tenant)
     and mdm._tenant_or_nil(c.tenant_id) = mdm._tenant_or_nil(p_tenant_id)
     and c.ends_at > p_after
   order by c.ends_at desc
