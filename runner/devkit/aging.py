@@ -46,6 +46,7 @@ class Traffic:
     settings: Mapping[str, object] = field(default_factory=dict)
     tenants: int = 0
     lock_keys: int = 0
+    shared: Mapping[str, object] = field(default_factory=dict)  # the settings of its shared limit, KIND_limit
 
     def tenant(self, n: str) -> str:
         """Return SQL for the tenant of job `n`, which is SQL too."""
@@ -60,11 +61,15 @@ class Traffic:
 
     def register(self, conn: psycopg.Connection[Any]) -> None:
         conn.execute("select mdm.set_job_kind(%s, %s)", (self.kind, Jsonb(self.settings)))
+        if self.shared:
+            name = f"{self.kind}_limit"
+            conn.execute("select mdm.set_shared_limit(%s, %s)", (name, Jsonb(self.shared)))
+            conn.execute("select mdm.set_job_kind(%s, %s)", (self.kind, Jsonb({"shared_limit": name})))
         conn.execute("insert into mdm.aa_tenant (id) select unnest(%s::uuid[]) on conflict do nothing", (TENANTS,))
 
     def age(self, conn: psycopg.Connection[Any], jobs: int, ago: timedelta = timedelta(0)) -> None:
         """Take jobs from pending to done, `ago`. Those with a lock key or tenant limit are parked once on the way."""
-        waits = bool(self.lock_keys) or "max_running_per_tenant" in self.settings
+        waits = bool(self.lock_keys) or "max_running_per_tenant" in {*self.settings, *self.shared}
         tenant, key = (sql.SQL(text) for text in (self.tenant("n"), self.lock_key("n")))
         conn.execute(sql.SQL(LIFE).format(kind=self.kind, jobs=jobs, waits=waits, tenant=tenant, key=key, ago=ago))
 
@@ -78,6 +83,7 @@ TRAFFIC: Final = {
         Traffic("max_running", {"max_running": 16}),
         Traffic("tenant_limit", {"max_running_per_tenant": 2}, tenants=32),
         Traffic("rates", {"max_rate": "10000/s", "max_rate_per_tenant": "1000/s"}, tenants=32),
+        Traffic("shared", tenants=32, shared={"max_running": 16, "max_running_per_tenant": 2, "max_rate": "10000/s"}),
         Traffic("lock_keys", tenants=1, lock_keys=32),
         Traffic("strict_order", {"strict_order": True}, tenants=1, lock_keys=32),
     )

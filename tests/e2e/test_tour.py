@@ -16,10 +16,12 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from copies import copy_database, empty_tables, role_logins
 from devkit import devserver
 from devkit.devserver import Server
-from installed import hand_to_plain_owner
+from factories.jobs import make_tenant
+from installed import bind_to_tenant, hand_to_plain_owner
 from jobrunner import schema
 from runnerkit import eventually
 from servers.cluster import OPTIONS, PgServer, database, make_logins, running_server
+from servers.pgbouncer import pgbouncer, through
 from tour import Logins, take_tour
 
 TIMEOUTS = ("statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout", "idle_session_timeout")
@@ -119,6 +121,20 @@ def test_tour_with_short_timeouts_on_the_login(site: Site) -> None:
     options = " ".join(f"-c {name}=0" for name in TIMEOUTS)
     others = (make_conninfo(dsn, options=options) for dsn in (logins.installer, logins.admin, logins.producer))
     take_tour(Logins(*others, worker=logins.worker), midway=lambda resume: sleep(TIMEOUT_SECONDS + 0.2))
+
+
+@pytest.mark.any_version
+def test_tour_behind_a_pooler(pg_server: PgServer, fresh_dsn: str) -> None:
+    logins = role_logins(fresh_dsn)
+    with pgbouncer(pg_server.server) as port:
+        take_tour(replace(logins, worker=through(logins.worker, port)), has_pooler=True)
+
+
+def test_tour_with_a_worker_that_is_bound_to_a_tenant(fresh_dsn: str, connect: Any) -> None:
+    conn = connect(dsn=fresh_dsn)
+    tenant_id = make_tenant(conn)
+    bind_to_tenant(conn, "test_mdm_worker", tenant_id)
+    take_tour(role_logins(fresh_dsn), tenant_id=tenant_id)
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ import pytest
 
 from factories.floors import floors, survey
 from factories.jobs import age, call, claim, claim_one, enqueue, fail, finish, make_kind, value
+from factories.limits import share_limit
 from factories.waits import start_parent, wait
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import FOREIGN, analyze, fill, fill_waits, isolate_tenants
@@ -177,6 +178,40 @@ def test_jobs_that_wait_for_a_lock_key_cost_claims_nothing(make_database: Callab
     conn.execute("vacuum analyze mdm.aa_job")
     enqueue(conn, KIND)
     assert cost(conn, [KIND]) <= 60
+
+
+COOL_DOWNS: LiteralString = """
+    insert into mdm.aa_job_cool_down (limit_name, per_tenant, tenant_id, started_at, ends_at, reason, job_kind, job_id)
+    select n, true, t, now(), now() + interval '1 hour', '', 'planned', 0
+    from unnest(%s::text[]) n, unnest(%s::uuid[]) t
+"""
+
+
+@pytest.mark.parametrize("analyzed", [False, True])
+def test_member_pays_nothing_for_other_limits_and_other_tenants_cool_downs(
+    make_database: Callable[[], Open], analyzed: bool
+) -> None:
+    connect = make_database()
+    conn = connect()
+    share_limit(conn, "api", KIND, TWIN, max_running=50, max_running_per_tenant=5, max_rate_per_tenant="100/s")
+    conn.execute(COOL_DOWNS, (["api"], TENANTS[:1]))
+    for tenant in TENANTS[-5:]:
+        for kind in (KIND, TWIN):
+            enqueue(conn, kind, tenant_id=tenant)
+    usual = cost(conn, [KIND, TWIN], limit=10)
+    names = [f"api_{number}" for number in range(100)]
+    for name in names:
+        share_limit(conn, name, f"{name}_a", f"{name}_b", max_running=5, max_rate="10/s")
+    conn.execute(COOL_DOWNS, (["api", *names[:9]], TENANTS[1:-5]))
+    if analyzed:
+        conn.execute("vacuum analyze")
+    for session in (conn, connect()):
+        with session.transaction(force_rollback=True), watching(session) as watch:
+            session.execute(NEITHER_SWEEP_NOR_SURVEY)
+            assert len(claim(session, KIND, TWIN, limit=10)) == 10
+        assert max(watch.of(table).read for table in ("aa_job_cool_down", "aa_job_shared_limit")) <= 50
+        assert watch.of("aa_job_kind").read <= 250, "no statement reads all kinds more than once"
+        assert cost(session, [KIND, TWIN], limit=10) <= 1.5 * usual
 
 
 def test_fair_claims_look_at_a_few_tenants(make_database: Callable[[], Open]) -> None:

@@ -31,8 +31,9 @@ WRITTEN_TABLES = r"""
     join pg_class c on c.relnamespace = p.pronamespace and c.relname = coalesce(m[1], m[2]) and c.relkind = 'r'
     where p.pronamespace = 'mdm'::regnamespace and p.proname = any (%s)
 """
-# The list reads the whole table, where an hour of a five-second schedule leaves 16 pages of row versions.
-EXTRA_PAGES = {"dashboard: schedules": 16}
+# These lists read their whole table. An hour leaves 16 pages of row versions for a five-second schedule, and up to 30
+# for a cool-down every two seconds.
+EXTRA_PAGES = {"cool-downs": 30, "dashboard: schedules": 16}
 # Whether these calls have work to do would otherwise depend on how long the test takes.
 BEFORE = {
     "heartbeat": f"select mdm.announce_runner('second', array{KINDS})",
@@ -57,6 +58,8 @@ def runner_calls(ids, lease_nos):
         "sweep": sql("select from set_config('mdm.sweep', 'always', true) s, mdm.claim_job(s, '{}')"),
         "finish": worker.finish_jobs(ids[1:], lease_nos[1:]),
         "fail": sql(f"select mdm.fail_job({ids[1]}, {lease_nos[1]}, 'error')"),
+        "cool-down": sql(f"select mdm.start_cool_down({ids[1]}, {lease_nos[1]})"),
+        "cooling jobs": sql(f"select mdm.find_cooling_jobs(array{ids})"),
         "extend": worker.extend_jobs(ids, lease_nos),
         "schedules and waits": maintenance.run_schedules(),
         "schedule that fires": maintenance.run_schedules(),
@@ -81,6 +84,7 @@ MONITOR_CALLS = {
     "metrics": metrics.job_metrics(),
     "runners": sql("select * from mdm.job_runners()"),
     "running jobs": sql("select * from mdm.v_job_running"),
+    "cool-downs": sql("select * from mdm.v_job_cool_down"),
     "stale jobs": sql("select * from mdm.v_job_stale"),
     "open jobs": producer.open_jobs(kinds=KINDS),
     "status": producer.job_counts(limit=100),

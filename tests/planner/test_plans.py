@@ -50,11 +50,11 @@ ELSEWHERE = {
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
-    *("job_stats", "_scan_jobs", "_seconds_at_rate"),
+    *("job_stats", "_scan_jobs", "_seconds_at_tenant_rates"),
     *("_counted_events", "_first_counted_event"),
     *("job_tenants", "show_job", "stop_jobs", "job_workflow", "_workflow_rows", "_lineage", "job_wait"),
     *("_jobs_in_retry", "_check_retrying", "_check_crashes", "_check_schedules", "oldest_transaction"),
-    *("_check_long_waits", "_overdue_jobs", "_flow", "_root_obstacle", "_slot_holders"),
+    *("_check_long_waits", "_overdue_jobs", "_flow", "_root_obstacle"),
     *("_diagnose", "_diagnose_holder", "_overdue_repairs"),
     # inlined, so their calls are not counted
     *("_unparked_jobs", "_parked_jobs", "_claimed_jobs", "_waiting_jobs", "_keys_of_jobs", "_expiries"),

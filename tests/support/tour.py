@@ -7,19 +7,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from threading import Event, Lock
-from time import sleep
-from uuid import uuid4
+from threading import Barrier, Event, Lock, Semaphore
+from time import monotonic, sleep
+from typing import Any
+from uuid import UUID, uuid4
 
 import psycopg
 from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 
 from factories.jobs import Connection, call, rows, value
-from jobrunner import Context, Job, Jobs
+from jobrunner import Context, Job, Jobs, Kind, RateLimited
+from jobrunner.db.connect import Target
 from jobrunner.deploy.registration import register
 from runnerkit import eventually, serving
 
+COOL_DOWN_SECONDS = 0.2
 VISIT = "insert into public.tour_visit (tour, stop) values (%s, %s)"
 VISITS = "select stop from public.tour_visit where tour = %s order by stop"
 JOBS = "select job_kind, status::text, attempts, completed_at, last_error from mdm.aa_job where id = any (%s)"
@@ -35,10 +38,17 @@ class Logins:
     worker: str
 
 
-def take_tour(logins: Logins | str, *, midway: Callable[[Callable[[], None]], object] | None = None) -> None:
+def take_tour(
+    logins: Logins | str,
+    *,
+    midway: Callable[[Callable[[], None]], object] | None = None,
+    tenant_id: UUID | None = None,
+    has_pooler: bool = False,
+) -> None:
     """Run the tour, with one DSN for everything or with separate logins.
 
     `midway` is called while a job waits to use `ctx.connection()`. Calling its argument lets that job go on early.
+    All jobs belong to `tenant_id`. With a tenant, the tour does not wait for its schedule, which has none.
     """
     if isinstance(logins, str):
         logins = Logins(logins, logins, logins, logins)
@@ -46,6 +56,7 @@ def take_tour(logins: Logins | str, *, midway: Callable[[Callable[[], None]], ob
     has_started, may_go_on, awaits_cancel, has_stopped = Event(), Event(), Event(), Event()
     key, limit = Lock(), Lock()
     jobs = Jobs()
+    limited = _add_limited_kinds(jobs, tour)
 
     @jobs.handler
     def tour_plain() -> int:
@@ -100,8 +111,9 @@ def take_tour(logins: Logins | str, *, midway: Callable[[Callable[[], None]], ob
     ):
         _create_table(conn, logins.worker)
         register(logins.admin, jobs)
-        ids = [tour_connection.enqueue(producer)]
-        with serving(logins.worker, jobs, concurrency=4):
+        ids = [tour_connection.options(tenant_id=tenant_id).enqueue(producer)]
+        pooled = {"target": Target(logins.worker, pooler=True), "listen": None} if has_pooler else {}
+        with serving(logins.worker, jobs, concurrency=4, **pooled):
             try:
                 eventually(has_started.is_set)
                 if midway:
@@ -111,15 +123,48 @@ def take_tour(logins: Logins | str, *, midway: Callable[[Callable[[], None]], ob
             kinds = [tour_plain, tour_retry, tour_workflow, tour_write]
             kinds += [tour_key.options(lock_key=tour), tour_limit, tour_rate] * 3
             with producer.transaction():
-                ids += [kind.enqueue(producer) for kind in kinds]
+                ids += [kind.options(tenant_id=tenant_id).enqueue(producer) for kind in kinds + limited]
             eventually(lambda: all(row["completed_at"] for row in rows(conn, JOBS, ids)))
-            eventually(lambda: {"stop": "schedule"} in rows(conn, VISITS, tour))
+            eventually(lambda: tenant_id or {"stop": "schedule"} in rows(conn, VISITS, tour))
 
-            cancelled_id = tour_cancel.enqueue(producer)
+            cancelled_id = tour_cancel.options(tenant_id=tenant_id).enqueue(producer)
             eventually(awaits_cancel.is_set)
             _retry_conflicts(lambda: call(admin, "stop_job", job_id=cancelled_id))
             eventually(has_stopped.is_set)
         _check(conn, tour, ids, cancelled_id)
+
+
+def _add_limited_kinds(jobs: Jobs, tour: str) -> list[Kind[..., Any]]:
+    """Add kinds with a shared limit, a shared lock key and a cool-down, and return the kind of each job to enqueue.
+
+    A job fails its attempt if a limit does not hold.
+    """
+    api = jobs.limit("tour_api", max_running=1, max_rate_per_tenant="20/s", burst_per_tenant=2)
+    slot, key_slots, pair = Lock(), Semaphore(2), Barrier(2)
+    refused_at: list[float] = []
+
+    @jobs.handler(shared_limit=api)
+    def tour_member() -> None:
+        _run_alone(slot)
+
+    @jobs.handler(shared_limit=api)
+    def tour_other_member() -> None:
+        _run_alone(slot)
+
+    @jobs.handler(max_running_per_lock_key=2)
+    def tour_pair() -> None:
+        assert key_slots.acquire(blocking=False)
+        pair.wait(90)
+        key_slots.release()
+
+    @jobs.handler
+    def tour_cool_down() -> None:
+        if not refused_at:
+            refused_at.append(monotonic())
+            raise RateLimited(COOL_DOWN_SECONDS)
+        assert monotonic() - refused_at[0] >= COOL_DOWN_SECONDS
+
+    return [tour_cool_down, *[tour_member, tour_other_member] * 2, *[tour_pair.options(lock_key=f"{tour} pair")] * 4]
 
 
 def _run_alone(lock: Lock) -> None:

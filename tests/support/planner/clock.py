@@ -76,6 +76,19 @@ HISTORY = {
         f"mdm._kind_limit('rates'), n, 'rates', 0, 0, at, at from {ticks(5)}",
         "id < 0",
     ),
+    "aa_job_member_turn": deleted(
+        "aa_job_member_turn",
+        "job_kind, id, waits_since, asked_at, expires_at",
+        f"'shared', n, at, at, at from {ticks(5)}",
+        "id < (select max(id) from mdm.aa_job_member_turn)",
+    ),
+    "aa_job_cool_down": deleted(  # of the whole limit and of four tenants; each leaves its latest row
+        "aa_job_cool_down",
+        "id, limit_name, per_tenant, tenant_id, started_at, ends_at, reason, job_kind, job_id",
+        "n, 'shared_limit', n % 5 < 0, lpad(to_hex(nullif(-n % 5, 0)), 32, '0')::uuid, at - interval '1 s', at, '',"
+        f" 'shared', n from {ticks(0.5)}",
+        "id not in (select max(id) from mdm.aa_job_cool_down group by tenant_id)",
+    ),
     "aa_job_sweep": deleted(  # a sweep leaves its latest row
         "aa_job_sweep",
         "paused_until",
@@ -125,7 +138,13 @@ HISTORY = {
 }
 # The other tables that the engine updates or deletes from, and what makes it do so.
 NOT_BY_THE_CLOCK = {
-    "a deployment or an operator": {"aa_job_declaration", "aa_job_kind", "aa_job_retention", "aa_tenant"},
+    "a deployment or an operator": {
+        "aa_job_declaration",
+        "aa_job_kind",
+        "aa_job_retention",
+        "aa_job_shared_limit",
+        "aa_tenant",
+    },
     "a restore over an installation": {"aa_job_origin"},
     "a runner that starts or ends": {"aa_job_known_runner"},
     "a fault": {"aa_job_housekeeping_error", "aa_job_refused_reaction", "aa_job_violation"},

@@ -18,6 +18,7 @@ from factories.jobs import (
     call,
     claim,
     claim_one,
+    cool_down,
     enqueue,
     fail,
     finish,
@@ -28,7 +29,7 @@ from factories.jobs import (
     release,
     rows,
 )
-from factories.limits import pass_time
+from factories.limits import pass_time, share_limit
 from factories.waits import send, wait
 from planner.plans import Connection
 
@@ -287,6 +288,44 @@ def rated(conn: Connection) -> Iterator[Step]:
     conn.execute("delete from mdm.aa_job_bucket")
 
 
+def shared(conn: Connection) -> Iterator[Step]:
+    """A shared limit and its cool-downs, on kinds of their own."""
+    one, other = "planned_share", "planned_share_too"
+    held: list[Row] = []
+    tenant = TENANTS[-1]
+
+    def take(by: Connection) -> None:
+        held.append(claim_one(by, one, other, limit=5))
+
+    share_limit(conn, "planned_api", one, other, max_running=1)
+    enqueue(conn, one, tenant_id=tenant)
+    second = enqueue(conn, other, tenant_id=tenant)
+    yield "claim, shared limit", {CLAIM, PKEY, RUNNING, WAITING}, take
+    yield "claim, shared limit reached", {CLAIM, RUNNING}, lambda by: claim(by, other)
+    yield "explain_job, shared limit", {CLAIM, PKEY, RUNNING}, lambda by: call(by, "explain_job", job_id=second)
+    yield "finish_job, shared limit", {PKEY, WAITING}, lambda by: finish(by, held.pop())
+    share_limit(conn, "planned_api", max_running=None, max_running_per_tenant=1)
+    for kind in (one, other):
+        enqueue(conn, kind, tenant_id=tenant)
+    yield "claim, tenant's shared limit", {CLAIM, PKEY, RUNNING, WAITING}, take
+    yield "finish_job, tenant's shared limit", {PKEY, RUNNING, WAITING}, lambda by: finish(by, held.pop())
+    # A transaction does not serve its own requests.
+    conn.execute("delete from mdm.aa_job_wake_up")
+    refused = claim_one(conn, one, other, limit=5)
+    yield "start_cool_down, shared", {PKEY, RUNNING, WAITING}, lambda by: cool_down(by, refused, per_tenant=True)
+    yield "claim, cool-down", {CLAIM, PKEY, RUNNING, WAITING}, lambda by: claim(by, one, other, limit=5)
+    conn.execute("update mdm.aa_job_cool_down set repeats_since = started_at - interval '1 hour'")
+    check: LiteralString = "select from mdm.aa_job_kind k, mdm._check_cool_downs(k) where k.job_kind = %s"
+    yield "_check_cool_downs", {DONE, PKEY, WAITING}, lambda by: rows(by, check, refused["job_kind"])
+    yield "end_cool_down", set(), lambda by: call(by, "end_cool_down", name="planned_api")
+    conn.execute("delete from mdm.aa_job where job_kind = any (%s)", ([one, other],))
+    share_limit(conn, "planned_api", max_running_per_tenant=None)
+    for kind in (one, other):
+        make_kind(conn, kind, shared_limit=None)
+    for table in ("cool_down", "bucket", "member_turn", "wake_up"):
+        conn.execute(f"delete from mdm.aa_job_{table}".encode())
+
+
 def interventions(conn: Connection) -> Iterator[Step]:
     """What applications and the supervisor do to single jobs."""
     job_id = enqueue(conn, TWIN, available_at=datetime.now(UTC) + timedelta(hours=1))
@@ -439,6 +478,7 @@ def whole_life(conn: Connection) -> Iterator[Step]:
     yield from limited(conn)
     yield from ordered(conn)
     yield from rated(conn)
+    yield from shared(conn)
     yield from interventions(conn)
     yield from under_floors(conn)
     yield from expiring(conn)
