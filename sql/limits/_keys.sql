@@ -196,7 +196,8 @@ parallel safe
 as $$
 declare
   c_now constant timestamptz := clock_timestamp();
-  v_taken int;
+  v_holder_kind text;
+  v_taken int := 0;
   v_limit int;  -- the smallest among the jobs that v_taken counts; NULL if there are none
   v_line record;
   v_blocker record;
@@ -211,11 +212,29 @@ declare
 begin
   o_ids := v_ids;
   o_starting_ids := v_ids;
-  select count(*), min(mdm._max_running_on_key(p_rules, h.job_kind))
-  into v_taken, v_limit
-  from mdm._key_holders(p_tenant_id, p_lock_key, p_floors) h;
-  if v_taken >= v_limit then
-    return;
+  -- Most keys are free, or have a job that runs alone. One probe shows that, and is cheaper than counting.
+  if p_floors is null then
+    select j.job_kind
+    into v_holder_kind
+    from mdm._key_jobs_by_time(p_tenant_id, p_lock_key) j
+    where j.claimed_at >= timestamptz '-infinity'
+    union all
+    select h.job_kind
+    from mdm.aa_job_hold h
+    where h.lock_key = p_lock_key
+      and h.tenant_id is not distinct from p_tenant_id
+    limit 1;
+    if found and mdm._max_running_on_key(p_rules, v_holder_kind) = 1 then
+      return;
+    end if;
+  end if;
+  if p_floors is not null or v_holder_kind is not null then
+    select count(*), min(mdm._max_running_on_key(p_rules, h.job_kind))
+    into v_taken, v_limit
+    from mdm._key_holders(p_tenant_id, p_lock_key, p_floors) h;
+    if v_taken >= v_limit then
+      return;
+    end if;
   end if;
 
   v_line := mdm._kinds_of_key(p_tenant_id, p_lock_key, p_floors);
