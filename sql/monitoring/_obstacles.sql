@@ -471,7 +471,9 @@ begin
   return query
     select o.reason, o.detail, c_none, o.blocker_id, o.moved_at
     from mdm._limit_obstacles(p_job) o
-    where not (v_is_blocked and o.reason = 'behind others');
+    -- A job that a cool-down has parked is in a queue, but nothing in that queue holds it up.
+    where not (o.reason = 'behind others' and (v_is_blocked
+      or (o.blocker_id is null and exists (select from mdm._cool_down_obstacles(p_job, v_kind)))));
   if mdm._has_rate(v_kind) then
     return query select o.reason, o.detail, c_none, null::bigint, o.moved_at from mdm._rate_obstacles(p_job, v_kind) o;
   end if;

@@ -158,8 +158,10 @@ def kind(login: Login, fields: Fields) -> Page:
     checks = [check for check in login.ask_seldom(dashboard.job_checks()) if check.subject == name]
     first = login.ask(operator.list_jobs({"job_kind": name, "status": "pending"}, limit=1)) if backlog[0].due else []
     reasons = [reason for job in first for reason in _reasons(login, job) if reason.reason not in ROUTINE_REASONS]
+    shared = login.ask(limits.limits_of(settings[0].shared_limit)) if settings[0].shared_limit else None
     return "kind.html", {
         "kind": settings[0],
+        "is_fair": settings[0].fair or any(limit and limit.max_rate_per_tenant for limit in (settings[0], shared)),
         "cool_downs": login.ask(list_cool_downs([name], limit=KIND_COOL_DOWNS)),
         "backlog": backlog,
         "stats": stats,

@@ -70,9 +70,12 @@ def test_only_the_jobs_in_its_scope_wait_until_it_ends(conn, per_tenant, is_shar
 def test_jobs_without_a_tenant_cool_down_as_one_tenant(conn):
     make_kind(conn, "a")
     refuse(conn, "a", per_tenant=True)
-    enqueue(conn, "a")
+    waiting = enqueue(conn, "a")
     other = enqueue(conn, "a", tenant_id=make_tenant(conn))
     assert poll(conn, "a")[0] == [other]
+    reasons = [row["reason"] for row in call(conn, "explain_job", job_id=waiting)]
+    assert "cooling down" in reasons
+    assert "behind others" not in reasons
 
 
 @pytest.mark.parametrize("owner", ["kind", "shared limit", "member"])
