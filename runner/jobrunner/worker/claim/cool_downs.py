@@ -28,12 +28,14 @@ class CoolDownCheck:
         self._completer = completer
         self._waiting: set[Lease] = set()  # at the last check
 
-    def claimed(self, now: float) -> None:
-        """Plan a check, because jobs have been claimed."""
-        if self.due_at == inf:
+    def advance(self, now: float) -> None:
+        """Run the check if it is due, or plan one if the runner has claimed jobs since the last."""
+        if now >= self.due_at:
+            self._check(now)
+        elif self.due_at == inf and self._leases.count:
             self.due_at = now + CHECK_SECONDS
 
-    def run(self, now: float) -> None:
+    def _check(self, now: float) -> None:
         """Release the waiting jobs that a cool-down covers."""
         waiting = {each for each in self._leases.held if not each.ending and (each.in_bisection or not each.started_at)}
         self.due_at = now + CHECK_SECONDS if waiting else inf
