@@ -2,7 +2,8 @@
 -- has just freed a slot would always be the first to ask for it again. Writes aa_job_member_turn.
 --
 -- A claim that is refused enters its member in a queue. A claim of other members gets no room while one is ahead of it.
--- When a member has had its turn, it goes to the back. Among the kinds of one claim, the claim order decides instead.
+-- Among the members of one claim, the claim order decides instead. So they have their turn together, and then all go to
+-- the back.
 --
 -- An entry shows that a worker has just asked, so it needs no registry, and it expires unless the worker asks again. A
 -- slot stays idle until that worker comes back. So after its turn, a member lets the others go first for as long as it
@@ -24,8 +25,12 @@ $$;
 comment on function mdm._turn_of_member(text) is 'The latest row of aa_job_member_turn for a kind, if any. Private.';
 
 -- An entry lasts twice as long as the worker took to ask again, within bounds. p_waits is false for a member that has
--- got all the jobs that it wanted.
-create or replace function mdm._store_member_turn(p_job_kind text, p_had_turn boolean, p_waits boolean)
+-- got all the jobs that it wanted. p_priority is that of the refused jobs.
+create or replace function mdm._store_member_turn(
+  p_job_kind text,
+  p_had_turn boolean,
+  p_waits boolean,
+  p_priority bigint default null)
 returns void
 language plpgsql
 as $$
@@ -53,8 +58,8 @@ begin
         where t.job_kind = p_job_kind
           and t.id = c_old.id
         for update skip locked))
-  insert into mdm.aa_job_member_turn (job_kind, waits_since, asked_at, expires_at)
-  values (p_job_kind,
+  insert into mdm.aa_job_member_turn (job_kind, priority, waits_since, asked_at, expires_at)
+  values (p_job_kind, coalesce(p_priority, c_old.priority),
     case
       when p_had_turn then c_now + c_absence
       when c_was_waiting then c_waits_since
@@ -65,11 +70,14 @@ begin
 end
 $$;
 
-comment on function mdm._store_member_turn(text, boolean, boolean) is
+comment on function mdm._store_member_turn(text, boolean, boolean, bigint) is
   'Enters a member in the queue of its shared limit or renews its entry. After a turn, moves it to the back. Private.';
 
 -- Another member is ahead if its next job has a better priority, or the same priority and it has waited longer. It
 -- counts only while it has a due job that it could start.
+--
+-- A job that will not start lends its priority to neither side. That is one of a member that its own limit stops, or
+-- one that is more urgent than any that a worker has asked for, because its tenant has no worker.
 create or replace function mdm._is_another_members_turn(
   p_limit mdm._limit,
   p_lanes mdm._claim_lane[],
@@ -83,19 +91,23 @@ declare
   c_now constant timestamptz := clock_timestamp();
   c_own_kinds constant text[] := array(
     select distinct l.job_kind from unnest(p_lanes) l where l.job_kind = any (p_limit.job_kinds));
+  v_kinds text[];
+  v_priority bigint;
 begin
   if p_limit.job_kinds <@ c_own_kinds then
     return false;
   end if;
+  v_kinds := array(select m.job_kind from mdm._unhindered_members(p_limit.name, c_now) m);
+  v_priority := greatest(p_priority, (select min(l.priority) from unnest(p_lanes) l where l.job_kind = any (v_kinds)));
   return exists (
     select
-    from mdm._unhindered_members(p_limit.name, c_now) m
+    from unnest(v_kinds) m (job_kind)
     cross join lateral mdm._turn_of_member(m.job_kind) t
     where case
       when m.job_kind = any (c_own_kinds) or c_now not between t.asked_at and t.expires_at then false
       else (
-        select min(l.priority) < p_priority
-          or min(l.priority) = p_priority and t.waits_since < least(c_now, (
+        select min(greatest(l.priority, t.priority)) < v_priority
+          or min(greatest(l.priority, t.priority)) = v_priority and t.waits_since < least(c_now, (
             select min(o.waits_since)
             from unnest(c_own_kinds) k (job_kind)
             cross join lateral mdm._turn_of_member(k.job_kind) o
@@ -111,6 +123,7 @@ comment on function mdm._is_another_members_turn(mdm._limit, mdm._claim_lane[], 
 -- p_wants_more: the batch is short, so the worker would have taken more jobs.
 create or replace function mdm._pass_member_turns(
   p_kinds mdm.aa_job_kind[],
+  p_lanes mdm._claim_lane[],
   p_claimed_ids bigint[],
   p_wants_more boolean)
 returns void
@@ -123,12 +136,14 @@ begin
     if v_kind.shared_limit is not null and p_claimed_ids <> '{}' then
       perform mdm._store_member_turn(v_kind.job_kind, p_had_turn => true, p_waits => p_wants_more)
       from (select j.job_kind from mdm.aa_job j where j.id = any (p_claimed_ids) offset 0) j
-      where j.job_kind = v_kind.job_kind
+      where j.job_kind = any (array(
+          select k.job_kind from unnest(p_kinds) k where k.shared_limit = v_kind.shared_limit))
+        and v_kind.job_kind = any (array(select l.job_kind from unnest(p_lanes) l))
       limit 1;
     end if;
   end loop;
 end
 $$;
 
-comment on function mdm._pass_member_turns(mdm.aa_job_kind[], bigint[], boolean) is
-  'At the end of a claim, moves the members whose jobs it has started to the back of their queues. Private.';
+comment on function mdm._pass_member_turns(mdm.aa_job_kind[], mdm._claim_lane[], bigint[], boolean) is
+  'At the end of a claim, moves its members to the back in each shared limit that has given it a job. Private.';

@@ -111,6 +111,7 @@ declare
     select distinct (p_lanes[n.lane_no]).job_kind
     from unnest(io_lane_nos) n (lane_no)
     where (p_lanes[n.lane_no]).is_capped);
+  c_priority constant bigint := (p_lanes[io_lane_nos[1]]).priority;
   v_locked record;
   v_limit mdm._limit;
   v_is_shared boolean;
@@ -120,7 +121,7 @@ begin
   if c_kinds = '{}' then
     return;
   end if;
-  v_locked := mdm._lock_rooms(c_kinds, p_lanes, (p_lanes[io_lane_nos[1]]).priority, p_taken_ids, p_ahead, io_rooms);
+  v_locked := mdm._lock_rooms(c_kinds, p_lanes, c_priority, p_taken_ids, p_ahead, io_rooms);
   io_rooms := v_locked.io_rooms;
   foreach v_limit in array coalesce(v_locked.o_limits, '{}') loop
     v_is_shared := v_limit.name <> all (c_kinds);
@@ -134,11 +135,11 @@ begin
     io_lane_nos := v_cut.o_lane_nos;
     o_cut_kinds := o_cut_kinds || v_cut.o_cut_kinds;
     if v_is_shared and v_room <= 0 and v_cut.o_cut_kinds is not null then
-      -- These members have been refused. Close their rooms, and let those without a job in the batch wait for a turn.
+      -- These members have been refused. Close their rooms, and let them wait unless the claim has had its turn.
       io_rooms := io_rooms || (select jsonb_object_agg(k.job_kind, 0) from unnest(v_cut.o_cut_kinds) k (job_kind));
-      perform mdm._store_member_turn(k.job_kind, p_had_turn => false, p_waits => true)
+      perform mdm._store_member_turn(k.job_kind, p_had_turn => false, p_waits => true, p_priority => c_priority)
       from unnest(v_cut.o_cut_kinds) k (job_kind)
-      where mdm._count_jobs_of(p_taken_ids, array[k.job_kind]) = 0;
+      where mdm._count_jobs_of(p_taken_ids, v_limit.job_kinds) = 0;
     end if;
   end loop;
 end

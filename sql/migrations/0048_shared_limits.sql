@@ -43,6 +43,7 @@ create unlogged table mdm.aa_job_member_turn (
   waits_since timestamptz not null,
   asked_at timestamptz not null,
   expires_at timestamptz not null,
+  priority bigint not null,
   primary key (job_kind, id))
 with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, vacuum_truncate = false);
 
@@ -54,6 +55,7 @@ comment on column mdm.aa_job_member_turn.waits_since is
   'The member with the earliest time goes first. Before this time, nobody waits for the member.';
 comment on column mdm.aa_job_member_turn.asked_at is 'When a claim last asked the limit for its jobs.';
 comment on column mdm.aa_job_member_turn.expires_at is 'From this time on, nobody waits for the member.';
+comment on column mdm.aa_job_member_turn.priority is 'The priority of the jobs that were refused last.';
 
 -- No policy, for the same reason.
 create table mdm.aa_job_cool_down (

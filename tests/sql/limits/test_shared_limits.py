@@ -38,10 +38,10 @@ def share(conn, **settings):
     share_limit(conn, "provider", *MEMBERS, **settings)
 
 
-def poll(conn, *kinds, limit=10):
+def poll(conn, *kinds, limit=10, **parameters):
     """Claim as a worker that keeps polling, whose claims neither sweep nor serve requests."""
     conn.execute("select mdm._set_sweep_timer(clock_timestamp() + '9 s', false)")
-    return claim(conn, *kinds, limit=limit, floor={})
+    return claim(conn, *kinds, limit=limit, floor={}, **parameters)
 
 
 def serve(conn, *kinds):
@@ -49,9 +49,9 @@ def serve(conn, *kinds):
         call(conn, "announce_runner", runner_id=kind, kinds=[kind])
 
 
-def ask(conn, kind):
+def ask(conn, *kinds, **parameters):
     """Claim, and keep the member's entry in the queue alive however slowly the test runs."""
-    claimed = poll(conn, kind)
+    claimed = poll(conn, *kinds, **parameters)
     conn.execute("update mdm.aa_job_member_turn set expires_at = 'infinity' where expires_at > asked_at")
     return claimed
 
@@ -168,6 +168,39 @@ def test_quick_worker_does_not_starve_the_member_of_another(conn, settings):
         conn.execute("update mdm.aa_job_bucket set tokens_at = tokens_at - interval '2 h', wake_at = now()")
         conn.execute("update mdm.aa_job_member_turn set waits_since = waits_since - interval '1 minute'")
     assert min(started["a"], started["b"]) >= 12
+
+
+@pytest.mark.parametrize("b_is", ["younger", "less urgent", "urgent and stopped"])
+def test_worker_of_two_members_does_not_starve_a_third(conn, b_is):
+    """The quick worker never gets to its jobs of `b`, which must not keep it at the front of the queue."""
+    share(conn, max_running=1)
+    if b_is == "urgent and stopped":
+        make_kind(conn, "b", max_rate="0.001/h")
+        enqueue(conn, "b")
+        finish(conn, claim_one(conn, "b"))
+    enqueue_many(conn, "a", 12)
+    enqueue(conn, "b", priority={"younger": None, "less urgent": 1000, "urgent and stopped": 1}[b_is])
+    enqueue_many(conn, "c", 12)
+    started = []
+    for _ in range(8):
+        [claimed] = ask(conn, "a", "b") + ask(conn, "c")
+        assert ask(conn, "a", "b") + ask(conn, "c") == []
+        started.append(claimed["job_kind"])
+        finish(conn, claimed)
+        conn.execute("update mdm.aa_job_member_turn set waits_since = waits_since - interval '1 minute'")
+    assert min(started.count("a"), started.count("c")) >= 3
+
+
+def test_urgent_jobs_of_a_tenant_without_a_worker_hold_up_no_member(conn):
+    share(conn, max_running=1)
+    served, unserved = make_tenant(conn), make_tenant(conn)
+    for kind in "aab":
+        enqueue(conn, kind, tenant_id=served)
+        enqueue(conn, kind, tenant_id=unserved, priority=1)
+    [running] = ask(conn, "a", tenant_ids=[served])
+    assert ask(conn, "b", tenant_ids=[served]) + ask(conn, "a", tenant_ids=[served]) == []
+    finish(conn, running)
+    assert kinds_of(ask(conn, "a", tenant_ids=[served]) + ask(conn, "b", tenant_ids=[served])) == ["b"]
 
 
 def test_job_that_has_not_waited_leaves_a_tenants_slot_to_a_woken_one(conn):
