@@ -46,7 +46,8 @@ declare
   c_waits_since constant timestamptz := case when c_absence is not null then c_old.waits_since end;
   c_was_waiting constant boolean := c_absence is not null and c_old.expires_at > c_now;
 begin
-  if p_had_turn and not c_was_waiting then
+  -- Above READ COMMITTED a claim is always refused, so its member would stay at the front for ever.
+  if (p_had_turn and not c_was_waiting) or not mdm._is_read_committed() then
     return;
   end if;
   with replaced as (

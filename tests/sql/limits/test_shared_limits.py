@@ -268,6 +268,16 @@ def test_claim_that_gives_way_does_not_lock_the_limit(conn, connect):
     assert kinds_of(claim(conn, "b")) == ["b"]
 
 
+def test_worker_whose_isolation_level_keeps_it_from_claiming_holds_up_nobody(conn, connect):
+    share(conn, max_running=1)
+    enqueue(conn, "b")
+    mine = enqueue(conn, "a")
+    misconfigured = connect()
+    misconfigured.execute("set default_transaction_isolation = 'repeatable read'")
+    assert ask(misconfigured, "b") == []
+    assert ids(poll(conn, "a")) == [mine]
+
+
 def test_entry_of_a_worker_that_has_gone_expires_soon(conn):
     share(conn, max_running=1)
     enqueue_many(conn, "a", 2)
