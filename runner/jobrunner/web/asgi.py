@@ -46,11 +46,9 @@ def dashboard(
     mounted = Mounted(lambda: where, user, changes, url, (HTTPException,), from_thread.run)
     threads = CapacityLimiter(THREADS)
 
-    def respond(scope: Scope, receive: Receive) -> Response:
+    def respond(visit: Visit, scope: Scope, receive: Receive) -> Response:
         try:
-            return mounted.respond(
-                _visit(scope), Request(scope), lambda: from_thread.run(read_body, Request(scope, receive))
-            )
+            return mounted.respond(visit, Request(scope), lambda: from_thread.run(read_body, Request(scope, receive)))
         except Refused as refused:
             if isinstance(error := refused.__cause__, HTTPException) and error.status_code > 300:
                 refused.answer.status_code = error.status_code
@@ -59,7 +57,7 @@ def dashboard(
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http":
-            answer = await to_thread.run_sync(respond, scope, receive, limiter=threads)
+            answer = await to_thread.run_sync(respond, _visit(scope), scope, receive, limiter=threads)
             await answer(scope, receive, send)
         elif scope["type"] == "websocket":
             await WebSocketClose()(scope, receive, send)

@@ -12,11 +12,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import replace
 from inspect import isawaitable
+from time import monotonic
 from typing import Any, Final
 from urllib.parse import quote
 
 import psycopg
-from asgiref.sync import async_to_sync
 from starlette.responses import Response
 
 from jobrunner import schema
@@ -40,6 +40,12 @@ class Refused(Exception):
         self.answer = answer  # unless the framework has a better one, such as a redirect to its login
 
 
+def _by_asgiref(function: Callable[..., Awaitable[object]], *args: object) -> object:
+    from asgiref.sync import async_to_sync  # here, so that `jobrunner web` works without it
+
+    return async_to_sync(function)(*args)
+
+
 class Mounted:
     """What the frameworks' `dashboard` functions share. Raises UsageError for an invalid option.
 
@@ -55,7 +61,7 @@ class Mounted:
         changes: bool | Callable[[Any], object],
         url: str | None,
         refusals: tuple[type[Exception], ...],
-        run_async: Callable[..., object] = lambda function, *args: async_to_sync(function)(*args),
+        run_async: Callable[..., object] = _by_asgiref,
     ) -> None:
         if not callable(user):
             raise UsageError("user must be a function that takes the request and returns the person's name")
@@ -112,7 +118,7 @@ class Mounted:
             return None, error
 
     def _in_turn(self, visit: Visit, user: str, may_change: bool) -> Response:
-        if not self._turns.acquire(timeout=BUSY_SECONDS):
+        if not self._turns.acquire(timeout=max(0.0, visit.arrived_at + BUSY_SECONDS - monotonic())):
             return pages.trouble(visit, 503, "The dashboard is busy with other requests. Try again in a moment.")
         try:
             with closing(Session(self._target(), "dashboard")) as session:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from time import monotonic
 from typing import Final
 from urllib.parse import parse_qsl
 
@@ -25,6 +26,7 @@ class Visit:
     headers: Mapping[str, str]
     body: bytes = b""
     is_secure: bool = False  # the public URL has https
+    arrived_at: float = field(default_factory=monotonic)
 
     @property
     def is_post(self) -> bool:

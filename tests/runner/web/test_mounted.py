@@ -4,9 +4,13 @@ import asyncio
 import os
 import re
 import secrets
+import subprocess
+import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from types import SimpleNamespace
 
 import flask
 import psycopg
@@ -396,6 +400,40 @@ def test_busy_dashboard_says_so(admin, monkeypatch):
     with in_flask(admin) as address:
         answer = staff(address).get(f"{PREFIX}/")
     assert (answer.status_code, "is busy" in answer.text) == (503, True)
+
+
+def test_waiting_for_a_thread_counts_as_waiting_for_a_turn(admin, monkeypatch):
+    """Otherwise each request would wait anew, and a queue of them would take minutes to be refused."""
+    timeouts = []
+
+    def acquire(timeout):
+        timeouts.append(timeout)
+        time.sleep(timeout)
+        return False
+
+    shared = mounted.Mounted(lambda: admin, lambda _: "ada", False, None, ())
+    shared._turns = SimpleNamespace(acquire=acquire)
+    monkeypatch.setattr("jobrunner.web.asgi.Mounted", lambda *_: shared)
+    monkeypatch.setattr("jobrunner.web.asgi.THREADS", 1)
+    monkeypatch.setattr(mounted, "BUSY_SECONDS", 0.2)
+    app, sent = dashboard(admin, user=staff_name), []
+    scope = {"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}
+
+    async def send(message):
+        sent.append(message.get("status"))
+
+    async def visit_at_once():
+        await asyncio.gather(*(app(dict(scope), None, send) for _ in range(4)))
+
+    asyncio.run(visit_at_once())
+    assert sent.count(503) == 4
+    assert timeouts[2:] == [0, 0]
+
+
+def test_standalone_dashboard_needs_no_asgiref():
+    """Earlier releases did not install it with the extra."""
+    program = "import sys; sys.modules['asgiref'] = None; import jobrunner.web.app"
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
