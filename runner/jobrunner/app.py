@@ -548,16 +548,18 @@ class Jobs(Mapping[str, Handler]):
 
         Raises:
             PermissionError: The login lacks the grant that the guide on tenants gives.
-            ValueError: `tenant_id` is not a UUID.
+            ValueError: `tenant_id` is not a UUID, or PostgreSQL cannot store a character of `name`.
 
         Example:
             jobs.create_tenant(session, account.id, name=account.name)
         """
-        from jobrunner.client.granted import query_granted
+        from jobrunner.client.granted import UNFIT_IN_NAME, query_granted
 
         if tenant_id is None and (transaction is None or is_database_handle(transaction)):
             raise ValueError("tenant_id must be a UUID, got None: if it is the key of a new row, flush that first")
         transaction, tenant_id = self._shared.connection.pair(transaction, tenant_id)
+        if found := UNFIT_IN_NAME.search(str(name)):
+            raise ValueError(f"name cannot contain the character {found[0]!r}: remove it")
         arguments = dump({"tenant_id": checked_tenant_id(tenant_id), "name": name})
         return query_granted(transaction, CREATE_TENANT, arguments, lambda rows: rows[0], writes="tenant created")
 

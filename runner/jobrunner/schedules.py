@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, TypedDict, Unpack, overload
 from uuid import UUID
 
 from jobrunner.client.default import DefaultConnection
-from jobrunner.client.granted import query_granted
+from jobrunner.client.granted import UNFIT_IN_NAME, query_granted
 from jobrunner.client.queries import CHANGE_SCHEDULE, GET_SCHEDULES, PREVIEW_SCHEDULE, SET_SCHEDULE
 from jobrunner.errors import ScheduleError
 from jobrunner.kind import Asynchronous, BatchCallback
@@ -28,8 +28,6 @@ __all__ = ["Schedules"]
 
 JOB_KEYS: Final = frozenset({"job_kind", "payload", "tenant_id", "lock_key", "priority", "max_attempts", "context"})
 MAX_PREVIEW: Final = 100
-# These could abort the transaction before any function sees them.
-UNFIT_IN_NAME: Final = re.compile("[\x00\ud800-\udfff]")
 UNFIT_IN_TIMING: Final = re.compile(r"[^ -~\t\r\n]")
 
 When = float | str | timedelta

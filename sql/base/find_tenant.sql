@@ -13,11 +13,12 @@ declare
     from mdm.aa_tenant t
     where (t.id::text = lower(p_tenant) or t.name = p_tenant)
       and coalesce(t.id = any ((select mdm.bound_tenants())::uuid[]), true)
-    order by t.id
+    order by t.id::text <> lower(p_tenant), t.id
     limit 3);
 begin
   perform mdm.require_isolation();
-  if cardinality(v_ids) > 1 then
+  -- An id wins, because customers may choose their own names.
+  if cardinality(v_ids) > 1 and v_ids[1]::text <> lower(p_tenant) then
     perform mdm._raise('MJ005', format('several tenants are named %L', p_tenant), null,
       format('Use an id: %s.', array_to_string(v_ids, ', ')));
   elsif v_ids = '{}' then

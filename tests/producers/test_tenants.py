@@ -72,6 +72,14 @@ def test_id_that_is_no_uuid_is_refused_before_the_database_sees_it(web, given):
             each()
 
 
+@pytest.mark.parametrize("name", ["Ac\x00me", "Ac\ud800me"], ids=ascii)
+def test_name_that_cannot_be_stored_leaves_the_transaction_usable(web, name):
+    with web.transaction():
+        with pytest.raises(ValueError, match="name cannot contain the character"):
+            jobs.create_tenant(web, uuid4(), name=name)
+        assert jobs.create_tenant(web, uuid4(), name="Äcme 😀")
+
+
 def test_missing_id_is_refused(web):
     with pytest.raises(ValueError, match="tenant_id must be a UUID, got None"):
         jobs.create_tenant(web, None)

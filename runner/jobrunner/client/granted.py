@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, Final, LiteralString
 
@@ -10,6 +11,8 @@ from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import on_error, query
 
 INSUFFICIENT_PRIVILEGE: Final = "42501"
+# These would abort the transaction before any function sees them.
+UNFIT_IN_NAME: Final = re.compile("[\x00\ud800-\udfff]")
 GRANT: Final = (
     "grant execute on function mdm.create_tenant, mdm.set_app_schedule, mdm.get_app_schedules, "
     "mdm.change_app_schedule, mdm.preview_schedule to LOGIN;"

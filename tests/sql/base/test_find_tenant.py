@@ -36,3 +36,9 @@ def test_find_tenant_of_a_bound_login_is_its_own(conn: Connection, connect: Call
     for text in ("Theirs", str(theirs)):
         with refused("MJ005", match="no tenant"):
             monitor.execute("select mdm.find_tenant(%s)", (text,))
+
+
+def test_name_chosen_at_sign_up_cannot_hide_the_id_of_another_tenant(conn: Connection) -> None:
+    acme = make_tenant(conn, "Acme")
+    make_tenant(conn, str(acme))
+    assert value(conn, "select mdm.find_tenant(%s)", str(acme)) == acme
