@@ -73,11 +73,19 @@ item (place, subject, item, value, warning) as (
   -- The full join adds the tasks that the kinds' cleanup functions have recorded.
   full join mdm.aa_job_upkeep u on u.part = p.part
   union all
-  select 7, '(schedules)', s.name, coalesce(s.problem, format('due since %s', date_trunc('second', s.next_at))),
+  select 7, '(schedules)',
+    concat(s.name, case when s.stalled > 1 then format(' (and %s more of %s)', s.stalled - 1, s.job_kind) end),
+    coalesce(s.problem, format('due since %s', date_trunc('second', s.next_at))),
     'The schedule is not enqueueing jobs. Check mdm.v_job_schedule, or start a runner.'
-  from mdm.aa_job_schedule s
-  where s.problem is not null
-    or greatest(s.due_at, s.next_at) < clock_timestamp() - interval '5 minutes'
+  from (
+    select a.name, a.job_kind, a.problem, a.next_at, count(*) over together as stalled,
+      row_number() over (together order by a.next_at, a.name) as place
+    from mdm.aa_job_schedule a
+    where a.problem is not null
+      or greatest(a.due_at, a.next_at) < clock_timestamp() - interval '5 minutes'
+    -- An application may have a schedule for each customer, so those of one kind share a row.
+    window together as (partition by a.job_kind, case when not a.from_app then a.id end)) s
+  where s.place = 1
   union all
   select 7, '(invariants)', v.name,
     format('%s jobs, %s ago: %s', v.violations, date_trunc('second', clock_timestamp() - v.found_at), v.sample),

@@ -1,7 +1,8 @@
 -- Validating, finding and changing one schedule.
 
 -- AT TIME ZONE also takes abbreviations and POSIX rules, which are no zones. Neither has the form Area/City, so only
--- other names need pg_timezone_names, which reads every zone file.
+-- other names need pg_timezone_names, which reads every zone file. It leaves out the copies under right/, which count
+-- leap seconds and give wrong times.
 create or replace function mdm._is_time_zone(p_name text)
 returns boolean
 language plpgsql
@@ -9,7 +10,7 @@ as $$
 declare
   c_name constant text := lower(mdm._time_zone(p_name));
 begin
-  if c_name ~ '^(utc|[a-z_]+(/[a-z_-]+)+)$' then
+  if c_name ~ '^(utc|[a-z_]+(/[a-z_-]+)+)$' and c_name !~ '^right/' then
     return now() at time zone c_name is not null;
   end if;
   return exists (select from pg_timezone_names z where lower(z.name) = c_name);

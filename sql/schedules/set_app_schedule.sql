@@ -6,6 +6,7 @@ language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
+set plan_cache_mode = force_custom_plan  -- which reduces the conditions to those that the index serves
 set jit = off
 as $$
 declare
@@ -37,13 +38,22 @@ begin
     return v_problem;
   end if;
 
-  v_schedule := mdm._put_schedule(p_name, v_job.tenant_id, v_options - 'min_interval' || jsonb_build_object(
-    'job_kind', v_job.job_kind, 'payload', coalesce(v_job.payload, '{}'), 'cron', p_cron, 'from_app', true,
-    'job_options', (
-      select coalesce(jsonb_object_agg(o.key, o.value), '{}')
-      from jsonb_each(p_job - c_job_keys) o
-      where o.value <> 'null')), null);
-  if not v_schedule.from_app then
+  -- Lock no other schedule: it would not run until the caller's transaction ends.
+  if not exists (
+    select
+    from mdm.aa_job_schedule s
+    where (s.tenant_id = v_job.tenant_id or (v_job.tenant_id is null and s.tenant_id is null))
+      and s.name = p_name
+      and not s.from_app)
+  then
+    v_schedule := mdm._put_schedule(p_name, v_job.tenant_id, v_options - 'min_interval' || jsonb_build_object(
+      'job_kind', v_job.job_kind, 'payload', coalesce(v_job.payload, '{}'), 'cron', p_cron, 'from_app', true,
+      'job_options', (
+        select coalesce(jsonb_object_agg(o.key, o.value), '{}')
+        from jsonb_each(p_job - c_job_keys) o
+        where o.value <> 'null')), null);
+  end if;
+  if v_schedule.from_app is not true then
     return mdm._form_problem('name', format('The name %L is reserved.', p_name), 'Choose another one.');
   end if;
   return jsonb_build_object('schedule', mdm._describe_schedule(v_schedule));

@@ -179,6 +179,17 @@ def test_schedules_of_operators_and_deployments_are_out_of_reach(conn, dsn, web,
     assert schedules.set(web, "report", "@hourly", report_of(tenant)).cron == "@hourly"
 
 
+def test_open_transaction_does_not_hold_up_the_schedule_of_an_operator(conn, web, tenant):
+    for owner in (tenant, None):
+        call(conn, "set_schedule", name="billing", cron="@daily", job_kind="report", tenant_id=owner)
+    with web.transaction():
+        for owner in (tenant, None):
+            assert not schedules.pause(web, "billing", tenant_id=owner)
+            with pytest.raises(ScheduleError, match="is reserved"):
+                schedules.set(web, "billing", "@hourly", report_of(owner))
+        assert len(rows(conn, f"{STORED} for no key update skip locked")) == 2
+
+
 @pytest.mark.parametrize("mode", ["deploy", "start", "overwrite"])
 def test_deployments_leave_the_schedules_alone(conn, dsn, web, tenant, mode):
     for each in (tenant, None):
@@ -237,6 +248,7 @@ def test_purge_deletes_the_schedules_of_its_tenant(conn, web, tenant):
         ("cron", "1," * 200, "The expression is too long."),
         ("cron", "0 9 * * \ud800", r"The expression cannot contain the character '\ud800'."),
         ("timezone", "Mars/Base", "There is no time zone 'Mars/Base'. Use a zone name such as Europe/Berlin."),
+        ("timezone", "right/Europe/Berlin", "There is no time zone 'right/Europe/Berlin'."),
         ("timezone", "+02:00", "There is no time zone '+02:00'."),
         ("timezone", "a/" + "b" * 5000, "There is no time zone 'a/bbb"),
         ("timezone", "UTC\x00", r"The time zone cannot contain the character '\x00'."),
@@ -330,6 +342,18 @@ def test_problem_says_why_a_schedule_does_not_run(conn, web):
     assert fire(conn) == []
     assert schedules.get(web, "daily").problem == "job kind report is disabled"
     assert schedules.drop(web, "daily")
+
+
+def test_health_has_one_row_for_the_stalled_schedules_of_a_kind(conn, web):
+    for name in ("a", "b", "c"):
+        schedules.set(web, name, "@daily", report_of(make_tenant(conn)))
+    for name in ("billing", "cleaning"):
+        call(conn, "set_schedule", name=name, cron="@daily", job_kind="report")
+    make_kind(conn, "report", enabled=False)
+    fire(conn)
+    health = rows(conn, "select item, value from mdm.v_job_health where subject = '(schedules)' order by item")
+    assert [row["item"] for row in health] == ["a (and 2 more of report)", "billing", "cleaning"]
+    assert {row["value"] for row in health} == {"job kind report is disabled"}
 
 
 def test_runs_do_not_belong_to_the_trace_of_the_request(conn, web):
