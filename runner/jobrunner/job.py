@@ -206,7 +206,6 @@ class Traits:
     kind_queue: str | None = None  # the label that --queues selects
     kind_bulk: Bulk | None = None
     kind_lifespans: Sequence[Any] = ()  # each a `lifespan.Lifespan`
-    kind_limits: Sequence[Any] = ()  # each a `settings.SharedLimit` that its `Jobs` declares, joined or not
     needs: Need | None = None
     cleanup_seconds: float | None = None  # how long it may take to stop after a cancellation
 
@@ -219,6 +218,8 @@ class Traits:
     clash_remedy: str | None = None  # the advice if its module defines the kind twice
     joins_any_queue: bool = False  # --queues selects it together with any handler that has the same `lifecycle`
     place_of_queue: Callable[[str], QueuePlace] | None = None  # see `worker.claim.queue_turns`
+
+    kind_limits: Sequence[Any] = ()  # each a `settings.SharedLimit` that its `Jobs` declares, joined or not
 
 
 _TRAIT_DEFAULTS: Final = {each.name: each.default for each in fields(Traits)}
