@@ -271,7 +271,8 @@ begin
     v_skipped := mdm._add_names(v_skipped, v_admission.o_busy_limits);
     v_blocked_left := v_blocked_left - (cardinality(v_candidate_ids) - cardinality(v_admitted_ids));
     if v_has_turns and v_admission.o_parked_ids <> '{}' and not v_are_all and v_blocked_left > 0 then
-      v_blocked_left := v_blocked_left - mdm._park_jobs_behind(v_admission.o_parked_ids, v_blocked_left, p_now);
+      v_blocked_left := v_blocked_left
+        - mdm._park_jobs_behind(v_admission.o_parked_ids, io_ids || v_admitted_ids, p_kinds, v_blocked_left, p_now);
     end if;
 
     -- 2. Plan the next round, unless no candidate was blocked or no other job is due. An ordinary round always follows

@@ -153,7 +153,10 @@ begin
       cross join lateral (select a.shared_limit from mdm.aa_job_kind a where a.job_kind = j.job_kind offset 0) k),
     rival as materialized (
       select s.*
-      from mdm._served_members(array(select j.shared_limit from job j where not j.has_waited)) s
+      from mdm._served_members(array(
+        select n.name
+        from (select distinct j.shared_limit from job j where not j.has_waited offset 0) n (name)
+        where not mdm._members_of(n.name) <@ p_kinds)) s
       where s.job_kind <> all (p_kinds))
     select j.id
     from job j

@@ -22,14 +22,11 @@ begin
   cross join lateral (
     select mdm._key_limit(j.tenant_id, j.lock_key)
     union all
-    select mdm._tenant_limit(j.tenant_id, j.job_kind)
+    select mdm._tenant_limit(j.tenant_id,
+      unnest(case when k.shared_limit is null then array[k.job_kind] else mdm._members_of(k.shared_limit) end))
     from mdm.aa_job_kind k
     where k.job_kind = j.job_kind
       and mdm._tenant_max_running(k, j.tenant_id, j.limited_by) is not null
-    union all
-    select mdm._tenant_limit(j.tenant_id, m.job_kind)
-    from mdm.aa_job_kind m
-    where m.shared_limit = (select k.shared_limit from mdm.aa_job_kind k where k.job_kind = j.job_kind)
     offset 0) l (name)
   where j.id = any (p_job_ids)
     and (j.lock_key is not null or j.limited_by is not null) is true  -- IS TRUE keeps the planner to the primary key
@@ -67,14 +64,22 @@ comment on function mdm._park_jobs(bigint[], text) is
 -- priority, which cannot get a slot either. It is a shortcut for fair kinds. A tenant there may get only one job per
 -- turn, so its backlog would be parked one job at a time, and would waste a place in every round of the claim. Jobs
 -- with a lock key are left to _admit_jobs, because they may have to wait for the key instead.
-create or replace function mdm._park_jobs_behind(p_parked_ids bigint[], p_limit int, p_now timestamptz)
+--
+-- If the kind has no tenant limit of its own, it is the shared limit that is full. The tenant's later jobs of the other
+-- members that the claim serves are then parked too, except those that it has admitted or that have been woken.
+create or replace function mdm._park_jobs_behind(
+  p_parked_ids bigint[],
+  p_admitted_ids bigint[],
+  p_kinds text[],
+  p_limit int,
+  p_now timestamptz)
 returns int
 language plpgsql
 as $$
 declare
   v_ids bigint[];
 begin
-  select array_agg(b.id) filter (where b.lock_key is null)
+  select array_agg(distinct b.id) filter (where b.lock_key is null)
   into v_ids
   from (
     select n.id, n.lock_key
@@ -84,16 +89,24 @@ begin
       where j.id = any (p_parked_ids)
         and mdm._limit_scope(j.limited_by) = 'tenant'
       order by j.tenant_id, j.job_kind, j.priority, j.due_at desc, j.id desc) p
+    cross join lateral unnest(coalesce((
+      select mdm._members_of(k.shared_limit)
+      from mdm.aa_job_kind k
+      where k.job_kind = p.job_kind
+        and (k.shared_limit is not null and not k.limited and k.max_rate_per_tenant is null) is true),
+      array[p.job_kind])) m (job_kind)
     cross join lateral (
       select j.id, j.lock_key
       from mdm.aa_job j
-      where j.status = 'pending'
+      where m.job_kind = any (p_kinds)
+        and j.status = 'pending'
         and j.tenant_id is not null
         and j.tenant_id = any (array[p.tenant_id])
-        and j.job_kind = p.job_kind
+        and j.job_kind = m.job_kind
         and j.priority = p.priority
         and j.available_at between p.due_at and p_now
         and (j.available_at > p.due_at or j.id > p.id)
+        and (m.job_kind = p.job_kind or (j.due_at is null and j.id <> all (p_admitted_ids)))
       order by j.tenant_id, j.available_at, j.id
       for update skip locked) n
     limit p_limit) b;
@@ -102,7 +115,7 @@ begin
 end
 $$;
 
-comment on function mdm._park_jobs_behind(bigint[], int, timestamptz) is
+comment on function mdm._park_jobs_behind(bigint[], bigint[], text[], int, timestamptz) is
   'Parks up to p_limit due jobs behind those that this claim has just parked for a tenant limit, and returns how many. '
   'Private.';
 

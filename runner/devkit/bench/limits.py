@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from time import sleep, time
 from typing import Final
 from uuid import UUID
@@ -17,6 +18,7 @@ from tables import Connection, number_of, settle, together, wait_until
 MEMBERS: Final = ("a", "b", "c")
 FOUR_RUNNERS: Final = ["a,b,c"] * 4
 TENANTS: Final = [UUID(int=1 + number) for number in range(1000)]
+UNPARKED: Final = "select count(*) from mdm.aa_job where status = 'pending' and due_at is null and tenant_id is not null"
 COOL_DOWNS: Final = "select count(*) from mdm.aa_job_cool_down"
 
 
@@ -65,21 +67,25 @@ def _members(bench: Bench) -> None:
 
 
 def _tenants(bench: Bench) -> None:
-    tenants, seconds = (TENANTS[:100], 2) if bench.quick else (TENANTS, 10)
-    rate = {"max_rate_per_tenant": "1/s"}
+    """The runners first park the backlog, and are then measured. The faster rate can be too much for the machine."""
+    tenants, seconds = (TENANTS[:100], 2) if bench.quick else (TENANTS, 8)
 
-    def measure(kinds: Sequence[str]) -> tuple[float, float]:
+    def measure(kinds: Sequence[str], per_minute: int) -> tuple[float, float]:
+        rate = {"max_rate_per_tenant": f"{per_minute}/m"}
         with _database(bench, **{"shared" if len(kinds) > 1 else "own": rate}) as (dsn, conn):
-            _enqueue(conn, (_job(kinds[n % len(kinds)], tenant) for n in range(seconds + 11) for tenant in tenants))
+            _enqueue(conn, (_job(kinds[n % len(kinds)], tenant) for n in range(24) for tenant in tenants))
             with _runners(bench, dsn, FOUR_RUNNERS):
-                began, ended, cpu = _watch(bench, seconds, warm_up_seconds=1 if bench.quick else 5)
+                while number_of(conn, UNPARKED) > len(tenants):
+                    sleep(0.5)
+                began, ended, cpu = _watch(bench, seconds)
         return sum(began <= at < ended for _, at in bench.starts()) / (ended - began), cpu / (ended - began)
 
-    results = bench.alternate({"one": lambda: measure(MEMBERS[:1]), "three": lambda: measure(MEMBERS)})
-    (rates, cpus), (one_rates, one_cpus) = (zip(*results[kinds], strict=True) for kinds in ("three", "one"))
-    what = f"{len(tenants):,} tenants at 1/s over three kinds"
-    bench.report("limits", what, rates, "jobs/s", one_rates, "one kind")
-    bench.report("limits", f"{what}: CPU of the machine", cpus, "cores", one_cpus, "one kind")
+    for per_minute in (15, 60)[1 if bench.quick else 0 :]:
+        results = bench.alternate({kinds: partial(measure, kinds, per_minute) for kinds in (MEMBERS[:1], MEMBERS)})
+        (one_rates, one_cpus), (rates, cpus) = (zip(*each, strict=True) for each in results.values())
+        what = f"{len(tenants):,} tenants at {per_minute}/m over three kinds"
+        bench.report("limits", what, rates, "jobs/s", one_rates, "one kind")
+        bench.report("limits", f"{what}: CPU of the machine", cpus, "cores", one_cpus, "one kind")
 
 
 def _lock_key(bench: Bench) -> None:

@@ -146,6 +146,7 @@ drop function if exists
   mdm._limits_of_jobs(bigint[]),
   mdm._next_for_tenants(bigint[]),
   mdm._next_timer(text, uuid[]),
+  mdm._park_jobs_behind(bigint[], int, timestamptz),
   mdm._rate_of(mdm.aa_job_kind, text, uuid),
   mdm._refund_to_bucket(mdm.aa_job_kind, text, uuid, timestamptz[]),
   mdm._reset_early_timers(bigint[], bigint[]),

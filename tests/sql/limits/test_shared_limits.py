@@ -424,6 +424,16 @@ def test_shared_rate_per_tenant_makes_its_members_fair(conn):
     assert {row["tenant_id"] for row in claim(conn, "a", limit=2)} == {busy, quiet}
 
 
+def test_full_tenant_has_the_backlogs_of_all_served_members_parked_at_once(conn):
+    share(conn, max_rate_per_tenant="1/h")
+    tenant = make_tenant(conn)
+    jobs = [enqueue(conn, kind, tenant_id=tenant) for kind in "aa" + "b" * 30 + "c"]
+    assert ids(poll(conn, "a", "b", limit=2)) == jobs[:1]
+    assert parked(conn) == jobs[1:-1]
+    pass_time(conn, HOUR)
+    assert len(poll(conn, "b")) == 1
+
+
 def test_maintenance_keeps_a_shared_bucket_that_is_not_full(conn):
     share(conn, max_rate="0.1/h", max_rate_per_tenant="1/h")
     enqueue(conn, "a")
