@@ -18,7 +18,9 @@ from tables import Connection, number_of, settle, together, wait_until
 MEMBERS: Final = ("a", "b", "c")
 FOUR_RUNNERS: Final = ["a,b,c"] * 4
 TENANTS: Final = [UUID(int=1 + number) for number in range(1000)]
-UNPARKED: Final = "select count(*) from mdm.aa_job where status = 'pending' and due_at is null and tenant_id is not null"
+UNPARKED: Final = (
+    "select count(*) from mdm.aa_job where status = 'pending' and due_at is null and tenant_id is not null"
+)
 COOL_DOWNS: Final = "select count(*) from mdm.aa_job_cool_down"
 
 
