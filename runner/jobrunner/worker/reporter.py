@@ -55,16 +55,20 @@ class Reporter(Totals):
         """Report a job that its worker has finished. If it closely follows another, it waits for the next `flush`."""
         with self._lock:
             self._committed.append(row)
-        if monotonic() >= self._flush_at:
-            self.flush()
+            rows = self._take_committed() if monotonic() >= self._flush_at else []
+        self.note_done(rows)
 
     def flush(self) -> None:
         """Report the committed jobs. A log line for each would take a fifth of the runner's time for a short job."""
         with self._lock:
-            rows, self._committed = self._committed, []
-            if rows:
-                self._flush_at = monotonic() + GATHER_SECONDS
+            rows = self._take_committed()
         self.note_done(rows)
+
+    def _take_committed(self) -> list[ClaimedRow]:
+        rows, self._committed = self._committed, []
+        if rows:
+            self._flush_at = monotonic() + GATHER_SECONDS
+        return rows
 
     def note_done(self, rows: Sequence[ClaimedRow]) -> None:
         """Report finished jobs. Those that were finished together share a log line."""
