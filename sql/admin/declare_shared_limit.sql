@@ -28,5 +28,5 @@ $$;
 comment on function mdm.declare_shared_limit(text, jsonb, text, uuid) is
   'Registers a shared limit as application code declares it. p_settings is as in set_shared_limit. A value is applied '
   'when its declaration changes; otherwise an operator''s override stays. p_mode and the outcomes are those of '
-  'declare_job_kind. Errors: as there, but MJ003 needs a schedule, which a shared limit never has; MJ005 invalid '
-  'argument, or the name of a kind; MJ007 as for set_shared_limit.';
+  'declare_job_kind. Errors: MJ005 invalid argument, or the name of a kind; MJ007 as for set_shared_limit. Unlike '
+  'declare_job_kind, it takes no schedule, and so never raises MJ003.';

@@ -244,8 +244,8 @@ CASES = {
     "fail_scan": leased(", 'key', 1, 'error'"),
     "record_scan": leased(", 'key', 1, null"),
 }
-# Its comment names these only to say which jobs it skips.
-NOT_PROMISED = {("stop_jobs", "MJ002"), ("stop_jobs", "MJ004")}
+# The comments name these only to say which jobs are skipped, and that a shared limit cannot get the error.
+NOT_PROMISED = {("stop_jobs", "MJ002"), ("stop_jobs", "MJ004"), ("declare_shared_limit", "MJ003")}
 PROCEDURES = {"heartbeat"}
 OUTSIDE_A_TRANSACTION = {("heartbeat", "MJ005")}
 # Another session holds the table, and the call gives up.
