@@ -100,7 +100,7 @@ def test_only_static_files_need_no_user(host, conn):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_anything_but_a_name_refuses(host, is_async, caplog):
+def test_anything_but_a_name_refuses(host, is_async, lines):
     results = ["ada", None, "", " ", True, 7, b"ada", ["ada"], KeyError("secret")]
 
     def user(request):
@@ -118,10 +118,10 @@ def test_anything_but_a_name_refuses(host, is_async, caplog):
         answers = [browser.get(f"{PREFIX}/runners", **{"x-case": str(case)}) for case in range(len(results))]
     assert [answer.status_code for answer in answers] == [200] + [403] * 8
     assert "secret" not in answers[-1].text
-    assert caplog.messages.count("dashboard_check_failed") == 1
+    assert lines.messages.count("dashboard_check_failed") == 1
 
 
-def test_user_function_can_redirect_to_the_login(admin, caplog):
+def test_user_function_can_redirect_to_the_login(admin, lines):
     def in_starlette(request):
         raise HTTPException(303, headers={"Location": "/login"})
 
@@ -131,7 +131,7 @@ def test_user_function_can_redirect_to_the_login(admin, caplog):
             refresh = Browser(address).get(f"{PREFIX}/", **{"hx-request": "true"})
         assert (answer.status_code, answer.headers["location"]) == (303, "/login")
         assert refresh.status_code == 403
-    assert "dashboard_check_failed" not in caplog.messages
+    assert "dashboard_check_failed" not in lines.messages
 
 
 def test_user_function_has_the_session_and_event_loop_of_starlette(admin):

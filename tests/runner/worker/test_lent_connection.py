@@ -142,7 +142,7 @@ def test_commit_needs_the_lease_and_begins_a_new_transaction(
     assert len(said(lines, "handler_committed")) == 1
 
 
-def test_jobs_that_commit_in_quick_succession_share_a_log_line(conn: Connection, dsn: str, caplog, monkeypatch):
+def test_jobs_that_commit_in_quick_succession_share_a_log_line(conn: Connection, dsn: str, lines, monkeypatch):
     monkeypatch.setattr(reporter, "GATHER_SECONDS", 3600)
     monkeypatch.setattr(runner, "FAST_TICK_SECONDS", 0.5)
 
@@ -151,9 +151,9 @@ def test_jobs_that_commit_in_quick_succession_share_a_log_line(conn: Connection,
 
     make_kind(conn, "logged")
     enqueue_many(conn, "logged", 30)
-    with caplog.at_level(logging.INFO, "jobrunner"):
+    with lines.at_level(logging.INFO, "jobrunner"):
         totals = drain(dsn, {"logged": begin})
-    alone, shared = said(caplog, "job_done"), said(caplog, "jobs_done")
+    alone, shared = said(lines, "job_done"), said(caplog, "jobs_done")
     assert alone  # the first job waits for no other
     assert shared
     assert totals.done == len(alone) + sum(line["count"] for line in shared) == 30

@@ -358,7 +358,7 @@ def test_slow_statements_leave_a_thread_for_quick_ones(conn, dsn, monkeypatch):
 
 
 @pytest.mark.parametrize("alone", [False, True])
-def test_read_only_server_costs_no_attempt(conn, dsn, caplog, monkeypatch, alone):
+def test_read_only_server_costs_no_attempt(conn, dsn, lines, monkeypatch, alone):
     """As during a failover, new connections cannot write, and will never be able to."""
     if alone:
         monkeypatch.setattr(committer.Committer, "_commit", committer.Committer._separate)
@@ -372,7 +372,7 @@ def test_read_only_server_costs_no_attempt(conn, dsn, caplog, monkeypatch, alone
     ids = jobs_of(conn, 1)
     with serving(dsn, {KIND: handler}) as runner:
         try:
-            eventually(lambda: said(caplog, "database_lost") or runner.tally.ran)
+            eventually(lambda: said(lines, "database_lost") or runner.tally.ran)
         finally:
             conn.execute(alter + "reset default_transaction_read_only")
         eventually(lambda: runner.tally.ran)
@@ -551,7 +551,7 @@ def test_runner_stops_claiming_while_commits_are_blocked(conn, dsn):
         eventually(lambda: statuses(conn) == {"done": 100})
 
 
-def test_refused_completion_is_repeated_without_the_handler(conn, dsn, caplog):
+def test_refused_completion_is_repeated_without_the_handler(conn, dsn, lines):
     conn.execute(
         """create function public.refuse() returns trigger language plpgsql as $$ begin raise 'not now'; end $$;
         create trigger refuse before insert on mdm.aa_audit_log for each row
@@ -561,7 +561,7 @@ def test_refused_completion_is_repeated_without_the_handler(conn, dsn, caplog):
     runs = Counter()
     with serving(dsn, {KIND: counting(runs, insert)}, concurrency=2):
         try:
-            eventually(lambda: len(said(caplog, "end_refused")) == 2)
+            eventually(lambda: len(said(lines, "end_refused")) == 2)
         finally:
             conn.execute("drop function public.refuse() cascade")
         eventually(lambda: statuses(conn) == {"done": 2})
