@@ -153,7 +153,7 @@ def test_jobs_that_commit_in_quick_succession_share_a_log_line(conn: Connection,
     enqueue_many(conn, "logged", 30)
     with lines.at_level(logging.INFO, "jobrunner"):
         totals = drain(dsn, {"logged": begin})
-    alone, shared = said(lines, "job_done"), said(caplog, "jobs_done")
+    alone, shared = said(lines, "job_done"), said(lines, "jobs_done")
     assert alone  # the first job waits for no other
     assert shared
     assert totals.done == len(alone) + sum(line["count"] for line in shared) == 30
