@@ -200,7 +200,8 @@ begin
         o_ids := o_ids || v_filled.o_ids;
         o_may_wait := o_may_wait or v_filled.o_may_wait;
         v_has_isolated := v_has_isolated or v_filled.o_has_isolated;
-        v_is_exhausted := v_is_exhausted or v_filled.o_is_exhausted;
+        -- Cancelling an expired job can wake the one behind it.
+        v_is_exhausted := (v_is_exhausted or v_filled.o_is_exhausted) and v_filled.o_has_expired is not true;
         if v_filled.o_took_turns then
           io_last_turns := v_filled.io_last_turns;
           v_turn_kinds := v_turn_kinds || jsonb_build_object(v_lane.job_kind, v_is_exhausted);

@@ -189,6 +189,9 @@ class Scenario:
         expected = self.ideal.runnable(names, self.served, now)[:limit]
         rows = claim(self.worker, *names, limit=limit)
         got = [self.ideal.jobs[row["id"]] for row in rows]
+        # A job that the claim finds expired has used its tenant's turn, which the ideal queue cannot know.
+        for lane in self.conn.execute("select job_kind, priority from mdm.aa_job where completed_at >= %s", [now]):
+            self.last_turns.pop(lane, None)
 
         assert [one.priority for one in got] == [one.priority for one in expected], (got, expected)
         for priority in {one.priority for one in got}:

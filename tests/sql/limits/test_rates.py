@@ -129,6 +129,16 @@ def test_empty_bucket_opens_with_a_tenth_of_a_second_of_tokens(conn):
     assert value(conn, wait, KIND) == pytest.approx(10, abs=0.01)
 
 
+def test_token_of_an_expired_job_goes_to_the_next_in_the_same_claim(conn):
+    make_kind(conn, KIND, max_rate_per_tenant="1/h")
+    _, expired, waiting = (enqueue(conn) for _ in range(3))
+    claim_one(conn, limit=10)
+    conn.execute("select mdm._set_expiries(array[%s::bigint], '{1 microsecond}')", [expired])
+    other = enqueue(conn, tenant_id=make_tenant(conn))
+    pass_time(conn, HOUR)
+    assert ids(claim(conn, limit=10)) == [waiting, other]
+
+
 def test_released_job_needs_a_new_token(conn):
     make_kind(conn, KIND, max_rate="1/h")
     enqueue(conn)
