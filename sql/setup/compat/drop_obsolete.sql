@@ -160,6 +160,7 @@ drop function if exists
   mdm._holders_of_key(uuid, text, timestamptz),
   mdm._holds_of_key(uuid, text),
   mdm._needs_no_wake_up(uuid, text, bigint, int, timestamptz, bigint, text[], text[], timestamptz),
+  mdm._next_of_key(uuid, text, text[], bigint[]),
   mdm._next_of_key(uuid, text, text[], text[], mdm._floor[]);
 drop function if exists
   mdm._peak_running(mdm.aa_job, text, timestamptz),
