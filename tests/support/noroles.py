@@ -23,6 +23,7 @@ NOT_APPLICABLE = {
     "test_cancel_job_can_be_granted_alone_and_respects_tenants",
     "test_bound_login_keeps_the_order_and_sees_only_its_own_blocked_keys",
     "test_limit_of_a_kind_counts_jobs_that_a_bound_worker_does_not_see",
+    "test_bound_worker_counts_the_jobs_that_it_cannot_see",
     "test_bound_login_is_not_told_of_another_tenants_job",
     "test_bound_login_that_may_read_all_tables_sees_its_tenants_jobs_only",
     "test_job_metrics_reports_the_time_since_maintenance",

@@ -78,8 +78,8 @@ HISTORY = {
     ),
     "aa_job_member_turn": deleted(
         "aa_job_member_turn",
-        "job_kind, id, waits_since, asked_at, expires_at",
-        f"'shared', n, at, at, at from {ticks(5)}",
+        "job_kind, id, priority, waits_since, asked_at, expires_at",
+        f"'shared', n, 100, at, at, at from {ticks(5)}",
         "id < (select max(id) from mdm.aa_job_member_turn)",
     ),
     "aa_job_cool_down": deleted(  # of the whole limit and of four tenants; each leaves its latest row
