@@ -167,9 +167,9 @@ begin
       select s.*,
         s.since <= s.started_at - p_kind.warn_after
           and not mdm._may_have_finished_jobs(s.cool_down, s.started_at - p_kind.warn_after) as is_futile,
-        -- The job that started it may be having its next try.
-        greatest((s.job_kind = p_kind.job_kind and exists (
-            select from mdm.aa_job j where j.id = s.job_id and (j.completed_at is null) is true))::int,
+        -- The job that started it may be having its next try. EXISTS could become a hash of the whole table.
+        greatest((s.job_kind = p_kind.job_kind
+            and (select j.completed_at is null from mdm.aa_job j where j.id = s.job_id) is true)::int,
           case
             when s.per_tenant
               then (select count(*) from mdm._waiting_jobs(mdm._tenant_limit(s.tenant_id, p_kind.job_kind), c_counted))
