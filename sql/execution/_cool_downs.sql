@@ -124,7 +124,7 @@ begin
   where d.id = any (array(
     select c.id
     from mdm.aa_job_cool_down c
-    where c.ends_at < statement_timestamp() - interval '1 hour'
+    where c.ends_at < mdm._cool_downs_since()
     limit p_limit
     for update skip locked));
   get diagnostics v_count = row_count;
