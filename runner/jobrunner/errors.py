@@ -161,7 +161,7 @@ class WaitFailed(PermanentError):
 
 
 class ScheduleError(ValueError):
-    """A schedule's name, expression or time zone cannot be used. Its text is fit to show to whoever has entered it.
+    """A schedule's name, expression or time zone cannot be used. The message is safe to show to the user.
 
     Args:
         message: What is wrong, and how to correct it. It may quote the input, so escape it like any other text.

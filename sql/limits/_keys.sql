@@ -175,10 +175,10 @@ comment on function mdm._is_kind_served(text, uuid, text[], timestamptz) is
 --      candidates are then the blocker, if it is pending and due, and each other kind's first due jobs before it. Those
 --      other kinds are not strict, so their jobs are skipped while they are not due, as on any key.
 --   3. Go through the candidates in order, and let each start until one does not fit. A kind that is paused or has no
---      runner must not block the key, so its jobs are passed over.
+--      runner must not block the key, so its jobs are skipped.
 --
 --   o_starting_ids  may start now, all together
---   o_ids           should be awake: those, and the jobs that were passed over, in case a worker comes for them
+--   o_ids           should be awake: those, and the jobs that were skipped, in case a worker comes for them
 --   o_waiting_id    has to wait for more room than the key has, and keeps the remaining slots from later jobs
 create or replace function mdm._next_jobs_of_key(
   p_tenant_id uuid,

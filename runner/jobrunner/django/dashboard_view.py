@@ -32,7 +32,7 @@ def dashboard(
     """Return the dashboard's URLs, for `path`. The arguments are those of `jobrunner.web.dashboard`.
 
     By default it is for superusers, and connects as the project does. `user` and `changes` get Django's request.
-    Whoever is refused is sent to the admin's login.
+    A refused request is redirected to the admin's login.
 
     Example:
         urlpatterns = [path("admin/jobs/", dashboard()), path("admin/", admin.site.urls)]

@@ -408,7 +408,7 @@ def test_waiting_for_a_thread_counts_as_waiting_for_a_turn(admin, monkeypatch):
 
     def acquire(timeout):
         timeouts.append(timeout)
-        time.sleep(timeout)
+        time.sleep(timeout)  # like a semaphore that nobody releases
         return False
 
     shared = mounted.Mounted(lambda: admin, lambda _: "ada", False, None, ())
