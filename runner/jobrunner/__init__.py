@@ -59,4 +59,4 @@ __all__ = [
     "WaitOutcome",
     "needs",
 ]
-__version__ = "0.7.0"
+__version__ = "0.8.0"
