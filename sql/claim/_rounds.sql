@@ -152,7 +152,7 @@ begin
     select array_agg(k.job_kind)
     from mdm.aa_job_kind k
     where k.job_kind = any (array(select l.job_kind from unnest(p_lanes) l where l.has_rate and not l.is_fair))
-      and (mdm._has_outer_limit(k) and mdm._is_cooling_down(k, 'tenant')) is true);
+      and (mdm._is_member_or_cooled(k) and mdm._is_cooling_down(k, 'tenant')) is true);
 end
 $$;
 

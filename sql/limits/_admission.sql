@@ -217,7 +217,7 @@ begin
       when coalesce(k.max_running, s.max_running) is not null then mdm._kind_limit(j.job_kind)
     end)
     from mdm._all_jobs j
-    left join mdm.aa_job_kind k on k.job_kind = j.job_kind and (k.limited or mdm._has_rate(k))
+    left join mdm.aa_job_kind k on k.job_kind = j.job_kind and (k.limited or mdm._may_need_tokens(k))
     left join mdm.aa_job_shared_limit s on s.name = k.shared_limit
     where j.id = any (p_ids));
 end

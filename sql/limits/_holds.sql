@@ -64,8 +64,9 @@ begin
       values (mdm._key_limit(d.tenant_id, d.lock_key)), (mdm._tenant_limit(d.tenant_id, d.job_kind))
       union
       select mdm._tenant_limit(d.tenant_id, m.job_kind)
-      from mdm.aa_job_kind m
-      where m.shared_limit = (select k.shared_limit from mdm.aa_job_kind k where k.job_kind = d.job_kind)) l (name)
+      from mdm.aa_job_kind k
+      cross join lateral unnest(mdm._members_of(k.shared_limit)) m (job_kind)
+      where k.job_kind = d.job_kind) l (name)
     where l.name is not null)
   select array_agg(distinct d.job_id)
   into v_job_ids

@@ -7,9 +7,25 @@
 -- of aa_job_lock, which also guard each member's own limit. Parked jobs stay in the queue of their own kind and tenant.
 --
 -- A cool-down closes the bucket of its limit or tenant, even if that has no rate: see _bucket.
+--
+-- Which setting makes which condition true, whether it is the kind's own or that of its shared limit:
+--
+--                              _is_member_  _may_need_  _is_limited_  _checks_tenant_  _is_fair
+--                              or_cooled    tokens      as_a_whole    buckets
+--   fair                                                                               x
+--   max_running                                         x
+--   max_rate                                x           x
+--   max_running_per_tenant
+--   max_rate_per_tenant                     x                         x                x
+--   shared_limit, even empty   x            x                         x
+--   a cool-down of the whole   x            x           until its end
+--   a cool-down of a tenant    x            x                         until its end
+--
+-- A lane _needs_room if its kind _is_limited_as_a_whole. It _needs_admission if its kind _checks_tenant_buckets, or has
+-- a concurrency limit of its own (the column "limited").
 
 -- The two conditions below are inlined, and read only the kind's row. They keep the lookups away from other kinds.
-create or replace function mdm._has_outer_limit(p_kind mdm.aa_job_kind)
+create or replace function mdm._is_member_or_cooled(p_kind mdm.aa_job_kind)
 returns boolean
 language sql
 immutable
@@ -18,19 +34,19 @@ as $$
   select p_kind.shared_limit is not null or p_kind.has_cool_downs;
 $$;
 
-comment on function mdm._has_outer_limit(mdm.aa_job_kind) is
-  'Whether anything outside a kind''s row can limit it: a shared limit or a cool-down. Private.';
+comment on function mdm._is_member_or_cooled(mdm.aa_job_kind) is
+  'Whether a kind has joined a shared limit or has had cool-downs, so that other tables can limit it. Private.';
 
-create or replace function mdm._has_rate(p_kind mdm.aa_job_kind)
+create or replace function mdm._may_need_tokens(p_kind mdm.aa_job_kind)
 returns boolean
 language sql
 immutable
 parallel safe
 as $$
-  select p_kind.max_rate is not null or p_kind.max_rate_per_tenant is not null or mdm._has_outer_limit(p_kind);
+  select p_kind.max_rate is not null or p_kind.max_rate_per_tenant is not null or mdm._is_member_or_cooled(p_kind);
 $$;
 
-comment on function mdm._has_rate(mdm.aa_job_kind) is
+comment on function mdm._may_need_tokens(mdm.aa_job_kind) is
   'Whether a kind''s jobs may need tokens: it has a rate, a shared limit or cool-downs. Private.';
 
 create or replace function mdm._lock_name(p_kind mdm.aa_job_kind)
@@ -205,7 +221,7 @@ $$;
 comment on function mdm._may_have_tenant_bucket(mdm._limit, uuid) is
   'False if a tenant certainly has neither a rate nor a cool-down in a limit. Private.';
 
-create or replace function mdm._has_outer_cap(p_kind mdm.aa_job_kind)
+create or replace function mdm._shares_room_or_is_cooling(p_kind mdm.aa_job_kind)
 returns boolean
 language plpgsql
 stable
@@ -221,7 +237,7 @@ begin
 end
 $$;
 
-comment on function mdm._has_outer_cap(mdm.aa_job_kind) is
+comment on function mdm._shares_room_or_is_cooling(mdm.aa_job_kind) is
   'Whether a shared limit or a cool-down limits a kind as a whole. Private.';
 
 -- Inlined, like the next.
@@ -232,7 +248,7 @@ stable
 parallel safe
 as $$
   select p_kind.max_running is not null or p_kind.max_rate is not null
-    or (mdm._has_outer_limit(p_kind) and mdm._has_outer_cap(p_kind));
+    or (mdm._is_member_or_cooled(p_kind) and mdm._shares_room_or_is_cooling(p_kind));
 $$;
 
 comment on function mdm._is_limited_as_a_whole(mdm.aa_job_kind) is

@@ -224,7 +224,7 @@ begin
       end as tenant_limit,
       mdm._lock_no(mdm._tenant_limit(j.tenant_id, coalesce(mdm._lock_name(k), j.job_kind))) as tenant_lock_no
     from mdm.aa_job j
-    left join mdm.aa_job_kind k on k.job_kind = j.job_kind and (k.limited or mdm._has_rate(k))
+    left join mdm.aa_job_kind k on k.job_kind = j.job_kind and (k.limited or mdm._may_need_tokens(k))
     where j.id = any (p_ids))
   select
     array_agg(j.id) filter (where j.key_limit is not null) || array_agg(j.id) filter (where j.tenant_limit is not null),

@@ -85,7 +85,7 @@ begin
     from mdm.aa_job_kind k
     cross join lateral mdm._latest_cool_down(k, p_job.tenant_id, c_now - p_warn_after) c
     where k.job_kind = p_job.job_kind
-      and mdm._has_outer_limit(k)
+      and mdm._is_member_or_cooled(k)
       and c.ends_at + (c.ends_at - mdm._series_start(c)) > c_now);
 end
 $$;

@@ -474,10 +474,10 @@ begin
     -- A job that a cool-down has parked is in a queue, but nothing in that queue holds it up.
     where not (o.reason = 'behind others' and (v_is_blocked
       or (o.blocker_id is null and exists (select from mdm._cool_down_obstacles(p_job, v_kind)))));
-  if mdm._has_rate(v_kind) then
+  if mdm._may_need_tokens(v_kind) then
     return query select o.reason, o.detail, c_none, null::bigint, o.moved_at from mdm._rate_obstacles(p_job, v_kind) o;
   end if;
-  if mdm._has_outer_limit(v_kind) then
+  if mdm._is_member_or_cooled(v_kind) then
     return query select o.*, null::bigint, clock_timestamp() from mdm._cool_down_obstacles(p_job, v_kind) o;
     return query select o.*, c_none, null::bigint, clock_timestamp() from mdm._turn_obstacles(p_job, v_kind) o;
   end if;

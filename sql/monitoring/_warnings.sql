@@ -195,7 +195,7 @@ begin
   where (due.tenant_id = any (v_served)) is not true
     and due.created_at <= v_since  -- a job can be enqueued with a time in the past
     -- During a cool-down, a worker outside the registry cannot show itself.
-    and not (mdm._has_outer_limit(p_kind)
+    and not (mdm._is_member_or_cooled(p_kind)
       and exists (select from mdm._latest_cool_down(p_kind, due.tenant_id, v_since)));
   if v_jobs = 0 or mdm._has_unregistered_worker(p_kind, v_since) then
     return;

@@ -47,7 +47,7 @@ begin
       select c.*
       from active k
       cross join lateral mdm._check_cool_downs(k.kind) c
-      where mdm._has_outer_limit(k.kind)
+      where mdm._is_member_or_cooled(k.kind)
         and (k.kind).warn_after is not null
       union all
       select c.* from mdm._check_blocked_keys() c

@@ -17,7 +17,7 @@ as $$
       is not null)
   from mdm.aa_job_kind k
   cross join lateral mdm._limits_of_kinds(array[k.job_kind]) l
-  where mdm._has_rate(k)
+  where mdm._may_need_tokens(k)
   group by k.job_kind
   order by k.job_kind;
 $$;

@@ -25,7 +25,7 @@ ENFORCED = {
     "_record_deaths": "on_death",
     "_free_kind_slots": "max_running",
     "_tenant_max_running": "max_running_per_tenant tenant_max_running",
-    "_has_rate": "max_rate max_rate_per_tenant",
+    "_may_need_tokens": "max_rate max_rate_per_tenant",
     "_limits_of_kinds": "shared_limit burst burst_per_tenant has_cool_downs",
     "_is_fair": "fair",
     "_current_key_rules": "strict_order max_running_per_lock_key",

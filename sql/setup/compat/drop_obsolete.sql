@@ -168,3 +168,7 @@ drop function if exists
   mdm._peak_running(mdm.aa_job, text, timestamptz),
   mdm._seconds_at_rate(mdm.aa_job_kind, bigint, float8),
   mdm._slot_holders(mdm.aa_job, text);
+drop function if exists
+  mdm._has_outer_cap(mdm.aa_job_kind),
+  mdm._has_outer_limit(mdm.aa_job_kind),
+  mdm._has_rate(mdm.aa_job_kind);
