@@ -159,49 +159,6 @@ $$;
 comment on function mdm._kinds_with_cooling_tenants(mdm._claim_lane[]) is
   'Those of the lanes'' kinds in which a tenant is cooling down, and tenants take no turns; NULL = none. Private.';
 
--- A cool-down can block a tenant's whole backlog at once, even in a kind whose tenants take no turns. If every claim
--- read past that backlog until it is parked, the other tenants' new jobs would be late. So a lane whose first c_few
--- jobs are all skipped shrinks to its last c_few. The jobs in between are found as the parking gets to them.
-create or replace function mdm._lane_behind_backlog(p_lane mdm._claim_lane, p_skipped jsonb)
-returns mdm._claim_lane
-language plpgsql
-stable
-parallel safe
-as $$
-declare
-  c_few constant int := 2000;
-  v_lane mdm._claim_lane := p_lane;
-  v_after timestamptz;
-begin
-  if not exists (
-    select
-    from (
-      select a.* from mdm._jobs_of_lane(p_lane.job_kind, p_lane.tenant_id, p_lane.priority, p_lane.times) a
-      limit c_few) j
-    where not mdm._is_skipped(p_skipped, j.tenant_id, p_lane.job_kind, j.lock_key))
-  then
-    select j.available_at
-    into v_after
-    from mdm._all_jobs j
-    where j.status = 'pending'
-      and j.job_kind = p_lane.job_kind
-      and j.priority = p_lane.priority
-      and j.available_at >= lower(p_lane.times)
-      and j.available_at < upper(p_lane.times)
-    order by j.available_at desc, j.id desc
-    offset c_few
-    limit 1;
-  end if;
-  if v_after is not null then
-    v_lane.times := p_lane.times * mdm._times_between(v_after + interval '1 microsecond', upper(p_lane.times));
-  end if;
-  return v_lane;
-end
-$$;
-
-comment on function mdm._lane_behind_backlog(mdm._claim_lane, jsonb) is
-  'A lane without its long backlog of skipped jobs, or unchanged if it has none. Private.';
-
 -- io_ids are the candidates of the first round, which the caller has locked, and come back as the batch. p_are_all says
 -- that no other job is due. A look-ahead only parks jobs: it changes neither the batch nor the turns.
 create or replace function mdm._admit_in_rounds(
@@ -310,11 +267,6 @@ begin
     exit when v_round = c_most_rounds;
 
     -- 3. Lock the next candidates. If none has a lock key or limit to check, they are the batch.
-    if v_skipped is not null and v_cooling_kinds <> '{}' then
-      v_lanes := array(
-        select case when l.job_kind = any (v_cooling_kinds) then mdm._lane_behind_backlog(l, v_skipped) else l end
-        from unnest(v_lanes) l);
-    end if;
     v_next := mdm._lock_next_jobs(
       case when v_ahead > 0 then mdm._lanes_to_look_ahead(v_lanes, v_parked_kinds) else v_lanes end,
       p_limit, v_ahead, v_kept_ids, v_skipped, p_now, v_kept_turns);

@@ -171,4 +171,5 @@ drop function if exists
 drop function if exists
   mdm._has_outer_cap(mdm.aa_job_kind),
   mdm._has_outer_limit(mdm.aa_job_kind),
-  mdm._has_rate(mdm.aa_job_kind);
+  mdm._has_rate(mdm.aa_job_kind),
+  mdm._lane_behind_backlog(mdm._claim_lane, jsonb);

@@ -155,7 +155,7 @@ def test_bound_worker_obeys_it_under_an_old_snapshot(conn, connect):
 
 
 @pytest.mark.slow
-def test_claims_do_not_read_a_long_backlog_that_is_still_to_be_parked(conn):
+def test_long_backlog_that_cools_down_does_not_change_another_tenants_order(conn):
     make_kind(conn, "a")
     other = make_tenant(conn)
     refuse(conn, "a", per_tenant=True)
@@ -163,6 +163,6 @@ def test_claims_do_not_read_a_long_backlog_that_is_still_to_be_parked(conn):
     buried = enqueue(conn, "a", tenant_id=other)
     enqueue_many(conn, "a", 2500)
     newest = enqueue(conn, "a", tenant_id=other)
-    assert poll(conn, "a")[0] == [newest]
+    assert ids(claim(conn, "a", floor={})) == [buried]
     assert len(parked(conn)) < 1000
-    assert [job_id for _ in range(5) for job_id in poll(conn, "a")[0]] == [buried]
+    assert ids(claim(conn, "a", floor={})) == [newest]
