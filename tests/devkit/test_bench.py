@@ -141,6 +141,18 @@ def test_bench_runs_workflows_without_dbos_and_finds_no_waits_in_plain_jobs() ->
     assert values["1,000 plain jobs: rows in the tables of waits"] == 0
 
 
+@pytest.mark.slow
+def test_bench_runs_incidents_side_by_side() -> None:
+    if not (devserver.find_bin() / "pgbench").exists():
+        missing("pgbench", f"{devserver.find_bin()} comes without it")
+    done = bench("--quick", "--json", "--workload=kill-limited", "--workload=newsletter", "incidents")
+    assert done.returncode == 0, done.stderr
+    values = {figure["measure"]: figure["value"] for figure in map(json.loads, done.stdout.splitlines())}
+    assert 0 < values["kill-limited: pace"] <= 100
+    assert values["kill-limited: an urgent job's longest wait"] > 0
+    assert values["newsletter: the other tenant's longest wait"] > 0
+
+
 WRONG_ROWS = """
 from dataclasses import replace
 import psycopg

@@ -12,6 +12,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from commits import resolve
+from incidents import CASES
 from kit import Options, durable_server
 from limits import PARTS as LIMIT_PARTS
 from machine import slow_down_cpu
@@ -54,7 +55,9 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("--large", action="store_true", help="scale: also beside 10,000,000 done rows")
     parser.add_argument("--slow-cpu", action="store_true", help="slow down the CPU for the server and all workers")
-    parser.add_argument("--minutes", type=float, help="length of a stream (default: 1 for steady, otherwise 2)")
+    parser.add_argument(
+        "--minutes", type=float, help="length of a stream (default: 1 for steady, 3 for incidents, otherwise 2)"
+    )
     parser.add_argument("--runs", type=int, help="rounds of scenarios without slices (default: 3, or 1 with --quick)")
     parser.add_argument("--slices", type=int, help="slices per system (default: 12, or 2 with --quick)")
     parser.add_argument(
@@ -62,13 +65,13 @@ def main(arguments: list[str] | None = None) -> int:
         action="append",
         default=[],
         metavar="COMMIT",
-        help="scenarios with slices, and fan-out: compare with this commit too (repeatable)",
+        help="scenarios with slices, fan-out and incidents: compare with this commit too (repeatable)",
     )
     parser.add_argument(
         "--workload",
         action="append",
         default=[],
-        choices=[*WORKLOADS, *WRITES, *COMPUTING, *TRAFFIC, *PARTS, *LIMIT_PARTS, *LOAD_OF_WORKLOAD],
+        choices=[*WORKLOADS, *WRITES, *COMPUTING, *TRAFFIC, *PARTS, *LIMIT_PARTS, *LOAD_OF_WORKLOAD, *CASES],
         metavar="NAME",
         help="in a scenario with several workloads, run only this one and its baseline (repeatable)",
     )

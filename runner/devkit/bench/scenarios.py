@@ -11,6 +11,7 @@ from enqueueing import enqueue
 from fair import fair
 from fanouts import fan_out
 from imports import import_rows
+from incidents import incidents
 from kit import Bench
 from limits import limits
 from noops import drain
@@ -55,6 +56,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "throttled": throttled,
     "rates": rates,
     "limits": limits,
+    "incidents": incidents,
     "fair": fair,
     "sweep": sweep,
     "fan-out": fan_out,

@@ -86,10 +86,10 @@ def number_of(conn: Connection, query: str) -> int:
     return int(found)
 
 
-def wait_until(condition: Callable[[], bool], seconds: float, what: str) -> None:
+def wait_until(condition: Callable[[], bool], seconds: float, what: str, poll_seconds: float = 0.002) -> None:
     """Wait for a condition with a deadline."""
     deadline = monotonic() + seconds
     while not condition():
         if monotonic() > deadline:
             raise SystemExit(f"bench: {what} did not happen within {seconds:.0f} s")
-        sleep(0.002)
+        sleep(poll_seconds)
