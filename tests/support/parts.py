@@ -34,18 +34,6 @@ SLOW_PATHS = (
     "runner/kinds/index/test_handler.py",
     "runner/web/test_mounted.py",
     "runner/web/test_remedies.py",
-    "runner/web/test_workflows.py",
-    # These need several sessions or a runner for each test.
-    "races/test_admin.py",
-    "races/test_ends.py",
-    "races/test_floors.py",
-    "races/test_keys.py",
-    "races/test_limits.py",
-    "races/test_lock_order.py",
-    "races/test_skipped_jobs.py",
-    "runner/celery/test_running.py",
-    "runner/worker/test_bulk.py",
-    "runner/worker/test_repeated_work.py",
 )
 # Each has a test that takes minutes. If it started last, the other workers would be idle until it ends.
 FIRST_PATHS = (
