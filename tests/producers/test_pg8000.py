@@ -186,7 +186,6 @@ def test_pg8000_processes_jobs_with_arrays_and_intervals(
     assert worker.run("select id from mdm.claim_job('host/1/x', :kinds)", kinds=[]) == []
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("parameters", "code"),
     [

@@ -66,7 +66,6 @@ async def use_everything(transaction, conn, tenant):
     return made
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("opened", SYNC + ASYNC, ids=lambda opened: opened.__name__)
 def test_every_driver_keeps_its_transaction_through_bad_input(conn, dsn, web, opened):
     tenant = uuid4()

@@ -120,7 +120,6 @@ def test_claim_that_commits_late_still_counts_against_its_limit(conn, connect, t
     assert claim(conn, KIND) == []
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("replication_role", ["origin", "replica"])
 @pytest.mark.parametrize(
     ("before", "change"),

@@ -171,7 +171,6 @@ def run_until_it_ends(dsn, jobs):
     assert ENDED in str(runner.error)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("then", "outcome"), [("fail", "pending"), ("hang", "pending"), ("succeed", "done")])
 def test_running_job_may_finish_but_cannot_lose_its_attempt(conn, dsn, then, outcome):
     carrier = Carrier(conn, **({"handler_timeout": "1s"} if then == "hang" else {}))

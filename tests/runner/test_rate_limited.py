@@ -91,7 +91,6 @@ def test_call_and_run_due_raise_it(session):
         run_due(session, shop.jobs)
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("rate", [{}, {"max_rate": "1/h"}, {"max_rate_per_tenant": "1/h"}])
 @pytest.mark.parametrize(("per_tenant", "calls"), [(False, [0]), (True, [0, 2])])
 def test_run_due_leaves_jobs_in_their_cool_down_unless_it_skips_delays(conn, session, per_tenant, calls, rate):

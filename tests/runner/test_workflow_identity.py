@@ -22,7 +22,6 @@ def run_in_test(conn, jobs):
         run_due(conn, jobs, raise_errors=False, delayed=True)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("executor", ["runner", "run_due"])
 @pytest.mark.parametrize("cause", ["edit", "signal"])
 def test_order_is_shipped_and_not_refunded_after_a_repair(dsn, conn, cause, executor):

@@ -271,7 +271,6 @@ async def first_gathered(steps):
     return ends[0]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("race", [first_completed, first_done, first_gathered])
 @pytest.mark.parametrize("way", ["run_due", "runner"])
 def test_winner_of_a_race_stays_the_winner(dsn, app, race, way):

@@ -112,7 +112,6 @@ def notes(conn):
     return value(conn, "select coalesce(array_agg(text order by text), '{}') from note")
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("count", [0, 3])
 @pytest.mark.parametrize("name", ["publish", "publish_async"])
 def test_runner_runs_a_workflow_without_polling(conn, dsn, app, name, count, monkeypatch):
@@ -229,7 +228,6 @@ def test_drain_runs_a_parent_whose_wait_another_runner_has_ended(conn, connect, 
     assert statuses(conn) == {"done": 2}
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("way", ["run_due", "eager", "run", "call"])
 @pytest.mark.parametrize("name", ["publish", "publish_async"])
 def test_helpers_run_the_whole_workflow(conn, app, name, way):

@@ -112,7 +112,6 @@ def unknown(conn: Connection) -> UUID:
     return principal
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("who", ["given", "mapped", "given and mapped", "unknown"])
 @pytest.mark.parametrize(("act", "role"), ACTS, ids=lambda value: getattr(value, "__name__", value))
 def test_audit_row_names_the_actor_and_the_login(

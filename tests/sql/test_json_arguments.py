@@ -17,7 +17,6 @@ CALLS = [
 ]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("statement", CALLS)
 @pytest.mark.parametrize(("text", "is_json"), [('{"a": 1}', True), (" [1]", True), ("Ada", False)])
 def test_hint_names_double_encoding(conn, statement, text, is_json):

@@ -191,7 +191,6 @@ lost_leases = pytest.mark.parametrize(
 )
 
 
-@pytest.mark.sampled(5)
 @lost_leases
 @pytest.mark.parametrize(
     ("function", "more"),
@@ -208,7 +207,6 @@ def test_call_with_a_lost_lease_is_refused_and_changes_nothing(
     assert snapshot(conn) == before
 
 
-@pytest.mark.sampled(5)
 @lost_leases
 @pytest.mark.parametrize("function", ["finish_jobs", "release_jobs", "extend_jobs"])
 def test_bulk_calls_skip_a_lost_lease(
@@ -221,7 +219,6 @@ def test_bulk_calls_skip_a_lost_lease(
     assert snapshot(conn) == before
 
 
-@pytest.mark.sampled(5)
 @lost_leases
 def test_lease_state_says_without_an_error_what_became_of_a_lease(
     conn: Connection, situation: Callable[[Connection], tuple[int, int]], detail: str

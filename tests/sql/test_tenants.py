@@ -268,7 +268,6 @@ def test_views_and_counts_show_the_bound_tenant_only(world: World) -> None:
     assert violation["sample"] == f"{dead[0]}, {running[0]}"
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("view", ["v_job_dlq", "v_job_running", "v_job_history", "v_webhook_dlq", "v_reindex_progress"])
 def test_views_do_not_leak_rows_to_a_cheap_function(world: World, view: str) -> None:
     """Without a barrier the planner calls it before the filter of the view."""

@@ -79,7 +79,6 @@ def test_priorities_of_rabbitmq_order_only_their_own_queue(shop, ran):
     assert ran[-1] == "last"
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("strategy", "given", "expected"),
     [

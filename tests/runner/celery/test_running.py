@@ -132,7 +132,6 @@ def test_ignore_and_reject(shop, conn):
     assert (results[0].state, results[2].get()) == ("PENDING", "second time")
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("options", [{}, {"acks_late": True}, {"autoretry_for": (Exception,), "max_retries": 0}])
 def test_rate_limited_task_cools_down_without_a_failure_or_a_retry(shop, noted, conn, options):
     refusals = [RateLimited("3600", "429")]
@@ -492,7 +491,6 @@ ONLY_PICKLE = {"task_serializer": "pickle", "accept_content": ["pickle"]}
 PICKLED_RESULTS = {**ONLY_PICKLE, "result_serializer": "pickle"}
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "settings",
     [ONLY_PICKLE, PICKLED_RESULTS, {"result_serializer": "pickle"}, {"result_serializer": "absent"}],

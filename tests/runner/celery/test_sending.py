@@ -58,7 +58,6 @@ def test_task_commits_and_rolls_back_with_its_caller(joined, session, conn):
         lost.get(timeout=60)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("shape", ["task", "chain", "group", "chord"])
 def test_waiting_for_an_uncommitted_task_raises(joined, session, lines, shape):
     double = joined.app.tasks["double"]
@@ -395,7 +394,6 @@ def test_registered_kinds_decide_for_a_producer_without_the_task(shop, dsn, conn
     assert [kind for kind, _ in fates(conn)] == ["mail", "mail", "mail:bulk", "celery:bulk"]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("routes", "options", "kind"),
     [

@@ -68,7 +68,6 @@ def proxy(conn: Connection, behaviour: str) -> Iterator[int]:
             listener.shutdown()
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("behaviour", "is_pooler"),
     [
@@ -110,7 +109,6 @@ def time_out(monkeypatch: pytest.MonkeyPatch, verb: str, times: int) -> list[str
     return timed_out
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("verb", ["select", "listen", "notify"])
 def test_a_statement_timeout_is_retried(conn: Connection, dsn: str, verb: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jobrunner.db.connect.PROBE_SECONDS", 60)

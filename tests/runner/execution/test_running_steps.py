@@ -70,7 +70,6 @@ def saved(conn):
     return value(conn, "select array(select name from mdm.aa_job_step where mdm._is_handler_step(name) order by 1)")
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("error", "status", "text"),
     [

@@ -317,7 +317,6 @@ def abandons_a_finishing_chunk(job, ctx):
     return "returned"
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("handler", "result"),
     [

@@ -45,7 +45,6 @@ def notes(conn):
     return [note for (note,) in conn.execute("select note from public.noted order by id")]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("setting", ["", "standard_conforming_strings=off", "intervalstyle=sql_standard"])
 def test_parameters_arrive_as_with_execute(run, conn, monkeypatch, request, setting):
     monkeypatch.setattr(committer, "PATIENCE_SECONDS", 600)
@@ -150,7 +149,6 @@ def test_threads_of_a_handler_may_write_at_the_same_time(run, conn):
     assert (run(handler).status, sorted(notes(conn))) == ("done", ["1", "2"])
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "statement",
     [
@@ -222,7 +220,6 @@ def after_a_write(handler):
     return write_first
 
 
-@pytest.mark.sampled(7)
 @pytest.mark.parametrize(("handler", "error"), MISTAKES)
 def test_mistake_fails_the_attempt_and_stores_nothing(run, conn, handler, error):
     found = run(after_a_write(handler))
@@ -274,7 +271,6 @@ def with_last_chunk(job, ctx):
         ctx.write(INSERT, ["late"])
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("handler", [with_connection, with_chunks, with_last_chunk])
 def test_writes_run_once_at_the_completion(run, conn, handler):
     assert (run(after_a_write(handler)).status, notes(conn)) == ("done", ["direct", "a"])
@@ -291,7 +287,6 @@ def test_fake_context_writes_when_the_handler_returns_or_else_at_once(conn):
     assert handler(None, FakeContext(conn)) == [TEXT]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("raise_errors", [True, False])
 @pytest.mark.parametrize("driver", ["asyncpg", "async psycopg", "pg8000", "sqlalchemy"])
 def test_run_due_writes_with_any_driver(conn, dsn, driver, raise_errors):

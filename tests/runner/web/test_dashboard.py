@@ -328,7 +328,6 @@ def test_dashboard_does_not_act_for_an_empty_filter(dashboard: str, conn: Connec
     assert status(conn, job_id) == "dlq"
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     "headers",
     [

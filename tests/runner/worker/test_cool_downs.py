@@ -98,7 +98,6 @@ def handlers_of(form, provider):
     return jobs
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("form", ["plain", "in_transaction", "asynchronous", "workflow", "bulk", "bulk_item"])
 def test_refused_job_waits_at_no_attempt_and_writes_once(conn, dsn, lines, form):
     refusals = [RateLimited("3600", "429 from the shop")]

@@ -125,7 +125,6 @@ def test_heartbeats_go_on_while_the_end_of_a_job_waits_for_a_lock(
         eventually(lambda: status(db, other) == "done")
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("frequent_heartbeats")
 def test_heartbeats_go_on_while_somebody_has_locked_the_settings(
     db: Connection, fresh_dsn: str, connect: Callable[..., Connection], monkeypatch: pytest.MonkeyPatch

@@ -30,7 +30,6 @@ def short_cleanup_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "STUCK_SECONDS", 0.05)
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("cause", ["timeout", "cancel"])
 @pytest.mark.parametrize(("limit", "is_async"), [("lock_key", False), ("lock_key", True), ("max_running", False)])
 def test_next_job_waits_until_the_cancelled_handler_has_stopped(
@@ -64,7 +63,6 @@ def test_next_job_waits_until_the_cancelled_handler_has_stopped(
     assert (status(conn, first), status(conn, second)) == ("pending" if cause == "timeout" else "failed", "done")
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("cause", "error", "state", "attempts"),
     [
@@ -147,7 +145,6 @@ def test_stuck_handler_keeps_its_key_after_an_embedded_runner_has_stopped(conn, 
     assert [row["id"] for row in claim(conn, KIND)] == [job_id]
 
 
-@pytest.mark.slow
 def test_embedded_runner_ends_the_hold_of_a_job_that_it_could_not_release(conn, dsn, connect):
     enqueue(conn, KIND, lock_key="k")
     held = Held()

@@ -174,7 +174,6 @@ def test_abandoned_threads_count_as_stuck_and_starve_no_other_job(
     assert len(calls) == 4, "two for each job; the calls that were waiting are cancelled"
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("style", ["async", "wrapped", "group"])
 def test_only_the_job_that_blocks_the_event_loop_pays_for_timeouts(conn, dsn, lines, style, time_out_only):
     for kind in (KIND, "blocks"):

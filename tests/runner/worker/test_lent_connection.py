@@ -70,7 +70,6 @@ def commits_a_chunk(job: Job, ctx: Context) -> None:
         chunk.connection.commit()
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("handler", "advice"),
     [

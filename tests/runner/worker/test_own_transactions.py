@@ -35,7 +35,6 @@ def points(conn: Connection) -> Any:
     conn.execute("drop table public.points")
 
 
-@pytest.mark.sampled(3)
 @with_each_orm
 def test_finish_commits_the_writes_of_an_orm_with_its_status(
     conn: Connection, dsn: str, lines: pytest.LogCaptureFixture, opened: Any
@@ -59,7 +58,6 @@ def test_finish_commits_the_writes_of_an_orm_with_its_status(
     assert said(lines, "lease_lost") == said(lines, "error_after_finish") == []
 
 
-@pytest.mark.sampled(3)
 @with_each_orm
 def test_finish_with_a_lost_lease_takes_its_writes_with_it(conn: Connection, dsn: str, opened: Any) -> None:
     job_id = enqueue(conn, KIND)
@@ -80,7 +78,6 @@ def test_finish_with_a_lost_lease_takes_its_writes_with_it(conn: Connection, dsn
     assert (row["status"], row["lease_no"]) == ("running", heirs[0]["lease_no"])
 
 
-@pytest.mark.sampled(3)
 @with_each_orm
 def test_finish_that_was_rolled_back_leaves_a_failed_run(conn: Connection, dsn: str, opened: Any) -> None:
     """Whether the error goes on or is swallowed: the handler has returned, and nothing of its work is there."""

@@ -32,7 +32,6 @@ REFUSE = """
 """
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("then", "result", "end", "in_chunk"),
     [
@@ -124,7 +123,6 @@ def status_and_writes(db):
     return value(db, "select status from mdm.aa_job"), value(db, "select array(select attempt from public.written)")
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("opened", SYNC + ASYNC)
 def test_refused_finish_is_retried_through_every_driver(refusing, dsn, lines, opened):
     with serving(dsn, {KIND: finishing(opened, dsn)}) as served:

@@ -171,7 +171,6 @@ def test_job_that_a_worker_has_taken_is_not_released_as_unstarted() -> None:
     assert leases.end(first), "the right to end it is still to be had"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [Mode.SERVE, Mode.DRAIN_ALL])
 def test_runner_ends_though_somebody_has_locked_the_table(
     fresh_dsn: str, connect: Callable[..., Connection], mode: Mode

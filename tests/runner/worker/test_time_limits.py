@@ -121,7 +121,6 @@ def test_time_limit_holds_for_a_handler_whose_lease_is_lost(fresh_dsn: str, conn
     assert status(db, hung) == "failed"
 
 
-@pytest.mark.slow
 def test_runner_whose_only_handler_hangs_is_notified_again(
     conn: Connection, dsn: str, time_out_only: Callable[..., None]
 ) -> None:

@@ -102,7 +102,6 @@ def test_jobs_share_one_commit_with_their_completions(conn, dsn, one_group, hand
     assert violations(conn) == {}
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("count", "seconds", "has_long_job", "embedded", "is_short"),
     [
@@ -182,7 +181,6 @@ def test_result_and_progress_are_stored_with_the_writes(conn, dsn):
     assert [(each.result, each.progress["done"]) for each in found] == [({"id": job_id}, 1) for job_id in ids]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("sql", "error"),
     [
@@ -510,7 +508,6 @@ def test_deadlock_repeats_statements_but_no_handler(conn, dsn):
     assert conn.execute("select note from public.written").fetchall() == [("xx",), ("xx",)]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("with_connection", [False, True])
 @pytest.mark.parametrize("end", ["timeout", "cancellation", "shutdown"])
 def test_endless_statement_is_stopped(conn, dsn, patient_shutdown, end, with_connection):
@@ -571,7 +568,6 @@ def test_refused_completion_is_repeated_without_the_handler(conn, dsn, lines):
     assert (written(conn), runs) == (ids, Counter(ids))
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("committed", [False, True])
 @pytest.mark.parametrize("alone", [False, True])
 def test_connection_lost_at_the_commit_stores_each_write_once(conn, dsn, one_group, monkeypatch, committed, alone):

@@ -62,7 +62,6 @@ def kill(conn, how, **parameters):
     return job_id
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("how", DEATHS)
 def test_every_death_has_one_reaction(conn, tenant, how):
     job_id = kill(conn, how, payload={"to": "ada"}, tenant_id=tenant, lock_key="k")
@@ -76,7 +75,6 @@ def test_every_death_has_one_reaction(conn, tenant, how):
     assert violations(conn) == {}
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("how", DEATHS)
 def test_bound_login_enqueues_the_reaction(conn, connect, tenant, how):
     bind_to_tenant(conn, "test_mdm_worker", tenant)
@@ -134,7 +132,6 @@ def waiting_reactions(conn):
     return [row for row in call(conn, "job_incidents") if row["name"] == "refused_reactions"]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("how", ["fail_job", "timeout", "stale", "expiry in a claim"])
 @pytest.mark.parametrize("problem", ["disabled", "unknown", "needs a tenant"])
 def test_refused_reaction_waits_with_a_warning_and_the_death_is_recorded(conn, how, problem):

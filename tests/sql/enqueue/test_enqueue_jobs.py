@@ -144,7 +144,6 @@ def test_enqueue_jobs_wants_an_array(conn: Connection, jobs: Any, detail: str) -
         call(conn, "enqueue_jobs", jobs=jobs)
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("sqlstate", "message", "element"),
     [

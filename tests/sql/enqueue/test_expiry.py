@@ -222,7 +222,6 @@ def test_superseded_job_is_retired_rather_than_expired(conn, add, connect):
     assert statuses(conn) == {"done": 1, "pending": 1}
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("interrupt", [fail, release, release_many, crash_together, give_up, kill_worker, wait])
 def test_job_that_has_started_does_not_expire_until_it_is_replayed(conn, add, interrupt):
     job_id = add()
@@ -255,7 +254,6 @@ def test_run_job_now_makes_the_job_due_and_starts_its_time(conn, add):
     assert expire(conn) == 1
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("obstacle", ["lock key", "tenant limit", "kind limit", "pause", "no runner"])
 def test_maintenance_cancels_what_no_claim_reaches(conn, add, tenant, obstacle):
     limits = {"tenant limit": {"max_running_per_tenant": 1}, "kind limit": {"max_running": 1}}

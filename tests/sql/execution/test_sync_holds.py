@@ -30,7 +30,6 @@ def running(conn: Connection, request: pytest.FixtureRequest) -> Row:
     return claim_one(conn, KIND)
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("end", ["stopped", "signed off", "silent", "expired"])
 def test_cancelled_job_blocks_the_next_until_its_work_has_stopped(conn: Connection, running: Row, end: str) -> None:
     assert sync(conn) == []

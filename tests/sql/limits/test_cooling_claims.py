@@ -78,7 +78,6 @@ def test_jobs_without_a_tenant_cool_down_as_one_tenant(conn):
     assert "behind others" not in reasons
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("owner", ["kind", "shared limit", "member"])
 @pytest.mark.parametrize(("suffix", "per_tenant"), [("", False), ("_per_tenant", False), ("_per_tenant", True)])
 def test_jobs_resume_at_the_rate_without_a_burst(conn, owner, suffix, per_tenant):

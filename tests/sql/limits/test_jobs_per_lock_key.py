@@ -46,7 +46,6 @@ def serve(conn, *kinds):
     call(conn, "announce_runner", runner_id="w1", kinds=list(kinds or KINDS), free=4)
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("limit", [1, 2, 10])
 @pytest.mark.parametrize(
     ("kinds", "count"),

@@ -60,7 +60,6 @@ def test_max_running_per_tenant(conn: Connection) -> None:
     assert violations(conn) == {}
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("setting", ["max_running", "max_running_per_tenant"])
 @pytest.mark.parametrize("how", ENDS)
 def test_end_of_a_run_lets_the_next_begin(

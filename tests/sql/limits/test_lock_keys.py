@@ -61,7 +61,6 @@ def test_jobs_of_one_lock_key_run_one_after_the_other(conn: Connection) -> None:
     assert violations(conn) == {}
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("limit", [1, 3, 100])
 def test_lock_keys_keep_the_order_of_the_claim(conn: Connection, limit: int) -> None:
     jobs = keyed(conn, *"abacabaabc" * 5)
@@ -118,7 +117,6 @@ def test_paused_kind_does_not_hold_up_others_of_its_lock_key(conn: Connection) -
     assert status(conn, first) == "done"
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("how", ENDS)
 def test_end_of_a_run_wakes_the_next(conn: Connection, connect: Callable[..., Connection], how: str) -> None:
     keyed(conn, "a", "a", "a")
@@ -255,7 +253,6 @@ def test_empty_or_overlong_lock_key_is_refused(conn: Connection, key: str) -> No
         call(conn, "enqueue_jobs", jobs=Jsonb([{"job_kind": KIND}, {"job_kind": KIND, "lock_key": key}]))
 
 
-@pytest.mark.slow
 def test_claim_gets_past_ten_thousand_jobs_of_one_lock_key(conn: Connection) -> None:
     """They are put aside by a few claims, and cost the next ones nothing."""
     call(conn, "enqueue_jobs", jobs=Jsonb([{"job_kind": KIND, "lock_key": "a"}] * 10_000))

@@ -122,7 +122,6 @@ def test_tenants_own_rate_holds_for_the_shared_limit_and_for_a_member(conn, name
     assert kinds_of(poll(conn, *MEMBERS)) == ["a"]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("how", COMPLETIONS)
 @pytest.mark.parametrize("settings", ONE_SLOT, ids=first_key)
 def test_end_of_a_job_passes_its_slot_to_another_member(conn, connect, settings, how):
@@ -152,7 +151,6 @@ def test_cancelled_job_passes_its_tenants_slot_on_without_a_sweep(conn):
     assert ids(claim(conn, "b", floor={})) == [waiting]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("settings", ONE_SLOT + ONE_TOKEN, ids=first_key)
 def test_quick_worker_does_not_starve_the_member_of_another(conn, settings):
     """The worker of `a` has the older jobs, and is always the first to ask for a slot that has become free."""
@@ -172,7 +170,6 @@ def test_quick_worker_does_not_starve_the_member_of_another(conn, settings):
     assert min(started["a"], started["b"]) >= 12
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("b_is", ["younger", "less urgent", "urgent and stopped"])
 def test_worker_of_two_members_does_not_starve_a_third(conn, b_is):
     """The quick worker never gets to its jobs of `b`, which must not keep it at the front of the queue."""
@@ -233,7 +230,6 @@ def test_more_urgent_member_gets_every_slot(conn, settings):
         assert running["id"] == job_id
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("obstacle", ["paused", "unserved", "full", "cancelled"])
 @pytest.mark.parametrize("settings", ONE_SLOT + ONE_TOKEN, ids=first_key)
 def test_member_that_cannot_start_holds_up_nobody(conn, settings, obstacle):
@@ -396,7 +392,6 @@ def test_bound_worker_counts_the_jobs_that_it_cannot_see(conn, connect):
     assert kinds_of([first, claim_one(bound, *MEMBERS, limit=10)]) == ["b", "c"]
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("settings", ONE_SLOT + ONE_TOKEN, ids=first_key)
 def test_every_job_runs_under_an_old_snapshot(conn, connect, settings):
     share(conn, **settings)

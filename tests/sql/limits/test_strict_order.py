@@ -62,7 +62,6 @@ def blocked_keys(conn):
     return rows(conn, "select job_kind, amount, value, warning from mdm.job_warnings() where name = 'blocked_key'")
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("parked_before", [False, True])
 @pytest.mark.parametrize("how", ENDS)
 def test_key_goes_on_only_after_success_or_cancellation(conn, how, parked_before):

@@ -104,7 +104,6 @@ ENDS_OF_ATTEMPTS = ENDS | {
 UNDER_ANY_ORDER = pytest.mark.parametrize("limit", ["key", "tenant"], indirect=True)
 
 
-@pytest.mark.sampled(7)
 @UNDER_ANY_ORDER
 @pytest.mark.parametrize("how", ENDS_OF_ATTEMPTS)
 def test_next_job_starts_after_an_attempt_ends(conn, limit, how):
@@ -113,7 +112,6 @@ def test_next_job_starts_after_an_attempt_ends(conn, limit, how):
     assert ids(poll_without_sweep(conn)) == [second]
 
 
-@pytest.mark.sampled(7)
 @UNDER_ANY_ORDER
 @pytest.mark.parametrize("how", ENDS_OF_ATTEMPTS)
 def test_job_that_is_parked_before_the_end_commits_starts(conn, connect, limit, how):
@@ -129,7 +127,6 @@ def test_job_that_is_parked_before_the_end_commits_starts(conn, connect, limit, 
     assert ids(poll_without_sweep(conn)) == [second]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("snapshot", [False, True])
 def test_job_whose_parking_commits_after_the_end_starts(conn, connect, limit, snapshot):
     enqueue(conn, **limit)
@@ -188,7 +185,6 @@ def test_job_that_was_locked_at_its_turn_starts(conn, connect, limit):
     assert ids(poll_without_sweep(conn)) == [second]
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("how", ["sync_holds", "sync_holds after a discard", "heartbeat", "runner is gone"])
 def test_next_job_starts_after_a_hold_ends(conn, limit, how):
     call(conn, "announce_runner", runner_id="w1", kinds=[KIND])
@@ -246,7 +242,6 @@ ENDS_OF_TURNS = {
 }
 
 
-@pytest.mark.sampled(5)
 @UNDER_ANY_ORDER
 @pytest.mark.parametrize("how", ENDS_OF_TURNS)
 def test_next_job_starts_after_a_woken_job_gives_up_its_turn(conn, limit, how):
@@ -321,7 +316,6 @@ ENDS_OF_BLOCKERS = {
 }
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("state", "how"), [("retrying", "stop_job"), ("retrying", "discard_job"), *(("dead", h) for h in ENDS_OF_BLOCKERS)]
 )

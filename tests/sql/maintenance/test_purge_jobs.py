@@ -78,7 +78,6 @@ def test_dead_job_keeps_only_the_newest_of_its_key(conn):
 ENDED = ("done", "dlq", "failed")
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("settings", "purged"),
     [

@@ -86,14 +86,12 @@ def test_work_that_comes_due_is_done_on_time(conn, work):
     assert left_after_calls(conn, work) == 0
 
 
-@pytest.mark.sampled(3)
 def test_backlog_that_takes_several_calls_is_done_whole(conn, work):
     for hours in range(1, 13):
         work.make(conn, f"{hours} hours")
     assert left_after_calls(conn, work, 12) == 0
 
 
-@pytest.mark.sampled(7)
 @pytest.mark.parametrize("event", ["pause is over", "clock is set back", "snapshot ends"])
 def test_work_that_turns_up_behind_the_scan_waits_for_a_whole_one(conn, work, event):
     conn.execute(work.call)

@@ -530,7 +530,6 @@ def test_rate_that_needs_more_than_a_day_warns(conn, monitor):
     assert incident["summary"] == "export waits: the backlog needs 3 days at its rate, limit or lock key"
 
 
-@pytest.mark.slow
 def test_long_line_that_moves_does_not_hide_one_that_hangs(conn, monitor):
     conn.execute("select mdm.enqueue_job(%s, p_lock_key => 'busy') from generate_series(1, 1100)", (KIND,))
     for _ in range(2):

@@ -182,7 +182,6 @@ def test_time_to_drain_includes_a_cool_down(conn, monitor, per_tenant, settings,
     assert drain_seconds(monitor) == pytest.approx(hours * HOUR, abs=60)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("form", FORMS)
 def test_members_that_wait_behind_a_moving_backlog_raise_no_alarm(conn, monitor, form):
     share_limit(conn, "api", KIND, OTHER, **{form: FORMS[form]})

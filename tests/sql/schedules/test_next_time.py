@@ -68,7 +68,6 @@ def test_next_time_is_what_cronsim_says(conn: Connection) -> None:
     assert times > 400
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "Asia/Kolkata"])
 @pytest.mark.parametrize("text", ["*/20 * * * *", "0 * * * *", "7 * * * 0", "*/15 */1 * * *"])
 def test_what_comes_every_hour_goes_on_through_changes_of_the_clock(conn: Connection, zone: str, text: str) -> None:

@@ -83,7 +83,6 @@ def test_skip_gives_none_of_them_a_job_but_what_is_due_now(conn: Connection) -> 
     assert run(conn) == 1
 
 
-@pytest.mark.slow
 def test_many_that_are_late_hold_up_no_runner(conn: Connection) -> None:
     """It calls between two claims."""
     schedule(conn, cron="7 5 * * *", late=timedelta(days=400))

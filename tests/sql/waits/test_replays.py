@@ -37,7 +37,6 @@ def subscribe(conn, key="ada", **options):
 # -- keys
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("has_tenant", [False, True])
 @pytest.mark.parametrize("newer", ["pending", "continued", "done"])
 def test_dead_successor_is_superseded_by_a_newer_job_of_its_first_key(conn, newer, has_tenant):

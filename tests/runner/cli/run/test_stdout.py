@@ -50,7 +50,6 @@ def project(conn, tmp_path, monkeypatch):
     enqueue(conn, make_kind(conn, "greet"))
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("options", [(), ("--processes", "2"), ("--reload",)], ids=" ".join)
 def test_printed_line_is_written_before_its_job_is_done(conn, dsn, options):
     with jobrunner(dsn, "--handlers", "greeting", "--kinds", "greet", *options) as command:

@@ -361,7 +361,6 @@ def test_number_is_shown_in_its_format(number, number_format, shown):
     assert show(number, number_format) == shown
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("number", ["10450", "1234567", "2.5", "0.055", "-5", "0"])
 @pytest.mark.parametrize(
     "number_format",

@@ -109,7 +109,6 @@ def names(conn, tenant):
     return {key: one["name"] for key, one in entities(conn, tenant).items()}
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("edits", "expected"),
     [

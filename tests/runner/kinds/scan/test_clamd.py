@@ -205,7 +205,6 @@ def test_interrupted_scan_is_never_clean(how: str) -> None:
         scan(address, b"x" * (50_000 if how == "reset before the answer" else 50_000_000))
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("stage", ["takes nothing", "silent", "drip"])
 def test_scan_times_out_on_a_stalled_server(stage: str) -> None:
     def serve(client: socket.socket, over: Event) -> None:

@@ -116,7 +116,6 @@ def test_reference_to_an_entity_that_is_deleted_during_the_import_is_rejected(co
     assert outcomes(conn, import_id)[1] == ("rejected", "parent: there is no entity hq")
 
 
-@pytest.mark.sampled(5)
 @pytest.mark.parametrize("seed", range(6))
 def test_no_commit_leaves_a_dangling_reference_and_the_preview_is_exact(conn, connect, tenant, unit, seed):
     chance = random.Random(seed)

@@ -325,7 +325,6 @@ def test_worker_has_the_privilege_and_other_logins_do_not(conn: Connection, conn
         steps(connect(role="mdm_producer"), claimed)
 
 
-@pytest.mark.slow
 def test_steward_who_holds_the_row_is_not_waited_for(conn: Connection, connect: Connect) -> None:
     thing = make_type(conn, "thing", searchable=["name"])
     claimed = claimed_sync(conn, thing, "name")
