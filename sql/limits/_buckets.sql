@@ -102,6 +102,18 @@ $$;
 comment on function mdm._cool_down_end(mdm._limit, text, uuid) is
   'When the latest cool-down of a bucket ends, or has ended; NULL if it has had none lately. Private.';
 
+create or replace function mdm._is_long_term(p_per_second double precision, p_burst double precision)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_burst > 1 + 60 * p_per_second;
+$$;
+
+comment on function mdm._is_long_term(double precision, double precision) is
+  'Whether a bucket needs over a minute to refill from one token. Private.';
+
 -- Computes a bucket's current balance from its latest row. With p_taken > 0, it also computes the row to store after
 -- taking that many tokens. It differs from a textbook token bucket in two ways:
 --   - Tokens are booked at the latest time at which their jobs may start (see _rate_of), so tokens_at can be in the
@@ -111,7 +123,8 @@ comment on function mdm._cool_down_end(mdm._limit, text, uuid) is
 --     quarter of the burst and at least one. Otherwise, at a high rate, every claim would find a token or two. It would
 --     return a tiny batch, and neither go on to other kinds nor park the backlog.
 --
--- During a cool-down a bucket is closed, with or without a rate. It then starts again from one token.
+-- During a cool-down a bucket is closed, with or without a rate. It then starts again from one token, so that the
+-- provider gets no burst. But a long-term allowance, such as a day's, keeps its balance.
 create or replace function mdm._bucket(
   p_limit mdm._limit,
   p_scope text,
@@ -168,7 +181,7 @@ begin
         then o_tokens + v_rate.o_per_second * date_part('epoch', c_now - o_tokens_at)
       else v_rate.o_burst
     end;
-    if v_cool_down_end <= c_now then
+    if v_cool_down_end <= c_now and not mdm._is_long_term(v_rate.o_per_second, v_rate.o_burst) then
       v_regained := 1 + v_rate.o_per_second * date_part('epoch', c_now - v_cool_down_end);
       o_spare := least(coalesce(o_spare, 0), floor(v_regained));
       if v_regained < v_tokens then
@@ -197,7 +210,7 @@ begin
     o_ready_at := greatest(o_ready_at, v_cool_down_end);
     -- A tenant's timer needs a row, even if the bucket has had none.
     o_spare := 0;
-    o_tokens := coalesce(o_tokens, 1);
+    o_tokens := coalesce(o_tokens, v_rate.o_burst, 1);
     o_tokens_at := coalesce(o_tokens_at, c_now);
   end if;
 end

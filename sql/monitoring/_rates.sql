@@ -28,13 +28,18 @@ stable
 parallel safe
 as $$
 declare
-  c_per_second constant float8 := (mdm._rate_of(p_limit, p_scope, p_tenant_id)).o_per_second;
-  c_tokens constant int := (mdm._bucket(p_limit, p_scope, p_tenant_id)).o_available;
+  c_rate constant record := mdm._rate_of(p_limit, p_scope, p_tenant_id);
+  c_per_second constant float8 := c_rate.o_per_second;
   c_closed_seconds constant float8 := date_part('epoch',
     mdm._cool_down_end(p_limit, p_scope, p_tenant_id) - clock_timestamp());
+  v_tokens int;
 begin
+  if mdm._is_long_term(c_per_second, c_rate.o_burst) then
+    p_limit.cool_down_names := null;  -- to read the balance that outlasts the cool-down
+  end if;
+  v_tokens := (mdm._bucket(p_limit, p_scope, p_tenant_id)).o_available;
   return case
-    when c_per_second > 0 then greatest(c_closed_seconds, 0) + greatest(p_jobs - c_tokens, 0) / c_per_second
+    when c_per_second > 0 then greatest(c_closed_seconds, 0) + greatest(p_jobs - v_tokens, 0) / c_per_second
     when c_per_second is null and c_closed_seconds > 0 then c_closed_seconds
   end;
 end

@@ -80,8 +80,9 @@ def test_jobs_without_a_tenant_cool_down_as_one_tenant(conn):
 
 @pytest.mark.parametrize("owner", ["kind", "shared limit", "member"])
 @pytest.mark.parametrize(("suffix", "per_tenant"), [("", False), ("_per_tenant", False), ("_per_tenant", True)])
-def test_jobs_resume_at_the_rate_without_a_burst(conn, owner, suffix, per_tenant):
-    rate = {f"max_rate{suffix}": "6/h", f"burst{suffix}": 40}
+@pytest.mark.parametrize(("burst", "at_once"), [(4, 1), (40, 9)], ids=["short-term", "long-term"])
+def test_only_a_long_term_allowance_resumes_with_a_burst(conn, owner, suffix, per_tenant, burst, at_once):
+    rate = {f"max_rate{suffix}": "4/m", f"burst{suffix}": burst}
     if owner != "kind":
         share_limit(conn, "provider", "a", **(rate if owner == "shared limit" else {}))
     make_kind(conn, "a", **({} if owner == "shared limit" else rate))
@@ -89,10 +90,27 @@ def test_jobs_resume_at_the_rate_without_a_burst(conn, owner, suffix, per_tenant
     jobs = [enqueue(conn, "a") for _ in range(9)]
     assert poll(conn, "a")[0] == []
     pass_time(conn, 5 * HOUR + 1)
-    assert poll(conn, "a")[0] == jobs[:1]
+    assert poll(conn, "a")[0] == jobs[:at_once]
     assert poll(conn, "a")[0] == []
-    pass_time(conn, HOUR / 3)
-    assert poll(conn, "a")[0] == jobs[1:3]
+    pass_time(conn, 30)
+    assert poll(conn, "a")[0] == jobs[at_once:3]
+
+
+def test_unused_allowance_of_another_member_stays_whole(conn):
+    make_kind(conn, "b", max_rate_per_tenant="1/h", burst_per_tenant=5)
+    share_limit(conn, "provider", "a", "b")
+    refuse(conn, "a", per_tenant=True)
+    jobs = [enqueue(conn, "b") for _ in range(9)]
+    assert poll(conn, "b")[0] == []
+    pass_time(conn, 601)
+    assert poll(conn, "b")[0] == jobs[:5]
+
+
+def test_time_to_drain_counts_the_allowance_that_outlasts_a_cool_down(conn):
+    make_kind(conn, "a", max_rate="1000/h", burst=26000)
+    refuse(conn, "a")
+    seconds = value(conn, """select o_seconds from mdm._seconds_at_rate('a', '{"a": 20000}', 1)""")
+    assert seconds == pytest.approx(600, abs=60)
 
 
 @pytest.mark.parametrize("per_tenant", [False, True], ids=["whole", "tenant"])
