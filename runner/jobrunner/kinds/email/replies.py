@@ -1,7 +1,8 @@
 """Decides whether an SMTP refusal is about one mail, or would hit every mail in the queue.
 
-Only a reply that clearly blames the recipient or the message can end a job. Providers word the problems of an account
-in too many ways to list, and mistaking one of them would fail all queued mail.
+Only a reply that clearly blames the recipient or the message ends a job at once, and only one that clearly blames the
+sender or the provider outlasts the job's attempts. Servers word both in too many ways to list, so any other refusal is
+an ordinary failure. Its retries give an operator days to repair an account.
 """
 
 from __future__ import annotations
@@ -53,21 +54,25 @@ def refusal(stage: Stage, code: int, text: str, advice: str | None = None) -> Ma
     if code == CLOSING or stage == "MAIL":
         return MailUnavailable(advised)
     words = " ".join(ADDRESS.sub("", text.lower()).split())
-    if _blames_the_mail(stage, code, words):
-        return MailRefused(reply, permanent=500 <= code <= 599)
-    return ProviderRefused(advised)
+    match _blame(stage, code, words):
+        case "mail":
+            return MailRefused(reply, permanent=500 <= code <= 599)
+        case "provider":
+            return ProviderRefused(advised)
+        case "unclear":
+            return MailRefused(advised, permanent=False)
 
 
-def _blames_the_mail(stage: Stage, code: int, words: str) -> bool:
+def _blame(stage: Stage, code: int, words: str) -> Literal["mail", "provider", "unclear"]:
     """Go through the evidence from the strongest to the weakest."""
     if stage == "DATA" or code in AUTHENTICATION or SENDER_WORDS.search(words):
-        return False
+        return "provider"
     if MAIL_STATUS.match(words) or (stage == "RCPT" and MAILBOX_STATUS.match(words)):
-        return True
+        return "mail"
     if code >= 500 and MALWARE.search(words):  # a temporary reply means that the provider's scanner is down
-        return True
+        return "mail"
     if PROVIDER_SIGNS.search(words):
-        return False
+        return "provider"
     if stage == "RCPT" and (code == BAD_PARAMETER or RECIPIENT_WORDS.search(words)):
-        return True
-    return bool(MAIL_WORDS.search(words))
+        return "mail"
+    return "mail" if MAIL_WORDS.search(words) else "unclear"

@@ -376,8 +376,6 @@ def test_email_send_audits_the_reply_of_the_provider(conn: Connection, tenant: U
         ("on_data", "454 throttled"),
         ("on_data", "554 5.2.2 mailbox full; STOREDRV.Submission.Exception:QuotaExceededException"),
         ("on_data", "554 5.2.0 STOREDRV.Submission.Exception:OutboundSpamException"),
-        ("on_data", "554 no"),
-        ("on_rcpt", "550 no"),
     ],
 )
 def test_email_send_outlasts_a_problem_of_the_provider(
@@ -506,3 +504,16 @@ def test_one_rejected_mail_holds_up_no_other(
     assert sorted(box.addressees) == sorted(good)
     assert statuses(conn) == {"done": 200, state: 1}
     assert rows(conn, "select * from mdm.aa_job_cool_down") == []
+
+
+@pytest.mark.parametrize(("at", "reply"), [("on_rcpt", "550 no"), ("on_data", "554 Invalid domain name")])
+def test_unclear_refusal_is_retried_and_then_dead(
+    conn: Connection, dsn: str, tenant: UUID, box: Postbox, at: str, reply: str
+) -> None:
+    setattr(box, at, lambda address: reply)
+    enqueue_mails(conn, tenant, ["typo@example.com1"])
+    for expected in ("pending", "dlq"):
+        conn.execute("update mdm.aa_job set max_attempts = 2, available_at = now()")
+        drain(dsn, {"email_send": email_send})
+        assert statuses(conn) == {expected: 1}
+    assert reply in rows(conn, "select last_error from mdm.aa_job")[0]["last_error"]

@@ -1,4 +1,4 @@
-"""Whose fault a refusal is. Only a fault of the mail can end its job."""
+"""Whose fault a refusal is. That decides whether its job ends at once, after its attempts, or never."""
 
 import pytest
 
@@ -25,23 +25,38 @@ def error_of(stage, reply):
         "550 5.1.1 the 'From' address does not exist",
         "550 account blocked for sending malware",
         "550 5.7.1 unknown user",
+        "451 4.3.0 virus scanner unavailable",
+    ],
+)
+def test_problem_of_the_account_keeps_the_mail(stage, reply):
+    assert isinstance(error_of(stage, reply), ProviderRefused)
+
+
+@pytest.mark.parametrize("stage", ["RCPT", "message"])
+@pytest.mark.parametrize(
+    "reply",
+    [
         "550 Maximum credits exceeded",
         "550 Requested action not taken: mailbox unavailable",
         "550 Konto gesperrt",
-        "451 4.3.0 virus scanner unavailable",
         "451 4.4.1 no answer from host",
         "450 later",
         "554 ",
+        "554 Transaction failed: Invalid domain name",
+        "550 Invalid email address",
+        "550 #5.1.0 Address rejected",
     ],
 )
-def test_problem_of_the_account_or_an_unclear_one_keeps_the_mail(stage, reply):
-    assert isinstance(error_of(stage, reply), ProviderRefused)
+def test_unclear_refusal_is_an_ordinary_failure(stage, reply):
+    error = error_of(stage, reply)
+    assert type(error) is MailRefused
+    assert not error.permanent
 
 
 @pytest.mark.parametrize("reply", ["552 5.2.2 mailbox full", "550 5.2.1 disabled", "552 mailbox is full", "501 syntax"])
 def test_mailbox_is_the_recipients_only_in_the_reply_to_rcpt(reply):
     assert error_of("RCPT", reply).permanent
-    assert isinstance(error_of("message", reply), ProviderRefused)
+    assert not error_of("message", reply).permanent
 
 
 @pytest.mark.parametrize(
