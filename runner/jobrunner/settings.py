@@ -97,6 +97,7 @@ class Settings(TypedDict, total=False):
         priority: Lower runs first. Default: 100.
         timeout: Time limit for one attempt. Default: none.
         stale_ttl: Time without a heartbeat before a job is recovered, at least 15 seconds. Default: 15 minutes.
+            The jobs of a runner that is gone may return sooner, unless this is longer than the default.
         retention_done: How long done jobs are kept; None is forever. Default: 7 days.
         retention_dlq: How long dead jobs are kept. Default: forever.
         retention_failed: How long cancelled jobs are kept. Default: forever.

@@ -181,7 +181,7 @@ comment on function mdm._workers_with_jobs() is 'Returns the IDs of the workers 
 
 -- The registry is unlogged, so a crash or failover of the server empties it. This logged copy of its IDs tells a runner
 -- that died with the server from a worker that never registers. It is written once for each runner,
--- and when its connections are refused.
+-- and when its connections change or are refused.
 create or replace function mdm._remember_runner(p_runner_id text, p_tenant_ids uuid[])
 returns void
 language plpgsql

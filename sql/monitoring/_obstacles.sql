@@ -34,6 +34,36 @@ $$;
 comment on function mdm._slot_holders(mdm.aa_job, text, text[]) is
   'The jobs that occupy this job''s lock key, or a limit on these kinds in this scope, and since when. Private.';
 
+-- The runners are looked up only if a heartbeat is late, which is rare.
+create or replace function mdm._describe_silent_holder(p_job_ids bigint[])
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    with late as materialized (
+      select j.id, j.job_kind, j.claimed_by, coalesce(j.heartbeat_at, j.claimed_at) as seen_at
+      from mdm.aa_job j
+      where j.id = any (p_job_ids)
+        and j.status::text = 'running'
+        and coalesce(j.heartbeat_at, j.claimed_at) < clock_timestamp() - mdm._gone_after())
+    select format('the runner of job %s has been silent for %s, and may keep that job until %s; if it is dead, run '
+        '"jobrunner recover %s"', l.id, mdm._spoken(clock_timestamp() - r.seen_at),
+      date_trunc('second', l.seen_at + k.stale_ttl), mdm._process_of(r.runner_id))
+    from late l
+    join mdm._vanished_runners() r on r.runner_id = l.claimed_by
+    join mdm.aa_job_kind k on k.job_kind = l.job_kind
+    where exists (select from late)
+    order by l.seen_at, l.id
+    limit 1);
+end
+$$;
+
+comment on function mdm._describe_silent_holder(bigint[]) is
+  'Says which of these holders of a lock key or limit belongs to a runner that has vanished. NULL = none. Private.';
+
 create or replace function mdm._limit_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
 language plpgsql
@@ -60,7 +90,7 @@ begin
           case l.scope when 'tenant' then 'its tenant in ' end, l.owner, l.max_running)
         when l.scope = 'kind' then format('max_running of its kind is %s', l.max_running)
         else format('max_running of its tenant and kind is %s', l.max_running)
-      end,
+      end || concat('; ' || case when h.old_ids is not null then mdm._describe_silent_holder(h.old_ids) end),
       coalesce(h.longest_id, n.id),
       case when l.max_running > 0 and h.longest_id is null then clock_timestamp() else h.newest_at end
     from (
@@ -69,7 +99,8 @@ begin
       from mdm._limits_of(p_job) o
       offset 0) l
     cross join lateral (
-      select (array_agg(s.id order by s.since, s.id))[1] as longest_id, max(s.since) as newest_at
+      select (array_agg(s.id order by s.since, s.id))[1] as longest_id, max(s.since) as newest_at,
+        array_agg(s.id) filter (where s.since < clock_timestamp() - mdm._gone_after()) as old_ids
       from mdm._slot_holders(p_job, l.scope, mdm._members_of(l.owner)) s
       where l.running >= l.max_running and l.max_running > 0) h
     -- A key is reserved for its next jobs, even if they wait for a limit or rate of another kind.

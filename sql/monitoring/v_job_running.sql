@@ -19,5 +19,6 @@ comment on column mdm.v_job_running.attempts is 'Number of the current attempt.'
 comment on column mdm.v_job_running.claimed_by is 'Worker, <host>/<pid>/<uuid>.';
 comment on column mdm.v_job_running.running_for is 'Time since the claim.';
 comment on column mdm.v_job_running.silent_for is 'Time since the last heartbeat.';
-comment on column mdm.v_job_running.stale_ttl is 'The job is recovered when silent_for exceeds this.';
+comment on column mdm.v_job_running.stale_ttl is
+  'The job is recovered when silent_for exceeds this, or sooner if its runner is gone.';
 comment on column mdm.v_job_running.tenant_name is 'Name of the tenant.';

@@ -146,7 +146,7 @@ NOT_BY_THE_CLOCK = {
         "aa_tenant",
     },
     "a restore over an installation": {"aa_job_origin"},
-    "a runner that starts or ends": {"aa_job_known_runner"},
+    "a runner that starts, reconnects or ends": {"aa_job_known_runner"},
     "a fault": {"aa_job_housekeeping_error", "aa_job_refused_reaction", "aa_job_violation"},
     "a retention that is off by default": {"aa_audit_log"},
     "a minute with over 10,000 jobs": {"aa_job_minute_part"},

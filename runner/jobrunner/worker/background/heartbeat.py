@@ -22,6 +22,7 @@ from jobrunner.errors import LeaseLost
 from jobrunner.launcher import reworded
 from jobrunner.logs import event
 from jobrunner.worker.background.announcer import Announcer
+from jobrunner.worker.background.presence import Presence
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Finish, Lease, Leases, keys
 from jobrunner.worker.local_rates import RateLimits
@@ -57,6 +58,7 @@ class Heartbeat(Service):
         self._kinds = kinds
         self._leases = leases
         self.announcer = Announcer(config, leases, workers, outages)
+        self.presence = Presence(config.runner_id, self.session)
         self._limits = limits
         self._reporter = reporter
         self._outages = outages
@@ -73,6 +75,7 @@ class Heartbeat(Service):
         """Announce the runner before its first claim, then start the thread."""
         with suppress(psycopg.Error):  # the first turn tries again
             self.announcer.announce(self.session, force=True)
+            self.presence.report()
         super().start()
 
     def claimed(self, *, full: bool) -> None:
@@ -94,7 +97,11 @@ class Heartbeat(Service):
         """Keep the leases alive, then do what is less urgent."""
         if woken := self._now.wait(TICK_SECONDS):
             self._now.clear()
-        self._extend(every=woken or self._poll_for_cancellations())
+        self.session.connection()  # a new session is reported before the runner is announced on it
+        try:
+            self._extend(every=woken or self._poll_for_cancellations())
+        finally:  # a runner that has reconnected must not look gone because the jobs are locked
+            self.presence.report()
         self.announcer.announce(self.session, force=woken)
         if monotonic() - self._refreshed_at >= REFRESH_SECONDS or self._outdated_at > self._refreshed_at:
             self.refresh(self.session)

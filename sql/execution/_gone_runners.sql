@@ -1,0 +1,132 @@
+-- Decides which jobs recovery takes before their stale_ttl, because their runner is gone. report_sessions records the
+-- facts. A worker that does not call it is never gone.
+
+create or replace function mdm._gone_after()
+returns interval
+language sql
+immutable
+parallel safe
+as $$
+  select interval '1 minute';
+$$;
+
+comment on function mdm._gone_after() is
+  'Returns how long a runner and its job must be silent before the job is recovered early. Private.';
+
+create or replace function mdm._longest_report_gap()
+returns interval
+language sql
+immutable
+parallel safe
+as $$
+  select interval '15 seconds';
+$$;
+
+comment on function mdm._longest_report_gap() is
+  'Returns the longest time between two announcements of a runner that does not count as a break. Private.';
+
+-- A runner is gone if it is silent and its sessions have ended. A frozen runner is silent too, but keeps its sessions.
+-- The other conditions rule out what ends the sessions of live runners:
+--
+-- - A restart or failover changes the server's start time, and a crash empties the unlogged registry.
+-- - During an outage nobody reports. So there must be a witness: a runner that is connected now, and has been for long
+--   enough that the silent one could have reconnected.
+-- - Runners may return from an outage far apart. So if any has had to reconnect during the silence, the witness must
+--   have been connected throughout. Otherwise it may be newer, like the replacement of the only runner.
+create or replace function mdm._gone_runners()
+returns table (runner_id text, has_stopped boolean)
+language plpgsql
+as $$
+declare
+  c_time_to_reconnect constant interval := interval '45 seconds';
+  c_time_to_exit constant interval := interval '15 seconds';  -- after the grace period, handlers may still clean up
+  c_now constant timestamptz := clock_timestamp();
+  v_pids int[];
+begin
+  perform pg_stat_clear_snapshot();
+  v_pids := array(select a.pid from pg_catalog.pg_stat_get_activity(null) a);
+  return query
+    with disconnected as materialized (
+      select k.runner_id, k.grace_ends_at, k.connected_since,
+        (select r.seen_at from mdm.aa_job_runner r where r.runner_id = k.runner_id) as seen_at
+      from mdm.aa_job_known_runner k
+      where k.server_started_at = pg_postmaster_start_time()
+        and not k.backend_pids && v_pids),
+    fleet as materialized (
+      select max(k.reconnected_at) as reconnected_at,
+        min(k.connected_since) filter (
+          where r.seen_at > c_now - mdm._longest_report_gap()
+            and r.seen_at > k.connected_since + c_time_to_reconnect) as witnessed_since
+      from mdm._live_runners() r
+      join mdm.aa_job_known_runner k on k.runner_id = r.runner_id
+      where k.server_started_at = pg_postmaster_start_time()
+        and k.backend_pids[1] = any (v_pids))
+    select d.runner_id, (d.grace_ends_at < c_now - c_time_to_exit) is true
+    from disconnected d
+    where d.seen_at < c_now - mdm._gone_after()
+      and d.connected_since < c_now - mdm._gone_after()  -- it may be back, and about to announce itself
+      and exists (
+        select
+        from fleet f
+        where f.witnessed_since < case when f.reconnected_at > d.seen_at then d.seen_at else c_now end);
+exception
+  when insufficient_privilege then
+    return;  -- a host that hides the sessions must not stop the recovery after stale_ttl
+end
+$$;
+
+comment on function mdm._gone_runners() is
+  'Returns the silent runners whose sessions have all ended, and whether each was stopping and would have released '
+  'its jobs by now. Private.';
+
+-- A runner that is only cut off looks the same as a dead one, and its handlers go on. So a job that must not overlap or
+-- repeat waits for its stale_ttl, unless the runner has stopped either way.
+create or replace function mdm._may_recover_early(p_job mdm.aa_job, p_kind mdm.aa_job_kind, p_has_stopped boolean)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_default_ttl constant interval := interval '15 minutes';
+begin
+  if p_kind.stale_ttl > c_default_ttl then
+    return false;
+  end if;
+  return p_has_stopped or not (
+    p_job.lock_key is not null
+    or p_job.attempts >= p_job.max_attempts
+    or mdm._is_celery_task(p_kind.redact, p_job.payload) is true
+    or exists (select from mdm._limits_of(p_job) l where l.max_running <= 1));
+end
+$$;
+
+comment on function mdm._may_recover_early(mdm.aa_job, mdm.aa_job_kind, boolean) is
+  'Returns whether a job of a runner that is gone need not wait for its stale_ttl. A kind opts out with a stale_ttl '
+  'above the default. Private.';
+
+-- Nothing is returned before all writes are done, because the caller repeats the call job by job after an error.
+create or replace function mdm._recover_or_release(p_job_ids bigint[], p_together bigint[], p_stopped_runners text[])
+returns table (job_id bigint, outcome text)
+language plpgsql
+as $$
+declare
+  v_released bigint[];
+  v_crashed bigint[];
+begin
+  select array_agg(j.id order by j.id) filter (where j.claimed_by = any (p_stopped_runners)),
+    coalesce(array_agg(j.id order by j.id) filter (where j.claimed_by <> all (p_stopped_runners)), '{}')
+  into v_released, v_crashed
+  from mdm.aa_job j
+  where j.id = any (p_job_ids);
+  if v_released is not null then
+    perform mdm._release_locked(v_released, array_fill(null::interval, array[cardinality(v_released)]),
+      'its runner vanished while it was stopping', false);
+  end if;
+  return query select r.o_job_id, r.o_outcome from mdm._recover_locked(v_crashed, p_together) r;
+  return query select j.id, j.status::text from mdm.aa_job j where j.id = any (v_released);
+end
+$$;
+
+comment on function mdm._recover_or_release(bigint[], bigint[], text[]) is
+  'Like _recover_locked, but releases the jobs of p_stopped_runners, as these would have done themselves. Private.';
