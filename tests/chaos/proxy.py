@@ -11,9 +11,10 @@ import struct
 import threading
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Literal
 
 PROTOCOL_3: Final = 196608
+CANCEL_REQUEST: Final = struct.pack("!i", 80877102)
 CHUNK_BYTES: Final = 65536
 FLUSH: Final = b"H\0\0\0\4"
 SYNC: Final = "(sync)"  # what commits a statement that stands alone
@@ -53,9 +54,10 @@ class _Link:
 
 
 class Proxy:
-    """Listens on 127.0.0.1 and forwards to the server's socket."""
+    """Listens on 127.0.0.1 and forwards to the server's socket. It can close or ignore cancel requests instead."""
 
-    def __init__(self, server_path: str) -> None:
+    def __init__(self, server_path: str, *, cancels: Literal["forward", "close", "ignore"] = "forward") -> None:
+        self._cancels = cancels
         self._path = server_path
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._links: list[_Link] = []
@@ -144,6 +146,8 @@ class Proxy:
         while data := link.client.recv(CHUNK_BYTES):
             buffer += data
             while (message := _message(buffer, started)) is not None:
+                if not started and message[4:8] == CANCEL_REQUEST and self._cancels != "forward":
+                    return self._until_gone(link) if self._cancels == "ignore" else None
                 started = started or struct.unpack_from("!i", message, 4)[0] == PROTOCOL_3
                 self._wait(link)
                 if self._stops(link, message):

@@ -37,6 +37,7 @@ INTEGER_ARRAY: Final = re.compile(r"\{[-0-9,]*\}")
 CACHED_CHARACTERS: Final = 4096  # a longer statement was probably built for one job
 WAKE_SECONDS: Final = 0.05  # how often a wait for statements checks whether to cancel them
 CANCEL_SECONDS: Final = 0.2  # the server ignores a request that arrives between two statements, so it is repeated
+IGNORED_SECONDS: Final = 1.0  # repeated requests without an effect for this long do not reach the server
 # Every recorded statement needs these, and looking up the member of an enum is slow.
 AUTO: Final = PyFormat.AUTO
 TEXT: Final = PyFormat.TEXT
@@ -93,6 +94,10 @@ class _PerThread(threading.local):
 
 
 _per_thread: Final = _PerThread()
+
+
+class CancelIgnored(errors.QueryCanceled):
+    """The statements are still running, and only closing their connection stops them."""
 
 
 class Statement(NamedTuple):
@@ -204,16 +209,18 @@ def run_statements(
 ) -> Answers:
     """Run statements in one round trip, up to the first that fails. Raises psycopg.Error if the connection is lost.
 
-    While `must_cancel` returns True, the server is asked to cancel the running statement. `wanted` has the positions
-    of the statements whose value is returned.
+    While `must_cancel` returns True, the server is asked to cancel the running statement. Raises CancelIgnored if that
+    has no effect, as behind some proxies. `wanted` has the positions of the statements whose value is returned.
     """
-    cancel_at = 0.0
+    requested_at: list[float] = []
 
     def cancel_if_needed() -> None:
-        nonlocal cancel_at
-        if must_cancel() and monotonic() >= cancel_at:
-            CancelRequest(conn).cancel()
-            cancel_at = monotonic() + CANCEL_SECONDS
+        if not must_cancel() or (requested_at and monotonic() < requested_at[-1] + CANCEL_SECONDS):
+            return
+        if len(requested_at) > 1 and monotonic() > requested_at[0] + IGNORED_SECONDS:
+            raise CancelIgnored("requests to cancel the statement had no effect, so its connection was closed")
+        CancelRequest(conn).cancel()
+        requested_at.append(monotonic())
 
     pgconn = conn.pgconn
     prepared = set()

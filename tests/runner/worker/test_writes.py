@@ -586,3 +586,25 @@ def test_connection_lost_at_the_commit_stores_each_write_once(conn, dsn, one_gro
             proxy.cut()
             eventually(lambda: runner.tally.ran == 3)
     assert (runner.tally.done, written(conn), runs) == (3, ids, Counter(ids))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("cancels", "pooler", "slow_jobs"), [("close", False, 9), ("ignore", True, 1)])
+def test_slow_write_times_out_behind_a_proxy_that_drops_cancel_requests(conn, lines, cancels, pooler, slow_jobs):
+    make_kind(conn, KIND, handler_timeout="3 seconds")
+    slow = jobs_of(conn, slow_jobs)
+    quick = jobs_of(conn, 100)
+
+    def handler(job, ctx):
+        insert(job, ctx)
+        if job.id in slow:
+            ctx.write("select pg_sleep(600)")
+
+    with closing(Proxy(f"{conn.info.host}/.s.PGSQL.{conn.info.port}", cancels=cancels)) as proxy:
+        drain(proxy.dsn(dbname=conn.info.dbname), {KIND: handler}, concurrency=4, pooler=pooler)
+        sleeping = "select count(*) from pg_stat_activity where wait_event = 'PgSleep' and datname = current_database()"
+        eventually(lambda: value(conn, sleeping) == 0)
+    assert written(conn) == quick
+    assert all(job(conn, each)["last_error"].startswith("HandlerTimeout: its writes took longer") for each in slow)
+    assert value(conn, "select max(attempts) from mdm.aa_job") == 1
+    assert said(lines, "call_hangs") == []

@@ -18,6 +18,7 @@ import psycopg
 
 from jobrunner.db.backoff import is_transient
 from jobrunner.db.connect_failures import is_login_refused
+from jobrunner.db.libpq import CancelIgnored
 from jobrunner.db.queries.worker import extend_jobs
 from jobrunner.worker.commit.completer import GATHER_SECONDS, GATHERED_ENOUGH, SLOW, Completer
 from jobrunner.worker.commit.lone_commits import IDLE_SECONDS, PATIENCE_SECONDS, LoneCommits, Uncommitted
@@ -188,6 +189,9 @@ class Committer(Service):
         """Take out the job that may have caused a failure, or else halve the group to find it."""
         if failure.cause is Cause.READ_ONLY:
             raise failure.error
+        if isinstance(failure.error, CancelIgnored):  # the culprit is unknown, and each halving would take as long
+            self._unshared_until[group[0].lease.row.job_kind] = monotonic() + UNSHARED_SECONDS
+            return self._separate(group)
         if failure.culprit is not None:
             self._alone.submit(group[failure.culprit])
             return [group[: failure.culprit], *_halves(group[failure.culprit + 1 :])]  # many of the rest may fail too
