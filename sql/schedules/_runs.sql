@@ -158,8 +158,9 @@ returns bigint
 language plpgsql
 as $$
 declare
+  c_reached_at constant timestamptz := mdm._time_without_backlog(p_schedule, p_now);  -- decides what was missed
   c_at constant timestamptz :=
-    case p_schedule.missed when 'all' then p_schedule.next_at else mdm._latest_time(p_schedule, p_now) end;
+    case p_schedule.missed when 'all' then p_schedule.next_at else mdm._latest_time(p_schedule, c_reached_at) end;
   v_following record := mdm._following_run(p_schedule, c_at);
   v_due_at timestamptz := mdm._next_due_at(p_schedule.due_at, v_following.o_next_at);
   v_job_id bigint;
@@ -172,7 +173,7 @@ begin
     where s.id = p_schedule.id;
     return null;
   end if;
-  if p_schedule.missed <> 'skip' or c_at > p_now - interval '1 minute' then
+  if p_schedule.missed <> 'skip' or c_at > c_reached_at - interval '1 minute' then
     v_job_id := mdm._enqueue_scheduled(p_schedule, c_at, v_following.o_next_at, null);
   end if;
   if v_job_id is null and p_schedule.missed = 'all' then

@@ -5,6 +5,7 @@ language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
+set enable_bitmapscan = off
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
@@ -12,40 +13,25 @@ as $$
 declare
   c_enough constant int := 100;
   c_clock_slack constant interval := interval '1 minute';  -- after a smaller step back, the clock soon catches up
-  v_visited int := 0;
+  v_fired record;
+  v_visited int;
   v_is_cut_short boolean := false;
   v_now timestamptz := clock_timestamp();
   v_since timestamptz;
   v_first_due_at timestamptz;
   v_schedule mdm.aa_job_schedule;
-  v_job_id bigint;
 begin
   perform mdm.require_isolation();
-  jobs := 0;
   v_since := mdm._begin_scan('schedule', interval '1 minute');
-  for v_schedule in
-    select s.*
-    from mdm.aa_job_schedule s
-    where s.due_at between v_since and v_now
-      and s.next_at <= v_now
-    order by greatest(s.due_at, s.next_at)
-    for no key update skip locked
-  loop
-    -- The calling runner also has jobs to claim. Its next call continues here.
-    exit when v_visited > 0 and mdm._is_time_up(v_now, p_has_done_enough => v_visited >= c_enough);
-    v_visited := v_visited + 1;
-    begin
-      v_job_id := mdm._run_due_schedule(v_schedule, v_now);
-      jobs := jobs + num_nonnulls(v_job_id);
-    exception
-      -- for example a disabled kind: retry later, without holding up other schedules
-      when others then
-        update mdm.aa_job_schedule s
-        set problem = mdm.cut_bytes(sqlerrm, mdm._max_error_bytes()),
-          (due_at, planned_at) = (v_now + interval '1 minute', v_now)
-        where s.id = v_schedule.id;
-    end;
-  end loop;
+  v_fired := mdm._fire_due_schedules(v_since, v_now, c_enough);
+  jobs := v_fired.o_jobs;
+  v_visited := v_fired.o_visited;
+  if v_fired.o_is_cut_short then
+    perform mdm._record_schedule_backlog(v_now);
+    next_at := v_now;
+    return next;
+    return;
+  end if;
 
   for v_schedule in
     select s.*
@@ -72,6 +58,9 @@ begin
   into v_first_due_at, next_at
   from mdm.aa_job_schedule s
   where s.due_at between v_since and v_now;
+  if v_fired.o_visited > 0 and (next_at <= v_now) is not true then
+    perform mdm._delete_schedule_backlog(v_since);
+  end if;
   perform mdm._end_scan('schedule', coalesce(v_first_due_at, v_now));
   next_at := least(next_at, case when v_is_cut_short then v_now end,
     (select nullif(min(s.due_at), 'infinity') from mdm.aa_job_schedule s where s.due_at > v_now));

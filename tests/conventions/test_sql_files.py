@@ -56,7 +56,7 @@ WHEN_OTHERS = {
     PLAIN,
     "enqueue/_deaths.sql",
     "execution/extend_jobs.sql",
-    "schedules/run_schedules.sql",
+    *("schedules/run_schedules.sql", "schedules/_firing.sql"),
     "maintenance/cleanup_step.sql",
     "kinds/outbox/settle_outbox.sql",
     "execution/recover_stale_jobs.sql",

@@ -83,6 +83,7 @@ def test_engine_alone_has_no_table_and_no_kind_of_the_platform(engine: psycopg.C
             "aa_job_retention",
             "aa_job_runner",
             "aa_job_schedule",
+            "aa_job_schedule_backlog",
             "aa_job_shared_limit",
             "aa_job_signal",
             "aa_job_step",

@@ -149,6 +149,7 @@ NOT_BY_THE_CLOCK = {
     "a runner that starts, reconnects or ends": {"aa_job_known_runner"},
     "a fault": {"aa_job_housekeeping_error", "aa_job_refused_reaction", "aa_job_violation"},
     "a retention that is off by default": {"aa_audit_log"},
+    "more due schedules than one call can fire": {"aa_job_schedule_backlog"},
     "a minute with over 10,000 jobs": {"aa_job_minute_part"},
     "a value, through whose key alone it is read": {"aa_job_value_part"},
 }

@@ -1,0 +1,85 @@
+-- Tells a backlog of due schedules from downtime. Both make a schedule late, but only downtime makes it miss runs.
+--
+-- Writes aa_job_schedule_backlog, and never waits for a row. A bound login fires only the schedules of its tenants, so
+-- each binding has its own backlog.
+
+-- A backlog that nobody has worked on for two minutes has turned into downtime. pg_cron calls only once a minute.
+-- Inlined.
+create or replace function mdm._schedule_backlogs(p_now timestamptz)
+returns setof mdm.aa_job_schedule_backlog
+language sql
+stable
+parallel safe
+as $$
+  select b.*
+  from mdm.aa_job_schedule_backlog b
+  where b.seen_at between p_now - interval '2 minutes' and p_now + interval '1 minute';
+$$;
+
+comment on function mdm._schedule_backlogs(timestamptz) is 'The backlogs that workers are busy with. Private.';
+
+create or replace function mdm._time_without_backlog(p_schedule mdm.aa_job_schedule, p_now timestamptz)
+returns timestamptz
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select least(p_now, min(greatest(b.began_at, p_schedule.due_at, p_schedule.next_at)))
+    from mdm._schedule_backlogs(p_now) b
+    where b.tenant_ids is null
+      or p_schedule.tenant_id = any (b.tenant_ids));
+end
+$$;
+
+comment on function mdm._time_without_backlog(mdm.aa_job_schedule, timestamptz) is
+  'Returns when a due schedule would have been fired, if workers had not been busy with others. Private.';
+
+create or replace function mdm._delete_schedule_backlog(p_since timestamptz)
+returns void
+language plpgsql
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+  c_tenant_ids constant uuid[] := mdm.bound_tenants();
+begin
+  delete from mdm.aa_job_schedule_backlog d
+  where d.seen_at >= p_since
+    and d.id = any (array(
+      select b.id
+      from mdm.aa_job_schedule_backlog b
+      where b.seen_at >= p_since
+        and (b.tenant_ids is not distinct from c_tenant_ids
+          or b.id not in (select l.id from mdm._schedule_backlogs(c_now) l))
+      for update skip locked));
+end
+$$;
+
+comment on function mdm._delete_schedule_backlog(timestamptz) is
+  'Deletes the backlog of the caller''s binding, and abandoned ones, if they were seen since p_since. Private.';
+
+create or replace function mdm._record_schedule_backlog(p_now timestamptz)
+returns void
+language plpgsql
+as $$
+declare
+  c_refresh constant interval := interval '10 seconds';
+  c_tenant_ids constant uuid[] := mdm.bound_tenants();
+  v_began_at timestamptz;
+  v_seen_at timestamptz;
+begin
+  select least(min(b.began_at), p_now), max(b.seen_at)
+  into v_began_at, v_seen_at
+  from mdm._schedule_backlogs(p_now) b
+  where b.tenant_ids is not distinct from c_tenant_ids;
+  if v_seen_at > p_now - c_refresh then
+    return;
+  end if;
+  perform mdm._delete_schedule_backlog('-infinity');
+  insert into mdm.aa_job_schedule_backlog (seen_at, began_at, tenant_ids) values (p_now, v_began_at, c_tenant_ids);
+end
+$$;
+
+comment on function mdm._record_schedule_backlog(timestamptz) is
+  'Records that a call which began at p_now has left due schedules to the next one. Private.';
