@@ -132,6 +132,23 @@ class Context(Protocol):
                     chunk.connection.execute("delete from visit where day = %s", [day])
         """
 
+    def give_way(self) -> None:
+        """Between chunks, end this run if jobs of the same or a higher priority are waiting for a worker.
+
+        The job returns to the queue without using an attempt or a token. **The handler then starts again from the
+        top,** so its chunks must save its progress. The call does not wait for the database. It does nothing in the
+        run's first second, before the first chunk, while the job has uncommitted writes, or under `--once`.
+
+        Raises:
+            Snooze: The job gives way. Do not catch it.
+
+        Example:
+            while True:
+                ctx.give_way()
+                with ctx.chunk() as chunk:
+                    ...
+        """
+
     def finish(self, session: Any, result: object = None) -> Any:
         """Complete the job in your own transaction, so that one commit stores your writes and completes the job.
 

@@ -85,7 +85,8 @@ class Job(NamedTuple):
         claimed_by: The ID of the runner.
         claimed_at: When this attempt was claimed.
         created_at: When the job was enqueued.
-        releases: How often the job was released without using an attempt. All its waits count as one.
+        releases: How often the job was released without using an attempt. All its waits count as one, and giving way
+            restarts the count.
         recoveries: How often the job was recovered from a dead runner.
         last_error: The error of the last failed attempt.
 
@@ -220,6 +221,7 @@ class Traits:
     place_of_queue: Callable[[str], QueuePlace] | None = None  # see `worker.claim.queue_turns`
 
     kind_limits: Sequence[Any] = ()  # each a `settings.SharedLimit` that its `Jobs` declares, joined or not
+    may_hang: bool = False  # so its jobs get only some of a runner's workers; see `worker.claim.reserve`
 
 
 _TRAIT_DEFAULTS: Final = {each.name: each.default for each in fields(Traits)}

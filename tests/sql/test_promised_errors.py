@@ -87,6 +87,7 @@ CASES = {
     "fail_jobs": {"MJ005": f"{UNEVEN}, array['error']"},
     "release_jobs": {"MJ005": UNEVEN},
     "release_unstarted_jobs": {"MJ005": UNEVEN},
+    "yield_job": {"MJ001": LOST},
     "start_cool_down": {"MJ001": LOST},
     "get_step": {"MJ001": f"{LOST}, 'a'"},
     "forget_steps": {"MJ001": f"{LOST}, array['a']"},

@@ -19,7 +19,7 @@ from jobrunner.deploy import django_setup
 from jobrunner.errors import UsageError
 from jobrunner.execution.outcome import outcome_of
 from jobrunner.integrations.executable import program
-from jobrunner.job import Handler, traits_of
+from jobrunner.job import Handler, Traits, set_traits, traits_of
 from jobrunner.kinds import HANDLERS
 
 GROUP: Final = "jobrunner.handlers"
@@ -38,6 +38,9 @@ def load_handlers(modules: Iterable[str]) -> dict[str, Handler]:
         found |= _load_modules(list(modules))
     if django_setup.is_set_up():
         found = {kind: django_setup.with_fresh_connections(each) for kind, each in found.items()}
+    for kind in found.keys() & HANDLERS.keys():  # such as a scan with other storage, which can hang in the same way
+        if hasattr(found[kind], "__dict__"):
+            set_traits(found[kind], Traits(may_hang=traits_of(HANDLERS[kind]).may_hang))
     return dict(HANDLERS) | found
 
 

@@ -27,6 +27,7 @@ from jobrunner.execution.history import History
 from jobrunner.execution.outcome import (
     DONE,
     DroppedResult,
+    GaveWay,
     Outcome,
     Suspended,
     Verdict,
@@ -211,6 +212,16 @@ class Attempt(ABC):
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         self._store_progress(encode_progress(done, total, note))
+
+    def give_way(self) -> None:
+        is_wanted = self._offer_worker()
+        has_open_work = self._in_chunk or self._connection is not None or self.writes is not None or current_step()
+        if is_wanted and self._has_unsaved_chunk and not has_open_work and self.early_finish is EarlyFinish.NONE:
+            raise GaveWay
+
+    def _offer_worker(self) -> bool:
+        """Tell the runner that this job can give way, and return whether it should."""
+        return False
 
     def raise_if_cancelled(self) -> None:
         if self.cancelled:

@@ -99,6 +99,9 @@ class BulkCall:
     def stopping(self) -> bool:
         return self._context.stopping
 
+    def give_way(self) -> None:
+        """A bulk call keeps its worker."""
+
     def raise_if_cancelled(self) -> None:
         self._context.raise_if_cancelled()
 

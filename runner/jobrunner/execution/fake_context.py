@@ -92,6 +92,9 @@ class FakeContext:
         """Accept the call if the session has a transaction. Await it for an asynchronous session."""
         return self._attempt().finish(session, result)
 
+    def give_way(self) -> None:
+        """Do nothing, because no other job is waiting."""
+
     def raise_if_cancelled(self) -> None:
         """Raise `Cancelled` if `cancelled` is true."""
         self._attempt().raise_if_cancelled()

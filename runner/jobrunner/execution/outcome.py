@@ -71,6 +71,10 @@ class Outcome:
     needs_repair: bool = False
     cool_down: CoolDown | None = None
 
+    @property
+    def gave_way(self) -> bool:
+        return isinstance(self.error, GaveWay)
+
     def in_attempt(self, attempts: int, max_attempts: int) -> Outcome:
         """Add the reason why a retry that the handler asked for does not happen."""
         if attempts < max_attempts or not isinstance(self.error, RetryLater):
@@ -87,6 +91,13 @@ class Suspended(BaseException):
     def __init__(self, outcome: Outcome) -> None:
         super().__init__(outcome.text)
         self.outcome = outcome
+
+
+class GaveWay(Snooze):
+    """Unwinds a handler whose worker other jobs are waiting for."""
+
+    def __init__(self) -> None:
+        super().__init__(0, "gave way to other jobs")
 
 
 class DroppedResult(str):

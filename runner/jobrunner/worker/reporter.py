@@ -114,13 +114,13 @@ class Reporter(Totals):
         for row in rows if logger.isEnabledFor(logging.DEBUG) else ():
             job_event(logging.DEBUG, "job_released", row, reason=reason)
 
-    def note_released(self, row: ClaimedRow, reason: str, seconds: float | None) -> None:
+    def note_released(self, row: ClaimedRow, reason: str, seconds: float | None, *, level: int = logging.INFO) -> None:
         """Report a job that was released after its handler had started."""
         with self._lock:
             self.released += 1
         self.retries.expect(seconds, monotonic())
         self.meter.ended([row.job_kind], "released")
-        job_event(logging.INFO, "job_released", row, reason=reason, retry_after_seconds=seconds)
+        job_event(level, "job_released", row, reason=reason, retry_after_seconds=seconds)
 
     def note_rate_limited(self, row: ClaimedRow, reason: str, cool_down: Mapping[str, Any]) -> None:
         """Report a job that has started a cool-down, as mdm.start_cool_down describes it."""

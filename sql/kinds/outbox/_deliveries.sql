@@ -25,6 +25,40 @@ comment on function mdm._holds_lease(bigint, bigint) is
   'Returns whether a job runs under this lease, or may do so because it is hidden from this login. Returns false for '
   'NULL. Private.';
 
+-- Locks the oldest new events. If they fill the batch, other tenants' events may wait behind a backlog, so further
+-- batches follow without the tenants that have had one.
+create or replace function mdm._lock_new_events(p_batch_size int)
+returns bigint[]
+language plpgsql
+set enable_sort = off
+set jit = off
+as $$
+declare
+  c_most_batches constant int := 4;
+  v_ids bigint[] := array[]::bigint[];
+  v_served uuid[] := array[]::uuid[];
+begin
+  for i in 1 .. c_most_batches loop
+    select v_ids || array_agg(e.id), v_served || array_agg(distinct e.tenant_id)
+    into v_ids, v_served
+    from (
+      select o.id, o.tenant_id
+      from mdm.aa_outbox_event o
+      where o.planned_at is null
+        and o.dispatched_at is null
+        and array_position(v_served, o.tenant_id) is null  -- unlike ALL, it also matches events without a tenant
+      order by o.id
+      limit p_batch_size
+      for no key update skip locked) e;
+    exit when cardinality(v_ids) < i * p_batch_size;
+  end loop;
+  return v_ids;
+end
+$$;
+
+comment on function mdm._lock_new_events(int) is
+  'Locks the next events that need deliveries, at most p_batch_size of each tenant, and returns their IDs. Private.';
+
 -- Creates a delivery for each endpoint that subscribes to a new event, even while a 410 has disabled it. Each event has
 -- its own planned_at, because a cursor over IDs would skip events that commit late.
 create or replace function mdm._create_deliveries(p_limit int)
@@ -32,16 +66,15 @@ returns int
 language plpgsql
 as $$
 declare
+  v_ids bigint[];
   v_events int;
 begin
+  v_ids := mdm._lock_new_events(p_limit);
   with events as materialized (
     select o.id, o.tenant_id, o.event_type
     from mdm.aa_outbox_event o
-    where o.planned_at is null
-      and o.dispatched_at is null
+    where o.id = any (v_ids)
     order by o.id
-    limit p_limit
-    for no key update skip locked
   ),
   planned as (
     insert into mdm.aa_webhook_delivery (event_id, endpoint_id, available_at)
@@ -68,7 +101,7 @@ end
 $$;
 
 comment on function mdm._create_deliveries(int) is
-  'Creates the deliveries of up to p_limit new events, and returns the number of events. Private.';
+  'Creates the deliveries of new events, in batches of p_limit, and returns the number of events. Private.';
 
 -- Updates only the deliveries that this lease still holds. Others may belong to another job by now.
 create or replace function mdm._store_deliveries(p_job_id bigint, p_lease_no bigint, p_results jsonb)

@@ -71,11 +71,11 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
 SEEDED = [
     # kind, base, cap, attempts, priority, stale_ttl (min), retention (h), audit, tenant
     ("email_send", 30, hours(24), 16, 50, 5, 720, "full", True),
-    ("bulk_import", 60, hours(6), 5, 150, 60, 720, "full", True),
+    ("bulk_import", 60, hours(6), 5, 120, 60, 720, "full", True),
     ("reindex", 30, hours(6), 5, 120, 30, 168, "full", False),
-    ("outbox_dispatch", 10, hours(1), 80, 80, 5, 24, "exceptions", False),
+    ("outbox_dispatch", 10, hours(1), 80, 50, 5, 24, "exceptions", False),
     ("cleanup_jobs", 30, hours(5 / 60), 3, 10, 10, 24, "exceptions", False),
-    ("virus_scan", 30, hours(6), 8, 90, 10, 168, "full", True),
+    ("virus_scan", 30, hours(6), 8, 50, 10, 168, "full", True),
     ("index_sync", 300, hours(6), 3, 200, 120, 720, "full", False),
     ("gin_backfill", 300, hours(6), 3, 200, 240, 720, "full", False),
 ]

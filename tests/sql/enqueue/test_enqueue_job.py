@@ -88,7 +88,7 @@ def test_enqueue_job_stores_what_it_is_given(conn: Connection) -> None:
         "lock_key": "l",
         "limited_by": None,
         "due_at": None,
-        "turn_of": None,
+        "turn_of": tenant_id,
     }
 
 

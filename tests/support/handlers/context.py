@@ -69,6 +69,9 @@ class LentContext:
             self._before_commit(self.chunks)
         self.finished = chunk.finishes
 
+    def give_way(self) -> None:
+        """No other job is waiting."""
+
     def raise_if_cancelled(self) -> None:
         if self.cancelled:
             raise Cancelled

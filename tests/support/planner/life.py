@@ -392,6 +392,8 @@ def expiring(conn: Connection) -> Iterator[Step]:
     enqueue(conn, kind)
     unstarted = {**leases(claim(conn, kind)), "retry_afters": [timedelta(0)]}
     yield "release_unstarted_jobs", {PKEY}, lambda by: call(by, "release_unstarted_jobs", **unstarted)
+    long = make_job(conn, "running", make_kind(conn, "planned_yield"))
+    yield "yield_job", {PKEY}, lambda by: call(by, "yield_job", job_id=long["id"], lease_no=long["lease_no"])
     cooled = make_job(conn, "running", make_kind(conn, "planned_cool_down"))
     yield "find_cooling_jobs", {PKEY}, lambda by: call(by, "find_cooling_jobs", job_ids=[cooled["id"]])
     yield (

@@ -294,6 +294,15 @@ def release_job(
     )
 
 
+def yield_job(job_id: int, lease_no: int, *, steps: str | None = None) -> Call[bool]:
+    """Release a job that gives way to others. Returns whether the lease was valid."""
+    return Call(
+        f"select mdm.yield_job(saved.ids[1], %(lease_no)s) from {SAVED} where saved.jobs > 0",
+        bool,
+        {"job_ids": _array([job_id]), "lease_nos": _array([lease_no]), "lease_no": lease_no, "steps": steps},
+    )
+
+
 def start_cool_down(
     job_id: int, lease_no: int, *, seconds: float, reason: str, per_tenant: bool, steps: str | None = None
 ) -> Call[dict[str, Any] | None]:

@@ -10,6 +10,7 @@ import psycopg
 from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
 from jobrunner.job import Context, Job
 from jobrunner.kinds.bulk_import.db import ImportChunk, fail_import, import_blocker, import_chunk
+from jobrunner.kinds.chunk_sizes import first_rows, give_way
 
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5
@@ -29,7 +30,7 @@ def bulk_import(job: Job, ctx: Context) -> None:
     """Import an upload in chunks. After a crash or an error, the next run continues behind the last chunk.
 
     The last chunk finishes the job. A bad row is rejected and does not fail the job. Raises PermanentError for a
-    bad payload, and Snooze while an earlier import must finish first.
+    bad payload, and Snooze while an earlier import must finish first, or to give way to other jobs.
     """
     try:
         _wait_for_turn(job, ctx)
@@ -51,7 +52,8 @@ def _wait_for_turn(job: Job, ctx: Context) -> None:
 
 def _import(job: Job, ctx: Context) -> None:
     """Import chunk after chunk. Smaller chunks isolate a row that the database refuses, until it is alone."""
-    rows = FIRST_ROWS
+    rows = first_rows(job, FIRST_ROWS)
+    ctx.give_way()  # the first call only tells the runner, which can then ask during the first chunk
     while True:
         ctx.raise_if_cancelled()
         began = monotonic()
@@ -66,6 +68,7 @@ def _import(job: Job, ctx: Context) -> None:
             ctx.logger.info("import_done")
             return
         rows = next_rows(rows, monotonic() - began)
+        give_way(job, ctx, rows)
 
 
 def next_rows(rows: int, seconds: float) -> int:

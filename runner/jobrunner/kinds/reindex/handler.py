@@ -9,6 +9,7 @@ import psycopg
 
 from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
 from jobrunner.job import Context, Job
+from jobrunner.kinds.chunk_sizes import first_rows, give_way
 from jobrunner.kinds.reindex.db import ReindexChunk, reindex_chunk
 
 # A chunk locks its rows until its commit, so this is how long a writer may wait.
@@ -25,10 +26,11 @@ def reindex(job: Job, ctx: Context) -> None:
     """Rebuild the search vectors in chunks. After a crash or an error, the next run continues behind the last chunk.
 
     The last chunk finishes the job. Raises PermanentError for a bad payload, and Snooze when another transaction
-    holds a row for too long.
+    holds a row for too long, or to give way to other jobs.
     """
-    rows = FIRST_ROWS
+    rows = first_rows(job, FIRST_ROWS)
     stuck_since: float | None = None
+    ctx.give_way()  # the first call only tells the runner, which can then ask during the first chunk
     while True:
         ctx.raise_if_cancelled()
         began = monotonic()
@@ -42,6 +44,8 @@ def reindex(job: Job, ctx: Context) -> None:
         else:
             stuck_since = ended if stuck_since is None or done.rows_rebuilt else stuck_since
             wait(ended - stuck_since, done.blocked_by)
+        if done.blocked_by is None or done.rows_rebuilt:
+            give_way(job, ctx, rows)
 
 
 def next_rows(rows: int, seconds: float) -> int:

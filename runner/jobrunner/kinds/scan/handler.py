@@ -8,7 +8,7 @@ from typing import BinaryIO, Final
 import psycopg
 
 from jobrunner.errors import BAD_ARGUMENT, PermanentError, UsageError
-from jobrunner.job import Context, Job, needs
+from jobrunner.job import Context, Job, Traits, needs, set_traits
 from jobrunner.kinds.environ import optional, read_settings
 from jobrunner.kinds.scan.clamd import CLAMD, Clamd, ClamdSettings
 from jobrunner.kinds.scan.db import Attachment, attachment_to_scan, fail_scan, record_scan
@@ -39,6 +39,9 @@ def _storage(environ: Mapping[str, str]) -> Storage:
 def virus_scan(job: Job, ctx: Context) -> None:
     """Scan the attachment of the payload with clamd."""
     scan(job, ctx, *read_settings(tools))
+
+
+set_traits(virus_scan, Traits(may_hang=True))
 
 
 def scan(job: Job, ctx: Context, scanner: Scanner, storage: Storage) -> None:

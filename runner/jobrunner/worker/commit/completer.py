@@ -29,6 +29,7 @@ from jobrunner.db.queries.worker import (
     release_job,
     release_jobs,
     start_cool_down,
+    yield_job,
 )
 from jobrunner.db.session import Session
 from jobrunner.execution.excused import release_after_hook
@@ -46,7 +47,7 @@ LIMITED_GATHER_SECONDS: Final = 0.001  # shorter, because another job may be wai
 GATHERED_ENOUGH: Final = 100  # waiting for more outcomes than this saves little
 MAX_BATCH: Final = 1000  # keeps a batch of the largest results well below the size limit of jsonb
 LOCK_SECONDS: Final = 0.2  # how long a report waits for a locked row, and so holds up the others
-COOL_DOWN_REPORT_SECONDS: Final = 0.2  # the longest that claims wait for a cool-down to be stored
+COOL_DOWN_REPORT_SECONDS: Final = 0.2  # the longest that claims wait for a cool-down or yield to be stored
 RETRY_SECONDS: Final = 1.0
 SLOW: Final = ("55P03", "57014")  # a lock, or a statement_timeout that is too short for the batch
 BAD_VALUE: Final = ("22", "54")  # such as text outside the database's encoding, or JSON that is nested too deeply
@@ -84,6 +85,11 @@ class Completer(Service):
         """Take over the outcome of a job."""
         if outcome is not DONE and outcome.verdict is Verdict.FAILED:  # in whatever way, including a timeout
             outcome = release_after_hook(outcome, self._handlers.get(lease.row.job_kind), lease.row.last_error)
+        if outcome is not DONE and outcome.gave_way:
+            # Until the job is back in the queue, a claim could give its worker to a job of a lower priority.
+            self.no_claim_before = monotonic() + COOL_DOWN_REPORT_SECONDS
+            if lease.refund is not None:
+                lease.refund()
         if outcome.cool_down is None:
             self._inbox.put((lease, outcome))
             return
@@ -259,6 +265,9 @@ class Completer(Service):
         if outcome.cool_down is not None:
             self._start_cool_down(lease, outcome, outcome.cool_down)
             return
+        if outcome.gave_way:
+            self._yield(lease, outcome)
+            return
         call = release_job(
             *lease.key, retry_after_seconds=outcome.after_seconds, reason=outcome.text, steps=steps_of(batch)
         )
@@ -266,6 +275,15 @@ class Completer(Service):
             self._reporter.note_released(lease.row, outcome.text, outcome.after_seconds)
         else:
             self._note_skipped(batch, [lease])
+
+    def _yield(self, lease: Lease, outcome: Outcome) -> None:
+        batch = {lease: outcome}
+        if self.session.run(yield_job(*lease.key, steps=steps_of(batch))):
+            self._reporter.note_released(lease.row, outcome.text, None, level=logging.DEBUG)
+        else:
+            self._note_skipped(batch, [lease])
+        if len(self._retries) == 1 and self._inbox.empty():  # no other outcome can be holding up the claims
+            self.no_claim_before = 0.0
 
     def _start_cool_down(self, lease: Lease, outcome: Outcome, cool_down: CoolDown) -> None:
         batch = {lease: outcome}

@@ -92,6 +92,11 @@ class Workers:
         _instances.add(self)
 
     @property
+    def capacity(self) -> int:
+        """The number of workers that this process may use now."""
+        return self._capacity
+
+    @property
     def free(self) -> int:
         """The number of free workers; negative while jobs are waiting for one, or for the commit of their writes."""
         return self._capacity - len(self._busy) - len(self._waiting) - self._committer.backlog
@@ -253,6 +258,8 @@ class Workers:
             if self._solo is None:
                 self._consider_solo(worker)
             lease = self._assign(worker)
+        if ended.on_worker_free is not None:
+            ended.on_worker_free()
         if self._wanted < inf and self.free >= self._wanted:
             self.notify_if_free()
         return lease

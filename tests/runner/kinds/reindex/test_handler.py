@@ -60,6 +60,9 @@ class LentContext:
         self.chunks += 1
         self.after_chunk(self.chunks)
 
+    def give_way(self) -> None:
+        """No other job is waiting."""
+
     def raise_if_cancelled(self) -> None:
         if self.cancelled:
             raise Cancelled

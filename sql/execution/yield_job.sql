@@ -1,0 +1,29 @@
+-- Interrupts a long job that has saved its progress, so that its worker can take another job.
+create or replace function mdm.yield_job(p_job_id bigint, p_lease_no bigint)
+returns void
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  v_due_at timestamptz;
+begin
+  perform mdm.require_isolation();
+  perform mdm._lock_leased(p_job_id, p_lease_no);
+  v_due_at := mdm._due_time_after_yield(p_job_id);
+  perform mdm._refund_tokens(array[p_job_id]);
+  -- Many releases are a sign of a job that gets nowhere. This one has made progress, so the count starts again.
+  update mdm.aa_job j set (available_at, due_at, releases) = (v_due_at, null, 0) where j.id = p_job_id;
+  perform mdm._release_locked(array[p_job_id], array[null::interval], 'gave way to other jobs', false);
+end
+$$;
+
+comment on function mdm.yield_job(bigint, bigint) is
+  'Like release_job, for a long job that has saved its progress and gives way to others. It goes behind the due jobs '
+  'of its priority, but stays ahead of those that wait for its lock key or rate. Its token is refunded, and its count '
+  'of releases starts again at 1. Raises MJ001 if the lease is lost.';
