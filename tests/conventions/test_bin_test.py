@@ -72,14 +72,22 @@ def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
             process.communicate(timeout=30)
 
 
-@pytest.mark.parametrize(("counts", "code"), [("3 0 1", "0"), ("2 1 1", "1")])
-def test_bin_test_sums_its_parts_and_exits_with_their_failure(start: Start, counts: str, code: str) -> None:
+@pytest.mark.parametrize(("counts", "code", "parts"), [("3 0 1", "0", ["quick", "slow"]), ("2 1 1", "1", ["quick"])])
+def test_bin_test_sums_its_parts_and_stops_after_a_failure(start: Start, counts: str, code: str, parts) -> None:
     process = start("--all", counts=counts, code=code)
     said, _ = process.communicate(timeout=60)
-    passed, failed, skipped = (2 * int(number) for number in counts.split())
+    passed, failed, skipped = (len(parts) * int(number) for number in counts.split())
     assert said.splitlines()[-1] == f"{passed} passed, {failed} failed, {skipped} skipped"
     assert process.returncode == int(code)
-    assert re.findall(r"this is (\w+)", said) == ["quick", "slow"]
+    assert re.findall(r"this is (\w+)", said) == parts
+
+
+@pytest.mark.parametrize(("name", "parts", "code"), [("slow", ["slow"], 0), ("sloe", [], 1)])
+def test_bin_test_runs_one_part_by_name(start: Start, name, parts, code) -> None:
+    process = start(f"--part={name}")
+    said, _ = process.communicate(timeout=60)
+    assert re.findall(r"this is (\w+)", said) == parts
+    assert process.returncode == code
 
 
 def test_bin_test_counts_the_part_on_the_newest_python(start: Start, tmp_path: Path) -> None:
