@@ -75,6 +75,29 @@ comment on function mdm._release_locked(bigint[], interval[], text, boolean) is
   'Releases locked running jobs. The ids are ascending, with one delay each; with a NULL delay the job keeps its '
   'place. With p_is_unstarted, no handler ran under these leases, and their tokens are refunded. Private.';
 
+create or replace function mdm._isolated_beside_another(p_job_ids bigint[])
+returns bigint[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select array_agg(j.id)
+    from mdm.aa_job j
+    where j.id = any (p_job_ids)
+      and case
+        when j.run_alone
+          then exists (select from mdm._running_suspects(j.claimed_by) s where s.run_alone and s.id <> j.id)
+      end);
+end
+$$;
+
+comment on function mdm._isolated_beside_another(bigint[]) is
+  'Returns the isolated ones of these running jobs whose worker has another isolated job; NULL = none. Private.';
+
+-- A worker that is running one isolated job returns a second unstarted. That one is postponed until some worker has no
+-- suspect, or the same worker would claim it again at once.
 create or replace function mdm._release_leased_many(
   p_job_ids bigint[],
   p_lease_nos bigint[],
@@ -84,7 +107,9 @@ returns bigint[]
 language plpgsql
 as $$
 declare
+  c_postponement constant interval := interval '2 minutes';
   v_locked record;
+  v_isolated_ids bigint[];
 begin
   if cardinality(p_retry_afters) <> cardinality(p_job_ids) then
     perform mdm._raise('MJ005',
@@ -95,7 +120,19 @@ begin
   if p_is_unstarted and array_remove(v_locked.o_retry_afters, null) <> '{}' then
     perform mdm._keep_deadlines(v_locked.o_ids);
   end if;
+  if p_is_unstarted then
+    v_isolated_ids := mdm._isolated_beside_another(v_locked.o_ids);
+  end if;
+  if v_isolated_ids is not null then
+    -- A delay would cost them their position.
+    v_locked.o_retry_afters := array(
+      select case when r.id <> all (v_isolated_ids) then r.delay end
+      from unnest(v_locked.o_ids, v_locked.o_retry_afters) r (id, delay));
+  end if;
   perform mdm._release_locked(v_locked.o_ids, v_locked.o_retry_afters, null, p_is_unstarted);
+  if v_isolated_ids is not null then
+    perform mdm._postpone_suspects(v_isolated_ids, c_postponement, p_gap => interval '0');
+  end if;
   return v_locked.o_ids;
 end
 $$;

@@ -47,7 +47,7 @@ declare
   c_mark constant timestamptz := mdm._current_mark();
   c_priority constant int := case when p_job.status <> 'running' then p_job.priority end;
   c_at constant timestamptz := coalesce(p_job.claimed_at, least(p_job.due_at, p_job.available_at));
-  -- Cover both due_at and available_at, which can differ in a job that an earlier release of the engine has woken.
+  -- Cover both due_at and available_at, which differ in a postponed suspect, or if an earlier release woke the job.
   c_times constant tstzrange := range_merge(mdm._range_around(least(c_at, c_mark)), mdm._range_around(least(
     coalesce(p_job.claimed_at, nullif(p_job.available_at, mdm._parked()), c_at), c_mark)));
   c_summary constant text := concat_ws(' ', p_job.job_kind, c_priority, c_times, c_mark);

@@ -225,6 +225,9 @@ begin
   if exists (select from mdm.aa_job_hold) then
     o_changes := coalesce(cardinality(mdm._drop_holds(p_worker_id, '{}')), 0);
   end if;
+  if exists (select from mdm._queued_suspects()) then
+    o_changes := o_changes + mdm._wake_suspects(p_worker_id, p_kinds, p_tenant_ids);
+  end if;
   v_is_held := (mdm._current_horizon()).is_held;
   if v_is_held then
     v_few_ids := mdm._few_parked_jobs();
@@ -252,8 +255,9 @@ end
 $$;
 
 comment on function mdm._sweep_piece(text, text[], uuid[], text, timestamptz) is
-  'Drops holds, and wakes parked jobs. o_changes counts both, and is NULL after an error. o_visited counts the lock '
-  'keys and tenant limits that were checked. o_resume_after is where to continue, or NULL at the end. Private.';
+  'Drops holds, and wakes suspects and parked jobs. o_changes counts them all, and is NULL after an error. o_visited '
+  'counts the lock keys and tenant limits that were checked. o_resume_after is where to continue, or NULL at the end. '
+  'Private.';
 
 -- Pauses the sweeps of all sessions after one was cancelled, as by a statement_timeout, and records an error from the
 -- third cancel in a row. The next claim calls this instead of sweeping, so that it is not cancelled too, and gets its

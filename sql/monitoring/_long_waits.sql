@@ -83,8 +83,8 @@ declare
   c_most_steps constant int := 40;
   c_order constant text[] := array['lock key blocked', 'waits for its batch', 'waits for jobs',
     'waits for a signal', 'sleeping', 'not due', 'kind paused', 'read only', 'table locked', 'no connections',
-    'lock key taken', 'limit reached', 'no live runner', 'cooling down', 'rate limited', 'workers busy',
-    'row locked', 'behind others'];
+    'lock key taken', 'limit reached', 'no live runner', 'cooling down', 'rate limited', 'isolation',
+    'workers busy', 'row locked', 'behind others'];
   v_job mdm.aa_job := p_job;
   v_walked bigint[] := array[]::bigint[];
   v_cycle bigint[];
@@ -370,6 +370,10 @@ begin
       o_problem := format('no runner serves %s%s', v_waiter.job_kind,
         ' of tenant ' || mdm._tenant_name(v_waiter.tenant_id));
       o_remedy := 'Start one.';
+    when o_cause = 'isolation' then
+      o_problem := v_root.o_detail;
+      o_remedy := format('If processes keep crashing, run "jobrunner pause %s" until that is fixed.',
+        (select j.job_kind from mdm.aa_job j where j.id = coalesce(v_root.o_blocker_id, v_waiter.id)));
     when o_cause = 'no connections' then
       o_problem := 'the runners cannot get connections';
       o_remedy := 'Raise the connection limit, or lower --concurrency.';
@@ -472,7 +476,7 @@ as $$
 declare
   c_day_seconds constant int := 86400;
   -- Work goes on, or waits as its handler intends.
-  c_no_standstill constant text[] := array['workers busy', 'unknown', 'signal', 'sleep', 'workflow'];
+  c_no_standstill constant text[] := array['workers busy', 'isolation', 'unknown', 'signal', 'sleep', 'workflow'];
 begin
   return query
     with line as materialized (

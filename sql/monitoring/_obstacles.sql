@@ -403,6 +403,43 @@ comment on function mdm._runner_obstacles(mdm.aa_job) is
   'Why no runner can claim a pending job: none serves its kind or tenant, they lack connections, or all workers are '
   'busy. Private.';
 
+-- A runner claims nothing while it clears its process for an isolated job and starts it, which takes up to c_longest.
+create or replace function mdm._isolation_obstacles(p_job mdm.aa_job)
+returns table (detail text, until timestamptz, blocker_id bigint)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_longest constant interval := interval '40 seconds';
+  c_now constant timestamptz := clock_timestamp();
+begin
+  if p_job.limited_by = mdm._suspects_queue() and p_job.due_at is not null and p_job.available_at > c_now then
+    return query select format('job %s was in %s crashes, and is postponed to keep it apart from the other suspects',
+      p_job.id, p_job.recoveries), p_job.available_at, null::bigint;
+  elsif p_job.available_at <= c_now and not pg_is_in_recovery() then
+    return query
+      with isolating as materialized (
+        select j.claimed_by, max(j.id) filter (where j.run_alone) as id
+        from mdm._kinds_with_claims() k
+        cross join lateral mdm._claimed_jobs(k.job_kind) j
+        where j.claimed_at > c_now - c_longest
+        group by j.claimed_by
+        having max(j.claimed_at) filter (where j.run_alone) = max(j.claimed_at))
+      select format('every runner for kind %s has stopped claiming, to run a suspected poison job such as %s alone',
+        p_job.job_kind, min(i.id)), null::timestamptz, min(i.id)
+      from mdm._live_runners() r
+      left join isolating i on i.claimed_by = r.runner_id
+      where p_job.job_kind = any (r.kinds)
+        and (r.tenant_ids is null or p_job.tenant_id = any (r.tenant_ids))
+      having every(i.id is not null);
+  end if;
+end
+$$;
+
+comment on function mdm._isolation_obstacles(mdm.aa_job) is
+  'Whether a pending job is a postponed suspect, or all its runners are isolating other jobs. Private.';
+
 create or replace function mdm._transaction_of(p_pid int)
 returns text
 language sql
@@ -520,6 +557,7 @@ begin
       nullif(v_kind.paused_until, 'infinity'), null::bigint, c_none;
   end if;
   return query select o.reason, o.detail, c_none, o.blocker_id, o.moved_at from mdm._runner_obstacles(p_job) o;
+  return query select 'isolation'::text, o.*, c_none from mdm._isolation_obstacles(p_job) o;
   return query select o.reason, o.detail, c_none, null::bigint, c_none from mdm._lock_obstacles(p_job) o;
   return query select o.reason, o.detail, c_none, null::bigint, c_none from mdm._database_obstacles(p_job) o;
 end

@@ -29,7 +29,8 @@ begin
       select s.reason, s.detail, s.until
       from (values
         ('running'::mdm.job_status, 'running',
-          format('running on %s since %s%s%s', v_job.claimed_by, date_trunc('second', v_job.claimed_at),
+          format('running%s on %s since %s%s%s', case when v_job.run_alone then ' in isolation' end,
+            v_job.claimed_by, date_trunc('second', v_job.claimed_at),
             coalesce(
               (select ', but that runner has vanished' from mdm._vanished_runners() r
               where r.runner_id = v_job.claimed_by),
@@ -82,11 +83,11 @@ end
 $$;
 
 comment on function mdm.explain_job(bigint) is
-  'Returns every reason why a job is not running. For a pending job, reason is "waits for jobs", "waits for a signal", '
-  '"sleeping", "waits for its batch", "not due", "lock key taken", "limit reached", "rate limited", "cooling down", '
-  '"kind paused", "no live runner", "no connections", "workers busy", "row locked", "table locked", "read only", '
-  '"behind others" or "next in line". For other jobs it is "running", "finished", "stopped" or "dead". detail explains '
-  'the reason, and until is the time at which it ends or times out, if known. Under strict_order, "lock key blocked" '
-  'names the job that must finish first; a dead job that blocks its key has that reason too. The warnings of '
-  'explain_replay follow, or "superseded" if a replay would be refused. A job with an expiry also has a last row, '
-  '"expires" or "expired". Raises MJ002 if the job does not exist.';
+  'Returns every reason why a job is not running. For a pending job, reason is "waits for jobs", "waits for a '
+  'signal", "sleeping", "waits for its batch", "not due", "lock key taken", "limit reached", "rate limited", "cooling '
+  'down", "kind paused", "no live runner", "no connections", "workers busy", "row locked", "table locked", "read '
+  'only", "isolation", "behind others" or "next in line". For other jobs it is "running", "finished", "stopped" or '
+  '"dead". detail explains the reason, and until is the time at which it ends or times out, if known. Under '
+  'strict_order, "lock key blocked" names the job that must finish first; a dead job that blocks its key has that '
+  'reason too. The warnings of explain_replay follow, or "superseded" if a replay would be refused. A job with an '
+  'expiry also has a last row, "expires" or "expired". Raises MJ002 if the job does not exist.';

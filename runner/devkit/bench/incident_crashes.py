@@ -117,6 +117,12 @@ def _run_next(kind: str, site: Site) -> None:
     site.conn.execute("select mdm.enqueue_job(%s, p_available_at => now() - interval '1 minute')", (kind,))
 
 
+def _poison_many(site: Site) -> Figures:
+    figures = _measure(PLAIN, lambda site: site.enqueue([{"job_kind": "poison"}] * 50), site)
+    named = "select count(*) from mdm.job_warnings() where name = 'crashing' and job_kind = 'poison'"
+    return figures | {("warnings that name the kind", "warnings"): number_of(site.conn, named)}
+
+
 def _lose_runner(site: Site) -> Figures:
     """A runner without a supervisor is killed and replaced."""
     start = partial(site.start_runner, "plain,urgent", f"--concurrency={PLAIN.concurrency}")
@@ -139,6 +145,7 @@ CRASHES: Final[Mapping[str, Callable[[Site], Figures]]] = {
     **{f"kill-{load.kind}": partial(_measure, load, _kill) for load in (PLAIN, ASYNC, BULK, LIMITED)},
     **{f"two-kills-{load.kind}": partial(_measure, load, partial(_kill_twice, load)) for load in (PLAIN, ASYNC)},
     **{f"poison-{load.kind}": partial(_measure, load, partial(_run_next, "poison")) for load in (PLAIN, ASYNC)},
+    "many-poison": _poison_many,
     "frozen": partial(_measure, PLAIN, partial(_run_next, "freeze")),
     "lost-runner": _lose_runner,
 }

@@ -17,6 +17,7 @@ from time import monotonic
 from jobrunner.anonymous_file import anonymous_file
 from jobrunner.errors import JobrunnerError
 from jobrunner.supervisor.config import Database
+from jobrunner.supervisor.crashing_kinds import Deferral
 from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, Stopped
 from jobrunner.supervisor.scoreboard import SIZE_BYTES, Scoreboard
 
@@ -29,7 +30,7 @@ class Child:
         command: Sequence[str],
         database: Database,
         handle: Callable[[Message], object],
-        deferred_kinds: frozenset[str],
+        deferral: Deferral,
         index: int,
     ) -> None:
         self.started: Started | None = None
@@ -44,7 +45,7 @@ class Child:
         self._idle_since = -inf
         self._database = database
         self._handle = handle
-        self._deferred_kinds = deferred_kinds
+        self._deferral = deferral
         self._index = index
         self._spawn(command)
         self._reader = threading.Thread(target=self._read, name=f"child-{self.pid}", daemon=True)
@@ -111,7 +112,7 @@ class Child:
 
     def _read(self) -> None:
         with suppress(EOFError, OSError):
-            self._channel.send((self._database.assignment, self._deferred_kinds, self._index))
+            self._channel.send((self._database.assignment, self._deferral, self._index))
             while True:
                 self._receive(self._channel.recv())
 

@@ -2,22 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
-from math import inf
+import threading
+from collections import Counter
+from collections.abc import Mapping, Set
+from dataclasses import dataclass
 from time import monotonic
 from typing import Final
 
 REMEMBERED_SECONDS: Final = 600.0
+DEFERRED_SECONDS: Final = 2.0
+# A kind with this many poison jobs would keep every process crashing or isolating, so it is deferred for longer.
+MANY_JOBS: Final = 3
+LONGEST_DEFERRED_SECONDS: Final = 90.0
+
+
+@dataclass(frozen=True, slots=True)
+class Deferral:
+    """The kinds that a new child leaves out of its first claims."""
+
+    kinds: frozenset[str] = frozenset()
+    kinds_with_many: frozenset[str] = frozenset()  # those of them that have many poison jobs
+
+    def kinds_after(self, seconds: float, *, others_have_jobs: bool) -> frozenset[str]:
+        """Return those that are still left out, this long after the child's first claim."""
+        if seconds < DEFERRED_SECONDS:
+            return self.kinds
+        return self.kinds_with_many if others_have_jobs and seconds < LONGEST_DEFERRED_SECONDS else frozenset()
 
 
 class CrashingKinds:
     """Shared by the slots of one database."""
 
     def __init__(self) -> None:
-        self._blamed_at: dict[str, float] = {}
+        self._lock = threading.Lock()
+        self._blamed_at: dict[tuple[int, str], float] = {}  # by job ID and kind
 
-    def after_crash(self, interrupted: Set[str], blamed: Set[str]) -> frozenset[str]:
-        """Note a crash, and return those of the interrupted kinds that have recently been blamed for one."""
+    def after_crash(self, interrupted: Set[str], blamed: Mapping[int, str]) -> Deferral:
+        """Note a crash, and defer those of the interrupted kinds whose jobs have recently been blamed for one."""
         now = monotonic()
-        self._blamed_at.update(dict.fromkeys(blamed, now))
-        return frozenset(kind for kind in interrupted if now - self._blamed_at.get(kind, -inf) < REMEMBERED_SECONDS)
+        with self._lock:
+            recent = {job: at for job, at in self._blamed_at.items() if now - at < REMEMBERED_SECONDS}
+            self._blamed_at = recent | dict.fromkeys(blamed.items(), now)
+            counts = Counter(kind for _, kind in self._blamed_at if kind in interrupted)
+        return Deferral(frozenset(counts), frozenset(kind for kind, jobs in counts.items() if jobs >= MANY_JOBS))

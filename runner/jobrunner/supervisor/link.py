@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 from jobrunner.db.queries.process import RateLimit
 from jobrunner.job import ClaimedRow, traits_of
 from jobrunner.metrics.meter import Meter
+from jobrunner.supervisor.crashing_kinds import Deferral
 from jobrunner.supervisor.messages import MayFinish, Message, RefundToken, Report, Started, TakeTokens, TenantRates
 from jobrunner.supervisor.scoreboard import Scoreboard
 from jobrunner.worker.config import Mode, RunnerConfig
@@ -27,7 +28,6 @@ from jobrunner.worker.runner import Runner
 
 REPORT_SECONDS: Final = 0.2
 IDLE_SECONDS: Final = 0.1  # between the polls of a drained child that waits for its siblings
-DEFERRED_SECONDS: Final = 2.0  # after a crash, the new child leaves out the kind that caused it for this long
 OUTCOMES: Final = ("done", "failed", "released", "dead", "lost")
 
 
@@ -42,9 +42,9 @@ class Link:
         self._lock = threading.RLock()
         self.scoreboard = Scoreboard(scoreboard)
         self.assignment: Any
-        self.deferred_kinds: frozenset[str]
+        self.deferral: Deferral
         self.index: int
-        self.assignment, self.deferred_kinds, self.index = self._channel.recv()
+        self.assignment, self.deferral, self.index = self._channel.recv()
 
     def send(self, message: Message) -> None:
         with self._lock:
@@ -63,15 +63,18 @@ class _Observer(Observer):
         self._link = link
         self._scoreboard = link.scoreboard
         self._cleanup_seconds = {kind: traits_of(each).cleanup_seconds or 0.0 for kind, each in config.handlers.items()}
-        self._first_kinds = [kind for kind in config.kinds if kind not in link.deferred_kinds]
-        self._is_deferring = 0 < len(self._first_kinds) < len(config.kinds)
+        self._is_deferring = True
         self._first_claim_at = inf
 
-    def kinds_to_claim(self, kinds: Sequence[str]) -> Sequence[str]:
-        if self._is_deferring:
-            self._first_claim_at = min(self._first_claim_at, monotonic())
-            self._is_deferring = monotonic() - self._first_claim_at < DEFERRED_SECONDS
-        return self._first_kinds if self._is_deferring else kinds
+    def kinds_to_claim(self, kinds: Sequence[str], *, last_claim_was_empty: bool) -> Sequence[str]:
+        if not self._is_deferring:
+            return kinds
+        self._first_claim_at = min(self._first_claim_at, monotonic())
+        seconds = monotonic() - self._first_claim_at
+        deferred = self._link.deferral.kinds_after(seconds, others_have_jobs=not last_claim_was_empty)
+        others = [kind for kind in kinds if kind not in deferred]
+        self._is_deferring = 0 < len(others) < len(kinds)
+        return others or kinds
 
     def started(self, lease: Lease, timeout_seconds: float | None) -> None:
         jobs = lease.jobs

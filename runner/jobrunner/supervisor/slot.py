@@ -25,6 +25,7 @@ from jobrunner.launcher import reworded
 from jobrunner.logs import event
 from jobrunner.supervisor.child import Child
 from jobrunner.supervisor.config import Config
+from jobrunner.supervisor.crashing_kinds import Deferral
 from jobrunner.supervisor.deadlines import FROZEN_SECONDS, Kill
 from jobrunner.supervisor.restarts import Restarts, has_worked, is_stable
 from jobrunner.supervisor.shutdown import TICK_SECONDS, Shutdown
@@ -103,15 +104,15 @@ class Slot(threading.Thread):
         return all(watcher.healthy for watcher in self._watchers)
 
     def run(self) -> None:
-        deferred_kinds: frozenset[str] = frozenset()
+        deferral = Deferral()
         while not self._shutdown.requests:
             try:
-                watcher = self._start_child(deferred_kinds)
+                watcher = self._start_child(deferral)
             except OSError as error:
                 self._note_failure(JobrunnerError(f"cannot start a process: {error}: try fewer --processes"), None)
             else:
                 self._wait_for_vacancy(watcher)
-                deferred_kinds = watcher.deferred_kinds
+                deferral = watcher.deferral
                 if watcher.child.drained and not self.error:
                     break
             if self._gives_up():
@@ -123,9 +124,9 @@ class Slot(threading.Thread):
 
     # -- replacing a child
 
-    def _start_child(self, deferred_kinds: frozenset[str]) -> Watcher:
+    def _start_child(self, deferral: Deferral) -> Watcher:
         self._started_alone = not self._running
-        child = Child(self._config.command, self._database, self._group.handle, deferred_kinds, self._index)
+        child = Child(self._config.command, self._database, self._group.handle, deferral, self._index)
         watcher = Watcher(
             child,
             self._group,

@@ -22,7 +22,7 @@ from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
 from jobrunner.supervisor.child import Child
 from jobrunner.supervisor.config import Database
-from jobrunner.supervisor.crashing_kinds import CrashingKinds
+from jobrunner.supervisor.crashing_kinds import CrashingKinds, Deferral
 from jobrunner.supervisor.deadlines import FROZEN_SECONDS, Deadlines, Kill
 from jobrunner.supervisor.messages import Message, Started
 from jobrunner.supervisor.recovery import Recovery
@@ -70,7 +70,7 @@ class Watcher(threading.Thread):
         self.kill: Kill | None = None
         self.has_exited = False
         self.finished = False  # its jobs have been recovered too
-        self.deferred_kinds: frozenset[str] = frozenset()  # the next child serves the others first
+        self.deferral = Deferral()  # the next child serves the others first
         self._group = group
         self._shutdown = shutdown
         self._grace_seconds = grace_seconds
@@ -153,7 +153,7 @@ class Watcher(threading.Thread):
                         break
                     sleep(RECONNECT_SECONDS)
         self._recovered = recovery.outcomes
-        self.deferred_kinds = self._group.crashing_kinds.after_crash(recovery.kinds, recovery.blamed_kinds)
+        self.deferral = self._group.crashing_kinds.after_crash(recovery.kinds, recovery.blamed_jobs)
 
     def _revoked(self, jobs: Sequence[Running]) -> set[int]:
         try:

@@ -108,7 +108,7 @@ class Observer:
     def stopped(self, lease: Lease) -> None:
         """The handler has returned or raised. If it was cancelled, so have the threads that it was waiting for."""
 
-    def kinds_to_claim(self, kinds: Sequence[str]) -> Sequence[str]:
+    def kinds_to_claim(self, kinds: Sequence[str], *, last_claim_was_empty: bool) -> Sequence[str]:
         """Return those of the runner's kinds that its next claim asks for."""
         return kinds
 

@@ -459,7 +459,7 @@ def test_poison_job_in_a_batch_of_50_is_the_only_one_to_die(conn: Connection) ->
         else:
             for row in claimed:
                 finish(conn, row)
-    assert killer_claims == max_attempts + 1
+    assert killer_claims == max_attempts + 2
     assert (status(conn, killer), job(conn, killer)["attempts"]) == ("dlq", max_attempts)
     assert {status(conn, job_id) for job_id in made if job_id != killer} == {"done"}
     assert {job(conn, job_id)["attempts"] for job_id in made if job_id != killer} == {1}
@@ -476,6 +476,7 @@ def test_poison_job_claimed_alone_is_dead_after_max_attempts(conn: Connection) -
 def test_jobs_with_one_attempt_survive_a_shared_crash_but_not_their_own(conn: Connection) -> None:
     make_kind(conn, "once", max_attempts=1)
     enqueue(conn, "once"), enqueue(conn, "once")
+    assert set(crash(conn, claim(conn, "once", limit=2)).values()) == {"pending"}
     assert set(crash(conn, claim(conn, "once", limit=2)).values()) == {"pending"}
     assert set(crash(conn, claim(conn, "once", limit=2)).values()) == {"dlq"}
     assert set(crash(conn, claim(conn, "once", limit=2)).values()) == {"dlq"}

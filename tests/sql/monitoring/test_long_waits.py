@@ -118,6 +118,13 @@ def hung_workers(conn, tenant):
     return {}, f"all workers are busy, and job {job['id']} (other)"
 
 
+def isolating_runner(conn, tenant):
+    suspect = start(conn, OTHER, tenant_id=tenant)
+    # Still a recent claim after `wait`.
+    conn.execute("update mdm.aa_job set run_alone = true, claimed_at = now() + '1 hour' where id = %s", [suspect["id"]])
+    return {}, 'run "jobrunner pause other"'
+
+
 def limit_of_zero(conn, tenant):
     call(conn, "set_tenant_limit", tenant_id=tenant, job_kind=KIND, settings={"max_running": 0})
     return {}, "the limit of tenant acme is 0"
@@ -261,6 +268,7 @@ WAYS = {
     hung_tenant_slot: "limit reached",
     hung_kind_slot: "limit reached",
     hung_workers: "workers busy",
+    isolating_runner: "isolation",
     limit_of_zero: "limit reached",
     rate_of_zero: "rate limited",
     hung_shared_slot: "limit reached",
@@ -284,7 +292,15 @@ WAYS = {
     locked_table: "table locked",
     read_only_database: "read only",
 }
-WITHOUT_A_CLAIM = (hung_workers, no_runner, no_connections, locked_rows, locked_table, read_only_database)
+WITHOUT_A_CLAIM = (
+    isolating_runner,
+    hung_workers,
+    no_runner,
+    no_connections,
+    locked_rows,
+    locked_table,
+    read_only_database,
+)
 
 
 @pytest.mark.sampled(3)

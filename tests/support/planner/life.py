@@ -395,6 +395,7 @@ def expiring(conn: Connection) -> Iterator[Step]:
     long = make_job(conn, "running", make_kind(conn, "planned_yield"))
     yield "yield_job", {PKEY}, lambda by: call(by, "yield_job", job_id=long["id"], lease_no=long["lease_no"])
     cooled = make_job(conn, "running", make_kind(conn, "planned_cool_down"))
+    yield "renew_tokens", {PKEY}, lambda by: call(by, "renew_tokens", job_id=cooled["id"], lease_no=cooled["lease_no"])
     yield "find_cooling_jobs", {PKEY}, lambda by: call(by, "find_cooling_jobs", job_ids=[cooled["id"]])
     yield (
         "start_cool_down",

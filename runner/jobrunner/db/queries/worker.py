@@ -324,6 +324,24 @@ def start_cool_down(
     )
 
 
+class Renewal(NamedTuple):
+    """The answer of `mdm.renew_tokens`, in seconds."""
+
+    retry_in: float | None  # None if the job has its new tokens
+    start_within: float
+
+
+def renew_tokens(job_id: int, lease_no: int) -> Call[Renewal]:
+    """Exchange the tokens of a job that has not started in time."""
+    return Call(
+        """select case when r ? 'retry_in' then coalesce(r ->> 'retry_in', 'infinity')::float8 end,
+                  coalesce(r ->> 'start_within', 'infinity')::float8
+           from mdm.renew_tokens(%(job_id)s, %(lease_no)s) r""",
+        lambda rows: Renewal(*rows[0]),
+        {"job_id": job_id, "lease_no": lease_no},
+    )
+
+
 def find_cooling_jobs(job_ids: Sequence[int]) -> Call[set[int]]:
     """Return the IDs of those jobs that a cool-down covers."""
     return function_call("find_cooling_jobs", ids, job_ids=_array(job_ids))

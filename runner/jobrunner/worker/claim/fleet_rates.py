@@ -21,10 +21,15 @@ MIN_START_SECONDS: Final = 0.02  # a runner cannot reliably start a job faster t
 LAG_SAMPLES: Final = 3  # the fastest of this many recent claims is the baseline for claim latency
 
 
+def queued_seconds(start_within: float) -> float:
+    """Return how long a job may wait for a worker, if it has to start within that many seconds."""
+    return max(START_SHARE * start_within, MIN_START_SECONDS)
+
+
 def start_seconds(claimed: Claimed) -> dict[str, float]:
     """Return how long the jobs of a claim may wait for a worker, for those of their kinds that have a rate."""
     return {
-        kind: max(START_SHARE * rate.start_within, MIN_START_SECONDS)
+        kind: queued_seconds(rate.start_within)
         for kind, rate in claimed.rates.items()
         if rate.start_within is not None and any(row.job_kind == kind for row in claimed)
     }

@@ -1,0 +1,111 @@
+-- Keeps the suspects of a crash apart in time, so that the next crash hits few of them. execution/_recovery.sql decides
+-- which jobs are suspects.
+--
+-- A postponed suspect waits in a queue, as for a limit: due_at keeps its due time, and so its place on its lock key. It
+-- takes no slot of its tenant or kind. Its available_at is the end of the postponement, so it becomes ready even
+-- without a sweep. The sweep only gives it back its position in its lane, or wakes it sooner. Writes aa_job.
+
+-- Inlined.
+create or replace function mdm._suspects_queue()
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select 'suspects'::text;
+$$;
+
+comment on function mdm._suspects_queue() is 'The limited_by of a job that is postponed after crashes. Private.';
+
+-- Inlined. The order keeps the planner to ix_aa_job_waiting.
+create or replace function mdm._queued_suspects()
+returns table (id bigint, job_kind text, tenant_id uuid, available_at timestamptz)
+language sql
+stable
+parallel safe
+as $$
+  select j.id, j.job_kind, j.tenant_id, j.available_at
+  from mdm.aa_job j
+  where j.limited_by = mdm._suspects_queue()
+    and j.due_at is not null
+    and j.claimed_at is null
+    and j.completed_at is null
+  order by j.priority, j.due_at
+  offset 0;
+$$;
+
+comment on function mdm._queued_suspects() is 'The suspects that are postponed, or woken and not yet claimed. Private.';
+
+create or replace function mdm._postpone_suspects(p_job_ids bigint[], p_first_delay interval, p_gap interval)
+returns void
+language plpgsql
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+begin
+  update mdm.aa_job j
+  set due_at = j.available_at,
+    limited_by = mdm._suspects_queue(),
+    available_at = c_now + p_first_delay + (array_position(p_job_ids, j.id) - 1) * p_gap
+  where j.id = any (p_job_ids)
+    and (j.status = 'pending' and j.available_at <= c_now) is true;  -- IS TRUE keeps the planner to the primary key
+end
+$$;
+
+comment on function mdm._postpone_suspects(bigint[], interval, interval) is
+  'Postpones those of these locked jobs that are ready, each by p_gap more than the one before. Private.';
+
+create or replace function mdm._running_suspects(p_worker_id text)
+returns setof mdm.aa_job
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select j.*
+    from mdm._kinds_with_claims() k
+    cross join lateral mdm._claimed_jobs(k.job_kind) j
+    where j.claimed_by = p_worker_id
+      and j.recoveries > 1;
+end
+$$;
+
+comment on function mdm._running_suspects(text) is 'The jobs of a worker that have been in several crashes. Private.';
+
+-- A worker that has no suspect need not wait: it gets the next of each of its kinds at once. So short jobs are hardly
+-- delayed, and a worker that exits after an empty claim leaves no suspect behind.
+create or replace function mdm._wake_suspects(p_worker_id text, p_kinds text[], p_tenant_ids uuid[])
+returns int
+language plpgsql
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+  v_count int;
+begin
+  with queued as materialized (
+    select s.*
+    from mdm._queued_suspects() s
+    where s.job_kind = any (p_kinds)
+      and (p_tenant_ids is null or s.tenant_id = any (p_tenant_ids)))
+  update mdm.aa_job j
+  set available_at = j.due_at
+  where j.id = any (array(
+    select w.id
+    from mdm.aa_job w
+    where w.id = any (array(
+        select q.id from queued q where q.available_at <= c_now
+        union all
+        select (array_agg(q.id order by q.available_at))[1]
+        from queued q
+        where not exists (select from mdm._running_suspects(p_worker_id))
+        group by q.job_kind))
+      and (w.status = 'pending' and w.limited_by = mdm._suspects_queue() and w.available_at > w.due_at) is true
+    for update skip locked));
+  get diagnostics v_count = row_count;
+  return v_count;
+end
+$$;
+
+comment on function mdm._wake_suspects(text, text[], uuid[]) is
+  'Wakes the postponed suspects that the calling claim may start, and returns how many. Private.';
