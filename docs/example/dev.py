@@ -65,7 +65,7 @@ def main() -> None:
     for stop in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(stop, signal.default_int_handler)  # like Ctrl-C
     processes = [
-        start("jobrunner --handlers catalog.jobs --concurrency 8", worker),
+        start("jobrunner --handlers catalog.jobs --processes 2 --concurrency 4", worker),
         start(f"uvicorn catalog.web:app --host 127.0.0.1 --port {options.port} --no-access-log", web),
         start(f"uvicorn provider:app --host 127.0.0.1 --port {options.provider_port} --no-access-log", {}),
     ]

@@ -104,7 +104,8 @@ class Settings(TypedDict, total=False):
         audit_level: "exceptions" omits the audit rows for enqueue and success. Default: "full".
         tenant_required: Whether every job needs a tenant. Default: False.
         redact: Payload keys to hide in views, the dashboard and audit snapshots, at any depth. Default: none.
-        fair: Whether jobs of equal priority are scheduled round-robin across tenants. Default: False.
+        fair: Whether jobs of equal priority are scheduled round-robin across tenants, and across all fair kinds.
+            Default: False.
         max_running: Concurrency limit across all runners. Default: none.
         max_running_per_tenant: Concurrency limit for each tenant. Default: none.
         max_rate: Rate limit across all runners, such as "14/s", "100/m" or "0.5/h". Default: none.

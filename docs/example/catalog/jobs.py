@@ -12,10 +12,12 @@ from sqlalchemy import func, select, update
 
 from catalog.db import Account, Export, Product, Session
 
-jobs = Jobs(tenant_required=True, timeout="5m")
+# Customers take turns. Each can use at most four of the eight workers: three for the provider, and one for the rest.
+jobs = Jobs(tenant_required=True, fair=True, shared_limit="customers", timeout="5m")
+jobs.limit("customers", max_running_per_tenant=1)
 
 # The provider allows each store 30 calls in any 10 seconds. This makes at most 2 * 10 + 8, whatever their kinds.
-provider = jobs.limit("provider", max_rate_per_tenant="2/s", burst_per_tenant=8)
+provider = jobs.limit("provider", max_rate_per_tenant="2/s", burst_per_tenant=8, max_running_per_tenant=3)
 
 # The lock key of all jobs that call the provider. Each tenant has its own keys.
 STORE = "store"
@@ -64,7 +66,7 @@ async def pull_stock(job: Job, ctx: AsyncContext) -> None:
         await ctx.finish(session)
 
 
-@jobs.handler(fair=True, max_attempts=3)
+@jobs.handler(max_attempts=3)
 async def export_products(job: Job, ctx: AsyncContext) -> None:
     file = io.StringIO()
     writer = csv.writer(file)
