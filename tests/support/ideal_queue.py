@@ -1,13 +1,13 @@
 """The rule for who runs next, as a queue in memory that needs no lanes, parking, sweeps or floors.
 
-Of the jobs that may run, the one with the lowest priority number and then the earliest due time runs next. The tenants
-of a fair kind take turns, and a strict lock key goes by ID. One worker serves all kinds, so the members of a shared
-limit need no turns.
+Of the jobs that may run, the one with the lowest priority number and then the earliest due time runs next. Fair kinds of
+one priority share their places evenly, the tenants of each take turns, and a strict lock key goes by ID. One worker
+serves all kinds, so the members of a shared limit need no turns of their own.
 """
 
 from dataclasses import dataclass, field
 from datetime import datetime
-from itertools import groupby
+from itertools import groupby, permutations
 from math import inf
 from uuid import UUID
 
@@ -61,6 +61,7 @@ class IdealQueue:
     def __init__(self, kinds):
         self.kinds = kinds
         self.jobs = {}  # those that are pending, running or dead
+        self.passed_over = set()  # IDs of the jobs that the current claim may leave out
 
     def having(self, status):
         return [job for job in self.jobs.values() if job.status == status]
@@ -92,21 +93,42 @@ class IdealQueue:
             size, tokens, cools_down = limit.max_running, limit.tokens, limit.cools_down
         return not cools_down and count(taken) < min(size - count(self.having("running")), tokens)
 
-    def runnable(self, names, tenants, now, *, only_per_tenant=False):
+    def runnable(self, names, tenants, now, *, besides=(), only_per_tenant=False):
         """Return the jobs of these kinds that can start together, in order, as if no kind were fair.
 
-        That also gives the places which a fair kind wins. `only_per_tenant` gives the jobs that can fill them.
+        That also gives the places which fair kinds win. `only_per_tenant` gives the jobs that can fill them.
+        The jobs in `besides` start in any case, and are not returned.
         """
-        taken = []
+        taken = list(besides)
         for job in sorted(self.having("pending"), key=lambda job: job.place):
             kind = self.kinds[job.kind]
-            if job.kind not in names or kind.paused or job.due_at > now or job.tenant not in tenants:
+            if job.kind not in names or kind.paused or job.due_at > now or job.tenant not in tenants or job in besides:
                 continue
             scopes = [True] if only_per_tenant else [True, False]
             fits = all(self.has_room(limit, job, taken, per_tenant=scope) for limit in kind.limits for scope in scopes)
-            if fits and (job.key is None or self.is_next_for_its_key(job, now)):
+            if fits and job.id not in self.passed_over and (job.key is None or self.is_next_for_its_key(job, now)):
                 taken.append(job)
-        return taken
+        return taken[len(besides) :]
+
+    def unfair_shares(self, batch, priority, tenants, now):
+        """Return the pairs of fair kinds in which the first has a place of this batch that is due to the second."""
+        shares = {
+            name: [job for job in batch if (job.kind, job.priority) == (name, priority)]
+            for name, kind in self.kinds.items()
+            if kind.fair
+        }
+
+        def can_replace(name, job):
+            rest = [other for other in batch if other is not job]
+            waiting = self.runnable([name], tenants, now, besides=batch, only_per_tenant=True)
+            has_room = all(self.has_room(limit, job, rest, per_tenant=False) for limit in self.kinds[name].limits)
+            return has_room and any(other.priority == priority for other in waiting)
+
+        return [
+            (rich, poor)
+            for rich, poor in permutations(shares, 2)
+            if len(shares[rich]) > len(shares[poor]) + 1 and can_replace(poor, shares[rich][-1])
+        ]
 
     def start(self, job):
         job.status = "running"

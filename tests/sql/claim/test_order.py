@@ -11,15 +11,17 @@ from psycopg.types.json import Jsonb
 
 from factories.floors import old_snapshot, survey
 from factories.jobs import call, claim, cool_down, enqueue, fail, finish, job, make_kind, release, value
-from factories.limits import pass_time, share_limit
+from factories.limits import parked, pass_time, share_limit
 from ideal_queue import LAST_TURN, IdealQueue, Job, Kind, Limit, in_turns
 
 TENANTS = [UUID(int=number << 120) for number in (3, 60, 130, 200)]
 EVERYBODY = [*TENANTS, None]
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 STEPS = 90
+PRIORITIES = (50, 100, 200)
 # More than a claim visits one by one in all its searches, between any two of TENANTS.
 CROWD = [UUID(int=(number << 118) + 1) for number in range(1024)]
+QUEUES = "select id, mdm._limit_scope(limited_by) from mdm.aa_job where status = 'pending' and due_at is not null"
 
 
 class Scenario:
@@ -34,6 +36,7 @@ class Scenario:
         self.claimed = {}
         self.last_turns = {}  # for each fair kind and priority, the tenants that can have had the last turn
         self.started = 0
+        worker.execute("select setseed(0)")
 
     def draw_kind(self, name):
         choose = self.random.choice
@@ -67,7 +70,7 @@ class Scenario:
         return kind
 
     def share_limit(self):
-        """Let the kinds share a limit, except the fair ones, whose turns `check_turns` follows kind by kind."""
+        """Let most of the kinds share a limit."""
         choose = self.random.choice
         settings = {
             "max_running": choose([None, 2, 5]),
@@ -75,7 +78,7 @@ class Scenario:
             "max_rate": choose([None, None, "2/h"]),
             "burst": 6,
         }
-        members = {name: kind for name, kind in self.ideal.kinds.items() if not kind.fair}
+        members = {name: kind for name, kind in self.ideal.kinds.items() if self.random.random() < 0.8}
         share_limit(self.conn, "provider", *members, **settings)
         limit = Limit(
             max_running=settings["max_running"] or inf,
@@ -185,36 +188,74 @@ class Scenario:
 
     def claim(self):
         limit, now, names = self.random.choice([1, 1, 2, 5, 30]), self.now(), list(self.ideal.kinds)
-        runnable = {name: self.ideal.runnable([name], self.served, now, only_per_tenant=True) for name in names}
-        expected = self.ideal.runnable(names, self.served, now)[:limit]
+        queues = dict(self.conn.execute(QUEUES).fetchall())
         rows = claim(self.worker, *names, limit=limit)
         got = [self.ideal.jobs[row["id"]] for row in rows]
         # A job that the claim finds expired has used its tenant's turn, which the ideal queue cannot know.
         for lane in self.conn.execute("select job_kind, priority from mdm.aa_job where completed_at >= %s", [now]):
             self.last_turns.pop(lane, None)
 
-        assert [one.priority for one in got] == [one.priority for one in expected], (got, expected)
-        for priority in {one.priority for one in got}:
-            self.check_priority(priority, got, expected, runnable)
+        self.ideal.passed_over = self.woken_a_claim_late(queues, got)
+        if self.ideal.passed_over:
+            self.sweep_soon()
+        for priority in PRIORITIES:
+            self.check_priority(priority, [one for one in got if one.priority <= priority], limit, now)
         for one, row in zip(got, rows, strict=True):
             self.ideal.start(one)
             self.claimed[one.id] = row
         self.started += len(got)
 
-    def check_priority(self, priority, got, expected, runnable):
-        def at_priority(jobs, *, fair):
-            return [one for one in jobs if one.priority == priority and self.ideal.kinds[one.kind].fair == fair]
+    def woken_a_claim_late(self, before, got):
+        """Return the parked jobs that the claim itself may have made the next ones. The claim after it wakes them."""
+        after, parked_ids = dict(self.conn.execute(QUEUES).fetchall()), set(parked(self.conn))
+        left, now = [one for one in self.ideal.having("pending") if one not in got], self.now()
 
-        # A fair kind can win more places than here, by the age of a job whose tenant's turn has not come.
-        others = at_priority(got, fair=False)
-        assert others == at_priority(expected, fair=False)[: len(others)], (got, expected)
-        for passed in at_priority(expected, fair=False)[len(others) :][:1]:
-            waiting = at_priority(self.ideal.having("pending"), fair=True)
-            assert any(one.place < passed.place for one in waiting), (got, expected)
+        def has_made_way(other, one):
+            kind, move = self.ideal.kinds[other.kind], (before.get(other.id), after.get(other.id))
+            if after[one.id] == "key":  # a new strict job has put the key into the order of IDs
+                return one.id in before and other.key == one.key and kind.strict_order and move == (None, "key")
+            if other.kind == one.kind:  # it was woken for the tenant's slot, but must wait for its key
+                return move == ("tenant", "key")
+            # It was given the tenant's shared slot, but then no turn, or no room in its own kind.
+            is_member = kind.shared_limit and kind.shared_limit is self.ideal.kinds[one.kind].shared_limit
+            may_lose = kind.fair or min(kind.max_running, kind.tokens) < inf
+            is_ready = other.id not in parked_ids and other.due_at <= now and not kind.paused
+            return is_member and may_lose and is_ready and other.place < one.place
 
-        for name in {one.kind for one in at_priority(got, fair=True)}:
-            taken = [one for one in at_priority(got, fair=True) if one.kind == name]
-            self.check_turns((name, priority), taken, at_priority(runnable[name], fair=True))
+        return {
+            one.id
+            for one in left
+            if one.id in parked_ids and any(has_made_way(other, one) for other in left if other.tenant == one.tenant)
+        }
+
+    def check_priority(self, priority, got, limit, now):
+        """`got` is the batch up to this priority. The lot among fair kinds decides what a shared limit has left."""
+        ideal = self.ideal
+        fair_names = [name for name, kind in ideal.kinds.items() if kind.fair]
+        other_names = [name for name in ideal.kinds if name not in fair_names]
+
+        def of(names, jobs):
+            return [one for one in jobs if one.priority == priority and one.kind in names]
+
+        def runnable(names, **options):
+            besides = [one for one in got if one not in of(names, got)]
+            return of(names, ideal.runnable(names, self.served, now, besides=besides, **options))
+
+        assert len(got) == limit or not of(ideal.kinds, ideal.runnable(ideal.kinds, self.served, now, besides=got)), got
+
+        # Fair kinds can win more places than here, by the age of a job whose turn has not come.
+        others = of(other_names, got)
+        assert others == runnable(other_names)[: len(others)], got
+        expected = runnable(ideal.kinds)[: len(of(ideal.kinds, got))]
+        for passed in [one for one in of(other_names, expected) if one not in others][:1]:
+            assert any(one.place < passed.place for one in of(fair_names, ideal.having("pending"))), (got, expected)
+        if not any(ideal.kinds[name].shared_limit for name in fair_names):
+            assert others == of(other_names, expected)[: len(others)], (got, expected)
+
+        assert ideal.unfair_shares(got, priority, self.served, now) == [], got
+        for name in {one.kind for one in of(fair_names, got)}:
+            assert len(of([name], got)) <= len(runnable([name])), got
+            self.check_turns((name, priority), of([name], got), runnable([name], only_per_tenant=True))
 
     def check_turns(self, lane, taken, runnable):
         """The first turn goes to anybody, and from then on they go round."""
@@ -243,7 +284,7 @@ def add_crowd(conn, kind, crowd):
         conn.execute("delete from mdm.aa_job where tenant_id = any (%s)", [CROWD])
 
 
-def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False, has_provider=False, crowd=None):
+def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False, has_provider=False, is_fair=False, crowd=None):
     conn.execute("insert into mdm.aa_tenant (id) select unnest(%s)", [TENANTS + (CROWD if crowd else [])])
     served = TENANTS[:3] if is_bound else EVERYBODY
     if is_bound:
@@ -252,7 +293,7 @@ def play(conn, connect, seed, *, is_bound, has_floors, has_expiry=False, has_pro
                insert into mdm.aa_principal_tenant select p.id, unnest(%s) from p""",
             [served],
         )
-    scenario = Scenario(conn, connect(role="mdm_worker"), served, seed, is_fair=bool(crowd))
+    scenario = Scenario(conn, connect(role="mdm_worker"), served, seed, is_fair=is_fair or bool(crowd))
     expiries = [scenario.expire] * (4 if has_expiry else 0)
     refusals = [scenario.cool_down] * (2 if has_provider else 0)
     if has_provider:
@@ -280,6 +321,12 @@ def test_expired_jobs_do_not_disturb_the_order(conn, connect, seed):
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 20))])
 def test_shared_limits_and_cool_downs_follow_the_ideal_queue(conn, connect, seed):
     play(conn, connect, f"provider {seed}", is_bound=seed % 3 == 0, has_floors=seed % 2 == 0, has_provider=True)
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 13))])
+def test_fair_kinds_follow_the_ideal_queue(conn, connect, seed):
+    options = {"is_bound": seed % 3 == 0, "has_floors": seed % 2 == 0, "has_provider": seed % 4 > 0}
+    play(conn, connect, f"fair {seed}", is_fair=True, **options)
 
 
 @pytest.mark.slow
