@@ -40,22 +40,3 @@ as $$
 $$;
 
 comment on function mdm._process_of(text) is 'Returns the host and pid of a runner. Private.';
-
--- The count is capped so that its cost does not grow with the backlog.
-create or replace function mdm._jobs_ahead(p_job mdm.aa_job, p_now timestamptz)
-returns int
-language plpgsql
-as $$
-begin
-  return (
-    select count(*)::int
-    from (
-      select j.priority, j.available_at, j.id
-      from mdm._unparked_jobs(p_job.job_kind, mdm._times_until(p_now)) j
-      limit 1000) a
-    where (a.priority, a.available_at, a.id) < (p_job.priority, p_job.available_at, p_job.id));
-end
-$$;
-
-comment on function mdm._jobs_ahead(mdm.aa_job, timestamptz) is
-  'Counts the due jobs of the same kind that are ahead of a job, up to 1,000. Private.';

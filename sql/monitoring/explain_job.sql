@@ -14,6 +14,8 @@ declare
   v_job mdm.aa_job;
   v_kind mdm.aa_job_kind;
   v_is_blocked boolean := false;
+  v_is_behind boolean := false;
+  v_position text;
 begin
   perform mdm.require_isolation();
   select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
@@ -56,18 +58,16 @@ begin
   end if;
   for reason, detail, until in select o.reason, o.detail, o.until from mdm._obstacles(v_job) o loop
     v_is_blocked := v_is_blocked or reason = 'lock key blocked';
+    v_is_behind := v_is_behind or reason = 'behind others';
     return next;
   end loop;
   if v_job.status = 'pending' and v_job.available_at <= v_now and not v_is_blocked then
-    return query select case b.jobs when 0 then 'next in line' else 'behind others' end,
-      case
-        when b.jobs = 0 then 'no job of this kind is ahead of it'
-        when b.jobs = 1 then '1 job of this kind is ahead of it'
-        else format('%s%s jobs of this kind are ahead of it', b.jobs,
-          case when b.jobs = 1000 then ' or more' else '' end)
-      end,
-      null::timestamptz
-    from (select mdm._jobs_ahead(v_job, v_now) as jobs) b;
+    v_position := mdm._describe_position(v_job, v_kind, v_now);
+    if v_position is not null then
+      return query select 'behind others', v_position, null::timestamptz;
+    elsif not v_is_behind then
+      return query select 'next in line', 'no job of this kind is ahead of it', null::timestamptz;
+    end if;
   end if;
   return query select n.reason, n.detail, null::timestamptz from mdm._replay_notes(v_job, '{}') n;
   return query
