@@ -5,9 +5,10 @@
 -- Among the members of one claim, the claim order decides instead. So they have their turn together, and then all go to
 -- the back.
 --
--- An entry shows that a worker has just asked, so it needs no registry, and it expires unless the worker asks again. A
--- slot stays idle until that worker comes back. So after its turn, a member lets the others go first for as long as it
--- took to come back, and a slow worker costs them at most half of the time.
+-- An entry shows that a worker has just asked, so it needs no registry. It expires unless the worker asks again, but
+-- the member keeps its position for when it does. The limit waits only a moment for a worker that has taken other jobs
+-- (_kept_workers.sql). It waits longer for one that sleeps between its claims. So after its turn, a member lets the
+-- others go first for as long as it took to come back, and a slow worker costs them at most half of the time.
 --
 -- The entries only order the claims: the limit's lock and count keep them within it. So they are written without that
 -- lock, and replaced like the rows of a bucket, without waiting.
@@ -24,6 +25,32 @@ $$;
 
 comment on function mdm._turn_of_member(text) is 'The latest row of aa_job_member_turn for a kind, if any. Private.';
 
+-- p_turn.id names the row to replace. A member without times has not waited for the whole limit.
+create or replace function mdm._replace_member_turn(p_turn mdm.aa_job_member_turn)
+returns void
+language plpgsql
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+begin
+  with replaced as (
+    delete from mdm.aa_job_member_turn d
+    where d.job_kind = p_turn.job_kind
+      and d.id = (
+        select t.id
+        from mdm.aa_job_member_turn t
+        where t.job_kind = p_turn.job_kind
+          and t.id = p_turn.id
+        for update skip locked))
+  insert into mdm.aa_job_member_turn (job_kind, priority, waits_since, asked_at, expires_at, worker_kept_until)
+  values (p_turn.job_kind, p_turn.priority, coalesce(p_turn.waits_since, c_now), coalesce(p_turn.asked_at, c_now),
+    coalesce(p_turn.expires_at, c_now), p_turn.worker_kept_until);
+end
+$$;
+
+comment on function mdm._replace_member_turn(mdm.aa_job_member_turn) is
+  'Stores a member''s entry, and deletes the previous one unless that is locked. Private.';
+
 -- An entry lasts twice as long as the worker took to ask again, within bounds. p_waits is false for a member that has
 -- got all the jobs that it wanted. p_priority is that of the refused jobs.
 create or replace function mdm._store_member_turn(
@@ -38,36 +65,33 @@ declare
   c_shortest constant interval := interval '1.5 seconds';
   c_longest constant interval := interval '10 seconds';
   c_now constant timestamptz := clock_timestamp();
-  c_old constant mdm.aa_job_member_turn := (select t from mdm._turn_of_member(p_job_kind) t);
-  -- Both are NULL if the row is old, or the clock was set back.
+  v_turn mdm.aa_job_member_turn := (select t from mdm._turn_of_member(p_job_kind) t);
+  -- NULL if the row is old, or the clock was set back.
   c_absence constant interval := case
-    when c_old.asked_at between c_now - c_longest and c_now then c_now - c_old.asked_at
+    when v_turn.asked_at between c_now - c_longest and c_now then c_now - v_turn.asked_at
   end;
-  c_waits_since constant timestamptz := case when c_absence is not null then c_old.waits_since end;
-  c_was_waiting constant boolean := c_absence is not null and c_old.expires_at > c_now;
+  c_was_queued constant boolean := (v_turn.asked_at < least(v_turn.expires_at, c_now)) is true;
+  c_was_awaited constant boolean := c_absence is not null and v_turn.expires_at > c_now;
 begin
   -- Above READ COMMITTED a claim is always refused, so its member would stay at the front for ever.
-  if (p_had_turn and not c_was_waiting) or not mdm._is_read_committed() then
+  if (p_had_turn and not c_was_queued) or not mdm._is_read_committed() then
     return;
   end if;
-  with replaced as (
-    delete from mdm.aa_job_member_turn d
-    where d.job_kind = p_job_kind
-      and d.id = (
-        select t.id
-        from mdm.aa_job_member_turn t
-        where t.job_kind = p_job_kind
-          and t.id = c_old.id
-        for update skip locked))
-  insert into mdm.aa_job_member_turn (job_kind, priority, waits_since, asked_at, expires_at)
-  values (p_job_kind, coalesce(p_priority, c_old.priority),
-    case
-      when p_had_turn then c_now + c_absence
-      when c_was_waiting then c_waits_since
-      else greatest(c_waits_since, c_now)
-    end,
-    c_now,
-    c_now + case when p_waits then least(greatest(2 * c_absence, c_shortest), c_longest) else interval '0' end);
+  v_turn.job_kind := p_job_kind;
+  v_turn.priority := coalesce(p_priority, v_turn.priority);
+  v_turn.waits_since := case
+    when p_had_turn and c_was_awaited then c_now + c_absence
+    when c_was_queued and not p_had_turn then v_turn.waits_since
+    when c_absence is not null then greatest(v_turn.waits_since, c_now)
+    else c_now
+  end;
+  v_turn.asked_at := c_now;
+  v_turn.expires_at := case
+    when p_waits and (c_was_awaited or not p_had_turn)
+      then c_now + least(greatest(2 * c_absence, c_shortest), c_longest)
+    else c_now
+  end;
+  perform mdm._replace_member_turn(v_turn);
 end
 $$;
 

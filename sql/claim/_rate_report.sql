@@ -4,17 +4,20 @@
 
 -- A kind's next job can be claimed now if a lane still has a due job, and otherwise at the earliest tenant timer. But
 -- it waits until the empty buckets of its whole limits open again. The claimed jobs must start within the shortest time
--- that any of their rates allows.
+-- that any of their rates allows. A worker that is kept free for one of p_members asks again soon in any case.
 create or replace function mdm._report_rates(
   p_rated_kinds mdm.aa_job_kind[],
   p_tenant_ids uuid[],
   p_lanes mdm._claim_lane[],
-  p_claimed_ids bigint[])
+  p_claimed_ids bigint[],
+  p_members mdm.aa_job_kind[])
 returns void
 language plpgsql
 as $$
 declare
   c_now constant timestamptz := clock_timestamp();
+  c_kept_poll_seconds constant float8 := 0.05;
+  v_kept_kinds text[];
   v_kinds text[];
   v_due_kinds text[];
   v_report jsonb;
@@ -29,6 +32,13 @@ begin
     end)), '{}')
   into v_kinds, v_due_kinds
   from unnest(p_rated_kinds) k;
+  if p_members is not null then
+    v_kept_kinds := array(
+      select m.job_kind
+      from unnest(p_members) m
+      cross join lateral mdm._turn_of_member(m.job_kind) t
+      where t.worker_kept_until > c_now);
+  end if;
 
   with claimed as materialized (select j.job_kind, j.tenant_id from mdm.aa_job j where j.id = any (p_claimed_ids)),
   of_limit as materialized (
@@ -47,6 +57,8 @@ begin
       offset 0) b on true)
   select jsonb_object_agg(k.job_kind, jsonb_build_object(
     'claim_in', case
+      when k.job_kind = any (v_kept_kinds) and (r.opens_at > c_now) is not true
+        then case when p_claimed_ids = '{}' then c_kept_poll_seconds else 0 end
       when k.job_kind = any (v_due_kinds) then date_part('epoch', greatest(r.opens_at, c_now) - c_now)
       when r.timer_at is not null then date_part('epoch', greatest(r.timer_at, r.opens_at, c_now) - c_now)
     end,
@@ -62,5 +74,5 @@ begin
 end
 $$;
 
-comment on function mdm._report_rates(mdm.aa_job_kind[], uuid[], mdm._claim_lane[], bigint[]) is
+comment on function mdm._report_rates(mdm.aa_job_kind[], uuid[], mdm._claim_lane[], bigint[], mdm.aa_job_kind[]) is
   'Sets mdm.claim_rates at the end of a claim; see claim_job. Private.';

@@ -290,12 +290,14 @@ comment on function mdm._admit_in_rounds(
   'Parks the candidates that must wait for a lock key or tenant limit, and replaces them with the next jobs that may '
   'run. o_is_cut_short: it has left blocked jobs for the next claim to park. Private.';
 
+-- p_members are the kinds for which a worker may be kept free; NULL = none.
 create or replace function mdm._choose_jobs(
   p_lanes mdm._claim_lane[],
   p_kinds text[],
   p_limit int,
   p_keeps_polling boolean,
   p_now timestamptz,
+  p_members mdm.aa_job_kind[],
   out o_ids bigint[],
   out o_limits jsonb,
   out o_booked_at timestamptz,
@@ -311,6 +313,7 @@ declare
   v_turns jsonb;
   v_parked_ids bigint[];
   v_lane mdm._claim_lane;
+  v_keeps_worker boolean;
   v_has_rate boolean := false;
   v_needs_admission boolean := false;
 begin
@@ -339,7 +342,19 @@ begin
     end if;
   end if;
 
-  -- 3. Record what the batch uses: turns, tokens and slots.
+  -- 3. To keep a worker free, choose one job fewer. Cutting the batch instead could cost a tenant its turn.
+  if p_members is not null and cardinality(o_ids) = p_limit then
+    v_keeps_worker := mdm._try_keep_worker(p_members, p_kinds, p_lanes, o_ids, v_parked_ids, p_now);
+    if v_keeps_worker then
+      select c.o_ids, c.o_limits, c.o_booked_at, c.o_may_expire
+      into o_ids, o_limits, o_booked_at, o_may_expire
+      from mdm._choose_jobs(p_lanes, p_kinds, p_limit - 1, p_keeps_polling, p_now, p_members => null) c;
+      perform mdm._take_tokens(v_parked_ids, '{}') where v_parked_ids <> '{}';  -- this only sets their timers
+      return;
+    end if;
+  end if;
+
+  -- 4. Record what the batch uses: turns, tokens and slots.
   foreach v_lane in array p_lanes loop
     v_has_rate := v_has_rate or v_lane.has_rate;
     v_needs_admission := v_needs_admission or mdm._needs_admission(v_lane);
@@ -357,7 +372,7 @@ begin
 end
 $$;
 
-comment on function mdm._choose_jobs(mdm._claim_lane[], text[], int, boolean, timestamptz) is
+comment on function mdm._choose_jobs(mdm._claim_lane[], text[], int, boolean, timestamptz, mdm.aa_job_kind[]) is
   'Locks the next p_limit jobs that may run, and takes their tokens. Also returns, as {id: name}, the tenant or kind '
   'limit that each counts against, when it took the tokens, whether any job that it met can expire or has expired, '
   'and whether it left jobs to park. Private.';

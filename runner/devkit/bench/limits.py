@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from random import Random
 from time import sleep, time
-from typing import Final
+from typing import Final, NamedTuple
 from uuid import UUID
 
 import psycopg
@@ -22,6 +23,25 @@ UNPARKED: Final = (
     "select count(*) from mdm.aa_job where status = 'pending' and due_at is null and tenant_id is not null"
 )
 COOL_DOWNS: Final = "select count(*) from mdm.aa_job_cool_down"
+
+
+class BusyCase(NamedTuple):
+    """A shared limit, and the runner that serves one of its members besides another kind."""
+
+    setting: str
+    size: int | str
+    priority: int
+    workers: int
+    other_seconds: tuple[float, float]
+
+
+BUSY_CASES: Final = (
+    BusyCase("max_running", 8, priority=100, workers=1, other_seconds=(4, 4)),
+    BusyCase("max_running", 8, priority=100, workers=8, other_seconds=(10, 40)),
+    BusyCase("max_rate", "2/s", priority=1, workers=1, other_seconds=(11, 11)),
+    BusyCase("max_running_per_tenant", 2, priority=1, workers=1, other_seconds=(2, 2)),
+    BusyCase("max_running_per_tenant", 2, priority=1, workers=8, other_seconds=(3, 15)),
+)
 
 
 def limits(bench: Bench) -> None:
@@ -66,6 +86,29 @@ def _members(bench: Bench) -> None:
             rate = sum(member == t and began <= at < ended for member, at in bench.starts()) / (ended - began)
             what = f"two members under {next(iter(settings))}, the one on {runners}"
             bench.report("limits", what, rate, "jobs/s", per_second, "the limit")
+
+
+def _busy_member(bench: Bench) -> None:
+    """One runner serves the member `a`. Another serves the member `b`, and slow jobs of `c`, which has no limit."""
+    job_seconds, seconds = 0.3, 2 if bench.quick else 45
+    for case in BUSY_CASES[: 1 if bench.quick else None]:
+        lengths = Random(0)
+        with _database(bench, shared={case.setting: case.size}) as (dsn, conn):
+            conn.execute("select mdm.set_job_kind('b', %s)", (Jsonb({"priority": case.priority}),))
+            conn.execute("select mdm.set_job_kind('c', %s)", (Jsonb({"shared_limit": None}),))
+            _enqueue(conn, (_job(kind, t=t, seconds=job_seconds) for t, kind in enumerate("ab") for _ in range(2000)))
+            _enqueue(conn, (_job("c", t=2, seconds=lengths.uniform(*case.other_seconds)) for _ in range(1000)))
+            runner = partial(bench.runner, dsn, "--grace", "0", "--concurrency", handlers="limithandlers")
+            with runner("8", kinds="a"):
+                wait_until(lambda: bench.started() > 0, 60, "the start of the first job")
+                with runner(str(case.workers), kinds="b,c"):
+                    began, ended, _ = _watch(bench, seconds)
+        a, b, c = (sum(t == kind and began <= at < ended for t, at in bench.starts()) for kind in range(3))
+        allowed = case.size / job_seconds if isinstance(case.size, int) else float(case.size.removesuffix("/s"))
+        what = f"{case.setting}={case.size}, {case.workers} busy with jobs of up to {case.other_seconds[1]} s"
+        bench.report("limits", what, (a + b) / (ended - began), "jobs/s", allowed, "the limit")
+        bench.report("limits", f"{what}: the busy runner's member, of {a + b} starts", b, "jobs")
+        bench.report("limits", f"{what}: its other kind", c, "jobs")
 
 
 def _tenants(bench: Bench) -> None:
@@ -185,6 +228,7 @@ def _enqueue(conn: Connection, jobs: Iterable[Mapping[str, object]], *, settles:
 PARTS: Final = {
     "provider": _provider,
     "members": _members,
+    "busy-member": _busy_member,
     "tenants": _tenants,
     "lock-key": _lock_key,
     "last-start": _last_start,

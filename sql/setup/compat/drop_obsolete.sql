@@ -169,7 +169,10 @@ drop function if exists
   mdm._seconds_at_rate(mdm.aa_job_kind, bigint, float8),
   mdm._slot_holders(mdm.aa_job, text);
 drop function if exists
+  mdm._choose_jobs(mdm._claim_lane[], text[], int, boolean, timestamptz),
+  mdm._report_rates(mdm.aa_job_kind[], uuid[], mdm._claim_lane[], bigint[]),
   mdm._has_outer_cap(mdm.aa_job_kind),
   mdm._has_outer_limit(mdm.aa_job_kind),
   mdm._has_rate(mdm.aa_job_kind),
+  mdm._jobs_ahead(mdm.aa_job, timestamptz),
   mdm._lane_behind_backlog(mdm._claim_lane, jsonb);

@@ -69,7 +69,8 @@ def pass_time(conn: Connection, seconds: float) -> None:
              set started_at = started_at - %(by)s, ends_at = ends_at - %(by)s, repeats_since = repeats_since - %(by)s),
            turns as (
              update mdm.aa_job_member_turn
-             set waits_since = waits_since - %(by)s, asked_at = asked_at - %(by)s, expires_at = expires_at - %(by)s)
+             set waits_since = waits_since - %(by)s, asked_at = asked_at - %(by)s, expires_at = expires_at - %(by)s,
+               worker_kept_until = worker_kept_until - %(by)s)
            update mdm.aa_job_bucket set tokens_at = tokens_at - %(by)s, wake_at = wake_at - %(by)s""",
         {"by": timedelta(seconds=seconds)},
     )

@@ -1,0 +1,201 @@
+-- Keeps a worker free for a member of a shared limit, so that it is there when its turn comes. Start reading at
+-- _try_keep_worker. Writes aa_job_member_turn.
+--
+-- A claim whose member is refused fills its batch with other kinds. If those jobs are slow, the next slot goes to a
+-- "rival": a member that only other workers serve. That would repeat for ever. So when such a worker comes back and is
+-- refused again, the member's claims leave one place empty, for as long as the worker was away and within a bound. The
+-- other kinds thus lose at most half of one worker's time. In return, the limit does not wait for a busy worker.
+--
+-- This holds for whole limits and those of tenants, but only for a caller that keeps polling: any other may take an
+-- empty claim as the end of its work.
+--
+-- Rejected: keeping a slot until the worker is back idles the limit. Keeping the worker until the member has no more
+-- jobs lets a backlog under a low rate stop all other kinds.
+
+create or replace function mdm._members_with_rivals(p_kinds mdm.aa_job_kind[], p_served_kinds text[])
+returns mdm.aa_job_kind[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select array_agg(k)
+    from unnest(p_kinds) k
+    where k.shared_limit = any (array(
+      select s.name
+      from (select distinct m.shared_limit from unnest(p_kinds) m where m.shared_limit is not null offset 0) s (name)
+      where not mdm._members_of(s.name) <@ p_served_kinds)));
+end
+$$;
+
+comment on function mdm._members_with_rivals(mdm.aa_job_kind[], text[]) is
+  'Those of a claim''s kinds that share a limit with a kind that it does not serve; NULL = none. Private.';
+
+-- The setting has the epoch at which this session's claim filled up without a job of the limit, or Infinity if its last
+-- claim did not. A session without the setting counts as having been away for long. Inlined.
+create or replace function mdm._away_setting(p_shared_limit text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select 'mdm.away_' || md5(p_shared_limit);
+$$;
+
+comment on function mdm._away_setting(text) is
+  'The setting that says since when a session''s workers are busy outside a shared limit. Private.';
+
+create or replace function mdm._remember_absence(p_members mdm.aa_job_kind[], p_ids bigint[], p_is_full boolean)
+returns void
+language plpgsql
+as $$
+begin
+  perform set_config(mdm._away_setting(s.name),
+    case
+      when p_is_full and mdm._count_jobs_of(p_ids, s.job_kinds) = 0 then date_part('epoch', clock_timestamp())::text
+      else 'Infinity'
+    end, false)
+  from (select m.shared_limit, array_agg(m.job_kind) from unnest(p_members) m group by 1) s (name, job_kinds);
+end
+$$;
+
+comment on function mdm._remember_absence(mdm.aa_job_kind[], bigint[], boolean) is
+  'At the end of a claim, stores in the session whether it has left a worker for each shared limit. Private.';
+
+-- Without a rival at work, the slot will still be free when the worker comes back. p_scope is kind or tenant.
+create or replace function mdm._is_turn_worth_waiting_for(
+  p_member mdm.aa_job_kind,
+  p_scope text,
+  p_tenant_id uuid,
+  p_served_kinds text[],
+  p_until timestamptz)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+  c_limit constant mdm._limit := (
+    select l from mdm._limits_of_kinds(array[p_member.job_kind]) l where l.name = p_member.shared_limit);
+  c_size constant int := case p_scope
+    when 'kind' then c_limit.max_running
+    else mdm._max_running_of_tenant(c_limit, p_tenant_id)
+  end;
+  v_bucket record := mdm._bucket(c_limit, p_scope, p_tenant_id);
+begin
+  if c_size = 0 or (v_bucket.o_available = 0 and (v_bucket.o_ready_at <= p_until) is not true) then
+    return false;
+  end if;
+  return exists (
+    select
+    from mdm.aa_job_kind r
+    where r.job_kind = any (c_limit.job_kinds)
+      and case
+        when r.job_kind = any (p_served_kinds) or r.paused_until > c_now then false
+        when exists (
+          select from mdm._running_jobs(r.job_kind) j
+          where p_scope = 'kind' or j.tenant_id is not distinct from p_tenant_id) then true
+        when p_scope = 'kind' then exists (select from mdm._turn_of_member(r.job_kind) t where t.expires_at > c_now)
+        else exists (select from mdm._first_waiting_jobs(p_tenant_id, array[r.job_kind]))
+      end);
+end
+$$;
+
+comment on function mdm._is_turn_worth_waiting_for(mdm.aa_job_kind, text, uuid, text[], timestamptz) is
+  'Whether a shared limit can have a slot by p_until, for which a rival of this member competes. Private.';
+
+-- Call this when the batch is full, but has no job of the member's limit. The claim has refused the member if it
+-- has entered it in the limit's queue since p_now, or has parked a job of it for a tenant's share of the limit.
+create or replace function mdm._renew_busy_member(
+  p_member mdm.aa_job_kind,
+  p_served_kinds text[],
+  p_parked_ids bigint[],
+  p_now timestamptz)
+returns mdm.aa_job_member_turn
+language plpgsql
+as $$
+declare
+  c_moment constant interval := interval '0.1 seconds';  -- a worker that is back this soon has missed no turn
+  c_longest constant interval := interval '5 seconds';
+  c_away_since constant timestamptz := to_timestamp(
+    nullif(current_setting(mdm._away_setting(p_member.shared_limit), true), '')::float8);
+  v_turn mdm.aa_job_member_turn := (select t from mdm._turn_of_member(p_member.job_kind) t);
+  c_is_queued constant boolean := (v_turn.asked_at >= p_now and v_turn.expires_at > v_turn.asked_at) is true;
+  -- A time beyond the bound means that the clock was set back.
+  c_kept_until constant timestamptz := case
+    when v_turn.worker_kept_until <= clock_timestamp() + c_longest then v_turn.worker_kept_until
+  end;
+  c_away constant interval := p_now - least(greatest(c_away_since, c_kept_until, p_now - c_longest), p_now);
+  v_priority bigint;
+begin
+  v_turn.worker_kept_until := c_kept_until;
+  if c_away > c_moment then
+    select v_turn.priority
+    into v_priority
+    where c_is_queued
+      and mdm._is_turn_worth_waiting_for(p_member, 'kind', null, p_served_kinds, p_now + c_away)
+    union all
+    select (select min(j.priority) from mdm.aa_job j where j.id = any (q.ids))
+    from mdm._free_slots_of_queues(array(
+      select j.id
+      from mdm.aa_job j
+      where j.id = any (p_parked_ids)
+        and (j.job_kind = p_member.job_kind and mdm._limit_scope(j.limited_by) = 'tenant') is true)) q
+    where q.shared_free = q.free
+      and mdm._is_turn_worth_waiting_for(p_member, 'tenant', q.tenant_id, p_served_kinds, p_now + c_away)
+    limit 1;
+  end if;
+
+  if v_priority is not null then
+    v_turn.job_kind := p_member.job_kind;
+    v_turn.priority := v_priority;
+    v_turn.worker_kept_until := p_now + c_away;
+    perform mdm._replace_member_turn(v_turn);
+  elsif c_is_queued and (c_kept_until > p_now) is not true then
+    v_turn.expires_at := clock_timestamp() + c_moment;
+    perform mdm._replace_member_turn(v_turn);
+  end if;
+  return v_turn;
+end
+$$;
+
+comment on function mdm._renew_busy_member(mdm.aa_job_kind, text[], bigint[], timestamptz) is
+  'Begins to keep a worker for a refused member whose worker has been away, or else lets its entry in the queue expire '
+  'in a moment. Returns the entry. Private.';
+
+-- No place is kept from a more urgent job, or once the member has no job left. Nor is one needed if the batch has a job
+-- of the same limit, because that worker will free a slot itself.
+create or replace function mdm._try_keep_worker(
+  p_members mdm.aa_job_kind[],
+  p_served_kinds text[],
+  p_lanes mdm._claim_lane[],
+  p_ids bigint[],
+  p_parked_ids bigint[],
+  p_now timestamptz)
+returns boolean
+language plpgsql
+as $$
+declare
+  v_member mdm.aa_job_kind;
+  v_turn mdm.aa_job_member_turn;
+  v_is_kept boolean := false;
+begin
+  foreach v_member in array p_members loop
+    continue when mdm._count_jobs_of(p_ids, mdm._members_of(v_member.shared_limit)) > 0;
+    v_turn := mdm._renew_busy_member(v_member, p_served_kinds, p_parked_ids, p_now);
+    if v_turn.worker_kept_until > p_now and not v_is_kept then
+      v_is_kept := (select max(j.priority) from mdm.aa_job j where j.id = any (p_ids)) >= v_turn.priority
+        and (exists (select from unnest(p_lanes) l where l.job_kind = v_member.job_kind and mdm._needs_room(l))
+          or exists (select from mdm._parked_jobs(v_member.job_kind)));
+    end if;
+  end loop;
+  return v_is_kept;
+end
+$$;
+
+comment on function mdm._try_keep_worker(
+  mdm.aa_job_kind[], text[], mdm._claim_lane[], bigint[], bigint[], timestamptz) is
+  'Returns whether the full batch p_ids must leave a place empty for one of these members, and renews their entries. '
+  'Private.';
