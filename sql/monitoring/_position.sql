@@ -95,9 +95,11 @@ declare
 begin
   select count(*) filter (where j.is_ahead and j.is_own and not j.takes_turns) as own_jobs,
     count(*) filter (where j.is_ahead and not j.is_own and not j.takes_turns) as other_jobs,
-    string_agg(distinct k.job_kind, ', ') filter (where j.is_ahead and not j.is_own and not j.takes_turns) as kinds,
+    string_agg(distinct k.job_kind, ', ' order by k.job_kind)
+      filter (where j.is_ahead and not j.is_own and not j.takes_turns) as kinds,
     bool_or(j.takes_turns and j.is_own and j.tenant_id is distinct from p_job.tenant_id) as has_other_tenants,
-    string_agg(distinct k.job_kind, ', ') filter (where j.takes_turns and not j.is_own) as fair_kinds
+    string_agg(distinct k.job_kind, ', ' order by k.job_kind)
+      filter (where j.takes_turns and not j.is_own) as fair_kinds
   into v_seen
   from (
     select c.job_kind, c_is_fair and mdm._is_fair(c) as are_both_fair

@@ -1,7 +1,7 @@
 """The rule for who runs next, as a queue in memory that needs no lanes, parking, sweeps or floors.
 
-Of the jobs that may run, the one with the lowest priority number and then the earliest due time runs next. Fair kinds of
-one priority share their places evenly, the tenants of each take turns, and a strict lock key goes by ID. One worker
+Of the jobs that may run, the one with the lowest priority number and then the earliest due time runs next. Fair kinds
+of one priority share their places evenly, the tenants of each take turns, and a strict lock key goes by ID. One worker
 serves all kinds, so the members of a shared limit need no turns of their own.
 """
 
@@ -37,7 +37,7 @@ class Kind(Limit):
         return [self, self.shared_limit] if self.shared_limit else [self]
 
 
-@dataclass
+@dataclass(eq=False)
 class Job:
     id: int
     kind: str
