@@ -1,0 +1,8 @@
+-- A claim can keep a worker free for a member of a shared limit.
+call pg_temp.migrate('0053_kept_workers', $migration$
+call pg_temp.lock_table('mdm.aa_job_member_turn');
+alter table mdm.aa_job_member_turn add column worker_kept_until timestamptz;
+
+comment on column mdm.aa_job_member_turn.worker_kept_until is
+  'Until this time, claims leave one place of their batch empty for the member.';
+$migration$);
