@@ -14,7 +14,7 @@ from jobrunner.kinds.chunk_sizes import first_rows, give_way
 
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5
-FIRST_ROWS: Final = 500
+FIRST_ROWS: Final = 125  # few, because the cost of a row is not known yet, and a job cannot give way within a chunk
 MAX_ROWS: Final = 5000
 # Classes of SQLSTATE that say nothing about a row: connection, transaction, login, rights and names, resources, locks,
 # an operator's intervention, the system, other servers, a lost lease. Whatever else the database or a trigger of the
