@@ -105,7 +105,6 @@ comment on function mdm._may_recover_early(mdm.aa_job, mdm.aa_job_kind, boolean)
   'Returns whether a job of a runner that is gone need not wait for its stale_ttl. A kind opts out with a stale_ttl '
   'above the default. Private.';
 
--- Nothing is returned before all writes are done, because the caller repeats the call job by job after an error.
 create or replace function mdm._recover_or_release(p_job_ids bigint[], p_together bigint[], p_stopped_runners text[])
 returns table (job_id bigint, outcome text)
 language plpgsql

@@ -76,6 +76,7 @@ CASES = {
     "heartbeat": {"MJ005": "null, null", "2D000": "'w', array['plain']"},
     "heartbeat_step": {"MJ005": "'unknown', null, null, null, null, null"},
     "sync_holds": {"MJ005": "null, null"},
+    "report_sessions": {"MJ005": "null, null"},
     "check_lease": {"MJ001": LOST},
     "get_payload": {"MJ001": LOST},
     "finish_job": {"MJ001": LOST},
