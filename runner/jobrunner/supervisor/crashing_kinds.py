@@ -30,18 +30,34 @@ class Deferral:
         return self.kinds_with_many if others_have_jobs and seconds < LONGEST_DEFERRED_SECONDS else frozenset()
 
 
+@dataclass(frozen=True, slots=True)
+class _Crash:
+    """A crash that only one kind can have caused."""
+
+    kind: str
+    job_ids: frozenset[int]
+    at: float
+
+
 class CrashingKinds:
     """Shared by the slots of one database."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._blamed_at: dict[tuple[int, str], float] = {}  # by job ID and kind
+        self._crashes: list[_Crash] = []  # no two share a job, so each has a culprit of its own
 
-    def after_crash(self, interrupted: Set[str], blamed: Mapping[int, str]) -> Deferral:
-        """Note a crash, and defer those of the interrupted kinds whose jobs have recently been blamed for one."""
+    def after_crash(self, interrupted: Set[str], candidates: Mapping[int, str]) -> Deferral:
+        """Note a crash, and defer those of the interrupted kinds that have recently caused one.
+
+        `candidates` has the kinds of the jobs that may have caused this crash, by ID.
+        """
         now = monotonic()
+        kinds = set(candidates.values())
         with self._lock:
-            recent = {job: at for job, at in self._blamed_at.items() if now - at < REMEMBERED_SECONDS}
-            self._blamed_at = recent | dict.fromkeys(blamed.items(), now)
-            counts = Counter(kind for _, kind in self._blamed_at if kind in interrupted)
+            crashes = [crash for crash in self._crashes if now - crash.at < REMEMBERED_SECONDS]
+            if len(kinds) == 1:
+                crashes = [crash for crash in crashes if crash.job_ids.isdisjoint(candidates)]
+                crashes.append(_Crash(kinds.pop(), frozenset(candidates), now))
+            self._crashes = crashes
+        counts = Counter(crash.kind for crash in crashes if crash.kind in interrupted)
         return Deferral(frozenset(counts), frozenset(kind for kind, jobs in counts.items() if jobs >= MANY_JOBS))

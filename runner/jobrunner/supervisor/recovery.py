@@ -26,7 +26,7 @@ class Recovery:
     def __init__(self, session: Session, database: str | None, runner_id: str, meter: Meter) -> None:
         self.outcomes: Counter[str] = Counter()  # by the fields of Totals
         self.kinds: set[str] = set()  # of the jobs that a crash has interrupted
-        self.blamed_jobs: dict[int, str] = {}  # their kinds, by ID
+        self.candidates: dict[int, str] = {}  # the kinds of those that may have caused it, by ID
         self._session = session
         self._database = database
         self._runner_id = runner_id
@@ -61,7 +61,8 @@ class Recovery:
             return
         jobs = self._session.run(recover_crash(self._runner_id))
         self.kinds |= {job.job_kind for job in jobs}
-        self.blamed_jobs |= {job.job_id: job.job_kind for job in jobs if job.is_blamed}
+        blamed = [job for job in jobs if job.is_blamed]
+        self.candidates |= {job.job_id: job.job_kind for job in blamed or jobs}
         if jobs:
             counts = Counter(job.outcome for job in jobs)
             self._meter.recovered(counts)

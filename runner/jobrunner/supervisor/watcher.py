@@ -153,7 +153,7 @@ class Watcher(threading.Thread):
                         break
                     sleep(RECONNECT_SECONDS)
         self._recovered = recovery.outcomes
-        self.deferral = self._group.crashing_kinds.after_crash(recovery.kinds, recovery.blamed_jobs)
+        self.deferral = self._group.crashing_kinds.after_crash(recovery.kinds, recovery.candidates)
 
     def _revoked(self, jobs: Sequence[Running]) -> set[int]:
         try:

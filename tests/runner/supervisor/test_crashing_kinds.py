@@ -6,19 +6,19 @@ from jobrunner.supervisor.crashing_kinds import CrashingKinds
 
 
 @pytest.mark.parametrize(
-    ("blamed_ids", "seconds", "others_have_jobs", "deferred"),
+    ("crashes", "seconds", "others_have_jobs", "deferred"),
     [
-        ([1], 1, False, {"bad"}),
-        ([1, 1, 1, 2], 3, True, set()),
-        ([1, 2, 3], 89, True, {"bad"}),
-        ([1, 2, 3], 91, True, set()),
-        ([1, 2, 3], 3, False, set()),
+        ([[1]], 1, False, {"bad"}),
+        ([[1, 2], [1, 3], [1], [4]], 3, True, set()),
+        ([[1], [2, 3], [4]], 89, True, {"bad"}),
+        ([[1], [2, 3], [4]], 91, True, set()),
+        ([[1], [2, 3], [4]], 3, False, set()),
     ],
 )
-def test_only_many_poison_jobs_defer_their_kind_behind_a_backlog(blamed_ids, seconds, others_have_jobs, deferred):
+def test_only_many_poison_jobs_defer_their_kind_behind_a_backlog(crashes, seconds, others_have_jobs, deferred):
     kinds = CrashingKinds()
-    for job_id in blamed_ids:
-        kinds.after_crash({"bad"}, {job_id: "bad"})
-    deferral = kinds.after_crash({"bad", "good"}, {})
+    for job_ids in crashes:
+        kinds.after_crash({"bad"}, dict.fromkeys(job_ids, "bad"))
+    deferral = kinds.after_crash({"bad", "good"}, {8: "bad", 9: "good"})
     assert deferral.kinds_after(seconds, others_have_jobs=others_have_jobs) == deferred
     assert not kinds.after_crash({"good"}, {}).kinds
