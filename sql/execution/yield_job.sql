@@ -18,7 +18,10 @@ begin
   v_due_at := mdm._due_time_after_yield(p_job_id);
   perform mdm._refund_tokens(array[p_job_id]);
   -- Many releases are a sign of a job that gets nowhere. This one has made progress, so the count starts again.
-  update mdm.aa_job j set (available_at, due_at, releases) = (v_due_at, null, 0) where j.id = p_job_id;
+  -- Its isolation ends too, or every turn would idle a process.
+  update mdm.aa_job j
+  set (available_at, due_at, releases, run_alone) = (v_due_at, null, 0, false)
+  where j.id = p_job_id;
   perform mdm._release_locked(array[p_job_id], array[null::interval], 'gave way to other jobs', false);
 end
 $$;

@@ -411,7 +411,7 @@ stable
 parallel safe
 as $$
 declare
-  c_longest constant interval := interval '40 seconds';
+  c_longest constant interval := interval '1 minute';
   c_now constant timestamptz := clock_timestamp();
 begin
   if p_job.limited_by = mdm._suspects_queue() and p_job.due_at is not null and p_job.available_at > c_now then

@@ -171,3 +171,11 @@ def test_explain_names_isolation_only_while_it_stops_every_runner(conn):
     assert "running in isolation on w1" in reasons(conn, suspect)["running"]
     call(conn, "announce_runner", runner_id="w2", kinds=[KIND], free=3)
     assert "isolation" not in reasons(conn, waiting)
+
+
+def test_job_that_has_made_progress_and_gives_way_is_no_longer_isolated(conn):
+    _, other = (enqueue(conn) for _ in range(2))
+    crash(conn, 2)
+    claimed = claim_one(conn)
+    call(conn, "yield_job", job_id=claimed["id"], lease_no=claimed["lease_no"])
+    assert isolated(conn) == [other]
