@@ -78,6 +78,10 @@ comment on function mdm._running_suspects(text) is 'The jobs of a worker that ha
 create or replace function mdm._wake_suspects(p_worker_id text, p_kinds text[], p_tenant_ids uuid[])
 returns int
 language plpgsql
+set enable_seqscan = off
+set enable_sort = off
+set enable_bitmapscan = off
+set jit = off
 as $$
 declare
   c_now constant timestamptz := clock_timestamp();

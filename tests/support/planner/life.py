@@ -364,7 +364,8 @@ def under_floors(conn: Connection) -> Iterator[Step]:
     serve = {"binding": 0, "kinds": [TWIN], "tenant_ids": None, "deadline": "infinity"}
     yield "_serve_wake_ups, floors", {WAITING, *line}, lambda by: call(by, "_serve_wake_ups", **serve)
     sweep = {"worker_id": "w", "kinds": [TWIN], "tenant_ids": None, "is_whole": False}
-    yield "_sweep, floors", {CLAIM, PARKED, *line}, lambda by: call(by, "_sweep", **sweep)
+    # Of WAITING it reads only the queue of suspects.
+    yield "_sweep, floors", {CLAIM, PARKED, WAITING, *line}, lambda by: call(by, "_sweep", **sweep)
     conn.execute("update mdm.aa_job_survey set held_since = null")
     yield "_check_floors", {CLAIM, RUNNING, PARKED}, lambda by: call(by, "_check_floors")
     conn.execute("delete from mdm.aa_job_survey; delete from mdm.aa_job_floor; delete from mdm.aa_job_floor_note")
@@ -394,6 +395,15 @@ def expiring(conn: Connection) -> Iterator[Step]:
     yield "release_unstarted_jobs", {PKEY}, lambda by: call(by, "release_unstarted_jobs", **unstarted)
     long = make_job(conn, "running", make_kind(conn, "planned_yield"))
     yield "yield_job", {PKEY}, lambda by: call(by, "yield_job", job_id=long["id"], lease_no=long["lease_no"])
+    suspected = make_kind(conn, "planned_suspects")
+    for _ in range(5):
+        enqueue(conn, suspected)
+    for _ in range(2):
+        age(conn, *ids(claim(conn, suspected, worker_id="doomed", limit=5)))
+        yield "recover_stale_jobs, suspects", {RUNNING, PKEY}, lambda by: recover(by)
+    wake = {"worker_id": "idle", "kinds": [suspected], "tenant_ids": None}
+    yield "_wake_suspects", {WAITING, RUNNING, PKEY}, lambda by: call(by, "_wake_suspects", **wake)
+    conn.execute("delete from mdm.aa_job where job_kind = %s", [suspected])
     cooled = make_job(conn, "running", make_kind(conn, "planned_cool_down"))
     yield "renew_tokens", {PKEY}, lambda by: call(by, "renew_tokens", job_id=cooled["id"], lease_no=cooled["lease_no"])
     yield "find_cooling_jobs", {PKEY}, lambda by: call(by, "find_cooling_jobs", job_ids=[cooled["id"]])
