@@ -25,6 +25,7 @@ from jobrunner.celery.messages import Outgoing, is_built_in, task_ids
 from jobrunner.celery.publishing import Publisher
 from jobrunner.celery.routing import attribute
 from jobrunner.errors import LeaseLost, PermanentError, RateLimited, RetryLater, Snooze
+from jobrunner.exception_groups import ungrouped
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import clean
 from jobrunner.execution.standby import release_after_standby
@@ -222,8 +223,11 @@ class _Attempt:
         """Hide `RateLimited` from Celery, which would store a failure or use up a retry. `_conclude` raises it."""
         try:
             yield
-        except RateLimited as error:
-            self._rate_limited = error
+        except (RateLimited, ExceptionGroup) as error:
+            refusal = ungrouped(error)
+            if not isinstance(refusal, RateLimited):
+                raise
+            self._rate_limited = refusal
             raise Ignore from error
 
     @contextmanager

@@ -16,6 +16,7 @@ from django.utils import timezone
 from jobrunner.django.task_api import api_of
 from jobrunner.django.task_results import RAISED, STARTED, fetch, result_of, task_of, update
 from jobrunner.errors import Cancelled, LeaseLost, PayloadError, Snooze
+from jobrunner.exception_groups import ungrouped
 from jobrunner.execution.outcome import TRACEBACK_CHARACTERS
 from jobrunner.execution.standby import release_after_standby
 from jobrunner.job import Context, Job
@@ -44,9 +45,9 @@ def run_task(job: Job, ctx: Context, *, sender: type, retry_on: Errors | None) -
             returned = task.func(*context, *result.args, **result.kwargs)
         ctx.raise_if_cancelled()
         value = api.json.normalize_json(returned)
-    except (Snooze, Cancelled, LeaseLost):
-        raise
     except BaseException as error:
+        if isinstance(ungrouped(error), Snooze | Cancelled | LeaseLost):
+            raise
         result.errors.append(api.base.TaskError(**_record(error, job, ctx)))
         is_final = job.attempts >= job.max_attempts or not is_retried(error, retry_on)
         if is_final and not release_after_standby(error, job.last_error):

@@ -352,7 +352,7 @@ class Attempt(ABC):
             return forced
         if outcome.error is forced.error:  # a refusal that the handler has let through also has its line by now
             return outcome
-        if forced.verdict is Verdict.WAITING and self._get_history().forget_unhandled(outcome.error):
+        if forced.verdict is Verdict.WAITING and self._get_history().forget_unhandled(outcome.group or outcome.error):
             return replace(forced, waits=self._get_history().encode_waits())
         return forced
 

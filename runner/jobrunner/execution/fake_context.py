@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from inspect import CO_COROUTINE, isasyncgen, isawaitable, iscoroutine, isgenerator
@@ -16,6 +16,7 @@ from uuid import UUID
 from jobrunner.client.default import awaited
 from jobrunner.client.queries import GET_SIGNAL
 from jobrunner.client.transaction import query
+from jobrunner.exception_groups import ungrouping
 from jobrunner.execution.inline import LOGGER
 from jobrunner.execution.inline_waits import DirectAttempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, await_result
@@ -208,7 +209,8 @@ def _calling(attempt: DirectAttempt) -> Iterator[None]:
     described = DESCRIBED.set(attempt.handlers)
     recorded = RECORDED.get()  # the caller may be a handler too
     try:
-        yield
+        with ungrouping() if attempt.is_job else nullcontext():
+            yield
     except BaseException:
         attempt.roll_back()
         raise

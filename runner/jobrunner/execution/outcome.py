@@ -14,6 +14,7 @@ from time import monotonic
 from typing import Any, Final, TypeVar
 
 from jobrunner.errors import Contradiction, PayloadError, PermanentError, RateLimited, RetryLater, Snooze
+from jobrunner.exception_groups import ungrouped
 from jobrunner.execution.tracebacks import clear_locals, describe
 from jobrunner.execution.unfinished import raise_if_unfinished
 from jobrunner.job import Context, Handler, Job
@@ -70,6 +71,7 @@ class Outcome:
     committed_writes: str | None = None  # the new value of that step, if writes commit with the wait
     needs_repair: bool = False
     cool_down: CoolDown | None = None
+    group: BaseException | None = None  # the exception group of which `error` is the deciding member
 
     @property
     def gave_way(self) -> bool:
@@ -186,6 +188,9 @@ def _raised(error: BaseException, keep_locals: bool) -> Outcome:
 
 def outcome_of(error: BaseException) -> Outcome:
     """Return the outcome of a handler that has raised this error."""
+    member = ungrouped(error)
+    if member is not error:
+        return replace(outcome_of(member), group=error)
     if isinstance(error, Suspended):
         return error.outcome
     if isinstance(error, Snooze):

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Sequence
 from inspect import isawaitable
 from typing import Any
 
+from jobrunner.exception_groups import ungrouped
 from jobrunner.execution.bulk import BulkCall
 from jobrunner.execution.fake_context import run_attempt
 from jobrunner.job import Context, Handler, Job
@@ -18,7 +19,7 @@ def call_in_bulk(handler: Handler, jobs: Sequence[Job], ctx: Context) -> Any:
     call = BulkCall(jobs, ctx)
 
     def outcomes() -> list[object]:
-        return [call.errors.get(job.id, call.results.get(job.id)) for job in jobs]
+        return [ungrouped(call.errors[job.id]) if job.id in call.errors else call.results.get(job.id) for job in jobs]
 
     async def outcomes_later(pending: Awaitable[object]) -> list[object]:
         await pending

@@ -11,6 +11,7 @@ from typing import Any, Final, get_type_hints
 
 from jobrunner.client.testing_queries import COOL_DOWN, FAIL, FINISH, RELEASE, SAVE_STEPS, WAIT
 from jobrunner.client.transaction import query
+from jobrunner.exception_groups import ungrouped
 from jobrunner.execution.atomic_blocks import open_blocks
 from jobrunner.execution.bulk import Bisection, BulkCall
 from jobrunner.execution.coroutines import is_task_cancelled
@@ -89,7 +90,7 @@ class ClaimedCall:
         if self.outcome.verdict is Verdict.WAITING:
             return
         self._failures = self._bulk.failures()
-        error = outcome.error or next(iter(self._bulk.errors.values()), None)
+        error = outcome.error or next(map(ungrouped, self._bulk.errors.values()), None)
         if error is None and self.outcome.verdict is not Verdict.DONE:
             error = self.outcome.error or RuntimeError(self.outcome.text)
             self.outcome = replace(self.outcome, error=error)

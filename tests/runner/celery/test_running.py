@@ -133,8 +133,10 @@ def test_ignore_and_reject(shop, conn):
 
 
 @pytest.mark.parametrize("options", [{}, {"acks_late": True}, {"autoretry_for": (Exception,), "max_retries": 0}])
-def test_rate_limited_task_cools_down_without_a_failure_or_a_retry(shop, noted, conn, options):
-    refusals = [RateLimited("3600", "429")]
+@pytest.mark.parametrize("in_group", [False, True])
+def test_rate_limited_task_cools_down_without_a_failure_or_a_retry(shop, noted, conn, options, in_group):
+    refusal = RateLimited("3600", "429")
+    refusals = [ExceptionGroup("", [refusal]) if in_group else refusal]
 
     @shop.task(name="polite", bind=True, **options)
     def polite(self):

@@ -1,0 +1,99 @@
+"""Outcome exceptions keep their meaning inside an exception group that holds nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from factories.jobs import enqueue, job, make_kind, value
+from jobrunner import BulkContext, Jobs, PayloadError, PermanentError, RateLimited, RetryLater, Snooze
+from jobrunner.exception_groups import ungrouped
+from jobrunner.testing import call, run_due
+from runnerkit import drain
+
+pytestmark = pytest.mark.any_version
+
+
+@dataclass
+class Item:
+    n: int = 0
+
+
+async def raise_in_groups(error, depth=2):
+    if not depth:
+        raise error
+    async with asyncio.TaskGroup() as group:
+        group.create_task(raise_in_groups(error, depth - 1))
+
+
+def jobs_raising(error, form="async"):
+    jobs = Jobs()
+
+    async def single():
+        await raise_in_groups(error)
+
+    async def bulk(ctx: BulkContext, items: list[Item]):
+        if form == "bulk":
+            await single()
+        ctx.fail(items[0], ExceptionGroup("", [error]))
+
+    if form == "async":
+        jobs.handler(name="sync", retry_on=OSError)(single)
+    else:
+        jobs.bulk(Item, name="sync")(bulk)
+    return jobs
+
+
+@pytest.mark.parametrize(
+    ("winner", "loser"),
+    [
+        (RateLimited(60), RateLimited(1)),
+        (RateLimited(1), RetryLater(60, "")),
+        (RetryLater(1, ""), Snooze(60, "")),
+        (PermanentError(), RateLimited(60)),
+        (PermanentError(), PayloadError()),
+    ],
+)
+def test_strongest_member_decides(winner, loser):
+    assert ungrouped(ExceptionGroup("", [loser, ExceptionGroup("", [winner, loser])])) is winner
+
+
+def test_group_with_another_error_is_an_ordinary_failure():
+    group = ExceptionGroup("", [RateLimited(), ExceptionGroup("", [RateLimited(), ValueError()])])
+    assert ungrouped(group) is group
+
+
+@pytest.mark.sampled(5)
+@pytest.mark.parametrize("in_runner", [True, False], ids=["runner", "run_due"])
+@pytest.mark.parametrize("form", ["async", "bulk", "bulk item"])
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        (RateLimited("1h", "why"), ("pending", 0, "released: why")),
+        (Snooze("1h", "why"), ("pending", 0, "released: why")),
+        (RetryLater("1h", "why"), ("pending", 1, "RetryLater: why")),
+        (PermanentError("why"), ("dlq", 1, "PermanentError: why")),
+    ],
+)
+def test_job_ends_as_without_the_group(conn, dsn, error, expected, form, in_runner):
+    make_kind(conn, "sync")
+    job_id = enqueue(conn, "sync")
+    if in_runner:
+        drain(dsn, jobs_raising(error, form))
+    else:
+        run_due(conn, jobs_raising(error, form), raise_errors=False)
+    after = job(conn, job_id)
+    assert (after["status"], after["attempts"], after["last_error"]) == expected
+    assert value(conn, "select count(*) from mdm.v_job_cool_down") == isinstance(error, RateLimited)
+
+
+def test_helpers_raise_the_member(conn):
+    jobs = jobs_raising(RateLimited())
+    with pytest.raises(RateLimited):
+        asyncio.run(call(jobs["sync"], {}))
+    make_kind(conn, "sync")
+    enqueue(conn, "sync")
+    with pytest.raises(RateLimited):
+        run_due(conn, jobs)
