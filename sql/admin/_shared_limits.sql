@@ -131,7 +131,6 @@ stable
 parallel safe
 as $$
 declare
-  c_named constant int := 5;
   v_kind mdm.aa_job_kind;
   v_limit mdm.aa_job_shared_limit;
   v_names text[];
@@ -155,11 +154,8 @@ begin
           when mdm._rate_problem(r.of_limit) is null then (r.of_limit ->> 'rps')::numeric
           else mdm._per_second(v_limit.max_rate_per_tenant)::numeric
         end), 9));
-  return case when v_names is not null then
-    format('shared limit %s is lower than the own limits for %s of %s%s', v_limit.name, p_job_kind,
-      array_to_string(v_names[:c_named], ', '),
-      case when cardinality(v_names) > c_named then format(' and %s more', cardinality(v_names) - c_named) end)
-  end;
+  return format('shared limit %s is lower than the own limits for %s of ', v_limit.name, p_job_kind)
+    || mdm._list_names(v_names);
 end
 $$;
 
@@ -182,3 +178,68 @@ end
 $$;
 
 comment on function mdm._warn_of_capped_tenants(text, uuid) is 'Raises _capped_tenants as a notice. Private.';
+
+-- Tenants' overrides and cool-downs are stored under the name of the shared limit, so they do not follow a kind that
+-- leaves it, as when code renames the limit.
+create or replace function mdm._left_behind(p_job_kind text, p_old_limit text)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_overrides text;
+  v_cool_downs text;
+begin
+  if p_old_limit is null or p_job_kind = any (mdm._members_of(p_old_limit)) then
+    return null;
+  end if;
+  select 'the overrides for ' || mdm._list_names(array_agg(coalesce(t.name::text, t.id::text) order by t.name, t.id))
+  into v_overrides
+  from mdm.aa_tenant t
+  join mdm.aa_job_shared_limit l on l.name = p_old_limit
+  where l.tenant_max_running ? t.id::text
+    or mdm._rate_problem(t.metadata -> 'rate_limit' -> l.name) is null;
+  select 'the cool-downs for ' || mdm._list_names(array_agg(s.name order by s.per_tenant, s.name))
+  into v_cool_downs
+  from (
+    select distinct c.per_tenant,
+      case when c.per_tenant then coalesce(mdm._tenant_name(c.tenant_id), 'the jobs without a tenant')
+        else 'all tenants' end
+    from mdm.aa_job_cool_down c
+    where c.limit_name = p_old_limit and c.ends_at > statement_timestamp()) s (per_tenant, name);
+  return nullif(concat_ws(' and ', v_overrides, v_cool_downs), '')
+    || format(' stay with shared limit %s, and no longer apply to %s', p_old_limit, p_job_kind);
+end
+$$;
+
+comment on function mdm._left_behind(text, text) is
+  'A sentence on the overrides and cool-downs of a shared limit that a kind has left; NULL = none. Private.';
+
+create or replace function mdm._warn_of_left_behind(p_job_kind text, p_old_limit text)
+returns void
+language plpgsql
+as $$
+declare
+  c_message constant text := mdm._left_behind(p_job_kind, p_old_limit);
+begin
+  if c_message is not null then
+    raise notice '%', c_message
+    using hint = 'If they are still needed, set the overrides again, or pause the kind.';
+  end if;
+end
+$$;
+
+comment on function mdm._warn_of_left_behind(text, text) is 'Raises _left_behind as a notice. Private.';
+
+create or replace function mdm._list_names(p_names text[])
+returns text
+language sql
+stable
+parallel safe
+as $$
+  select array_to_string(p_names[:5], ', ')
+    || case when cardinality(p_names) > 5 then format(' and %s more', cardinality(p_names) - 5) else '' end;
+$$;
+
+comment on function mdm._list_names(text[]) is 'Lists the first five names, and counts the rest. Private.';

@@ -15,6 +15,7 @@ declare
   v_settings jsonb := mdm._parse_settings(p_job_kind, p_settings);
   v_schedule jsonb := '{"timezone": "UTC", "missed": "once", "overlap": true}' || nullif(p_schedule, 'null');
   v_is_new boolean;
+  v_old_limit text;
 begin
   perform mdm.require_isolation();
   if v_schedule is not null and v_schedule ->> 'cron' is null then
@@ -27,9 +28,13 @@ begin
     return query select 'registered', null, null;
   end if;
   -- This lock serializes deployments, starting runners and operators.
-  perform from mdm.aa_job_kind k where k.job_kind = p_job_kind for no key update;
+  select k.shared_limit into v_old_limit from mdm.aa_job_kind k where k.job_kind = p_job_kind for no key update;
   return query
     select d.* from mdm._merge_declaration(p_job_kind, v_settings, v_schedule, p_mode, p_actor_principal_id) d;
+  return query
+    select 'left_behind', null, b.message
+    from mdm._left_behind(p_job_kind, v_old_limit) b (message)
+    where b.message <> '';
   return query select 'capped', null, c.message from mdm._capped_tenants(p_job_kind) c (message) where c.message <> '';
 end
 $$;
@@ -40,6 +45,7 @@ comment on function mdm.declare_job_kind(text, jsonb, jsonb, text, uuid) is
   'operator''s override stays. The first declaration of an existing kind changes no stored value. p_mode is deploy, '
   'start (ignore a declaration that a later one has replaced) or overwrite (also discard overrides). Returns a row for '
   'each outcome: registered, scheduled, unscheduled, superseded, schedule_dropped, schedule_name_taken (by an '
-  'application''s schedule, which stays), changed, overridden or capped. The rows for changed and overridden have the '
-  'setting and its current value. The value for capped names the tenants whose own limits exceed the kind''s shared '
-  'limit. Errors: MJ003 a new schedule for a disabled kind; MJ005 invalid argument; MJ007 as for set_job_kind.';
+  'application''s schedule, which stays), changed, overridden, capped or left_behind. The rows for changed and '
+  'overridden have the setting and its current value. The value for capped names the tenants whose own limits exceed '
+  'the kind''s shared limit, and that for left_behind the overrides and cool-downs of a shared limit that it has left. '
+  'Errors: MJ003 a new schedule for a disabled kind; MJ005 invalid argument; MJ007 as for set_job_kind.';

@@ -94,6 +94,7 @@ begin
   end if;
   if v_old.shared_limit is distinct from v_new.shared_limit then
     perform mdm._notify_members(v_old.shared_limit);  -- they get the slots of the kind that has left
+    perform mdm._warn_of_left_behind(p_job_kind, v_old.shared_limit);
     perform mdm._warn_of_capped_tenants(p_job_kind);
   end if;
 exception

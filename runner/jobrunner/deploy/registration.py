@@ -32,13 +32,14 @@ Mode = Literal["deploy", "start", "overwrite"]
 MESSAGES: Final = {
     "capped": "{value}: both apply",
     "changed": "{setting} changed to {value}",
+    "left_behind": "{value}: if they are still needed, set the overrides again, or pause the kind",
     "overridden": "{setting} is {value}, not {declared}",
     "schedule_dropped": "its schedule was dropped: `jobrunner kinds --register --overwrite` restores it",
     "schedule_name_taken": "not scheduled, because a schedule of jobs.schedules has its name: drop that one, and run"
     " `jobrunner kinds --register --overwrite`",
     "superseded": "not applied, because newer code has registered it: to roll back, run `jobrunner kinds --register`",
 }
-WARNINGS: Final = ("superseded", "schedule_name_taken")
+WARNINGS: Final = ("superseded", "schedule_name_taken", "left_behind")
 
 
 class Registered(NamedTuple):
@@ -98,7 +99,7 @@ def register_at_start(
             return
         raise
     for entry in declared:
-        is_warning = any(MESSAGES[each] in entry.outcome for each in WARNINGS)
+        is_warning = any(MESSAGES[each].format(value="") in entry.outcome for each in WARNINGS)
         log_outcome(entry, logging.WARNING if is_warning else logging.INFO)
     if declared:
         for kind, outcome in _refused(session, handlers):

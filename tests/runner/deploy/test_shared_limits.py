@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import psycopg
 import pytest
 
-from factories.jobs import call, make_kind, make_tenant, rows, statuses, value
+from factories.jobs import call, claim_one, cool_down, enqueue, make_kind, make_tenant, rows, statuses, value
 from incli import run
 from jobrunner import Jobs
 from jobrunner.deploy.registration import register
@@ -188,3 +188,24 @@ def test_test_helpers_do_not_wait_for_a_shared_rate(conn, dsn):
             for kind in kinds * 2:
                 kind.enqueue(conn)
     assert statuses(conn) == {"done": 8}
+
+
+def test_renaming_a_limit_names_what_stays_behind(conn, dsn):
+    def deploy(name):
+        jobs = Jobs()
+        jobs.handler("sync", shared_limit=jobs.limit(name, max_running=9))(work)
+        return dict(register(dsn, jobs))["sync"]
+
+    deploy("first")
+    assert deploy("old") == "shared_limit changed to old"
+    for name, settings in (("Acme", {"max_running": 0}), ("Bolt", {"rps": 5})):
+        call(conn, "set_tenant_limit", tenant_id=make_tenant(conn, name), job_kind="old", settings=settings)
+    enqueue(conn, "sync", tenant_id=make_tenant(conn, "Cork"))
+    cool_down(conn, claim_one(conn, "sync"), delay="1 hour", per_tenant=True)
+    assert deploy("old") == "unchanged"
+    left = "the overrides for Acme, Bolt and the cool-downs for Cork stay with shared limit old"
+    assert left in deploy("new")
+    assert deploy("new") == "unchanged"
+
+    deploy("old")
+    assert left in run(dsn, "limit", "sync", "--shared-limit", "none")[2]
