@@ -119,6 +119,7 @@ begin
   if p_job.lock_key is not null then  -- a callback that waits for its batch again no longer blocks a strict key
     perform mdm._request_wake_ups(array[p_job.id]);
   end if;
+  delete from mdm.aa_job_refusal r where r.job_id = p_job.id;
   delete from mdm.aa_job_refused_reaction r where r.job_id = p_job.id;
   -- A handler that must not run twice keeps this record to tell a recovery from a first run. A replay is a first run.
   delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name in ('jobrunner.run', 'jobrunner.needs_repair');

@@ -51,6 +51,7 @@ begin
   perform mdm._erase_waits(p_job_ids);
   delete from mdm.aa_job_step s where s.job_id = any (p_job_ids);
   delete from mdm.aa_job_expiry e where e.job_id = any (p_job_ids);
+  delete from mdm.aa_job_refusal r where r.job_id = any (p_job_ids);
   delete from mdm.aa_job_refused_reaction r where r.job_id = any (v_undone);
   delete from mdm.aa_job j where j.id = any (p_job_ids);
   perform mdm._erase_continuations(p_job_ids);

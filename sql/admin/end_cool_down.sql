@@ -1,5 +1,5 @@
 -- Lets jobs start again before their cool-down is over. The rows stay with an earlier end, so that the jobs resume
--- without a burst.
+-- without a burst. The delays of refused jobs outlast their cool-downs, so they end even if none is in force.
 create or replace function mdm.end_cool_down(
   p_name text,
   p_tenant_id uuid default null,
@@ -9,6 +9,8 @@ returns int
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   c_now constant timestamptz := clock_timestamp();
@@ -17,6 +19,7 @@ declare
   v_ended record;
   v_kind text;
   v_count int := 0;
+  v_delays int;
 begin
   perform mdm.require_isolation();
   v_bound := mdm.bound_tenants();
@@ -38,12 +41,7 @@ begin
       from mdm.aa_job_cool_down c
       where c.limit_name = any (v_names)
         and c.ends_at > c_now
-        and case
-          when p_tenant_id is null and p_per_tenant is null then true
-          else c.per_tenant = coalesce(p_per_tenant, true)
-            and mdm._tenant_or_nil(c.tenant_id) = mdm._tenant_or_nil(p_tenant_id)
-        end
-        and (v_bound is null or c.per_tenant and mdm._tenant_or_nil(c.tenant_id) = any (v_bound))
+        and mdm._is_selected_scope(c.per_tenant, c.tenant_id, p_per_tenant, p_tenant_id, v_bound)
       order by c.id
       for update),
     ended as (
@@ -70,6 +68,19 @@ begin
       v_ended.limit_name,
       jsonb_build_object('cool_down', 'ended', 'per_tenant', v_ended.per_tenant, 'planned_end', v_ended.ends_at));
   end loop;
+
+  v_delays := mdm._end_refusal_delays(array(
+    select r
+    from mdm.aa_job_kind k
+    cross join lateral mdm._delayed_refusals(k.job_kind, c_now) r
+    where array[k.job_kind, k.shared_limit] && v_names
+      and mdm._is_selected_scope(
+        r.per_tenant, case when r.per_tenant then r.tenant_id end, p_per_tenant, p_tenant_id, v_bound)));
+  if v_delays > 0 then
+    perform mdm.write_audit('job_kind_changed', p_actor_principal_id, nullif(p_tenant_id, mdm._tenant_or_nil(null)),
+      case when p_name = any (mdm._members_of(p_name)) then 'job_kind' else 'shared_limit' end, p_name,
+      jsonb_build_object('delays_ended', v_delays));
+  end if;
   return v_count;
 end
 $$;
@@ -78,5 +89,6 @@ comment on function mdm.end_cool_down(text, uuid, boolean, uuid) is
   'Ends the cool-downs of a shared limit, or of a kind and its shared limit, and returns how many. By default it ends '
   'all of them, and with p_tenant_id only that tenant''s. To end a single row of v_job_cool_down, pass its limit_name, '
   'tenant_id and per_tenant. A login that is bound to tenants ends only the cool-downs of those tenants. Pauses stay. '
+  'It also ends the delays of the jobs that were refused repeatedly there, even if their cool-down is over. '
   'Each ended cool-down is audited as job_kind_changed. Errors: MJ003 unknown name; MJ007 the login is bound to other '
   'tenants.';

@@ -2,9 +2,10 @@
 -- claim_job returns only job rows, and none at all when the tokens have run out. So the report goes into the setting
 -- mdm.claim_rates, which lasts until the end of the transaction. The comment on claim_job has the format.
 
--- A kind's next job can be claimed now if a lane still has a due job, and otherwise at the earliest tenant timer. But
--- it waits until the empty buckets of its whole limits open again. The claimed jobs must start within the shortest time
--- that any of their rates allows. A worker that is kept free for one of p_members asks again soon in any case.
+-- A kind's next job can be claimed now if a lane still has a due job, and otherwise at the earliest tenant timer or
+-- end of a refused job's delay. But it waits until the empty buckets of its whole limits open again. The claimed jobs
+-- must start within the shortest time that any of their rates allows. A worker that is kept free for one of p_members
+-- asks again soon in any case.
 create or replace function mdm._report_rates(
   p_rated_kinds mdm.aa_job_kind[],
   p_tenant_ids uuid[],
@@ -42,7 +43,8 @@ begin
 
   with claimed as materialized (select j.job_kind, j.tenant_id from mdm.aa_job j where j.id = any (p_claimed_ids)),
   of_limit as materialized (
-    select l.job_kinds, l.has_tenant_rates, case when b.o_available = 0 then b.o_ready_at end as opens_at,
+    select l.job_kinds, l.has_tenant_rates, l.cool_down_names is not null as has_cooled,
+      case when b.o_available = 0 then b.o_ready_at end as opens_at,
       case
         when (l.has_tenant_rates or l.cool_down_names is not null) and not l.job_kinds <@ v_due_kinds
           then mdm._next_timer(l, p_tenant_ids)
@@ -60,16 +62,21 @@ begin
       when k.job_kind = any (v_kept_kinds) and (r.opens_at > c_now) is not true
         then case when p_claimed_ids = '{}' then c_kept_poll_seconds else 0 end
       when k.job_kind = any (v_due_kinds) then date_part('epoch', greatest(r.opens_at, c_now) - c_now)
-      when r.timer_at is not null then date_part('epoch', greatest(r.timer_at, r.opens_at, c_now) - c_now)
+      when n.due_at is not null then date_part('epoch', greatest(n.due_at, r.opens_at, c_now) - c_now)
     end,
     'start_within', r.start_seconds,
     'per_tenant', r.has_tenant_rates))
   into v_report
   from unnest(v_kinds) k (job_kind)
   cross join lateral (
-    select max(l.opens_at), min(l.timer_at), min(l.start_seconds), bool_or(l.has_tenant_rates) is true
+    select max(l.opens_at), min(l.timer_at), min(l.start_seconds), bool_or(l.has_tenant_rates) is true,
+      bool_or(l.has_cooled)
     from of_limit l
-    where k.job_kind = any (l.job_kinds)) r (opens_at, timer_at, start_seconds, has_tenant_rates);
+    where k.job_kind = any (l.job_kinds)) r (opens_at, timer_at, start_seconds, has_tenant_rates, has_cooled)
+  cross join lateral (
+    select least(r.timer_at, (
+      select d.due_at from mdm._next_refusal_due(k.job_kind, p_tenant_ids, c_now) d where r.has_cooled))
+    offset 0) n (due_at);
   perform set_config('mdm.claim_rates', v_report::text, true);
 end
 $$;

@@ -1,4 +1,4 @@
--- Recording cool-downs, and deleting old ones. Claims enforce them; see limits/. Writes aa_job_cool_down, and
+-- Recording, finding and deleting cool-downs. Claims enforce them; see limits/. Writes aa_job_cool_down, and
 -- has_cool_downs in aa_job_kind.
 --
 -- A cool-down has a "scope": a shared limit or a kind, either as a whole or for one tenant. Workers only add rows, and
@@ -74,15 +74,7 @@ declare
   c_tenant_id constant uuid := case when p_per_tenant then p_job.tenant_id end;
   v_latest mdm.aa_job_cool_down;
 begin
-  select c.*
-  into v_latest
-  from mdm.aa_job_cool_down c
-  where c.limit_name = p_name
-    and c.per_tenant = p_per_tenant
-    and mdm._tenant_or_nil(c.tenant_id) = mdm._tenant_or_nil(c_tenant_id)
-    and c.ends_at > c_now - mdm._series_gap()
-  order by c.ends_at desc
-  limit 1;
+  select c.* into v_latest from mdm._cool_down_of(p_name, p_per_tenant, c_tenant_id, c_now - mdm._series_gap()) c;
   if v_latest.ends_at >= c_now + p_length then
     return v_latest;
   elsif v_latest.ends_at <= c_now then
@@ -110,6 +102,48 @@ $$;
 
 comment on function mdm._add_cool_down(text, boolean, mdm.aa_job, interval, text) is
   'Starts or extends the cool-down of a scope, unless it lasts longer already. Returns the row that counts. Private.';
+
+create or replace function mdm._latest_cool_down(p_kind mdm.aa_job_kind, p_tenant_id uuid, p_after timestamptz)
+returns setof mdm.aa_job_cool_down
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select c.*
+    from (values (p_kind.shared_limit), (case when p_kind.has_cool_downs then p_kind.job_kind end)) n (name)
+    cross join (values (false, null), (true, p_tenant_id)) s (per_tenant, tenant_id)
+    cross join lateral mdm._cool_down_of(n.name, s.per_tenant, s.tenant_id, p_after) c
+    order by c.ends_at desc
+    limit 1;
+end
+$$;
+
+comment on function mdm._latest_cool_down(mdm.aa_job_kind, uuid, timestamptz) is
+  'Of the cool-downs that cover a tenant''s jobs of a kind, the one that ends last, if after p_after. Private.';
+
+create or replace function mdm._is_selected_scope(
+  p_per_tenant boolean,
+  p_tenant_id uuid,
+  p_wanted_per_tenant boolean,
+  p_wanted_tenant_id uuid,
+  p_bound uuid[])
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select (p_bound is null or p_per_tenant and mdm._tenant_or_nil(p_tenant_id) = any (p_bound))
+    and case
+      when p_wanted_tenant_id is null and p_wanted_per_tenant is null then true
+      else p_per_tenant = coalesce(p_wanted_per_tenant, true)
+        and mdm._tenant_or_nil(p_tenant_id) = mdm._tenant_or_nil(p_wanted_tenant_id)
+    end;
+$$;
+
+comment on function mdm._is_selected_scope(boolean, uuid, boolean, uuid, uuid[]) is
+  'Whether the arguments of end_cool_down, and the tenants of its login, select a scope. Private.';
 
 -- Maintenance calls this. A row stays for an hour after its end, because buckets restart from that time.
 create or replace function mdm._drop_cool_downs(p_limit int)

@@ -21,18 +21,7 @@ begin
     from mdm.aa_job j
     join mdm.aa_job_kind k on k.job_kind = j.job_kind
     where j.id = any (p_job_ids)
-      and exists (
-        select
-        from unnest(array[k.shared_limit, case when k.has_cool_downs then k.job_kind end]) n (name)
-        cross join (values (false, null), (true, j.tenant_id)) s (per_tenant, tenant_id)
-        cross join lateral (
-          select
-          from mdm.aa_job_cool_down c
-          where c.limit_name = n.name
-            and c.per_tenant = s.per_tenant
-            and mdm._tenant_or_nil(c.tenant_id) = mdm._tenant_or_nil(s.tenant_id)
-            and c.ends_at > c_now
-          limit 1) c);
+      and exists (select from mdm._latest_cool_down(k, j.tenant_id, c_now));
 end
 $$;
 

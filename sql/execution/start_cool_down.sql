@@ -1,6 +1,5 @@
 -- Ends an attempt that a provider has refused as one call too many, and holds back the jobs that would be refused too.
--- The job itself gets no delay: the cool-down holds it, so it is free again if an operator ends that early. It does go
--- behind the jobs that are due, so that a job that is always refused cannot keep them from starting.
+-- The job goes behind the jobs that are due. If it is refused repeatedly, _refusals.sql gives it a delay of its own.
 create or replace function mdm.start_cool_down(
   p_job_id bigint,
   p_lease_no bigint,
@@ -18,10 +17,12 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
+  c_length constant interval := mdm._cool_down_length(p_delay);
   v_name text;
   v_job mdm.aa_job;
   v_reason text;
   v_cool_down mdm.aa_job_cool_down;
+  v_delayed_until timestamptz;
 begin
   perform mdm.require_isolation();
   perform mdm._require_lease(p_job_id, p_lease_no);
@@ -30,8 +31,9 @@ begin
   v_job := mdm._lock_leased(p_job_id, p_lease_no);
   v_reason := nullif(mdm._redact_error(p_job_id, p_reason), '');
   v_cool_down := mdm._add_cool_down(
-    v_name, p_per_tenant is true or mdm.bound_tenants() is not null, v_job, mdm._cool_down_length(p_delay), v_reason);
-  perform mdm._release_locked(array[p_job_id], array[interval '0'], coalesce(v_reason, 'rate limited'), false);
+    v_name, p_per_tenant is true or mdm.bound_tenants() is not null, v_job, c_length, v_reason);
+  v_delayed_until := mdm._record_refusal(v_job, v_cool_down, c_length);
+  perform mdm._release_refused(v_job, coalesce(v_reason, 'rate limited'), v_delayed_until);
   return jsonb_build_object('limit_name', v_name, 'per_tenant', v_cool_down.per_tenant, 'ends_at', v_cool_down.ends_at,
     'ends_in', date_part('epoch', v_cool_down.ends_at - clock_timestamp()));
 end
@@ -42,5 +44,5 @@ comment on function mdm.start_cool_down(bigint, bigint, interval, text, boolean)
   'kind or shared limit is claimed. A delay of NULL means a minute, one of 0 or less means a second, and the longest '
   'is a day. With p_per_tenant, and always for a login that is bound to tenants, it covers only the job''s tenant; '
   'jobs without a tenant count as one. A longer cool-down stays as it is, and so does a pause. p_reason is also stored '
-  'in last_error. Returns {limit_name, per_tenant, ends_at, ends_in}, with ends_in in seconds. Raises MJ001 if the '
-  'lease is lost.';
+  'in last_error. A job that holds up others by being refused repeatedly also gets a growing delay of its own. '
+  'Returns {limit_name, per_tenant, ends_at, ends_in}, with ends_in in seconds. Raises MJ001 if the lease is lost.';

@@ -92,9 +92,9 @@ declare
 begin
   return (
     select max(greatest(
-      (select c.ends_at from mdm._cool_down_ends(l.name, false, null, c_since) c
+      (select c.ends_at from mdm._cool_down_of(l.name, false, null, c_since) c
         where p_scope = 'kind' or c.ends_at <= c_now),
-      (select c.ends_at from mdm._cool_down_ends(l.name, true, p_tenant_id, c_since) c where p_scope = 'tenant')))
+      (select c.ends_at from mdm._cool_down_of(l.name, true, p_tenant_id, c_since) c where p_scope = 'tenant')))
     from unnest(p_limit.cool_down_names) l (name));
 end
 $$;

@@ -80,13 +80,13 @@ comment on function mdm._members_of(text) is
 
 -- Scans start at the latest end, so that they meet no dead entries of the cool-downs that were replaced. Inlined, like
 -- the next.
-create or replace function mdm._cool_down_ends(p_name text, p_per_tenant boolean, p_tenant_id uuid, p_after timestamptz)
-returns table (ends_at timestamptz)
+create or replace function mdm._cool_down_of(p_name text, p_per_tenant boolean, p_tenant_id uuid, p_after timestamptz)
+returns setof mdm.aa_job_cool_down
 language sql
 stable
 parallel safe
 as $$
-  select c.ends_at
+  select c.*
   from mdm.aa_job_cool_down c
   where c.limit_name = p_name
     -- With a constant, the planner could choose the index of all tenants' cool-downs, and read them all.
@@ -97,8 +97,8 @@ as $$
   limit 1;
 $$;
 
-comment on function mdm._cool_down_ends(text, boolean, uuid, timestamptz) is
-  'The latest end of a cool-down of a whole limit, or of one tenant in it, if that is after p_after. Private.';
+comment on function mdm._cool_down_of(text, boolean, uuid, timestamptz) is
+  'The cool-down of a whole limit, or of one tenant in it, that ends last, if that is after p_after. Private.';
 
 create or replace function mdm._tenant_cool_down_ends(p_name text, p_after timestamptz)
 returns table (ends_at timestamptz)
@@ -147,7 +147,7 @@ begin
     from (values (case when p_kind.has_cool_downs then p_kind.job_kind end), (p_kind.shared_limit)) l (name)
     where case
       when l.name is null then false
-      when p_scope = 'kind' then (select true from mdm._cool_down_ends(l.name, false, null, c_now))
+      when p_scope = 'kind' then (select true from mdm._cool_down_of(l.name, false, null, c_now))
       else (select true from mdm._tenant_cool_down_ends(l.name, c_now))
     end);
 end
@@ -183,7 +183,7 @@ begin
       select s.name, s.name, mdm._members_of(s.name), s.max_running, s.max_rate, s.burst, s.max_running_per_tenant,
         s.max_rate_per_tenant, s.burst_per_tenant, s.tenant_max_running, true,
         case
-          when (select true from mdm._cool_down_ends(s.name, false, null, c_since))
+          when (select true from mdm._cool_down_of(s.name, false, null, c_since))
             or (select true from mdm._tenant_cool_down_ends(s.name, c_since))
             then array[s.name]
         end

@@ -219,11 +219,11 @@ declare
   v_few_ids bigint[];
   v_batch record;
 begin
-  o_changes := 0;
   o_visited := 0;
   o_resume_after := p_after;
+  o_changes := mdm._end_giving_way();
   if exists (select from mdm.aa_job_hold) then
-    o_changes := coalesce(cardinality(mdm._drop_holds(p_worker_id, '{}')), 0);
+    o_changes := o_changes + coalesce(cardinality(mdm._drop_holds(p_worker_id, '{}')), 0);
   end if;
   if exists (select from mdm._queued_suspects()) then
     o_changes := o_changes + mdm._wake_suspects(p_worker_id, p_kinds, p_tenant_ids);

@@ -14,34 +14,6 @@ $$;
 
 comment on function mdm._series_start(mdm.aa_job_cool_down) is 'When the series of a cool-down began. Private.';
 
-create or replace function mdm._latest_cool_down(p_kind mdm.aa_job_kind, p_tenant_id uuid, p_after timestamptz)
-returns setof mdm.aa_job_cool_down
-language plpgsql
-stable
-parallel safe
-as $$
-begin
-  return query
-    select c.*
-    from (values (p_kind.shared_limit), (case when p_kind.has_cool_downs then p_kind.job_kind end)) n (name)
-    cross join (values (false, null), (true, p_tenant_id)) s (per_tenant, tenant_id)
-    cross join lateral (
-      select a.*
-      from mdm.aa_job_cool_down a
-      where a.limit_name = n.name
-        and a.per_tenant = s.per_tenant
-        and mdm._tenant_or_nil(a.tenant_id) = mdm._tenant_or_nil(s.tenant_id)
-        and a.ends_at > p_after
-      order by a.ends_at desc
-      limit 1) c
-    order by c.ends_at desc
-    limit 1;
-end
-$$;
-
-comment on function mdm._latest_cool_down(mdm.aa_job_kind, uuid, timestamptz) is
-  'Of the cool-downs that cover a tenant''s jobs of a kind, the one that ends last, if after p_after. Private.';
-
 -- A cool-down for all tenants may come from the job of a tenant that a bound login must not see.
 create or replace function mdm._describe_cool_down(
   p_cool_down mdm.aa_job_cool_down,
@@ -100,21 +72,13 @@ language plpgsql
 stable
 parallel safe
 as $$
-declare
-  c_sampled constant int := 1000;
 begin
   return exists (
     select
-    from unnest(mdm._members_of(p_cool_down.limit_name)) k (job_kind)
-    cross join lateral (
-      select j.tenant_id, row_number() over (order by j.completed_at desc) as place
-      from mdm._all_jobs j
-      where j.status = 'done' and j.job_kind = k.job_kind and j.completed_at > p_since
-      order by j.completed_at desc
-      limit c_sampled) d
+    from mdm._latest_done_jobs(p_cool_down.limit_name, p_since) d
     where not p_cool_down.per_tenant
       or d.tenant_id is not distinct from p_cool_down.tenant_id
-      or d.place = c_sampled);
+      or d.is_last_sampled);
 end
 $$;
 

@@ -319,11 +319,15 @@ language plpgsql
 stable
 parallel safe
 as $$
+declare
+  c_refusal constant mdm.aa_job_refusal := (select r from mdm.aa_job_refusal r where r.job_id = p_job.id);
 begin
   return query select o.*, null::timestamptz from mdm._wait_obstacles(p_job) o;
   if not found and p_job.available_at > clock_timestamp() and p_job.due_at is null then
     return query select 'not due'::text,
       case
+        when c_refusal.delayed_until = p_job.available_at
+          then format('refused %s times in a row, so other jobs go first: %s', c_refusal.refusals, p_job.last_error)
         when p_job.attempts > 0 then format('waiting to retry after attempt %s of %s: %s',
           p_job.attempts, p_job.max_attempts, p_job.last_error)
         when p_job.releases > 0 then format('released %s: %s',

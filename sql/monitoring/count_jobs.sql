@@ -59,15 +59,7 @@ begin
           where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = p_job_kind
           limit p_limit) n);
     when 'restless' then
-      -- No index covers releases, so check only the start of the backlog.
-      v_count := (
-        select count(*)
-        from (
-          select j.releases from mdm._unparked_jobs(p_job_kind, c_all) j
-          union all
-          select j.releases from mdm._parked_jobs(p_job_kind) j
-          limit 1000) n
-        where n.releases > 10);
+      v_count := (select count(*) from mdm._often_released_jobs(p_job_kind));
     else
       perform mdm._raise('MJ005', format('invalid p_place %s', coalesce(quote_literal(p_place), 'NULL')), null,
         'Use one of due, waiting, later, resumable, running, done, failed, dlq, restless.');
@@ -80,4 +72,4 @@ comment on function mdm.count_jobs(text, text, int) is
   'Counts the jobs of a kind, up to p_limit (NULL means no limit). p_place is due, waiting (due, but blocked by a lock '
   'key or concurrency limit), later, resumable (a workflow or batch callback whose wait may be over, until a runner '
   'has checked it; at most 10,000 over all kinds), running, done, failed, dlq, or restless (released more than ten '
-  'times, among the first 1,000 pending jobs). Raises MJ005 for any other value.';
+  'times, among the first 1,000 pending jobs and those delayed by refusals). Raises MJ005 for any other value.';

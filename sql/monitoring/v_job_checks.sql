@@ -35,11 +35,6 @@ item (place, subject, item, value, warning) as (
   from kind k
   where k.dlq > 0
   union all
-  select 4, k.job_kind, 'given back more than 10 times', k.released_often::text,
-    'Jobs are released repeatedly. Check for a low rate limit or restarting runners.'
-  from kind k
-  where k.released_often > 0
-  union all
   select 5, k.job_kind, 'state', k.state,
     case when k.due > 0 and k.state = 'paused' then format('Jobs are due. Call mdm.resume_kind(%L).', k.job_kind) end
   from kind k
@@ -138,6 +133,15 @@ from (
     case w.name when 'long_wait' then 'oldest due' else replace(w.name, '_', ' ') end as item,
     w.value, w.warning, w.summary, w.since, w.tenant_id, w.job_id, w.cause, w.is_critical
   from incident w
+  union all
+  select 4, k.job_kind, 'given back more than 10 times', k.released_often::text,
+    concat('Jobs are released repeatedly', ', such as job ' || j.job_id || ' (' || j.releases || ' times)',
+      coalesce(': ' || rtrim(j.reason, '.') || '. Fix the cause, or cancel the job.',
+        '. Check for a low rate limit or restarting runners.')),
+    null, null, null, j.job_id, null, false
+  from kind k
+  cross join lateral jsonb_to_record(mdm.most_released_job(k.job_kind)) j (job_id bigint, releases int, reason text)
+  where k.released_often > 0
   union all
   select i.place, i.subject, i.item, i.value, i.warning, null, null, null, null, null,
     i.warning is not null and i.subject in ('(runners)', '(upkeep)', '(invariants)')

@@ -49,6 +49,7 @@ ENGINE: Final = {
     ),
     "Monitor the queue": (
         "job_overview job_backlog job_runners job_tenants job_stats job_minutes job_metrics count_jobs count_runners "
+        "most_released_job "
         "oldest_due job_rates job_warnings job_incidents job_forecast tenant_limits oldest_transaction is_bound_login "
         "vanished_runners check_job_invariants isolation_problems"
     ),

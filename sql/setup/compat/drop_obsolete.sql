@@ -26,6 +26,7 @@ drop function if exists
   mdm._wait_outcomes(mdm.aa_job_wait, jsonb),
   mdm._watch_if_shared(bigint),
   mdm._batches(),
+  mdm._cool_down_ends(text, boolean, uuid, timestamptz),
   mdm._release_locked(bigint[], interval[], text),
   mdm._callback_time(),
   mdm._may_be_callback(timestamptz),

@@ -147,6 +147,18 @@ def test_drain_gives_up_on_a_provider_that_keeps_refusing(conn, dsn, monkeypatch
     assert statuses(conn) == {"pending": 1}
 
 
+def test_drain_waits_for_a_job_that_was_refused_twice(conn, dsn):
+    urgent = enqueue(conn, KIND, priority=1)
+    enqueue(conn, KIND)
+    refusals = [RateLimited(0.2), RateLimited(0.2)]
+
+    def handler(job, ctx):
+        if job.id == urgent and refusals:
+            raise refusals.pop()
+
+    assert drain(dsn, {KIND: handler}).done == 2
+
+
 def test_drain_all_waits_and_says_so(conn, dsn, lines):
     cool_down(conn, claimed_elsewhere(conn), delay=HOUR, reason="429")
     with serving(dsn, {KIND: lambda job, ctx: None}, mode=Mode.DRAIN_ALL) as runner:

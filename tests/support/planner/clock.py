@@ -89,6 +89,13 @@ HISTORY = {
         f" 'shared', n from {ticks(0.5)}",
         "id not in (select max(id) from mdm.aa_job_cool_down group by tenant_id)",
     ),
+    "aa_job_refusal": deleted(
+        "aa_job_refusal",
+        "job_id, job_kind, per_tenant, refused_at, progress, refusals, strikes, began_cool_down, delayed_until,"
+        " gives_way",
+        f"n, 'shared', false, at - interval '3 s', '', 2, 0, true, at, true from {ticks(0.5)}",
+        "job_id < 0",
+    ),
     "aa_job_sweep": deleted(  # a sweep leaves its latest row
         "aa_job_sweep",
         "paused_until",

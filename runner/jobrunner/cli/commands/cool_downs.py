@@ -17,7 +17,7 @@ from jobrunner.errors import UsageError
 def cool_downs(
     name: Annotated[str | None, typer.Argument(help="A kind or shared limit. Default: all.")] = None,
     tenant: Annotated[str | None, typer.Option(help="Only for this tenant (name or id).")] = None,
-    end: Annotated[bool, typer.Option("--end", help="Let the jobs start again now.")] = False,
+    end: Annotated[bool, typer.Option("--end", help="Let the jobs start now, even those refused repeatedly.")] = False,
     actor: Actor = None,
     dsn: Dsn = None,
     as_json: AsJson = False,

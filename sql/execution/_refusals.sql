@@ -1,0 +1,196 @@
+-- Keeps a job that a provider always refuses from taking the first token after each cool-down, and starting the next.
+-- Writes aa_job_refusal, and the job's time in aa_job.
+--
+-- One refusal means nothing. From the second in a row, the other jobs in the cool-down's scope show who is to blame:
+--
+--   Others have got through         The job is. It gets a "strike", and each strike doubles its delay.
+--   None has, and it overtook some  Nobody knows. It "gives way", with a delay that ends when another job gets through.
+--   None has, and it overtook none  The provider is. The delay does not grow, so a backlog resumes with the provider.
+--
+-- Rejected: a delay that grows with every refusal. After an outage, jobs would wait as long again. And during it, the
+-- gaps between cool-downs would silence the warning that no job gets through.
+
+-- Runners save the progress again with every outcome, so only its value counts.
+create or replace function mdm._progress_of(p_job mdm.aa_job)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select format('attempt %s, wait %s, step at %s, done %s', p_job.attempts,
+      (select max(w.wait_no) from mdm.aa_job_wait w where w.job_id = p_job.id),
+      extract(epoch from max(s.saved_at) filter (where mdm._is_handler_step(s.name))),
+      max(left(s.value ->> 'done', 50)) filter (where s.name = 'progress'))
+    from mdm.aa_job_step s
+    where s.job_id = p_job.id);
+end
+$$;
+
+comment on function mdm._progress_of(mdm.aa_job) is
+  'A text that changes when a job uses an attempt, waits, saves a step or reports more progress. Private.';
+
+-- A refusal makes a job due anew, so a job that has been due since before p_since has not been tried since then. Jobs
+-- that strict_order holds back do not count, because they would gain nothing from a delay.
+create or replace function mdm._has_overtaken(p_job mdm.aa_job, p_scope mdm.aa_job_cool_down, p_since timestamptz)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_sampled constant int := 200;
+  c_before constant tstzmultirange := mdm._times_until(p_since);
+  c_is_strict constant boolean := (select k.strict_order from mdm.aa_job_kind k where k.job_kind = p_job.job_kind);
+begin
+  return exists (
+    select
+    from unnest(mdm._members_of(p_scope.limit_name)) m (job_kind)
+    join mdm.aa_job_kind k on k.job_kind = m.job_kind
+    cross join lateral (
+      (select j.id, j.available_at from mdm._unparked_jobs(k.job_kind, c_before) j limit c_sampled)
+      union all
+      (select j.id, j.due_at from mdm._parked_jobs(k.job_kind) j limit c_sampled)
+      union all
+      -- Other tenants' jobs may fill those samples.
+      select j.id, j.due_at
+      from unnest(array[
+        mdm._tenant_limit(p_job.tenant_id, k.job_kind), mdm._key_limit(p_job.tenant_id, p_job.lock_key)]) q (name)
+      cross join lateral mdm._waiting_jobs(q.name, c_sampled) j) s (id, due_at)
+    cross join lateral (select j.* from mdm.aa_job j where j.id = s.id offset 0) w
+    where (k.paused_until > statement_timestamp()) is not true
+      and s.due_at < p_since
+      and w.job_kind = k.job_kind
+      and (not p_scope.per_tenant or w.tenant_id is not distinct from p_job.tenant_id)
+      and (c_is_strict and w.lock_key = p_job.lock_key and w.tenant_id is not distinct from p_job.tenant_id) is not true
+      and (k.strict_order and w.available_at = mdm._parked() and mdm._limit_scope(w.limited_by) = 'key') is not true);
+end
+$$;
+
+comment on function mdm._has_overtaken(mdm.aa_job, mdm.aa_job_cool_down, timestamptz) is
+  'Whether another job in the scope of a cool-down has been waiting for a try since before p_since. Private.';
+
+create or replace function mdm._count_blamed_jobs(p_scope mdm.aa_job_cool_down)
+returns int
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_counted constant int := 20;
+  c_now constant timestamptz := clock_timestamp();
+begin
+  return (
+    select count(*)
+    from (
+      select
+      from unnest(mdm._members_of(p_scope.limit_name)) k (job_kind)
+      cross join lateral (select d.* from mdm._delayed_refusals(k.job_kind, c_now) d offset 0) r
+      where r.strikes > 0
+        and r.began_cool_down
+        and (not p_scope.per_tenant or r.tenant_id is not distinct from p_scope.tenant_id)
+      limit c_counted) n);
+end
+$$;
+
+comment on function mdm._count_blamed_jobs(mdm.aa_job_cool_down) is
+  'How many delayed jobs in the scope of a cool-down will probably each begin another; at most 20. Private.';
+
+-- Applies the rules at the top of this file. Delays are multiples of p_length, and begin at the end of the cool-down.
+create or replace function mdm._judge_refusal(
+  p_job mdm.aa_job,
+  p_previous mdm.aa_job_refusal,
+  p_cool_down mdm.aa_job_cool_down,
+  p_length interval,
+  inout io_refusal mdm.aa_job_refusal)
+returns mdm.aa_job_refusal
+language plpgsql
+as $$
+declare
+  c_longest constant interval := least(greatest(100 * p_length, '1 hour'), '24 hours');
+  c_has_overtaken constant boolean := mdm._has_overtaken(p_job, p_cool_down, p_previous.refused_at);
+  c_queued constant interval := io_refusal.refused_at - greatest(p_previous.refused_at, p_previous.delayed_until);
+  c_others_got_through constant boolean := exists (
+    select
+    from mdm._latest_done_jobs(p_cool_down.limit_name, p_previous.refused_at) d
+    where d.claimed_at > p_previous.refused_at
+      and (not p_cool_down.per_tenant or d.tenant_id is not distinct from p_job.tenant_id));
+  v_delay interval;
+begin
+  io_refusal.refusals := mdm._increment(p_previous.refusals);
+  -- A provider that is merely busy refuses many running jobs together. Only the first of them has held anybody up.
+  io_refusal.strikes := p_previous.strikes
+    + (c_others_got_through and (c_has_overtaken or io_refusal.began_cool_down))::int;
+
+  if c_has_overtaken and not c_others_got_through then
+    -- The time that it has queued shows how long the others need to get a try: they may wait for a slow rate, for busy
+    -- workers, or behind more jobs like this one.
+    v_delay := greatest(3 * c_queued, p_length * least(io_refusal.refusals, 10));
+    io_refusal.gives_way := true;
+  elsif io_refusal.strikes > 0 then
+    -- The jitter separates the jobs of a bulk call.
+    v_delay := p_length * 2 ^ least(io_refusal.strikes, 20) * (1 + random() / 4);
+    if c_has_overtaken and io_refusal.began_cool_down then  -- ten such jobs may cost no more time than one
+      v_delay := v_delay * (1 + mdm._count_blamed_jobs(p_cool_down));
+    end if;
+  elsif random() < 0.5 and (select k.bulk_size > 1 from mdm.aa_job_kind k where k.job_kind = p_job.job_kind) then
+    -- A bulk call is refused as a whole. Halve it, or its other jobs would never get a try without the culprit.
+    v_delay := p_length;
+    io_refusal.gives_way := true;
+  end if;
+  io_refusal.delayed_until := p_cool_down.ends_at + mdm._clamp_delay(v_delay, c_longest);
+end
+$$;
+
+comment on function mdm._judge_refusal(
+  mdm.aa_job, mdm.aa_job_refusal, mdm.aa_job_cool_down, interval, mdm.aa_job_refusal) is
+  'Fills in the counts and the delay of a refusal that follows another one of the same job. Private.';
+
+create or replace function mdm._record_refusal(p_job mdm.aa_job, p_cool_down mdm.aa_job_cool_down, p_length interval)
+returns timestamptz
+language plpgsql
+set enable_sort = off
+set enable_bitmapscan = off
+set jit = off
+as $$
+declare
+  v_previous mdm.aa_job_refusal;
+  v_refusal mdm.aa_job_refusal;
+begin
+  delete from mdm.aa_job_refusal r where r.job_id = p_job.id returning r.* into v_previous;
+  select p_job.id, p_job.job_kind, p_job.tenant_id, p_cool_down.per_tenant, clock_timestamp() as refused_at,
+    mdm._progress_of(p_job), 1 as refusals, 0 as strikes,
+    p_cool_down.job_id = p_job.id and p_cool_down.ends_at = p_cool_down.started_at + p_length as began_cool_down,
+    null::timestamptz as delayed_until, false as gives_way
+  into v_refusal;
+  if v_previous.progress = v_refusal.progress then
+    v_refusal := mdm._judge_refusal(p_job, v_previous, p_cool_down, p_length, v_refusal);
+  end if;
+  insert into mdm.aa_job_refusal select (v_refusal).*;
+  return v_refusal.delayed_until;
+end
+$$;
+
+comment on function mdm._record_refusal(mdm.aa_job, mdm.aa_job_cool_down, interval) is
+  'Counts a refusal of a locked job. Returns when its own delay ends, or NULL if it gets none. Private.';
+
+-- A release would cap the delay at max_delay, which may be shorter than the cool-down itself.
+create or replace function mdm._release_refused(p_job mdm.aa_job, p_reason text, p_delayed_until timestamptz)
+returns void
+language plpgsql
+as $$
+begin
+  perform mdm._release_locked(array[p_job.id], array[interval '0'], p_reason, false);
+  if p_delayed_until is null then
+    return;
+  end if;
+  update mdm.aa_job j set available_at = p_delayed_until where j.id = p_job.id and (j.status = 'pending') is true;
+  if p_job.limited_by is not null then  -- it is no longer next for its lock key or limit
+    perform mdm._wake_next(array[p_job.id]);
+  end if;
+end
+$$;
+
+comment on function mdm._release_refused(mdm.aa_job, text, timestamptz) is
+  'Releases a locked job until p_delayed_until. With NULL, it goes behind the jobs that are due. Private.';
