@@ -204,9 +204,10 @@ begin
   into v_cool_downs
   from (
     select distinct c.per_tenant,
-      case when c.per_tenant then coalesce(mdm._tenant_name(c.tenant_id), 'the jobs without a tenant')
+      case when c.per_tenant then coalesce(t.name::text, c.tenant_id::text, 'the jobs without a tenant')
         else 'all tenants' end
     from mdm.aa_job_cool_down c
+    left join mdm.aa_tenant t on t.id = c.tenant_id
     where c.limit_name = p_old_limit and c.ends_at > statement_timestamp()) s (per_tenant, name);
   return nullif(concat_ws(' and ', v_overrides, v_cool_downs), '')
     || format(' stay with shared limit %s, and no longer apply to %s', p_old_limit, p_job_kind);

@@ -412,6 +412,7 @@ def expiring(conn: Connection) -> Iterator[Step]:
         {PKEY},
         lambda by: call(by, "start_cool_down", job_id=cooled["id"], lease_no=cooled["lease_no"]),
     )
+    yield from repeated_refusal(conn)
     make_kind(conn, "planned_reaction", enabled=False)
     doomed = claim_one(conn, kind)
     yield "fail_job, refused reaction", {PKEY}, lambda by: fail(by, doomed, retryable=False)
@@ -496,3 +497,19 @@ def whole_life(conn: Connection) -> Iterator[Step]:
     yield from under_floors(conn)
     yield from expiring(conn)
     yield from workflows(conn)
+
+
+def repeated_refusal(conn: Connection) -> Iterator[Step]:
+    """An urgent job is refused twice, and gives way to another."""
+    kind = make_kind(conn, "planned_refusal")
+    enqueue(conn, kind)
+    enqueue(conn, kind, priority=1)
+    cool_down(conn, claim_one(conn, kind))
+    call(conn, "end_cool_down", name=kind)
+    refused = claim_one(conn, kind)
+    yield "start_cool_down, again", {CLAIM, DONE, PKEY}, lambda by: cool_down(by, refused)
+    yield "most_released_job", {CLAIM, PARKED, PKEY}, lambda by: call(by, "most_released_job", job_kind=kind)
+    conn.execute("delete from mdm.aa_job_cool_down where limit_name = %s", [kind])
+    finish(conn, claim_one(conn, kind))
+    yield "claim, after giving way", {CLAIM, DONE, PKEY, WAITING}, lambda by: claim(by, kind)
+    conn.execute("delete from mdm.aa_job where job_kind = %s", [kind])
