@@ -108,7 +108,8 @@ returns mdm.aa_job_refusal
 language plpgsql
 as $$
 declare
-  c_longest constant interval := least(greatest(100 * p_length, '1 hour'), '24 hours');
+  c_longest constant interval := '24 hours';
+  c_doubles_up_to constant interval := greatest(100 * p_length, '1 hour');
   c_has_overtaken constant boolean := mdm._has_overtaken(p_job, p_cool_down, p_previous.refused_at);
   c_queued constant interval := io_refusal.refused_at - greatest(p_previous.refused_at, p_previous.delayed_until);
   c_others_got_through constant boolean := exists (
@@ -130,7 +131,7 @@ begin
     io_refusal.gives_way := true;
   elsif io_refusal.strikes > 0 then
     -- The jitter separates the jobs of a bulk call.
-    v_delay := p_length * 2 ^ least(io_refusal.strikes, 20) * (1 + random() / 4);
+    v_delay := least(p_length * 2 ^ least(io_refusal.strikes, 20) * (1 + random() / 4), c_doubles_up_to);
     if c_has_overtaken and io_refusal.began_cool_down then  -- ten such jobs may cost no more time than one
       v_delay := v_delay * (1 + mdm._count_blamed_jobs(p_cool_down));
     end if;
