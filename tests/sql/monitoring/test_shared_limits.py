@@ -257,7 +257,7 @@ def test_kind_that_makes_progress_between_cool_downs_is_reported_after_two_hours
         cool_down(conn, claim_one(conn, KIND), delay="25 minutes", reason="HTTP 429")
         wait(conn, 26)
     [incident] = incidents(monitor)
-    assert (incident["amount"], incident["is_critical"]) == (4, False)
+    assert (incident["amount"], incident["is_critical"]) == (3, False)  # a fourth was refused twice, and is not due
     assert 'HTTP 429. Set a rate that the provider accepts with "jobrunner limit export"' in incident["warning"]
     call(conn, "pause_kind", job_kind=KIND)
     assert incidents(monitor) == []
