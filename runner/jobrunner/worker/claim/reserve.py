@@ -31,7 +31,7 @@ class Reserve:
         self.has_cut_claim = False  # the latest claim was smaller than the workers needed
         self._is_rest_next = False
         self._size = 0
-        self._kinds = kinds if len(kinds) < len(config.handlers) else frozenset()
+        self.kinds = kinds if len(kinds) < len(config.handlers) else frozenset()
         self._workers = workers
         self._on_room = on_room
         self._leases: list[Lease] = []
@@ -39,25 +39,22 @@ class Reserve:
     @property
     def full_kinds(self) -> frozenset[str]:
         """The kinds that may take no further worker now."""
-        return self._kinds if self._leases and self._room() <= 0 else frozenset()
+        return self.kinds if self._leases and self._room() <= 0 else frozenset()
 
     def plan_claim(self, size: int) -> int:
         """Return the size of the next claim, and set `left_out` for it."""
-        if not self._kinds:
-            return size
         room = self._room()
-        self.left_out = self._kinds if room <= 0 or (self._is_rest_next and room < size) else frozenset()
+        self.left_out = self.kinds if room <= 0 or (self._is_rest_next and room < size) else frozenset()
         self.has_cut_claim = not self.left_out and room < size
         self._size = room if self.has_cut_claim else size
         return self._size
 
     def claimed(self, leases: Sequence[Lease], *, throttled: int) -> None:
         """Take note of a claim's jobs, and of how many more a local rate has postponed."""
-        if self._kinds:
-            self._is_rest_next = self.has_cut_claim and len(leases) + throttled >= self._size
-            self._leases = self._active_leases() + [lease for lease in leases if lease.row.job_kind in self._kinds]
-            for lease in self._leases:
-                lease.on_worker_free = self._on_room
+        self._is_rest_next = self.has_cut_claim and len(leases) + throttled >= self._size
+        self._leases = self._active_leases() + [lease for lease in leases if lease.row.job_kind in self.kinds]
+        for lease in self._leases:
+            lease.on_worker_free = self._on_room
 
     def _room(self) -> int:
         return unreserved(self._workers.capacity) - len(self._active_leases())
