@@ -70,7 +70,8 @@ def email_send(job: Job, ctx: Context) -> None:
         try:
             with smtp_session(settings) as session:
                 while mails:
-                    if tally.answered and not tally.again:  # the next run would repeat a refused mail without a delay
+                    # After a refusal, the next run would repeat that mail without a delay.
+                    if tally.answered and not (tally.again or tally.given_up):
                         ctx.give_way()
                     _one(job, ctx, session, mails[0], settings.sender.domain, tally, is_last=len(mails) == 1)
                     mails.popleft()

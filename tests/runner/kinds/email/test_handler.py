@@ -33,6 +33,7 @@ from jobrunner.kinds.email import smtp
 from jobrunner.kinds.email.handler import email_send
 from jobrunner.kinds.email.mail import MailUnavailable, MailUnknown
 from jobrunner.worker.commit import completer
+from jobrunner.worker.run.context import JobContext
 from runnerkit import drain
 from servers.stalling_smtp import staller
 
@@ -517,3 +518,13 @@ def test_unclear_refusal_is_retried_and_then_dead(
         drain(dsn, {"email_send": email_send})
         assert statuses(conn) == {expected: 1}
     assert reply in rows(conn, "select last_error from mdm.aa_job")[0]["last_error"]
+
+
+def test_mail_does_not_give_way_after_a_refusal_that_its_next_run_would_repeat(conn, dsn, tenant, box, monkeypatch):
+    monkeypatch.setattr(JobContext, "_offer_worker", lambda ctx: len(box.refused) < 3)
+    box.on_rcpt = lambda address: "550 5.1.1 User unknown" if address.startswith("bad") else None
+    payload = {"to": ["a@example.org", "bad@example.org", "b@example.org"], "subject": "Hello", "text": "Text"}
+    enqueue(conn, "email_send", payload, tenant_id=tenant)
+    drain(dsn, {"email_send": email_send})
+    assert box.refused == ["bad@example.org"]
+    assert box.addressees == ["a@example.org", "b@example.org"]
