@@ -37,6 +37,7 @@ class _Crash:
     kind: str
     job_ids: frozenset[int]
     at: float
+    has_culprit: bool  # it hit a lone job, or the same jobs again; any other crash may be no job's fault
 
 
 class CrashingKinds:
@@ -44,7 +45,7 @@ class CrashingKinds:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._crashes: list[_Crash] = []  # no two share a job, so each has a culprit of its own
+        self._crashes: list[_Crash] = []  # no two share a job, so none share a culprit
 
     def after_crash(self, interrupted: Set[str], candidates: Mapping[int, str]) -> Deferral:
         """Note a crash, and defer those of the interrupted kinds that have recently caused one.
@@ -56,8 +57,10 @@ class CrashingKinds:
         with self._lock:
             crashes = [crash for crash in self._crashes if now - crash.at < REMEMBERED_SECONDS]
             if len(kinds) == 1:
-                crashes = [crash for crash in crashes if crash.job_ids.isdisjoint(candidates)]
-                crashes.append(_Crash(kinds.pop(), frozenset(candidates), now))
+                others = [crash for crash in crashes if crash.job_ids.isdisjoint(candidates)]
+                has_culprit = len(candidates) == 1 or len(others) < len(crashes)
+                crashes = [*others, _Crash(kinds.pop(), frozenset(candidates), now, has_culprit)]
             self._crashes = crashes
-        counts = Counter(crash.kind for crash in crashes if crash.kind in interrupted)
-        return Deferral(frozenset(counts), frozenset(kind for kind, jobs in counts.items() if jobs >= MANY_JOBS))
+        deferred = frozenset(crash.kind for crash in crashes if crash.kind in interrupted)
+        culprits = Counter(crash.kind for crash in crashes if crash.has_culprit)
+        return Deferral(deferred, frozenset(kind for kind in deferred if culprits[kind] >= MANY_JOBS))

@@ -10,9 +10,10 @@ from jobrunner.supervisor.crashing_kinds import CrashingKinds
     [
         ([[1]], 1, False, {"bad"}),
         ([[1, 2], [1, 3], [1], [4]], 3, True, set()),
-        ([[1], [2, 3], [4]], 89, True, {"bad"}),
-        ([[1], [2, 3], [4]], 91, True, set()),
-        ([[1], [2, 3], [4]], 3, False, set()),
+        ([[1], [2, 3], [2, 3], [4]], 89, True, {"bad"}),
+        ([[1], [2, 3], [2, 3], [4]], 91, True, set()),
+        ([[1], [2, 3], [2, 3], [4]], 3, False, set()),
+        ([[1, 2], [3, 4], [5, 6]], 3, True, set()),
     ],
 )
 def test_only_many_poison_jobs_defer_their_kind_behind_a_backlog(crashes, seconds, others_have_jobs, deferred):
