@@ -13,7 +13,7 @@ from sessions import background, result
 RUNNER = ("--handlers", "releases.handlers", "--kinds", "write,plain", "--log-format", "json")
 STATES = ("dlq", "done", "failed", "running", "pending")
 # The installer's own records, what every runner rewrites, and a table whose rows become steps.
-NOT_COMPARED = "yoyo|^aa_schema_|^aa_job_(runner|upkeep|minute|wait_event)$|^aa_reindex_progress$"
+NOT_COMPARED = "yoyo|^aa_schema_|^aa_job_(runner|upkeep|minute|wait_event|floor_note)$|^aa_reindex_progress$"
 # The tables of batches before version 0.4.0, with the state of the wait that each row becomes.
 BATCH_TABLES = {"aa_job_batch": "open", "aa_job_batch_closed": "closed"}
 
