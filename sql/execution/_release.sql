@@ -43,6 +43,8 @@ begin
     set status = 'pending',
       attempts = greatest(j.attempts - 1, 0),
       releases = mdm._increment(j.releases),
+      -- A handler that asks for a delay has survived its isolation. Otherwise each of its polls would idle a process.
+      run_alone = j.run_alone and (p_is_unstarted or p_retry_afters[width_bucket(j.id, p_job_ids)] is null),
       available_at = coalesce(
         v_now + mdm._clamp_delay(p_retry_afters[width_bucket(j.id, p_job_ids)], (
           select k.max_delay

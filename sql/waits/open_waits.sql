@@ -26,8 +26,9 @@ begin
   with suspended as (
     update mdm.aa_job j
     set status = 'pending',
-      -- The run has made progress, so the failures before it no longer count.
+      -- The run has made progress, so the failures and crashes before it no longer count.
       attempts = 0,
+      run_alone = false,
       -- Only once: many releases are a warning sign, and many waits are not.
       releases = greatest(j.releases, 1),
       -- The reason for a release is out of date, and a runner may have counted releases in it.

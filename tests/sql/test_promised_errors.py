@@ -88,6 +88,7 @@ CASES = {
     "fail_jobs": {"MJ005": f"{UNEVEN}, array['error']"},
     "release_jobs": {"MJ005": UNEVEN},
     "release_unstarted_jobs": {"MJ005": UNEVEN},
+    "renew_tokens": {"MJ001": LOST},
     "yield_job": {"MJ001": LOST},
     "start_cool_down": {"MJ001": LOST},
     "get_step": {"MJ001": f"{LOST}, 'a'"},
@@ -261,6 +262,8 @@ LOCK_CASES = {
 INDEX_CASES = {("sync_index", "MJ004"), ("sync_index", "55P03"), ("fail_index", "55P03")}
 # e2e/test_copies.py and admin/test_clear_jobs.py have these.
 COPY_CASES = {("claim_job", "MJ007"), ("check_tenants", "MJ007"), ("clear_jobs", "MJ007")}
+# execution/test_renew_tokens.py has this.
+ISOLATION_CASES = {("renew_tokens", "MJ005")}
 
 
 def test_every_promise_has_a_case(conn):
@@ -269,7 +272,7 @@ def test_every_promise_has_a_case(conn):
                where p.pronamespace = 'mdm'::regnamespace and not starts_with(p.proname, '_')"""
     promised = {(each["name"], code) for each in rows(conn, query) for code in SQLSTATE.findall(each["comment"] or "")}
     tested = {(function, code) for function, cases in CASES.items() for code in cases}
-    tested |= {(function, "55P03") for function in LOCK_CASES} | INDEX_CASES | COPY_CASES
+    tested |= {(function, "55P03") for function in LOCK_CASES} | INDEX_CASES | COPY_CASES | ISOLATION_CASES
     assert sorted(promised - NOT_PROMISED - tested) == []
 
 

@@ -100,3 +100,20 @@ def test_job_does_not_give_way_if_it_would_lose_work(dsn, conn, state):
     drain(dsn, {"long": long, "short": nothing})
     assert status(conn, job_id) == "done"
     assert job(conn, job_id)["releases"] == 0
+
+
+def test_long_job_gives_way_to_an_isolation_although_a_worker_is_free(dsn, conn):
+    seen = []
+
+    def long(job, ctx):
+        while not seen:
+            ctx.give_way()
+            work(ctx)
+
+    job_id = enqueue(conn, "long")
+    with serving(dsn, {"long": long, "short": lambda job, ctx: seen.append(status(conn, job_id))}, concurrency=2):
+        eventually(lambda: status(conn, job_id) == "running")
+        with conn.transaction():
+            conn.execute("update mdm.aa_job set run_alone = true where id = %s", [enqueue(conn, "short")])
+        eventually(lambda: status(conn, job_id) == "done")
+    assert seen == ["pending"]

@@ -11,6 +11,7 @@ from factories.jobs import (
     call,
     claim,
     claim_one,
+    cool_down,
     enqueue,
     enqueue_many,
     finish,
@@ -18,10 +19,12 @@ from factories.jobs import (
     job,
     make_kind,
     make_tenant,
+    release,
     rows,
     statuses,
     violations,
 )
+from factories.waits import wait
 
 
 def crash(conn, times=1, limit=1000):
@@ -173,9 +176,18 @@ def test_explain_names_isolation_only_while_it_stops_every_runner(conn):
     assert "isolation" not in reasons(conn, waiting)
 
 
-def test_job_that_has_made_progress_and_gives_way_is_no_longer_isolated(conn):
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda conn, claimed: call(conn, "yield_job", job_id=claimed["id"], lease_no=claimed["lease_no"]),
+        lambda conn, claimed: release(conn, claimed, retry_after=timedelta(seconds=1)),
+        lambda conn, claimed: wait(conn, claimed, {"job_kind": KIND}),
+        cool_down,
+    ],
+    ids=["gives way", "snoozes", "waits", "is refused"],
+)
+def test_job_that_has_survived_its_isolation_is_no_longer_isolated(conn, end):
     _, other = (enqueue(conn) for _ in range(2))
     crash(conn, 2)
-    claimed = claim_one(conn)
-    call(conn, "yield_job", job_id=claimed["id"], lease_no=claimed["lease_no"])
+    end(conn, claim_one(conn))
     assert isolated(conn) == [other]

@@ -30,8 +30,11 @@ class LongJobs:
         """When the fetcher has to wake up for the next check."""
         return self._check_at if self._has_any else inf
 
-    def check(self, now: float, *, without: Collection[str]) -> None:
-        """Decide which of the running jobs are to give way. The runner cannot start the kinds in `without` now."""
+    def check(self, now: float, *, without: Collection[str], is_clearing: bool) -> None:
+        """Decide which of the running jobs are to give way. The runner cannot start the kinds in `without` now.
+
+        `is_clearing` says that a suspect waits to have the process to itself.
+        """
         if now < self._check_at:
             return
         self._check_at = now + CHECK_SECONDS
@@ -40,7 +43,7 @@ class LongJobs:
         overdue = [lease for lease in willing if now - lease.started_at >= TURN_SECONDS]
         priority = self._waiting_priority(without) if overdue else inf
         for lease in overdue:
-            lease.should_give_way = priority <= lease.row.priority
+            lease.should_give_way = is_clearing or priority <= lease.row.priority
 
     def _waiting_priority(self, without: Collection[str]) -> float:
         """Return the lowest priority number of the jobs that wait for a worker.
