@@ -26,6 +26,18 @@ SLOW_ROWS = """
     end $$;
     create trigger slow before insert or update on mdm.ddm_entity for each row execute function public.slow_row()
 """
+SLOW_START = """
+    create sequence public.hurry;
+    create function public.slow_start() returns trigger language plpgsql security definer as $$
+    begin
+      while not (select is_called from public.hurry) loop
+        perform pg_sleep(0.05);
+      end loop;
+      return new;
+    end $$;
+    create trigger slow before update on mdm.aa_import
+      for each row when (new.status = 'running') execute function public.slow_start()
+"""
 ROWS = 5000
 
 
@@ -116,6 +128,18 @@ def test_imports_of_several_tenants(own, serve_neighbour):
     finish_all(own, "bulk_import", 10)
     assert value(own, "select sum(rows_imported) from mdm.aa_import") == 5 * (ROWS + 1)
     assert value(own, "select count(*) from mdm.ddm_entity where attributes ->> 'name' = 'corrected'") == 5
+
+
+def test_imports_whose_first_statement_takes_long(own, serve_neighbour):
+    thing = make_type(own, other=["name"])
+    own.execute(SLOW_START)
+    with own.transaction():
+        for _ in range(5):
+            upload_many(own, make_tenant(own), thing, 3)
+    serve_neighbour(beside="bulk_import")
+    assert count(own, "bulk_import", "done") == 0
+    own.execute("select nextval('public.hurry')")
+    finish_all(own, "bulk_import", 5)
 
 
 def test_reindexes_of_several_tenants(own, serve_neighbour):

@@ -15,6 +15,11 @@ MAX_REMEMBERED: Final = 10_000  # a job that another process resumes leaves its 
 _rows_by_job: Final[dict[int, int]] = {}
 
 
+def is_resuming(job: Job) -> bool:
+    """Return whether a job has given way in this process after a chunk. Ask before `first_rows`."""
+    return job.id in _rows_by_job
+
+
 def first_rows(job: Job, default: int) -> int:
     """Return the size of a run's first chunk."""
     return _rows_by_job.pop(job.id, default)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from threading import Semaphore
 from time import monotonic
 from typing import Final
 
@@ -10,7 +13,7 @@ import psycopg
 from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
 from jobrunner.job import Context, Job
 from jobrunner.kinds.bulk_import.db import ImportChunk, fail_import, import_blocker, import_chunk
-from jobrunner.kinds.chunk_sizes import first_rows, give_way
+from jobrunner.kinds.chunk_sizes import first_rows, give_way, is_resuming
 
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5
@@ -20,6 +23,9 @@ MAX_ROWS: Final = 5000
 # an operator's intervention, the system, other servers, a lost lease. Whatever else the database or a trigger of the
 # platform answers, refuses a row.
 NOT_OF_A_ROW: Final = ("08", "25", "28", "2D", "40", "42", "53", "55", "57", "58", "HV", "MJ", "XX")
+
+# An import's first statement matches the keys of its whole upload, and cannot give way. So a process runs few at once.
+_first_statements: Final = Semaphore(2)
 
 
 class BadRow(Exception):
@@ -52,13 +58,16 @@ def _wait_for_turn(job: Job, ctx: Context) -> None:
 
 def _import(job: Job, ctx: Context) -> None:
     """Import chunk after chunk. Smaller chunks isolate a row that the database refuses, until it is alone."""
+    has_started = is_resuming(job)
     rows = first_rows(job, FIRST_ROWS)
     ctx.give_way()  # the first call only tells the runner, which can then ask during the first chunk
     while True:
         ctx.raise_if_cancelled()
-        began = monotonic()
         try:
-            done = _chunk(job, ctx, rows)
+            with nullcontext() if has_started else _first_statement(ctx):
+                has_started = True
+                began = monotonic()
+                done = _chunk(job, ctx, rows)
         except BadRow as error:
             if rows > 1:
                 rows = max(1, rows // 8)
@@ -69,6 +78,18 @@ def _import(job: Job, ctx: Context) -> None:
             return
         rows = next_rows(rows, monotonic() - began)
         give_way(job, ctx, rows)
+
+
+@contextmanager
+def _first_statement(ctx: Context) -> Iterator[None]:
+    """Wait until few other imports are starting, and give way meanwhile."""
+    while not _first_statements.acquire(timeout=0.1):
+        ctx.raise_if_cancelled()
+        ctx.give_way()
+    try:
+        yield
+    finally:
+        _first_statements.release()
 
 
 def next_rows(rows: int, seconds: float) -> int:
