@@ -3,8 +3,9 @@
 --
 -- A claim whose member is refused fills its batch with other kinds. If those jobs are slow, the next slot goes to a
 -- "rival": a member that only other workers serve. That would repeat for ever. So when such a worker comes back and is
--- refused again, the member's claims leave one place empty, for as long as the worker was away and within a bound. The
--- other kinds thus lose at most half of one worker's time. In return, the limit does not wait for a busy worker.
+-- refused again, its claims leave one place empty, for as long as it was away and within a bound. A member keeps one
+-- worker at a time, and for no longer than it has gone without one. So it costs the other kinds at most half of one
+-- worker's time, however large the fleet. In return, the limit does not wait for a busy worker.
 --
 -- This holds for whole limits and those of tenants, but only for a caller that keeps polling: any other may take an
 -- empty claim as the end of its work.
@@ -109,6 +110,7 @@ comment on function mdm._is_turn_worth_waiting_for(mdm.aa_job_kind, text, uuid, 
 -- Call this when the batch is full, but has no job of the member's limit. The claim has refused the member if it
 -- has entered it in the limit's queue since p_now, or has parked a job of it for a tenant's share of the limit.
 create or replace function mdm._renew_busy_member(
+  p_worker_id text,
   p_member mdm.aa_job_kind,
   p_served_kinds text[],
   p_parked_ids bigint[],
@@ -152,8 +154,9 @@ begin
     v_turn.job_kind := p_member.job_kind;
     v_turn.priority := v_priority;
     v_turn.worker_kept_until := p_now + c_away;
+    v_turn.kept_worker_id := p_worker_id;
     perform mdm._replace_member_turn(v_turn);
-  elsif c_is_queued and (c_kept_until > p_now) is not true then
+  elsif c_is_queued and (v_turn.kept_worker_id = p_worker_id and c_kept_until > p_now) is not true then
     v_turn.expires_at := clock_timestamp() + c_moment;
     perform mdm._replace_member_turn(v_turn);
   end if;
@@ -161,13 +164,14 @@ begin
 end
 $$;
 
-comment on function mdm._renew_busy_member(mdm.aa_job_kind, text[], bigint[], timestamptz) is
+comment on function mdm._renew_busy_member(text, mdm.aa_job_kind, text[], bigint[], timestamptz) is
   'Begins to keep a worker for a refused member whose worker has been away, or else lets its entry in the queue expire '
   'in a moment. Returns the entry. Private.';
 
 -- No place is kept from a more urgent job, or once the member has no job left. Nor is one needed if the batch has a job
 -- of the same limit, because that worker will free a slot itself.
 create or replace function mdm._try_keep_worker(
+  p_worker_id text,
   p_members mdm.aa_job_kind[],
   p_served_kinds text[],
   p_lanes mdm._claim_lane[],
@@ -184,8 +188,8 @@ declare
 begin
   foreach v_member in array p_members loop
     continue when mdm._count_jobs_of(p_ids, mdm._members_of(v_member.shared_limit)) > 0;
-    v_turn := mdm._renew_busy_member(v_member, p_served_kinds, p_parked_ids, p_now);
-    if v_turn.worker_kept_until > p_now and not v_is_kept then
+    v_turn := mdm._renew_busy_member(p_worker_id, v_member, p_served_kinds, p_parked_ids, p_now);
+    if v_turn.kept_worker_id = p_worker_id and v_turn.worker_kept_until > p_now and not v_is_kept then
       v_is_kept := (select max(j.priority) from mdm.aa_job j where j.id = any (p_ids)) >= v_turn.priority
         and (exists (select from unnest(p_lanes) l where l.job_kind = v_member.job_kind and mdm._needs_room(l))
           or exists (select from mdm._parked_jobs(v_member.job_kind)));
@@ -196,6 +200,6 @@ end
 $$;
 
 comment on function mdm._try_keep_worker(
-  mdm.aa_job_kind[], text[], mdm._claim_lane[], bigint[], bigint[], timestamptz) is
+  text, mdm.aa_job_kind[], text[], mdm._claim_lane[], bigint[], bigint[], timestamptz) is
   'Returns whether the full batch p_ids must leave a place empty for one of these members, and renews their entries. '
   'Private.';

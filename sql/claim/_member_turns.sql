@@ -42,9 +42,10 @@ begin
         where t.job_kind = p_turn.job_kind
           and t.id = p_turn.id
         for update skip locked))
-  insert into mdm.aa_job_member_turn (job_kind, priority, waits_since, asked_at, expires_at, worker_kept_until)
+  insert into mdm.aa_job_member_turn (
+    job_kind, priority, waits_since, asked_at, expires_at, worker_kept_until, kept_worker_id)
   values (p_turn.job_kind, p_turn.priority, coalesce(p_turn.waits_since, c_now), coalesce(p_turn.asked_at, c_now),
-    coalesce(p_turn.expires_at, c_now), p_turn.worker_kept_until);
+    coalesce(p_turn.expires_at, c_now), p_turn.worker_kept_until, p_turn.kept_worker_id);
 end
 $$;
 

@@ -7,6 +7,7 @@
 -- must start within the shortest time that any of their rates allows. A worker that is kept free for one of p_members
 -- asks again soon in any case.
 create or replace function mdm._report_rates(
+  p_worker_id text,
   p_rated_kinds mdm.aa_job_kind[],
   p_tenant_ids uuid[],
   p_lanes mdm._claim_lane[],
@@ -38,7 +39,8 @@ begin
       select m.job_kind
       from unnest(p_members) m
       cross join lateral mdm._turn_of_member(m.job_kind) t
-      where t.worker_kept_until > c_now);
+      where t.kept_worker_id = p_worker_id
+        and t.worker_kept_until > c_now);
   end if;
 
   with claimed as materialized (select j.job_kind, j.tenant_id from mdm.aa_job j where j.id = any (p_claimed_ids)),
@@ -81,5 +83,6 @@ begin
 end
 $$;
 
-comment on function mdm._report_rates(mdm.aa_job_kind[], uuid[], mdm._claim_lane[], bigint[], mdm.aa_job_kind[]) is
+comment on function mdm._report_rates(
+  text, mdm.aa_job_kind[], uuid[], mdm._claim_lane[], bigint[], mdm.aa_job_kind[]) is
   'Sets mdm.claim_rates at the end of a claim; see claim_job. Private.';

@@ -292,6 +292,7 @@ comment on function mdm._admit_in_rounds(
 
 -- p_members are the kinds for which a worker may be kept free; NULL = none.
 create or replace function mdm._choose_jobs(
+  p_worker_id text,
   p_lanes mdm._claim_lane[],
   p_kinds text[],
   p_limit int,
@@ -344,11 +345,11 @@ begin
 
   -- 3. To keep a worker free, choose one job fewer. Cutting the batch instead could cost a tenant its turn.
   if p_members is not null and cardinality(o_ids) = p_limit then
-    v_keeps_worker := mdm._try_keep_worker(p_members, p_kinds, p_lanes, o_ids, v_parked_ids, p_now);
+    v_keeps_worker := mdm._try_keep_worker(p_worker_id, p_members, p_kinds, p_lanes, o_ids, v_parked_ids, p_now);
     if v_keeps_worker then
       select c.o_ids, c.o_limits, c.o_booked_at, c.o_may_expire
       into o_ids, o_limits, o_booked_at, o_may_expire
-      from mdm._choose_jobs(p_lanes, p_kinds, p_limit - 1, p_keeps_polling, p_now, p_members => null) c;
+      from mdm._choose_jobs(p_worker_id, p_lanes, p_kinds, p_limit - 1, p_keeps_polling, p_now, p_members => null) c;
       perform mdm._take_tokens(v_parked_ids, '{}') where v_parked_ids <> '{}';  -- this only sets their timers
       return;
     end if;
@@ -372,7 +373,7 @@ begin
 end
 $$;
 
-comment on function mdm._choose_jobs(mdm._claim_lane[], text[], int, boolean, timestamptz, mdm.aa_job_kind[]) is
+comment on function mdm._choose_jobs(text, mdm._claim_lane[], text[], int, boolean, timestamptz, mdm.aa_job_kind[]) is
   'Locks the next p_limit jobs that may run, and takes their tokens. Also returns, as {id: name}, the tenant or kind '
   'limit that each counts against, when it took the tokens, whether any job that it met can expire or has expired, '
   'and whether it left jobs to park. Private.';

@@ -25,9 +25,9 @@ def fill_limit(conn, setting="max_running", size=1, tenant=None):
     return running
 
 
-def poll(conn, kinds="bp", limit=1):
+def poll(conn, kinds="bp", limit=1, worker_id="w1"):
     """Claim as a worker that keeps polling, and return the initials of the kinds."""
-    return "".join(row["job_kind"] for row in claim(conn, *kinds, limit=limit, floor={}))
+    return "".join(row["job_kind"] for row in claim(conn, *kinds, limit=limit, floor={}, worker_id=worker_id))
 
 
 def come_back(conn, after_seconds):
@@ -75,6 +75,23 @@ def test_kept_worker_is_told_to_ask_again_although_its_jobs_are_parked(conn):
     with conn.transaction():
         assert poll(conn) == ""
         assert json.loads(value(conn, "select current_setting('mdm.claim_rates')"))["b"]["claim_in"] == 0.05
+
+
+@pytest.mark.parametrize("setting", SLOTS)
+def test_only_one_worker_of_a_fleet_is_kept(conn, connect, setting):
+    running = fill_limit(conn, setting)
+    assert [poll(connect(), worker_id=f"w{number}") for number in range(4)] == ["", "p", "p", "p"]
+    assert poll(conn, worker_id="w0") == ""
+    finish(conn, running)
+    assert poll(conn, worker_id="w0") == "b"
+
+
+def test_other_workers_are_not_told_to_ask_again(conn):
+    fill_limit(conn, "max_running_per_tenant")
+    assert poll(conn) == ""
+    with conn.transaction():
+        assert poll(conn, "b", worker_id="other") == ""
+        assert json.loads(value(conn, "select current_setting('mdm.claim_rates')"))["b"]["claim_in"] is None
 
 
 def test_limit_does_not_wait_for_a_busy_worker_whose_member_keeps_its_position(conn):
