@@ -303,6 +303,9 @@ def shared(conn: Connection) -> Iterator[Step]:
     yield "claim, shared limit", {CLAIM, PKEY, RUNNING, WAITING}, take
     yield "claim, shared limit reached", {CLAIM, RUNNING}, lambda by: claim(by, other)
     yield "explain_job, shared limit", {CLAIM, PKEY, RUNNING}, lambda by: call(by, "explain_job", job_id=second)
+    yield from kept_worker(conn, other)
+    age(conn, held[0]["id"])
+    yield "_describe_silent_holder", {PKEY}, lambda by: call(by, "_describe_silent_holder", job_ids=ids(held))
     yield "finish_job, shared limit", {PKEY, WAITING}, lambda by: finish(by, held.pop())
     share_limit(conn, "planned_api", max_running=None, max_running_per_tenant=1)
     for kind in (one, other):
@@ -324,6 +327,13 @@ def shared(conn: Connection) -> Iterator[Step]:
         make_kind(conn, kind, shared_limit=None)
     for table in ("cool_down", "bucket", "member_turn", "wake_up"):
         conn.execute(f"delete from mdm.aa_job_{table}".encode())
+
+
+def kept_worker(conn: Connection, member: str) -> Iterator[Step]:
+    """A worker is kept free for a member of a full limit, although a job of another kind is due."""
+    job_id = enqueue(conn, TWIN)
+    yield "claim, kept worker", {CLAIM, PKEY, RUNNING}, lambda by: claim(by, member, TWIN, floor={})
+    conn.execute("delete from mdm.aa_job where id = %s", [job_id])
 
 
 def interventions(conn: Connection) -> Iterator[Step]:
