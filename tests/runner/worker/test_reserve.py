@@ -5,7 +5,8 @@ from threading import Event
 
 import pytest
 
-from factories.jobs import enqueue_many, make_kind, statuses, value
+from factories.jobs import claim_one, enqueue_many, finish, make_kind, statuses, value
+from factories.limits import share_limit
 from jobrunner.cli.discovery import load_handlers
 from jobrunner.job import Traits, set_traits, traits_of
 from runnerkit import drain, eventually, serving
@@ -38,6 +39,27 @@ def test_other_jobs_run_beside_hanging_ones(dsn, conn, handlers, answer, runners
         answer.set()
         eventually(lambda: statuses(conn) == {"done": 50})
     assert value(conn, "select sum(releases) from mdm.aa_job where job_kind = 'scan'") == 0
+
+
+@pytest.mark.parametrize("member", ["scan", "other"])
+def test_cut_claim_keeps_only_one_worker_for_a_shared_limit(dsn, conn, handlers, answer, member):
+    conn.execute("delete from mdm.aa_job")
+    share_limit(conn, "provider", "rival", member, max_running=1)
+    for kind in ("rival", member, make_kind(conn, "slow", priority=200)):
+        enqueue_many(conn, kind, 5)
+    rival = claim_one(conn, "rival")
+
+    def started_while_kept(kind):
+        conn.execute(
+            "update mdm.aa_job_member_turn set worker_kept_until = now() + '4 s' where kept_worker_id is not null"
+        )
+        return value(conn, "select count(*) from mdm.aa_job where job_kind = %s and status <> 'pending'", kind)
+
+    with serving(dsn, {**handlers, "slow": lambda job, ctx: answer.wait(90)}, concurrency=3):
+        eventually(lambda: started_while_kept("slow") == 2)
+        finish(conn, rival)
+        eventually(lambda: started_while_kept(member) > 0)
+        answer.set()
 
 
 def test_runner_without_other_kinds_reserves_nothing(dsn, conn, handlers, answer):
