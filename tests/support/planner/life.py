@@ -305,7 +305,7 @@ def shared(conn: Connection) -> Iterator[Step]:
     yield "explain_job, shared limit", {CLAIM, PKEY, RUNNING}, lambda by: call(by, "explain_job", job_id=second)
     yield from kept_worker(conn, other)
     age(conn, held[0]["id"])
-    yield "_describe_silent_holder", {PKEY}, lambda by: call(by, "_describe_silent_holder", job_ids=ids(held))
+    yield "explain_job, silent holder", {CLAIM, PKEY, RUNNING}, lambda by: call(by, "explain_job", job_id=second)
     yield "finish_job, shared limit", {PKEY, WAITING}, lambda by: finish(by, held.pop())
     share_limit(conn, "planned_api", max_running=None, max_running_per_tenant=1)
     for kind in (one, other):
