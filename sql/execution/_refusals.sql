@@ -1,10 +1,10 @@
 -- Keeps a job that a provider always refuses from taking the first token after each cool-down, and starting the next.
--- Writes aa_job_refusal, and the job's time in aa_job.
+-- Writes aa_job_refusal, aa_job_step, and the job's time in aa_job.
 --
 -- One refusal means nothing. From the second in a row, the other jobs in the cool-down's scope show who is to blame:
 --
 --   Others have got through         The job is. It gets a "strike", and each strike doubles its delay.
---   None has, and it overtook some  Nobody knows. It "gives way", with a delay that ends when another job gets through.
+--   None has, and it overtook some  Nobody knows. It "stands aside", and its delay ends if another job gets through.
 --   None has, and it overtook none  The provider is. The delay does not grow, so a backlog resumes with the provider.
 --
 -- Rejected: a delay that grows with every refusal. After an outage, jobs would wait as long again. And during it, the
@@ -87,7 +87,7 @@ begin
       select
       from unnest(mdm._members_of(p_scope.limit_name)) k (job_kind)
       cross join lateral (select d.* from mdm._delayed_refusals(k.job_kind, c_now) d offset 0) r
-      where r.strikes > 0
+      where (r.strikes > 0 or r.stands_aside)
         and r.began_cool_down
         and (not p_scope.per_tenant or r.tenant_id is not distinct from p_scope.tenant_id)
       limit c_counted) n);
@@ -96,6 +96,24 @@ $$;
 
 comment on function mdm._count_blamed_jobs(mdm.aa_job_cool_down) is
   'How many delayed jobs in the scope of a cool-down will probably each begin another; at most 20. Private.';
+
+create or replace function mdm._token_interval(p_job_id bigint)
+returns interval
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select interval '1 second' / min(r.o_per_second)
+    from mdm._buckets_of_jobs(array[p_job_id]) b
+    cross join lateral mdm._rate_of(b.of_limit, b.scope, b.tenant_id) r
+    where r.o_per_second > 0);
+end
+$$;
+
+comment on function mdm._token_interval(bigint) is
+  'The time between two tokens of the slowest rate that covers a job, or NULL if none does. Private.';
 
 -- Applies the rules at the top of this file. Delays are multiples of p_length, and begin at the end of the cool-down.
 create or replace function mdm._judge_refusal(
@@ -111,12 +129,14 @@ declare
   c_longest constant interval := '24 hours';
   c_doubles_up_to constant interval := greatest(100 * p_length, '1 hour');
   c_has_overtaken constant boolean := mdm._has_overtaken(p_job, p_cool_down, p_previous.refused_at);
-  c_queued constant interval := io_refusal.refused_at - greatest(p_previous.refused_at, p_previous.delayed_until);
+  c_queued constant interval := io_refusal.refused_at
+    - greatest(p_previous.refused_at + p_previous.cool_down_left, p_previous.delayed_until);
   c_others_got_through constant boolean := exists (
     select
     from mdm._latest_done_jobs(p_cool_down.limit_name, p_previous.refused_at) d
     where d.claimed_at > p_previous.refused_at
       and (not p_cool_down.per_tenant or d.tenant_id is not distinct from p_job.tenant_id));
+  v_cap interval;
   v_delay interval;
 begin
   io_refusal.refusals := mdm._increment(p_previous.refusals);
@@ -126,9 +146,12 @@ begin
 
   if c_has_overtaken and not c_others_got_through then
     -- The time that it has queued shows how long the others need to get a try: they may wait for a slow rate, for busy
-    -- workers, or behind more jobs like this one.
-    v_delay := greatest(3 * c_queued, p_length * least(io_refusal.refusals, 10));
-    io_refusal.gives_way := true;
+    -- workers, or behind more jobs like this one. But that time may have been a pause or downtime, and the others may
+    -- be unable to run. So the cap starts low, and grows only if the delay proves too short.
+    v_cap := least(p_length * 4 ^ least(io_refusal.refusals, 10), c_doubles_up_to);
+    v_cap := greatest(v_cap, 3 * mdm._token_interval(p_job.id)) * (1 + mdm._count_blamed_jobs(p_cool_down));
+    v_delay := greatest(least(3 * c_queued, v_cap), p_length * least(io_refusal.refusals, 10));
+    io_refusal.stands_aside := true;
   elsif io_refusal.strikes > 0 then
     -- The jitter separates the jobs of a bulk call.
     v_delay := least(p_length * 2 ^ least(io_refusal.strikes, 20) * (1 + random() / 4), c_doubles_up_to);
@@ -138,7 +161,7 @@ begin
   elsif random() < 0.5 and (select k.bulk_size > 1 from mdm.aa_job_kind k where k.job_kind = p_job.job_kind) then
     -- A bulk call is refused as a whole. Halve it, or its other jobs would never get a try without the culprit.
     v_delay := p_length;
-    io_refusal.gives_way := true;
+    io_refusal.stands_aside := true;
   end if;
   io_refusal.delayed_until := p_cool_down.ends_at + mdm._clamp_delay(v_delay, c_longest);
 end
@@ -163,9 +186,18 @@ begin
   select p_job.id, p_job.job_kind, p_job.tenant_id, p_cool_down.per_tenant, clock_timestamp() as refused_at,
     mdm._progress_of(p_job), 1 as refusals, 0 as strikes,
     p_cool_down.job_id = p_job.id and p_cool_down.ends_at = p_cool_down.started_at + p_length as began_cool_down,
-    null::timestamptz as delayed_until, false as gives_way
+    p_cool_down.ends_at - clock_timestamp() as cool_down_left, null::timestamptz as delayed_until, false as stands_aside
   into v_refusal;
-  if v_previous.progress = v_refusal.progress then
+  -- A runner saves this step with the refusal if the run has committed a chunk. That restarts the counts. But every run
+  -- may repeat the same chunk, so a job that overtakes others still gets the shortest delay.
+  delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.chunk';
+  if found then
+    v_previous.refusals := 0;
+    v_previous.strikes := 0;
+  end if;
+  if v_previous.progress is not distinct from v_refusal.progress
+    and (v_previous.refusals > 0 or mdm._has_overtaken(p_job, p_cool_down, v_previous.refused_at))
+  then
     v_refusal := mdm._judge_refusal(p_job, v_previous, p_cool_down, p_length, v_refusal);
   end if;
   insert into mdm.aa_job_refusal select (v_refusal).*;

@@ -17,6 +17,7 @@ as $$
 begin
   perform mdm.require_isolation();
   perform mdm._lock_leased(p_job_id, p_lease_no);
+  delete from mdm.aa_job_refusal r where r.job_id = p_job_id;  -- this run was not refused
   perform mdm._release_locked(array[p_job_id], array[p_retry_after], mdm._redact_error(p_job_id, p_reason), false);
 end
 $$;

@@ -15,6 +15,7 @@ declare
 begin
   perform mdm.require_isolation();
   perform mdm._lock_leased(p_job_id, p_lease_no);
+  delete from mdm.aa_job_refusal r where r.job_id = p_job_id;  -- this run was not refused
   v_due_at := mdm._due_time_after_yield(p_job_id);
   perform mdm._refund_tokens(array[p_job_id]);
   -- Many releases are a sign of a job that gets nowhere. This one has made progress, so the count starts again.

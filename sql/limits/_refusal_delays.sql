@@ -64,7 +64,7 @@ begin
     return 0;
   end if;
   update mdm.aa_job j set available_at = c_now where j.id = any (v_ids);
-  update mdm.aa_job_refusal r set delayed_until = c_now, gives_way = false where r.job_id = any (v_ids);
+  update mdm.aa_job_refusal r set delayed_until = c_now, stands_aside = false where r.job_id = any (v_ids);
   perform mdm._notify_runners(k.job_kind) from unnest(v_kinds) k (job_kind);
   return cardinality(v_ids);
 end
@@ -75,7 +75,7 @@ comment on function mdm._end_refusal_delays(mdm.aa_job_refusal[]) is
 
 -- The sweep calls this, so that completions pay nothing for it. A job that was claimed before the refusal says nothing
 -- about the provider's state since.
-create or replace function mdm._end_giving_way()
+create or replace function mdm._end_standing_aside()
 returns int
 language plpgsql
 as $$
@@ -87,7 +87,7 @@ declare
   v_count int := 0;
 begin
   for v_waiting in
-    with waiting as materialized (select r.* from mdm.aa_job_refusal r where r.gives_way and r.delayed_until > c_now)
+    with waiting as materialized (select r.* from mdm.aa_job_refusal r where r.stands_aside and r.delayed_until > c_now)
     select w.job_kind, min(w.refused_at) as since
     from waiting w
     group by w.job_kind
@@ -103,7 +103,7 @@ begin
     v_count := v_count + mdm._end_refusal_delays(array(
       select r
       from mdm._delayed_refusals(v_waiting.job_kind, c_now) r
-      where r.gives_way
+      where r.stands_aside
         and r.refused_at
           < (v_claims ->> case when r.per_tenant then mdm._tenant_or_nil(r.tenant_id)::text else 'all' end)::timestamptz
       limit c_most_jobs - v_count));
@@ -112,8 +112,8 @@ begin
 end
 $$;
 
-comment on function mdm._end_giving_way() is
-  'Ends the delays of refused jobs that have given way, if another job has got through. Returns how many. Private.';
+comment on function mdm._end_standing_aside() is
+  'Ends the delays of refused jobs that have stood aside, if another job has got through. Returns how many. Private.';
 
 -- A runner with --drain waits for the times that claims report. It should wait for a job that was unlucky twice, but
 -- not for hours.

@@ -221,7 +221,7 @@ declare
 begin
   o_visited := 0;
   o_resume_after := p_after;
-  o_changes := mdm._end_giving_way();
+  o_changes := mdm._end_standing_aside();
   if exists (select from mdm.aa_job_hold) then
     o_changes := o_changes + coalesce(cardinality(mdm._drop_holds(p_worker_id, '{}')), 0);
   end if;

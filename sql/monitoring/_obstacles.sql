@@ -327,7 +327,9 @@ begin
     return query select 'not due'::text,
       case
         when c_refusal.delayed_until = p_job.available_at
-          then format('refused %s times in a row, so other jobs go first: %s', c_refusal.refusals, p_job.last_error)
+          then format('refused %s, so other jobs go first: %s',
+            case c_refusal.refusals when 1 then 'again' else c_refusal.refusals || ' times in a row' end,
+            p_job.last_error)
         when p_job.attempts > 0 then format('waiting to retry after attempt %s of %s: %s',
           p_job.attempts, p_job.max_attempts, p_job.last_error)
         when p_job.releases > 0 then format('released %s: %s',

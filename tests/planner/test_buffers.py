@@ -238,8 +238,8 @@ def undone(huge: Connection) -> Any:
 
 
 def test_empty_claim_costs_one_probe_per_priority(huge: Connection) -> None:
-    giving_way = 2  # a sweep looks for refused jobs whose delay can end
-    assert cost(huge, [KIND]) <= 20 + giving_way + HORIZON + 5 * NOT_DUE_PRIORITIES
+    standing_aside = 2  # a sweep looks for refused jobs whose delay can end
+    assert cost(huge, [KIND]) <= 20 + standing_aside + HORIZON + 5 * NOT_DUE_PRIORITIES
     assert cost(huge, [KIND], [THROTTLED]) <= 20 + HORIZON + 5 * NOT_DUE_PRIORITIES
     assert cost(huge, ["cleanup_jobs"]) <= 20 + HORIZON
 

@@ -42,6 +42,7 @@ class Lease:
     started_at: float = 0.0  # when a worker took it
     is_cooling: bool = False  # a cool-down has begun since its claim, so it gets no further bulk call
     was_called: bool = False  # it has been in a bulk call, although it may be waiting for another
+    has_committed_chunk: bool = False
     can_give_way: bool = False  # its handler calls `ctx.give_way`
     should_give_way: bool = False  # other jobs wait for its worker
     on_worker_free: Callable[[], None] | None = None  # called once it has left its worker

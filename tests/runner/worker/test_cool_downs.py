@@ -230,3 +230,18 @@ def test_split_bulk_call_goes_no_further_after_a_refusal(conn, dsn, monkeypatch)
     assert rows(conn, "select distinct status::text, attempts from mdm.aa_job") == [
         {"status": "pending", "attempts": 0}
     ]
+
+
+@pytest.mark.parametrize(("commits", "in_a_row"), [(True, 1), (False, 3)])
+def test_committed_chunk_restarts_the_count_of_refusals(dsn, conn, commits, in_a_row):
+    def sync(job, ctx):
+        if job.releases < 3:
+            with ctx.chunk():
+                if not commits:
+                    raise RateLimited(0.01)
+            raise RateLimited(0.01)
+
+    job_id = enqueue(conn, make_kind(conn, "chunked"))
+    drain(dsn, {"chunked": sync})
+    assert job(conn, job_id)["status"] == "done"
+    assert value(conn, "select refusals from mdm.aa_job_refusal") == in_a_row

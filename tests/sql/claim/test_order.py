@@ -98,7 +98,7 @@ class Scenario:
             refused, per_tenant = self.random.choice(running), self.random.random() < 0.8
             cool_down(self.worker, self.claimed.pop(refused.id), delay="1 hour", per_tenant=per_tenant)
             # The model takes due times as given, and a sweep could move this one.
-            if value(self.conn, "select gives_way from mdm.aa_job_refusal where job_id = %s", refused.id):
+            if value(self.conn, "select stands_aside from mdm.aa_job_refusal where job_id = %s", refused.id):
                 call(self.conn, "run_job_now", job_id=refused.id)
                 self.sweep_soon()
             refused.status = "pending"

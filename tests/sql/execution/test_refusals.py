@@ -118,6 +118,25 @@ def test_it_does_not_take_every_token_of_a_slow_rate(conn):
     assert ids(claim(conn, "sync")) == [good]
 
 
+@pytest.mark.parametrize(("first", "longest"), [("6 hours", 3), ("1 second", 17)], ids=["cool-down", "downtime"])
+def test_long_wait_does_not_lead_to_a_long_delay(conn, first, longest):
+    enqueue(conn, "sync")
+    urgent = enqueue(conn, "sync", priority=1)
+    cool_down(conn, claim_one(conn, "sync"), delay=first)
+    wait(conn, 360)
+    cool_down(conn, claim_one(conn, "sync"))
+    assert 1 < own_delay(conn, urgent) < longest
+
+
+def test_it_does_not_take_every_turn_of_a_busy_worker(conn):
+    bad = enqueue(conn, "sync", priority=1)
+    good = enqueue(conn, "sync")
+    for _ in range(4):
+        play(conn, 1, bad.__eq__)
+        wait(conn, 30)
+    assert job(conn, good)["status"] == "done"
+
+
 def test_delay_doubles_up_to_its_cap_and_the_warning_names_the_job(conn, connect):
     job_id = refuse_twice(conn)
     for expected in (2, 4, 8, 16, 32, 64, 100, 100, 100):
@@ -194,21 +213,37 @@ def test_other_tenants_prove_nothing_about_a_tenants_own_budget(conn):
     assert own_delay(conn, job_id) == 0
 
 
-@pytest.mark.parametrize("event", ["step", "progress", "failure", "replay", "release"])
+@pytest.mark.parametrize("event", ["step", "progress", "failure", "replay", "snooze", "yield", "unstarted"])
 def test_count_starts_again_after_progress_or_a_replay(conn, event):
     def between(claimed):
         if event in ("step", "progress"):
             call(conn, "save_step", job_id=claimed["id"], lease_no=claimed["lease_no"], name=event, value={"done": 1})
             return claimed
-        if event == "release":
+        if event == "snooze":
             release(conn, claimed)
+        elif event == "yield":
+            call(conn, "yield_job", job_id=claimed["id"], lease_no=claimed["lease_no"])
+        elif event == "unstarted":
+            conn.execute("select mdm.release_unstarted_jobs(array[%(id)s], array[%(lease_no)s])", claimed)
         else:
             fail(conn, claimed, retryable=event == "failure", retry_after="0")
         if event == "replay":
             call(conn, "replay_job", job_id=claimed["id"])
         return claim_one(conn, "sync")
 
-    assert (own_delay(conn, refuse_twice(conn, between)) > 0) == (event == "release")
+    assert (own_delay(conn, refuse_twice(conn, between)) > 0) == (event == "unstarted")
+
+
+def test_job_that_commits_a_chunk_before_every_refusal_stops_nobody(conn):
+    bad = enqueue(conn, "sync", priority=1)
+    enqueue_many(conn, "sync", 15)
+
+    def is_refused(job_id):
+        call(conn, "save_step", job_id=job_id, lease_no=job(conn, job_id)["lease_no"], name="jobrunner.chunk", value={})
+        return job_id == bad
+
+    assert play(conn, 15, is_refused) > 7
+    assert own_delay(conn, bad) < 3
 
 
 @pytest.mark.parametrize("is_over", [False, True])

@@ -92,8 +92,8 @@ HISTORY = {
     "aa_job_refusal": deleted(
         "aa_job_refusal",
         "job_id, job_kind, per_tenant, refused_at, progress, refusals, strikes, began_cool_down, delayed_until,"
-        " gives_way",
-        f"n, 'shared', false, at - interval '3 s', '', 2, 0, true, at, true from {ticks(0.5)}",
+        " stands_aside, cool_down_left",
+        f"n, 'shared', false, at - interval '3 s', '', 2, 0, true, at, true, interval '1 s' from {ticks(0.5)}",
         "job_id < 0",
     ),
     "aa_job_sweep": deleted(  # a sweep leaves its latest row

@@ -510,7 +510,7 @@ def whole_life(conn: Connection) -> Iterator[Step]:
 
 
 def repeated_refusal(conn: Connection) -> Iterator[Step]:
-    """An urgent job is refused twice, and gives way to another."""
+    """An urgent job is refused twice, and stands aside for another."""
     kind = make_kind(conn, "planned_refusal")
     enqueue(conn, kind)
     enqueue(conn, kind, priority=1)
@@ -521,5 +521,5 @@ def repeated_refusal(conn: Connection) -> Iterator[Step]:
     yield "most_released_job", {CLAIM, PARKED, PKEY}, lambda by: call(by, "most_released_job", job_kind=kind)
     conn.execute("delete from mdm.aa_job_cool_down where limit_name = %s", [kind])
     finish(conn, claim_one(conn, kind))
-    yield "claim, after giving way", {CLAIM, DONE, PKEY, WAITING}, lambda by: claim(by, kind)
+    yield "claim, after standing aside", {CLAIM, DONE, PKEY, WAITING}, lambda by: claim(by, kind)
     conn.execute("delete from mdm.aa_job where job_kind = %s", [kind])

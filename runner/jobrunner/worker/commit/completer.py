@@ -310,12 +310,16 @@ class Completer(Service):
 
 def _steps(lease: Lease, outcome: Outcome) -> str:
     """Return what is stored with an outcome, as the members of a JSON object."""
-    if lease.progress is None and outcome.traceback is None and outcome.waits is None and not outcome.needs_repair:
+    restarts_refusals = lease.has_committed_chunk and outcome.cool_down is not None
+    has_marker = restarts_refusals or outcome.needs_repair
+    if lease.progress is None and outcome.traceback is None and outcome.waits is None and not has_marker:
         if outcome.result is None:
             return ""
         if not isinstance(outcome.result, DroppedResult):
             return f'"result":{outcome.result}'
     steps = outcome_steps(lease.progress, outcome)
+    if restarts_refusals:
+        steps["jobrunner.chunk"] = "true"
     return ",".join(f'"{name}":{text}' for name, text in steps.items())
 
 
