@@ -239,7 +239,8 @@ def undone(huge: Connection) -> Any:
 
 def test_empty_claim_costs_one_probe_per_priority(huge: Connection) -> None:
     standing_aside = 2  # a sweep looks for refused jobs whose delay can end
-    assert cost(huge, [KIND]) <= 20 + standing_aside + HORIZON + 5 * NOT_DUE_PRIORITIES
+    suspects = 2  # and for jobs that were postponed after crashes
+    assert cost(huge, [KIND]) <= 20 + standing_aside + suspects + HORIZON + 5 * NOT_DUE_PRIORITIES
     assert cost(huge, [KIND], [THROTTLED]) <= 20 + HORIZON + 5 * NOT_DUE_PRIORITIES
     assert cost(huge, ["cleanup_jobs"]) <= 20 + HORIZON
 
