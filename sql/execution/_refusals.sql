@@ -126,7 +126,7 @@ returns mdm.aa_job_refusal
 language plpgsql
 as $$
 declare
-  c_longest constant interval := '24 hours';
+  c_longest constant interval := interval '24 hours';
   c_doubles_up_to constant interval := greatest(100 * p_length, '1 hour');
   c_has_overtaken constant boolean := mdm._has_overtaken(p_job, p_cool_down, p_previous.refused_at);
   c_queued constant interval := io_refusal.refused_at
