@@ -8,7 +8,16 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from typing import Any, Final, NamedTuple, cast
 
-from jobrunner.errors import Cancelled, LeaseLost, PayloadError, PermanentError, RetryLater, Snooze, UsageError
+from jobrunner.errors import (
+    Cancelled,
+    LeaseLost,
+    PayloadError,
+    PermanentError,
+    RetryLater,
+    Snooze,
+    UsageError,
+    ungrouped,
+)
 from jobrunner.job import Context, Job
 from jobrunner.payload.parameters import signature_of
 
@@ -85,15 +94,9 @@ def retry_only(errors: Errors) -> Hook:
     return hook_of(convert)
 
 
-def _ungrouped(error: BaseException) -> BaseException:
-    from jobrunner.exception_groups import ungrouped  # an application that only enqueues does not need it
-
-    return ungrouped(error)
-
-
 def permanent_unless_retried(error: BaseException, retry_on: Errors | None) -> BaseException:
     """Return the error, or a PermanentError in its place if `retry_on` does not cover it."""
-    if isinstance(_ungrouped(error), PermanentError) or is_retried(error, retry_on):
+    if isinstance(ungrouped(error), PermanentError) or is_retried(error, retry_on):
         return error
     return as_permanent(error)
 
@@ -114,7 +117,7 @@ def original_error(error: BaseException) -> BaseException:
 
 def is_retried(error: BaseException, retry_on: Errors | None) -> bool:
     """Return whether a job that raised this error runs again, if it has attempts left."""
-    error = _ungrouped(error)
+    error = ungrouped(error)
     if isinstance(error, PermanentError):
         return isinstance(error, PayloadError)
     if retry_on is None or not isinstance(error, Exception) or isinstance(error, (INSTRUCTIONS, retry_on)):

@@ -9,7 +9,7 @@ import pytest
 
 from factories.jobs import enqueue, job, make_kind, value
 from jobrunner import BulkContext, Jobs, PayloadError, PermanentError, RateLimited, RetryLater, Snooze
-from jobrunner.exception_groups import ungrouped
+from jobrunner.errors import ungrouped
 from jobrunner.testing import call, run_due
 from runnerkit import drain
 

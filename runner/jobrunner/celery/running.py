@@ -24,8 +24,7 @@ from jobrunner.celery.journal import Journal, State
 from jobrunner.celery.messages import Outgoing, is_built_in, task_ids
 from jobrunner.celery.publishing import Publisher
 from jobrunner.celery.routing import attribute
-from jobrunner.errors import LeaseLost, PermanentError, RateLimited, RetryLater, Snooze
-from jobrunner.exception_groups import ungrouped
+from jobrunner.errors import LeaseLost, PermanentError, RateLimited, RetryLater, Snooze, ungrouped
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import clean
 from jobrunner.execution.standby import release_after_standby

@@ -15,8 +15,7 @@ from django.utils import timezone
 
 from jobrunner.django.task_api import api_of
 from jobrunner.django.task_results import RAISED, STARTED, fetch, result_of, task_of, update
-from jobrunner.errors import Cancelled, LeaseLost, PayloadError, Snooze
-from jobrunner.exception_groups import ungrouped
+from jobrunner.errors import Cancelled, LeaseLost, PayloadError, Snooze, ungrouped
 from jobrunner.execution.outcome import TRACEBACK_CHARACTERS
 from jobrunner.execution.standby import release_after_standby
 from jobrunner.job import Context, Job

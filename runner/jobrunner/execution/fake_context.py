@@ -16,7 +16,7 @@ from uuid import UUID
 from jobrunner.client.default import awaited
 from jobrunner.client.queries import GET_SIGNAL
 from jobrunner.client.transaction import query
-from jobrunner.exception_groups import ungrouping
+from jobrunner.errors import ungrouping
 from jobrunner.execution.inline import LOGGER
 from jobrunner.execution.inline_waits import DirectAttempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, await_result

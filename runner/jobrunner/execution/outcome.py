@@ -13,8 +13,7 @@ from enum import Enum
 from time import monotonic
 from typing import Any, Final, TypeVar
 
-from jobrunner.errors import Contradiction, PayloadError, PermanentError, RateLimited, RetryLater, Snooze
-from jobrunner.exception_groups import ungrouped
+from jobrunner.errors import Contradiction, PayloadError, PermanentError, RateLimited, RetryLater, Snooze, ungrouped
 from jobrunner.execution.tracebacks import clear_locals, describe
 from jobrunner.execution.unfinished import raise_if_unfinished
 from jobrunner.job import Context, Handler, Job

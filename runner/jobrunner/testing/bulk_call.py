@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Sequence
 from inspect import isawaitable
 from typing import Any
 
-from jobrunner.exception_groups import ungrouped
+from jobrunner.errors import ungrouped
 from jobrunner.execution.bulk import BulkCall
 from jobrunner.execution.fake_context import run_attempt
 from jobrunner.job import Context, Handler, Job

@@ -11,7 +11,7 @@ from typing import Any, Final, get_type_hints
 
 from jobrunner.client.testing_queries import COOL_DOWN, FAIL, FINISH, RELEASE, SAVE_STEPS, WAIT
 from jobrunner.client.transaction import query
-from jobrunner.exception_groups import ungrouped
+from jobrunner.errors import ungrouped
 from jobrunner.execution.atomic_blocks import open_blocks
 from jobrunner.execution.bulk import Bisection, BulkCall
 from jobrunner.execution.coroutines import is_task_cancelled
