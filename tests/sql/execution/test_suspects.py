@@ -77,6 +77,16 @@ def test_jobs_in_their_first_crash_are_no_suspects(conn):
     assert isolated(conn) == suspects
 
 
+@pytest.mark.parametrize("others", [2, 20])
+def test_only_the_suspect_with_the_most_crashes_is_isolated(conn, others):
+    prime = enqueue(conn)
+    enqueue_many(conn, KIND, others)
+    conn.execute("update mdm.aa_job set recoveries = 1 + (id = %s)::int", [prime])
+    crash(conn)
+    assert isolated(conn) == [prime]
+    assert len(rows(conn, "select id from mdm.aa_job where limited_by = 'suspects'")) == others
+
+
 @pytest.mark.parametrize(("jobs", "gap_seconds"), [(5, 4), (240, 0.5)])
 def test_many_suspects_restart_in_turn_with_urgent_and_recent_ones_first(conn, jobs, gap_seconds):
     urgent = enqueue(conn, priority=1)
