@@ -134,7 +134,8 @@ def test_poison_job_is_found_without_waiting_for_the_stale_ttl(stage: Stage, con
     innocent = enqueue(conn, "act", {"wait": "go"})
     poison = enqueue(conn, "act", {"then": death})
     command = stage.start("--processes 1 --drain")
-    eventually(lambda: command.events("process_died"))
+    # The two share a process until its second crash, which could fall between a completion and its report.
+    eventually(lambda: len(command.events("process_died")) >= 2 or status(conn, poison) == "dlq")
     stage.open()
     assert command.end() == 0
     assert [state(conn, innocent), state(conn, poison)] == [("done", 1), ("dlq", 1)]
