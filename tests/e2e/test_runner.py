@@ -157,7 +157,7 @@ def test_poison_job_in_a_batch_of_50_is_the_only_one_to_die(db: Connection, fres
     fast = patient("prefetch.Throughput.measure = lambda self, *_: setattr(self, 'per_second', 1000.0)")
     jobs = [enqueue(db, "killer", {"kill": number == 25}) for number in range(50)]
     together = 0
-    for _ in range(6):
+    for _ in range(3 + 4 + 2):  # its attempts, the crashes that it may share, and the runs after its death
         run(fresh_dsn, *options(["killer"], "--drain", "--concurrency", "1"), **fast)
         running = [row for (row,) in db.execute("select id from mdm.aa_job where status = 'running'")]
         together = max(together, len(running))
