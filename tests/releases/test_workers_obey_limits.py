@@ -68,6 +68,6 @@ def test_worker_obeys_a_shared_limit_its_burst_and_cool_downs(conn, start):
         expect_done(busy, 3)
         expect_done(refused, 0)
         call(conn, "end_cool_down", name="api", tenant_id=refused)
-        expect_done(refused, 1)  # it resumes without a burst
+        expect_done(refused, 3)  # an allowance that takes hours to refill outlasts the cool-down
     assert value(conn, PEAK) == 1
     assert violations(conn) == {}
