@@ -162,8 +162,10 @@ def test_bound_login_settles_its_own_tenants_only(
     conn: Connection, connect: Connect, tenant: UUID, thing: UUID
 ) -> None:
     """It does not see the jobs of others, which live."""
-    own, others = upload_many(conn, tenant, thing, 20), upload_many(conn, make_tenant(conn, "two"), thing, 20)
-    dead, alive = claim_one(conn, "bulk_import"), claim_one(conn, "bulk_import")
+    own = upload_many(conn, tenant, thing, 20)
+    dead = claim_one(conn, "bulk_import")
+    others = upload_many(conn, make_tenant(conn, "two"), thing, 20)
+    alive = claim_one(conn, "bulk_import")
     for claimed in (dead, alive):
         chunk(conn, claimed)
     call(conn, "stop_job", job_id=dead["id"])
