@@ -163,11 +163,11 @@ class WaitFailed(PermanentError):
 
 
 class ScheduleError(ValueError):
-    """A schedule's name, expression or time zone cannot be used. The message is safe to show to the user.
+    """A schedule's name, expression, time zone or job cannot be used. The message is safe to show to the user.
 
     Args:
         message: What is wrong, and how to correct it. It may quote the input, so escape it like any other text.
-        field: "name", "cron" or "timezone". It is also an attribute.
+        field: "name", "cron", "timezone", or "job" for a secret that must be entered again. It is also an attribute.
 
     Example:
         try:
@@ -176,7 +176,7 @@ class ScheduleError(ValueError):
             form.add_error(error.field, str(error))
     """
 
-    def __init__(self, message: str, field: Literal["name", "cron", "timezone"]) -> None:
+    def __init__(self, message: str, field: Literal["name", "cron", "timezone", "job"]) -> None:
         super().__init__(message, field)
         self.field = field
 

@@ -37,6 +37,7 @@ Tenant = UUID | str | None
 class _Timing(TypedDict, total=False):
     timezone: str
     min_interval: When
+    strict: bool
 
 
 class _PreviewOptions(_Timing, total=False):
@@ -78,6 +79,7 @@ class Schedules:
         *args: Any,
         timezone: str = "UTC",
         min_interval: float | str | timedelta = "1m",
+        strict: bool = False,
         overlap: bool = True,
         missed: str = "once",
     ) -> Any:
@@ -86,15 +88,18 @@ class Schedules:
         Args:
             *args: The connection or session. The name, of up to 200 bytes. A cron expression, a shorthand such as
                 "@daily", or an interval. Then the job to enqueue, from `Kind.new`, which can have the options
-                `tenant_id`, `lock_key`, `priority`, `max_attempts` and `context`.
+                `tenant_id`, `lock_key`, `priority`, `max_attempts` and `context`. If its kind and arguments are as
+                `get` returned them, the redacted ones keep their stored values.
             timezone: The time zone of the cron expression.
             min_interval: Refuse an expression that has any two runs closer together than this.
+            strict: Refuse a step that is larger than its field, such as `*/90` for the minutes, which runs hourly.
             overlap: If false, skip a run while the previous job is pending or running. The job must then have no
                 lock key.
             missed: What to do about runs missed while no runner served the kind: "once", "all" or "skip".
 
         Raises:
-            ScheduleError: The name, expression or zone cannot be used. The transaction is still usable.
+            ScheduleError: The name, expression or zone cannot be used, or a new or changed job has "[redacted]" in
+                place of a secret. The transaction is still usable.
             TypeError: The job is not from `Kind.new`, or has an option that a schedule cannot use.
             ValueError: The tenant's ID is not a UUID, or another argument is invalid.
 
@@ -111,7 +116,7 @@ class Schedules:
         arguments = {
             "name": _checked_text("name", name, UNFIT_IN_NAME),
             "job": job,
-            **_timing(cron, timezone, min_interval, overlap=bool(overlap), missed=missed),
+            **_timing(cron, timezone, min_interval, strict=strict, overlap=bool(overlap), missed=missed),
         }
         return query_granted(transaction, SET_SCHEDULE, dump(arguments), _read_schedule, writes="schedule set")
 
@@ -207,7 +212,12 @@ class Schedules:
     @overload
     def preview(self, cron: When, /, **options: Unpack[_PreviewOptions]) -> builtins.list[datetime]: ...
     def preview(
-        self, *args: Any, timezone: str = "UTC", min_interval: float | str | timedelta = "1m", count: int = 5
+        self,
+        *args: Any,
+        timezone: str = "UTC",
+        min_interval: float | str | timedelta = "1m",
+        strict: bool = False,
+        count: int = 5,
     ) -> Any:
         """Check an expression as `set` does, and return its next run times. Nothing is stored.
 
@@ -215,6 +225,7 @@ class Schedules:
             *args: The connection or session, and then the expression.
             timezone: The time zone of the cron expression.
             min_interval: As for `set`.
+            strict: As for `set`.
             count: How many times to return, up to 100.
 
         Raises:
@@ -227,7 +238,7 @@ class Schedules:
         transaction, (cron,) = self._split(args, 'preview(session, "0 9 * * mon")', 1)
         if type(count) is not int or not 1 <= count <= MAX_PREVIEW:
             raise ValueError(f"count must be a whole number from 1 to {MAX_PREVIEW}, got {count!r}")
-        arguments = dump(_timing(cron, timezone, min_interval, count=count))
+        arguments = dump(_timing(cron, timezone, min_interval, strict=strict, count=count))
         return query_granted(transaction, PREVIEW_SCHEDULE, arguments, _read_times)
 
     def _change(self, action: str, args: tuple[Any, ...], tenant_id: Tenant) -> Any:
@@ -259,7 +270,9 @@ def _checked_job(job: object) -> dict[str, Any]:
     return given
 
 
-def _timing(cron: When, timezone: str, min_interval: When, **options: object) -> dict[str, Any]:
+def _timing(cron: When, timezone: str, min_interval: When, *, strict: bool, **options: object) -> dict[str, Any]:
+    if strict:  # only on request, so that other calls also work before the schema is upgraded
+        options["strict"] = True
     return {
         "cron": _checked_text("cron", _expression(cron), UNFIT_IN_TIMING),
         "options": {

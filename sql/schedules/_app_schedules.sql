@@ -35,7 +35,7 @@ returns jsonb
 language plpgsql
 as $$
 declare
-  c_defaults constant jsonb := '{"timezone": "UTC", "min_interval": "1m"}' || p_own_defaults;
+  c_defaults constant jsonb := '{"timezone": "UTC", "min_interval": "1m", "strict": false}' || p_own_defaults;
   c_hint constant text := format('Pass any of %s.', c_defaults);
   v_invalid text;
 begin
@@ -55,7 +55,7 @@ end
 $$;
 
 comment on function mdm._schedule_options(jsonb, jsonb) is
-  'Returns p_options with timezone, min_interval and the keys of p_own_defaults. Raises MJ005 for others. Private.';
+  'Returns p_options with the options of the timing and those of p_own_defaults. Raises MJ005 for others. Private.';
 
 create or replace function mdm._timing_problem(p_cron text, p_options jsonb)
 returns jsonb
@@ -65,6 +65,8 @@ declare
   c_longest constant interval := interval '3660 days';
   c_timezone constant text := p_options ->> 'timezone';
   c_shortest constant interval := mdm._parse_duration(p_options ->> 'min_interval');
+  c_field_periods constant text[] := '{hour, day, month, year, week}'::text[];
+  v_period text;
   v_gap interval;
   v_detail text;
   v_hint text;
@@ -80,6 +82,12 @@ begin
     return mdm._form_problem('cron', format('The interval %L is too long.', p_cron), 'Use at most ten years.');
   end if;
   perform mdm.next_time(coalesce(p_cron, ''), c_timezone);
+  v_period := c_field_periods[mdm._oversized_step_field(p_cron)];
+  if (p_options ->> 'strict')::boolean and v_period is not null then
+    return mdm._form_problem('cron',
+      format('The step in %1$L starts again every %2$s, so it matches once every %2$s.', p_cron, v_period),
+      'For a longer gap, use an interval such as 90m, 36h or 45d.');
+  end if;
   v_gap := mdm._gap_below(p_cron, c_shortest);
   if v_gap is not null then
     return mdm._form_problem('cron', format('%L has runs only %s apart.', p_cron, mdm._interval_in_words(v_gap)),
@@ -95,7 +103,29 @@ end
 $$;
 
 comment on function mdm._timing_problem(text, jsonb) is
-  'Returns the answer for an invalid zone, or an expression that is invalid or too frequent; otherwise NULL. Private.';
+  'Returns the answer for a zone or expression that is invalid, or that p_options refuses; otherwise NULL. Private.';
+
+create or replace function mdm._placeholder_problem(p_payload jsonb, p_job_kinds text[])
+returns jsonb
+language sql
+stable
+parallel safe
+as $$
+  select mdm._form_problem('job', format('The value of %L is hidden, and cannot be saved as [redacted].', e.key),
+    'Enter it again.')
+  from jsonb_path_query(p_payload, 'strict $.** ? (@.type() == "object")') o (value)
+  cross join lateral jsonb_each(o.value) e
+  where e.value = '"[redacted]"'
+    and lower(e.key) in (
+      select lower(r.key)
+      from mdm.aa_job_kind k
+      cross join lateral unnest(k.redact) r (key)
+      where k.job_kind = any (p_job_kinds))
+  limit 1;
+$$;
+
+comment on function mdm._placeholder_problem(jsonb, text[]) is
+  'Returns the answer for a payload with "[redacted]" in place of a secret of these kinds; otherwise NULL. Private.';
 
 create or replace function mdm._describe_schedule(p_schedule mdm.aa_job_schedule)
 returns jsonb

@@ -22,13 +22,28 @@ $$;
 
 comment on function mdm._is_time_zone(text) is 'Returns whether a zone has this name, in any case. Private.';
 
+create or replace function mdm._oversized_step_field(p_cron text)
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select min(f.place)::int
+  from regexp_matches(p_cron, '[^[:space:]]+', 'g') with ordinality f (field, place)
+  cross join lateral regexp_matches(f.field[1], '/([0-9]+)', 'g') s (step)
+  join unnest(array[60, 24, 31, 12, 7]) with ordinality z (size, place) on z.place = f.place
+  where s.step[1]::int > z.size;
+$$;
+
+comment on function mdm._oversized_step_field(text) is
+  'Returns the number of the first field of a valid expression whose step is larger than the field, or NULL. Private.';
+
 -- Validates the timing of a schedule. Legal forms that rarely mean what was intended get a warning.
 create or replace function mdm._check_schedule(p_cron text, p_timezone text, p_missed text)
 returns timestamptz
 language plpgsql
 as $$
 declare
-  c_field_sizes constant int[] := array[60, 24, 31, 12, 7];
   v_next_at timestamptz;
 begin
   if coalesce(p_missed, '') not in ('once', 'all', 'skip') then
@@ -40,12 +55,7 @@ begin
   end if;
   v_next_at := mdm.next_time(p_cron, p_timezone);
 
-  if exists (
-    select
-    from regexp_matches(p_cron, '[^[:space:]]+', 'g') with ordinality f (field, place)
-    cross join lateral regexp_matches(f.field[1], '/([0-9]+)', 'g') s (step)
-    where s.step[1]::int > c_field_sizes[f.place])
-  then
+  if mdm._oversized_step_field(p_cron) is not null then
     raise warning 'a step in % is larger than its field, so only the first value matches', quote_literal(p_cron)
       using errcode = '01000', hint = 'To run every 90 minutes or every 36 hours, use an interval: 90m or 36h.';
   end if;

@@ -30,5 +30,5 @@ $$;
 
 comment on function mdm.preview_schedule(text, jsonb) is
   'Returns the next run times of an expression as {"times": [...]}, or the problem that mdm.set_app_schedule would '
-  'return for it. p_options has any of timezone, min_interval and count (default 5, at most 100). Errors: MJ005 '
-  'invalid option.';
+  'return for it. p_options has any of timezone, min_interval, strict and count (default 5, at most 100). Errors: '
+  'MJ005 invalid option.';

@@ -12,6 +12,7 @@ as $$
 declare
   c_job_keys constant text[] := '{job_kind, payload, tenant_id}'::text[];
   c_option_keys constant text[] := '{lock_key, priority, max_attempts, context}'::text[];
+  c_check_keys constant text[] := '{min_interval, strict}'::text[];
   v_options jsonb;
   v_job mdm._job_request;
   v_unfit_key text;
@@ -46,7 +47,17 @@ begin
       and s.name = p_name
       and not s.from_app)
   then
-    v_schedule := mdm._put_schedule(p_name, v_job.tenant_id, v_options - 'min_interval' || jsonb_build_object(
+    v_schedule := mdm._lock_schedule_if_exists(p_name, v_job.tenant_id);
+    -- A job that was read back keeps its secrets. A changed one does not: it could send them elsewhere, or show them.
+    if v_job.job_kind = v_schedule.job_kind and v_job.payload = mdm._describe_schedule(v_schedule) -> 'payload' then
+      v_job.payload := v_schedule.payload;
+    else
+      v_problem := mdm._placeholder_problem(v_job.payload, array[v_job.job_kind, v_schedule.job_kind]);
+    end if;
+    if v_problem is not null then
+      return v_problem;
+    end if;
+    v_schedule := mdm._put_schedule(p_name, v_job.tenant_id, v_options - c_check_keys || jsonb_build_object(
       'job_kind', v_job.job_kind, 'payload', coalesce(v_job.payload, '{}'), 'cron', p_cron, 'from_app', true,
       'job_options', (
         select coalesce(jsonb_object_agg(o.key, o.value), '{}')
@@ -64,7 +75,9 @@ comment on function mdm.set_app_schedule(text, text, jsonb, jsonb) is
   'Creates or replaces an application''s own schedule, and returns {"schedule": ...} as in mdm.get_app_schedules. '
   'p_name is unique for the job''s tenant. p_cron is as in mdm.next_time. p_job is a job as in mdm.enqueue_jobs, with '
   'only job_kind, payload, tenant_id, lock_key, priority, max_attempts and context. p_options has any of timezone, '
-  'missed and overlap as in mdm.alter_schedule, and min_interval, the shortest time between runs (default 1m). A '
-  'paused schedule stays paused. If the name, expression or zone cannot be used, it changes nothing and returns '
+  'missed and overlap as in mdm.alter_schedule; min_interval, the shortest time between runs (default 1m); and '
+  'strict, which refuses a step that is larger than its field. A paused schedule stays paused. A kind and payload '
+  'that are as mdm.get_app_schedules returned them keep their redacted values. If the name, expression or zone cannot '
+  'be used, or another payload has "[redacted]" in place of a secret, it changes nothing and returns '
   '{"problem": {"field", "message"}}, with a message that is fit to show. Audited as job_schedule_changed. Errors: '
   'MJ003 unknown or disabled kind; MJ005 invalid job or option; MJ007 the login is bound to other tenants.';

@@ -219,6 +219,78 @@ def test_deployment_reports_a_missing_handler_once_for_all_schedules(dsn, web):
     assert outcome.startswith("its schedules have no handler here")
 
 
+def test_renaming_a_handler_names_its_schedules_while_the_old_runner_is_up(conn, dsn, web, tenant):
+    register(dsn, jobs)
+    conn.execute("select mdm.announce_runner('host/1/1', '{report}', null, false)")
+    for name, owner in (("daily", tenant), ("daily", None), ("two words", tenant)):
+        schedules.set(web, name, "@yearly", report_of(owner))
+    schedules.pause(web, "two words", tenant_id=tenant)
+    call(conn, "set_schedule", name="audit", cron="@yearly", job_kind="report")
+    renamed = Jobs()
+    renamed.handler("send_report")(lambda: None)
+    [_, operators, customers] = register(dsn, renamed)
+    assert operators.outcome.startswith("schedule audit has no handler here")
+    assert "(3, such as 'daily', 'two words')" in customers.outcome
+    assert '@jobs.handler("report")' in customers.outcome
+    assert register(dsn, jobs) == [("report", "unchanged")]
+
+
+def test_saving_what_was_read_back_keeps_the_secret(conn, web, tenant):
+    of_tenant = report.options(tenant_id=tenant)
+    schedules.set(web, "daily", "@daily", of_tenant.new(7, since=date(2026, 1, 31), token="made-up"))
+    shown = schedules.get(web, "daily", tenant_id=tenant).payload
+    saved = schedules.set(web, "daily", "@hourly", of_tenant.new(**shown))
+    assert saved.cron == "@hourly"
+    assert saved.payload == shown
+    assert [run["payload"]["token"] for run in fire(conn)] == ["made-up"]
+    schedules.set(web, "daily", "@hourly", of_tenant.new(8, token="renewed"))
+    assert value(conn, "select payload ->> 'token' from mdm.aa_job_schedule") == "renewed"
+
+
+@pytest.mark.parametrize("secret", [{"token": "made-up"}, {"targets": [{"Token": {"key": "made-up"}}]}])
+@pytest.mark.parametrize("change", ["name", "tenant_id", "job_kind", "payload"])
+def test_placeholder_is_refused_in_any_other_job(conn, web, tenant, secret, change):
+    first = {**report_of(tenant), "payload": secret}
+    shown = schedules.set(web, "daily", "@daily", first).payload
+    before = rows(conn, STORED)
+    other = {"name": "copy", "tenant_id": None, "job_kind": make_kind(conn, "open"), "payload": {**shown, "to": "b"}}
+    again = {**first, "name": "daily", "payload": shown, change: other[change]}
+    with pytest.raises(ScheduleError, match=r"'[Tt]oken' is hidden") as raised:
+        schedules.set(web, again.pop("name"), "@hourly", again)
+    assert raised.value.field == "job"
+    assert rows(conn, STORED) == before
+
+
+def test_placeholder_is_plain_text_in_an_argument_that_is_no_secret(web):
+    payload = {"replace_with": "[redacted]"}
+    assert schedules.set(web, "daily", "@daily", {**report.new(7), "payload": payload}).payload == payload
+
+
+@pytest.mark.parametrize(
+    ("cron", "period"),
+    [
+        ("*/90 * * * *", "hour"),
+        ("0 */48 * * *", "day"),
+        ("0 0 1/45 * *", "month"),
+        ("0 0 1 */18 *", "year"),
+        ("0 0 * * */14", "week"),
+    ],
+)
+def test_step_beyond_its_field_is_refused_only_on_request(web, cron, period):
+    with pytest.raises(ScheduleError, match=f"once every {period}"):
+        schedules.preview(web, cron, strict=True)
+    with pytest.raises(ScheduleError, match=f"once every {period}") as raised:
+        schedules.set(web, "often", cron, report.new(7), strict=True)
+    assert raised.value.field == "cron"
+    assert len(schedules.preview(web, cron)) == 5
+    assert schedules.set(web, "often", cron, report.new(7)).cron == cron
+
+
+@pytest.mark.parametrize("cron", ["*/60 */24 * * *", "*/15 9-17 * * mon-fri", "@daily", "90m", "36h", "45d"])
+def test_strict_accepts_usual_steps_and_the_intervals_that_it_recommends(web, cron):
+    assert schedules.set(web, "often", cron, report.new(7), timezone="Europe/Berlin", strict=True).cron == cron
+
+
 def test_operator_can_change_the_schedule_but_not_void_its_lock_key(conn, web, tenant):
     schedules.set(web, "daily", "@daily", report_of(tenant, lock_key="k"))
     call(conn, "set_schedule", name="daily", cron="@hourly", job_kind="report", tenant_id=tenant)

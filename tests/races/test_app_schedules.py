@@ -45,6 +45,16 @@ def test_later_of_two_requests_wins(conn, overlap):
     assert rows(conn, CRONS) == [{"cron": "@hourly", "from_app": True}]
 
 
+def test_saving_what_was_read_back_does_not_undo_a_change_of_the_secret(conn, overlap):
+    def saving(cron, token):
+        return lambda session: schedules.set(session, "report", cron, {**report.new(), "payload": {"token": token}})
+
+    make_kind(conn, "report", redact=["token"])
+    saving("@daily", "old")(conn)
+    overlap(saving("@daily", "new"), saving("@hourly", "[redacted]"))
+    assert value(conn, "select payload from mdm.aa_job_schedule") == {"token": "new"}
+
+
 def test_pause_after_a_drop_finds_nothing(conn, overlap):
     setting("@daily")(conn)
     assert overlap(lambda first: schedules.drop(first, "report"), lambda then: schedules.pause(then, "report")) is False

@@ -59,6 +59,8 @@ async def test_bad_schedule_names_its_field(api: AsyncClient) -> None:
     response = await api.put("/schedule", json={"cron": "0 6 * * *", "timezone": "Mars"})
     assert response.status_code == 422
     assert response.json()["detail"]["field"] == "timezone"
+    response = await api.put("/schedule", json={"cron": "*/90 * * * *"})
+    assert "once every hour" in response.json()["detail"]["message"]
 
 
 async def test_customer_reaches_nothing_of_another(api: AsyncClient, db: AsyncConnection) -> None:

@@ -160,9 +160,14 @@ def _refused(session: Session, kinds: Iterable[str]) -> list[Registered]:
 
 
 def _orphans(session: Session, handled: Iterable[str]) -> list[Registered]:
-    return [
-        Registered(kind, f"schedule {name} has no handler here: if it is obsolete, call mdm.drop_schedule")
-        if name
-        else Registered(kind, "its schedules have no handler here: if they are obsolete, call jobs.schedules.drop")
-        for kind, name in session.run(orphaned_schedules(handled=handled))
-    ]
+    found: list[Registered] = []
+    for kind, from_app, count, names in session.run(orphaned_schedules(handled=handled)):
+        if from_app:
+            problem = f"its schedules have no handler here ({count:,}, such as {', '.join(map(repr, names))})"
+            removal = "if they are obsolete, call jobs.schedules.drop"
+        else:
+            problem = f"schedule {names[0]} has no handler here"
+            removal = "if it is obsolete, call mdm.drop_schedule"
+        renaming = f'if the handler was renamed or moved, keep its kind with @jobs.handler("{kind}")'
+        found.append(Registered(kind, f"{problem}: {removal}; {renaming}"))
+    return found

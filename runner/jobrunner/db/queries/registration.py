@@ -57,20 +57,23 @@ def refused_reactions(*, kinds: Iterable[str]) -> Call[Rows]:
 
 
 def orphaned_schedules(*, handled: Iterable[str]) -> Call[Rows]:
-    """Return the kind and name of active schedules that none of these kinds, no SQL function and no runner serves.
+    """Return the schedules that none of these kinds, no SQL function and no other worker serves.
 
-    A live runner does not count for a schedule named after its kind, as declared ones are: it may have the old code.
-    An application may have thousands of its own, so those have one row for each kind, without a name.
+    A row has the kind, whether the application keeps the schedules, their number, and their first few names. A customer
+    can resume a paused schedule, so that counts too. A live runner may have the old code, so it vouches only for an
+    operator's schedule of a kind that no code has declared.
     """
     return Call(
-        """select distinct s.job_kind, case when not s.from_app then s.name end
+        """select s.job_kind, s.from_app, count(*), (array_agg(distinct s.name order by s.name))[:5]
            from mdm.v_job_schedule s
-           where not s.paused
+           join mdm.v_job_kind k on k.job_kind = s.job_kind
+           where (s.from_app or not s.paused)
              and s.job_kind <> all (%(handled)s::text[])
              and s.job_kind not in (select mdm.sql_job_kinds())
-             and ((s.name = s.job_kind and not s.from_app)
-               or not exists (select from mdm.job_runners() r where s.job_kind = any (r.kinds)))
-           order by 1, 2""",
+             and (s.from_app or k.is_declared or s.name = s.job_kind
+               or s.job_kind not in (select unnest(r.kinds) from mdm.job_runners() r))
+           group by s.job_kind, s.from_app, case when not s.from_app then s.name end
+           order by 1, 2, 4""",
         list,
         {"handled": list(handled)},
     )
