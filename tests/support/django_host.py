@@ -29,13 +29,15 @@ settings.configure(
     INSTALLED_APPS=[f"django.contrib.{app}" for app in ("admin", "auth", "contenttypes", "sessions", "messages")],
     JOBRUNNER={"DATABASE": "queue"},
     MIDDLEWARE=[
+        "django.middleware.cache.UpdateCacheMiddleware",
         "django.middleware.security.SecurityMiddleware",
         "django.contrib.sessions.middleware.SessionMiddleware",
         "django.middleware.common.CommonMiddleware",
         "django.middleware.csrf.CsrfViewMiddleware",
         "django.contrib.auth.middleware.AuthenticationMiddleware",
-        "django.contrib.auth.middleware.LoginRequiredMiddleware",
+        *(["django.contrib.auth.middleware.LoginRequiredMiddleware"] if django.VERSION >= (5, 1) else []),
         "django.contrib.messages.middleware.MessageMiddleware",
+        "django.middleware.cache.FetchFromCacheMiddleware",
     ],
     PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"],
     ROOT_URLCONF="__main__",
@@ -63,6 +65,7 @@ origin = f"http://127.0.0.1:{port}"
 urlpatterns = [
     path("admin/jobs/", dashboard(changes=True, url=f"{origin}/admin/jobs")),
     path("support/", dashboard(dsn, user=staff_name, changes=may_stop, url=origin)),
+    path("proxied/", dashboard(user=lambda request: request.headers.get("x-staff"))),
     path("admin/", admin.site.urls),
 ]
 

@@ -67,7 +67,7 @@ def _to_admin_login(request: HttpRequest) -> HttpResponse | None:
     # The admin passes staff who are logged in straight on, so a way back would be a loop.
     is_staff = getattr(request.user, "is_staff", False)
     target = login if is_staff else f"{login}?{urlencode({'next': request.get_full_path()})}"
-    return HttpResponseRedirect(target, headers={"cache-control": "no-store"})
+    return HttpResponseRedirect(target, headers={"cache-control": "no-store, private"})
 
 
 def _converted(answer: Response) -> HttpResponse:

@@ -14,7 +14,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from jobrunner.web.visit import Visit
 
 HEADERS: Final = {
-    "cache-control": "no-store",
+    "cache-control": "no-store, private",  # the site-wide cache of older Django versions heeds only "private"
     "content-security-policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
         "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"

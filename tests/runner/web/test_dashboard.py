@@ -170,7 +170,7 @@ def test_dashboard_escapes_job_data(dashboard: str, conn: Connection) -> None:
         answer = browser.get(page)
         assert "<script>alert" not in answer.text, page
         assert "'unsafe" not in answer.headers["content-security-policy"]
-        assert answer.headers["cache-control"] == "no-store"
+        assert answer.headers["cache-control"] == "no-store, private"
 
 
 def test_dashboard_hides_what_the_kind_hides(dashboard: str, conn: Connection) -> None:

@@ -94,7 +94,7 @@ def test_only_static_files_need_no_user(host, conn):
         answers = [browser.get(PREFIX + path) for path in paths]
         answers += [browser.post(PREFIX + path, job_id=job_id) for path in ("/act/stop", "/still", "/login")]
         style = browser.get(f"{PREFIX}/static/dashboard.css")
-    assert {(answer.status_code, answer.headers["cache-control"]) for answer in answers} == {(403, "no-store")}
+    assert {(answer.status_code, answer.headers["cache-control"]) for answer in answers} == {(403, "no-store, private")}
     assert (style.status_code, style.headers["content-type"]) == (200, "text/css; charset=utf-8")
     assert status(conn, job_id) == "pending"
 

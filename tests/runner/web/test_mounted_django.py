@@ -74,3 +74,10 @@ def test_project_decides_who_sees_and_who_changes(project, conn):
     assert clerk.post("/support/act/stop", job_id=job_id).status_code == 403
     assert log_in(project, "root").post("/support/act/stop", job_id=job_id).headers["location"] == "/support/"
     assert status(conn, job_id) == "failed"
+
+
+def test_site_wide_cache_stores_no_page(project):
+    """A login by a proxy's header leaves the session alone, so nothing else keeps the visitors' pages apart."""
+    browser = Browser(project)
+    assert browser.get("/proxied/jobs", **{"x-staff": "ada"}).status_code == 200
+    assert browser.get("/proxied/jobs").status_code == 302
