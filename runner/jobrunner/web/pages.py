@@ -153,6 +153,7 @@ def _render(visit: Visit, login: Login | None, template: str, code: int, **value
         "path": visit.path,
         "here": visit.here,
         "live": not visit.cookie(STILL),
+        "is_outage": code >= 500,
         # Without a login, only an outage may pass by itself.
         "refreshable": not visit.is_action and (code == 503 if login is None else code != 504),
     }

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser
-from starlette.responses import HTMLResponse
-from starlette.routing import Router
+from playwright.sync_api import Browser, expect
+from starlette.responses import HTMLResponse, RedirectResponse
+from starlette.routing import Mount, Route, Router
 
 from browser import ADMIN, MONITOR, PAGES, hosting
 from chromium import WIDER, Person, chromium
@@ -34,7 +34,9 @@ from factories.jobs import (
     value,
 )
 from factories.waits import CHILD, finish_with, resume, start_parent, wait
-from hosts import PREFIX, in_fastapi, in_flask, login_dsn
+from hosts import PREFIX, in_fastapi, in_flask, login_dsn, staff_name
+from jobrunner import web
+from runnerkit import eventually
 from servers.cluster import crash
 
 pytestmark = [pytest.mark.any_version, pytest.mark.slow]
@@ -209,6 +211,7 @@ def test_pages_refresh_themselves(browser: Browser, dashboard: str, conn: Connec
     user.page.context.clear_cookies()
     user.page.clock.run_for(6_000)
     user.reads("Database login")
+    assert user.page.locator(".live").count() == 0
     assert user.complaints == []
 
 
@@ -223,6 +226,7 @@ def test_selected_jobs_stay_selected_and_stop_together(browser: Browser, dashboa
     requests: list[str] = []
     user.page.on("request", lambda request: requests.append(request.resource_type))
     user.page.clock.run_for(6_000)
+    assert user.page.inner_text(".live") == "Paused"
     user.press("Stop selected")
     assert "fetch" not in requests
     user.submit("duplicates")
@@ -310,6 +314,66 @@ def test_mounted_dashboard_takes_only_its_own_forms(
     assert status(conn, job_id) == "pending"
 
 
+def refresh_until(user: Person, selector: str, text: str) -> None:
+    def is_shown() -> bool:
+        user.page.clock.run_for(5_000)
+        return user.page.locator(selector, has_text=text).is_visible()
+
+    eventually(is_shown)
+
+
+def test_page_that_cannot_refresh_keeps_its_content_says_so_and_recovers(
+    browser: Browser, guarded: Server, conn: Connection
+) -> None:
+    dsn = login_dsn(guarded)
+    mount = Mount(PREFIX, web.dashboard(dsn, user=staff_name))
+    healthy, no_database = mount.app, web.dashboard(f"{dsn} dbname=missing", user=staff_name)
+    failures = {
+        "HTTP 502": HTMLResponse("<h1>Bad Gateway</h1>", 502),
+        "HTTP 504": HTMLResponse("<h1>Gateway Timeout</h1>", 504),
+        "You may need to log in": RedirectResponse("/login"),
+        "Log in to the application": web.dashboard(dsn, user=lambda _: None),
+        "The database is unavailable": no_database,
+    }
+    with hosting(lambda _: Router([mount, Route("/login", HTMLResponse('<main id="main">Sign in</main>'))])) as address:
+        failures["does not answer"] = RedirectResponse(f"{address.replace('127.0.0.1', ELSEWHERE)}/login")
+        user, job_id = Person(browser, address), enqueue(conn)
+        page = user.page
+        page.context.add_cookies([{"name": "staff", "value": "ada", "url": address}])
+        page.clock.install()
+        mount.app = no_database
+        page.goto(f"{PREFIX}/jobs")
+        mount.app = healthy
+        page.wait_for_selector(".live")  # a page that was opened during an outage gets its header
+        for reason, failure in failures.items():
+            mount.app = failure
+            refresh_until(user, "#stale", reason)
+            assert page.inner_text(".live") == "Out of date"
+            assert page.is_visible(f"#job-{job_id}")
+            job_id = enqueue(conn)
+            mount.app = healthy
+            refresh_until(user, f"#job-{job_id}", "pending")
+            page.wait_for_selector(".live[data-state=live]")
+            page.wait_for_selector("#stale", state="hidden")
+        page.context.close()
+
+
+def test_page_is_not_live_while_its_request_hangs_or_without_scripts(browser: Browser, dashboard: str) -> None:
+    user = Person(browser, dashboard)
+    user.page.clock.install()
+    user.log_in(MONITOR).press("Jobs")
+    held: list[Any] = []
+    user.page.route("**/jobs", lambda route: held.append(route))
+    user.page.clock.run_for(20_000)
+    user.reads("has not answered yet")
+    assert user.findings() == []
+    user.page.unroute("**/jobs")
+    refresh_until(user, ".live", "Live")
+    user.page.route("**/*.js", lambda route: route.abort())
+    user.page.reload()
+    expect(user.page.locator(".live")).to_be_hidden()
+
+
 def test_pages_come_back_with_the_database(browser: Browser, guarded: Server, dashboard: str, conn: Connection) -> None:
     enqueue(conn)
     conn.execute("checkpoint")
@@ -321,9 +385,6 @@ def test_pages_come_back_with_the_database(browser: Browser, guarded: Server, da
     crash(guarded)
     user.page.clock.run_for(6_000)
     user.reads("is unavailable")
+    assert "pending" in user.page.inner_text("main")
     devserver.start(guarded.base)
-    for _ in range(30):
-        user.page.clock.run_for(6_000)
-        if "is unavailable" not in user.page.inner_text("main"):
-            break
-    user.reads("pending")
+    refresh_until(user, ".live", "Live")
