@@ -222,13 +222,13 @@ begin
         where j.tenant_id is null and j.job_kind = any (v_kinds) and j.idempotency_key = v_key
         union all
         select o.id
-        from mdm.aa_tenant t
+        -- A tenant that the filter names may have been deleted.
+        from (select a.id from mdm.aa_tenant a where v_tenant_id is null union all select v_tenant_id) t
         cross join lateral (
           select j.id
           from mdm.aa_job j
           where j.tenant_id = t.id and j.job_kind = any (v_kinds) and j.idempotency_key = v_key
           offset 0) o
-        where v_tenant_id is null or t.id = v_tenant_id
         offset 0) f
       where f.id < v_before_id
       order by f.id desc

@@ -430,6 +430,7 @@ comment on function mdm._check_blocked_keys() is
   'Warns about each kind with strict_order whose dead jobs block their lock keys, and names the first. Private.';
 
 -- A schedule without overlap skips its runs by design while a job takes long, so it has warn_after like a due job.
+-- One backlog can hold up a schedule of every customer, so those of a kind share a row.
 create or replace function mdm._check_schedules()
 returns setof mdm._incident
 language plpgsql
@@ -437,45 +438,66 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
+  c_max_count constant int := 100;  -- for each kind, because evaluating a cron expression is slow
   v_now timestamptz := clock_timestamp();
 begin
   return query
-    with waiting as materialized (
-      select s.*, j.id as job_id, j.status, j.attempts, j.last_error, v_now - k.warn_after as warn_before,
-        r.ran_at
+    with candidate as materialized (
+      select s.name, s.job_kind, s.tenant_id, s.cron, s.timezone, s.last_at, s.last_job_id,
+        v_now - k.warn_after as warn_before
       from mdm.aa_job_schedule s
       join mdm.aa_job_kind k on k.job_kind = s.job_kind
-      cross join lateral mdm._latest_job(s.last_job_id) l (id)
-      cross join lateral (select a.* from mdm.aa_job a where a.id = l.id offset 0) j
-      cross join lateral (select greatest(s.last_at, case when j.id = s.last_job_id then j.created_at end)) r (ran_at)
       where not (s.overlap or s.paused)
         and s.problem is null
         and (k.paused_until > v_now) is not true
-        and j.completed_at is null
-        and r.ran_at < v_now - k.warn_after)
-    select s.job_kind, 'skipping_schedule' as name, s.tenant_id, 1::bigint as amount,
-      format('%s, for job %s since %s', s.name, s.job_id, date_trunc('second', f.skipped_at)) as value,
-      format('The schedule skips its runs because job %1$s %2$s. See "jobrunner explain %1$s", or skip it with '
-        '"jobrunner stop %1$s".', s.job_id, t.state) as warning,
-      format('Schedule %s skips its runs: job %s %s', s.name, s.job_id, t.state) as summary,
-      f.skipped_at as since, s.job_id, 'schedule' as cause, false as is_critical
-    from waiting s
-    cross join lateral (select mdm.next_time(s.cron, s.timezone, s.ran_at) offset 0) f (skipped_at)
-    cross join lateral (
-      select case
-        when s.status = 'running' then 'is still running'
-        when mdm._is_workflow(s.job_id) and mdm._is_waiting(s.job_id) then 'is a workflow that still waits'
-        when s.attempts > 0 then 'is retrying'
-        else 'has not started'
-      end) t (state)
-    where f.skipped_at < s.warn_before
-      and mdm.next_time(s.cron, s.timezone, f.skipped_at) < v_now
-    limit 100;
+        and coalesce(s.last_at, '-infinity') < v_now - k.warn_after
+      order by s.last_job_id),
+    skipping as (
+      select s.*, count(*) over (partition by s.job_kind) as of_kind,
+        count(*) over (partition by s.job_kind, s.tenant_id) as of_tenant,
+        count(*) over (partition by s.job_kind, s.state) as in_state
+      from (select distinct c.job_kind from candidate c) k
+      cross join lateral (
+        select c.name, c.job_kind, c.tenant_id, j.id as job_id, j.skipped_at,
+          case
+            when j.status = 'running' then 'is still running'
+            when mdm._is_workflow(j.id) and mdm._is_waiting(j.id) then 'is a workflow that still waits'
+            when j.attempts > 0 then 'is retrying'
+            else 'has not started'
+          end as state
+        from candidate c
+        cross join lateral mdm._latest_job(c.last_job_id) l (id)
+        cross join lateral (
+          select a.id, a.status, a.attempts, mdm.next_time(c.cron, c.timezone, r.ran_at) as skipped_at
+          from mdm.aa_job a
+          cross join lateral (
+            select greatest(c.last_at, case when a.id = c.last_job_id then a.created_at end)) r (ran_at)
+          where a.id = l.id and (a.completed_at is null and r.ran_at < c.warn_before) is true
+          offset 0) j
+        where c.job_kind = k.job_kind
+          and j.skipped_at < c.warn_before
+          and mdm.next_time(c.cron, c.timezone, j.skipped_at) < v_now
+        limit c_max_count) s)
+    select distinct on (s.job_kind) s.job_kind, 'skipping_schedule' as name,
+      case when s.of_tenant = s.of_kind then s.tenant_id end as tenant_id, s.of_kind as amount,
+      format('%s, for job %s since %s', s.name, s.job_id, date_trunc('second', s.skipped_at)) as value,
+      format('%3$s because job %1$s %2$s. See "jobrunner explain %1$s", or skip it with "jobrunner stop %1$s".',
+        s.job_id, s.state, coalesce(t.several || ', this one', 'The schedule skips its runs')) as warning,
+      coalesce(t.several, format('Schedule %s skips its runs: job %s %s', s.name, s.job_id, s.state)) as summary,
+      s.skipped_at as since, s.job_id,
+      case when s.state = 'has not started' then 'schedule behind backlog' else 'schedule' end as cause,
+      false as is_critical
+    from skipping s
+    left join lateral (
+      select format('%s%s schedules of %s skip their runs', s.of_kind,
+        case when s.of_kind = c_max_count then ' or more' end, s.job_kind)) t (several) on s.of_kind > 1
+    order by s.job_kind, s.in_state desc, s.skipped_at, s.job_id;
 end
 $$;
 
 comment on function mdm._check_schedules() is
-  'Reports the schedules that have skipped at least two runs, the first of them longer than warn_after ago. Private.';
+  'Reports each kind with schedules that have skipped at least two runs, the first of them longer than warn_after '
+  'ago. Names the oldest job in the commonest state. Private.';
 
 create or replace function mdm._check_refused_reactions()
 returns setof mdm._incident

@@ -69,17 +69,18 @@ item (place, subject, item, value, warning) as (
   full join mdm.aa_job_upkeep u on u.part = p.part
   union all
   select 7, '(schedules)',
-    concat(s.name, case when s.stalled > 1 then format(' (and %s more of %s)', s.stalled - 1, s.job_kind) end),
+    concat(s.name, case when s.stalled > 1 then format(' (and %s more%s)', s.stalled - 1, ' of ' || s.failing_kind) end),
     coalesce(s.problem, format('due since %s', date_trunc('second', s.next_at))),
     'The schedule is not enqueueing jobs. Check mdm.v_job_schedule, or start a runner.'
   from (
-    select a.name, a.job_kind, a.problem, a.next_at, count(*) over together as stalled,
+    select a.name, f.failing_kind, a.problem, a.next_at, count(*) over together as stalled,
       row_number() over (together order by a.next_at, a.name) as place
     from mdm.aa_job_schedule a
+    cross join lateral (select case when a.problem is not null then a.job_kind end) f (failing_kind)
     where a.problem is not null
       or greatest(a.due_at, a.next_at) < clock_timestamp() - interval '5 minutes'
-    -- An application may have a schedule for each customer, so those of one kind share a row.
-    window together as (partition by a.job_kind, case when not a.from_app then a.id end)) s
+    -- The failing schedules of a kind share a row. So do all that are only overdue, because nobody fires them.
+    window together as (partition by f.failing_kind)) s
   where s.place = 1
   union all
   select 7, '(invariants)', v.name,

@@ -424,7 +424,7 @@ def test_health_has_one_row_for_the_stalled_schedules_of_a_kind(conn, web):
     make_kind(conn, "report", enabled=False)
     fire(conn)
     health = rows(conn, "select item, value from mdm.v_job_health where subject = '(schedules)' order by item")
-    assert [row["item"] for row in health] == ["a (and 2 more of report)", "billing", "cleaning"]
+    assert [row["item"] for row in health] == ["a (and 4 more of report)"]
     assert {row["value"] for row in health} == {"job kind report is disabled"}
 
 

@@ -53,6 +53,23 @@ class Browser:
         return self
 
 
+def href(browser: Browser, path: str, label: str) -> str:
+    [target] = re.findall(rf'href="([^"]*)">{label}<', browser.get(path).text)
+    return unescape(target)
+
+
+def listed(browser: Browser, path: str) -> list[int]:
+    return [int(job_id) for job_id in re.findall(r'<tr id="job-(\d+)"', browser.get(path).text)]
+
+
+def confirm(browser: Browser, path: str) -> str:
+    """Submit the form of a confirmation page and return the text of the page that follows."""
+    hidden = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', browser.get(path).text)
+    response = browser.post(path.partition("?")[0], **{name: unescape(text) for name, text in hidden})
+    assert response.status_code == 303, response.text
+    return browser.text(response.headers["location"])
+
+
 def close_browsers() -> None:
     """Close their connections, which a server would wait for."""
     while _clients:

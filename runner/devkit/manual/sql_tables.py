@@ -22,7 +22,7 @@ SECTIONS: Final = (
 )
 FIRST: Final = (
     "v_job_counts v_job_health v_job_dlq v_job_running v_job_stale v_job_kind v_job_schedule v_job_history v_job_audit "
-    "v_job v_job_wait v_job_shared_limit v_job_cool_down "
+    "v_job v_job_wait v_job_shared_limit v_job_cool_down v_job_tenant "
     "aa_job aa_job_kind aa_job_schedule aa_job_step aa_tenant aa_principal aa_principal_tenant aa_audit_log"
 )
 

@@ -16,6 +16,7 @@ from jobrunner.db.queries import cool_downs, dashboard, limits, operator, webhoo
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
 from jobrunner.formatting import CASCADING, replay_warnings, signal_value
+from jobrunner.web import tenancy
 from jobrunner.web.formats import plural
 from jobrunner.web.logins import Login
 from jobrunner.web.search import PAGE_SIZE, SEARCH_KEYS, filter_of
@@ -53,9 +54,9 @@ class JobCalls:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """How many jobs an action changed, and notes on those that it did not."""
+    """The jobs that an action changed, and notes on those that it did not."""
 
-    changed: int
+    job_ids: list[int]
     notes: list[str]
     children: int = 0  # of workflows, which are cancelled or replayed with them
     warnings: Sequence[str] = ()  # what a replay does not put right
@@ -120,9 +121,15 @@ def not_allowed(login: Login) -> str:
 
 def perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     """Perform an action and describe its result."""
+    names = tenancy.names(tenancy.concerned(login, fields))  # first, because a discarded job is gone
+    said = _perform(login, verb, fields)
+    return f"{names}: {said}" if names else said
+
+
+def _perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     if verb in ON_JOBS:
         result = change_jobs(login, verb, fields, keep=True)
-        said = [f"{plural(result.changed, 'job')} {ON_JOBS[verb].outcome}.", *result.notes, *result.warnings]
+        said = [f"{plural(len(result.job_ids), 'job')} {ON_JOBS[verb].outcome}.", *result.notes, *result.warnings]
         if result.children:
             said.insert(1, f"Children {'replayed' if verb == 'replay' else 'cancelled'}: {result.children:,}.")
         return " ".join(said)
@@ -217,13 +224,14 @@ def change_jobs(login: Login, verb: str, fields: Mapping[str, str], *, keep: boo
     children = _count_children(login, verb, job_ids)
     warnings = _warnings(login, verb, job_ids)
     rows = login.act(many(dry_run=False), keep=keep)
-    superseded = sum(outcome == "superseded" for _, outcome in rows)
+    changed = [job_id for job_id, outcome in rows if outcome != "superseded"]
+    superseded = len(rows) - len(changed)
     notes = []
     if superseded:
         notes.append(f"Skipped: {plural(superseded, 'job')} superseded by a newer job with the same key.")
     if len(rows) == FILTER_LIMIT:
         notes.append(f"An action changes at most {FILTER_LIMIT:,} jobs. Repeat it for the rest.")
-    return Result(len(rows) - superseded, notes, children, warnings)
+    return Result(changed, notes, children, warnings)
 
 
 def _change_each(login: Login, verb: str, calls: Mapping[int, Call[str]], *, keep: bool) -> Result:
@@ -248,7 +256,7 @@ def _change_each(login: Login, verb: str, calls: Mapping[int, Call[str]], *, kee
         else:
             changed.append(job_id)
             children += own_children
-    return Result(len(changed), notes, children if keep else _count_children(login, verb, changed), warnings)
+    return Result(changed, notes, children if keep else _count_children(login, verb, changed), warnings)
 
 
 def _count_children(login: Login, verb: str, job_ids: Sequence[int]) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Final
 
@@ -11,6 +11,7 @@ from jobrunner.web.formats import plural
 from jobrunner.web.render import link
 
 UNFOLDED: Final = 5
+BACKLOGS: Final = ("oldest due", "no runner")
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,20 +30,17 @@ class Alert:
 def alerts(checks: Iterable[Any], backlog: Iterable[Any]) -> list[Alert]:
     """Return the problems in the order of their checks, the most serious first."""
     kinds = {kind.job_kind: kind for kind in backlog}
-    found = (
-        Alert(
-            check.summary or _summary(check, kinds.get(check.subject)),
-            check.since,
-            check.is_critical,
-            check.value,
-            check.warning,
-            *_button(check),
-        )
-        for check in checks
-    )
+    checks = list(checks)
+    # Schedules that skip their runs behind a backlog are a part of that backlog's warning.
+    backlogged = {check.subject for check in checks if check.item in BACKLOGS}
+    effects = {c.subject: c for c in checks if c.cause == "schedule behind backlog" and c.subject in backlogged}
     distinct: dict[str, Alert] = {}
-    for alert in found:
-        distinct.setdefault(alert.text, alert)
+    for check in [check for check in checks if check not in effects.values()]:
+        text = check.summary or _summary(check, kinds.get(check.subject))
+        alert = Alert(text, check.since, check.is_critical, check.value, check.warning, *_button(check))
+        if check.item in BACKLOGS and check.subject in effects:
+            alert = replace(alert, text=f"{text}. {effects.pop(check.subject).summary}")
+        distinct.setdefault(text, alert)
     return list(distinct.values())
 
 
@@ -71,7 +69,7 @@ def _button(check: Any) -> tuple[str, str]:
         case "no connections" | "stuck handler" | "workers busy":
             return "Show runners", "/runners"
         case "limit reached" | "rate limited" if check.tenant_id:
-            return "Show limits", "/tenants"
+            return "Show limits", link("/jobs", tenant=check.tenant_id, job_kind=name, status="pending")
         case "retrying":
             return "Show retries", link("/jobs", job_kind=name, status="pending", retrying=1, tenant=check.tenant_id)
         case "dlq":

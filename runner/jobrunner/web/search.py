@@ -5,8 +5,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
+
+from psycopg.errors import QueryCanceled
 
 from jobrunner.db.queries.dashboard import search_jobs
 from jobrunner.errors import UsageError
@@ -14,14 +17,16 @@ from jobrunner.formatting import instant
 from jobrunner.web.logins import Login
 
 PAGE_SIZE: Final = 50
+UNFINISHED_ROWS: Final = PAGE_SIZE // 3  # of each of three states
 FIRST_SECONDS: Final = 0.08
+TENANT_SECONDS: Final = 0.5  # one tenant's jobs are sparse
 FURTHER_SECONDS: Final = 1.5
 AUTOMATIC_ROUNDS: Final = 8  # how often the browser continues a search that has found nothing
 TIME_KEYS: Final = ("completed_after", "completed_before")
 FILTER_KEYS: Final = ("job_kind", "status", "tenant", "tenant_id", "last_error", "similar_error", *TIME_KEYS)
 GROUP_KEYS: Final = ("batch", "parent", "wait")
 STATE_KEYS: Final = ("delayed", "retrying", "needs_signal")
-SEARCH_KEYS: Final = ("q", *GROUP_KEYS, *STATE_KEYS)  # these select jobs for a list, not for a bulk action
+SEARCH_KEYS: Final = ("q", "no_tenant", *GROUP_KEYS, *STATE_KEYS)  # these select jobs for lists, not bulk actions
 SCOPES: Final = {
     "": "Keys and arguments",
     "idempotency_key": "Idempotency key",
@@ -50,16 +55,25 @@ def find(login: Login, fields: Mapping[str, str]) -> Page:
     """Read one page. The first responds quickly; a continued search takes more time."""
     filter = filter_of(fields) | {key: fields[key] for key in GROUP_KEYS if fields.get(key)}
     filter |= {key: True for key in STATE_KEYS if fields.get(key)}
+    if fields.get("no_tenant"):
+        filter["tenant_id"] = None
     query = fields.get("q", "").strip()
     scope = fields.get("in", "")
     before = json.loads(fields["before"]) if fields.get("before") else None
-    budget = FIRST_SECONDS if before is None else FURTHER_SECONDS
+    first_seconds = TENANT_SECONDS if "tenant" in filter else FIRST_SECONDS
+    budget = first_seconds if before is None else FURTHER_SECONDS
     rows = login.ask(search_jobs(filter | _terms(query, scope), limit=PAGE_SIZE, before=before, budget_seconds=budget))
     timed_out = bool(rows) and rows[-1].job_id is None
     next_key = json.dumps(rows[-1].key) if timed_out or len(rows) == PAGE_SIZE else None
-    if query and not scope and before is None:
+    if query and not scope and before is None and next_key:
         # An index finds a whole idempotency key, even in jobs that the scan did not reach.
-        rows += login.ask(search_jobs(filter | {"idempotency_key": query}, limit=PAGE_SIZE, budget_seconds=0))
+        with suppress(QueryCanceled):  # it takes a probe for each tenant and kind
+            rows += login.ask(search_jobs(filter | {"idempotency_key": query}, limit=PAGE_SIZE, budget_seconds=0))
+    if timed_out and before is None and "tenant" in filter and "status" not in filter:
+        # A small tenant's jobs can lie far back among those of the others. Its unfinished ones matter most.
+        for status in ("running", "pending", "dlq"):
+            in_status = filter | _terms(query, scope) | {"status": status}
+            rows += login.ask(search_jobs(in_status, limit=UNFINISHED_ROWS, budget_seconds=FIRST_SECONDS))
     jobs = {row.job_id: row for row in rows if row.job_id is not None}
     return Page(list(jobs.values()), next_key, timed_out)
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 from uuid import UUID
 
 from psycopg.errors import DatabaseError, QueryCanceled
 
 from jobrunner.db.queries import dashboard, limits, operator, webhooks
+from jobrunner.db.queries import tenants as tenant_queries
 from jobrunner.db.queries.cool_downs import list_cool_downs
 from jobrunner.errors import JobrunnerError
-from jobrunner.web import actions, search, workflows
+from jobrunner.web import actions, search, tenancy, workflows
 from jobrunner.web.alerts import alerts, unfolded
 from jobrunner.web.charts import charts
 from jobrunner.web.logins import Login
@@ -27,6 +28,8 @@ OVERVIEW_KINDS: Final = 12
 TENANT_ROWS: Final = 300
 WEBHOOK_ROWS: Final = 100
 SCHEDULE_ROWS: Final = 200
+TENANT_SCHEDULES: Final = 10
+AUDIT_DAYS: Final = (1, 31, 36_500)  # a short period is much quicker to search
 ROUTINE_REASONS: Final = (
     "expires",
     "not due",
@@ -77,23 +80,29 @@ def overview(login: Login, fields: Fields) -> Page:
 
 
 def jobs(login: Login, fields: Fields) -> Page:
-    """A list of jobs, or the job whose ID was entered as #4711."""
+    """A list of jobs, or the job whose ID was entered as #4711. A tenant's list also shows what can hold them back."""
     if fields.get("job_id"):
         return job(login, fields)
     job_id = JOB_ID.fullmatch(fields.get("q", "").strip())
     if job_id and job_id[1]:
         return job(login, {"job_id": job_id[2]})
+    choice = tenancy.choose(login, fields)
+    fields = choice.fields
     filter = search.filter_of(fields)
     terms = {key: fields[key] for key in (*search.SEARCH_KEYS, "in") if fields.get(key)}
-    page = search.find(login, fields)
+    page = search.find(login, fields) if choice.candidates is None else search.Page([], None, timed_out=False)
     bulk = {key: filter[key] for key in filter if key != "status"}
     return "jobs.html", {
+        **(_tenant_details(login, choice.tenant.tenant_id, page.jobs) if choice.tenant else {}),
+        "tenant": choice.tenant,
+        "candidates": choice.candidates,
+        "same_name": [] if "tenant" in filter or "in" in terms else tenancy.search(login, terms.get("q", "")),
         "page": page,
         "rounds": min(int(fields.get("rounds", search.AUTOMATIC_ROUNDS)), search.AUTOMATIC_ROUNDS),
         "form": {key: fields[key] for key in filter} | terms,
         "bulk": {} if terms.keys() & search.SEARCH_KEYS else bulk,
         # Every job in its backoff is delayed.
-        "retry_filter": {} if terms.keys() & {"q", "needs_signal", *search.GROUP_KEYS} else bulk,
+        "retry_filter": {} if terms.keys() & {"q", "no_tenant", "needs_signal", *search.GROUP_KEYS} else bulk,
         "same_id": login.ask(dashboard.show_job(int(job_id[2]))) if job_id else [],
         "all_kinds": [kind.job_kind for kind in login.ask_seldom(dashboard.job_kinds())],
         "scopes": search.SCOPES,
@@ -130,7 +139,8 @@ def job(login: Login, fields: Fields) -> Page:
 def dead(login: Login, fields: Fields) -> Page:
     """Dead jobs, grouped by kind and error."""
     filter = search.filter_of(fields)
-    return "dead.html", {"groups": login.ask(operator.group_dead_jobs(filter)), "filter": filter}
+    groups = login.ask(operator.group_dead_jobs(filter))
+    return "dead.html", {"groups": groups, "filter": filter, "tenant": tenancy.choose(login, filter).tenant}
 
 
 def kinds(login: Login, fields: Fields) -> Page:
@@ -187,15 +197,32 @@ def shared_limit(login: Login, fields: Fields) -> Page:
 
 
 def tenants(login: Login, fields: Fields) -> Page:
-    """Job counts by tenant and kind."""
-    return "tenants.html", {"tenants": login.ask_seldom(dashboard.job_tenants())}
+    """Job counts by tenant and kind, or the tenants that match a search."""
+    text = fields.get("q", "").strip()
+    return "tenants.html", {
+        "q": text,
+        "candidates": tenancy.search(login, text),
+        "tenants": [] if text else login.ask_seldom(dashboard.job_tenants()),
+        "cool_downs": [] if text else login.ask(list_cool_downs(limit=OVERVIEW_COOL_DOWNS)),
+    }
 
 
 def schedules(login: Login, fields: Fields) -> Page:
-    """Schedules with their next and last runs."""
-    text = fields.get("q", "").strip()
-    found = login.ask(dashboard.job_schedules(text, SCHEDULE_ROWS + 1))
-    return "schedules.html", {"schedules": found[:SCHEDULE_ROWS], "has_more": len(found) > SCHEDULE_ROWS, "q": text}
+    """Schedules with their next and last runs. `audit` names a schedule, to look up who has paused it."""
+    text, audited = fields.get("q", "").strip(), fields.get("audit")
+    tenant_id = UUID(fields["tenant_id"]) if fields.get("tenant_id") else None
+    only_paused = bool(fields.get("paused"))
+    found = login.ask(dashboard.job_schedules(text, SCHEDULE_ROWS + 1, tenant_id=tenant_id, only_paused=only_paused))
+    form = {key: fields[key] for key in ("q", "tenant_id", "paused") if fields.get(key)}
+    return "schedules.html", {
+        "schedules": found[:SCHEDULE_ROWS],
+        "has_more": len(found) > SCHEDULE_ROWS,
+        "form": form,
+        "tenant": tenancy.choose(login, form).tenant,
+        "audited": audited,
+        "pause": _last_pause(login, audited, tenant_id) if audited else None,
+        "refreshable": not audited,
+    }
 
 
 def runners(login: Login, fields: Fields) -> Page:
@@ -231,12 +258,16 @@ def act(login: Login, fields: Fields) -> Page:
     target |= search.filter_of(fields)
     missed_wait = actions.missed_wait(login, verb, fields)
     fields = {**fields, "miss_signal": missed_wait}
+    preview = actions.change_jobs(login, verb, fields, keep=False) if verb in actions.ON_JOBS else None
+    concerned = tenancy.concerned(login, target, preview.job_ids if preview else ())
     return "act.html", {
+        "tenants": concerned,
+        "tenant_names": tenancy.names(concerned),
         "missed_wait": missed_wait,
         "verb": verb,
         "action": actions.ACTIONS[verb],
         "fields": target,
-        "preview": actions.change_jobs(login, verb, fields, keep=False) if verb in actions.ON_JOBS else None,
+        "preview": preview,
         "limits": actions.current_limits(login, verb, fields) if verb in actions.LIMIT_FIELDS else {},
         "shared_limits": login.ask(limits.shared_limits()) if verb == "limit-kind" else [],
         "runners": actions.runners_to_recover(login, fields) if verb == "recover" and "all" in target else [],
@@ -245,6 +276,27 @@ def act(login: Login, fields: Fields) -> Page:
         "not_allowed": actions.not_allowed(login),
         "back": local_path(fields.get("back")),
     }
+
+
+def _tenant_details(login: Login, tenant_id: UUID, jobs: list[Any]) -> dict[str, Any]:
+    """Return a tenant's schedules, cool-downs and limits. Pauses and overall limits count for the kinds it uses."""
+    found = login.ask(dashboard.job_schedules(limit=SCHEDULE_ROWS, tenant_id=tenant_id))
+    used = {each.job_kind for each in (*found, *jobs)}
+    every_limit = login.ask(tenant_queries.limits(tenant_id))
+    return {
+        "schedules": found[:TENANT_SCHEDULES],
+        "has_more": len(found) > TENANT_SCHEDULES,
+        "cool_downs": login.ask(list_cool_downs(tenant_id=tenant_id, limit=KIND_COOL_DOWNS)),
+        "limits": [each for each in every_limit if each.is_per_tenant or used.intersection(each.job_kinds)],
+    }
+
+
+def _last_pause(login: Login, schedule: str, tenant_id: UUID | None) -> Any:
+    for days in AUDIT_DAYS:
+        since = datetime.now(UTC) - timedelta(days=days)
+        if found := login.ask(tenant_queries.last_pause(schedule, tenant_id, since)):
+            return found[0]
+    return None
 
 
 def _stats(login: Login, fields: Fields, backlog: list[Any]) -> Stats:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import re
-from html import unescape
 
 import pytest
 
-from browser import ADMIN, MONITOR, PAGES, Browser
+from browser import ADMIN, MONITOR, PAGES, Browser, confirm, href, listed
 from celerykit import shop_of
 from factories.dashboard import enqueue_batch
 from factories.jobs import (
@@ -27,23 +26,6 @@ from factories.jobs import (
 from jobrunner.web import search
 
 pytestmark = pytest.mark.any_version
-
-
-def href(browser: Browser, path: str, label: str) -> str:
-    [target] = re.findall(rf'href="([^"]*)">{label}<', browser.get(path).text)
-    return unescape(target)
-
-
-def listed(browser: Browser, path: str) -> list[int]:
-    return [int(job_id) for job_id in re.findall(r'<tr id="job-(\d+)"', browser.get(path).text)]
-
-
-def confirm(browser: Browser, path: str) -> str:
-    """Submit the form of a confirmation page and return the text of the page that follows."""
-    hidden = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', browser.get(path).text)
-    response = browser.post(path.partition("?")[0], **{name: unescape(text) for name, text in hidden})
-    assert response.status_code == 303, response.text
-    return browser.text(response.headers["location"])
 
 
 def test_new_installation_shows_no_warnings(dashboard: str, conn: Connection) -> None:

@@ -16,7 +16,7 @@ from browser import ADMIN, MONITOR, PAGES, hosting
 from chromium import WIDER, Person, chromium
 from devkit import devserver
 from devkit.devserver import Server
-from factories.dashboard import DEAD, JOB, fill
+from factories.dashboard import DEAD, JOB, add_customers, fill
 from factories.jobs import (
     Connection,
     audit,
@@ -120,6 +120,24 @@ def test_workflow_renders_correctly_and_takes_its_signal_by_keyboard(
     person.press("Send this signal")
     person.reads("Signal review-7 was sent.")
     assert value(conn, "select value from mdm.aa_job_signal") == {"by": "Ada"}
+
+
+def test_support_finds_out_why_an_export_has_not_run(browser: Browser, dashboard: str, conn: Connection) -> None:
+    add_customers(conn, 3000)
+    user = Person(browser, dashboard, **LOOKS[0]).log_in("ops")
+    user.press("Find jobs")
+    user.submit("globex")
+    assert user.findings() == []
+    user.press("Globex Inc.")
+    user.reads("paused")
+    assert user.findings() == []
+    if folder := os.environ.get("DASHBOARD_PICTURES"):
+        user.page.screenshot(path=f"{folder}/tenant-light-1280.png", full_page=True)
+    user.press("Resume")
+    user.reads("Globex Inc.")
+    user.press("Resume daily export")
+    user.reads("Globex Inc.: Schedule daily export was resumed.")
+    assert user.page.inner_text("h1").startswith("Globex Inc.")
 
 
 def test_every_action_works_by_keyboard(browser: Browser, dashboard: str, conn: Connection) -> None:
@@ -254,7 +272,7 @@ def test_long_names_do_not_widen_pages(browser: Browser, dashboard: str, conn: C
     call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind=name)
     call(conn, "announce_runner", runner_id=name, kinds=[name])
     page = Person(browser, dashboard).log_in(ADMIN).page
-    for path in (*PAGES, f"/kinds/{name}", f"/jobs/{job_id}", f"/act/pause?job_kind={name}"):
+    for path in (*PAGES, f"/kinds/{name}", f"/jobs/{job_id}", "/jobs?tenant=app", f"/act/pause?job_kind={name}"):
         assert page.goto(path).ok
         for width in (320, 800, 1050, 1280):
             page.set_viewport_size({"width": width, "height": 600})

@@ -200,7 +200,7 @@ def test_dashboard_shows_a_bound_login_its_tenant_only(dashboard: str, conn: Con
     ("path", "code", "text"),
     [
         ("/jobs/99", 404, "no job 99"),
-        ("/jobs?tenant=nobody", 400, "no tenant"),
+        ("/act/stop?tenant=nobody", 400, "no tenant"),
         ("/jobs?completed_before=yesterday", 400, "2h"),
         ("/jobs?before=x", 400, "invalid value"),
         ("/?period=year", 400, "invalid value"),

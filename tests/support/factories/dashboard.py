@@ -13,6 +13,7 @@ from factories.jobs import (
     age,
     call,
     claim_one,
+    cool_down,
     enqueue,
     fail,
     finish,
@@ -51,6 +52,15 @@ HISTORY: LiteralString = """
     from generate_series(62, 10000) g, lateral (select (110 + 70 * cos(g * pi() / 720) + 20 * random())::int) c (n);
 
     select mdm._record_statistics();
+"""
+CUSTOMERS: LiteralString = """
+    insert into mdm.aa_tenant (id, name) select gen_random_uuid(), 'Customer ' || n from generate_series(1, %s) n
+"""
+EXPORTS: LiteralString = """
+    insert into mdm.aa_job_schedule (
+      tenant_id, name, job_kind, payload, cron, timezone, missed, next_at, due_at, planned_at, from_app)
+    select t.id, 'daily export', 'export', '{}', '0 9 * * *', 'UTC', 'once', n.at, n.at, now(), true
+    from mdm.aa_tenant t, mdm.next_time('0 9 * * *', 'UTC', now()) n (at)
 """
 CAUSES = [
     "451 4.7.1 <user%s@example.org>: greylisted, try again later",
@@ -104,6 +114,24 @@ def _fail_twice(conn: Connection, tenant_id: UUID) -> None:
         finish(conn, claim_one(conn, "email_send"))
     fail(conn, claimed, CAUSES[2] % 17, retry_after=timedelta(0))
     fail(conn, claim_one(conn, "email_send"), CAUSES[2] % 17, retry_after=timedelta(hours=1))
+
+
+def add_customers(conn: Connection, others: int) -> UUID:
+    """Create customers with a daily export. Returns Globex Inc., which has it paused, a rate and a cool-down."""
+    call(conn, "set_shared_limit", name="shop_api", settings={"max_rate": "100/s"})
+    make_kind(conn, "export", max_running_per_tenant=2)
+    make_kind(conn, "sync", shared_limit="shop_api")
+    globex = make_tenant(conn, "Globex Inc.")
+    make_tenant(conn, "Globex Europe")
+    conn.execute(CUSTOMERS, (others,))
+    conn.execute(EXPORTS)
+    call(conn, "run_schedule", name="daily export", tenant_id=globex)
+    finish(conn, claim_one(conn, "export"))
+    call(conn, "pause_schedule", name="daily export", tenant_id=globex)
+    call(conn, "set_tenant_limit", tenant_id=globex, job_kind="shop_api", settings={"rps": 2})
+    enqueue(conn, "sync", tenant_id=globex, lock_key="store")
+    cool_down(conn, claim_one(conn, "sync"), delay=timedelta(hours=1), reason="429 Too Many Requests", per_tenant=True)
+    return globex
 
 
 def bind(conn: Connection, login: str, tenant_id: UUID) -> None:

@@ -254,17 +254,30 @@ def job_kinds() -> Call[list[Any]]:
     )
 
 
-def job_schedules(text: str = "", limit: int | None = None) -> Call[list[Any]]:
-    """Return the schedules with this text in their name, kind or tenant. An application's own may be many: last."""
+def job_schedules(
+    text: str = "", limit: int | None = None, *, tenant_id: UUID | None = None, only_paused: bool = False
+) -> Call[list[Any]]:
+    """Return the schedules with this text in their name, kind or tenant, the troubled ones first.
+
+    An application's own schedules may be many, so they follow the others unless they are in trouble.
+    """
     return Call(
         """select name, job_kind, cron, timezone, nullif(next_at, 'infinity') as next_at, last_at, last_job_id,
-             last_status, problem, tenant_id, tenant_name, paused
+             last_status, problem, tenant_id, tenant_name, paused, is_overdue, is_held_up
            from mdm.v_job_schedule
-           where %(text)s = ''
-             or strpos(lower(concat_ws(' ', name, job_kind, tenant_id, tenant_name)), lower(%(text)s)) > 0
-           order by from_app, next_at, name
+           cross join (select now() - interval '5 minutes') g (long_ago)
+           cross join lateral (
+             select next_at < long_ago as is_overdue,
+               not (overlap or paused) and last_status in ('pending', 'running') and last_at < long_ago as is_held_up) t
+           where (%(text)s = ''
+               or strpos(lower(concat_ws(' ', name, job_kind, tenant_id, tenant_name)), lower(%(text)s)) > 0)
+             and (%(tenant_id)s::uuid is null or tenant_id = %(tenant_id)s)
+             and (paused or not %(only_paused)s)
+           order by
+             case when problem is not null or last_status = 'dlq' then 1 when is_overdue or is_held_up then 2 end,
+             from_app, not paused, next_at, name, tenant_name, tenant_id
            limit %(limit)s""",
         list,
-        {"text": text, "limit": limit},
+        {"text": text, "limit": limit, "tenant_id": tenant_id, "only_paused": only_paused},
         named=True,
     )

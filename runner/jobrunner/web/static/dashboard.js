@@ -76,8 +76,8 @@ document.addEventListener("htmx:after:request", (event) => {
   updatedAt = Date.now();
   expectedSince = updatedAt;
   // A refresh replaces only <main>, and a page that was opened during an outage lacks the rest.
+  if (["header", ".live"].some((part) => page.querySelector(part) && !document.querySelector(part))) location.reload();
   if (!page.querySelector(".live")) document.querySelector(".live")?.remove();
-  else if (!document.querySelector(".live")) location.reload();
 });
 
 document.addEventListener("htmx:error", () => (problem = NO_ANSWER));

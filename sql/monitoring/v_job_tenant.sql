@@ -1,0 +1,18 @@
+-- The names of tenants, without their metadata. The table has no tenant policy, so the view repeats the rule of
+-- mdm.bound_tenants, which its readers may not call.
+create or replace view mdm.v_job_tenant with (security_barrier = true) as
+with bound as materialized (
+  select pt.tenant_id
+  from mdm.aa_principal_tenant pt
+  where pt.principal_id = any (coalesce(
+    nullif(array(select o.id from mdm.aa_principal o where o.role_name = session_user), '{}'),
+    array(select o.id from mdm.aa_principal o where o.name = 'unknown'))))
+select t.id::uuid as tenant_id, t.name::text as tenant_name
+from mdm.aa_tenant t
+where mdm.require_isolation()
+  and (not exists (select from bound) or t.id in (select b.tenant_id from bound b));
+
+comment on view mdm.v_job_tenant is
+  'The tenants, including those without jobs. A login that is bound to tenants sees only those.';
+comment on column mdm.v_job_tenant.tenant_id is 'Tenant ID.';
+comment on column mdm.v_job_tenant.tenant_name is 'Name of the tenant, which need not be unique.';
