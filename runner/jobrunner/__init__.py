@@ -24,7 +24,7 @@ from jobrunner.job import Job
 from jobrunner.jobs import Jobs, Kind
 from jobrunner.requirements import needs
 from jobrunner.settings import LimitSettings, Options, Settings, SharedLimit
-from jobrunner.status import DeadJob, JobCounts, JobStatus, ScheduleStatus
+from jobrunner.status import DeadJob, JobCounts, JobStatus, JobWait, ScheduleStatus
 
 __all__ = [
     "AsyncContext",
@@ -38,6 +38,7 @@ __all__ = [
     "Job",
     "JobCounts",
     "JobStatus",
+    "JobWait",
     "Jobs",
     "Kind",
     "LeaseLost",

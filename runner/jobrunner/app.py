@@ -11,13 +11,14 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack, overload
 from uuid import UUID
 from weakref import WeakValueDictionary
 
 from jobrunner.bulk import BulkDecorator, BulkKind, checked_bulk
-from jobrunner.client.default import DefaultConnection, is_database_handle
-from jobrunner.client.queries import CANCEL, COUNTS, CREATE_TENANT, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL
+from jobrunner.client.default import DefaultConnection
+from jobrunner.client.queries import COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
 from jobrunner.durations import parse_duration
@@ -32,6 +33,7 @@ from jobrunner.settings import (
     SharedLimit,
     check_bursts,
     check_lock_key_limit,
+    checked_job_id,
     checked_tenant_id,
     columns,
     interval_text,
@@ -39,7 +41,7 @@ from jobrunner.settings import (
     seconds_of,
     warn_of_idle_settings,
 )
-from jobrunner.status import JobCounts, JobStatus, read_counts
+from jobrunner.status import JobCounts, JobStatus, TenantFilter, read_counts
 
 if TYPE_CHECKING:
     from jobrunner.lifespan import Lifespan
@@ -434,14 +436,27 @@ class Jobs(Mapping[str, Handler]):
         *,
         wait: float | str | timedelta | None = None,
         follow: bool = False,
+        tenant_id: TenantFilter = ...,
     ) -> Coroutine[Any, Any, JobStatus | None]: ...
     @overload
     def status(
-        self, transaction: object, job_id: int, *, wait: float | str | timedelta | None = None, follow: bool = False
+        self,
+        transaction: object,
+        job_id: int,
+        *,
+        wait: float | str | timedelta | None = None,
+        follow: bool = False,
+        tenant_id: TenantFilter = ...,
     ) -> JobStatus | None: ...
     @overload
     def status(
-        self, job_id: int, /, *, wait: float | str | timedelta | None = None, follow: bool = False
+        self,
+        job_id: int,
+        /,
+        *,
+        wait: float | str | timedelta | None = None,
+        follow: bool = False,
+        tenant_id: TenantFilter = ...,
     ) -> JobStatus | None: ...
     def status(
         self,
@@ -450,6 +465,7 @@ class Jobs(Mapping[str, Handler]):
         *,
         wait: float | str | timedelta | None = None,
         follow: bool = False,
+        tenant_id: TenantFilter = ...,
     ) -> Any:
         """Return a job's `JobStatus`, with progress and result, or None if it does not exist or has been purged.
 
@@ -459,9 +475,10 @@ class Jobs(Mapping[str, Handler]):
             wait: Wait up to this long, such as "30s", for the job to end. `finished` tells whether it has.
             follow: After `ctx.continue_with`, return the latest job of the workflow instead. With `wait`, that gives
                 the final result.
+            tenant_id: Treat the job as unknown unless it has this tenant. None matches only a job without a tenant.
 
         Raises:
-            ValueError: `job_id` is not a 64-bit integer, or `wait` is not a duration.
+            ValueError: `job_id` is not a 64-bit integer, `wait` is not a duration, or `tenant_id` is not a UUID.
             RuntimeError: Waiting could only hang: the open transaction has enqueued the job, or keeps its snapshot.
 
         Example:
@@ -470,17 +487,82 @@ class Jobs(Mapping[str, Handler]):
         transaction, job_id = self._shared.connection.pair(transaction, job_id)
         from jobrunner.client.polling import job_status
 
-        return job_status(transaction, checked_job_id(job_id), seconds_of("wait", wait) or 0, follow=follow)
+        seconds = seconds_of("wait", wait) or 0
+        return job_status(transaction, checked_job_id(job_id), seconds, follow=follow, tenant_id=tenant_id)
+
+    @overload
+    def find(
+        self,
+        transaction: Asynchronous,
+        *,
+        ids: Iterable[int] | None = None,
+        tenant_id: TenantFilter = ...,
+        kind: Kind[..., Any] | str | Iterable[Kind[..., Any] | str] | None = None,
+        status: str | Iterable[str] | None = None,
+        before: int | None = None,
+        limit: int | None = None,
+    ) -> Coroutine[Any, Any, list[JobStatus]]: ...
+    @overload
+    def find(
+        self,
+        transaction: object = None,
+        *,
+        ids: Iterable[int] | None = None,
+        tenant_id: TenantFilter = ...,
+        kind: Kind[..., Any] | str | Iterable[Kind[..., Any] | str] | None = None,
+        status: str | Iterable[str] | None = None,
+        before: int | None = None,
+        limit: int | None = None,
+    ) -> list[JobStatus]: ...
+    def find(
+        self,
+        transaction: Any = None,
+        *,
+        ids: Iterable[int] | None = None,
+        tenant_id: TenantFilter = ...,
+        kind: Kind[..., Any] | str | Iterable[Kind[..., Any] | str] | None = None,
+        status: str | Iterable[str] | None = None,
+        before: int | None = None,
+        limit: int | None = None,
+    ) -> Any:
+        """Return the `JobStatus` of each job that matches all arguments, newest first, in one query.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            ids: Up to 10,000 job IDs. Unknown ones are left out.
+            tenant_id: The tenant of the jobs. None matches only jobs without a tenant; unless you give `ids`, a page
+                then searches only the next 100,000 jobs.
+            kind: A kind or its name, or several. The default is all, also those of other `Jobs` objects.
+            status: "pending", "running", "done", "dead" (or "dlq") or "cancelled" (or "failed"), or several.
+            before: The last `job_id` of the previous page.
+            limit: The size of a page, up to 10,000. The default is 50, or all of `ids`.
+
+        Raises:
+            PermissionError: The login lacks `execute` on `mdm.get_jobs`.
+            TypeError: Neither `ids` nor `tenant_id` is given.
+            ValueError: An argument is invalid.
+
+        Example:
+            page = jobs.find(session, tenant_id=account.id, kind=export, status="dead")
+        """
+        from jobrunner.client.lookups import find
+
+        transaction = self._shared.connection.get() if transaction is None else transaction
+        return find(transaction, ids=ids, tenant_id=tenant_id, kind=kind, status=status, before=before, limit=limit)
 
     @overload
     def cancel(
-        self, transaction: Asynchronous, job_id: int, *, reason: str | None = None
+        self, transaction: Asynchronous, job_id: int, *, reason: str | None = None, tenant_id: TenantFilter = ...
     ) -> Coroutine[Any, Any, bool]: ...
     @overload
-    def cancel(self, transaction: object, job_id: int, *, reason: str | None = None) -> bool: ...
+    def cancel(
+        self, transaction: object, job_id: int, *, reason: str | None = None, tenant_id: TenantFilter = ...
+    ) -> bool: ...
     @overload
-    def cancel(self, job_id: int, /, *, reason: str | None = None) -> bool: ...
-    def cancel(self, transaction: Any = None, job_id: Any = None, *, reason: str | None = None) -> Any:
+    def cancel(self, job_id: int, /, *, reason: str | None = None, tenant_id: TenantFilter = ...) -> bool: ...
+    def cancel(
+        self, transaction: Any = None, job_id: Any = None, *, reason: str | None = None, tenant_id: TenantFilter = ...
+    ) -> Any:
         """Cancel a job when you commit. Return False if it does not exist, or has finished and needs no repair.
 
         A running handler is told to stop, and `JobStatus.cancelled` becomes true. The login must own the schema,
@@ -490,16 +572,52 @@ class Jobs(Mapping[str, Handler]):
             transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
             job_id: What `enqueue` returned. If that job has continued in another, that one is cancelled.
             reason: Stored with the job and in the audit log.
+            tenant_id: Treat the job as unknown unless it has this tenant. None matches only a job without a tenant.
 
         Raises:
-            ValueError: `job_id` is not a 64-bit integer.
+            PermissionError: With `tenant_id`, this replaces the driver's error for a missing grant.
+            ValueError: `job_id` is not a 64-bit integer, or `tenant_id` is not a UUID.
 
         Example:
             jobs.cancel(session, job_id, reason="the order was withdrawn")
         """
-        transaction, job_id = self._shared.connection.pair(transaction, job_id)
-        arguments = dump({"job_id": checked_job_id(job_id), "reason": reason})
-        return query(transaction, CANCEL, arguments, lambda rows: rows[0])
+        from jobrunner.client.lookups import cancel
+
+        return cancel(*self._shared.connection.pair(transaction, job_id), tenant_id, reason)
+
+    @overload
+    def retry(
+        self, transaction: Asynchronous, job_id: int, *, reason: str | None = None, tenant_id: TenantFilter = ...
+    ) -> Coroutine[Any, Any, bool]: ...
+    @overload
+    def retry(
+        self, transaction: object, job_id: int, *, reason: str | None = None, tenant_id: TenantFilter = ...
+    ) -> bool: ...
+    @overload
+    def retry(self, job_id: int, /, *, reason: str | None = None, tenant_id: TenantFilter = ...) -> bool: ...
+    def retry(
+        self, transaction: Any = None, job_id: Any = None, *, reason: str | None = None, tenant_id: TenantFilter = ...
+    ) -> Any:
+        """Replay a dead or cancelled job when you commit. It keeps its ID and steps, and gets all its attempts again.
+
+        Return False if the job does not exist or has another status, or if a newer job has its idempotency key.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            job_id: What `enqueue` returned. If that job has continued in another, that one is replayed.
+            reason: Stored in the audit log.
+            tenant_id: Treat the job as unknown unless it has this tenant. None matches only a job without a tenant.
+
+        Raises:
+            PermissionError: The login lacks `execute` on `mdm.retry_job`.
+            ValueError: `job_id` is not a 64-bit integer, or `tenant_id` is not a UUID.
+
+        Example:
+            jobs.retry(session, job_id, tenant_id=account.id)
+        """
+        from jobrunner.client.lookups import retry
+
+        return retry(*self._shared.connection.pair(transaction, job_id), tenant_id, reason, self._kinds)
 
     @overload
     def counts(self, transaction: Asynchronous, *, kind: str | None = None) -> Coroutine[Any, Any, JobCounts]: ...
@@ -543,7 +661,7 @@ class Jobs(Mapping[str, Handler]):
 
         Args:
             transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
-            tenant_id: A UUID. To derive one from another kind of ID, use `uuid.uuid5`.
+            tenant_id: A UUID. Use `UUID(int=pk)` for an integer key, and `uuid.uuid5` for a text.
             name: What operators see in the dashboard and the command line.
 
         Raises:
@@ -553,15 +671,137 @@ class Jobs(Mapping[str, Handler]):
         Example:
             jobs.create_tenant(session, account.id, name=account.name)
         """
-        from jobrunner.client.granted import UNFIT_IN_NAME, query_granted
+        from jobrunner.client import tenants
 
-        if tenant_id is None and (transaction is None or is_database_handle(transaction)):
-            raise ValueError("tenant_id must be a UUID, got None: if it is the key of a new row, flush that first")
-        transaction, tenant_id = self._shared.connection.pair(transaction, tenant_id)
-        if found := UNFIT_IN_NAME.search(str(name)):
-            raise ValueError(f"name cannot contain the character {found[0]!r}: remove it")
-        arguments = dump({"tenant_id": checked_tenant_id(tenant_id), "name": name})
-        return query_granted(transaction, CREATE_TENANT, arguments, lambda rows: rows[0], writes="tenant created")
+        return tenants.create(*tenants.resolve(self._shared.connection, transaction, tenant_id), name)
+
+    @overload
+    def rename_tenant(
+        self, transaction: Asynchronous, tenant_id: UUID | str, name: str
+    ) -> Coroutine[Any, Any, bool]: ...
+    @overload
+    def rename_tenant(self, transaction: object, tenant_id: UUID | str, name: str) -> bool: ...
+    @overload
+    def rename_tenant(self, tenant_id: UUID | str, /, name: str) -> bool: ...
+    def rename_tenant(self, transaction: Any = None, tenant_id: Any = None, name: Any = None) -> Any:
+        """Change a tenant's name when you commit. Return False if the tenant does not exist.
+
+        Your driver raises an error if the login is bound to other tenants, or a platform owns the table of tenants.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            tenant_id: The tenant.
+            name: What operators see. "" removes the name. The audit log records the change, but neither name.
+
+        Raises:
+            PermissionError: The login lacks `execute` on `mdm.rename_tenant`.
+            ValueError: `tenant_id` is not a UUID, or PostgreSQL cannot store a character of `name`.
+
+        Example:
+            jobs.rename_tenant(session, account.id, "Acme Ltd")
+        """
+        from jobrunner.client import tenants
+
+        return tenants.rename(*tenants.resolve_with(self._shared.connection, transaction, tenant_id, name))
+
+    @overload
+    def set_tenant_limit(
+        self,
+        transaction: Asynchronous,
+        tenant_id: UUID | str,
+        kind: Kind[..., Any] | SharedLimit | str,
+        *,
+        max_running: int | EllipsisType | None = ...,
+        max_rate: str | EllipsisType | None = ...,
+        burst: int | None = None,
+    ) -> Coroutine[Any, Any, None]: ...
+    @overload
+    def set_tenant_limit(
+        self,
+        transaction: object,
+        tenant_id: UUID | str,
+        kind: Kind[..., Any] | SharedLimit | str,
+        *,
+        max_running: int | EllipsisType | None = ...,
+        max_rate: str | EllipsisType | None = ...,
+        burst: int | None = None,
+    ) -> None: ...
+    @overload
+    def set_tenant_limit(
+        self,
+        tenant_id: UUID | str,
+        /,
+        kind: Kind[..., Any] | SharedLimit | str,
+        *,
+        max_running: int | EllipsisType | None = ...,
+        max_rate: str | EllipsisType | None = ...,
+        burst: int | None = None,
+    ) -> None: ...
+    def set_tenant_limit(
+        self,
+        transaction: Any = None,
+        tenant_id: Any = None,
+        kind: Any = None,
+        *,
+        max_running: int | EllipsisType | None = ...,
+        max_rate: str | EllipsisType | None = ...,
+        burst: int | None = None,
+    ) -> Any:
+        """Override a limit for one tenant when you commit. Omitted settings stay, and deployments keep the override.
+
+        Your driver raises an error if the tenant, kind or limit does not exist, or the login is bound to tenants.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            tenant_id: The tenant.
+            kind: A kind or a shared limit, or its name.
+            max_running: Replaces `max_running_per_tenant`. With 0, no job starts. None removes the override.
+            max_rate: Replaces `max_rate_per_tenant`, such as "20/s". None removes the override, with its burst.
+            burst: Goes with `max_rate`. The default is the tenant's earlier burst, then `burst_per_tenant`, then 20.
+
+        Raises:
+            PermissionError: The login lacks `execute` on `mdm.set_tenant_limit`.
+            TypeError: No setting is given.
+            ValueError: A setting is invalid, or `tenant_id` is not a UUID.
+
+        Example:
+            jobs.set_tenant_limit(session, account.id, export, max_running=5)
+        """
+        from jobrunner.client import tenants
+
+        target = tenants.resolve_with(self._shared.connection, transaction, tenant_id, kind)
+        return tenants.set_limit(*target, max_running=max_running, max_rate=max_rate, burst=burst)
+
+    @overload
+    def purge_tenant(
+        self, transaction: Asynchronous, tenant_id: UUID | str, *, reason: str
+    ) -> Coroutine[Any, Any, int]: ...
+    @overload
+    def purge_tenant(self, transaction: object, tenant_id: UUID | str, *, reason: str) -> int: ...
+    @overload
+    def purge_tenant(self, tenant_id: UUID | str, /, *, reason: str) -> int: ...
+    def purge_tenant(self, transaction: Any = None, tenant_id: Any = None, *, reason: str) -> Any:
+        """Cancel and permanently erase all of a tenant's jobs when you commit. Return how many there were.
+
+        Their steps and results go too, as do the tenant's schedules, signals and shared values. No `on_death` handler
+        runs. The tenant, its name, its limits and platform data stay. Make this the last call of the transaction:
+        deleting your own rows after it can deadlock with a handler.
+
+        Args:
+            transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
+            tenant_id: The tenant.
+            reason: Stays in the audit log, so leave personal data out.
+
+        Raises:
+            PermissionError: The login lacks `execute` on `mdm.cancel_and_purge_tenant`.
+            ValueError: `tenant_id` is not a UUID, or `reason` is empty.
+
+        Example:
+            jobs.purge_tenant(session, account.id, reason="account closed")
+        """
+        from jobrunner.client import tenants
+
+        return tenants.purge(*tenants.resolve(self._shared.connection, transaction, tenant_id), reason)
 
     def install(self, dsn: Any = None, *, no_roles: bool | None = None) -> None:
         """Install or upgrade the schema, and apply these kinds' settings and schedules. Call it at each deployment.
@@ -664,14 +904,6 @@ class Jobs(Mapping[str, Handler]):
         queue = stored.pop("queue", DEFAULT_QUEUE)
         retry_on = stored.pop("retry_on", None)
         return {"settings": columns(stored, Settings), "queue": queue, "retry_on": retry_on, "shared": self._shared}
-
-
-def checked_job_id(job_id: object) -> str:
-    """Return a job ID as text. Raises ValueError for one that would abort the caller's transaction."""
-    text = str(job_id)
-    if not re.fullmatch(r"-?[0-9]{1,19}", text) or abs(int(text)) >= 2**63:
-        raise ValueError(f"job_id must be the integer that enqueue returned, got {job_id!r}")
-    return text
 
 
 def _checked(settings: Mapping[str, Any]) -> Mapping[str, Any]:

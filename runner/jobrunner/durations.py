@@ -43,6 +43,8 @@ ISO_TIME: Final = (
     r"(?:[t ]([01][0-9]|2[0-3])(?::?([0-5][0-9])(?::?([0-5][0-9])(?:[.,]([0-9]+))?)?)?"
     r" ?(z|utc|gmt|[+-](?:0[0-9]|1[0-5])(?::?[0-5][0-9])?)?)?"
 )
+# A point before exactly three digits that end in 0 may separate thousands.
+RATE: Final = r"(?![1-9][0-9]{0,2}\.[0-9]{2}0(?![0-9]))([0-9]{1,9}(?:\.[0-9]{1,9})?) *(?:/ *([0-9.]*) *([a-z]+))?"
 
 
 def parse_duration(value: str | timedelta, *, bare_seconds: bool = False) -> timedelta:
@@ -176,3 +178,14 @@ def _squeeze(text: str) -> str:
 
 def _shown(value: object) -> str:
     return repr(value)[:MAX_CHARACTERS]
+
+
+def parse_rate(text: str) -> float:
+    """Return a rate such as "14/s" or "100/min" in jobs per second. Raises ValueError."""
+    rate = re.fullmatch(RATE, text.strip().lower())
+    try:
+        if rate and (rate[3] or not float(rate[1])):
+            return float(rate[1]) / parse_duration(f"{rate[2] or 1}{rate[3] or 's'}").total_seconds()
+    except (ValueError, ZeroDivisionError):
+        pass
+    raise ValueError(f"{text!r} is not a rate: use a number without separators and a unit, such as 14/s or 100/min")

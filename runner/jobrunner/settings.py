@@ -212,6 +212,14 @@ def expression_of(when: float | str | timedelta) -> str:
     return f"{_from_seconds(when).total_seconds():f}".rstrip("0").rstrip(".") + "s"
 
 
+def checked_job_id(job_id: object, name: str = "job_id") -> str:
+    """Return a job ID as text. Raises ValueError for one that would abort the caller's transaction."""
+    text = str(job_id)
+    if not re.fullmatch(r"-?[0-9]{1,19}", text) or abs(int(text)) >= 2**63:
+        raise ValueError(f"{name} must be the integer that enqueue returned, got {job_id!r}")
+    return text
+
+
 def checked_tenant_id(tenant_id: object) -> str | None:
     """Return a tenant's ID as text. Raises ValueError for one that would abort the caller's transaction."""
     if tenant_id is None:
@@ -219,7 +227,8 @@ def checked_tenant_id(tenant_id: object) -> str | None:
     text = str(tenant_id.value if isinstance(tenant_id, Enum) else tenant_id)
     if not re.fullmatch(UUID_TEXT, text):
         raise ValueError(
-            f"tenant_id must be a UUID, got {tenant_id!r}: derive one from your own ID with uuid.uuid5(NAMESPACE, text)"
+            f"tenant_id must be a UUID, got {tenant_id!r}: derive one with uuid.UUID(int=pk) from an integer, "
+            "or with uuid.uuid5(NAMESPACE, text)"
         )
     return text
 

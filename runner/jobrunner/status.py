@@ -5,10 +5,39 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Literal
+from types import EllipsisType
+from typing import Any, Literal, TypeAlias
 from uuid import UUID
 
 from jobrunner.payload.decoding import load
+
+TenantFilter: TypeAlias = UUID | str | EllipsisType | None  # None means no tenant, so the default `...` means any
+
+
+@dataclass(frozen=True, slots=True)
+class JobWait:
+    """What a workflow, or the callback of a batch, is waiting for.
+
+    Attributes:
+        name: The name that the handler gave to `ctx.wait` or `ctx.sleep`. None for a batch.
+        waits_for: "jobs", "signal", "sleep" or "batch". A wait for both jobs and a signal says "signal" until that
+            is sent.
+        deadline: When the sleep ends or the wait times out, or None.
+        children: How many jobs this wait is for.
+        children_ended: How many of them are done, dead, cancelled or deleted.
+        estimated: True if the counts come from a sample, because there are more than 10,000 jobs.
+
+    Example:
+        if wait := jobs.status(session, job_id).waiting:
+            print(f"{wait.name}: {wait.children_ended} of {wait.children}")
+    """
+
+    name: str | None
+    waits_for: Literal["jobs", "signal", "sleep", "batch"]
+    deadline: datetime | None
+    children: int
+    children_ended: int
+    estimated: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +60,7 @@ class JobStatus:
         result: What the handler returned, in JSON's types.
         errors: The last 100 failed attempts, each with the keys `attempt`, `at` and `error`.
         continued_as: If the job is done because it has called `ctx.continue_with`, the latest job of its workflow.
+        waiting: A `JobWait` if the job is pending because it waits for jobs, a signal or the end of a sleep.
 
     Example:
         found = jobs.status(session, job_id)
@@ -54,6 +84,7 @@ class JobStatus:
     result: Any
     errors: list[dict[str, Any]]
     continued_as: int | None = None
+    waiting: JobWait | None = None
 
     @property
     def finished(self) -> bool:
@@ -144,7 +175,7 @@ def read_counts(rows: list[str]) -> JobCounts:
 
 
 def read_status(text: str | None) -> JobStatus | None:
-    """Build the status from a row of mdm.get_job, given as JSON."""
+    """Build the status from a row of mdm.get_job or mdm.get_jobs, given as JSON."""
     if text is None:
         return None
     row = json.loads(text)

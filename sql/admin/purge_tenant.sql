@@ -16,10 +16,7 @@ begin
   if p_tenant_id is null or coalesce(btrim(p_reason), '') = '' then
     perform mdm._raise('MJ005', 'a tenant and a reason are required', null, 'Pass both p_tenant_id and p_reason.');
   end if;
-  if p_tenant_id <> all (mdm.bound_tenants()) then
-    perform mdm._raise('MJ007', format('this login is not bound to tenant %s', p_tenant_id), null,
-      'Use a login that is bound to this tenant, or to none.');
-  end if;
+  perform mdm._refuse_other_tenant(p_tenant_id);
 
   -- Schedules, then jobs, then the audit: each statement waits for sessions that would add to the next one.
   delete from mdm.aa_job_schedule s where s.tenant_id = p_tenant_id;

@@ -15,8 +15,8 @@ begin
   from pg_catalog.pg_class c
   where c.oid = to_regclass('mdm.aa_audit_log')
     and c.relowner = to_regrole('mdm_platform');
-  -- For mdm.create_tenant, which refuses a platform's own table.
-  perform pg_temp.need('mdm_owner', '{"aa_tenant": {"insert": []}}')
+  -- For mdm.create_tenant and mdm.rename_tenant, which refuse a platform's own table.
+  perform pg_temp.need('mdm_owner', '{"aa_tenant": {"insert": [], "update": ["name text"]}}')
   from pg_catalog.pg_class c
   where c.oid = to_regclass('mdm.aa_tenant')
     and c.relowner = to_regrole('mdm_platform');

@@ -63,6 +63,12 @@ def test_migrate_uses_the_tables_of_a_platform(acme: Connection) -> None:
     assert schema.migrate(dsn(acme)).migrations == ()
 
 
+def test_rename_tenant_leaves_the_table_of_a_platform_alone(acme: Connection) -> None:
+    schema.migrate(dsn(acme))
+    with pytest.raises(psycopg.Error, match="Rename the tenant in the platform"):
+        acme.execute("select mdm.rename_tenant(gen_random_uuid(), 'Acme')")
+
+
 def test_create_tenant_leaves_the_table_of_a_platform_alone(acme: Connection) -> None:
     schema.migrate(dsn(acme))
     assert not value(acme, "select has_table_privilege('mdm_owner', 'mdm.aa_tenant', 'insert')")

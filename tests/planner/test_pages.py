@@ -11,7 +11,7 @@ from psycopg.types.json import Jsonb
 
 from factories.jobs import claim_one, enqueue
 from planner.life import KIND, TENANTS, TWIN
-from planner.loads import fill
+from planner.loads import fill, isolate_tenants
 from planner.plans import Connection, Open, buffers
 from servers.cluster import PgServer, database
 
@@ -68,6 +68,24 @@ def test_page_cost_is_proportional_to_the_jobs_shown(desk: Connection, job_filte
         assert buffers(desk, LIST, Jsonb(job_filter), before) <= 1_500
         found = desk.execute("select key from mdm.list_jobs(%s, 5000) offset 4999", (Jsonb(job_filter),)).fetchone()
         before = Jsonb(found[0]) if found else None
+
+
+@pytest.mark.parametrize("isolated", [False, True])
+def test_page_of_a_tenant_costs_no_more_beside_a_long_history(make_database, isolated):
+    conn = make_database()()
+    history = """insert into mdm.aa_job (tenant_id, job_kind, priority, max_attempts, status, completed_at)
+                 select %s, %s, 100, 1, %s, now() from generate_series(1, %s)"""
+    small, large = TENANTS[:2]
+    for tenant, status, jobs in ((small, "done", 5), (large, "dlq", 5), (large, "done", 50_000)):
+        conn.execute(history, (tenant, KIND, status, jobs))
+    conn.execute("analyze mdm.aa_job")
+    if isolated:
+        isolate_tenants(conn)
+    page = "select mdm.get_jobs(%s, 5)"
+    for wanted in ({"tenant_id": small}, {}, {"statuses": ["dlq"]}, {"before": 100}):
+        job_filter = Jsonb({"tenant_id": large} | wanted)
+        assert conn.execute(page, [job_filter]).rowcount == 5
+        assert buffers(conn, page, job_filter) <= 300, wanted
 
 
 def test_overview_stops_counting_at_its_limit(desk: Connection) -> None:

@@ -175,3 +175,15 @@ async def schedules(session: Session, async_session: AsyncSession, tenant: str) 
     jobs.schedules.set(session, "weekly", "@weekly", job, missed="never")  # wrong
     jobs.schedules.preview(session, "@daily", zone="UTC")  # wrong
     jobs.create_tenant(session, 7)  # wrong
+
+
+async def customers(session: Session, async_session: AsyncSession, tenant: str) -> None:
+    assert_type(jobs.find(session, tenant_id=tenant, kind=ship_order, status="dead"), list[JobStatus])
+    assert_type(await jobs.find(async_session, ids=[7], tenant_id=None), list[JobStatus])
+    assert_type(jobs.retry(7, tenant_id=tenant), bool)
+    assert_type(await jobs.retry(async_session, 7), bool)
+    assert_type(jobs.rename_tenant(tenant, name="Acme"), bool)
+    assert_type(await jobs.purge_tenant(async_session, tenant, reason="closed"), int)
+    await jobs.set_tenant_limit(async_session, tenant, ship_order, max_running=None)
+    jobs.status(session, 7, tenant_id=7)  # wrong
+    jobs.purge_tenant(session, tenant)  # wrong

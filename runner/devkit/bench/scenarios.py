@@ -7,6 +7,7 @@ from typing import Final
 
 from backlogs import backlog
 from celery_tasks import celery
+from customers import customers
 from enqueueing import enqueue
 from fair import fair
 from fanouts import fan_out
@@ -70,4 +71,5 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "celery": celery,
     "databases": databases,
     "dashboard": dashboard,
+    "customers": customers,
 }

@@ -14,7 +14,7 @@ GROUPS: Final = {
     "Write a handler": "Context AsyncContext Job Chunk",
     "Retry, postpone or give up": "RetryLater Snooze RateLimited PermanentError DeadJob",
     "Wait for jobs and signals": "Signal WaitFailed WaitOutcome",
-    "Look up jobs": "JobStatus JobCounts",
+    "Look up jobs": "JobStatus JobWait JobCounts",
     "Look up schedules": "ScheduleStatus ScheduleError",
     "Handle jobs in bulk": "BulkContext BulkKind",
     "Errors and warnings": "Cancelled LeaseLost PayloadError PayloadWarning UncommittedJobWarning",

@@ -16,7 +16,10 @@ ESSENTIALS: Final = {
 
 # Each heading with the names of its functions, the most used first.
 ENGINE: Final = {
-    "Enqueue jobs": "enqueue_job enqueue_jobs enqueue_batch get_job get_successor is_job_uncommitted find_tenant",
+    "Enqueue jobs": (
+        "enqueue_job enqueue_jobs enqueue_batch get_job get_jobs get_job_wait get_successor is_job_uncommitted "
+        "find_tenant"
+    ),
     "Write a worker": (
         "claim_job finish_job fail_job heartbeat release_job extend_jobs check_lease lease_state announce_runner "
         "heartbeat_step yield_job start_cool_down find_cooling_jobs renew_tokens"
@@ -38,11 +41,11 @@ ENGINE: Final = {
     ),
     "Schedule jobs": "set_schedule alter_schedule pause_schedule resume_schedule run_schedule drop_schedule next_time",
     "Create tenants and schedules in an application": (
-        "create_tenant set_app_schedule get_app_schedules change_app_schedule preview_schedule"
+        "create_tenant rename_tenant set_app_schedule get_app_schedules change_app_schedule preview_schedule"
     ),
     "Cancel, replay and delete jobs": (
         "cancel_job stop_job stop_jobs replay_job replay_jobs run_job_now retry_jobs discard_job discard_jobs "
-        "count_affected_children explain_replay purge_tenant clear_jobs"
+        "count_affected_children explain_replay retry_job purge_tenant cancel_and_purge_tenant clear_jobs"
     ),
     "Find and inspect jobs": (
         "explain_job show_job list_jobs search_jobs group_dead_jobs job_timeline job_batch job_workflow job_wait"

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from inspect import isawaitable
 from typing import Any, Final
+from uuid import UUID
 
-from jobrunner.client.queries import JOB_STATE, OF_JOB, OF_LATEST_JOB, SUCCESSOR, WHETHER_IT_CAN_END
+from jobrunner.client.queries import JOB_STATE, OF_JOB, OF_LATEST_JOB, SUCCESSOR, WAIT, WHETHER_IT_CAN_END
 from jobrunner.client.transaction import query
-from jobrunner.status import JobStatus, read_status
+from jobrunner.payload.decoding import load
+from jobrunner.settings import checked_tenant_id
+from jobrunner.status import JobStatus, JobWait, TenantFilter, read_status
 
 FIRST_PAUSE_SECONDS: Final = 0.01
 LONGEST_PAUSE_SECONDS: Final = 0.5
 PAUSE_GROWTH: Final = 1.5
+WAITING_YEAR: Final = 9999  # a job with an open wait is due then
 
 
 class Pauses:
@@ -35,32 +40,45 @@ class Pauses:
 class _Reader:
     """Each query returns the seconds until the next poll, or None. The driver may make that an awaitable."""
 
-    def __init__(self, transaction: Any, job_id: str, seconds: float, *, follow: bool) -> None:
+    def __init__(self, transaction: Any, job_id: str, seconds: float, *, follow: bool, tenant_id: TenantFilter) -> None:
         self._transaction = transaction
         self._job_id = job_id
         self._pauses = Pauses(seconds) if seconds else None
         self._follow = follow
+        self._tenant_id = tenant_id if tenant_id in (None, ...) else UUID(checked_tenant_id(tenant_id))
         self._snapshot_at: str | None = None
         self.found: JobStatus | None = None
-        self.may_have_continued = False
+        self.last_query: Callable[[], Any] | None = None  # adds what mdm.get_job does not return
 
     def poll(self) -> Any:
         sql = JOB_STATE + (WHETHER_IT_CAN_END if self._pauses else "") + (OF_LATEST_JOB if self._follow else OF_JOB)
         return query(self._transaction, sql, self._job_id, self._read)
 
-    def add_successor(self) -> Any:
+    def _add_successor(self) -> Any:
         return query(self._transaction, SUCCESSOR, self._job_id, self._read_successor)
 
     def _read_successor(self, rows: list[int | None]) -> None:
         if self.found is not None and rows[0] is not None:
             self.found = replace(self.found, continued_as=rows[0])
 
+    def _add_wait(self, job: JobStatus) -> Any:
+        def read(rows: list[str | None]) -> None:
+            if rows[0] is not None:
+                self.found = replace(job, waiting=load(JobWait, json.loads(rows[0])))
+
+        return query(self._transaction, WAIT, str(job.job_id), read)
+
     def _read(self, rows: list[str]) -> float | None:
         row = json.loads(rows[0])
-        self.found = read_status(row["job"])
+        job = read_status(row["job"])
+        self.found = job if job and self._tenant_id in (..., job.tenant_id) else None
+        self.last_query = None
         if self.found is None:
             return None
-        self.may_have_continued = self.found.status == "done" and bool(row["may_follow"]) and not self._follow
+        if self.found.status == "done" and row["may_follow"] and not self._follow:
+            self.last_query = self._add_successor
+        elif self.found.status == "pending" and self.found.available_at.year == WAITING_YEAR and row["may_read_wait"]:
+            self.last_query = partial(self._add_wait, self.found)
         if self.found.finished or self._pauses is None:
             return None
         if row["is_uncommitted"]:
@@ -78,17 +96,17 @@ class _Reader:
         return self._pauses.next()
 
 
-def job_status(transaction: Any, job_id: str, seconds: float, *, follow: bool) -> Any:
+def job_status(transaction: Any, job_id: str, seconds: float, *, follow: bool, tenant_id: TenantFilter) -> Any:
     """Return a job's status when it has ended or the time is over. With an asynchronous driver it is an awaitable."""
-    reader = _Reader(transaction, job_id, seconds, follow=follow)
+    reader = _Reader(transaction, job_id, seconds, follow=follow, tenant_id=tenant_id)
     pause = reader.poll()
     if isawaitable(pause):
         return _job_status_async(reader, pause)
     while pause is not None:
         time.sleep(pause)
         pause = reader.poll()
-    if reader.may_have_continued:
-        reader.add_successor()
+    if reader.last_query:
+        reader.last_query()
     return reader.found
 
 
@@ -99,6 +117,6 @@ async def _job_status_async(reader: _Reader, first_poll: Awaitable[float | None]
     while pause is not None:
         await asyncio.sleep(pause)
         pause = await reader.poll()
-    if reader.may_have_continued:
-        await reader.add_successor()
+    if reader.last_query:
+        await reader.last_query()
     return reader.found

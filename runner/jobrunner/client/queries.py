@@ -8,6 +8,7 @@ from typing import Final
 JOB_STATE: Final = """
     select json_build_object(
       'job', (select to_jsonb(j)::text from mdm.get_job(a.job_id) j),
+      'may_read_wait', has_function_privilege(to_regprocedure('mdm.get_job_wait(bigint)'), 'execute'),
       'may_follow', has_function_privilege(to_regprocedure('mdm.get_successor(bigint)'), 'execute')"""
 WHETHER_IT_CAN_END: Final = """,
       'is_uncommitted', mdm.is_job_uncommitted(a.job_id),
@@ -19,6 +20,10 @@ OF_LATEST_JOB: Final = """)::text
     cross join lateral (select coalesce(mdm.get_successor(g.job_id), g.job_id)) a (job_id)"""
 IS_STANDBY: Final = "select 1 where pg_catalog.pg_is_in_recovery()"
 SUCCESSOR: Final = "select mdm.get_successor(cast(cast({} as text) as bigint))"
+WAIT: Final = "select mdm.get_job_wait(cast(cast({} as text) as bigint))::text"
+FIND: Final = """
+    select mdm.get_jobs(a.wanted, a.size)::text
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (wanted jsonb, size int)"""
 DJANGO_TASK: Final = "select mdm.get_django_task(cast(cast({} as text) as bigint))::text"
 COUNTS: Final = """
     select json_build_object(
@@ -32,6 +37,15 @@ COUNTS: Final = """
 CANCEL: Final = """
     select mdm.cancel_job(a.job_id, a.reason)
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (job_id bigint, reason text)"""
+# No row for another tenant's job, which is not even locked. A workflow keeps its tenant, and can outlive its first job.
+IF_OF_TENANT: Final = """
+    from jsonb_to_record(cast(cast({} as text) as jsonb))
+      as a (job_id bigint, reason text, any_tenant boolean, tenant_id uuid)
+    where a.any_tenant or exists (
+      select from mdm.get_job(coalesce(mdm.get_successor(a.job_id), a.job_id)) j
+      where j.tenant_id is not distinct from a.tenant_id)"""
+CANCEL_OF_TENANT: Final = "select mdm.cancel_job(a.job_id, a.reason)" + IF_OF_TENANT
+RETRY: Final = "select mdm.retry_job(a.job_id, a.reason)" + IF_OF_TENANT
 ENQUEUE_BATCH: Final = """
     select mdm.enqueue_batch(a.jobs, a.callback)
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (jobs jsonb, callback jsonb)"""
@@ -45,6 +59,15 @@ GET_SIGNAL: Final = "select s.value::text from mdm.get_signal(cast(cast({} as te
 CREATE_TENANT: Final = """
     select mdm.create_tenant(a.tenant_id, a.name)
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (tenant_id uuid, name text)"""
+RENAME_TENANT: Final = """
+    select mdm.rename_tenant(a.tenant_id, a.name)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (tenant_id uuid, name text)"""
+SET_TENANT_LIMIT: Final = """
+    select mdm.set_tenant_limit(a.tenant_id, a.name, a.settings)::text
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (tenant_id uuid, name text, settings jsonb)"""
+PURGE_TENANT: Final = """
+    select cast(mdm.cancel_and_purge_tenant(a.tenant_id, a.reason) -> 'jobs' as bigint)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (tenant_id uuid, reason text)"""
 SET_SCHEDULE: Final = """
     select mdm.set_app_schedule(a.name, a.cron, a.job, a.options)::text
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (name text, cron text, job jsonb, options jsonb)"""

@@ -46,6 +46,7 @@ DEAD = "ix_aa_job_dead"
 KEY = "uq_aa_job_key"
 LOCK_KEY = "ix_aa_job_lock_key"
 KEY_ORDER = "ix_aa_job_key_order"
+HISTORY = "ix_aa_job_tenant_history"
 WAITING = "ix_aa_job_waiting"
 TURN = "ix_aa_job_turn"
 PARKED = "ix_aa_job_parked"
@@ -349,6 +350,11 @@ def interventions(conn: Connection) -> Iterator[Step]:
     )
     claim_one(conn, TWIN)
     yield "cancel_job", {PKEY}, lambda by: call(by, "cancel_job", job_id=job_id)
+    yield "retry_job", {PKEY}, lambda by: call(by, "retry_job", job_id=job_id)
+    call(conn, "cancel_job", job_id=job_id)
+    yield "get_jobs", {PKEY}, lambda by: call(by, "get_jobs", filter={"job_ids": [job_id]})
+    of_tenant = {"tenant_id": "00000000-0000-0000-0001-000000000000"}
+    yield "get_jobs, tenant", {CLAIM_TENANT, RUNNING, HISTORY}, lambda by: call(by, "get_jobs", filter=of_tenant)
 
 
 def under_floors(conn: Connection) -> Iterator[Step]:
@@ -450,6 +456,7 @@ def workflows(conn: Connection) -> Iterator[Step]:
     yield "wait_for_jobs", {PKEY, KEY, WAITING}, lambda by: wait(by, first, *items, timeout="1 hour")
     yield "resolve_waits", {PKEY}, resolve
     yield "explain_job, waiting", {PKEY, LOCK_KEY, KEY_ORDER}, lambda by: call(by, "explain_job", job_id=job_id)
+    yield "get_job_wait", {PKEY}, lambda by: call(by, "get_job_wait", job_id=job_id)
     yield "cancel_job, workflow", {PKEY}, lambda by: call(by, "cancel_job", job_id=job_id)
     yield (
         "count_affected_children",

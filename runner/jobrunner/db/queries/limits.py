@@ -11,7 +11,7 @@ from uuid import UUID
 from psycopg.types.json import Jsonb
 
 from jobrunner.db.call import Call, function_call, nothing
-from jobrunner.durations import parse_duration
+from jobrunner.durations import parse_rate
 from jobrunner.errors import UsageError
 from jobrunner.settings import RATE_OF_BURST
 
@@ -26,10 +26,6 @@ LIMITS: Final = (
 KIND_LIMITS: Final = (*LIMITS, "max_running_per_lock_key", "shared_limit")
 TENANT_LIMITS: Final = ("max_running", "max_rate", "burst")
 NO_LIMIT: Final = ("", "none")
-# A point before exactly three digits that end in 0 may separate thousands.
-RATE: Final = re.compile(
-    r"(?![1-9][0-9]{0,2}\.[0-9]{2}0(?![0-9]))([0-9]{1,9}(?:\.[0-9]{1,9})?) *(?:/ *([0-9.]*) *([a-z]+))?"
-)
 
 
 def limits_of(name: str) -> Call[Any]:
@@ -140,10 +136,7 @@ def _text(text: str) -> str | None:
 def _per_second(text: str) -> float | None:
     if _text(text) is None:
         return None
-    rate = RATE.fullmatch(text.strip().lower())
     try:
-        if rate and (rate[3] or not float(rate[1])):
-            return float(rate[1]) / parse_duration(f"{rate[2] or 1}{rate[3] or 's'}").total_seconds()
-    except (ValueError, ZeroDivisionError):
-        pass
-    raise UsageError(f"{text!r} is not a rate: use a number without separators and a unit, such as 14/s or 100/min")
+        return parse_rate(text)
+    except ValueError as error:
+        raise UsageError(str(error)) from None

@@ -1,0 +1,46 @@
+-- Acting on a whole tenant.
+
+create or replace function mdm._refuse_other_tenant(p_tenant_id uuid)
+returns void
+language plpgsql
+as $$
+begin
+  if p_tenant_id <> all (mdm.bound_tenants()) then
+    perform mdm._raise('MJ007', format('this login is not bound to tenant %s', p_tenant_id), null,
+      'Use a login that is bound to this tenant, or to none.');
+  end if;
+end
+$$;
+
+comment on function mdm._refuse_other_tenant(uuid) is 'Raises MJ007 if the login is bound to other tenants. Private.';
+
+-- A job that ends while this waits for its lock may leave a successor or children, so it goes on with the newer jobs
+-- until there are none. Only a producer that never pauses uses up the rounds. Pending jobs need no more than their
+-- lock: cancelling each before the purge would only keep the locks for longer.
+create or replace function mdm._lock_and_stop_tenant(p_tenant_id uuid, p_reason text)
+returns void
+language plpgsql
+set plan_cache_mode = force_custom_plan
+as $$
+declare
+  c_max_rounds constant int := 100;
+  v_last_id bigint := 0;
+  v_running bigint[];
+begin
+  for i in 1 .. c_max_rounds loop
+    select max(l.id), array_agg(l.id) filter (where l.status = 'running')
+    into v_last_id, v_running
+    from (
+      select j.id, j.status
+      from mdm.aa_job j
+      where j.tenant_id = p_tenant_id and j.id > v_last_id
+      order by j.id
+      for update) l;
+    exit when v_last_id is null;
+    perform mdm._stop_locked(j, p_reason, null) from mdm.aa_job j where j.id = any (v_running);
+  end loop;
+end
+$$;
+
+comment on function mdm._lock_and_stop_tenant(uuid, text) is
+  'Locks all jobs of a tenant in the order of id, and cancels those that are running. Private.';
