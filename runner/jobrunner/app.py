@@ -682,7 +682,9 @@ class Jobs(Mapping[str, Handler]):
     @overload
     def rename_tenant(self, transaction: object, tenant_id: UUID | str, name: str) -> bool: ...
     @overload
-    def rename_tenant(self, tenant_id: UUID | str, /, name: str) -> bool: ...
+    def rename_tenant(self, tenant_id: UUID | str, name: str, /) -> bool: ...
+    @overload
+    def rename_tenant(self, tenant_id: UUID | str, /, *, name: str) -> bool: ...
     def rename_tenant(self, transaction: Any = None, tenant_id: Any = None, name: Any = None) -> Any:
         """Change a tenant's name when you commit. Return False if the tenant does not exist.
 
@@ -730,8 +732,8 @@ class Jobs(Mapping[str, Handler]):
     def set_tenant_limit(
         self,
         tenant_id: UUID | str,
-        /,
         kind: Kind[..., Any] | SharedLimit | str,
+        /,
         *,
         max_running: int | EllipsisType | None = ...,
         max_rate: str | EllipsisType | None = ...,

@@ -14,13 +14,33 @@ $$;
 
 comment on function mdm._refuse_other_tenant(uuid) is 'Raises MJ007 if the login is bound to other tenants. Private.';
 
+-- Every job meets the last condition. It lets the planner combine three partial indexes instead of reading the table.
+create or replace function mdm._lock_tenant_jobs(p_tenant_id uuid, p_after_id bigint)
+returns table (id bigint, status mdm.job_status)
+language plpgsql
+set plan_cache_mode = force_custom_plan
+as $$
+begin
+  return query
+    select j.id, j.status
+    from mdm.aa_job j
+    where j.tenant_id = p_tenant_id
+      and j.id > p_after_id
+      and (j.status = 'pending' or j.status = 'running' or j.completed_at is not null)
+    order by j.id
+    for update;
+end
+$$;
+
+comment on function mdm._lock_tenant_jobs(uuid, bigint) is
+  'Locks and returns the jobs of a tenant that follow p_after_id, in the order of id. Private.';
+
 -- A job that ends while this waits for its lock may leave a successor or children, so it goes on with the newer jobs
 -- until there are none. Only a producer that never pauses uses up the rounds. Pending jobs need no more than their
 -- lock: cancelling each before the purge would only keep the locks for longer.
 create or replace function mdm._lock_and_stop_tenant(p_tenant_id uuid, p_reason text)
 returns void
 language plpgsql
-set plan_cache_mode = force_custom_plan
 as $$
 declare
   c_max_rounds constant int := 100;
@@ -30,12 +50,7 @@ begin
   for i in 1 .. c_max_rounds loop
     select max(l.id), array_agg(l.id) filter (where l.status = 'running')
     into v_last_id, v_running
-    from (
-      select j.id, j.status
-      from mdm.aa_job j
-      where j.tenant_id = p_tenant_id and j.id > v_last_id
-      order by j.id
-      for update) l;
+    from mdm._lock_tenant_jobs(p_tenant_id, v_last_id) l;
     exit when v_last_id is null;
     perform mdm._stop_locked(j, p_reason, null) from mdm.aa_job j where j.id = any (v_running);
   end loop;

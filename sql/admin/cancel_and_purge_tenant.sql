@@ -8,22 +8,23 @@ set jit = off
 as $$
 declare
   c_max_tries constant int := 10;
-  v_tries int := 0;
+  v_counts jsonb;
 begin
   perform mdm.require_isolation();
   perform from mdm.aa_job_schedule s where s.tenant_id = p_tenant_id for update;
-  loop
-    v_tries := v_tries + 1;
+  for i in 1 .. c_max_tries loop
     perform mdm._lock_and_stop_tenant(p_tenant_id, p_reason);
     begin
-      return (select to_jsonb(p) from mdm.purge_tenant(p_tenant_id, p_reason) p);
+      select to_jsonb(p) into v_counts from mdm.purge_tenant(p_tenant_id, p_reason) p;
+      exit;
     exception
       when sqlstate 'MJ004' then  -- another job was committed and claimed in between
-        if v_tries = c_max_tries then
+        if i = c_max_tries then
           raise;
         end if;
     end;
   end loop;
+  return v_counts;
 end
 $$;
 

@@ -24,7 +24,7 @@ begin
 
   select array_agg(l.id), count(*), count(*) filter (where l.status = 'running')
   into v_ids, jobs, v_running
-  from (select j.id, j.status from mdm.aa_job j where j.tenant_id = p_tenant_id order by j.id for update) l;
+  from mdm._lock_tenant_jobs(p_tenant_id, 0) l;
   if v_running > 0 then
     perform mdm._raise('MJ004', format('tenant %s has running jobs: %s', p_tenant_id, v_running), null,
       format('Wait for them, or cancel them: jobrunner jobs stop --tenant %s', p_tenant_id));
@@ -83,6 +83,6 @@ $$;
 comment on function mdm.purge_tenant(uuid, text, uuid) is
   'Permanently deletes a tenant''s jobs, steps, results, values, signals and schedules, and removes payload '
   'snapshots, error texts and keys from its audit rows. Returns the counts. Audited as one job_discard row for the '
-  'tenant, with the reason and the counts. Scans the jobs, the values and the audit log once. Errors: MJ004 jobs are '
+  'tenant, with the reason and the counts. Scans the values and the audit log once. Errors: MJ004 jobs are '
   'running; MJ005 missing tenant or reason; MJ007 the login is bound to other tenants, or the platform''s audit log '
   'may not be updated.';

@@ -13,6 +13,7 @@ language plpgsql
 stable
 parallel safe
 set enable_sort = off
+set jit = off
 as $$
 declare
   v_ids bigint[];
@@ -64,6 +65,7 @@ language plpgsql
 stable
 parallel safe
 set enable_sort = off
+set jit = off
 as $$
 declare
   c_searched constant int := 100000;

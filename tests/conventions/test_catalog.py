@@ -104,6 +104,7 @@ RULES: dict[str, LiteralString] = {
         from pg_proc f
         where f.pronamespace = 'mdm'::regnamespace and f.prosrc ~ '_all_jobs'
           and f.proname not in (
+            '_newest_jobs_of_tenant', '_newest_jobs_without_tenant',  -- only IDs, which get_job then checks
             'enqueue_job', 'claim_job', 'finish_job', 'finish_jobs', '_running_jobs', '_limits_between',
             '_workers_with_jobs', '_has_unregistered_worker',
             -- Like _running_jobs, this tells a caller only whether the limit of its job is reached.

@@ -44,15 +44,15 @@ NOT_RUN: LiteralString = """
 ELSEWHERE = {
     *("_claimed_job", "_holds_lease", "_index_job", "_lock_import", "_open_payloads", "_scan_job", "claim_deliveries"),
     *("_open_imports", "mark_email", "reindex_chunk", "wake_outbox"),
-    *("count_jobs", "find_entries", "job_metrics", "purge_tenant", "_keep_job_kind", "retry_jobs"),
-    *("_lock_and_stop_tenant", "_recheck_waits", "_clean_up_if_due", "_resumable_jobs"),
+    *("count_jobs", "find_entries", "job_metrics", "_keep_job_kind", "retry_jobs"),
+    *("_lock_tenant_jobs", "_lock_and_stop_tenant", "_recheck_waits", "_clean_up_if_due", "_resumable_jobs"),
     *("clear_jobs", "force_row_security", "_row_security_gap"),  # one reads all jobs; the others only name the table
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
     *("job_stats", "_scan_jobs", "_seconds_at_tenant_rates"),
     *("_counted_events", "_first_counted_event"),
-    *("job_tenants", "show_job", "stop_jobs", "job_workflow", "_workflow_rows", "_lineage", "job_wait"),
+    *("job_tenants", "show_job", "stop_jobs", "job_workflow", "_workflow_rows", "_lineage"),
     *("_jobs_in_retry", "_check_retrying", "_check_crashes", "_check_schedules", "oldest_transaction"),
     *("_check_long_waits", "_overdue_jobs", "_flow", "_root_obstacle"),
     *("_diagnose", "_diagnose_holder", "_overdue_repairs"),

@@ -23,7 +23,7 @@ jobs = Jobs()
 TABLES = """
     create table accounts (id uuid primary key);
     create table documents (account_id uuid references accounts deferrable initially deferred)"""
-LOCK_ACCOUNT = "select from accounts where id = %s for key share"
+LOCK_ACCOUNT = "select from accounts where id = %s for no key update"
 ADD_DOCUMENT = "insert into documents values (%s)"
 
 

@@ -58,7 +58,7 @@ def customers(bench: Bench) -> None:
         settle(conn)
         for label, wanted in PAGES.items():
             page = partial(jobs.find, conn, **wanted)
-            page()
+            _time_ms(page)  # compiles the functions
             bench.report("customers", f"find, {label}", [_time_ms(page) for _ in rounds], "ms")
         scans = [_time_ms(lambda: conn.execute(SCAN, [SMALL])) for _ in rounds]
         bench.report("customers", "scan for the small tenant", scans, "ms")

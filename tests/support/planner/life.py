@@ -350,7 +350,7 @@ def interventions(conn: Connection) -> Iterator[Step]:
     )
     claim_one(conn, TWIN)
     yield "cancel_job", {PKEY}, lambda by: call(by, "cancel_job", job_id=job_id)
-    yield "retry_job", {PKEY}, lambda by: call(by, "retry_job", job_id=job_id)
+    yield "retry_job", {PKEY, KEY}, lambda by: call(by, "retry_job", job_id=job_id)
     call(conn, "cancel_job", job_id=job_id)
     yield "get_jobs", {PKEY}, lambda by: call(by, "get_jobs", filter={"job_ids": [job_id]})
     of_tenant = {"tenant_id": "00000000-0000-0000-0001-000000000000"}
