@@ -73,7 +73,7 @@ def started(copy, environment):
 
 
 def test_guide_works_with_separate_logins_and_a_browser(copy, environment, own_server, connect):
-    _, sign_up, export, exhaust = (block.text for block in blocks(GUIDE))
+    _, sign_up, export, exhaust, upgrade, close = (block.text for block in blocks(GUIDE))
     with started(copy, environment) as service, chromium() as browser:
         conn = connect(dsn=own_server.dsn("catalog"))
 
@@ -121,6 +121,16 @@ def test_guide_works_with_separate_logins_and_a_browser(copy, environment, own_s
         logins = "select distinct usename from pg_stat_activity where datname = 'catalog' and usename ~ '^catalog'"
         assert {"catalog_web", "catalog_worker"} <= {name for (name,) in conn.execute(logins)}
 
+        assert '"kind":"push_product"' in shell(variables + upgrade)
+        assert value(conn, "select rps from mdm.tenant_limits()") == 2.6
+        # A handler that has just started would log that its product is gone, so let none start.
+        conn.execute("select mdm.pause_kind(job_kind) from mdm.aa_job_kind")
+        eventually(lambda: count("status = 'running'") == 0)
+        shell(variables + close)
+        assert count("tenant_id <> mdm.find_tenant('Globex')") == 0
+        assert value(conn, "select array_agg(name order by name) from mdm.aa_tenant") == ["", "Globex"]
+        assert value(conn, "select count(*) from products") == 0
+
 
 def wait_for_pushes_or(conn, query):
     """Return what the query finds, as soon as it finds something or no product is left to push."""
@@ -130,7 +140,7 @@ def wait_for_pushes_or(conn, query):
 
 
 def test_its_own_tests_pass_and_its_migrations_match_its_models(copy, environment):
-    assert "5 passed" in run(sys.executable, "-m", "pytest", "-q", "-W", "error", cwd=copy, env=environment)
+    assert "7 passed" in run(sys.executable, "-m", "pytest", "-q", "-W", "error", cwd=copy, env=environment)
     run(sys.executable, "-m", "alembic", "check", cwd=copy, env=environment | {"PGDATABASE": "catalog_test"})
 
 

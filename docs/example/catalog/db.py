@@ -3,7 +3,7 @@
 import hashlib
 from uuid import UUID
 
-from sqlalchemy import BigInteger, ForeignKey
+from sqlalchemy import BigInteger, ForeignKey, select
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
@@ -27,11 +27,16 @@ class Account(Base):
     id: Mapped[UUID] = mapped_column(primary_key=True)
     name: Mapped[str]
     token_hash: Mapped[str] = mapped_column(unique=True)
+    plan: Mapped[str] = mapped_column(default="free")
+
+
+# Requests and handlers lock the account before they write. Only closing it conflicts with this lock.
+hold_account = select(Account.id).with_for_update(read=True, key_share=True)
 
 
 class Product(Base):
     __tablename__ = "products"
-    account_id: Mapped[UUID] = mapped_column(ForeignKey(Account.id), primary_key=True)
+    account_id: Mapped[UUID] = mapped_column(ForeignKey(Account.id, ondelete="cascade"), primary_key=True)
     sku: Mapped[str] = mapped_column(primary_key=True)
     cents: Mapped[int]
     version: Mapped[int]
@@ -40,7 +45,7 @@ class Product(Base):
 
 class Export(Base):
     __tablename__ = "exports"
-    account_id: Mapped[UUID] = mapped_column(ForeignKey(Account.id), primary_key=True)
+    account_id: Mapped[UUID] = mapped_column(ForeignKey(Account.id, ondelete="cascade"), primary_key=True)
     job_id: Mapped[int] = mapped_column(BigInteger, primary_key=True)
     csv: Mapped[str]
 

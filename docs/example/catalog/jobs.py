@@ -10,13 +10,13 @@ import httpx
 from jobrunner import AsyncContext, Job, Jobs, RateLimited
 from sqlalchemy import func, select, update
 
-from catalog.db import Account, Export, Product, Session
+from catalog.db import Account, Export, Product, Session, hold_account
 
 # Customers take turns. Each can use at most four of the eight workers: three for the provider, and one for the rest.
 jobs = Jobs(tenant_required=True, fair=True, shared_limit="customers", timeout="5m")
 jobs.limit("customers", max_running_per_tenant=1)
 
-# The provider allows each store 30 calls in any 10 seconds. This makes at most 2 * 10 + 8, whatever their kinds.
+# The provider allows each store 30 calls in any 10 seconds. The free plan makes at most 2 * 10 + 8, of all kinds.
 provider = jobs.limit("provider", max_rate_per_tenant="2/s", burst_per_tenant=8, max_running_per_tenant=3)
 
 # The lock key of all jobs that call the provider. Each tenant has its own keys.
@@ -59,6 +59,8 @@ async def push_product(job: Job, sku: str) -> None:
 async def pull_stock(job: Job, ctx: AsyncContext) -> None:
     listings = await call_store(job, "GET", "/products")
     async with Session.begin() as session:
+        if not await session.scalar(hold_account.filter_by(id=job.tenant_id)):
+            return
         for sku, listing in listings.items():
             await session.execute(
                 update(Product).filter_by(account_id=job.tenant_id, sku=sku).values(stock=listing["stock"])
@@ -79,5 +81,7 @@ async def export_products(job: Job, ctx: AsyncContext) -> None:
             writer.writerow([product.sku, product.cents, product.stock])
             done += 1
             ctx.progress(done, total)
+        if not await session.scalar(hold_account.filter_by(id=job.tenant_id)):
+            return
         session.add(Export(account_id=job.tenant_id, job_id=job.id, csv=file.getvalue()))
         await ctx.finish(session)  # one commit stores the file and completes the job

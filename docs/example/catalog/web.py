@@ -3,19 +3,19 @@
 import os
 import secrets
 from collections.abc import AsyncIterator
-from typing import Annotated
+from typing import Annotated, Literal
 from uuid import UUID, uuid4
 
-from fastapi import Body, Depends, FastAPI, HTTPException, Path, Response
+from fastapi import Body, Depends, FastAPI, HTTPException, Path, Query, Response
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
-from jobrunner import ScheduleError
+from jobrunner import JobStatus, ScheduleError
 from jobrunner.web import dashboard
-from sqlalchemy import select
+from sqlalchemy import delete, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncSession
 
-from catalog.db import Account, Export, Product, Session, digest
-from catalog.jobs import STORE, export_products, jobs, open_store, pull_stock, push_product
+from catalog.db import Account, Export, Product, Session, digest, hold_account
+from catalog.jobs import STORE, export_products, jobs, open_store, provider, pull_stock, push_product
 from catalog.staff import staff_name
 
 app = FastAPI(title="Catalog")
@@ -31,13 +31,17 @@ async def transaction() -> AsyncIterator[AsyncSession]:
 
 
 Db = Annotated[AsyncSession, Depends(transaction, scope="function")]  # commits before the response is sent
+Bearer = Annotated[HTTPAuthorizationCredentials, Depends(HTTPBearer())]
 
 
-async def current_tenant(session: Db, bearer: Annotated[HTTPAuthorizationCredentials, Depends(HTTPBearer())]) -> UUID:
-    account_id = await session.scalar(select(Account.id).filter_by(token_hash=digest(bearer.credentials)))
+def known(account_id: UUID | None) -> UUID:
     if account_id is None:
         raise HTTPException(401, "unknown token", {"WWW-Authenticate": "Bearer"})
     return account_id
+
+
+async def current_tenant(session: Db, bearer: Bearer) -> UUID:
+    return known(await session.scalar(hold_account.filter_by(token_hash=digest(bearer.credentials))))
 
 
 Tenant = Annotated[UUID, Depends(current_tenant)]
@@ -51,6 +55,41 @@ async def sign_up(session: Db, name: Annotated[str, Body(embed=True, pattern=r"^
     await jobs.create_tenant(session, tenant, name=name)
     await open_store.options(tenant_id=tenant, lock_key=STORE).enqueue(session)
     return {"id": tenant, "token": token}
+
+
+@app.put("/plan", status_code=204)
+async def change_plan(session: Db, tenant: Tenant, plan: Annotated[Literal["free", "pro"], Body(embed=True)]) -> None:
+    await session.execute(update(Account).filter_by(id=tenant).values(plan=plan))
+    if plan == "pro":  # nearly all that the provider allows: 2.6 * 10 + 3
+        await jobs.set_tenant_limit(session, tenant, provider, max_rate="2.6/s", burst=3)
+    else:
+        await jobs.set_tenant_limit(session, tenant, provider, max_rate=None)
+
+
+@app.delete("/account", status_code=204)
+async def close_account(session: Db, bearer: Bearer) -> None:
+    # Our own rows first and the jobs last, as in the handlers. The reverse order would deadlock with them.
+    account = delete(Account).filter_by(token_hash=digest(bearer.credentials)).returning(Account.id)
+    tenant = known(await session.scalar(account))
+    await jobs.rename_tenant(session, tenant, "")
+    await jobs.set_tenant_limit(session, tenant, provider, max_rate=None)
+    await jobs.purge_tenant(session, tenant, reason="account closed")
+
+
+def summary(job: JobStatus):
+    """What a customer may see. Errors are for staff."""
+    return {"status": "failed" if job.dead else "cancelled" if job.cancelled else job.status, "progress": job.progress}
+
+
+@app.get("/jobs")
+async def list_jobs(session: Db, tenant: Tenant, before: Annotated[int | None, Query(gt=0, lt=2**63)] = None):
+    page = await jobs.find(session, tenant_id=tenant, before=before, limit=20)
+    return [{"id": job.job_id, "kind": job.job_kind} | summary(job) for job in page]
+
+
+@app.post("/jobs/{job_id}/retry")
+async def retry_job(session: Db, tenant: Tenant, job_id: JobId):
+    return {"retried": await jobs.retry(session, job_id, tenant_id=tenant)}
 
 
 @app.put("/products/{sku}", status_code=204)
@@ -78,11 +117,10 @@ async def start_export(session: Db, tenant: Tenant):
 
 @app.get("/exports/{job_id}")
 async def show_export(session: Db, tenant: Tenant, job_id: JobId):
-    job = await jobs.status(session, job_id)
-    # This login can read the status of every tenant's jobs, and their IDs are easy to guess.
-    if job is None or job.tenant_id != tenant or job.job_kind != export_products.job_kind:
+    job = await jobs.status(session, job_id, tenant_id=tenant)  # IDs are easy to guess
+    if job is None or job.job_kind != export_products.job_kind:
         raise HTTPException(404, "no such export")
-    return {"status": "failed" if job.dead else "cancelled" if job.cancelled else job.status, "progress": job.progress}
+    return summary(job)
 
 
 @app.get("/exports/{job_id}/csv")

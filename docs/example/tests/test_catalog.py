@@ -73,3 +73,27 @@ async def test_customer_reaches_nothing_of_another(api: AsyncClient, db: AsyncCo
     for path in (export, f"{export}/csv", "/schedule"):
         assert (await api.get(path)).status_code == 404
     assert (await api.get("/admin/jobs/")).status_code == 401
+
+
+async def test_customer_lists_and_retries_only_their_own_jobs(api: AsyncClient, db: AsyncConnection) -> None:
+    await sign_up(api, "Acme")
+    push, store = (await api.get("/jobs")).json()
+    assert (await api.get("/jobs", params={"before": push["id"]})).json() == [store]
+    for job in (push, store):
+        await jobs.cancel(db, job["id"])
+    for retried in (True, False):
+        assert (await api.post(f"/jobs/{push['id']}/retry")).json() == {"retried": retried}
+
+    await sign_up(api, "Globex")
+    assert len((await api.get("/jobs")).json()) == 2
+    assert (await api.post(f"/jobs/{store['id']}/retry")).json() == {"retried": False}
+
+
+async def test_closed_account_leaves_no_job_or_schedule(api: AsyncClient, db: AsyncConnection) -> None:
+    acme = await sign_up(api, "Acme")
+    await api.put("/schedule", json={"cron": "@daily"})
+    assert (await api.put("/plan", json={"plan": "pro"})).status_code == 204
+    assert (await api.delete("/account")).status_code == 204
+    assert await jobs.find(db, tenant_id=acme) == []
+    assert await jobs.schedules.list(db, tenant_id=acme) == []
+    assert (await api.get("/jobs")).status_code == 401

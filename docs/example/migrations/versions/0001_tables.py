@@ -13,10 +13,11 @@ def upgrade() -> None:
         sa.Column("id", sa.Uuid(), primary_key=True),
         sa.Column("name", sa.String(), nullable=False),
         sa.Column("token_hash", sa.String(), nullable=False, unique=True),
+        sa.Column("plan", sa.String(), nullable=False),
     )
     op.create_table(
         "products",
-        sa.Column("account_id", sa.Uuid(), sa.ForeignKey("accounts.id"), primary_key=True),
+        sa.Column("account_id", sa.Uuid(), sa.ForeignKey("accounts.id", ondelete="cascade"), primary_key=True),
         sa.Column("sku", sa.String(), primary_key=True),
         sa.Column("cents", sa.Integer(), nullable=False),
         sa.Column("version", sa.Integer(), nullable=False),
@@ -24,7 +25,7 @@ def upgrade() -> None:
     )
     op.create_table(
         "exports",
-        sa.Column("account_id", sa.Uuid(), sa.ForeignKey("accounts.id"), primary_key=True),
+        sa.Column("account_id", sa.Uuid(), sa.ForeignKey("accounts.id", ondelete="cascade"), primary_key=True),
         sa.Column("job_id", sa.BigInteger(), primary_key=True),
         sa.Column("csv", sa.String(), nullable=False),
     )
