@@ -36,7 +36,15 @@ class Scenario:
         self.claimed = {}
         self.last_turns = {}  # for each fair kind and priority, the tenants that can have had the last turn
         self.started = 0
-        worker.execute("select setseed(0)")
+        self.seed_worker(Random(seed))
+
+    def seed_worker(self, random):
+        """Fix the order of fair kinds, and the tenant after which each kind's first round starts."""
+        self.worker.execute("select setseed(0)")
+        for name in "abcd":
+            for priority in PRIORITIES:
+                turn = [f"{name} {priority}", str(UUID(int=random.getrandbits(128)))]
+                self.worker.execute("select set_config('mdm.turn_' || md5(%s), %s, false)", turn)
 
     def draw_kind(self, name):
         choose = self.random.choice

@@ -42,6 +42,7 @@ BACKDATE = """
 
 @pytest.fixture(autouse=True)
 def kinds(conn):
+    conn.execute("select setseed(0)")  # for the jitter of the delays
     for name in KINDS:
         make_kind(conn, name, base_delay="1s", max_delay="1s")
     yield

@@ -80,7 +80,11 @@ def test_kept_worker_is_told_to_ask_again_although_its_jobs_are_parked(conn):
 @pytest.mark.parametrize("setting", SLOTS)
 def test_only_one_worker_of_a_fleet_is_kept(conn, connect, setting):
     running = fill_limit(conn, setting)
-    assert [poll(connect(), worker_id=f"w{number}") for number in range(4)] == ["", "p", "p", "p"]
+    fleet = {f"w{number}": connect() for number in range(4)}
+    for worker in fleet.values():  # compile the functions before the five seconds begin
+        with worker.transaction(force_rollback=True):
+            poll(worker)
+    assert [poll(worker, worker_id=name) for name, worker in fleet.items()] == ["", "p", "p", "p"]
     assert poll(conn, worker_id="w0") == ""
     finish(conn, running)
     assert poll(conn, worker_id="w0") == "b"
