@@ -158,7 +158,53 @@ $$;
 comment on function mdm._payload_preview(jsonb, text[]) is
   'Returns the first 200 characters of a redacted payload. Private.';
 
--- The next jobs for the scan to examine. An idempotency key, a batch or a parent leads straight to its jobs.
+-- A scan would pass everybody's jobs to find those of a small tenant. The indexes by tenant have another order than the
+-- lists, so they serve only while there are few jobs to sort.
+create or replace function mdm._candidates_of_tenant(
+  p_tenant_id uuid,
+  p_kinds text[],
+  p_status mdm.job_status,
+  p_before jsonb,
+  p_rows int)
+returns bigint[]
+language plpgsql
+stable
+parallel safe
+set enable_sort = off
+as $$
+declare
+  c_most_sorted constant int := 5000;
+  c_last_id constant bigint := 9223372036854775807;
+  v_before_id bigint := coalesce((p_before ->> 2)::bigint, c_last_id);
+  v_before_at timestamptz := coalesce((p_before ->> 1)::timestamptz, 'infinity');
+  v_ids bigint[];
+begin
+  if p_tenant_id <> all (mdm.bound_tenants()) then
+    return array[]::bigint[];
+  elsif p_status is null then
+    perform
+    from mdm.aa_job j
+    where j.status = 'pending' and j.tenant_id between p_tenant_id and p_tenant_id
+    order by j.tenant_id
+    limit 1 offset c_most_sorted;
+    return case when not found
+      then mdm._newest_jobs_of_tenant(p_tenant_id, p_kinds, enum_range(p_status), v_before_id, p_rows) end;
+  end if;
+  v_ids := mdm._newest_jobs_of_tenant(p_tenant_id, p_kinds, array[p_status], c_last_id, c_most_sorted + 1);
+  return case when cardinality(v_ids) <= c_most_sorted then array(
+    select n.id
+    from unnest(v_ids) n (id)
+    cross join lateral (select a.completed_at from mdm.aa_job a where a.id = n.id offset 0) j
+    where (j.completed_at, n.id) < (v_before_at, v_before_id)
+    order by j.completed_at desc, n.id desc
+    limit p_rows) end;
+end
+$$;
+
+comment on function mdm._candidates_of_tenant(uuid, text[], mdm.job_status, jsonb, int) is
+  'Like _page_job_ids, for a tenant''s jobs in a final status or in any. Returns NULL if it has too many. Private.';
+
+-- The next jobs for the scan to examine. An idempotency key, a batch, a parent or a tenant leads straight to its jobs.
 create or replace function mdm._search_candidates(p_filter jsonb, p_before jsonb, p_rows int)
 returns bigint[]
 language plpgsql
@@ -173,6 +219,7 @@ declare
   v_key text := p_filter ->> 'idempotency_key';
   v_kind text := p_filter ->> 'job_kind';
   v_tenant_id uuid := (p_filter ->> 'tenant_id')::uuid;
+  v_status mdm.job_status := (p_filter ->> 'status')::mdm.job_status;
   v_batch_id bigint := (p_filter ->> 'batch')::bigint;
   v_kinds text[] := array(select k.job_kind from mdm.aa_job_kind k where v_kind is null or k.job_kind = v_kind);
   v_priority int := coalesce((p_before ->> 0)::int, -2147483648);
@@ -249,9 +296,10 @@ begin
       order by d.priority, d.available_at, d.id
       limit p_rows);
   end if;
-  return array(
-    select w.id
-    from mdm._page_job_ids((p_filter ->> 'status')::mdm.job_status, v_kind, v_tenant_id, p_before, p_rows) w (id));
+  return coalesce(
+    case when v_tenant_id is not null and (v_status in ('pending', 'running')) is not true
+      then mdm._candidates_of_tenant(v_tenant_id, v_kinds, v_status, p_before, p_rows) end,
+    array(select w.id from mdm._page_job_ids(v_status, v_kind, v_tenant_id, p_before, p_rows) w (id)));
 end
 $$;
 

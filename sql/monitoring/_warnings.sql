@@ -451,6 +451,8 @@ begin
         and s.problem is null
         and (k.paused_until > v_now) is not true
         and coalesce(s.last_at, '-infinity') < v_now - k.warn_after
+        -- Two daily runs lie a day apart, less a change of the clocks. This spares most calls of next_time.
+        and (mdm._is_frequent(s.cron) or coalesce(s.last_at, '-infinity') < v_now - interval '22 hours')
       order by s.last_job_id),
     skipping as (
       select s.*, count(*) over (partition by s.job_kind) as of_kind,

@@ -69,7 +69,8 @@ item (place, subject, item, value, warning) as (
   full join mdm.aa_job_upkeep u on u.part = p.part
   union all
   select 7, '(schedules)',
-    concat(s.name, case when s.stalled > 1 then format(' (and %s more%s)', s.stalled - 1, ' of ' || s.failing_kind) end),
+    concat(s.name,
+      case when s.stalled > 1 then format(' (and %s more%s)', s.stalled - 1, ' of ' || s.failing_kind) end),
     coalesce(s.problem, format('due since %s', date_trunc('second', s.next_at))),
     'The schedule is not enqueueing jobs. Check mdm.v_job_schedule, or start a runner.'
   from (

@@ -28,6 +28,8 @@ PAGES: list[dict[str, Any]] = [
     *({"status": status} for status in ("pending", "running", "done", "failed", "dlq")),
     {"status": "pending", "job_kind": KIND},
     {"status": "pending", "tenant_id": TENANTS[5]},
+    {"status": "done", "tenant_id": TENANTS[5]},
+    {"tenant_id": TENANTS[5]},
     {"status": "done", "job_kind": TWIN},
     {"status": "done", "completed_before": "2020-01-01Z"},
 ]

@@ -17,9 +17,7 @@ from jobrunner.formatting import instant
 from jobrunner.web.logins import Login
 
 PAGE_SIZE: Final = 50
-UNFINISHED_ROWS: Final = PAGE_SIZE // 3  # of each of three states
 FIRST_SECONDS: Final = 0.08
-TENANT_SECONDS: Final = 0.5  # one tenant's jobs are sparse
 FURTHER_SECONDS: Final = 1.5
 AUTOMATIC_ROUNDS: Final = 8  # how often the browser continues a search that has found nothing
 TIME_KEYS: Final = ("completed_after", "completed_before")
@@ -60,8 +58,7 @@ def find(login: Login, fields: Mapping[str, str]) -> Page:
     query = fields.get("q", "").strip()
     scope = fields.get("in", "")
     before = json.loads(fields["before"]) if fields.get("before") else None
-    first_seconds = TENANT_SECONDS if "tenant" in filter else FIRST_SECONDS
-    budget = first_seconds if before is None else FURTHER_SECONDS
+    budget = FIRST_SECONDS if before is None else FURTHER_SECONDS
     rows = login.ask(search_jobs(filter | _terms(query, scope), limit=PAGE_SIZE, before=before, budget_seconds=budget))
     timed_out = bool(rows) and rows[-1].job_id is None
     next_key = json.dumps(rows[-1].key) if timed_out or len(rows) == PAGE_SIZE else None
@@ -69,11 +66,6 @@ def find(login: Login, fields: Mapping[str, str]) -> Page:
         # An index finds a whole idempotency key, even in jobs that the scan did not reach.
         with suppress(QueryCanceled):  # it takes a probe for each tenant and kind
             rows += login.ask(search_jobs(filter | {"idempotency_key": query}, limit=PAGE_SIZE, budget_seconds=0))
-    if timed_out and before is None and "tenant" in filter and "status" not in filter:
-        # A small tenant's jobs can lie far back among those of the others. Its unfinished ones matter most.
-        for status in ("running", "pending", "dlq"):
-            in_status = filter | _terms(query, scope) | {"status": status}
-            rows += login.ask(search_jobs(in_status, limit=UNFINISHED_ROWS, budget_seconds=FIRST_SECONDS))
     jobs = {row.job_id: row for row in rows if row.job_id is not None}
     return Page(list(jobs.values()), next_key, timed_out)
 

@@ -335,6 +335,7 @@ def test_mounted_dashboard_takes_only_its_own_forms(
 def refresh_until(user: Person, selector: str, text: str) -> None:
     def is_shown() -> bool:
         user.page.clock.run_for(5_000)
+        user.page.wait_for_selector("main:not(.htmx-request)")  # or the hurried clock would time the request out
         return user.page.locator(selector, has_text=text).is_visible()
 
     eventually(is_shown)
@@ -386,6 +387,7 @@ def test_page_is_not_live_while_its_request_hangs_or_without_scripts(browser: Br
     user.reads("has not answered yet")
     assert user.findings() == []
     user.page.unroute("**/jobs")
+    user.page.clock.fast_forward(60_000)  # the request times out
     refresh_until(user, ".live", "Live")
     user.page.route("**/*.js", lambda route: route.abort())
     user.page.reload()

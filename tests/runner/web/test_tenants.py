@@ -6,7 +6,7 @@ import pytest
 
 from browser import ADMIN, MONITOR, Browser, confirm, href, listed
 from factories.dashboard import add_customers, bind
-from factories.jobs import call, claim_one, enqueue, enqueue_many, fail, make_job, make_tenant, rows, status, value
+from factories.jobs import call, claim_one, enqueue, fail, make_job, make_tenant, rows, status, value
 
 pytestmark = pytest.mark.any_version
 
@@ -78,14 +78,6 @@ def test_links_of_a_key_keep_the_tenant(browser, conn):
         for key in ("store", "once"):
             assert listed(browser, href(browser, f"/jobs/{job_id}", key)) == [job_id]
     assert "all matching" not in browser.text("/jobs?no_tenant=1&status=pending&job_kind=reindex")
-
-
-def test_unfinished_jobs_of_a_tenant_are_shown_however_old(browser, conn, monkeypatch):
-    monkeypatch.setattr("jobrunner.web.search.TENANT_SECONDS", 0)
-    acme = make_tenant(conn, "Acme")
-    job_ids = [make_job(conn, state, tenant_id=acme)["id"] for state in ("dlq", "running", "pending")]
-    enqueue_many(conn, "reindex", 1100)
-    assert sorted(listed(browser, "/jobs?tenant=acme")) == job_ids
 
 
 def test_troubled_schedules_come_first(browser, conn, globex):

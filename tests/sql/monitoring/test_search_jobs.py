@@ -129,3 +129,16 @@ def test_search_rejects_invalid_arguments(conn: Connection) -> None:
     for options in ({"limit": 0}, {"budget": "1 hour"}, {"before": [0, "never", 1]}):
         with refused("MJ005"):
             search(conn, {}, **options)
+
+
+def test_jobs_of_a_small_tenant_are_found_at_once(conn: Connection, connect: Callable[..., Connection]) -> None:
+    acme, monitor = make_tenant(conn, "Acme"), connect(user="test_mdm_monitor")
+    job_ids = [make_job(conn, state, tenant_id=acme)["id"] for state in ("done", "done", "dlq", "running", "pending")]
+    conn.execute("update mdm.aa_job set completed_at = clock_timestamp() where id = %s", (job_ids[0],))
+    enqueue_many(conn, "reindex", 1100)
+    for terms, expected in (({}, job_ids[::-1]), ({"status": "done"}, job_ids[:2])):
+        [first] = search(monitor, {"tenant": "Acme", **terms}, limit=1, budget="0")
+        others = search(monitor, {"tenant": "Acme", **terms}, before=first["key"], budget="0")
+        assert [row["job_id"] for row in (first, *others)] == expected
+    bind(conn, "test_mdm_monitor", make_tenant(conn, "Other"))
+    assert search(monitor, {"tenant_id": str(acme)}, limit=1) == []
