@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from functools import partial
+from collections.abc import Iterable
 from typing import Any, Final
 
 from jobrunner.client.granted import checked_text, query_granted
 from jobrunner.client.queries import CANCEL, CANCEL_OF_TENANT, FIND, RETRY
 from jobrunner.client.transaction import query
-from jobrunner.kind import OBSERVERS, Kind
 from jobrunner.payload.encoding import dump
 from jobrunner.settings import checked_job_id, checked_tenant_id
 from jobrunner.status import TenantFilter, read_status
@@ -34,8 +32,7 @@ def find(
         if len(wanted["job_ids"]) > MAX_PAGE_SIZE:
             raise ValueError(f"one call takes at most {MAX_PAGE_SIZE:,} ids: split them into several calls")
     if kind is not None:
-        names = (each.job_kind if isinstance(each, Kind) else each for each in _listed(kind))
-        wanted["job_kinds"] = [checked_text("kind", name) for name in names]
+        wanted["job_kinds"] = [checked_text("kind", getattr(each, "job_kind", each)) for each in _listed(kind)]
     if status is not None:
         wanted["statuses"] = [_stored_status(each) for each in _listed(status)]
     if before is not None:
@@ -57,20 +54,10 @@ def cancel(transaction: Any, job_id: object, tenant_id: TenantFilter, reason: st
     return query_granted(transaction, CANCEL_OF_TENANT, arguments, any, writes="cancellation made", needs="cancel_job")
 
 
-def retry(
-    transaction: Any, job_id: object, tenant_id: TenantFilter, reason: str | None, kinds: Mapping[str, Kind[..., Any]]
-) -> Any:
-    """Run `Jobs.retry`. Eager mode then runs the job, and any children that were replayed with it."""
-
-    def read(rows: list[bool]) -> bool:
-        if OBSERVERS and any(rows):
-            for kind in kinds.values():
-                OBSERVERS[-1].described(kind)
-        return any(rows)
-
+def retry(transaction: Any, job_id: object, tenant_id: TenantFilter, reason: str | None) -> Any:
+    """Run `Jobs.retry`."""
     arguments = _action(job_id, tenant_id, reason)
-    send = partial(query_granted, transaction, RETRY, arguments, read, writes="retry requested", needs="retry_job")
-    return OBSERVERS[-1].enqueue(transaction, send) if OBSERVERS else send()
+    return query_granted(transaction, RETRY, arguments, any, writes="retry requested", needs="retry_job")
 
 
 def _action(job_id: object, tenant_id: TenantFilter, reason: str | None) -> str:

@@ -8,7 +8,6 @@ from jobrunner.client.default import DefaultConnection, is_database_handle
 from jobrunner.client.granted import checked_text, query_granted
 from jobrunner.client.queries import CREATE_TENANT, PURGE_TENANT, RENAME_TENANT, SET_TENANT_LIMIT
 from jobrunner.durations import parse_rate
-from jobrunner.kind import Kind
 from jobrunner.payload.encoding import dump
 from jobrunner.settings import SharedLimit, checked_tenant_id
 
@@ -48,7 +47,7 @@ def set_limit(
     transaction: Any, tenant_id: str | None, target: object, *, max_running: Any, max_rate: Any, burst: Any
 ) -> Any:
     """Run `Jobs.set_tenant_limit`. An Ellipsis leaves its setting as it is."""
-    name = target.job_kind if isinstance(target, Kind) else target.name if isinstance(target, SharedLimit) else target
+    name = target.name if isinstance(target, SharedLimit) else getattr(target, "job_kind", target)
     if not isinstance(name, str):
         raise TypeError(f"the tenant must be followed by a kind, a shared limit or its name, got {target!r}")
     settings: dict[str, float | None] = {}
