@@ -39,23 +39,25 @@ comment on function mdm._lock_tenant_jobs(uuid, bigint) is
 -- until there are none. Only a producer that never pauses uses up the rounds. Pending jobs need no more than their
 -- lock: cancelling each before the purge would only keep the locks for longer.
 create or replace function mdm._lock_and_stop_tenant(p_tenant_id uuid, p_reason text)
-returns void
+returns bigint
 language plpgsql
 as $$
 declare
   c_max_rounds constant int := 100;
   v_last_id bigint := 0;
+  v_locked bigint := 0;
   v_running bigint[];
 begin
   for i in 1 .. c_max_rounds loop
-    select max(l.id), array_agg(l.id) filter (where l.status = 'running')
-    into v_last_id, v_running
+    select max(l.id), v_locked + count(*), array_agg(l.id) filter (where l.status = 'running')
+    into v_last_id, v_locked, v_running
     from mdm._lock_tenant_jobs(p_tenant_id, v_last_id) l;
     exit when v_last_id is null;
     perform mdm._stop_locked(j, p_reason, null) from mdm.aa_job j where j.id = any (v_running);
   end loop;
+  return v_locked;
 end
 $$;
 
 comment on function mdm._lock_and_stop_tenant(uuid, text) is
-  'Locks all jobs of a tenant in the order of id, and cancels those that are running. Private.';
+  'Locks all jobs of a tenant in the order of id, cancels the running ones, and counts them all. Private.';

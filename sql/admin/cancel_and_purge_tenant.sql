@@ -8,12 +8,18 @@ set jit = off
 as $$
 declare
   c_max_tries constant int := 10;
+  v_locked bigint := 0;
+  v_locked_before bigint;
   v_counts jsonb;
 begin
   perform mdm.require_isolation();
   perform from mdm.aa_job_schedule s where s.tenant_id = p_tenant_id for update;
   for i in 1 .. c_max_tries loop
-    perform mdm._lock_and_stop_tenant(p_tenant_id, p_reason);
+    v_locked_before := v_locked;
+    v_locked := mdm._lock_and_stop_tenant(p_tenant_id, p_reason);
+    -- A pass misses a job with a lower ID that commits late, and that job could leave successors. So the last pass
+    -- must find nothing new.
+    continue when v_locked > v_locked_before and i < c_max_tries;
     begin
       select to_jsonb(p) into v_counts from mdm.purge_tenant(p_tenant_id, p_reason) p;
       exit;

@@ -17,6 +17,7 @@ from factories.jobs import (
 )
 from jobrunner import Jobs
 from runnerkit import eventually, serving
+from sessions import background, result, wait_until_blocked
 
 jobs = Jobs()
 # Django defers its foreign keys like this, so a handler's insert locks the account only at the commit.
@@ -78,6 +79,22 @@ def test_purge_cancels_an_older_job_that_commits_late(conn, overlap, tenant):
         claim_one(by)
 
     assert overlap(commit_late, lambda by: purge(by, tenant)) == 2
+    assert statuses(conn) == {}
+
+
+def test_purge_erases_the_successor_of_a_job_that_commits_late(conn, session, other, tenant):
+    late, closing = session(autocommit=False), session()
+    enqueue(late, tenant_id=tenant)
+    finish(other, make_job(conn, "running", tenant_id=tenant))
+    purging = background(purge, closing, tenant)
+    wait_until_blocked(conn, closing, purging)
+    late.commit()
+    finish(late, claim_one(conn))
+    enqueue(late, tenant_id=tenant)
+    other.commit()
+    eventually(lambda: late.info.backend_pid in value(conn, "select pg_blocking_pids(%s)", closing.info.backend_pid))
+    late.commit()
+    assert result(purging) == 3
     assert statuses(conn) == {}
 
 
