@@ -279,10 +279,11 @@ def act(login: Login, fields: Fields) -> Page:
 
 
 def _tenant_details(login: Login, tenant_id: UUID, jobs: list[Any]) -> dict[str, Any]:
-    """Return a tenant's schedules, cool-downs and limits. Pauses and overall limits count for the kinds it uses."""
+    """Return a tenant's schedules, cool-downs and limits. Overall limits count only for the kinds on its page."""
     found = login.ask(dashboard.job_schedules(limit=SCHEDULE_ROWS, tenant_id=tenant_id))
     used = {each.job_kind for each in (*found, *jobs)}
     every_limit = login.ask(tenant_queries.limits(tenant_id))
+    used |= {each.name for each in every_limit if each.state == "paused"}  # their jobs may be on a later page
     return {
         "schedules": found[:TENANT_SCHEDULES],
         "has_more": len(found) > TENANT_SCHEDULES,

@@ -51,6 +51,14 @@ def test_pages_choose_a_tenant_only_if_it_is_clear_and_actions_only_if_it_is_exa
     assert status(conn, job_id) == "pending"
 
 
+def test_paused_kind_shows_although_its_job_is_on_a_later_page(browser, conn, tenant):
+    enqueue(conn, "email_send", tenant_id=tenant)
+    call(conn, "pause_kind", job_kind="email_send")
+    for _ in range(51):
+        enqueue(conn, tenant_id=tenant)
+    assert "email_send paused" in browser.text(f"/jobs?tenant={tenant}")
+
+
 def test_bound_login_finds_no_other_tenant(dashboard, conn, globex):
     bind(conn, MONITOR, make_tenant(conn, "Globex Asia"))
     browser = Browser(dashboard).log_in(MONITOR)

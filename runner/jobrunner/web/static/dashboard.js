@@ -24,6 +24,7 @@ const isSelecting = () => boxes().some((box) => box.checked);
 function currentState() {
   if (!document.querySelector("[hx-get]")) return "off";
   if (problem) return "stale";
+  if (!document.querySelector("main[hx-get]")) return "off"; // only a search goes on
   if (isSelecting()) return "paused";
   // No event reports a request that hangs, or a computer that was asleep.
   return Date.now() - expectedSince > OVERDUE_MS ? "stale" : "live";
