@@ -252,7 +252,9 @@ def test_saving_what_was_read_back_keeps_the_secret(conn, web, tenant):
 def test_placeholder_is_refused_in_any_other_job(conn, web, tenant, secret, change):
     first = {**report_of(tenant), "payload": secret}
     shown = schedules.set(web, "daily", "@daily", first).payload
+    schedules.set(web, "daily", "@weekly", {"job_kind": "report", "tenant_id": tenant, "payload": shown})
     before = rows(conn, STORED)
+    assert before[0]["payload"] == secret
     other = {"name": "copy", "tenant_id": None, "job_kind": make_kind(conn, "open"), "payload": {**shown, "to": "b"}}
     again = {**first, "name": "daily", "payload": shown, change: other[change]}
     with pytest.raises(ScheduleError, match=r"'[Tt]oken' is hidden") as raised:
