@@ -25,7 +25,7 @@ class JobWait:
         deadline: When the sleep ends or the wait times out, or None.
         children: How many jobs this wait is for.
         children_ended: How many of them are done, dead, cancelled or deleted.
-        estimated: True if the counts come from a sample, because there are more than 10,000 jobs.
+        estimated: True if the counts come from a sample, because there are more than 1,000 jobs.
 
     Example:
         if wait := jobs.status(session, job_id).waiting:

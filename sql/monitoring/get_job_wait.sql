@@ -11,7 +11,7 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  c_sample constant int := 10000;
+  c_sample constant int := 1000;  -- a page of get_jobs may have many large waits
 begin
   perform mdm.require_isolation();
   return (
@@ -37,4 +37,4 @@ $$;
 comment on function mdm.get_job_wait(bigint) is
   'Returns what a workflow or the callback of a batch is waiting for, or NULL. The keys are name, waits_for and '
   'deadline as in job_wait, children (the jobs in this wait), children_ended (those that are done, dead, cancelled or '
-  'deleted) and estimated (the counts come from a sample, because the wait has more than 10,000 items).';
+  'deleted) and estimated (the counts come from a sample, because the wait has more than 1,000 items).';

@@ -206,12 +206,12 @@ def test_status_follows_a_workflow_through_its_waits(conn, service):
     assert waiting(service, parent["id"]) is None
 
 
-@pytest.mark.parametrize("size", [4, pytest.param(12_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("size", [4, 1000, pytest.param(12_000, marks=pytest.mark.slow)])
 def test_callback_counts_its_batch(conn, service, size):
     callback = jobs.enqueue_batch(service, [{"job_kind": KIND}] * size, then={"job_kind": KIND})
     ended = "select child_id from mdm.aa_job_wait_item where place <= %s"
     conn.execute(f"update mdm.aa_job set status = 'done', completed_at = now() where id in ({ended})", [size // 4])
-    assert waiting(service, callback) == JobWait(None, "batch", None, size, size // 4, size > 10_000)
+    assert waiting(service, callback) == JobWait(None, "batch", None, size, size // 4, size > 1000)
 
 
 def test_status_and_cancel_still_need_only_their_own_function(conn):
