@@ -13,7 +13,7 @@ from servers.cluster import ROOT
 pytestmark = pytest.mark.any_version
 
 PAGE = ROOT / "docs" / "explanation" / "dependencies.md"
-TOOLS = ("pytest>=9", "pytest-postgresql>=7", "hypothesis", "greenlet")
+TOOLS = ("pytest>=9", "pytest-postgresql>=7", "hypothesis", "greenlet", "httpx<1", "flask")
 TESTS = (
     "tests/producers/test_pg8000.py",
     "tests/producers/test_transactions.py",
@@ -31,6 +31,11 @@ SLOW_TESTS = (
     "tests/runner/celery/test_django.py",
     "tests/runner/celery/test_processes.py::test_crash_fails_its_task_once_and_neighbours_neither_fail_nor_repeat",
     "tests/runner/django/test_project.py::test_project_works_with_the_django_tasks_backport",
+    "tests/runner/web/test_mounted.py::test_pages_and_actions_work_under_the_prefix",
+    "tests/runner/web/test_mounted.py::test_links_include_the_root_path_whether_or_not_a_proxy_strips_it",
+    "tests/runner/web/test_mounted_django.py::test_site_wide_cache_stores_no_page[wsgi]",
+    "tests/runner/web/test_proxy.py::test_every_link_stays_under_the_prefix",
+    "tests/runner/web/test_proxy.py::test_web_serves_its_public_url_and_probes",
 )
 
 
@@ -44,7 +49,7 @@ def python(tmp_path_factory):
     folder = tmp_path_factory.mktemp("oldest")
     pins = [f"{name}=={version}" for name, version in oldest_versions().items()]
     execute(UV, "venv", "--python", sys.executable, folder)
-    execute(UV, "pip", "install", "--compile-bytecode", "--python", folder, "--editable", ROOT, *pins, *TOOLS)
+    execute(UV, "pip", "install", "--compile-bytecode", "--python", folder, "-e", f"{ROOT}[web]", *pins, *TOOLS)
     return folder / "bin" / "python"
 
 
