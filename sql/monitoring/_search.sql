@@ -171,6 +171,7 @@ language plpgsql
 stable
 parallel safe
 set enable_sort = off
+set jit = off
 as $$
 declare
   c_most_sorted constant int := 5000;
