@@ -115,7 +115,7 @@ RULES: dict[str, LiteralString] = {
             '_jobs_of_lane', '_first_job_between', '_first_lanes_of_kinds', '_lock_oldest', '_turns_up_to',
             '_take_turns', '_lock_in_sorted_turns',
             -- These get jobs, or a tenant, that the caller may see.
-            '_lock_round_robin', '_count_jobs_of', '_limits_to_run_under', '_lock_jobs_ahead',
+            '_lock_round_robin', '_count_jobs_of', '_limits_to_run_under', '_lock_jobs_ahead', '_deal_fair_places',
             '_key_jobs_by_time', '_key_jobs_by_id', '_key_holders', '_next_jobs_of_key', '_has_unfinished_members',
             -- This only looks up the view's owner.
             'force_row_security',

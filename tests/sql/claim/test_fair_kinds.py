@@ -56,6 +56,15 @@ def test_single_places_are_shared(conn, is_shared):
     assert 10 <= kinds_of(started)["b"] <= 40
 
 
+def test_shared_slot_that_a_member_cannot_fill_goes_to_the_one_with_fewer_jobs(conn):
+    share_limit(conn, "provider", "b", "c", "d", max_running=5)
+    for kind, jobs in {"a": 20, "b": 5, "c": 5, "d": 1}.items():
+        backlog(conn, make_kind(conn, kind, fair=True), jobs)
+    for _ in range(20):  # whatever the lot
+        with conn.transaction(force_rollback=True):
+            assert kinds_of(claim(conn, *"abcd", limit=12)) == {"a": 7, "b": 2, "c": 2, "d": 1}
+
+
 def test_other_kinds_and_priorities_keep_their_order(conn):
     enqueue_many(conn, "plain", 3)
     backlog(conn, "a")
