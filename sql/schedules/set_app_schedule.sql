@@ -15,6 +15,7 @@ declare
   c_check_keys constant text[] := '{min_interval, strict}'::text[];
   v_options jsonb;
   v_job mdm._job_request;
+  v_payload jsonb;
   v_unfit_key text;
   v_problem jsonb;
   v_schedule mdm.aa_job_schedule;
@@ -50,15 +51,16 @@ begin
     v_schedule := mdm._lock_schedule_if_exists(p_name, v_job.tenant_id);
     -- A job that was read back keeps its secrets. A changed one does not: it could send them elsewhere, or show them.
     if v_job.job_kind = v_schedule.job_kind and v_job.payload = mdm._describe_schedule(v_schedule) -> 'payload' then
-      v_job.payload := v_schedule.payload;
+      v_payload := v_schedule.payload;
     else
-      v_problem := mdm._placeholder_problem(v_job.payload, array[v_job.job_kind, v_schedule.job_kind]);
+      v_payload := coalesce(v_job.payload, '{}');
+      v_problem := mdm._placeholder_problem(v_payload, array[v_job.job_kind, v_schedule.job_kind]);
     end if;
     if v_problem is not null then
       return v_problem;
     end if;
     v_schedule := mdm._put_schedule(p_name, v_job.tenant_id, v_options - c_check_keys || jsonb_build_object(
-      'job_kind', v_job.job_kind, 'payload', coalesce(v_job.payload, '{}'), 'cron', p_cron, 'from_app', true,
+      'job_kind', v_job.job_kind, 'payload', v_payload, 'cron', p_cron, 'from_app', true,
       'job_options', (
         select coalesce(jsonb_object_agg(o.key, o.value), '{}')
         from jsonb_each(p_job - c_job_keys) o
