@@ -486,9 +486,7 @@ begin
       format('%3$s because job %1$s %2$s. See "jobrunner explain %1$s", or skip it with "jobrunner stop %1$s".',
         s.job_id, s.state, coalesce(t.several || ', this one', 'The schedule skips its runs')) as warning,
       coalesce(t.several, format('Schedule %s skips its runs: job %s %s', s.name, s.job_id, s.state)) as summary,
-      s.skipped_at as since, s.job_id,
-      case when s.state = 'has not started' then 'schedule behind backlog' else 'schedule' end as cause,
-      false as is_critical
+      s.skipped_at as since, s.job_id, 'schedule' as cause, false as is_critical
     from skipping s
     left join lateral (
       select format('%s%s schedules of %s skip their runs', s.of_kind,

@@ -31,9 +31,9 @@ def alerts(checks: Iterable[Any], backlog: Iterable[Any]) -> list[Alert]:
     """Return the problems in the order of their checks, the most serious first."""
     kinds = {kind.job_kind: kind for kind in backlog}
     checks = list(checks)
-    # Schedules that skip their runs behind a backlog are a part of that backlog's warning.
+    # A backlog makes its kind's schedules skip their runs, so one warning tells of both.
     backlogged = {check.subject for check in checks if check.item in BACKLOGS}
-    effects = {c.subject: c for c in checks if c.cause == "schedule behind backlog" and c.subject in backlogged}
+    effects = {c.subject: c for c in checks if c.cause == "schedule" and c.subject in backlogged}
     distinct: dict[str, Alert] = {}
     for check in [check for check in checks if check not in effects.values()]:
         text = check.summary or _summary(check, kinds.get(check.subject))
