@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from email import message_from_bytes
 from email.message import EmailMessage
 from email.policy import default
-from typing import Any
+from typing import Any, cast
+from weakref import WeakSet
 
 from aiosmtpd.controller import Controller
+from aiosmtpd.smtp import SMTP
 
 from devkit.demo.ports import free_port
 
@@ -65,13 +68,39 @@ class Postbox:
         return [address for one in self.recipients for address in one]
 
 
+class _ClosingController(Controller):
+    """Closes its connections before it stops. aiosmtpd leaks those that it has only just accepted."""
+
+    def __init__(self, box: Postbox, **options: Any) -> None:
+        super().__init__(box, **options)
+        self._sessions: WeakSet[SMTP] = WeakSet()
+
+    def factory(self) -> SMTP:
+        session = SMTP(self.handler, **self.SMTP_kwargs)
+        self._sessions.add(session)
+        return session
+
+    def close(self) -> None:
+        asyncio.run_coroutine_threadsafe(self._disconnect(), self.loop).result()
+        self.stop()
+
+    async def _disconnect(self) -> None:
+        for listener in cast(asyncio.Server, self.server).sockets:
+            self.loop.remove_reader(listener.fileno())
+        for _ in range(10):  # opening and closing a connection each take a few turns of the loop
+            await asyncio.sleep(0)
+            for session in list(self._sessions):
+                if session.transport is not None and not session.transport.is_closing():
+                    cast(asyncio.Transport, session.transport).abort()
+
+
 @contextmanager
 def postbox(**options: Any) -> Iterator[tuple[Postbox, int]]:
     """A mail server on 127.0.0.1: what it got, and its port."""
     box = Postbox()
-    controller = Controller(box, hostname="127.0.0.1", port=free_port(), ready_timeout=60, **options)
+    controller = _ClosingController(box, hostname="127.0.0.1", port=free_port(), ready_timeout=60, **options)
     controller.start()
     try:
         yield box, controller.port
     finally:
-        controller.stop()
+        controller.close()
