@@ -10,7 +10,7 @@ from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 
-PAGE = ROOT / "docs" / "reference" / "metrics.md"
+PAGE = ROOT / "docs" / "reference" / "log-events.md"
 SOURCES = sorted((ROOT / "runner" / "jobrunner").rglob("*.py"))
 CALL = re.compile(r'\b(?:job_)?event\(\s*(?:logging\.[A-Z]+|level),\s*"(\w+)"')
 

@@ -50,7 +50,7 @@ def server() -> Iterator[PgServer]:
 
 def run_page(path: Path, server: PgServer, folder: Path) -> None:
     """Run a page on the engine alone, unless it is about the built-in kinds."""
-    built_in_kinds = path.parent.name == "built-in-jobs" or path.name in ("kinds.md", "imports.md", "workflows.md")
+    built_in_kinds = "built-in-jobs" in (path.parent.name, path.stem) or path.name in ("imports.md", "workflows.md")
     for each in "sql", "docs":  # pages are read in the checkout
         (folder / each).symlink_to(ROOT / each)
     with (

@@ -113,7 +113,7 @@ def test_every_sqlstate_that_the_schema_raises_is_a_constant() -> None:
 
 
 def test_every_kind_and_every_variable_of_the_runner_is_documented(conn: Connection) -> None:
-    page = (ROOT / "docs" / "reference" / "kinds.md").read_text()
+    page = (ROOT / "docs" / "reference" / "built-in-jobs.md").read_text()
     kinds = conn.execute("select job_kind from mdm.aa_job_kind order by 1").fetchall()
     assert [kind for (kind,) in kinds if f"| `{kind}` |" not in page] == []
     sources = [*(ROOT / "runner" / "jobrunner" / "kinds").rglob("*.py")]

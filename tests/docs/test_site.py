@@ -1,5 +1,6 @@
 """bin/docs --site builds a searchable site and rejects broken links."""
 
+import re
 import shutil
 
 import pytest
@@ -20,8 +21,9 @@ def test_site_has_every_page_a_search_index_and_redirects(tmp_path):
         assert f"{address}/" in home, "the page is missing from docs/README.md"
     for old, new in site.redirects(ROOT).items():
         assert (ROOT / new).is_file()
-        redirect = (tmp_path / old.removesuffix(".md") / "index.html").read_text(encoding="utf-8")
-        assert new.removeprefix("docs/").removesuffix(".md") in redirect
+        folder = tmp_path / old.removesuffix(".md")
+        [target] = re.findall(r'url=([^"]+)"', (folder / "index.html").read_text(encoding="utf-8"))
+        assert (folder / target).resolve() == tmp_path / new.removesuffix(".md").removesuffix("README")
 
 
 @pytest.mark.parametrize(("link", "valid"), [("README.md#top", True), ("nowhere.md", False), ("README.md#no", False)])

@@ -28,7 +28,7 @@ def render(conn: Connection) -> dict[Path, str]:
     sql_functions.check_groups(installed)
     pages = {
         "functions.md": sql_functions.render_engine(installed),
-        "kind-functions.md": sql_functions.render_kinds(installed),
+        "built-in-functions.md": sql_functions.render_kinds(installed),
         "tables.md": sql_tables.render(conn),
         "sqlstates.md": error_codes.render_sqlstates(conn),
         "exit-codes.md": error_codes.render_exit_codes(),

@@ -19,7 +19,7 @@ IDENTIFIER: Final = re.compile(r"(?<![\w.\"])(?:mdm\.)?[a-z]+(?:_[a-z]+)+\b(?![.
 
 def page_of(name: str) -> str:
     """Return the file that documents a function."""
-    return "kind-functions.md" if name in _names(KINDS) else "functions.md"
+    return "built-in-functions.md" if name in _names(KINDS) else "functions.md"
 
 
 def check_groups(functions: Sequence[Function]) -> None:
@@ -41,7 +41,7 @@ def render_engine(functions: Sequence[Function]) -> str:
         "| Function | Purpose |\n| --- | --- |",
         *(f"| {_link(name)} | {purpose} |" for name, purpose in ESSENTIALS.items()),
         "\nOptional parameters come last, and NULL selects their default. A released function keeps its parameters and "
-        "result columns. See also the [functions of the built-in kinds](kind-functions.md), "
+        "result columns. See also the [functions of the built-in kinds](built-in-functions.md), "
         "[error codes](sqlstates.md) and [tables and views](tables.md).\n",
         *_groups(ENGINE, functions),
         *_by_role(ENGINE, functions),

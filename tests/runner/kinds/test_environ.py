@@ -15,7 +15,7 @@ from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
 
-VARIABLES = set(re.findall(r"JOBRUNNER_\w+", (ROOT / "docs/reference/kinds.md").read_text()))
+VARIABLES = set(re.findall(r"JOBRUNNER_\w+", (ROOT / "docs/reference/built-in-jobs.md").read_text()))
 
 
 def storage_of(environ):
