@@ -19,6 +19,7 @@ from servers.cluster import ROOT
 pytestmark = pytest.mark.any_version
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
+REVIEW = (ROOT / "docs/explanation/review.md").read_text(encoding="utf-8")
 SIZE = """
     select (select count(*) from pg_tables where schemaname = 'mdm'),
       (select count(*) from pg_proc where pronamespace = 'mdm'::regnamespace)"""
@@ -40,6 +41,7 @@ def packages_installed_with(name, extras=()):
 def test_installation_adds_what_the_readme_says_and_can_be_removed(own_server):
     reference = (ROOT / "docs/reference/installation.md").read_text(encoding="utf-8")
     [drop_roles] = re.findall(r"^drop role .*", reference, re.MULTILINE)
+    [drop_schema] = re.findall(r"`(drop schema .*?)`", REVIEW)
     dsn = own_server.dsn()
     with psycopg.connect(dsn, autocommit=True) as conn:
         schema.migrate(dsn, engine_only=True)
@@ -49,10 +51,23 @@ def test_installation_adds_what_the_readme_says_and_can_be_removed(own_server):
         assert (value(conn, ROLES),) == figures("The server")
         assert conn.execute("select extname from pg_extension").fetchall() == [("plpgsql",)]
 
+        conn.execute("select mdm.create_tenant(gen_random_uuid(), 'Acme')")  # which makes the schema stay
         schema.uninstall(dsn)
+        conn.execute(drop_schema)
         conn.execute(drop_roles)
         assert value(conn, "select to_regnamespace('mdm')") is None
         assert value(conn, ROLES) == 0
+
+
+def test_page_for_reviewers_names_the_routines_without_a_fixed_search_path(conn):
+    [line] = [line for line in REVIEW.splitlines() if "the caller's `search_path`" in line]
+    query = """
+        select array_agg(f.proname::text)
+        from pg_proc f
+        where f.pronamespace = 'mdm'::regnamespace
+          and coalesce(f.proconfig::text, '') !~ 'search_path'
+          and exists (select from aclexplode(f.proacl) a where a.grantee <> f.proowner)"""
+    assert set(re.findall(r"`(\w+)`", line)) - {"search_path"} == set(value(conn, query))
 
 
 def test_readme_counts_the_python_packages():
