@@ -20,7 +20,7 @@ from psycopg.types.json import Jsonb
 from factories.jobs import call as sql_call
 from factories.jobs import make_kind, make_tenant, statuses, value, violations
 from jobrunner import Jobs, PermanentError, Signal, WaitFailed
-from jobrunner.execution import step_order
+from jobrunner.execution.workflows import step_order
 from jobrunner.testing import call, eager, run_due
 from runnerkit import Mode, drain, said
 

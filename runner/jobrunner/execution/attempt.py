@@ -21,9 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from jobrunner.client.queries import CONTINUE
 from jobrunner.errors import Cancelled, Contradiction, PermanentError, WaitFailed
-from jobrunner.execution.atomic_blocks import AtomicBlocks, Depths
 from jobrunner.execution.coroutines import is_task_cancelled
-from jobrunner.execution.history import History
 from jobrunner.execution.outcome import (
     DONE,
     DroppedResult,
@@ -36,10 +34,12 @@ from jobrunner.execution.outcome import (
     outcome_of,
     without_retry,
 )
-from jobrunner.execution.steps import Steps, encode_progress
-from jobrunner.execution.task_state import current_step
-from jobrunner.execution.unawaited import Call, Unawaited
-from jobrunner.execution.waits import Saved, Wait
+from jobrunner.execution.workflows.atomic_blocks import AtomicBlocks, Depths
+from jobrunner.execution.workflows.history import History
+from jobrunner.execution.workflows.steps import Steps, encode_progress
+from jobrunner.execution.workflows.task_state import current_step
+from jobrunner.execution.workflows.unawaited import Call, Unawaited
+from jobrunner.execution.workflows.waits import Saved, Wait
 from jobrunner.payload.encoding import dump
 
 if TYPE_CHECKING:

@@ -20,9 +20,9 @@ from jobrunner.errors import ungrouping
 from jobrunner.execution.inline import LOGGER
 from jobrunner.execution.inline_waits import DirectAttempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, await_result
-from jobrunner.execution.task_state import RECORDED
 from jobrunner.execution.unfinished import raise_if_unfinished
-from jobrunner.execution.waits import Wait
+from jobrunner.execution.workflows.task_state import RECORDED
+from jobrunner.execution.workflows.waits import Wait
 from jobrunner.job import DESCRIBED, Handler, Job
 from jobrunner.payload.encoding import dump
 

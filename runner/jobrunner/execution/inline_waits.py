@@ -13,7 +13,7 @@ from jobrunner.errors import Contradiction, PermanentError
 from jobrunner.execution.coroutines import run_blocking, running_loop
 from jobrunner.execution.inline import Caller, InlineAttempt
 from jobrunner.execution.outcome import to_json
-from jobrunner.execution.waits import Item, Saved, Wait, is_sleep
+from jobrunner.execution.workflows.waits import Item, Saved, Wait, is_sleep
 from jobrunner.job import Handler
 from jobrunner.payload.encoding import dump
 

@@ -12,13 +12,13 @@ from typing import Any, Final, get_type_hints
 from jobrunner.client.testing_queries import COOL_DOWN, FAIL, FINISH, RELEASE, SAVE_STEPS, WAIT
 from jobrunner.client.transaction import query
 from jobrunner.errors import ungrouped
-from jobrunner.execution.atomic_blocks import open_blocks
 from jobrunner.execution.bulk import Bisection, BulkCall
 from jobrunner.execution.coroutines import is_task_cancelled
 from jobrunner.execution.fake_context import FakeContext
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, run_handler, write_failed
-from jobrunner.execution.steps import outcome_steps
+from jobrunner.execution.workflows.atomic_blocks import open_blocks
+from jobrunner.execution.workflows.steps import outcome_steps
 from jobrunner.job import Context, Handler, Job
 from jobrunner.payload.decoding import load
 from jobrunner.payload.encoding import dump

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from jobrunner.execution.list_items import NoMatch, match_items, save_items
+from jobrunner.execution.workflows.list_items import NoMatch, match_items, save_items
 
 pytestmark = pytest.mark.any_version
 

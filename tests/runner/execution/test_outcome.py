@@ -23,7 +23,7 @@ from jobrunner.execution.outcome import (
     clean,
     run_handler,
 )
-from jobrunner.execution.steps import final_steps
+from jobrunner.execution.workflows.steps import final_steps
 from jobrunner.job import ClaimedRow, Context, Handler, Job
 from jobrunner.logs import job_logger
 from runnerkit import said

@@ -21,7 +21,7 @@ import pydantic
 import pytest
 
 from jobrunner import RetryLater, WaitFailed, WaitOutcome
-from jobrunner.execution.saved_errors import CannotRebuild, rebuild_error, save_error
+from jobrunner.execution.workflows.saved_errors import CannotRebuild, rebuild_error, save_error
 
 
 class Stopped(BaseException):

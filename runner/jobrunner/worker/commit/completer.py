@@ -35,7 +35,7 @@ from jobrunner.db.session import Session
 from jobrunner.execution.excused import release_after_hook
 from jobrunner.execution.outcome import DONE, CoolDown, DroppedResult, Outcome, Verdict, failed, released
 from jobrunner.execution.refusals import Refusals
-from jobrunner.execution.steps import outcome_steps
+from jobrunner.execution.workflows.steps import outcome_steps
 from jobrunner.logs import job_event
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Finish, Lease, Leases, keys

@@ -27,7 +27,7 @@ from jobrunner.execution.attempt import UNCOMMITTED
 from jobrunner.execution.bulk import TIMEOUT_CODE
 from jobrunner.execution.outcome import Outcome, failed, released, write_failed
 from jobrunner.execution.refusals import PAUSE_SECONDS, Refusals
-from jobrunner.execution.waits import REFUSALS
+from jobrunner.execution.workflows.waits import REFUSALS
 from jobrunner.execution.writes import Writes
 from jobrunner.logs import event, job_event
 from jobrunner.worker.commit.completer import Completer, completion_refused, without_unreadable_steps

@@ -16,7 +16,7 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
-from jobrunner.execution.waits import JOINS, Item, is_sleep, sort_of
+from jobrunner.execution.workflows.waits import JOINS, Item, is_sleep, sort_of
 from jobrunner.payload.encoding import SCALARS, dump
 
 DIGEST_BYTES: Final = 6

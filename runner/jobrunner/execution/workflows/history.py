@@ -21,22 +21,21 @@ import logging
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from jobrunner.errors import Contradiction, PermanentError
-from jobrunner.execution.fingerprints import digest_of, fingerprint_of, label_of, match_wait
-from jobrunner.execution.list_items import NoMatch
 from jobrunner.execution.outcome import Suspended
-from jobrunner.execution.saved_errors import CannotRebuild, save_error
-from jobrunner.execution.step_order import StepCall, StepOrder
-from jobrunner.execution.waits import JOINS, Item, Saved, Wait
+from jobrunner.execution.workflows.fingerprints import digest_of, fingerprint_of, label_of, match_wait
+from jobrunner.execution.workflows.list_items import NoMatch
+from jobrunner.execution.workflows.saved_errors import CannotRebuild, save_error
+from jobrunner.execution.workflows.step_order import StepCall, StepOrder
+from jobrunner.execution.workflows.waits import JOINS, Item, Saved, Wait
 from jobrunner.job import COMMITTED_WRITES
 from jobrunner.logs import event
 from jobrunner.payload.encoding import dump
 
 if TYPE_CHECKING:  # they import psycopg, which an application with another driver may lack
     from jobrunner.db.libpq import Statement
-    from jobrunner.execution.writes import Writes
 
 
 class SavedWait(NamedTuple):
@@ -54,6 +53,16 @@ class Unfinished(NamedTuple):
     item: Item  # keeps its id() from being reused
     text: str  # an object that has been changed describes other work
     jobs: deque[dict[str, Any]]
+
+
+class Writes(Protocol):
+    """What a wait needs to know about the statements that `ctx.write` has recorded."""
+
+    statements: list[Statement]
+
+    def are_own(self) -> bool: ...
+
+    def count_own(self) -> int: ...
 
 
 class History:

@@ -13,14 +13,14 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from jobrunner.client.default import awaited
 from jobrunner.errors import Cancelled, Contradiction, LeaseLost, PermanentError
-from jobrunner.execution.atomic_blocks import AtomicBlocks
 from jobrunner.execution.coroutines import current_task
-from jobrunner.execution.history import History
 from jobrunner.execution.outcome import DroppedResult, Outcome, to_json
-from jobrunner.execution.saved_errors import CannotRebuild, cancelled_after, rebuild_error
-from jobrunner.execution.step_order import StepCall
-from jobrunner.execution.task_state import current_step, inside_step
-from jobrunner.execution.waits import check_name, restore
+from jobrunner.execution.workflows.atomic_blocks import AtomicBlocks
+from jobrunner.execution.workflows.history import History
+from jobrunner.execution.workflows.saved_errors import CannotRebuild, cancelled_after, rebuild_error
+from jobrunner.execution.workflows.step_order import StepCall
+from jobrunner.execution.workflows.task_state import current_step, inside_step
+from jobrunner.execution.workflows.waits import check_name, restore
 from jobrunner.job import COMMITTED_WRITES
 from jobrunner.logs import event
 

@@ -10,8 +10,8 @@ import re
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from jobrunner.execution.list_items import Match, NoMatch, match_items, save_items
-from jobrunner.execution.waits import Item, Saved, Wait, sort_of
+from jobrunner.execution.workflows.list_items import Match, NoMatch, match_items, save_items
+from jobrunner.execution.workflows.waits import Item, Saved, Wait, sort_of
 from jobrunner.payload.encoding import SCALARS, dump
 
 if TYPE_CHECKING:  # it imports psycopg, which an application with another driver may lack
