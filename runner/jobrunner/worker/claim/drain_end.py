@@ -1,0 +1,68 @@
+"""Decides when --drain and --drain-all have run out of jobs.
+
+One empty claim does not prove that. It may have run out of time while it parked jobs or swept the parked ones, and the
+job that ended last may have ended a batch or a wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from jobrunner.db.queries.producer import count_open, count_waiting
+from jobrunner.db.queries.worker import Claimed
+from jobrunner.db.session import Session
+from jobrunner.worker.claim.schedule_timer import ScheduleTimer
+from jobrunner.worker.config import Mode, RunnerConfig
+
+# The most extra claims that --drain makes while another session has locked a wait that may be over. Together they take
+# about a second.
+MAX_RECHECKS: Final = 100
+MAX_SWEEP_STARTS: Final = 2  # once a sweep has started over twice, every parked job has been checked
+
+
+class DrainEnd:
+    """Used only by the fetcher's thread. `run_schedules` returns how many jobs it has made due."""
+
+    def __init__(
+        self, config: RunnerConfig, session: Session, schedules: ScheduleTimer, run_schedules: Callable[[], int]
+    ) -> None:
+        # The last claim has left some of its parking or sweeping to the next one, so more jobs may turn up.
+        self.is_claim_unfinished = False
+        self._config = config
+        self._session = session
+        self._schedules = schedules
+        self._run_schedules = run_schedules
+        self._rechecks = 0  # how many more times --drain may claim again before it exits
+        # Counts the empty claims since the last job that began a new sweep, but ran out of time to finish it.
+        self._sweep_starts = 0
+        self._blocked_jobs = 0  # how many were waiting for a lock key or limit at the last count
+
+    def claimed(self, rows: Claimed) -> None:
+        """Take note of a claim, in any mode."""
+        if rows:
+            self._rechecks = MAX_RECHECKS
+            self._sweep_starts = 0
+        elif rows.again == "new sweep":
+            self._sweep_starts += 1
+        self.is_claim_unfinished = rows.again == "park" or (rows.again != "" and self._sweep_starts < MAX_SWEEP_STARTS)
+
+    def check(self) -> bool:
+        """Look for more work after an idle runner's empty claim. Returns whether the runner may exit."""
+        config = self._config
+        if config.mode is Mode.SERVE or self.is_claim_unfinished:
+            return False
+        became_due = self._run_schedules()
+        if became_due:
+            return False
+        if config.mode is Mode.DRAIN_ALL:
+            return not self._session.run(count_open(kinds=config.kinds, tenant_ids=config.tenant_ids))
+        # Claim at least once more, because another runner may have resolved a wait since the empty claim.
+        if self._rechecks:
+            self._rechecks = self._rechecks - 1 if self._schedules.is_behind else 0
+            return False
+        # A claim gives up after parking a few thousand jobs. While the number of parked jobs grows, claims are still
+        # working through a backlog that may hide due jobs.
+        before = self._blocked_jobs
+        self._blocked_jobs = self._session.run(count_waiting(kinds=config.kinds))
+        return self._blocked_jobs <= before
