@@ -138,7 +138,7 @@ class Reporter(Totals):
         if state == "done":
             if outcome.verdict is Verdict.FAILED and (outcome.where or not expected):
                 note_late_error(row, outcome)
-            self.note_done([row])
+            self.note_committed(row)
         elif state not in ("pending", "dlq"):
             self.note_lost(row, state)
         elif outcome.verdict is Verdict.RELEASED:

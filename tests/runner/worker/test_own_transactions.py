@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -10,7 +11,9 @@ import psycopg
 import pytest
 
 from factories.jobs import Connection, age, call, claim_one, enqueue, job, make_kind, recover, status, value
+from jobrunner.db.queries.worker import lease_states
 from jobrunner.job import Context, Job
+from jobrunner.worker.commit import completer
 from orms import ORMS, configured_django, engine_of, sqlalchemy_session
 from runnerkit import Mode, drain, eventually, said, serving
 
@@ -233,3 +236,33 @@ def test_finish_beside_the_transaction_of_the_job_is_refused(conn: Connection, d
 
     drain(dsn, {KIND: handler})
     assert "finish() inside another transaction of the job" in job(conn, job_id)["last_error"]
+
+
+def test_finished_jobs_are_checked_together_and_only_the_uncommitted_one_fails(
+    conn: Connection, dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a statement for each job, the outcomes of all other jobs would wait behind a backlog."""
+    ids = [enqueue(conn, KIND) for _ in range(12)]
+    one_at_a_time = threading.Lock()
+    lookups: list[int] = []
+    turn = completer.Completer.turn
+
+    def late_turn(self: completer.Completer) -> None:
+        eventually(lambda: lookups or self._inbox.qsize() >= len(ids))
+        turn(self)
+
+    def counted(job_ids: list[int], lease_nos: list[int]) -> Any:
+        lookups.append(len(job_ids))
+        return lease_states(job_ids, lease_nos)
+
+    def handler(job: Job, ctx: Context) -> None:
+        with one_at_a_time, conn.transaction(force_rollback=job.id == ids[3]):
+            conn.execute(INSERT)
+            ctx.finish(conn)
+
+    monkeypatch.setattr(completer.Completer, "turn", late_turn)
+    monkeypatch.setattr(completer, "lease_states", counted)
+    tally = drain(dsn, {KIND: handler}, concurrency=len(ids))
+    assert lookups == [12]
+    assert (tally.done, tally.failed, tally.lost) == (11, 1, 0)
+    assert [job_id for job_id in ids if status(conn, job_id) != "done"] == [ids[3]]

@@ -165,9 +165,15 @@ def fence(job_id: int, lease_no: int) -> list[str]:
     ]
 
 
-def lease_state(job_id: int, lease_no: int) -> Call[str]:
-    """Return the status of a job as this lease has left it, or how the lease was lost."""
-    return function_call("lease_state", value, job_id=job_id, lease_no=lease_no)
+def lease_states(job_ids: Sequence[int], lease_nos: Sequence[int]) -> Call[list[str]]:
+    """Return the status of each job as its lease has left it, or how the lease was lost."""
+    return Call(
+        """select mdm.lease_state(l.job_id, l.lease_no)
+           from unnest(%(job_ids)s::bigint[], %(lease_nos)s::bigint[]) with ordinality l (job_id, lease_no, place)
+           order by l.place""",
+        lambda rows: [row[0] for row in rows],
+        {"job_ids": _array(job_ids), "lease_nos": _array(lease_nos)},
+    )
 
 
 def finish_job(job_id: int, lease_no: int) -> Call[None]:

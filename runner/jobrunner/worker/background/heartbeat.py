@@ -16,7 +16,7 @@ import psycopg
 from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.queries.process import Kinds, job_kind_settings, rate_limits, sign_off
 from jobrunner.db.queries.supervisor import revoked_leases
-from jobrunner.db.queries.worker import extend_jobs, lease_state, save_step
+from jobrunner.db.queries.worker import extend_jobs, lease_states, save_step
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
 from jobrunner.launcher import reworded
@@ -153,9 +153,9 @@ class Heartbeat(Service):
         for lease in due:
             lease.extended_at = now
             lease.is_lost = lease.row.lease_no in lost
-            if not lease.is_lost or lease.ending:  # the thread that ends it finds out
-                continue
-            state = self.session.run(lease_state(*lease.key))
+        unnoticed = [lease for lease in due if lease.is_lost and not lease.ending]  # whoever ends a job finds out
+        states = self.session.run(lease_states(*keys(unnoticed))) if unnoticed else []
+        for lease, state in zip(unnoticed, states, strict=True):
             if state == "done":  # its handler finished it, and is still running
                 lease.finish = Finish.COMMITTED
             elif self._leases.revoke(lease):

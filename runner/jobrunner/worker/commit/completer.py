@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -24,7 +24,7 @@ from jobrunner.db.call import first_line
 from jobrunner.db.queries.worker import (
     fail_jobs,
     finish_jobs,
-    lease_state,
+    lease_states,
     read_json,
     release_job,
     release_jobs,
@@ -227,7 +227,7 @@ class Completer(Service):
         if outcome.verdict is Verdict.DONE:
             return self._finish
         if outcome.verdict is Verdict.FAILED:
-            return self._fail
+            return self._fail if lease.finish is Finish.NONE else self._fail_unless_committed
         return self._release_started if lease.started_at else self._release_batch
 
     def _finish(self, batch: Batch) -> None:
@@ -249,6 +249,13 @@ class Completer(Service):
         for lease, outcome in batch.items():
             if lease.row.id in accepted:
                 self._reporter.note_failed(lease.row, *accepted[lease.row.id], outcome)
+
+    def _fail_unless_committed(self, batch: Batch) -> None:
+        """Check the jobs whose completion was sent, as by `ctx.finish`. Nearly all are done, and need no report."""
+        done = {lease: state for lease, state in self._read_states(batch).items() if state == "done"}
+        if len(done) < len(batch):
+            self._fail({lease: outcome for lease, outcome in batch.items() if lease not in done})
+        self._note_ended(batch, done)
 
     def _release_batch(self, batch: Batch) -> None:
         for was_called in {lease.was_called for lease in batch}:
@@ -303,7 +310,14 @@ class Completer(Service):
 
     def _note_skipped(self, batch: Batch, leases: Sequence[Lease]) -> None:
         """Account for jobs that had already ended. All are looked up first, so that a repeat counts none twice."""
-        states = {lease: self.session.run(lease_state(*lease.key)) for lease in leases}
+        if leases:
+            self._note_ended(batch, self._read_states(leases))
+
+    def _read_states(self, leases: Collection[Lease]) -> dict[Lease, str]:
+        """Use one statement: with a round trip for each job, this thread would fall behind the workers."""
+        return dict(zip(leases, self.session.run(lease_states(*keys(leases))), strict=True))
+
+    def _note_ended(self, batch: Batch, states: dict[Lease, str]) -> None:
         for lease, state in states.items():
             self._reporter.note_ended(lease.row, state, batch[lease], expected=lease.finish is not Finish.NONE)
 
