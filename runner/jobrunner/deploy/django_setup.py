@@ -14,6 +14,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from jobrunner.client.default import awaited
+from jobrunner.deploy.django_reconnects import handler_type, reconnects
 from jobrunner.execution.standby import mark_after_asking, mark_if_standby, may_be_from_standby
 from jobrunner.job import Context, Handler, Job
 
@@ -43,15 +44,18 @@ def with_fresh_connections(handler: Handler) -> Handler:
 
     db = import_module("django.db")
     pooled = [alias for alias, each in db.connections.settings.items() if _has_unchecked_pool(each)]
-    import_module("django.db.backends.signals").connection_created.connect(_watch_for_standby)
+    for receiver in (_watch_for_standby, reconnects.count):
+        import_module("django.db.backends.signals").connection_created.connect(receiver)
 
     def run(job: Job, ctx: Context) -> Any:
         db.close_old_connections()
         _check_before_use(db.connections)
         _check_pools(db.connections, pooled)
+        token = handler_type.set("plain")
         try:
             return handler(job, ctx)
         finally:
+            handler_type.reset(token)
             db.reset_queries()
             _drop_standbys(db.connections)
             db.close_old_connections()
@@ -63,11 +67,13 @@ def with_fresh_connections(handler: Handler) -> Handler:
     async def run_async(job: Job, ctx: Context) -> Any:
         # Without this context, the ORM calls of all jobs would share one thread, and one connection.
         async with ThreadSensitiveContext():
+            token = handler_type.set("async")
             try:
                 if pooled:
                     await sync_to_async(_check_pools)(db.connections, pooled)
                 return await awaited(handler(job, ctx))
             finally:
+                handler_type.reset(token)
                 await sync_to_async(close_all)()
 
     wrapper = run_async if inspect.iscoroutinefunction(handler) else run
