@@ -186,7 +186,7 @@ class Attempt(ABC):
         self._require_no_transaction("finish()")
         if self.writes is not None:
             raise RuntimeError("finish() after write(): run those statements in your own session instead")
-        self._early_result = encode_result(result, self.logger)
+        self._early_result = None if result is None else encode_result(result, self.logger)  # a logger takes time
         return self._finish_in(session, self._early_result)
 
     def step(self, name: str, function: Callable[[], object], *, returns: Any = None) -> Any:
