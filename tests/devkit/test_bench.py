@@ -153,6 +153,16 @@ def test_bench_runs_incidents_side_by_side() -> None:
     assert values["newsletter: the other tenant's longest wait"] > 0
 
 
+@pytest.mark.slow
+def test_bench_compares_an_orm_job_with_the_same_work_without_a_queue() -> None:
+    if not (devserver.find_bin() / "pgbench").exists():
+        missing("pgbench", f"{devserver.find_bin()} comes without it")
+    done = bench("--quick", "--json", "--workload=ten-steps", "orm")
+    assert done.returncode == 0, done.stderr
+    figures = {figure["measure"]: figure for figure in map(json.loads, done.stdout.splitlines())}
+    assert figures["ten-steps with ctx.finish, jobrunner"]["of"] == figures["ten-steps, no queue"]["value"]
+
+
 WRONG_ROWS = """
 from dataclasses import replace
 import psycopg

@@ -193,7 +193,7 @@ class Bench:
         """A real jobrunner process, with metrics and heartbeats as in production; ended at the end."""
         command = [str(Path(sys.executable).with_name("jobrunner")), "--kinds", kinds, "--handlers", handlers]
         command += ["--metrics-port", "0"]
-        env = {"JOBRUNNER_DSN": dsn, "PYTHONPATH": f"{self.sources(commit)}:{HERE}", **(environ or {})}
+        env = {"JOBRUNNER_DSN": dsn, "PYTHONPATH": f"{self.sources(commit)}:{HERE}:{HERE}/peers", **(environ or {})}
         with self.process([*command, *arguments], env) as process:
             yield process
 

@@ -29,6 +29,7 @@ DRIVER_SECONDS: Final = 120
 BASIC: Final = ("plain", "tenth-fails")
 LOCK_KEYS: Final = ("distinct-lock-keys", "wait-32-lock-keys")
 TRANSACTIONAL: Final = ("write", "write-bulk", "write-bulk-1000")
+ORMS: Final = ("django", "sqlalchemy")
 NODE_VERSION: Final = """
     const name = process.argv[1];
     require(name);
@@ -52,7 +53,8 @@ class Queue:
     single: str = ""  # SQL that enqueues one job with {payload}, a jsonb expression
     title: str = ""  # if the project does not spell its name as its package does
     driver: str = ""
-    variable: str = ""  # environment variable that names the interpreter
+    producer: str = ""  # for ours: a driver with setup and bulk N, if SQL cannot enqueue the jobs
+    variable: str = ""  # environment variable that names the interpreter, unless that is ours
     needs: str = ""  # the modules that a Python driver imports
     workloads: tuple[str, ...] = ()  # those that the driver implements
     max_jobs: int = sys.maxsize  # keeps a slice of a slower peer to about a second
@@ -60,6 +62,7 @@ class Queue:
     work: Work = field(default_factory=Work)
     processes: int = 1
     worker_port: int | None = None  # of a proxy between the worker and the server
+    application_dsn: str = ""  # of the ORM's tables
     commit: str = ""  # for ours: an earlier one, instead of the working tree
 
     def enqueue(self, payload: str = NOW) -> str:
@@ -115,10 +118,11 @@ PEERS: Final = (
               returning id, entrypoint, priority)
             insert into pgqueuer_log (job_id, status, entrypoint, priority)
             select id, 'queued', entrypoint, priority from i""",
+        title="PgQueuer",
         driver="peer_pgqueuer.py",
         variable="BENCH_PYTHON",
         needs="pgqueuer, asyncpg, uvloop",
-        workloads=(*BASIC, "async", "write-separately", "wait-max-running"),
+        workloads=(*BASIC, "async", "write-separately", "wait-max-running", *ORMS),
         max_jobs=3_000,
     ),
     Queue(
@@ -132,7 +136,7 @@ PEERS: Final = (
         driver="peer_procrastinate.py",
         variable="BENCH_PYTHON",
         needs="procrastinate, psycopg_pool, uvloop",
-        workloads=(*BASIC, *LOCK_KEYS, "async", "write-separately", "wait"),
+        workloads=(*BASIC, *LOCK_KEYS, "async", "write-separately", "wait", *ORMS),
         max_jobs=600,
     ),
     Queue(
@@ -142,7 +146,7 @@ PEERS: Final = (
         driver="peer_celery.py",
         variable="BENCH_PYTHON",
         needs="celery, redis",
-        workloads=(*BASIC, "result", "wait"),
+        workloads=(*BASIC, "result", "wait", *ORMS),
         max_jobs=600,
         on_redis=True,
     ),
@@ -158,13 +162,23 @@ PEERS: Final = (
         on_redis=True,
     ),
 )
-# Only the scenario workflows measures it.
-DBOS: Final = Queue("dbos", left="", title="DBOS", driver="peer_dbos.py", variable="BENCH_PYTHON", needs="dbos")
+# Only the scenarios of workflows and ORMs measure it.
+DBOS: Final = Queue(
+    "dbos",
+    left="select count(*) from dbos.workflow_status where status <> 'SUCCESS'",
+    table="dbos.workflow_status",
+    title="DBOS",
+    driver="peer_dbos.py",
+    variable="BENCH_PYTHON",
+    needs="dbos",
+    workloads=(*ORMS, "ten-steps"),
+)
+NO_QUEUE: Final = Queue("no queue", "select count(*) from bench_backlog", "bench_backlog", driver="no_queue.py")
 
 
 def interpreter(peer: Queue) -> str:
     """Return the program that runs a peer's driver."""
-    fallback = sys.executable if peer.variable == "BENCH_PYTHON" else os.environ.get("BENCH_NODE", "node")
+    fallback = sys.executable if peer.variable in ("", "BENCH_PYTHON") else os.environ.get("BENCH_NODE", "node")
     return os.environ.get(peer.variable, fallback)
 
 
@@ -243,6 +257,8 @@ def database(bench: Bench, queue: Queue) -> Iterator[str]:
         return
     if not queue.driver:
         with bench.database(queue.commit) as dsn:
+            if queue.producer:
+                run_driver(queue, dsn, "setup", PYTHONPATH=str(bench.sources(queue.commit)))
             yield dsn
         return
     with bench.empty_database() as dsn:
@@ -254,27 +270,34 @@ def database(bench: Bench, queue: Queue) -> Iterator[str]:
 
 def load(queue: Queue, dsn: str, jobs: int) -> None:
     """Enqueue so many jobs of the workload, as quickly as the queue can."""
-    if queue.driver:
+    if queue.driver or queue.producer:
         run_driver(queue, dsn, "bulk", str(jobs))
     else:
         fill_with(dsn, queue.work, jobs)
 
 
 @contextmanager
-def worker(bench: Bench, queue: Queue, dsn: str, errors: IO[bytes] | None = None) -> Iterator[subprocess.Popen[bytes]]:
+def worker(
+    bench: Bench, queue: Queue, dsn: str, errors: IO[bytes] | None = None, *, other_kind: str = ""
+) -> Iterator[subprocess.Popen[bytes]]:
     """Run one process that works on the jobs. A peer's standard error goes to `errors`."""
+    ports = f"port={bench.server.port}", f"port={queue.worker_port or bench.server.port}"
+    dsn = dsn.replace(*ports)
+    environ = {"BENCH_DSN": dsn, "BENCH_APPLICATION_DSN": queue.application_dsn.replace(*ports), **_work(queue)}
     if queue is BARE:
         with bench.process([sys.executable, str(DRIVERS / "bareloop.py"), dsn], {}) as process:
             yield process
     elif queue.driver:
         command = [interpreter(queue), str(DRIVERS / queue.driver), "worker"]
-        with bench.process(command, {"BENCH_DSN": dsn, **_work(queue)}, errors) as process:
+        with bench.process(command, environ, errors) as process:
             yield process
     else:
         flags = [f"--concurrency={queue.work.concurrency}"] if queue.work.concurrency else []
         flags += [f"--processes={queue.processes}"] if queue.processes > 1 else []
-        kinds = f"{queue.work.handler},compute" if queue.work.beside_computing else queue.work.handler
-        with bench.runner(dsn, *flags, kinds=kinds, commit=queue.commit) as process:
+        other_kind = "compute" if queue.work.beside_computing else other_kind
+        kinds = f"{queue.work.handler},{other_kind}" if other_kind else queue.work.handler
+        module = queue.work.module
+        with bench.runner(dsn, *flags, kinds=kinds, handlers=module, environ=environ, commit=queue.commit) as process:
             yield process
 
 
@@ -297,10 +320,10 @@ def _work(peer: Queue) -> dict[str, str]:
     return {"BENCH_WORK": json.dumps(asdict(peer.work))}
 
 
-def run_driver(peer: Queue, dsn: str, *arguments: str) -> str:
+def run_driver(peer: Queue, dsn: str, *arguments: str, **variables: str) -> str:
     """Run a command of a peer's driver and return what it prints."""
-    command = [interpreter(peer), str(DRIVERS / peer.driver), *arguments]
-    environ = {**os.environ, **_work(peer), "BENCH_DSN": dsn}
+    command = [interpreter(peer), str(DRIVERS / (peer.driver or peer.producer)), *arguments]
+    environ = {**os.environ, **_work(peer), "BENCH_DSN": dsn, **variables}
     try:
         done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False, timeout=DRIVER_SECONDS)
     except subprocess.TimeoutExpired:

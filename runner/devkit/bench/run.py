@@ -19,7 +19,7 @@ from machine import slow_down_cpu
 from queues import DBOS, PEERS
 from scenarios import SCENARIOS
 from trickles import LOAD_OF_WORKLOAD
-from work import COMPUTING, WORKLOADS, WRITES
+from work import COMPUTING, ORM_WORKLOADS, WORKLOADS, WRITES
 from workflows import PARTS
 
 from devkit.aging import TRAFFIC
@@ -56,7 +56,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--large", action="store_true", help="scale: also beside 10,000,000 done rows")
     parser.add_argument("--slow-cpu", action="store_true", help="slow down the CPU for the server and all workers")
     parser.add_argument(
-        "--minutes", type=float, help="length of a stream (default: 1 for steady, 3 for incidents, otherwise 2)"
+        "--minutes",
+        type=float,
+        help="length of a stream (default: 0.5 for orm-backlog, 1 for steady, 3 for incidents, otherwise 2)",
     )
     parser.add_argument("--runs", type=int, help="rounds of scenarios without slices (default: 3, or 1 with --quick)")
     parser.add_argument("--slices", type=int, help="slices per system (default: 12, or 2 with --quick)")
@@ -65,13 +67,23 @@ def main(arguments: list[str] | None = None) -> int:
         action="append",
         default=[],
         metavar="COMMIT",
-        help="scenarios with slices, fan-out and incidents: compare with this commit too (repeatable)",
+        help="scenarios with slices, fan-out, orm-backlog and incidents: compare with this commit too (repeatable)",
     )
     parser.add_argument(
         "--workload",
         action="append",
         default=[],
-        choices=[*WORKLOADS, *WRITES, *COMPUTING, *TRAFFIC, *PARTS, *LIMIT_PARTS, *LOAD_OF_WORKLOAD, *CASES],
+        choices=[
+            *WORKLOADS,
+            *WRITES,
+            *ORM_WORKLOADS,
+            *COMPUTING,
+            *TRAFFIC,
+            *PARTS,
+            *LIMIT_PARTS,
+            *LOAD_OF_WORKLOAD,
+            *CASES,
+        ],
         metavar="NAME",
         help="in a scenario with several workloads, run only this one and its baseline (repeatable)",
     )

@@ -16,6 +16,7 @@ from incidents import incidents
 from kit import Bench
 from limits import limits
 from noops import drain
+from orm_jobs import orm, orm_backlog, orm_network
 from pages import dashboard
 from pickups import pickup
 from rates import rates
@@ -40,6 +41,9 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "drain": drain,
     "workloads": workloads,
     "waiting": waiting,
+    "orm": orm,
+    "orm-network": orm_network,
+    "orm-backlog": orm_backlog,
     "write": write,
     "computing": computing,
     "network": network,

@@ -21,7 +21,7 @@ from drains import Drained, time_drain
 from kit import Bench
 from machine import signal_family
 from queues import Queue, database, load, unfinished, worker
-from tables import Connection
+from tables import Connection, add_application_tables
 
 
 class Contestant(Protocol):
@@ -107,6 +107,7 @@ class _Served:
     def load(self) -> None:
         self.bench.rewind()
         if self.queue.on_redis:
+            self.conn.execute("truncate bench_effect")
             load(self.queue, self.dsn, self.jobs)
         else:
             reload(self.queue, self.dsn, self.conn, self.jobs)
@@ -120,9 +121,7 @@ class _Served:
         if self.pid:
             signal_family(self.pid, SIGCONT)
         else:
-            port = self.bench.server.port
-            route = self.dsn.replace(f"port={port}", f"port={self.queue.worker_port or port}")
-            self.pid = self.stack.enter_context(worker(self.bench, self.queue, route)).pid
+            self.pid = self.stack.enter_context(worker(self.bench, self.queue, self.dsn)).pid
             self.stack.callback(signal_family, self.pid, SIGKILL)  # it is suspended, or has a job that never ends
         return [self.pid]
 
@@ -134,8 +133,10 @@ def _serving(bench: Bench, queue: Queue) -> Iterator[Contestant]:
         log = stack.enter_context(TemporaryDirectory(prefix=bench.log.name, dir=bench.log.parent))
         bench = replace(bench, log=Path(log))
         dsn = stack.enter_context(database(bench, queue))
-        conn_dsn = bench.server.dsn("postgres") if queue.on_redis else dsn
+        conn_dsn = stack.enter_context(bench.empty_database()) if queue.on_redis else dsn
         conn = stack.enter_context(psycopg.connect(conn_dsn, autocommit=True))
+        add_application_tables(conn)
+        queue = replace(queue, application_dsn=conn_dsn)
         served = _Served(bench, queue, dsn, conn, stack.enter_context(unfinished(queue, dsn)), stack)
         served.load()
         served.drain()

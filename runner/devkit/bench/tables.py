@@ -65,6 +65,14 @@ def fill_with(dsn: str, work: Work, jobs: int) -> None:
             conn.execute("select count(*) from mdm.enqueue_jobs(%s)", (Jsonb(requests[first : first + 1000]),))
 
 
+def add_application_tables(conn: Connection) -> None:
+    """Create the table that jobs write to, and the one that an ORM reads."""
+    conn.execute("create table if not exists bench_effect (job_id bigint)")
+    conn.execute("create table bench_customer (id bigint primary key, name text)")
+    conn.execute("insert into bench_customer select n, 'customer ' || n from generate_series(0, 999) n")
+    conn.execute("analyze bench_customer")
+
+
 def settle(conn: Connection) -> None:
     """Give the planner statistics, and let nothing be left to write when the measurement begins."""
     conn.execute("vacuum analyze")

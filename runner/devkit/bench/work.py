@@ -12,7 +12,8 @@ class Work:
 
     name: str = "plain"
     about: str = "do nothing"  # what the jobs do
-    handler: str = "noop"  # a function in benchhandlers.py
+    handler: str = "noop"  # a function in the module
+    module: str = "benchhandlers"
     jobs: int = 8_000  # in a slice
     baseline: str = "plain"  # the same jobs without the feature
     concurrency: int | None = None  # None: the runner's default
@@ -30,6 +31,9 @@ class Work:
     beside_computing: bool = False  # one more job computes in Python all the while
     children: int = 0  # of each workflow
     children_run: str = "queued"  # DBOS also has "in-process" and "steps"
+    orm: str = ""  # "django" or "sqlalchemy"
+    steps: int = 0  # saved before the ORM's transaction
+    acks_late: bool = True  # of the tasks in same_tasks.py
 
 
 FETCHED: Final = -1.0  # what a fetch of the fan-out records in place of a time
@@ -100,5 +104,15 @@ COMPUTING: Final = {
             handler="compute_and_write",
             jobs=200,
         ),
+    )
+}
+# Every job reads a row and inserts one, in a transaction of its ORM.
+ORM: Final = replace(PLAIN, handler="orm_separately", module="ormhandlers", jobs=700, writes=True)
+ORM_WORKLOADS: Final = {
+    work.name: work
+    for work in (
+        replace(ORM, name="django", about="Django", orm="django"),
+        replace(ORM, name="sqlalchemy", about="SQLAlchemy", orm="sqlalchemy"),
+        replace(ORM, name="ten-steps", about="Ten steps", orm="sqlalchemy", steps=10, jobs=200),
     )
 }

@@ -61,7 +61,7 @@ def computing(bench: Bench) -> None:
 
 def network(bench: Bench) -> None:
     """Compare the same ways, and no-op jobs, with a network's round trip between each worker and the server."""
-    with _delay_proxy(bench, ROUND_TRIP_SECONDS) as proxy:
+    with delay_proxy(bench, ROUND_TRIP_SECONDS) as proxy:
         added = _round_trip_seconds(proxy) - _round_trip_seconds(bench.server)
         bench.report("network", "time added to each round trip, when idle", added * 1000, "ms")
         queues = _queues(bench, [*WRITES.values(), PLAIN])
@@ -71,7 +71,7 @@ def network(bench: Bench) -> None:
 def distant(bench: Bench) -> None:
     """Compare `ctx.write` with `ctx.connection()` when the server is in another region."""
     sizes = {"write": 3_000, "write-connection": 320}
-    with _delay_proxy(bench, DISTANT_ROUND_TRIP_SECONDS) as proxy:
+    with delay_proxy(bench, DISTANT_ROUND_TRIP_SECONDS) as proxy:
         works = [replace(WRITES[name], jobs=jobs, concurrency=32) for name, jobs in sizes.items()]
         queues = [replace(OURS, work=work, worker_port=proxy.port) for work in works]
         results = measure_in_turn(bench, "distant", queues)
@@ -117,7 +117,7 @@ def _compare(bench: Bench, scenario: str, queues: Sequence[Queue]) -> None:
 
 
 @contextmanager
-def _delay_proxy(bench: Bench, round_trip_seconds: float) -> Iterator[Server]:
+def delay_proxy(bench: Bench, round_trip_seconds: float) -> Iterator[Server]:
     """Start the proxy on a socket beside the server's, and yield the server as it is reached through it."""
     proxy = replace(bench.server, port=bench.server.port + 1)
     path, server_path = (each.socket_dir / f".s.PGSQL.{each.port}" for each in (proxy, bench.server))

@@ -7,7 +7,7 @@ import sys
 from typing import Final
 
 from celery import Celery
-from peerwork import HANDLER, concurrency, run
+from peerwork import HANDLER, WORK, concurrency, run
 
 URL: Final = os.environ["BENCH_DSN"]
 app: Final = Celery("bench", broker=URL, backend=URL if HANDLER == "result" else None)
@@ -19,5 +19,5 @@ if sys.argv[1] == "bulk":
         for n in range(int(sys.argv[2])):
             task.apply_async([n], producer=producer)
 else:
-    children = concurrency(os.cpu_count() or 1)
+    children = WORK["concurrency"] if WORK["orm"] else concurrency(os.cpu_count() or 1)
     app.worker_main(["worker", f"--concurrency={children}", "--without-gossip", "--without-mingle"])

@@ -43,7 +43,7 @@ async def dequeuer(pool: Any) -> Any:
     async def noop(job: Any) -> None:
         payload = json.loads(job.payload)
         await run_async(**payload)
-        if WORK["writes"]:
+        if WORK["writes"] and not WORK["orm"]:
             await pool.execute("insert into bench_effect values ($1)", payload["n"])
 
     return made

@@ -20,7 +20,7 @@ app: Final = procrastinate.App(
 @app.task(name="noop", queue="default")
 async def noop(n: int = 0, t: float = 0) -> None:
     await run_async(n, t)
-    if WORK["writes"]:
+    if WORK["writes"] and not WORK["orm"]:
         await app.connector.execute_query_async("insert into bench_effect values (%(n)s)", n=n)
 
 

@@ -1,22 +1,18 @@
-"""One Celery application for both Redis and our queue: send N | worker. BENCH_DSN names either."""
+"""One Celery application for both Redis and our queue: setup | bulk N | worker. BENCH_DSN names either."""
 
 from __future__ import annotations
 
 import os
 import sys
-from functools import cache
 from typing import Final
 
 from celery import Celery
-from records import Records
+from peerwork import WORK, records
 
 URL: Final = os.environ["BENCH_DSN"]
-records: Final = cache(Records)  # opened in the process that runs the task
 
 app: Final = Celery("bench", broker=URL)
-app.conf.update(
-    task_acks_late=bool(os.environ["BENCH_ACKS_LATE"]), task_ignore_result=True, worker_prefetch_multiplier=64
-)
+app.conf.update(task_acks_late=WORK["acks_late"], task_ignore_result=True, worker_prefetch_multiplier=64)
 if not URL.startswith("redis:"):
     from jobrunner.celery import attach
 
@@ -29,10 +25,10 @@ def noop(number: int) -> None:
 
 task: Final = app.task(name="task")(noop)
 
-if __name__ == "__main__" and sys.argv[1] == "send":
-    if not URL.startswith("redis:"):
-        jobs.install(URL)
+if __name__ == "__main__" and sys.argv[1] == "setup":
+    jobs.install(URL)
+elif __name__ == "__main__" and sys.argv[1] == "bulk":
     for number in range(int(sys.argv[2])):
         task.delay(number)
 elif __name__ == "__main__":
-    app.worker_main(["worker", f"--concurrency={sys.argv[2]}", "--without-gossip", "--without-mingle"])
+    app.worker_main(["worker", "--concurrency=2", "--without-gossip", "--without-mingle"])
