@@ -32,7 +32,10 @@ from jobrunner.supervisor.supervisor import Supervisor
 from jobrunner.worker.config import Mode
 
 # A new interpreter, because a fork would inherit the supervisor's threads, locks and connections.
-CHILD: Final = "from jobrunner.cli.run.supervise import run_child; run_child()"
+# As in jobrunner.__main__, the garbage collector does not scan our modules.
+CHILD: Final = (
+    "import gc; gc.disable(); from jobrunner.cli.run.supervise import run_child; gc.freeze(); gc.enable(); run_child()"
+)
 CHILD_OPTION: Final = "--supervised"  # followed by the arguments of Link
 
 
