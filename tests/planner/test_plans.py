@@ -195,7 +195,7 @@ def test_a_claim_of_one_job_runs_seven_statements(make_database: Callable[[], Op
         conn.execute("select set_config('mdm.survey_at', current_setting('mdm.sweep_at'), false)")
         with watching(conn) as watch:
             claim(conn, KIND, floor={})
-        assert len(watch.plans) == statements, [plan["Query Text"][:80] for plan in watch.plans]
+        assert len(watch.plans) == statements, [plan[:100] for plan in watch.plans]
 
 
 def test_functions_that_disable_a_path_disable_jit(conn: Connection) -> None:

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from releases.versions import UV, execute
+from releases.versions import UV, execute, share_bytecode
 from servers.cluster import ROOT
 
 pytestmark = pytest.mark.any_version
@@ -49,7 +49,8 @@ def python(tmp_path_factory):
     folder = tmp_path_factory.mktemp("oldest")
     pins = [f"{name}=={version}" for name, version in oldest_versions().items()]
     execute(UV, "venv", "--python", sys.executable, folder)
-    execute(UV, "pip", "install", "--compile-bytecode", "--python", folder, "-e", f"{ROOT}[web]", *pins, *TOOLS)
+    execute(UV, "pip", "install", "--python", folder, "-e", f"{ROOT}[web]", *pins, *TOOLS)
+    share_bytecode(folder)
     return folder / "bin" / "python"
 
 

@@ -24,6 +24,7 @@ from jobrunner.metrics.meter import Meter
 from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.reporter import Reporter
 from jobrunner.worker.runner import Runner
+from preloaded import Fork, can_fork
 
 COMMAND = Path(sys.executable).with_name("jobrunner")
 TESTS = Path(__file__).parent
@@ -32,12 +33,13 @@ PATH = os.pathsep.join([str(TESTS), *filter(None, [os.environ.get("PYTHONPATH")]
 DEFAULT_MALLOC = {"GLIBC_TUNABLES": ""}
 
 
-def eventually(condition: Callable[[], Any], seconds: float = 90, every: float = 0.02) -> Any:
+def eventually(condition: Callable[[], Any], seconds: float = 90, every: float | None = None) -> Any:
     """Wait until the condition returns a true value, and return it. The limit only guards against a hang.
 
-    A row, key, file or port that does not exist yet counts as false.
+    A row, key, file or port that does not exist yet counts as false. Without `every`, a long wait looks less
+    often, which leaves the CPU to what it waits for.
     """
-    deadline = monotonic() + seconds
+    began = monotonic()
     while True:
         absent = None
         try:
@@ -45,9 +47,10 @@ def eventually(condition: Callable[[], Any], seconds: float = 90, every: float =
                 return found
         except (LookupError, FileNotFoundError, ConnectionRefusedError) as error:
             absent = error
-        if monotonic() >= deadline:
+        waited = monotonic() - began
+        if waited >= seconds:
             raise AssertionError(f"not within {seconds} s: {condition}") from absent
-        sleep(every)
+        sleep(min(0.02 + waited / 25, 0.1) if every is None else every)
 
 
 def nobody(tally: Reporter) -> None:
@@ -121,16 +124,14 @@ class Command:
     """A `jobrunner` process; what it writes goes to files."""
 
     def __init__(self, dsn: str, *arguments: str, program: str | Path = COMMAND, **environ: str) -> None:
-        self._out = tempfile.TemporaryFile("w+")  # noqa: SIM115
-        self._err = tempfile.TemporaryFile("w+")  # noqa: SIM115
+        self._out = tempfile.NamedTemporaryFile("w+")  # noqa: SIM115
+        self._err = tempfile.NamedTemporaryFile("w+")  # noqa: SIM115
         clean = {name: value for name, value in os.environ.items() if not name.startswith(("PG", "JOBRUNNER_DSN"))}
-        self.process = subprocess.Popen(
-            [str(program), *arguments],
-            stdout=self._out,
-            stderr=self._err,
-            stdin=subprocess.DEVNULL,
-            env={**clean, "JOBRUNNER_DSN": dsn, "PYTHONPATH": PATH, **environ},
-        )
+        argv, env = [str(program), *arguments], {**clean, "JOBRUNNER_DSN": dsn, "PYTHONPATH": PATH, **environ}
+        if program == COMMAND and can_fork(env):
+            self.process = Fork(argv, env, self._out.name, self._err.name)
+        else:
+            self.process = subprocess.Popen(argv, stdout=self._out, stderr=self._err, stdin=subprocess.DEVNULL, env=env)
 
     @property
     def pid(self) -> int:

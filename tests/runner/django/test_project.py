@@ -34,6 +34,7 @@ def manage(dsn, *arguments, python=sys.executable, tasks="django_tasks", **varia
 def python_for_django_6():
     candidates = [
         sys.executable,
+        *ROOT.glob("build/newest-python/conda/bin/python"),  # an optimized build, unlike those of pyenv
         *filter(None, (shutil.which(f"python3.{minor}") for minor in (14, 13, 12))),
         *sorted(Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")).glob("versions/3.1*/bin/python")),
     ]

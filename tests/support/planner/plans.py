@@ -40,17 +40,21 @@ class Watch:
     removed: int = 0
     read: int = 0  # the most rows that one scan has kept or removed
     jit: bool = False
-    plans: list[Plan] = field(default_factory=list)
+    plans: list[str] = field(default_factory=list)  # as JSON
 
     def add(self, diagnostic: Diagnostic) -> None:
         """Take the plan out of one notice of auto_explain."""
         message = diagnostic.message_primary or ""
         _, found, text = message.partition("plan:\n")
         if found:
-            plan = json.loads(text)
-            self.plans.append(plan)
-            self.jit = self.jit or "JIT" in plan
-            self.walk(plan["Plan"], None)
+            self.add_plan(text)
+
+    def add_plan(self, text: str) -> None:
+        """Parse a plan only if it reaches the table. Most do not, and they are long."""
+        self.plans.append(text)
+        self.jit = self.jit or '"JIT": ' in text
+        if f'"Relation Name": "{self.table}"' in text:
+            self.walk(json.loads(text)["Plan"], None)
 
     def walk(self, node: Plan, parent: str | None) -> None:
         """Note how a plan reaches the table, where it is run at all; a bitmap is named by the table above it."""
@@ -73,8 +77,8 @@ class Watch:
     def of(self, table: str) -> Watch:
         """What the same statements did to another table."""
         other = Watch(table)
-        for plan in self.plans:
-            other.walk(plan["Plan"], None)
+        for text in self.plans:
+            other.add_plan(text)
         return other
 
     def reaches(self, node: Plan) -> bool:

@@ -2,8 +2,10 @@
 
 import subprocess
 import sys
+import sysconfig
 from dataclasses import dataclass
 from functools import cache
+from importlib.util import cache_from_source
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -61,7 +63,20 @@ def make_environment(folder, *requirements):
     """Install packages and Django into a new virtual environment, and return its bin directory."""
     execute(UV, "venv", "--python", sys.executable, folder)
     execute(UV, "pip", "install", "--python", folder, "django-tasks", *requirements)
+    share_bytecode(folder)
     return folder / "bin"
+
+
+def share_bytecode(folder):
+    """Spare an environment the compilation of libraries that this one has too. uv links both to the same files."""
+    ours = Path(sysconfig.get_path("purelib"))
+    theirs = Path(sysconfig.get_path("purelib", vars={"base": str(folder)}))
+    for source in theirs.rglob("*.py"):
+        twin = ours / source.relative_to(theirs)
+        compiled, link = Path(cache_from_source(twin)), Path(cache_from_source(source))
+        if twin.exists() and twin.samefile(source) and compiled.exists():
+            link.parent.mkdir(exist_ok=True)
+            link.symlink_to(compiled)
 
 
 def require_commit(commit):
