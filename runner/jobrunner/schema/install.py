@@ -15,8 +15,9 @@ from typing import Final
 from weakref import WeakSet
 
 import psycopg
+from psycopg.errors import UndefinedFunction, UndefinedObject, UndefinedTable
 
-from jobrunner.db.call import explain, is_schema_incomplete
+from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.queries import bookkeeping
 from jobrunner.db.queries.copies import losses
@@ -166,11 +167,12 @@ def upgrade_advice(conn: Connection) -> str:
 
 @contextmanager
 def _naming_lost_tables(conn: Connection) -> Iterator[None]:
-    """Replace the error of a file that needs a lost table, which does not say what to do."""
+    """Replace the error of a file that needs a lost table or its row type, which does not say what to do."""
     try:
         yield
-    except SchemaError as error:
-        if not (isinstance(error.__cause__, psycopg.Error) and is_schema_incomplete(error.__cause__)):
+    except (SchemaError, psycopg.Error) as error:
+        cause = error.__cause__ if isinstance(error, SchemaError) else error
+        if not isinstance(cause, UndefinedTable | UndefinedObject | UndefinedFunction):
             raise
         lost = lost_relations(conn, engine_only=False, applied=bookkeeping.migration_checksums(conn))
         if not lost:

@@ -56,18 +56,18 @@ def lost_relations(conn: Connection, *, engine_only: bool, applied: Container[st
     """Return the tables and indexes of the migrations that do not exist or are invalid. `migrate` cannot restore them.
 
     `applied` names the migrations that the database has had, if not all.
-    Stand-ins are left out: a platform may have its own tables, with other indexes.
+    The indexes of stand-ins are left out: a platform may have its own tables, with other indexes.
     """
     expected: set[tuple[str, str]] = set()
     migrations = migration_files(engine_only=engine_only)
-    names = [name for name in migrations if name not in STAND_IN_MIGRATIONS and (applied is None or name in applied)]
-    paths = [migrations[name] for name in names]
+    paths = [path for name, path in migrations.items() if applied is None or name in applied]
+    stand_ins = {migrations.get(name) for name in STAND_IN_MIGRATIONS}
     for path in (*paths, *phase_files("cleanup", engine_only=engine_only)):  # which drops what is no longer used
         for verb, kind, name in RELATION.findall(text_of(path)):
-            if verb == "create":
-                expected.add((kind, name))
-            else:
+            if verb == "drop":
                 expected.discard((kind, name))
+            elif kind == "table" or path not in stand_ins:
+                expected.add((kind, name))
     return tuple(sorted(f"{kind} {name}" for kind, name in expected - bookkeeping.existing_relations(conn)))
 
 

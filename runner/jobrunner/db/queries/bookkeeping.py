@@ -94,11 +94,11 @@ def existing_objects(conn: Connection) -> set[tuple[str, str]]:
 
 
 def existing_relations(conn: Connection) -> set[tuple[str, str]]:
-    """Return the kind and name of the tables and valid indexes in schema mdm."""
+    """Return the kind and name of the tables and valid indexes in schema mdm. A view may stand for a table."""
     query = """
         select case when i.indexrelid is null then 'table' else 'index' end, c.relname::text
         from pg_class c left join pg_index i on i.indexrelid = c.oid
-        where c.relnamespace = to_regnamespace('mdm') and (c.relkind in ('r', 'p') or i.indisvalid)"""
+        where c.relnamespace = to_regnamespace('mdm') and (c.relkind in ('r', 'p', 'v', 'm', 'f') or i.indisvalid)"""
     return set(conn.execute(query))
 
 

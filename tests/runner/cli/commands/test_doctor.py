@@ -374,6 +374,8 @@ def test_doctor_names_other_roles_that_may_write_the_tables(fresh_dsn, connect):
     [
         ("drop table mdm.aa_job_step cascade", "table aa_job_step", "restore a table from a backup"),
         ("drop table mdm.aa_job_upkeep cascade", "table aa_job_upkeep", "restore a table from a backup"),
+        # Functions use their row types, and the second is a stand-in.
+        ("drop table mdm.aa_job_runner, mdm.aa_import cascade", "table aa_import, table aa_job_runner", "restore a"),
         ("drop function mdm.claim_job", "routine claim_job", "run `jobrunner migrate`"),
     ],
 )
